@@ -9,7 +9,7 @@ use bytes::Bytes;
 use everspan_admin_api::BackupPart;
 use everspan_shard::{Routes, Shards, cut_of, decompressed, is_local_row};
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, ShardId};
+use everspan_types::{Backoff, Error, Result, ShardId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tonic::Status;
 use tracing::info;
@@ -24,7 +24,7 @@ const TRIES_MAX: usize = 20;
 /// Delay before the next attempt.
 const AGAIN: Duration = Duration::from_millis(500);
 /// Shortest and longest delay before the next request for changes, after one without any.
-const POLL_DELAYS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(2));
+const POLL_DELAYS: Backoff = Backoff::from_millis(10, 2_000);
 /// Interval between requests while no changes are wanted. They show the replica that the copier still exists.
 const SIGN: Duration = Duration::from_secs(5);
 /// How long a replica may lack new entries before a cut. After that, its log may not be receiving any.
@@ -127,7 +127,7 @@ impl Copier {
         let (mut after, mut next) = (index, Some(Bytes::new()));
         // The wanted cut, whether it was found, and the last cut that was missed.
         let (mut number, mut is_found, mut passed) = (0, false, 0);
-        let (mut pause, mut replied_at) = (POLL_DELAYS.0, Instant::now());
+        let (mut pause, mut replied_at) = (POLL_DELAYS.first, Instant::now());
         loop {
             if let Some(from) = next.take() {
                 let (rows, more) = shards.page(node, shard, index, from).await?.into_rows();
@@ -152,7 +152,7 @@ impl Copier {
             }
             if latest != number {
                 (number, is_found, pause, replied_at) =
-                    (latest, false, POLL_DELAYS.0, Instant::now());
+                    (latest, false, POLL_DELAYS.first, Instant::now());
                 if number > 0 && passed >= number {
                     self.report_step(CopyStep::Missed(number));
                 }
@@ -184,13 +184,13 @@ impl Copier {
             if is_found {
                 self.report_step(CopyStep::Cut(number));
             } else if !changes.entries.is_empty() {
-                (pause, replied_at) = (POLL_DELAYS.0, Instant::now());
+                (pause, replied_at) = (POLL_DELAYS.first, Instant::now());
             } else if number > 0 && passed < number && replied_at.elapsed() >= SILENT_MAX {
                 return Err(Error::unavailable("the replica does not receive new log entries"));
             } else if next.is_none() {
                 tokio::select! {
                     changed = wanted.changed() => if changed.is_err() { return Ok(()) },
-                    () = tokio::time::sleep(pause) => pause = (pause * 2).min(POLL_DELAYS.1),
+                    () = tokio::time::sleep(pause) => pause = POLL_DELAYS.after(pause),
                 }
             }
         }

@@ -8,7 +8,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use everspan_types::{ShardId, Time};
+use everspan_types::{Backoff, ShardId, Time};
 
 use crate::{
     config::QueueConfig,
@@ -18,8 +18,8 @@ use crate::{
 
 /// Delay before a partition without polls requests some. Usually the next poll arrives earlier.
 const WANT_AFTER: Duration = Duration::from_millis(5);
-/// Longest interval between two requests for polls. The interval doubles up to this.
-const WANT_EVERY_MAX: Duration = Duration::from_secs(1);
+/// Intervals between two requests for polls.
+const WANT_EVERY: Backoff = Backoff { first: WANT_AFTER, max: Duration::from_secs(1) };
 /// How long a request for polls is valid. The other partition repeats it before that.
 const WANT_MEMORY: Duration = Duration::from_secs(2);
 /// How long a partition that moves away still passes on the shards that others handed to it. After that, the
@@ -188,7 +188,7 @@ impl Partition {
             Surplus::Held => {
                 // Ticks continue only while one is due. So schedule one to check again.
                 self.next_want =
-                    self.next_want.filter(|at| *at > now).or(Some(now + WANT_EVERY_MAX / 2));
+                    self.next_want.filter(|at| *at > now).or(Some(now + WANT_EVERY.max / 2));
                 Vec::new()
             }
             Surplus::Nothing => {
@@ -208,7 +208,7 @@ impl Partition {
         if at > now {
             return Vec::new();
         }
-        self.want_every = (self.want_every * 2).min(WANT_EVERY_MAX);
+        self.want_every = WANT_EVERY.after(self.want_every);
         self.next_want = Some(now + self.want_every);
         let others = self.of() as usize - 1;
         vec![PartitionStep::Want { polls: tasks.div_ceil(others).min(WANT_MAX) }]

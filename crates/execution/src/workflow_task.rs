@@ -10,7 +10,7 @@ mod speculative;
 use std::time::Duration;
 
 use everspan_proto::enums::{EventType, SuggestContinueAsNewReason, WorkflowTaskFailedCause};
-use everspan_types::{Error, Poller, Result, TaskRef, Time, Version};
+use everspan_types::{Backoff, Error, Poller, Result, TaskRef, Time, Version};
 
 pub use self::{
     events::{TransientEvents, transient_events},
@@ -27,10 +27,8 @@ use crate::{
 
 /// Last attempt with the plain workflow task timeout.
 const BACKOFF_AFTER_ATTEMPT: i32 = 3;
-/// First extension of the timeout. It doubles with each attempt.
-const BACKOFF_INITIAL: Duration = Duration::from_secs(5);
-/// Longest extension of the timeout.
-const BACKOFF_MAX: Duration = Duration::from_secs(10 * 60);
+/// Extensions of the timeout for the attempts after that.
+const BACKOFF: Backoff = Backoff::from_millis(5_000, 600_000);
 
 impl Turn<'_> {
     /// Schedules a workflow task for new events, if the execution is a workflow and has no task yet.
@@ -268,6 +266,5 @@ fn attempt_timeout(timeout: Duration, attempt: i32) -> Duration {
     if attempt <= BACKOFF_AFTER_ATTEMPT {
         return timeout;
     }
-    let doublings = u32::try_from(attempt - BACKOFF_AFTER_ATTEMPT - 1).unwrap_or(0).min(16);
-    timeout + BACKOFF_INITIAL.saturating_mul(1 << doublings).min(BACKOFF_MAX)
+    timeout + BACKOFF.nth(attempt.abs_diff(BACKOFF_AFTER_ATTEMPT) - 1)
 }

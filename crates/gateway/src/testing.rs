@@ -15,7 +15,7 @@ use everspan_proto::testservice::{
     test_service_server::{TestService, TestServiceServer},
 };
 use everspan_rpcs::CallerIdentity;
-use everspan_types::{Error, Time};
+use everspan_types::{Backoff, Error, Time};
 use tokio::sync::{Notify, watch};
 use tonic::{Request, Response, Status, codec::CompressionEncoding, metadata::MetadataMap};
 
@@ -23,7 +23,7 @@ use crate::{Frontend, call_tracking, errors, grpc::CallContext};
 
 /// Shortest and longest delay between two checks whether time can be skipped. The delay doubles after each check.
 /// So a workflow's step waits little, and a long activity costs nothing.
-const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(16));
+const POLL_INTERVALS: Backoff = Backoff::from_millis(1, 16);
 /// Longest wait for a call that unlocks time. A lock may also end when its client disconnects.
 const LOCKED_MAX: Duration = Duration::from_millis(500);
 /// Longest sleep of a timer. A longer sleep checks the time in between.
@@ -93,21 +93,21 @@ impl TimeSkippingService {
 
     /// Skips time whenever possible, for as long as the server lives.
     async fn skip(self) {
-        let mut pause = POLL_INTERVALS.0;
+        let mut pause = POLL_INTERVALS.first;
         loop {
             let is_handing_out = self.frontend.brokers().are_handing_out().await;
             match self.frontend.shards().skip_time(is_handing_out).await {
                 SkipDecision::Skip(to) => {
                     tracing::debug!(?to, "time was skipped");
                     self.skipped.send_replace(());
-                    pause = POLL_INTERVALS.0;
+                    pause = POLL_INTERVALS.first;
                 }
                 SkipDecision::Locked => {
                     let _ = tokio::time::timeout(LOCKED_MAX, self.unlocked.notified()).await;
-                    pause = POLL_INTERVALS.0;
+                    pause = POLL_INTERVALS.first;
                     continue;
                 }
-                SkipDecision::Stays => pause = (pause * 2).min(POLL_INTERVALS.1),
+                SkipDecision::Stays => pause = POLL_INTERVALS.after(pause),
             }
             tokio::time::sleep(pause).await;
         }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use everspan_base::Backoff;
 use everspan_outbound::{Error as SendError, ServiceClient};
 use http::{
     HeaderValue, Request, Response, StatusCode,
@@ -27,16 +28,14 @@ const AGENT: HeaderValue = HeaderValue::from_static("everspan");
 
 /// Time after which a store that is busy gets no further attempt.
 const BUSY_MAX: Duration = Duration::from_secs(5);
-/// First pause after a 503. Each doubles, up to [`PAUSE_MAX`].
-const PAUSE: Duration = Duration::from_millis(100);
-/// Also the first pause after a 429: R2 and Google allow one write a second for each name.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Pauses after a 503. A 429 gets the longest at once: R2 and Google allow one write a second for each name.
+const PAUSES: Backoff = Backoff::from_millis(100, 1_000);
 
 /// The pause before the next attempt, if the store says that it is busy.
 fn busy_pause(response: &Response<Bytes>, previous: Duration) -> Option<Duration> {
     let own = match response.status() {
-        StatusCode::TOO_MANY_REQUESTS => PAUSE_MAX,
-        StatusCode::SERVICE_UNAVAILABLE => (previous * 2).clamp(PAUSE, PAUSE_MAX),
+        StatusCode::TOO_MANY_REQUESTS => PAUSES.max,
+        StatusCode::SERVICE_UNAVAILABLE => PAUSES.after(previous),
         _ => return None,
     };
     let asked = response.headers().get(RETRY_AFTER).and_then(|v| v.to_str().ok()?.parse().ok());

@@ -9,7 +9,7 @@ use std::{
 use everspan_meta::{MetaHandle, Snapshot};
 use everspan_peers::Peers;
 use everspan_shard::{ReplicaStatus, Routes, Shards};
-use everspan_types::{Error, ShardId};
+use everspan_types::{Backoff, Error, ShardId};
 use tracing::{info, warn};
 
 use crate::{
@@ -110,9 +110,8 @@ impl Placement {
     /// The delay until the next round.
     fn pause(&self, quiet_rounds: u32) -> Duration {
         // The driver has to notice an unreachable node in time.
-        let longest = ROUND_INTERVAL_MAX.min(self.replace_after / 4).max(ROUND_INTERVAL_MIN);
-        let rare = quiet_rounds.saturating_sub(QUIET_ROUNDS).min(8);
-        (ROUND_INTERVAL_MIN * 2_u32.pow(rare)).min(longest)
+        let max = ROUND_INTERVAL_MAX.min(self.replace_after / 4).max(ROUND_INTERVAL_MIN);
+        Backoff { first: ROUND_INTERVAL_MIN, max }.nth(quiet_rounds.saturating_sub(QUIET_ROUNDS))
     }
 
     /// Applies the meta group's current placement to this node. True if nothing is left to do.

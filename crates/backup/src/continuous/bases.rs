@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everspan_backup_format::{CopiedBase, Progress};
 use everspan_shard::LogSurvey;
-use everspan_types::{Error, Result, ShardId};
+use everspan_types::{Backoff, Error, Result, ShardId};
 use tokio::{
     task::{AbortHandle, JoinSet},
     time::Instant,
@@ -19,9 +19,8 @@ use super::{
     uploads,
 };
 
-/// Delay after a shard's first failed copy. It doubles with each further one.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
-const RETRY_DOUBLINGS_MAX: u32 = 6;
+/// Delays after a shard's failed copies.
+const RETRY_DELAYS: Backoff = Backoff::from_millis(500, 32_000);
 /// Questions in a row without an answer, after which another node copies.
 const SILENCES_MAX: u32 = 3;
 /// Time with answers after which earlier silences do not count.
@@ -149,7 +148,7 @@ impl BaseCopies {
         if self.failures.is_empty() {
             warn!(%shard, node, %error, "copying a base for the backup failed; trying again");
         }
-        let retry_at = Instant::now() + RETRY_DELAY * (1 << count.min(RETRY_DOUBLINGS_MAX));
+        let retry_at = Instant::now() + RETRY_DELAYS.nth(count);
         self.failures.insert(shard, CopyFailures { count: count + 1, node, retry_at });
         context.view.lock().base_error =
             Some(format!("the base of shard {shard} on node {node}: {error}"));
@@ -166,6 +165,6 @@ async fn copy(context: Arc<Context>, node: u64, order: UploadOrder) -> EndedCopy
         if answer.is_ok() || silences == SILENCES_MAX {
             return (order.name().to_owned(), answer.and_then(|result| result));
         }
-        tokio::time::sleep(RETRY_DELAY).await;
+        tokio::time::sleep(RETRY_DELAYS.first).await;
     }
 }

@@ -7,7 +7,7 @@ use everspan_backup_format::{BaseOrder, LogPosition, Segment, SegmentPart, Shipp
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_shard::{RangeError, is_local_row};
 use everspan_storage::Batch;
-use everspan_types::{Error, Result};
+use everspan_types::{Backoff, Error, Result};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -32,7 +32,7 @@ const OBJECT_BYTES_MIN: usize = 256 << 10;
 const BYTES_PER_SECOND: f64 = 64e6;
 /// Attempts to store one part of a base. The delay between them doubles.
 const PART_TRIES: u32 = 6;
-const PART_DELAY: Duration = Duration::from_millis(250);
+const PART_DELAYS: Backoff = Backoff::from_millis(250, 4_000);
 /// How long a replica may take to reach an entry that its leader has committed.
 const LAG_MAX: Duration = Duration::from_secs(2);
 const LAG_DELAY: Duration = Duration::from_millis(20);
@@ -205,7 +205,7 @@ async fn put_part(store: &ObjectStore, name: &str, part: Batch) -> Result<()> {
     loop {
         match Context::put(store, ObjectKind::Base, name, body.clone()).await {
             Err(StoreError::Unavailable(_)) if tries < PART_TRIES => {
-                sleep(PART_DELAY * (1 << (tries - 1))).await;
+                sleep(PART_DELAYS.nth(tries - 1)).await;
                 tries += 1;
             }
             written => return written.map_err(unavailable),

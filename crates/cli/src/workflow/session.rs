@@ -12,6 +12,7 @@ use everspan_proto::{
     workflow::WorkflowExecutionInfo,
     workflowservice as api,
 };
+use everspan_types::Backoff;
 use prost::{Message, Name};
 use tokio::{
     sync::OnceCell,
@@ -38,9 +39,8 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(30);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// The same for a connection that breaks before any reply. That is mostly a wrong port, or missing TLS.
 const FIRST_CONTACT_RETRY_MAX: Duration = Duration::from_secs(1);
-/// First pause between two attempts. It doubles up to [`PAUSE_MAX`].
-const PAUSE: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Pauses between two attempts.
+const PAUSES: Backoff = Backoff::from_millis(100, 2_000);
 /// Prefix of variables that are gRPC headers.
 const HEADER_VARIABLE: &str = "TEMPORAL_GRPC_META_";
 
@@ -251,7 +251,7 @@ impl CallBackoff {
         {
             return Err(if has_reply { without_tls_advice(error) } else { error });
         }
-        self.pause = (self.pause * 2).clamp(PAUSE, PAUSE_MAX);
+        self.pause = PAUSES.after(self.pause);
         sleep(self.pause).await;
         Ok(())
     }

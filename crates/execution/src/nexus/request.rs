@@ -10,7 +10,7 @@ use everspan_proto::{
         history_event::Attributes,
     },
 };
-use everspan_types::{Error, NamespaceId, Poller, Result, Time};
+use everspan_types::{Backoff, Error, NamespaceId, Poller, Result, Time};
 
 use super::{
     REQUEST_MAX,
@@ -48,8 +48,7 @@ pub struct NexusTask {
 
 /// `first`, doubled with each finished attempt.
 pub(super) fn doubled(first: Duration, attempts: i32) -> Duration {
-    let times = 1_u32.checked_shl(attempts.max(0).unsigned_abs()).unwrap_or(u32::MAX);
-    first.saturating_mul(times).min(RETRY_MAX)
+    Backoff { first, max: RETRY_MAX }.nth(attempts.max(0).unsigned_abs())
 }
 
 impl Turn<'_> {

@@ -21,7 +21,7 @@ use std::{
 
 use everspan_clock::now;
 use everspan_execution::nexus::BlockReason;
-use everspan_types::{NamespaceId, Time};
+use everspan_types::{Backoff, NamespaceId, Time};
 use tracing::info;
 
 use crate::metrics;
@@ -34,10 +34,8 @@ const REQUESTS_OF_TARGET_MAX: usize = 100;
 const PROBES_MAX: usize = REQUESTS_MAX / 4;
 /// Unanswered requests in a row that open a breaker.
 const FAILURES_MAX: u32 = 5;
-/// Time from the opening of a breaker to the first probe. It doubles after each failed probe.
-const REST_MIN: Duration = Duration::from_secs(10);
-/// Longest time between probes; the Temporal server's default.
-const REST_MAX: Duration = Duration::from_secs(60);
+/// Time before each probe of an open breaker. The longest is the Temporal server's default.
+const RESTS: Backoff = Backoff::from_millis(10_000, 60_000);
 /// Shortest delay of a request when all places are taken.
 const WAIT_MIN: Duration = Duration::from_millis(100);
 /// Delay of a request while a probe is in progress.
@@ -190,7 +188,7 @@ impl Targets {
             (RequestOutcome::Unanswered, Breaker::Closed { failures }) => {
                 *failures += 1;
                 if *failures >= FAILURES_MAX {
-                    let (until, rest) = (now + REST_MIN, REST_MIN);
+                    let (until, rest) = (now + RESTS.first, RESTS.first);
                     state.breaker = Breaker::Open { until, rest, is_probed: false };
                     is_open = Some(true);
                 }
@@ -198,7 +196,7 @@ impl Targets {
             (_, Breaker::Open { until, rest, is_probed }) if begun.is_probe => {
                 *is_probed = false;
                 if outcome == RequestOutcome::Unanswered {
-                    *rest = (*rest * 2).min(REST_MAX);
+                    *rest = RESTS.after(*rest);
                     *until = now + *rest;
                 }
             }
@@ -329,7 +327,7 @@ mod tests {
             assert!(targets.begin(now, &gone).is_err(), "one is enough");
             assert_eq!(targets.end(now, &gone, probe, RequestOutcome::Unanswered), None);
         }
-        now = now + REST_MAX;
+        now = now + RESTS.max;
         // If a probe is not sent, the next request becomes the probe.
         let probe = targets.begin(now, &gone).unwrap();
         assert_eq!(targets.end(now, &gone, probe, RequestOutcome::Unsent), None);
@@ -407,7 +405,7 @@ mod tests {
             fail_until_open(&mut targets, &address.to_string());
         }
         assert_eq!(targets.states.len(), 10_000);
-        let later = T0 + REST_MAX;
+        let later = T0 + RESTS.max;
         let probes = (0..10_000).filter(|address| targets.begin(later, &to(address)).is_ok());
         assert_eq!(probes.count(), PROBES_MAX);
         assert!(targets.begin(later, &to("healthy")).is_ok());

@@ -4,7 +4,7 @@
 use std::{ops::Add, time::Duration};
 
 use everspan_peers::{Nodes, SearchLimit};
-use everspan_types::{Error, Result, ShardId};
+use everspan_types::{Backoff, Error, Result, ShardId};
 
 use crate::{call::attempt::is_unknown_outcome, routes::Routes};
 
@@ -14,7 +14,7 @@ pub const SEARCH_MAX: Duration = Duration::from_secs(8);
 /// and repeats it later.
 pub const BACKLOG_SEARCH_MAX: Duration = Duration::from_secs(1);
 /// Shortest and longest delay before a retry.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(100));
+const PAUSES: Backoff = Backoff::from_millis(5, 100);
 
 /// What to do after an answer.
 #[derive(Debug, PartialEq)]
@@ -42,7 +42,7 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> LeaderSearch<T> {
     /// unknown result is retried only if `repeats` marks it as idempotent.
     pub fn new(now: T, leaderless_max: Duration, until: T, repeats: bool) -> Self {
         let search_limit = SearchLimit::new(now, leaderless_max);
-        Self { search_limit, until, repeats, pause: PAUSES.0, target: None, known: 0 }
+        Self { search_limit, until, repeats, pause: PAUSES.first, target: None, known: 0 }
     }
 
     /// The node that currently has the request.
@@ -86,7 +86,7 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> LeaderSearch<T> {
             ))));
         }
         let pause = self.pause;
-        self.pause = (pause * 2).min(PAUSES.1);
+        self.pause = PAUSES.after(pause);
         let end = self.search_limit.refused(now);
         if now + pause < end.min(self.until) {
             return SearchStep::Retry(pause);
@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(search.next_node(at(0), &routes, SHARD), Some(2));
         // The leader had the request for 20 s, then hands over.
         let next = search.handle_reply(at(20_000), &routes, SHARD, moved(0));
-        assert_eq!(next, SearchStep::Retry(PAUSES.0));
+        assert_eq!(next, SearchStep::Retry(PAUSES.first));
         assert_eq!(routes.leader(SHARD), 0);
         // The next leader takes the request and fails.
         routes.learn(SHARD, 3);
@@ -231,7 +231,7 @@ mod tests {
     fn a_shard_without_a_leader_is_given_up_after_a_while() {
         let late = |since: Time, ended: Time| {
             let took = ended.since(since);
-            took <= SEARCH_MAX && took + PAUSES.1 >= SEARCH_MAX
+            took <= SEARCH_MAX && took + PAUSES.max >= SEARCH_MAX
         };
         let mut search = LeaderSearch::new(at(0), SEARCH_MAX, at(60_000), true);
         let ended = gives_up(&mut search, at(0));
