@@ -13,8 +13,7 @@ mod scan;
 mod source;
 
 use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError, Weak, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -22,7 +21,7 @@ use everspan_archive_format::{Root, history_place};
 use everspan_memory::Holder;
 use everspan_meta::{ArchiveChange, MetaHandle, Namespace};
 use everspan_proto::enums::{ResourceExhaustedCause, ResourceExhaustedScope};
-use everspan_types::{Error, NamespaceId, Result, RunId};
+use everspan_types::{Error, NamespaceId, PerNamespace, Result, RunId};
 use futures::{FutureExt, future::BoxFuture};
 use tokio::{sync::Semaphore, time::timeout};
 
@@ -55,7 +54,7 @@ struct ReaderState {
     meta: MetaHandle,
     stores: ArchiveStores,
     node: Arc<NodeResources>,
-    shares: Mutex<HashMap<NamespaceId, Weak<NamespaceShare>>>,
+    shares: PerNamespace<NamespaceShare>,
 }
 
 /// What bounds the reads of one namespace.
@@ -77,7 +76,8 @@ impl ArchiveReader {
     /// A reader of the archives that the meta group names, in these stores.
     #[must_use]
     pub fn new(meta: MetaHandle, stores: ArchiveStores) -> Self {
-        Self(Arc::new(ReaderState { meta, stores, node: Arc::default(), shares: Mutex::default() }))
+        let shares = PerNamespace::new(NamespaceShare::default);
+        Self(Arc::new(ReaderState { meta, stores, node: Arc::default(), shares }))
     }
 
     /// True if the settings allow any store for archives.
@@ -100,13 +100,7 @@ impl ArchiveReader {
         let snapshot = self.0.meta.snapshot();
         let Some(archive) = snapshot.archives.get(&namespace.id) else { return Ok(None) };
         let folders = self.0.stores.folders(archive).map_err(unavailable)?;
-        let mut shares = self.0.shares.lock().unwrap_or_else(PoisonError::into_inner);
-        let share = shares.get(&namespace.id).and_then(Weak::upgrade).unwrap_or_else(|| {
-            shares.retain(|_, share| share.strong_count() > 0);
-            let share = Arc::default();
-            shares.insert(namespace.id, Arc::downgrade(&share));
-            share
-        });
+        let share = self.0.shares.of(namespace.id);
         let (holder, node) = (share.holder.clone(), self.0.node.clone());
         let (is_begun, promised_root) = (archive.is_begun, archive.promised_root);
         let source =

@@ -10,16 +10,15 @@
 pub(crate) mod connection;
 
 use std::{
-    collections::HashMap,
     pin::pin,
-    sync::{Arc, LazyLock, Mutex, PoisonError, Weak},
+    sync::{Arc, LazyLock, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use everspan_memory::{Claim, Fill, Holder, Pool, Reservation, Urgency, budget};
 use everspan_types::{
-    NamespaceId, Result,
+    NamespaceId, PerNamespace, Result,
     rpc::{Needs, Rpc, RpcClass},
 };
 use prost::Message;
@@ -269,13 +268,6 @@ impl AsRef<[u8]> for CountedBytes {
 
 /// What a namespace holds.
 pub(crate) fn holder_of(namespace: NamespaceId) -> Arc<Holder> {
-    static HOLDERS: LazyLock<Mutex<HashMap<NamespaceId, Weak<Holder>>>> =
-        LazyLock::new(Mutex::default);
-    let mut holders = HOLDERS.lock().unwrap_or_else(PoisonError::into_inner);
-    holders.get(&namespace).and_then(Weak::upgrade).unwrap_or_else(|| {
-        holders.retain(|_, holder| holder.strong_count() > 0);
-        let holder = Arc::default();
-        holders.insert(namespace, Arc::downgrade(&holder));
-        holder
-    })
+    static HOLDERS: PerNamespace<Holder> = PerNamespace::new(Holder::default);
+    HOLDERS.of(namespace)
 }

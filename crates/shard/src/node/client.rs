@@ -27,8 +27,12 @@ use crate::{
     backup::survey::HoldPace,
     call::{Reply, Request, attempt::CallAttempt},
     node::{
-        checkpoints::Checkpoints, lists::SearchTurns, members::LeavingReplicas,
-        opening::ReplicaServices, started_tasks::StartedTasks, turns::call_in_turn,
+        checkpoints::Checkpoints,
+        lists::{SearchTurns, search_turns},
+        members::LeavingReplicas,
+        opening::ReplicaServices,
+        started_tasks::StartedTasks,
+        turns::call_in_turn,
         wire::ShardQuestion,
     },
     replica::message::{Answer, FromAnswer, Input, ShardRequest},
@@ -140,7 +144,7 @@ impl Shards {
             meters: Mutex::default(),
             backups: Arc::default(),
             hold_pace: Mutex::default(),
-            search_turns: SearchTurns::default(),
+            search_turns: search_turns(),
         };
         Self { inner: Arc::new(inner) }
     }

@@ -5,18 +5,15 @@
 //! A shard stops searching after a short time, and returns its matches so far. But clients treat an empty page
 //! as the end of the list. So this node requests more until it has a record or reaches the end.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use everspan_types::{Error, NamespaceId, Result, ShardId, Slots, wire::MERGED_LISTS};
+use everspan_types::{
+    Error, NamespaceId, PerNamespace, Result, ShardId, Slots, wire::MERGED_LISTS,
+};
 use everspan_visibility::{
     self as visibility, Counts, Cursor, ListMerge, ListPage, Query, SourceRequest,
 };
 use futures::future::try_join_all;
-use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::{sync::Semaphore, time::Instant};
 
@@ -34,21 +31,12 @@ const COUNT_MAX: Duration = Duration::from_secs(3_600);
 /// Long searches of a namespace that may run concurrently through one node.
 const SEARCHES_MAX: usize = 2;
 
+pub(crate) type SearchTurns = PerNamespace<Semaphore>;
+
 /// Lets the long searches of each namespace take turns. Clients may begin many before the first one ends, and
 /// each running search slows the others.
-#[derive(Debug, Default)]
-pub(crate) struct SearchTurns(Mutex<HashMap<NamespaceId, Weak<Semaphore>>>);
-
-impl SearchTurns {
-    fn of(&self, namespace: NamespaceId) -> Arc<Semaphore> {
-        let mut all = self.0.lock();
-        all.retain(|_, turns| turns.strong_count() > 0);
-        all.get(&namespace).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let turns = Arc::new(Semaphore::new(SEARCHES_MAX));
-            all.insert(namespace, Arc::downgrade(&turns));
-            turns
-        })
-    }
+pub(crate) fn search_turns() -> SearchTurns {
+    PerNamespace::new(|| Semaphore::new(SEARCHES_MAX))
 }
 
 /// Where a part of a page comes from.

@@ -1,12 +1,7 @@
 //! Limits how many pages of tables a node reads at a time, and how many it holds for slow clients.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
-};
-
 use everspan_memory::{Claim, Pool, budget};
-use everspan_types::{Error, NamespaceId, Result};
+use everspan_types::{Error, NamespaceId, PerNamespace, Result};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::{memory::holder_of, unsent::UnsentPage};
@@ -17,60 +12,37 @@ const NAMESPACE_READS_MAX: usize = 2;
 /// Pages of a namespace that wait for a turn, are being read, or wait for their clients.
 const NAMESPACE_PAGES_MAX: usize = 32;
 
-#[derive(Debug)]
-struct NamespaceTurns {
-    reads: Arc<Semaphore>,
-    pages: Arc<Semaphore>,
-}
-
 /// The turns of a node.
 #[derive(Debug)]
 pub(crate) struct TableTurns {
     reads: Semaphore,
-    namespaces: Mutex<HashMap<NamespaceId, Weak<NamespaceTurns>>>,
+    namespace_reads: PerNamespace<Semaphore>,
+    namespace_pages: PerNamespace<Semaphore>,
 }
 
 impl Default for TableTurns {
     fn default() -> Self {
-        Self { reads: Semaphore::new(NODE_READS_MAX), namespaces: Mutex::default() }
+        Self {
+            reads: Semaphore::new(NODE_READS_MAX),
+            namespace_reads: PerNamespace::new(|| Semaphore::new(NAMESPACE_READS_MAX)),
+            namespace_pages: PerNamespace::new(|| Semaphore::new(NAMESPACE_PAGES_MAX)),
+        }
     }
-}
-
-/// A place among the pages of a namespace.
-#[derive(Debug)]
-struct PagePermit {
-    _permit: OwnedSemaphorePermit,
-    _turns: Arc<NamespaceTurns>,
 }
 
 /// The right to read one page.
 pub(super) struct TableTurn<'t> {
     namespace: NamespaceId,
-    page: PagePermit,
+    page: OwnedSemaphorePermit,
     _reads: (OwnedSemaphorePermit, SemaphorePermit<'t>),
 }
 
 impl TableTurns {
-    fn of(&self, namespace: NamespaceId) -> Arc<NamespaceTurns> {
-        let mut all = self.namespaces.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, turns| turns.strong_count() > 0);
-        all.get(&namespace).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let turns = Arc::new(NamespaceTurns {
-                reads: Arc::new(Semaphore::new(NAMESPACE_READS_MAX)),
-                pages: Arc::new(Semaphore::new(NAMESPACE_PAGES_MAX)),
-            });
-            all.insert(namespace, Arc::downgrade(&turns));
-            turns
-        })
-    }
-
     pub(super) async fn take(&self, namespace: NamespaceId) -> Result<TableTurn<'_>> {
         let busy = || Error::unavailable("too many clients read the tables of this namespace");
-        let turns = self.of(namespace);
-        let _permit = turns.pages.clone().try_acquire_owned().map_err(|_| busy())?;
-        let own = turns.reads.clone().acquire_owned().await.map_err(|_| busy())?;
+        let page = self.namespace_pages.of(namespace).try_acquire_owned().map_err(|_| busy())?;
+        let own = self.namespace_reads.of(namespace).acquire_owned().await.map_err(|_| busy())?;
         let shared = self.reads.acquire().await.map_err(|_| busy())?;
-        let page = PagePermit { _permit, _turns: turns };
         Ok(TableTurn { namespace, page, _reads: (own, shared) })
     }
 }
