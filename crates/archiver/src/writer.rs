@@ -14,13 +14,13 @@ use std::{
     time::Duration,
 };
 
-use everspan_meta::MetaHandle;
+use everspan_meta::{LeaderRounds, MetaHandle};
 use everspan_shard::{ArchiveBacklog, Shards};
 use everspan_types::{NamespaceId, ShardId};
 use tokio::{
     runtime::Handle,
     task::{AbortHandle, JoinSet},
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep_until},
 };
 
 use self::{
@@ -103,15 +103,12 @@ impl ArchiveWriter {
 }
 
 async fn run(cx: Arc<WriterContext>) {
+    let mut rounds = LeaderRounds::new(&cx.meta, CHECK_INTERVAL.min(cx.interval))
+        .only_if(|snapshot| !snapshot.archives.is_empty());
     loop {
-        let changed = cx.meta.changed();
-        if cx.meta.snapshot().archives.is_empty() {
-            changed.await;
-        } else if cx.meta.leads_primary() {
-            Leadership::default().run(&cx).await;
-        } else {
-            sleep(CHECK_INTERVAL.min(cx.interval)).await;
-        }
+        rounds.skip_pause();
+        rounds.wait().await;
+        Leadership::default().run(&cx).await;
     }
 }
 

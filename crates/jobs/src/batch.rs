@@ -22,7 +22,7 @@ use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_clock::now;
-use everspan_meta::{BatchCursor, BatchJob, BatchName, BatchOrder, MetaHandle};
+use everspan_meta::{BatchCursor, BatchJob, BatchName, BatchOrder, LeaderRounds, MetaHandle};
 use everspan_rpcs::Rpcs;
 use everspan_shard::Shards;
 use everspan_types::{Error, Limits};
@@ -65,33 +65,33 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         let mut running: JoinSet<BatchName> = JoinSet::new();
         let mut names: BTreeSet<BatchName> = BTreeSet::new();
         let meta = &self.meta;
+        let mut rounds = LeaderRounds::new(meta, POLL_INTERVAL).on_changes();
+        rounds.skip_pause();
         loop {
-            let changed = meta.changed();
-            if meta.leads_primary() {
-                let snapshot = meta.snapshot().clone();
-                for (name, job) in &snapshot.batches {
-                    // Jobs of deleted namespaces would end at once, then start again.
-                    let is_wanted = job.is_running()
-                        && matches!(self.state_of(name, &job.order), JobState::Wanted);
-                    if is_wanted && names.insert(name.clone()) {
-                        running.spawn(self.clone().run_job(name.clone(), job.clone()));
-                    }
-                }
-                if !snapshot.old_batches(now()).is_empty()
-                    && let Err(error) = meta.forget_batches(now()).await
-                {
-                    info!(%error, "old batch operations cannot be deleted now");
-                }
-            }
             tokio::select! {
                 Some(ended) = running.join_next() => {
                     // A task only fails when the process ends.
                     if let Ok(name) = ended {
                         names.remove(&name);
                     }
+                    rounds.skip_pause();
+                    continue;
                 }
-                () = changed => {}
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = rounds.wait() => {}
+            }
+            let snapshot = meta.snapshot().clone();
+            for (name, job) in &snapshot.batches {
+                // Jobs of deleted namespaces would end at once, then start again.
+                let is_wanted =
+                    job.is_running() && matches!(self.state_of(name, &job.order), JobState::Wanted);
+                if is_wanted && names.insert(name.clone()) {
+                    running.spawn(self.clone().run_job(name.clone(), job.clone()));
+                }
+            }
+            if !snapshot.old_batches(now()).is_empty()
+                && let Err(error) = meta.forget_batches(now()).await
+            {
+                info!(%error, "old batch operations cannot be deleted now");
             }
         }
     }

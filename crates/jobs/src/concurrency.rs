@@ -3,14 +3,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use everspan_meta::MetaHandle;
+use everspan_meta::{LeaderRounds, MetaHandle};
 use everspan_shard::Shards;
 use everspan_types::{
     NamespaceId, Result,
     concurrency::{ConcurrencyLimits, ConcurrencyState},
 };
 use futures::future::join_all;
-use tokio::time::sleep;
 use tracing::{debug, info};
 
 /// The first interval between two questions to the shards. It doubles while no limit changes.
@@ -38,26 +37,19 @@ fn revisions(meta: &MetaHandle) -> BTreeMap<NamespaceId, u64> {
 
 /// Activates new limits while this node leads the meta group. Never returns.
 pub(crate) async fn activate_limits(meta: MetaHandle, shards: Shards) {
-    let mut interval = INTERVAL_MIN;
+    let mut rounds = LeaderRounds::new(&meta, INTERVAL_MIN)
+        .slowing_to(INTERVAL_MAX)
+        .on_changes()
+        .only_if(|now| now.concurrency.values().any(|limits| counting(limits).next().is_some()));
+    rounds.skip_pause();
     loop {
-        let changed = meta.changed();
+        rounds.wait().await;
         let mut all: Vec<_> = meta.snapshot().concurrency.values().cloned().collect();
         all.retain(|limits| counting(limits).next().is_some());
-        if all.is_empty() {
-            interval = INTERVAL_MIN;
-            changed.await;
-            continue;
+        let activations = all.iter().map(|limits| activate_counted(&meta, &shards, limits));
+        for error in join_all(activations).await.into_iter().filter_map(Result::err) {
+            debug!(%error, "a new concurrency limit cannot be activated now");
         }
-        if meta.leads_primary() {
-            let rounds = all.iter().map(|limits| activate_counted(&meta, &shards, limits));
-            for error in join_all(rounds).await.into_iter().filter_map(Result::err) {
-                debug!(%error, "a new concurrency limit cannot be activated now");
-            }
-        }
-        interval = tokio::select! {
-            () = changed => INTERVAL_MIN,
-            () = sleep(interval) => (interval * 2).min(INTERVAL_MAX),
-        };
     }
 }
 

@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 use everspan_clock::now;
-use everspan_meta::{DeploymentName, DeploymentOrder, MetaHandle};
+use everspan_meta::{DeploymentName, DeploymentOrder, LeaderRounds, MetaHandle};
 use everspan_proto::workflowservice::CountWorkflowExecutionsRequest;
 use everspan_rpcs::{Rpcs, Sender};
 use everspan_types::Version;
-use tokio::time::sleep;
 use tonic::Status;
 use tracing::{debug, info};
 
@@ -33,11 +32,9 @@ fn quoted(text: &str) -> String {
 impl<R: Rpcs> Drainage<R> {
     /// Runs the checks for as long as the server lives, while this node leads the meta group.
     pub(crate) async fn run(self) {
+        let mut rounds = LeaderRounds::new(&self.meta, self.interval);
         loop {
-            sleep(self.interval).await;
-            if !self.meta.leads_primary() {
-                continue;
-            }
+            rounds.wait().await;
             let snapshot = self.meta.snapshot().clone();
             for (name, deployment) in &snapshot.deployments {
                 let namespace = snapshot.by_id.get(&name.namespace);

@@ -9,7 +9,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everspan_clock::now;
-use everspan_meta::{MetaHandle, Namespace, NamespaceLifecycle};
+use everspan_meta::{LeaderRounds, MetaHandle, Namespace, NamespaceLifecycle};
 use everspan_proto::{common::WorkflowExecution, workflowservice as api};
 use everspan_shard::{
     Shards,
@@ -48,17 +48,9 @@ impl NamespaceCleaner {
         let mut rechecked_at = Instant::now();
         // Empty namespaces whose delete delay has not ended yet.
         let mut empty: BTreeMap<NamespaceId, Instant> = BTreeMap::new();
-        let mut changed = self.meta.changed();
+        let mut rounds = LeaderRounds::new(&self.meta, POLL_INTERVAL).on_changes();
         loop {
-            tokio::select! {
-                () = changed => {}
-                () = sleep(POLL_INTERVAL) => {}
-            }
-            // Subscribe before reading, so that no change is missed.
-            changed = self.meta.changed();
-            if !self.meta.leads_primary() {
-                continue;
-            }
+            rounds.wait().await;
             let all = self.meta.snapshot().by_id.clone();
             empty.retain(|_, since| since.elapsed() < RECHECK_INTERVAL);
             for namespace in all.values().filter(|n| n.state == NamespaceLifecycle::Deleted) {

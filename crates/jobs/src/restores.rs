@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use everspan_clock::now;
-use everspan_meta::{MetaHandle, NamespaceRestore};
+use everspan_meta::{LeaderRounds, MetaHandle, NamespaceRestore, Snapshot};
 use everspan_shard::{RESUME_INTERVAL, Shards};
 use everspan_types::{NamespaceId, Result};
 use everspan_visibility::{Query, count_response};
@@ -26,16 +26,13 @@ pub(crate) struct RestoreRunner {
 impl RestoreRunner {
     /// Runs while the server lives. Works only while this node leads the meta group.
     pub(crate) async fn run(self) {
+        let mut rounds = LeaderRounds::new(&self.meta, POLL_INTERVAL)
+            .on_changes()
+            .only_if(|snapshot| !Self::running(snapshot).is_empty());
         loop {
-            let changed = self.meta.changed();
-            let running = self.running();
-            if running.is_empty() {
-                tokio::select! {
-                    () = changed => {}
-                    () = sleep(POLL_INTERVAL) => {}
-                }
-                continue;
-            }
+            rounds.skip_pause();
+            rounds.wait().await;
+            let running = Self::running(&self.meta.snapshot());
             sleep(RESUME_INTERVAL).await;
             for (namespace, restore) in running {
                 if let Err(error) = self.complete(namespace, restore).await {
@@ -45,11 +42,7 @@ impl RestoreRunner {
         }
     }
 
-    fn running(&self) -> Vec<(NamespaceId, NamespaceRestore)> {
-        if !self.meta.leads_primary() {
-            return Vec::new();
-        }
-        let snapshot = self.meta.snapshot();
+    fn running(snapshot: &Snapshot) -> Vec<(NamespaceId, NamespaceRestore)> {
         let all =
             snapshot.soft_deletions.iter().filter_map(|(id, known)| Some((*id, known.restore?)));
         all.filter(|(_, restore)| restore.close_time.is_none()).collect()
