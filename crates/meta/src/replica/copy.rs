@@ -41,10 +41,7 @@ impl<C> Replica<C> {
     /// Replaces damaged rows with those of another replica.
     pub(super) fn copy_over_damage(&mut self, row: &str) {
         if !mem::replace(&mut self.is_damaged, true) {
-            error!(
-                row,
-                "a row of the meta group is damaged; see \"Rows that are damaged\" in operations.md"
-            );
+            error!(row, "a row of the meta group is damaged; see docs/operations/repair.md");
             self.log(LogAction::SetDamaged(true));
         }
         if self.copy.is_none() {

@@ -21,7 +21,7 @@ impl<D: Driver> Replica<D> {
     /// Does the next step of the repair, if rows are damaged.
     pub(super) fn see_to_damage(&mut self, at: &ReplicaContext<'_, D>) {
         if let Some(row) = self.shard.table.take_damage() {
-            error!(shard = %self.shard.id, row, "a row is damaged; see \"Rows that are damaged\" in operations.md");
+            error!(shard = %self.shard.id, row, "a row is damaged; see docs/operations/repair.md");
             metrics::met_damage();
             if !mem::replace(&mut self.is_damaged, true) {
                 self.log(LogAction::SetDamaged(true));
