@@ -346,7 +346,7 @@ pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
                 let serving = pin!(serve(connection));
                 tokio::select! {
                     biased;
-                    () = info.intake.in_turns(serving) => {}
+                    () = info.intake.in_rounds(serving) => {}
                     () = info.memory.stalled() => debug!("a client that stalls held memory that others wait for"),
                 }
             }

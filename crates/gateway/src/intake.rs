@@ -15,40 +15,40 @@ use std::{
 
 use futures::task::AtomicWaker;
 
-/// Bytes that the server reads in one turn.
-const TURN: usize = 64 << 10;
+/// Bytes that the server reads in one round.
+const ROUND_BYTES: usize = 64 << 10;
 
 /// What a connection has read, and which of its calls have yet to begin.
 #[derive(Debug, Default)]
 pub(crate) struct Intake {
-    /// Bytes read in this turn.
+    /// Bytes read in this round.
     read: AtomicUsize,
     /// Number of [`AcceptedCall`]s.
     accepted: AtomicUsize,
-    /// The connection's task, while it waits for its next turn.
+    /// The connection's task, while it waits for its next round.
     reader: AtomicWaker,
 }
 
 impl Intake {
-    /// Serves the connection. A turn can begin only between two polls, when the library has accepted all calls that
+    /// Serves the connection. A round can begin only between two polls, when the library has accepted all calls that
     /// it read.
-    pub(crate) async fn in_turns(&self, mut serving: Pin<&mut impl Future<Output = ()>>) {
-        let turn = |cx: &mut Context<'_>| {
-            self.try_next_turn();
+    pub(crate) async fn in_rounds(&self, mut serving: Pin<&mut impl Future<Output = ()>>) {
+        let round = |cx: &mut Context<'_>| {
+            self.try_next_round();
             serving.as_mut().poll(cx)
         };
-        poll_fn(turn).await;
+        poll_fn(round).await;
     }
 
-    fn try_next_turn(&self) {
+    fn try_next_round(&self) {
         if self.accepted.load(Ordering::SeqCst) == 0 {
             self.read.store(0, Ordering::Relaxed);
         }
     }
 
-    /// False if this turn is over. The task is then woken for the next one.
+    /// False if this round is over. The task is then woken for the next one.
     pub(crate) fn may_read(&self, cx: &Context<'_>) -> bool {
-        if self.read.load(Ordering::Relaxed) < TURN {
+        if self.read.load(Ordering::Relaxed) < ROUND_BYTES {
             return true;
         }
         self.reader.register(cx.waker());
@@ -68,7 +68,7 @@ impl Intake {
     }
 }
 
-/// A call whose task has not run yet. It delays the next turn until it is dropped.
+/// A call whose task has not run yet. It delays the next round until it is dropped.
 pub(crate) struct AcceptedCall(Arc<Intake>);
 
 impl AcceptedCall {
@@ -92,34 +92,34 @@ mod tests {
     use crate::write_buffer::tests::WakeCounter;
 
     #[test]
-    fn the_next_turn_waits_for_the_calls_of_the_last() {
+    fn the_next_round_waits_for_the_calls_of_the_last() {
         let (wakes, intake) = (Arc::new(WakeCounter::default()), Arc::new(Intake::default()));
         let waker = wakes.clone().into();
         let cx = &Context::from_waker(&waker);
-        intake.record_read(TURN - 1);
+        intake.record_read(ROUND_BYTES - 1);
         let (first, second) = (intake.accept(), intake.accept());
         assert!(intake.may_read(cx));
         intake.record_read(1);
         drop(first);
-        intake.try_next_turn();
+        intake.try_next_round();
         assert!(!intake.may_read(cx));
         assert_eq!(wakes.count(), 0);
         drop(second);
         assert_eq!(wakes.count(), 1);
-        intake.try_next_turn();
+        intake.try_next_round();
         assert!(intake.may_read(cx));
     }
 
     #[test]
-    fn a_turn_without_calls_ends_with_the_poll() {
+    fn a_round_without_calls_ends_with_the_poll() {
         let (wakes, intake) = (Arc::new(WakeCounter::default()), Intake::default());
         let waker = wakes.clone().into();
         let cx = &Context::from_waker(&waker);
-        intake.record_read(TURN);
+        intake.record_read(ROUND_BYTES);
         assert!(!intake.may_read(cx));
         assert_eq!(wakes.count(), 1);
         assert!(!intake.may_read(cx), "the library reads again after each call that it accepts");
-        intake.try_next_turn();
+        intake.try_next_round();
         assert!(intake.may_read(cx));
     }
 }

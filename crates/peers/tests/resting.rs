@@ -24,7 +24,7 @@ const LONG: Duration = Duration::from_secs(60);
 /// Writes a second of an idle node: heartbeats to two nodes, and keepalives on their lines, make about 50. Open
 /// lines to all nine others add as many.
 const IDLE_WRITES_MAX: f64 = 70.0;
-/// Far less than the turns of resting peers take to come round.
+/// Far less than the heartbeats to resting peers take to come round.
 const NOTICED_MAX: Duration = Duration::from_secs(5);
 
 /// Answers each question with itself, and passes batches on.

@@ -86,7 +86,7 @@ impl Placement {
     pub async fn await_dispensable(&self, at_most: Duration) {
         let mut last = Obstacles::default();
         let is_waiting = !self.peers.is_alone() && !at_most.is_zero();
-        if is_waiting && timeout(at_most, self.take_turn(at_most, &mut last)).await.is_err() {
+        if is_waiting && timeout(at_most, self.negotiate_stop(at_most, &mut last)).await.is_err() {
             warn!(
                 shards = shown(&last),
                 nodes = ?last.nodes,
@@ -98,7 +98,7 @@ impl Placement {
 
     /// A node announces that it leaves before it polls the others. So if two decide at the same time, at least
     /// one sees the other's announcement.
-    async fn take_turn(&self, at_most: Duration, last: &mut Obstacles) {
+    async fn negotiate_stop(&self, at_most: Duration, last: &mut Obstacles) {
         let (mut memory, mut reminder) = (RestartMemory::default(), Reminder::new());
         let mut stage = StopStage::Leaves;
         self.peers.set_stop_stage(stage);

@@ -3,7 +3,7 @@
 //! What lives here:
 //! - [`RaftNode`] has the groups of one node, with raft-rs inside and one raft-engine log under all of them.
 //!   `propose` and `poll` drive it. `node.rs` handles calls from this node, `node/replicas.rs` messages from
-//!   other replicas, and `node/turn.rs` writes and reports.
+//!   other replicas, and `node/poll.rs` writes and reports.
 //! - [`LogAction`] lists the requests of a shard's replica to its group.
 //! - [`Runner`] is the thread that drives it. Other threads call it through a [`Handle`].
 //! - [`faulty`] is a file system for the simulator, which loses and tears unsynced writes.
@@ -66,8 +66,8 @@ pub use members::{GroupStatus, Members, Trace, Votes};
 pub use node::{
     Config, RaftNode, WAITING_BYTES_MAX,
     keeping::{EntryRange, LogExtent, MissingEntries},
+    poll::BeforeWrite,
     recover::OrphanedGroup,
-    turn::BeforeWrite,
 };
 pub use outbox::Outgoing;
 pub use raft::eraftpb::Message;

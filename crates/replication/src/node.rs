@@ -2,11 +2,11 @@
 
 pub(crate) mod keeping;
 mod members;
+pub(crate) mod poll;
 pub(crate) mod recover;
 mod replicas;
 mod scrub;
 mod sleep;
-pub(crate) mod turn;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

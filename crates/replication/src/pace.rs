@@ -12,7 +12,7 @@ const BUSY: usize = 6;
 
 /// How long a proposal waits for others. The last write had `proposals`, and began `since` ago.
 ///
-/// A log with peers never waits: each commit takes three of its turns, and most of its input needs no write.
+/// A log with peers never waits: each commit takes three of its polls, and most of its input needs no write.
 pub(crate) fn pause(proposals: usize, since: Duration, has_peers: bool) -> Duration {
     if has_peers || proposals < BUSY { Duration::ZERO } else { INTERVAL.saturating_sub(since) }
 }

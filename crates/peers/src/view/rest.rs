@@ -22,9 +22,9 @@ use super::{Peer, PeerTable};
 const WATCHED: usize = 2;
 /// Time without an answer after which a watched node is reported as late.
 const LATE_AFTER: Duration = Duration::from_millis(700);
-/// Interval between a node's heartbeats to resting peers, which take turns. They find a broken link that no call
+/// Interval between a node's heartbeats to resting peers, one at a time. They find a broken link that no call
 /// uses.
-const TURN: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Whether a peer gets heartbeats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,14 +81,14 @@ impl PeerTable {
     }
 
     /// Lets a peer rest that has answered a heartbeat with this number of `news`, if nothing speaks against that.
-    /// Returns the time until its next turn.
+    /// Returns the time until its next heartbeat.
     pub(crate) fn rest(&mut self, now: Time, node: u64, news: u64) -> Option<Duration> {
         if !self.am_open || news != self.news || self.watched(now).any(|(other, _)| other == node) {
             return None;
         }
         self.peers.get_mut(&node).filter(|peer| peer.is_well(now))?.attention = Attention::Rests;
-        let turns = |count: usize| TURN.as_secs() * count as u64 * 1_000_000_000;
-        let (round, place) = (turns(self.peers.len()), turns(self.peers.range(..node).count()));
+        let nanos = |count: usize| PROBE_INTERVAL.as_secs() * count as u64 * 1_000_000_000;
+        let (round, place) = (nanos(self.peers.len()), nanos(self.peers.range(..node).count()));
         Some(Duration::from_nanos(round - (now.as_nanos() % round + place) % round))
     }
 

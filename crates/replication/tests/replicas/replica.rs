@@ -54,7 +54,7 @@ impl World {
             (self.transferred_at, self.lease) = (self.now, None);
             node.transfer(GROUP, NODES[to as usize]);
         }
-        // The next turn retries a failed write.
+        // The next poll retries a failed write.
         let reported = node.poll().unwrap_or_default();
         let messages = node.take_messages();
         let beats = node.take_beats();

@@ -1,7 +1,7 @@
 //! Workflows that go from one version of a worker to another, as in an upgrade or a rollback.
 //!
 //! The broker knows nothing of it. A poll that gets a task for another version leaves the task here, and polls on.
-//! Polls wait at the broker in short turns, and check here in between.
+//! Polls wait at the broker in short slices, and check here in between.
 
 use std::{
     collections::HashMap,
@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// How long a poll waits at the broker at a time.
-const TURN: Duration = Duration::from_millis(100);
+const POLL_SLICE: Duration = Duration::from_millis(100);
 
 /// A namespace, and the name of a task queue.
 type QueueName = (String, String);
@@ -125,7 +125,7 @@ impl FaultInjector {
         let wait = poll_wait(&call.cx, call.frontend.inner.poll_max);
         let until = Instant::now() + wait.map_err(|error| errors::status(&error))?;
         let mut cx = call.cx.clone();
-        cx.timeout = Some(POLL_MARGIN + TURN);
+        cx.timeout = Some(POLL_MARGIN + POLL_SLICE);
         loop {
             let (waiting, is_gathering) = self
                 .versions
@@ -135,14 +135,14 @@ impl FaultInjector {
                 return Ok(waiting.unwrap_or_default());
             }
             if is_gathering {
-                tokio::time::sleep(TURN).await;
+                tokio::time::sleep(POLL_SLICE).await;
                 continue;
             }
             let answer = serve_own(call.frontend, call.method, cx.clone(), request.clone()).await?;
             let answer = answer.into_message();
             let Some((key, answer)) = self.learn_task(&queue.0, &answer) else {
                 // The broker ends a poll early if its worker stops.
-                if began.elapsed() < TURN / 2 {
+                if began.elapsed() < POLL_SLICE / 2 {
                     return Ok(answer);
                 }
                 continue;

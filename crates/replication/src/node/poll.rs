@@ -1,4 +1,4 @@
-//! One turn of a [`RaftNode`]: it writes and syncs what its groups have ready, and reports the results.
+//! One poll of a [`RaftNode`]: it writes and syncs what its groups have ready, and reports the results.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
