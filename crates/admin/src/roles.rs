@@ -1,4 +1,4 @@
-//! Writes the table of the role that each RPC needs, for docs/operations/security.md.
+//! Writes the table of the role that each RPC needs, for docs/reference/access.md.
 
 use std::collections::BTreeMap;
 

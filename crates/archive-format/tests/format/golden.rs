@@ -165,8 +165,7 @@ fn golden_root_with_deletions() {
 #[test]
 fn the_manual_has_every_column() {
     let manual =
-        fs::read_to_string(Path::new(MANIFEST_DIR).join("../../docs/operations/archive.md"))
-            .unwrap();
+        fs::read_to_string(Path::new(MANIFEST_DIR).join("../../docs/reference/tables.md")).unwrap();
     for table in Table::ALL {
         let line = |column: &Column| {
             let kind = match column.kind {
@@ -185,7 +184,7 @@ fn the_manual_has_every_column() {
             let lines: String = columns.into_iter().map(line).collect();
             assert!(
                 manual.contains(&lines),
-                "docs/operations/archive.md lacks, for {}:\n{lines}",
+                "docs/reference/tables.md lacks, for {}:\n{lines}",
                 table.name()
             );
         }
