@@ -104,8 +104,8 @@ mod tests {
         let paths = ["README.md", "docs/operations/tls.md", "docs/images/a.png"].map(str::to_owned);
         let mended = |page| unlink_missing("docs/operations/setup.md", page, &paths);
         for kept in [
-            "[TLS](tls.md#clients), [start](../README.md), ![a page](images/a.png)",
-            "[below](#ports), [all](../docs/), [Rust](https://www.rust-lang.org), `a[0]` (b)",
+            "[TLS](tls.md#clients), [start](../../README.md), ![a page](../images/a.png)",
+            "[below](#ports), [all](../../docs/), [Rust](https://www.rust-lang.org), `a[0]` (b)",
         ] {
             assert_eq!(mended(kept), kept);
         }
@@ -127,12 +127,12 @@ mod tests {
         let find = |path: &str| documents.iter().find(|document| document.path == path).unwrap();
         // The start page still leads to the manual, and the settings name pages that are there.
         let manual = paths.iter().filter(|path| path.starts_with("docs/") && path.ends_with(".md"));
-        let linked: Vec<String> = links(text(find("README.md")))
-            .iter()
-            .filter_map(|link| file("README.md", link.target))
-            .collect();
-        for page in manual.filter(|page| *page != "docs/operations/README.md") {
-            assert!(linked.contains(page), "README.md does not link to {page}");
+        let index = "docs/README.md";
+        assert!(links(text(find("README.md"))).iter().any(|link| link.target == index));
+        let linked: Vec<String> =
+            links(text(find(index))).iter().filter_map(|link| file(index, link.target)).collect();
+        for page in manual.filter(|page| *page != index) {
+            assert!(linked.contains(page), "{index} does not link to {page}");
         }
         let named = text(find("config/everspan.toml")).split_whitespace();
         for page in named.filter(|word| word.ends_with(".md")) {

@@ -16,6 +16,8 @@ use toml_edit::DocumentMut;
 
 /// Highest number of lines in a file.
 const LINES_MAX: usize = 900;
+/// Guides and operations together stay below this number of words, as `wc -w` counts them.
+const WORDS_LIMIT: usize = 35_000;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
@@ -218,19 +220,19 @@ fn the_configuration_reference_is_current() {
 
 /// `cargo xtask golden` writes this table.
 #[test]
-fn golden_the_security_page_has_the_roles() {
+fn golden_the_access_page_has_the_roles() {
     const MARKS: [&str; 2] = ["<!-- roles -->\n", "<!-- end of roles -->\n"];
-    let page = read("docs/operations/security.md");
+    let page = read("docs/reference/access.md");
     let (before, rest) = page.split_once(MARKS[0]).unwrap();
     let (_, after) = rest.split_once(MARKS[1]).unwrap();
     let table = everspan_admin::roles::table();
     let wanted = format!("{before}{}{table}{}{after}", MARKS[0], MARKS[1]);
     if std::env::var("EVERSPAN_GOLDEN").is_ok_and(|what| what == "write") {
-        std::fs::write(root().join("docs/operations/security.md"), &wanted).unwrap();
+        std::fs::write(root().join("docs/reference/access.md"), &wanted).unwrap();
     } else {
         assert!(
             page == wanted,
-            "docs/operations/security.md has other roles than the code: cargo xtask golden"
+            "docs/reference/access.md has other roles than the code: cargo xtask golden"
         );
     }
 }
@@ -357,7 +359,7 @@ fn message(text: &str) -> String {
 }
 
 #[test]
-fn the_monitoring_page_has_every_warning_and_error() {
+fn the_manual_has_every_warning_and_error() {
     let mut there = BTreeSet::new();
     for (name, text) in sources() {
         let is_product = name.starts_with("crates/") && !name.starts_with("crates/sim/");
@@ -380,14 +382,31 @@ fn the_monitoring_page_has_every_warning_and_error() {
             }
         }
     }
-    let page = read("docs/operations/monitoring.md");
-    let (_, index) = page.split_once("## Log messages").unwrap();
-    let said: BTreeSet<String> = rows(index).iter().flat_map(|row| code(&row[0])).collect();
+    let page = read("docs/reference/log-messages.md");
+    let said: BTreeSet<String> = rows(&page).iter().flat_map(|row| code(&row[0])).collect();
     let missing: Vec<_> = there.difference(&said).collect();
-    assert!(
-        missing.is_empty(),
-        "docs/operations/monitoring.md says of no warning or error: {missing:#?}"
-    );
+    assert!(missing.is_empty(), "docs/reference/log-messages.md lacks: {missing:#?}");
+}
+
+#[test]
+fn guides_and_operations_stay_short() {
+    let words: usize = sources()
+        .iter()
+        .filter(|(name, _)| {
+            name.starts_with("docs/guides/") || name.starts_with("docs/operations/")
+        })
+        .map(|(_, text)| text.split_whitespace().count())
+        .sum();
+    assert!(words < WORDS_LIMIT, "{words} words: move details to the reference or the internals");
+}
+
+/// The anchors that GitHub gives to the headings of a page.
+fn anchors(page: &str) -> Vec<String> {
+    let is_dropped = |c: char| !c.is_alphanumeric() && !"-_ ".contains(c);
+    page.lines()
+        .filter(|line| line.starts_with('#'))
+        .map(|line| line.replace(is_dropped, "").trim().to_lowercase().replace(' ', "-"))
+        .collect()
 }
 
 #[test]
@@ -395,11 +414,16 @@ fn links_between_documents_lead_somewhere() {
     for (name, text) in sources().into_iter().filter(|(name, _)| name.ends_with(".md")) {
         let folder = root().join(&name).parent().unwrap().to_owned();
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            let file = link.split('#').next().unwrap_or_default();
-            if file.is_empty() || file.contains("://") {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            if file.contains("://") {
                 continue;
             }
-            assert!(folder.join(file).exists(), "{name} links to {link}");
+            let path = if file.is_empty() { root().join(&name) } else { folder.join(file) };
+            assert!(path.exists(), "{name} links to {link}");
+            if !anchor.is_empty() {
+                let anchors = anchors(&fs::read_to_string(path).unwrap());
+                assert!(anchors.iter().any(|one| one == anchor), "{name} links to {link}");
+            }
         }
     }
 }
