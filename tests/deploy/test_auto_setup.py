@@ -30,7 +30,7 @@ DYNAMIC = f"""\
 # In the styles that projects use.
 history.persistenceMaxQPS:
   - value: 3000
-    constraints: {{}}
+    constraints: &none {{}}
 frontend.enableUpdateWorkflowExecution:
 - value: true
 history.defaultActivityRetryPolicy:
@@ -42,14 +42,14 @@ limit.blobSize.error:
     constraints:
       namespace: other
   - value: 6291456 # 6MB
-    constraints: {{}}
+    constraints: *none
 limit.maxIDLength: [{{value: 255}}]
 limit.memoSize.error:
   - value: 1024
 some.token:
   - value: "{SECRET}"
-some.anchor:
-  - value: &a {SECRET}
+some.tag:
+  - value: !tag {SECRET}
 """
 
 
@@ -143,7 +143,7 @@ async def test_the_variables_of_auto_setup_apply_or_are_named(tmp_path: pathlib.
         "limit.blobSize.error": "WARN",
         "history.defaultActivityRetryPolicy": "WARN",
         "some.token": "WARN",
-        "some.anchor": "WARN",
+        "some.tag": "WARN",
     }
 
     # The compose file's environment adds a namespace, and leaves the first as it is.

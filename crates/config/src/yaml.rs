@@ -1,200 +1,145 @@
-//! Reads the part of YAML that files of dynamic configuration use: maps and lists in both styles, scalars and comments.
-//! Anchors, tags and blocks of text are errors.
+//! Reads files of dynamic configuration: YAML with anchors and merge keys, but without tags.
 
-use serde_json::{Map, Value};
+use std::{
+    cell::Cell,
+    collections::{HashMap, HashSet},
+    slice,
+};
 
-/// Most maps and lists within each other.
+use granit_parser::{Event, Parser, ScalarStyle};
+use serde_json::Value;
+
+/// Most maps, lists and aliases within each other. It also ends an alias that contains itself.
 const DEPTH_MAX: usize = 32;
+/// What aliases may expand a file to, beyond twice its length, in bytes.
+const EXPANSION_MAX: usize = 128 << 10;
 
-/// Text that this module does not understand. It quotes nothing, since values may be secret.
+/// A line that cannot be read. It quotes nothing, since values may be secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line} is not plain YAML of maps, lists and scalars")]
-pub(crate) struct YamlError {
-    line: usize,
+pub(crate) enum YamlError {
+    #[error("line {0} is not plain YAML of maps, lists and scalars")]
+    Syntax(usize),
+    #[error("line {0} is not plain YAML: its alias has no anchor before it")]
+    UnknownAnchor(usize),
+    #[error("line {0} is nested more than {DEPTH_MAX} levels deep")]
+    TooDeep(usize),
+    #[error("aliases repeat line {0} too often")]
+    TooLarge(usize),
 }
 
 type Parsed<T = Value> = Result<T, YamlError>;
 
-/// A line that is not empty, without its comment.
-#[derive(Clone, Copy)]
-struct YamlLine<'a> {
-    number: usize,
-    indent: usize,
-    text: &'a str,
-}
-
-impl YamlLine<'_> {
-    fn error(self) -> YamlError {
-        YamlError { line: self.number }
-    }
-
-    fn is_item(self) -> bool {
-        self.text == "-" || self.text.starts_with("- ")
-    }
-}
-
-/// The entries of a document that is a map. An error within one value leaves the others readable.
+/// The entries of a file that is a map. A value that is well-formed but refused leaves the others readable.
 pub(crate) fn entries(text: &str) -> Parsed<Vec<(String, Parsed)>> {
-    let lines = text.lines().zip(1..).filter_map(|(line, number)| {
-        let text = without_comment(line).trim();
-        let indent = line.len() - line.trim_start().len();
-        (!matches!(text, "" | "---" | "...")).then_some(YamlLine { number, indent, text })
-    });
-    let lines: Vec<_> = lines.collect();
-    match lines.first() {
-        Some(first) if first.text.starts_with('{') => match inline(&lines)? {
-            Value::Object(all) => Ok(all.into_iter().map(|(key, one)| (key, Ok(one))).collect()),
-            _ => Err(first.error()),
-        },
-        _ => map_entries(&lines, 0),
-    }
-}
-
-fn without_comment(line: &str) -> &str {
-    let (mut quote, mut before) = (None, ' ');
-    for (at, c) in line.char_indices() {
-        match (quote, c) {
-            (None, '#') if before.is_whitespace() => return &line[..at],
-            (None, '"' | '\'') if " \t[{,:'".contains(before) => quote = Some(c),
-            (Some(open), _) if c == open && (c, before) != ('"', '\\') => quote = None,
-            _ => {}
-        }
-        before = c;
-    }
-    line
-}
-
-fn block(lines: &[YamlLine<'_>], depth: usize) -> Parsed {
-    let Some(&first) = lines.first() else { return Ok(Value::Null) };
-    if depth > DEPTH_MAX {
-        Err(first.error())
-    } else if first.is_item() {
-        let item = |lines: &[YamlLine<'_>]| {
-            let is_aligned = lines[0].is_item() && lines[0].indent == first.indent;
-            let rest = lines[0].text.get(1..).filter(|_| is_aligned).ok_or(lines[0].error())?;
-            block(&continued(lines, rest), depth + 1)
-        };
-        lines.chunk_by(|_, next| next.indent > first.indent).map(item).collect()
-    } else if split_key(first.text).is_some() {
-        map_entries(lines, depth)?.into_iter().map(|(key, value)| Ok((key, value?))).collect()
-    } else {
-        inline(lines)
-    }
-}
-
-fn map_entries(lines: &[YamlLine<'_>], depth: usize) -> Parsed<Vec<(String, Parsed)>> {
-    let indent = lines.first().map_or(0, |first| first.indent);
-    let entry = |lines: &[YamlLine<'_>]| {
-        let is_aligned = lines[0].indent == indent && !lines[0].is_item();
-        let (key, rest) =
-            split_key(lines[0].text).filter(|_| is_aligned).ok_or(lines[0].error())?;
-        let value = match rest.trim() {
-            "" => block(&lines[1..], depth + 1),
-            _ => inline(&continued(lines, rest)),
-        };
-        Ok((key.to_owned(), value))
-    };
-    // A list, and the end of one in brackets, may be as far left as its key.
-    let is_within = |line: &YamlLine<'_>| {
-        let is_tail = line.is_item() || line.text.starts_with([']', '}']);
-        line.indent > indent || line.indent == indent && is_tail
-    };
-    lines.chunk_by(|_, next| is_within(next)).map(entry).collect()
-}
-
-/// The lines, with only the end `rest` of the first.
-fn continued<'a>(lines: &[YamlLine<'a>], rest: &'a str) -> Vec<YamlLine<'a>> {
-    let (first, text) = (lines[0], rest.trim_start());
-    let first = YamlLine { indent: first.indent + first.text.len() - text.len(), text, ..first };
-    [first].iter().filter(|line| !line.text.is_empty()).chain(&lines[1..]).copied().collect()
-}
-
-/// Splits `key: rest`.
-fn split_key(text: &str) -> Option<(&str, &str)> {
-    match text.chars().next()? {
-        '[' | '{' => None,
-        quote @ ('"' | '\'') => {
-            let (key, rest) = text[1..].split_once(quote)?;
-            Some((key, rest.trim_start().strip_prefix(':')?))
-        }
-        _ => {
-            let split = text.split_once(": ").or_else(|| text.split_once(":\t"));
-            let (key, rest) = split.or_else(|| Some((text.strip_suffix(':')?, "")))?;
-            Some((key.trim_end(), rest))
+    let (tree, mut all) = (YamlTree::parse(text)?, Vec::new());
+    for &document in &tree.documents {
+        let is_empty = matches!(tree.nodes[document].event.scalar(), Some(("~", _)));
+        if !is_empty {
+            all.extend(tree.entries(document, 0)?);
         }
     }
+    Ok(all)
 }
 
-/// Reads a scalar, or a value in brackets. It may have several lines, but has at least one.
-fn inline(lines: &[YamlLine<'_>]) -> Parsed {
-    let text = lines.iter().map(|line| line.text).collect::<Vec<_>>().join(" ");
-    let mut reader = InlineReader(&text);
-    let value = reader.value(0).filter(|_| reader.0.trim().is_empty());
-    value.ok_or(lines[0].error())
+struct YamlNode<'a> {
+    event: Event<'a>,
+    line: usize,
+    /// In a map, keys and values alternate. An alias has the node of its anchor.
+    children: Vec<usize>,
 }
 
-/// The text that is still to be read.
-struct InlineReader<'a>(&'a str);
+/// A file whose aliases are not expanded yet. Nodes are named by their index.
+struct YamlTree<'a> {
+    nodes: Vec<YamlNode<'a>>,
+    documents: Vec<usize>,
+    bytes_left: Cell<usize>,
+}
 
-impl InlineReader<'_> {
-    fn take(&mut self, c: char) -> bool {
-        self.0 = self.0.trim_start();
-        self.0.strip_prefix(c).map(|rest| self.0 = rest).is_some()
-    }
-
-    fn value(&mut self, depth: usize) -> Option<Value> {
-        if depth > DEPTH_MAX {
-            None
-        } else if self.take('[') {
-            let mut all = Vec::new();
-            while !self.take(']') {
-                all.push(self.value(depth + 1)?);
-                (self.take(',') || self.0.starts_with(']')).then_some(())?;
-            }
-            Some(all.into())
-        } else if self.take('{') {
-            let mut all = Map::new();
-            while !self.take('}') {
-                let key = self.scalar(&[':'])?;
-                self.take(':').then_some(())?;
-                all.insert(key.as_str()?.to_owned(), self.value(depth + 1)?);
-                (self.take(',') || self.0.starts_with('}')).then_some(())?;
-            }
-            Some(all.into())
-        } else {
-            self.scalar(if depth == 0 { &[] } else { &[',', ']', '}'] })
-        }
-    }
-
-    /// Reads a quoted text, or a plain scalar up to one of `ends`.
-    fn scalar(&mut self, ends: &[char]) -> Option<Value> {
-        if self.take('\'') {
-            let mut parts = Vec::new();
-            loop {
-                let (part, rest) = self.0.split_once('\'')?;
-                parts.push(part);
-                self.0 = rest.strip_prefix('\'').unwrap_or(rest);
-                if !rest.starts_with('\'') {
-                    return Some(parts.join("'").into());
+impl<'a> YamlTree<'a> {
+    fn parse(text: &'a str) -> Parsed<Self> {
+        let (mut nodes, mut documents) = (Vec::<YamlNode<'a>>::new(), Vec::new());
+        let (mut open, mut anchors) = (Vec::<usize>::new(), HashMap::<usize, usize>::new());
+        let options = granit_parser::options! { emit_unresolved_aliases: true };
+        for next in Parser::new_from_str_with_options(text, options) {
+            let (event, span) = next.map_err(|error| YamlError::Syntax(error.marker().line()))?;
+            if matches!(event, Event::SequenceEnd { .. } | Event::MappingEnd { .. }) {
+                open.pop();
+            } else if event.is_node() {
+                let at = nodes.len();
+                open.last().map_or(&mut documents, |&parent| &mut nodes[parent].children).push(at);
+                if matches!(event, Event::SequenceStart { .. } | Event::MappingStart { .. }) {
+                    open.push(at);
                 }
+                let children =
+                    Vec::from_iter(event.alias_id().and_then(|id| anchors.get(&id).copied()));
+                anchors.extend(event.anchor_id().map(|id| (id, at)));
+                nodes.push(YamlNode { event, line: span.start.line(), children });
             }
         }
-        if self.0.starts_with('"') {
-            let mut texts = serde_json::Deserializer::from_str(self.0).into_iter::<Value>();
-            let text = texts.next()?.ok()?;
-            self.0 = &self.0[texts.byte_offset()..];
-            return Some(text);
+        Ok(Self { nodes, documents, bytes_left: Cell::new(2 * text.len() + EXPANSION_MAX) })
+    }
+
+    /// Follows an alias, and checks the limits.
+    fn visit(&self, at: usize, depth: usize) -> Parsed<&YamlNode<'a>> {
+        let node = &self.nodes[at];
+        let bytes = 1 + node.event.scalar().map_or(0, |(text, _)| text.len());
+        let left = self.bytes_left.get().checked_sub(bytes);
+        self.bytes_left.set(left.ok_or(YamlError::TooLarge(node.line))?);
+        match (&node.event, &node.children[..]) {
+            _ if depth > DEPTH_MAX => Err(YamlError::TooDeep(node.line)),
+            (Event::Alias { .. }, &[anchor]) => self.visit(anchor, depth + 1),
+            (Event::UnresolvedAlias { .. }, _) => Err(YamlError::UnknownAnchor(node.line)),
+            (event, _) if event.tag().is_some() => Err(YamlError::Syntax(node.line)),
+            _ => Ok(node),
         }
-        let (text, rest) = self.0.split_at(self.0.find(ends).unwrap_or(self.0.len()));
-        self.0 = rest;
-        let text = text.trim_end();
-        let is_plain = !text.starts_with(['&', '*', '!', '|', '>']) && !text.contains(": ");
-        is_plain.then(|| match text {
-            "" | "~" | "null" => Value::Null,
-            "true" | "True" | "TRUE" => true.into(),
-            "false" | "False" | "FALSE" => false.into(),
-            _ => text.replace('_', "").parse().map_or_else(|_| text.into(), Value::Number),
-        })
+    }
+
+    fn value(&self, at: usize, depth: usize) -> Parsed {
+        let node = self.visit(at, depth)?;
+        match &node.event {
+            Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. } => Ok(plain(value)),
+            Event::Scalar { value, .. } => Ok(value.clone().into()),
+            Event::SequenceStart { .. } => {
+                node.children.iter().map(|&item| self.value(item, depth + 1)).collect()
+            }
+            _ => self.entries(at, depth)?.into_iter().map(|(key, one)| Ok((key, one?))).collect(),
+        }
+    }
+
+    fn entries(&self, at: usize, depth: usize) -> Parsed<Vec<(String, Parsed)>> {
+        let map = self.visit(at, depth)?;
+        if !matches!(map.event, Event::MappingStart { .. }) {
+            return Err(YamlError::Syntax(map.line));
+        }
+        let (mut all, mut merged) = (Vec::new(), Vec::new());
+        for &[key, value] in map.children.as_chunks::<2>().0 {
+            let key = self.visit(key, depth)?;
+            match (key.event.scalar(), self.value(value, depth + 1)) {
+                (_, Err(error @ YamlError::TooLarge(_))) => return Err(error),
+                (Some(("<<", ScalarStyle::Plain { .. })), maps) => {
+                    let maps = maps?;
+                    for map in maps.as_array().map_or(slice::from_ref(&maps), Vec::as_slice) {
+                        merged.extend(map.as_object().ok_or(YamlError::Syntax(key.line))?.clone());
+                    }
+                }
+                (Some((key, _)), value) => all.push((key.to_owned(), value)),
+                (None, _) => return Err(YamlError::Syntax(key.line)),
+            }
+        }
+        // The map's own keys win, and then those that are merged first.
+        let mut keys: HashSet<String> = all.iter().map(|(key, _)| key.clone()).collect();
+        merged.retain(|(key, _)| keys.insert(key.clone()));
+        all.extend(merged.into_iter().map(|(key, value)| (key, Ok(value))));
+        Ok(all)
+    }
+}
+
+fn plain(text: &str) -> Value {
+    match text {
+        "" | "~" | "null" => Value::Null,
+        "true" | "True" | "TRUE" => true.into(),
+        "false" | "False" | "FALSE" => false.into(),
+        _ => text.replace('_', "").parse().map_or_else(|_| text.into(), Value::Number),
     }
 }
 
@@ -226,9 +171,21 @@ mod tests {
     #[test]
     fn other_yaml_is_refused_with_its_line() {
         let deep = ["a:\n".to_owned() + &"- ".repeat(9_000), format!("\na: {}", "[".repeat(9_000))];
-        let texts = ["a:\n  - *b", "a:\n  b: |\n    c", "a:\n  b: 1\n    c: 2", "a: 1\nb", "\n- a"];
+        let texts = ["a:\n  - !b c", "a:\n  <<: 1", "a:\n  b: c: 2", "a: 1\nb", "\n- a"];
         for text in texts.into_iter().chain(deep.iter().map(String::as_str)) {
-            assert_eq!(read(text), Err(YamlError { line: 2 }), "{text}");
+            assert_eq!(read(text), Err(YamlError::Syntax(2)), "{text}");
         }
+        assert_eq!(read("a:\n  - *b"), Err(YamlError::UnknownAnchor(2)));
+    }
+
+    #[test]
+    fn aliases_are_expanded_within_bounds() {
+        let text = "a: &a {x: 1, y: 2}\nb: *a\nc:\n  y: |\n    3\n  <<: [*a, {x: 4}]\n";
+        let a = json!({"x": 1, "y": 2});
+        assert_eq!(read(text), Ok(json!({"a": a, "b": a, "c": {"x": 1, "y": "3\n"}})));
+        assert_eq!(read("\na: &a [*a]"), Err(YamlError::TooDeep(2)));
+        let doubling = (1..30).map(|n| format!("k{n}: &a{n} [*a{0}, *a{0}]\n", n - 1));
+        let text = doubling.fold("k0: &a0 x\n".to_owned(), |text, line| text + &line);
+        assert!(matches!(entries(&text), Err(YamlError::TooLarge(_))));
     }
 }

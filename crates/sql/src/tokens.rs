@@ -1,10 +1,14 @@
-//! Splits a statement into tokens, as SQLite does.
+//! The tokens of a statement, from a port of SQLite's tokenizer, and their nesting.
 
 use std::ops::Range;
 
-/// Symbols of several characters, the longest first.
-const SYMBOLS: [&str; 10] = ["->>", "->", "||", "<<", ">>", "<=", ">=", "<>", "!=", "=="];
-const BYTE_ORDER_MARK: char = '\u{feff}';
+use sqlite3_parser::lexer::{
+    Splitter,
+    sql::{Error, TokenType, Tokenizer},
+};
+
+/// SQLite skips these too, but the port does not: a vertical tab and a byte order mark.
+const RARE_SPACES: [char; 2] = ['\u{b}', '\u{feff}'];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TokenKind {
@@ -43,30 +47,18 @@ impl SqlToken {
     }
 }
 
-fn is_in_word(c: char) -> bool {
-    c.is_ascii_alphanumeric() || matches!(c, '_' | '$') || !c.is_ascii()
-}
-
-/// The content and the length of a quoted token.
-fn quoted(text: &str, end: char) -> (String, usize) {
-    let (mut content, mut chars) = (String::new(), text.char_indices().skip(1).peekable());
-    while let Some((at, c)) = chars.next() {
-        if c == end && (end == ']' || chars.next_if(|(_, next)| *next == end).is_none()) {
-            return (content, at + 1);
-        }
-        content.push(c);
-    }
-    (content, text.len())
-}
-
-/// The length of the space or the comment at the start of a text.
-fn gap(text: &str) -> Option<usize> {
-    let until = |end: &str| text[2..].find(end).map_or(text.len(), |at| 2 + at + end.len());
-    match text.chars().next()? {
-        c if c.is_ascii_whitespace() || c == '\u{b}' || c == BYTE_ORDER_MARK => Some(c.len_utf8()),
-        _ if text.starts_with("--") => Some(until("\n")),
-        _ if text.starts_with("/*") => Some(until("*/")),
-        _ => None,
+/// The kind of a token, and its text without quotes.
+fn classify(token: TokenType, text: &str) -> (TokenKind, String) {
+    let inside = || &text[1..text.len() - 1];
+    let unquoted = || inside().replace(&text[..1].repeat(2), &text[..1]);
+    match (token, text.as_bytes()[0]) {
+        (TokenType::TK_STRING, _) => (TokenKind::Text, unquoted()),
+        (TokenType::TK_ID, b'"' | b'`') => (TokenKind::QuotedName, unquoted()),
+        (TokenType::TK_ID, b'[') => (TokenKind::QuotedName, inside().into()),
+        (TokenType::TK_INTEGER | TokenType::TK_FLOAT, _) => (TokenKind::Number, text.into()),
+        (TokenType::TK_BLOB | TokenType::TK_VARIABLE, _) => (TokenKind::Symbol, text.into()),
+        (TokenType::TK_ID, _) | (_, b'a'..=b'z' | b'A'..=b'Z') => (TokenKind::Word, text.into()),
+        _ => (TokenKind::Symbol, text.into()),
     }
 }
 
@@ -75,32 +67,21 @@ pub(crate) fn tokens(statement: &str) -> Vec<SqlToken> {
     let (mut tokens, mut at, mut depth) = (Vec::new(), 0, 0usize);
     while let Some(first) = statement[at..].chars().next() {
         let rest = &statement[at..];
-        if let Some(length) = gap(rest).or((first == ';').then_some(1)) {
-            at += length;
-            continue;
-        }
-        let plain = |length: usize| (rest[..length].to_owned(), length);
-        let run = |has: fn(char) -> bool| plain(rest.find(|c| !has(c)).unwrap_or(rest.len()));
-        let (kind, (text, length)) = match first {
-            '\'' => (TokenKind::Text, quoted(rest, first)),
-            '"' | '`' => (TokenKind::QuotedName, quoted(rest, first)),
-            '[' => (TokenKind::QuotedName, quoted(rest, ']')),
-            '0'..='9' => (TokenKind::Number, run(|c| is_in_word(c) || c == '.')),
-            _ if is_in_word(first) => (TokenKind::Word, run(is_in_word)),
-            _ => {
-                let long = SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol));
-                (TokenKind::Symbol, plain(long.map_or(1, |symbol| symbol.len())))
+        let (token, length) = match Tokenizer::new().split(rest.as_bytes()) {
+            _ if first == ';' || RARE_SPACES.contains(&first) => (None, first.len_utf8()),
+            Ok((token, length)) => {
+                (token.map(|(_, token)| classify(token, &rest[..length])), length)
             }
+            Err(Error::UnterminatedBlockComment(_)) => break,
+            // SQLite refuses the statement, and says why.
+            Err(_) => (Some((TokenKind::Symbol, rest.into())), rest.len()),
         };
+        let span = at..at + length;
+        at = span.end;
+        let Some((kind, text)) = token else { continue };
         depth = depth.saturating_sub(usize::from(first == ')'));
-        tokens.push(SqlToken {
-            kind,
-            text: text.to_ascii_lowercase(),
-            span: at..at + length,
-            depth,
-        });
+        tokens.push(SqlToken { kind, text: text.to_ascii_lowercase(), span, depth });
         depth += usize::from(first == '(');
-        at += length;
     }
     tokens
 }
@@ -136,4 +117,14 @@ pub(crate) fn enclosed(tokens: &[SqlToken]) -> Option<&[SqlToken]> {
     let [open, inside @ .., close] = tokens else { return None };
     let is_one = inside.iter().all(|token| token.depth > open.depth);
     (open.is("(") && close.is(")") && is_one).then_some(inside)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn quotes_and_comments_are_removed() {
+        let all = super::tokens("\u{feff}SELECT 'it''s' -- a\n, [b c]<>\"É\"; /* open");
+        let texts: Vec<_> = all.iter().map(|token| token.text.as_str()).collect();
+        assert_eq!(texts, ["select", "it's", ",", "b c", "<>", "É"]);
+    }
 }
