@@ -171,7 +171,7 @@ impl State {
     pub fn is_running(&self) -> bool {
         let is_open =
             self.info.status == WorkflowExecutionStatus::Running as i32 || self.is_paused();
-        is_open && !self.stands_still()
+        is_open && self.mode().rules().advances
     }
 
     /// True if the run is open and paused.

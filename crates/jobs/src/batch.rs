@@ -210,7 +210,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                         (self.meta.clone(), name.namespace, creator.clone());
                     calls.spawn(async move {
                         let answer = operate(&rpcs, &order, creator, &target).await;
-                        if meta.snapshot().is_suspended(namespace) {
+                        if !meta.snapshot().mode_of(namespace).rules().advances {
                             // The call may have been refused for that. It is repeated after a restore.
                             return (id, AttemptOutcome::Later);
                         }

@@ -9,7 +9,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everspan_clock::now;
-use everspan_meta::{LeaderRounds, MetaHandle, Namespace, NamespaceLifecycle};
+use everspan_meta::{LeaderRounds, MetaHandle, Namespace};
 use everspan_proto::{common::WorkflowExecution, workflowservice as api};
 use everspan_shard::{
     Shards,
@@ -51,9 +51,11 @@ impl NamespaceCleaner {
         let mut rounds = LeaderRounds::new(&self.meta, POLL_INTERVAL).on_changes();
         loop {
             rounds.wait().await;
-            let all = self.meta.snapshot().by_id.clone();
+            let snapshot = self.meta.snapshot().clone();
             empty.retain(|_, since| since.elapsed() < RECHECK_INTERVAL);
-            for namespace in all.values().filter(|n| n.state == NamespaceLifecycle::Deleted) {
+            for namespace in
+                snapshot.by_id.values().filter(|n| !snapshot.mode_of(n.id).rules().exists)
+            {
                 let is_over = namespace.kept_until.is_none_or(|until| until <= now());
                 if empty.contains_key(&namespace.id) && !is_over {
                     continue;

@@ -59,6 +59,7 @@ pub use state::{
     limits::{LimitChanges, LimitOverrides},
     members::{Member, MemberState},
     mode::{ChangeRule, ClusterMode, ModeRules},
+    namespace_mode::{NamespaceMode, NamespaceRules},
     registry::type_name,
     role::{ClusterRole, OtherCluster, TimelineEpoch},
     rules::Rule,

@@ -17,6 +17,7 @@ pub(crate) mod following;
 pub(crate) mod limits;
 pub(crate) mod members;
 pub(crate) mod mode;
+pub(crate) mod namespace_mode;
 pub(crate) mod registry;
 pub(crate) mod role;
 mod rows;
@@ -55,7 +56,7 @@ use self::{
     soft_deletion::SoftDeletion,
 };
 use crate::{
-    namespace::{Namespace, NamespaceLifecycle},
+    namespace::Namespace,
     queue_config::{self, QueueConfig, QueueName},
     shared_map::SharedMap,
 };
@@ -162,7 +163,7 @@ impl Snapshot {
     #[must_use]
     pub fn kept_for(&self, id: NamespaceId) -> Option<Duration> {
         let namespace = self.by_id.get(&id)?;
-        (namespace.state == NamespaceLifecycle::Registered).then_some(namespace.retention)
+        self.mode_of(id).rules().expires_runs.then_some(namespace.retention)
     }
 }
 

@@ -44,6 +44,6 @@ pub(crate) fn suspensions(meta: MetaHandle, peers: &Peers) -> Suspensions {
         });
     }
     Suspensions::new(move |namespace| {
-        !is_current.load(Ordering::Acquire) || meta.snapshot().is_suspended(namespace)
+        !is_current.load(Ordering::Acquire) || !meta.snapshot().mode_of(namespace).rules().advances
     })
 }

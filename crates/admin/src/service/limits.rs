@@ -6,7 +6,7 @@ use everspan_admin_api::{
     AllNamespaceLimits, Limits, ListNamespaceLimitsRequest, NamespaceLimits,
     SetNamespaceLimitsRequest,
 };
-use everspan_meta::{LimitChanges, Namespace, NamespaceLifecycle, Snapshot};
+use everspan_meta::{LimitChanges, Namespace, Snapshot};
 use everspan_types::{Error, LimitKind, Result};
 
 use super::AdminService;
@@ -98,7 +98,7 @@ pub(super) async fn list(
         "" => {
             let is_meant = |n: &&Arc<Namespace>| {
                 snapshot.limits.contains_key(&n.id)
-                    || (request.include_defaults && n.state != NamespaceLifecycle::Deleted)
+                    || (request.include_defaults && snapshot.mode_of(n.id).rules().exists)
             };
             snapshot.by_name.values().filter(is_meant).collect()
         }

@@ -387,8 +387,8 @@ impl NamespaceWriter {
         let source =
             PendingSource { shards: &cx.shards, meta: &cx.meta, namespace: self.namespace };
         let has_more = self.mark(cx, archive, source).await;
-        let is_suspended = cx.meta.snapshot().is_suspended(self.namespace);
-        let retention = archive.retention.filter(|_| !is_suspended);
+        let advances = cx.meta.snapshot().mode_of(self.namespace).rules().advances;
+        let retention = archive.retention.filter(|_| advances);
         let (today, first_day) = (day_of(now()), first_kept_day(now(), retention));
         self.work.runs.retain(|_| archive.is_on());
         let has_failed = self.failures > 0;

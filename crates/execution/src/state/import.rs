@@ -1,4 +1,4 @@
-//! The import state of a run from another server.
+//! The import state of a run from another server, the mode that follows from it, and what each mode permits.
 
 use everspan_types::Time;
 use serde::{Deserialize, Serialize};
@@ -18,14 +18,6 @@ pub struct Import {
     pub needs_workflow_task: bool,
 }
 
-impl Import {
-    /// True if the run will begin here, and has not yet.
-    #[must_use]
-    pub fn is_pending(&self) -> bool {
-        matches!(self.stage, ImportStage::Arriving | ImportStage::Ready)
-    }
-}
-
 /// See the picture at the top of [`crate::import`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImportStage {
@@ -40,15 +32,52 @@ pub enum ImportStage {
     Copy,
 }
 
+/// What a run does on this server. It follows from the stage of its import.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunMode {
+    /// It started here, or has begun here after its import.
+    Live,
+    /// It will begin here. Until then, callers that would change it retry.
+    Importing,
+    /// It never begins. Changes fail for good.
+    Copy,
+}
+
+/// What a mode permits. A run can be read and deleted in every mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RunRules {
+    /// True if calls, messages, timers and tasks change it, and if it is archived after its close.
+    pub advances: bool,
+    /// True if ordinary lists show it. Otherwise it is in [`DIVISION`].
+    pub is_listed: bool,
+    /// True if it answers queries.
+    pub answers_queries: bool,
+    /// True if it is deleted after its retention.
+    pub expires: bool,
+}
+
+impl RunMode {
+    /// The mode's row of the table.
+    #[must_use]
+    #[inline]
+    pub const fn rules(self) -> RunRules {
+        let (advances, is_listed, answers_queries, expires) = match self {
+            Self::Live => (true, true, true, true),
+            Self::Importing => (false, false, false, false),
+            Self::Copy => (false, true, true, true),
+        };
+        RunRules { advances, is_listed, answers_queries, expires }
+    }
+}
+
 impl State {
     /// When the retention of a closed run began, by the wall clock. None while the run is open, or on its way here.
     #[must_use]
     pub fn retained_since(&self) -> Option<Time> {
         let closed = self.wall_clock(self.info.close_time?);
         match self.import.as_ref().map(|import| import.stage) {
-            Some(ImportStage::Arriving | ImportStage::Ready) => None,
             Some(ImportStage::Begun { at, .. }) => Some(closed.max(at)),
-            Some(ImportStage::Copy) | None => Some(closed),
+            _ => self.mode().rules().expires.then_some(closed),
         }
     }
 
@@ -82,11 +111,14 @@ impl State {
         rank(self) > rank(other)
     }
 
-    /// True if the run has not begun on this server.
+    /// The run's mode.
     #[must_use]
-    pub fn stands_still(&self) -> bool {
-        self.import
-            .as_ref()
-            .is_some_and(|import| !matches!(import.stage, ImportStage::Begun { .. }))
+    #[inline]
+    pub fn mode(&self) -> RunMode {
+        match self.import.as_ref().map(|import| import.stage) {
+            None | Some(ImportStage::Begun { .. }) => RunMode::Live,
+            Some(ImportStage::Arriving | ImportStage::Ready) => RunMode::Importing,
+            Some(ImportStage::Copy) => RunMode::Copy,
+        }
     }
 }

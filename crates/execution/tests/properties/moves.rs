@@ -47,7 +47,7 @@ impl Model {
             assert_eq!(is.expiration(), was.expiration());
             assert_eq!(is.paused.is_some(), was.paused.is_some());
         }
-        assert!(state.stands_still() && !state.is_running());
+        assert!(!state.mode().rules().advances && !state.is_running());
 
         let unanswered = state.unanswered_requests().into_iter();
         let event = |id: i64| events[usize::try_from(id - 1).unwrap()].clone();
@@ -91,6 +91,6 @@ impl Model {
         self.gates.clone().take(&mut back.messages);
         back.messages.retain(|m| !matches!(m.body, Body::SharePlaces { .. }));
         assert!(!back.closed && back.messages.is_empty() && back.events.is_empty());
-        assert!(returned.stands_still());
+        assert!(!returned.mode().rules().advances);
     }
 }

@@ -122,15 +122,18 @@ impl Frontend {
         let leads = self.meta().leads();
         if let Some(backlog) = measured.backlog.as_ref().filter(|_| leads) {
             // No worker could take the tasks of a soft-deleted namespace.
-            let exists =
-                |id| id == OWN_NAMESPACE || (name(&id).is_some() && !snapshot.is_suspended(id));
+            let exists = |id| {
+                id == OWN_NAMESPACE
+                    || (name(&id).is_some() && snapshot.mode_of(id).rules().advances)
+            };
             let series = backlog.series.iter().filter(|(queue, _)| exists(queue.namespace));
             families.extend(metrics::backlog(series));
             cut.push(("backlog", names(&backlog.cut)));
             rounds.push(("backlog", backlog.silent_shards, backlog.asked));
         }
         if let Some(stuck) = measured.stuck.as_ref().filter(|_| leads) {
-            let series = stuck.series.iter().filter(|((id, _), _)| !snapshot.is_suspended(*id));
+            let series =
+                stuck.series.iter().filter(|((id, _), _)| snapshot.mode_of(*id).rules().advances);
             let series = series.filter_map(|((id, cause), n)| Some((name(id)?, cause.name(), *n)));
             families.extend(metrics::stuck(series.collect()));
             cut.push(("stuck", names(&stuck.cut)));

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use everspan_execution::{convert::checked_duration, standalone::StandaloneKind};
-use everspan_meta::{AttributeTypes, CLUSTER, Namespace, NamespaceLifecycle};
+use everspan_meta::{AttributeTypes, CLUSTER, Namespace};
 use everspan_proto::{
     enums::{ExecutionType, IndexedValueType},
     namespace::{NamespaceInfo, namespace_info},
@@ -93,7 +93,7 @@ impl Frontend {
         let snapshot = self.inner.meta.snapshot_if_led().await?;
         let is_listed = |(name, n): &(&String, &Arc<Namespace>)| {
             name.as_str() > after
-                && n.state != NamespaceLifecycle::Deleted
+                && snapshot.mode_of(n.id).rules().exists
                 && cx.who.may(Needs::ReadOrWorker, Some(name))
         };
         let left = snapshot.by_name.iter().filter(is_listed);

@@ -151,7 +151,7 @@ impl<R: Rpcs + Clone> NexusWorker<R> {
                 let known = self.meta.snapshot().by_id.get(&namespace).cloned();
                 let name = known.map(|known| known.name.clone()).unwrap_or_default();
                 if queue == SYSTEM_QUEUE {
-                    let is_suspended = || self.meta.snapshot().is_suspended(namespace);
+                    let is_suspended = || !self.meta.snapshot().mode_of(namespace).rules().advances;
                     system::start(&self.rpcs, &name, start, time, is_suspended).await
                 } else {
                     outbound.start(handler, start, &name, self.bytes_max).await

@@ -11,7 +11,6 @@ use everspan_types::{Error, NamespaceId, Result, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use super::{Meta, Snapshot, VERSION, role::ClusterRole};
-use crate::namespace::NamespaceLifecycle;
 
 /// Most keys of a cluster. Every node keeps all of them in memory.
 const KEYS_MAX: usize = 10_000;
@@ -104,11 +103,10 @@ impl Meta {
     /// # Errors
     /// `NOT_FOUND` if the namespace does not exist, `FAILED_PRECONDITION` if the limit is reached.
     pub fn create_api_key(&mut self, key: ApiKey) -> Result<Batch> {
-        if let Some(id) = key.namespace {
-            let namespace = self.snapshot.by_id.get(&id);
-            if namespace.is_none_or(|namespace| namespace.state == NamespaceLifecycle::Deleted) {
-                return Err(Error::NamespaceNotFound(id.to_string()));
-            }
+        if let Some(id) = key.namespace
+            && !self.snapshot.mode_of(id).rules().exists
+        {
+            return Err(Error::NamespaceNotFound(id.to_string()));
         }
         let mut batch = Batch::default();
         // The call is idempotent.

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Meta, Snapshot, VERSION, archive_orders::ArchiveOrder, namespace_row};
-use crate::namespace::NamespaceLifecycle;
 
 /// The byte after the key of the namespace's row. Since [`wire::ARCHIVES`].
 pub(crate) const ARCHIVE: u8 = b'a';
@@ -246,7 +245,7 @@ impl Snapshot {
     /// True if a namespace is deleted for good, so that its archive must go.
     #[must_use]
     pub fn is_archive_removed(&self, id: NamespaceId) -> bool {
-        self.by_id.get(&id).is_none_or(|namespace| namespace.state == NamespaceLifecycle::Deleted)
+        !self.mode_of(id).rules().exists
     }
 
     /// The archive after a request. None if there is still none.

@@ -354,7 +354,7 @@ impl crate::Snapshot {
             namespace.is_none_or(|namespace| {
                 !job.is_running()
                     && now.since(job.close_time()) > namespace.retention
-                    && !self.is_suspended(namespace.id)
+                    && self.mode_of(namespace.id).rules().advances
             })
         };
         self.batches.iter().filter(is_old).map(|(name, _)| name.clone()).collect()

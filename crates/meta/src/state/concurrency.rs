@@ -20,10 +20,7 @@ use everspan_types::{
 use serde::{Deserialize, Serialize};
 
 use super::{Meta, Snapshot, VERSION};
-use crate::{
-    namespace::{Namespace, NamespaceLifecycle},
-    queue_config::QueueName,
-};
+use crate::{namespace::Namespace, queue_config::QueueName};
 
 /// Most concurrency limits of a namespace. Each new task is compared with all of them.
 pub const CONCURRENCY_LIMITS_MAX: usize = 100;
@@ -244,7 +241,7 @@ impl Meta {
         change: &ConcurrencyChange,
     ) -> Result<Batch> {
         let namespace = self.snapshot.by_id.get(&id);
-        let namespace = namespace.filter(|known| known.state != NamespaceLifecycle::Deleted);
+        let namespace = namespace.filter(|_| self.snapshot.mode_of(id).rules().exists);
         let namespace = namespace.ok_or_else(|| Error::NamespaceNotFound(id.to_string()))?;
         let old = self.snapshot.concurrency_limit(id, &change.scope).cloned();
         let ConcurrencyAction::Set { places, overrides } = &change.action else {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Meta, Snapshot, VERSION};
-use crate::namespace::{Namespace, NamespaceLifecycle};
+use crate::namespace::Namespace;
 
 /// A Nexus endpoint.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -110,10 +110,10 @@ impl Meta {
         if spec.external_url().is_some() {
             return Ok(());
         }
-        let namespace = self.snapshot.by_id.get(&spec.namespace);
-        if namespace.is_some_and(|namespace| namespace.state != NamespaceLifecycle::Deleted) {
+        if self.snapshot.mode_of(spec.namespace).rules().exists {
             return Ok(());
         }
+        let namespace = self.snapshot.by_id.get(&spec.namespace);
         Err(Error::FailedPrecondition(format!(
             "could not verify namespace referenced by target exists: Namespace {} is not found.",
             namespace.map_or_else(|| spec.namespace.to_string(), |found| found.name.clone())

@@ -6,7 +6,6 @@ use everspan_storage::Batch;
 use everspan_types::{Error, LimitKind, Limits, NamespaceId, Result, encode};
 
 use super::{Meta, Snapshot, VERSION};
-use crate::namespace::NamespaceLifecycle;
 
 /// First byte of the rows' keys.
 pub(crate) const LIMITS: u8 = b'i';
@@ -40,8 +39,7 @@ impl Meta {
     /// # Errors
     /// `NOT_FOUND` if the namespace does not exist.
     pub fn set_limits(&mut self, namespace: NamespaceId, changes: &LimitChanges) -> Result<Batch> {
-        let known = self.snapshot.by_id.get(&namespace);
-        if known.is_none_or(|known| known.state == NamespaceLifecycle::Deleted) {
+        if !self.snapshot.mode_of(namespace).rules().exists {
             return Err(Error::NamespaceNotFound(namespace.to_string()));
         }
         let before = self.snapshot.limits.get(&namespace);

@@ -8,7 +8,6 @@ use everspan_types::{Error, NamespaceId, Result, Time, encode, wire};
 use serde::{Deserialize, Serialize};
 
 use super::{Meta, Snapshot, VERSION};
-use crate::namespace::NamespaceLifecycle;
 
 /// Most rules of a namespace, as in the Temporal server. Each start of an activity checks all of them.
 const RULES_MAX: usize = 10;
@@ -88,8 +87,7 @@ impl Meta {
     /// # Errors
     /// `INVALID_ARGUMENT` if the ID is taken or the limit is reached, `NOT_FOUND` if the namespace is gone.
     pub fn create_rule(&mut self, now: Time, rule: Rule) -> Result<Batch> {
-        let namespace = self.snapshot.by_id.get(&rule.namespace);
-        if namespace.is_none_or(|namespace| namespace.state == NamespaceLifecycle::Deleted) {
+        if !self.snapshot.mode_of(rule.namespace).rules().exists {
             return Err(Error::NamespaceNotFound(rule.namespace.to_string()));
         }
         let mut batch = Batch::default();

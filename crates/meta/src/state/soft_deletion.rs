@@ -5,7 +5,7 @@ use everspan_types::{Error, NamespaceId, Result, Time, encode};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Meta, Snapshot, VERSION};
+use super::{Meta, VERSION};
 use crate::namespace::{Namespace, NamespaceLifecycle};
 
 /// First bytes of the rows' keys.
@@ -33,14 +33,6 @@ pub struct NamespaceRestore {
 
 fn row(namespace: NamespaceId) -> Vec<u8> {
     [SOFT_DELETION, namespace.0.as_bytes()].concat()
-}
-
-impl Snapshot {
-    /// True if the executions of a namespace stand still.
-    #[must_use]
-    pub fn is_suspended(&self, namespace: NamespaceId) -> bool {
-        self.soft_deletions.get(&namespace).is_some_and(|known| known.is_suspended)
-    }
 }
 
 impl Meta {

@@ -4,7 +4,11 @@
 mod tests;
 
 use bytes::Bytes;
-use everspan_execution::{State, import::begins_batch, state::import::ImportStage};
+use everspan_execution::{
+    State,
+    import::begins_batch,
+    state::import::{ImportStage, RunMode},
+};
 use everspan_proto::{
     enums::WorkflowExecutionStatus,
     history::{History, HistoryEvent},
@@ -152,7 +156,7 @@ impl Run {
             ImportStep::Begin => self.begin_import(shard, now, out)?,
             ImportStep::Return => self.change(shard, now, out, |turn| turn.return_import())?,
             ImportStep::Discard => {
-                if !self.state.stands_still() && !self.state.only_shows_file() {
+                if self.state.mode().rules().advances && !self.state.only_shows_file() {
                     return Err(Error::FailedPrecondition("the run has begun here".into()));
                 }
                 shard.record_erasure(&self.state, now, &mut out.batch)?;
@@ -170,7 +174,7 @@ impl Run {
     /// `FAILED_PRECONDITION` if the run is to begin, and `current` is open.
     fn succeeds(&self, shard: &Shard, current: &Current, step: &ImportStep) -> Result<bool> {
         let state = &self.state;
-        if !state.is_from_file() || !state.stands_still() {
+        if !state.is_from_file() || state.mode().rules().advances {
             return Ok(false);
         }
         match step {
@@ -192,7 +196,7 @@ impl Run {
     /// Lets the run begin.
     fn begin_import(&mut self, shard: &mut Shard, now: Time, out: &mut Outcome) -> Result<()> {
         // No later change has the run claim places under the active limits.
-        if self.state.stands_still()
+        if !self.state.mode().rules().advances
             && shard.concurrency_limits(self.state.info.namespace) == KnownLimits::Unknown
         {
             return Err(limits_unknown());
@@ -248,7 +252,7 @@ impl Run {
     /// Writes the rows of the run that a step of its import may have changed.
     fn record_import(&mut self, shard: &mut Shard, is_latest: bool, out: &mut Outcome) {
         if is_latest {
-            if self.state.import.as_ref().is_some_and(|i| i.stage == ImportStage::Copy) {
+            if self.state.mode() == RunMode::Copy {
                 // The workflow ID stays free.
                 let status = WorkflowExecutionStatus::Terminated;
                 shard.record_current_as(&self.state, status as i32, &mut out.batch);
@@ -261,26 +265,28 @@ impl Run {
         self.write_list_record(shard, &mut out.batch);
     }
 
-    /// Checks that a call may use this run, although it stands still.
+    /// Checks that a call may use this run, in its mode.
     ///
     /// # Errors
     /// `UNAVAILABLE` if the run is on its way here: clients wait and try again. `FAILED_PRECONDITION` for a change of a
     /// copy.
     pub(crate) fn check_begun(&self, call: &Call) -> Result<()> {
-        let Some(import) = self.state.import.as_ref().filter(|_| self.state.stands_still()) else {
+        let rules = self.state.mode().rules();
+        let Some(import) = self.state.import.as_ref().filter(|_| !rules.advances) else {
             return Ok(());
         };
-        let is_copy = import.stage == ImportStage::Copy;
         let is_free = match call {
             Call::RespondQueryTaskCompleted(_) | Call::DeleteWorkflowExecution(_) => true,
             // A long poll on a run that is being imported waits until the run begins.
-            call => call.is_read() || (is_copy && call.rpc().effect == RpcEffect::Reads),
+            call => {
+                call.is_read() || (rules.answers_queries && call.rpc().effect == RpcEffect::Reads)
+            }
         };
         if is_free {
             return Ok(());
         }
         let id = self.workflow_id();
-        Err(match is_copy {
+        Err(match self.state.mode() == RunMode::Copy {
             true => Error::FailedPrecondition(format!(
                 "the workflow {id:?} is a copy that stands still: it can be read, queried and deleted"
             )),

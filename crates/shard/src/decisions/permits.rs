@@ -79,7 +79,7 @@ impl Run {
             Body::Grant { .. } => Ok(shard.receive_without_run(message)),
             // An imported parent may begin before its child.
             Body::SharePlaces { gates, first_run_id }
-                if self.state.stands_still()
+                if !self.state.mode().rules().advances
                     && self.state.info.close_time.is_none()
                     && self.state.is_child_of(&message.sender, first_run_id) =>
             {

@@ -102,7 +102,7 @@ impl Run {
             Body::Complete(done) => state.nexus.values().all(|o| o.request_id != done.request_id),
             _ => false,
         };
-        if self.state.stands_still()
+        if !self.state.mode().rules().advances
             && (is_stray(&self.state) || !self.begin_for_message(shard, now, &mut out)?)
         {
             return Ok(shard.receive_without_run(message));

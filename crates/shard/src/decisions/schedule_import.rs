@@ -88,7 +88,7 @@ impl Run {
         message: &Message,
         first_run_id: RunId,
     ) -> Result<Outcome> {
-        if self.state.info.first_run_id != first_run_id || self.state.stands_still() {
+        if self.state.info.first_run_id != first_run_id || !self.state.mode().rules().advances {
             return Ok(shard.receive_without_run(message));
         }
         let mut out = Outcome::default();

@@ -208,7 +208,7 @@ impl Run {
     /// replaced since the call was sent here.
     #[must_use]
     pub fn is_overtaken(&self, shard: &Shard, call: &Call) -> bool {
-        if self.state.stands_still() {
+        if !self.state.mode().rules().advances {
             return false;
         }
         match call {

@@ -83,7 +83,7 @@ pub(crate) fn record(state: &State) -> Record {
         let division = Value::Keyword(kind.division().to_owned());
         search_attributes.insert("TemporalNamespaceDivision".to_owned(), division);
     }
-    if state.import.as_ref().is_some_and(|import| import.is_pending()) {
+    if !state.mode().rules().is_listed {
         // Only imports look for these runs.
         let division = Value::Keyword(import::DIVISION.to_owned());
         search_attributes.insert("TemporalNamespaceDivision".to_owned(), division);

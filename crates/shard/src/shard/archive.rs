@@ -83,7 +83,8 @@ impl fmt::Debug for ArchivalLookup {
 /// and executions without a workflow.
 fn mark_of(state: &State) -> Option<Vec<u8>> {
     let Info { namespace, close_time, run_id, .. } = state.info;
-    let is_taken = state.schedule.is_none() && !state.is_standalone() && !state.stands_still();
+    let is_taken =
+        state.schedule.is_none() && !state.is_standalone() && state.mode().rules().advances;
     close_time.filter(|_| is_taken).map(|closed| archive::pending(namespace, closed, run_id))
 }
 
