@@ -131,9 +131,7 @@ fn read(file: &Path, folder: &Path, depth: usize, found: &mut Vec<(PathBuf, Sour
     let text = fs::read_to_string(file).unwrap_or_else(|e| panic!("{}: {e}", file.display()));
     let source = Source::of(&text, depth);
     for name in &source.modules {
-        let (flat, inner) = (folder.join(format!("{name}.rs")), folder.join(name));
-        let file = if flat.exists() { flat } else { inner.join("mod.rs") };
-        read(&file, &inner, depth + 1, found);
+        read(&folder.join(format!("{name}.rs")), &folder.join(name), depth + 1, found);
     }
     found.push((file.to_owned(), source));
 }
