@@ -29,7 +29,7 @@ use crate::{
     errors::closed,
     retry::is_retryable,
     state::{Activity, ActivityStarted},
-    turn::{Turn, is_same_poll, start_stamp, started_elsewhere, took_offer},
+    transaction::{Transaction, is_same_poll, start_stamp, started_elsewhere, took_offer},
 };
 
 /// Identifies an activity in a call.
@@ -62,7 +62,7 @@ pub struct ActivityTask {
 /// Placeholder until the started event has an ID.
 const PENDING_STARTED_EVENT_ID: i64 = 0;
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Hands an activity to a worker.
     ///
     /// # Errors
@@ -486,7 +486,7 @@ impl Turn<'_> {
             ..HistoryEvent::default()
         };
         // Another caller may have started the attempt.
-        self.without_principal(|turn| turn.hold_event(event));
+        self.without_principal(|tx| tx.hold_event(event));
     }
 }
 

@@ -17,9 +17,9 @@ use everspan_proto::{
 };
 use everspan_types::RunId;
 
-use crate::{state::Child, turn::Turn};
+use crate::{state::Child, transaction::Transaction};
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Records that a child started. The call is idempotent, and ignores a child that is no longer pending.
     pub fn child_started(
         &mut self,

@@ -1,6 +1,6 @@
 //! The commands in a worker's response to a workflow task, one file for each.
 //!
-//! To add a command type, add a file with one function of the shape `fn apply(turn, by, &attributes, done) ->
+//! To add a command type, add a file with one function of the shape `fn apply(tx, by, &attributes, done) ->
 //! Result<(), CommandError>`, its `mod` line, and a line in `command_types!`.
 
 mod activity_cancel;
@@ -37,7 +37,7 @@ pub(crate) use self::update_messages::is_rejection;
 use self::update_messages::{Messages, take_messages};
 use crate::{
     convert::{camel, is_internal_queue},
-    turn::Turn,
+    transaction::Transaction,
 };
 
 /// Why commands were refused.
@@ -98,7 +98,7 @@ pub(crate) struct CommandEffects {
 
 /// Applies commands in order, and then the messages that no command named. Stops at the first error.
 pub(crate) fn apply_all(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     completed_event_id: i64,
     (identity, poll): (&str, &str),
     commands: &[Command],
@@ -110,23 +110,23 @@ pub(crate) fn apply_all(
     let mut messages: Messages<'_> = messages.iter().collect();
     // A workflow may not close while it has unseen events. Events that its own commands cause do not count.
     // They are lost in the close.
-    let is_unaware = !turn.state.buffered.is_empty();
-    turn.record_activity_queues(commands.iter().filter_map(activity_queue));
+    let is_unaware = !tx.state.buffered.is_empty();
+    tx.record_activity_queues(commands.iter().filter_map(activity_queue));
     for command in commands {
         if command.command_type() == CommandType::ProtocolMessage {
-            protocol_message::apply(turn, command, &mut messages)?;
+            protocol_message::apply(tx, command, &mut messages)?;
         } else if is_unaware && is_closing(command) {
             return Err(CommandError::bare(Cause::UnhandledCommand));
         } else {
-            let from = turn.events.len();
+            let from = tx.events.len();
             let by = CommandContext { summary: command.user_metadata.as_ref(), ..by };
-            apply_one(turn, by, command, &mut done)?;
-            if let Some(event) = turn.events.get_mut(from) {
+            apply_one(tx, by, command, &mut done)?;
+            if let Some(event) = tx.events.get_mut(from) {
                 event.event_group_markers.clone_from(&command.event_group_markers);
             }
         }
     }
-    take_messages(turn, &mut messages)?;
+    take_messages(tx, &mut messages)?;
     Ok(done)
 }
 
@@ -145,7 +145,7 @@ fn activity_queue(command: &Command) -> Option<&str> {
 macro_rules! command_types {
     ($($kind:ident($attributes:ident) else $cause:ident => $file:ident,)*) => {
         fn apply_one(
-            turn: &mut Turn<'_>,
+            tx: &mut Transaction<'_>,
             by: CommandContext<'_>,
             command: &Command,
             done: &mut CommandEffects,
@@ -153,7 +153,7 @@ macro_rules! command_types {
             match (command.command_type(), &command.attributes) {
                 $(
                     (CommandType::$kind, Some(Attributes::$attributes(a))) => {
-                        $file::apply(turn, by, a, done)
+                        $file::apply(tx, by, a, done)
                     }
                     (CommandType::$kind, _) => Err(CommandError::task(
                         Cause::$cause,
@@ -237,12 +237,12 @@ fn check_sequence(commands: &[Command]) -> Result<(), CommandError> {
 
 /// Refuses a payload over the size limit.
 fn check_size<M: Message>(
-    turn: &Turn<'_>,
+    tx: &Transaction<'_>,
     payload: Option<&M>,
     cause: Cause,
     reason: &str,
 ) -> Result<(), CommandError> {
-    if payload.map_or(0, Message::encoded_len) > turn.ctx.limits.blob_size_max {
+    if payload.map_or(0, Message::encoded_len) > tx.ctx.limits.blob_size_max {
         return Err(CommandError::too_large(cause, reason));
     }
     Ok(())
@@ -250,13 +250,13 @@ fn check_size<M: Message>(
 
 /// Checks an ID in a command.
 fn check_id(
-    turn: &Turn<'_>,
+    tx: &Transaction<'_>,
     cause: Cause,
     id: &str,
     field: &str,
     command: &str,
 ) -> Result<(), CommandError> {
-    let limit = turn.ctx.limits.id_length_max;
+    let limit = tx.ctx.limits.id_length_max;
     if id.is_empty() {
         return Err(CommandError::task(cause, format!("{field} is not set on {command}.")));
     }
@@ -274,12 +274,12 @@ fn check_id(
 
 /// Refuses a memo over its limit.
 fn check_memo(
-    turn: &Turn<'_>,
+    tx: &Transaction<'_>,
     memo: Option<&Memo>,
     cause: Cause,
     reason: &str,
 ) -> Result<(), CommandError> {
-    if memo.map_or(0, Message::encoded_len) > turn.ctx.limits.memo_size_max {
+    if memo.map_or(0, Message::encoded_len) > tx.ctx.limits.memo_size_max {
         return Err(CommandError::too_large(cause, reason));
     }
     Ok(())
@@ -296,8 +296,8 @@ fn check_count(count: usize, limit: usize, cause: Cause, of: &str) -> Result<(),
 }
 
 /// Commands must stay within their namespace, the default of the Temporal server.
-fn check_namespace(turn: &Turn<'_>, name: &str, cause: Cause) -> Result<(), CommandError> {
-    if name.is_empty() || name == turn.state.info.namespace_name {
+fn check_namespace(tx: &Transaction<'_>, name: &str, cause: Cause) -> Result<(), CommandError> {
+    if name.is_empty() || name == tx.state.info.namespace_name {
         return Ok(());
     }
     Err(CommandError::task(cause, "cross namespace commands are not allowed"))
@@ -359,13 +359,13 @@ enum TargetError {
 
 /// Checks the target of a command. `refuse` converts the reason to the command's error text.
 fn check_target(
-    turn: &Turn<'_>,
+    tx: &Transaction<'_>,
     execution: &WorkflowExecution,
     cause: Cause,
     refuse: impl Fn(TargetError) -> String,
 ) -> Result<(), CommandError> {
     let WorkflowExecution { workflow_id: id, run_id } = execution;
-    let limit = turn.ctx.limits.id_length_max;
+    let limit = tx.ctx.limits.id_length_max;
     let bad = if id.is_empty() {
         TargetError::Missing
     } else if id.len() > limit {

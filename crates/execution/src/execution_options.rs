@@ -24,7 +24,7 @@ use crate::{
     field_mask,
     nexus::{callback::CALLBACKS_MAX, link},
     state::State,
-    turn::Turn,
+    transaction::Transaction,
     versioning,
 };
 
@@ -112,7 +112,7 @@ impl OptionsUpdate {
     }
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Changes the options in the mask and returns all options.
     ///
     /// # Errors
@@ -250,16 +250,16 @@ impl Turn<'_> {
         if !moves {
             return self.hold_event(event);
         }
-        self.rerouting(|turn| {
-            let versioning_before = (turn.state.behavior(), turn.state.version().cloned());
-            turn.hold_event(event);
-            let versioning_after = (turn.state.behavior(), turn.state.version().cloned());
+        self.rerouting(|tx| {
+            let versioning_before = (tx.state.behavior(), tx.state.version().cloned());
+            tx.hold_event(event);
+            let versioning_after = (tx.state.behavior(), tx.state.version().cloned());
             if versioning_before != versioning_after {
-                turn.leave_worker();
-                turn.settle_activities(None);
+                tx.leave_worker();
+                tx.settle_activities(None);
             }
             if has_other_priority || versioning_before != versioning_after {
-                turn.restamp_waiting_tasks();
+                tx.restamp_waiting_tasks();
             }
         });
     }

@@ -24,7 +24,7 @@ use crate::{
     message::Body,
     signal::Signal,
     state::{ExternalRequest, Parent},
-    turn::{SERVER_IDENTITY, Turn},
+    transaction::{SERVER_IDENTITY, Transaction},
 };
 
 /// Reason in the event when a close policy terminates a child. As in the Temporal server.
@@ -39,7 +39,7 @@ struct ExternalTarget {
     control: String,
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Records the result of a signal to another workflow. `failed` is a
     /// `SignalExternalWorkflowExecutionFailedCause`, or 0 for success.
     pub fn signal_answered(&mut self, initiated_event_id: i64, failed: i32) {
@@ -131,7 +131,7 @@ impl Turn<'_> {
     /// Accepts a signal from another workflow.
     ///
     /// # Errors
-    /// Same as [`Turn::signal`]; `NOT_FOUND` if the signal is only for a child and this run is none.
+    /// Same as [`Transaction::signal`]; `NOT_FOUND` if the signal is only for a child and this run is none.
     pub fn signal_from(
         &mut self,
         sender: &Parent,
@@ -148,7 +148,7 @@ impl Turn<'_> {
     /// Accepts a cancel request from another workflow.
     ///
     /// # Errors
-    /// Same as [`Turn::request_cancel`]; `NOT_FOUND` if the request is only for a child and this run is none,
+    /// Same as [`Transaction::request_cancel`]; `NOT_FOUND` if the request is only for a child and this run is none,
     /// or if the first run differs.
     pub fn cancel_from(
         &mut self,

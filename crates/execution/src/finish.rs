@@ -1,4 +1,4 @@
-//! Finishes changes and closes runs. [`Turn::finish`] is the last step of each change: it applies the limits
+//! Finishes changes and closes runs. [`Transaction::finish`] is the last step of each change: it applies the limits
 //! on history, skips time, and notifies other executions if the run closed.
 
 mod close;
@@ -9,9 +9,9 @@ use bytes::Bytes;
 use everspan_proto::history::History;
 use prost::Message as _;
 
-use crate::turn::{Transition, Turn};
+use crate::transaction::{Transaction, Transition};
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Ends the change: writes buffered events unless a workflow task blocks them, applies the limits on
     /// history, and encodes the events.
     #[must_use]

@@ -6,7 +6,7 @@
 //! closed.
 //!
 //! ```text
-//! request ─▶ Turn ─ checks ─▶ events ─▶ fold (computes the state from events) ─▶ Transition
+//! request ─▶ Transaction ─ checks ─▶ events ─▶ fold (computes the state from events) ─▶ Transition
 //!              │                                                                 events, tasks
 //!              └─ error: state unchanged
 //! ```
@@ -21,19 +21,19 @@
 //! timers     timers: what a run waits for, a file for each kind
 //! features   activity    update    execution_options    nexus    signal    child    pause
 //!            workflow_task    versioning    time_skipping    permits
-//! writing    turn: events, tasks for workers, messages to other executions
+//! writing    transaction: events, tasks for workers, messages to other executions
 //! effects    fold: what events change, a file for each family of events
 //! data       state: what is stored    message: what executions send each other
 //! ```
 //!
-//! `describe`, `stuck` and `in_flight` only read the state. A `schedule` has no history, and a turn of its own.
+//! `describe`, `stuck` and `in_flight` only read the state. A `schedule` has no history, and a transaction of its own.
 //!
 //! Architecture invariant: the history is the truth. Only [`fold`] changes the state that events describe.
 //! Other state (attempts, heartbeats, task stamps) changes elsewhere; see the documentation of
 //! [`fold::Durable`].
 //!
 //! Where to find things: a feature has its data in `state/`, the effects of its events in `fold/`, and its
-//! decisions in a module of its own, as methods of [`Turn`]. Each command of a worker has a file in
+//! decisions in a module of its own, as methods of [`Transaction`]. Each command of a worker has a file in
 //! [`commands`], and each kind of timer one in `timers/`.
 
 mod activity;
@@ -71,7 +71,7 @@ pub mod state;
 mod stuck;
 mod time_skipping;
 mod timers;
-mod turn;
+mod transaction;
 pub mod update;
 pub mod versioning;
 mod wake;
@@ -93,5 +93,7 @@ pub use stuck::{
     skipping_schedule, stuck_reasons,
 };
 pub use timers::next_deadline;
-pub use turn::{Ctx, NextRun, PendingTask, TaskChange, Transition, Turn, soft_task, waiting_tasks};
+pub use transaction::{
+    Ctx, NextRun, PendingTask, TaskChange, Transaction, Transition, soft_task, waiting_tasks,
+};
 pub use workflow_task::{TransientEvents, speculative_deadline, transient_events};

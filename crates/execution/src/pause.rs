@@ -20,10 +20,10 @@ use crate::{
         State,
         pause::{ATTRIBUTE, Pause},
     },
-    turn::{SERVER_IDENTITY, Turn},
+    transaction::{SERVER_IDENTITY, Transaction},
 };
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Pauses the run. A started workflow task continues. A waiting one fails, and a new one follows when the
     /// run is unpaused. The call is idempotent.
     ///

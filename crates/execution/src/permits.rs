@@ -1,6 +1,6 @@
 //! Permits: the places that a run requests, holds and releases under concurrency limits.
 //!
-//! No feature releases a place itself. The last step of each change, [`Turn::settle_permits`], derives the permits
+//! No feature releases a place itself. The last step of each change, [`Transaction::settle_permits`], derives the permits
 //! from the state and sends the difference to the gates. So no way to end can leak a place. A task that waits for a
 //! place has no offer and no row in the backlog.
 
@@ -22,11 +22,11 @@ use crate::{
         State,
         permits::{Permit, PermitCheck, WORKFLOW},
     },
-    turn::{PendingTask, TaskChange, Turn},
+    transaction::{PendingTask, TaskChange, Transaction},
 };
 
 impl State {
-    /// True if [`Turn::review_permits`] would change something. `now` is by the node's clock.
+    /// True if [`Transaction::review_permits`] would change something. `now` is by the node's clock.
     #[must_use]
     pub fn lacks_permits(&self, limits: &KnownLimits, now: Time) -> bool {
         self.all_owners()
@@ -60,7 +60,7 @@ impl State {
     }
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Checks all permits at the end of this change, not only those of what it touches. What runs already claims its
     /// places under the limits that still count.
     pub fn review_permits(&mut self) {

@@ -4,7 +4,7 @@
 //! A signal is stored by its ID. For other requests, a prefix for the type precedes the ID. The rows have the
 //! same form ([`State::request_row`]), and are not part of the history.
 
-use crate::{state::State, turn::Turn};
+use crate::{state::State, transaction::Transaction};
 
 /// Limit of remembered requests for each type. One more clears the others: they are long past.
 const KNOWN_MAX: usize = 1_000;
@@ -87,7 +87,7 @@ impl State {
     }
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// True if the request was completed before. Then nothing is written, not even a task for a waiting
     /// update.
     pub(crate) fn is_repeated(&mut self, kind: RequestKind, request_id: &str) -> bool {

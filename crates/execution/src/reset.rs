@@ -31,7 +31,7 @@ use crate::{
         State, WorkflowTask,
         nexus::{Operation, Phase},
     },
-    turn::{Ctx, SERVER_IDENTITY, Transition, Turn, is_close},
+    transaction::{Ctx, SERVER_IDENTITY, Transaction, Transition, is_close},
     update::links_of,
 };
 
@@ -224,15 +224,15 @@ impl ResetState {
         let scheduled_event_id = task.scheduled_event_id;
         let mut started_event_id = task.started_event_id;
         state.info.workflow_task = Some(task);
-        let mut turn = Turn::new(&mut state, ctx);
-        turn.take_passed_places(places, true);
+        let mut tx = Transaction::new(&mut state, ctx);
+        tx.take_passed_places(places, true);
         if !is_started {
-            turn.begin_workflow_task(SERVER_IDENTITY, EMPTY_REQUEST_ID, None, false);
-            started_event_id = turn.state.info.next_event_id - 1;
+            tx.begin_workflow_task(SERVER_IDENTITY, EMPTY_REQUEST_ID, None, false);
+            started_event_id = tx.state.info.next_event_id - 1;
         }
-        turn.state.info.workflow_task = None;
-        turn.state.info.workflow_task_attempt = 1;
-        turn.write(
+        tx.state.info.workflow_task = None;
+        tx.state.info.workflow_task_attempt = 1;
+        tx.write(
             EventType::WorkflowTaskFailed,
             Attributes::WorkflowTaskFailedEventAttributes(WorkflowTaskFailedEventAttributes {
                 scheduled_event_id,
@@ -245,7 +245,7 @@ impl ResetState {
                 ..WorkflowTaskFailedEventAttributes::default()
             }),
         );
-        turn.fail_started_activities(&started, &request.reason);
+        tx.fail_started_activities(&started, &request.reason);
         let excluded = excluded(request);
         if !excludes_all(&excluded) {
             let takes = |exclude: Exclude| !excluded.contains(&(exclude as i32));
@@ -255,26 +255,26 @@ impl ResetState {
                 nexus: takes(Exclude::Nexus),
             };
             for event in after {
-                turn.without_principal(|turn| turn.reapply(event, takes));
+                tx.without_principal(|tx| tx.reapply(event, takes));
             }
         }
         // Use the priority after the repeated events. Operations offer the activities again if they change
         // it.
-        turn.settle_activities(None);
-        turn.offer_activities();
-        turn.offer_operations();
+        tx.settle_activities(None);
+        tx.offer_activities();
+        tx.offer_operations();
         for operation in operations {
-            turn.apply_options(operation);
+            tx.apply_options(operation);
         }
-        turn.flush_buffer();
+        tx.flush_buffer();
         // An answer that came after the base run had closed is lost.
         for (event, request_id) in requests {
-            if awaits_answer(turn.state, event.event_id) {
-                turn.repeat_request_as(&event, request_id);
+            if awaits_answer(tx.state, event.event_id) {
+                tx.repeat_request_as(&event, request_id);
             }
         }
-        turn.schedule_next_workflow_task();
-        let transition = turn.finish();
+        tx.schedule_next_workflow_task();
+        let transition = tx.finish();
         (state, transition)
     }
 }
@@ -310,7 +310,7 @@ fn pending_requests(state: &State, events: &[HistoryEvent]) -> Vec<(HistoryEvent
     pending
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Fails the started activities. The others wait again from the start.
     fn fail_started_activities(&mut self, started: &[(i64, i64, String)], reason: &str) {
         for (scheduled_event_id, started_event_id, identity) in started {

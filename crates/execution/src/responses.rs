@@ -11,7 +11,7 @@ pub use self::completion::WorkflowTaskCompletion;
 
 use crate::{
     state::{State, WorkflowTask},
-    turn::Turn,
+    transaction::Transaction,
 };
 
 impl State {
@@ -32,7 +32,7 @@ impl State {
     }
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// The task of a worker's token, if the worker still has it.
     fn task_of(&self, token: &TaskToken) -> Result<WorkflowTask> {
         self.state.check_workflow_task(token).cloned()

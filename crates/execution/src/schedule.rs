@@ -1,6 +1,6 @@
 //! Schedules: built-in executions that start workflows at the times of their spec.
 //!
-//! A schedule has no history. Its rows are its state, so it can run forever. A [`ScheduleTurn`] decides its
+//! A schedule has no history. Its rows are its state, so it can run forever. A [`ScheduleTransaction`] decides its
 //! actions from the time and the received messages. It sends messages to the workflows that it starts and
 //! ends, and sets the next wake-up. Those workflows send messages when they start, and when the last of their
 //! runs closes.
@@ -18,7 +18,7 @@ mod import;
 mod overlap;
 mod reports;
 mod snapshot;
-mod turn;
+mod transaction;
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub use self::{
     describe::{describe, list_memo, matching_times, renew_listed},
     import::{ClosedWorkflow, ScheduleStep},
     snapshot::ScheduleSnapshot,
-    turn::{ScheduleEffects, ScheduleTurn},
+    transaction::{ScheduleEffects, ScheduleTransaction},
 };
 pub use changes::only_pauses;
 
@@ -115,7 +115,7 @@ impl ScheduleProgress {
     }
 }
 
-/// Creates a schedule. The first [`ScheduleTurn`] applies the initial patch.
+/// Creates a schedule. The first [`ScheduleTransaction`] applies the initial patch.
 #[must_use]
 pub fn create(
     now: Time,
@@ -220,7 +220,7 @@ impl Schedule {
     fn seed(&self, info: &Info) -> String {
         match &self.origin {
             Some(origin) => origin.seed.clone(),
-            None => turn::seed(info.namespace, id_of(info)),
+            None => transaction::seed(info.namespace, id_of(info)),
         }
     }
 

@@ -17,7 +17,7 @@ use everspan_types::{Error, Result};
 use crate::{
     errors::{closed, workflow_closing},
     requests::RequestKind,
-    turn::Turn,
+    transaction::Transaction,
 };
 
 /// A signal to a run.
@@ -97,7 +97,7 @@ pub fn start_of(r: &SignalWithStartWorkflowExecutionRequest) -> StartWorkflowExe
     }
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Accepts a signal. The call is idempotent for a request ID.
     ///
     /// # Errors
@@ -114,7 +114,7 @@ impl Turn<'_> {
     /// for the first task. As in the Temporal server, that is a start delay or any back-off, also that of a cron run.
     ///
     /// # Errors
-    /// As for [`Turn::signal`].
+    /// As for [`Transaction::signal`].
     pub fn signal_with_start(&mut self, signal: Signal) -> Result<()> {
         if self.accept_signal(signal)? {
             self.state.info.first_task_at = None;

@@ -29,7 +29,7 @@ use crate::{
     retry::RetryPolicy,
     signal::Signal,
     state::{Parent, Root, State, time_skipping, versioning::InheritedVersion},
-    turn::{Ctx, Transition, Turn},
+    transaction::{Ctx, Transaction, Transition},
 };
 
 /// The input for a new run.
@@ -140,8 +140,8 @@ fn start_with_places(
         None => Initiator::Unspecified,
     };
 
-    let mut turn = Turn::new(&mut state, wall_clock);
-    turn.take_passed_places(places, false);
+    let mut tx = Transaction::new(&mut state, wall_clock);
+    tx.take_passed_places(places, false);
     let mut attributes = WorkflowExecutionStartedEventAttributes {
         workflow_type: request.workflow_type.clone(),
         parent_workflow_namespace: parent
@@ -204,7 +204,7 @@ fn start_with_places(
         ..WorkflowExecutionStartedEventAttributes::default()
     };
     start.inherited.fill(&mut attributes);
-    turn.write_event(HistoryEvent {
+    tx.write_event(HistoryEvent {
         event_time: Some(ctx.now.to_proto()),
         event_type: EventType::WorkflowExecutionStarted as i32,
         user_metadata: request.user_metadata.clone(),
@@ -213,20 +213,20 @@ fn start_with_places(
         ..HistoryEvent::default()
     });
     if let Some(signal) = start.signal {
-        turn.take_signal(signal);
-        turn.flush_buffer();
+        tx.take_signal(signal);
+        tx.flush_buffer();
     }
     if is_eager {
-        turn.schedule_workflow_task(None);
-        let target = turn.resolve_target();
-        turn.begin_workflow_task(&request.identity, &request.request_id, None, false);
-        turn.follow_worker(target);
+        tx.schedule_workflow_task(None);
+        let target = tx.resolve_target();
+        tx.begin_workflow_task(&request.identity, &request.request_id, None, false);
+        tx.follow_worker(target);
     } else if backoff.is_zero() {
-        turn.ensure_workflow_task();
+        tx.ensure_workflow_task();
     } else {
-        turn.state.info.first_task_at = Some(ctx.now + backoff);
+        tx.state.info.first_task_at = Some(ctx.now + backoff);
     }
-    let transition = turn.finish();
+    let transition = tx.finish();
     Ok((state, transition))
 }
 

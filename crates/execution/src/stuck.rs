@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     schedule,
     state::{State, failing, problems, streak::summary},
-    turn::waiting_tasks,
+    transaction::waiting_tasks,
 };
 
 /// The cause of workflow tasks that fail for any reason in the workflow's code. It tells nothing more.

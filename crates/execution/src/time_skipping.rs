@@ -15,9 +15,9 @@ use everspan_proto::{
 };
 use everspan_types::Time;
 
-use crate::{convert::some_duration, turn::Turn};
+use crate::{convert::some_duration, transaction::Transaction};
 
-impl Turn<'_> {
+impl Transaction<'_> {
     pub(crate) fn time_skipped(&mut self, target: Option<Time>, disabled_after_fast_forward: bool) {
         let wall_clock = self.wall_clock();
         let attributes = WorkflowExecutionTimeSkippingTransitionedEventAttributes {

@@ -12,7 +12,7 @@ mod workflow_task;
 
 use everspan_types::Time;
 
-use crate::{nexus::delivery::next_delivery, state::State, turn::Turn};
+use crate::{nexus::delivery::next_delivery, state::State, transaction::Transaction};
 
 /// The run's next deadline, by the node's clock.
 #[must_use]
@@ -41,7 +41,7 @@ pub(crate) fn first_deadline(state: &State) -> Option<Time> {
     deadlines.into_iter().flatten().min()
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Handles every timer that is due, except the timeouts of the run.
     pub(crate) fn wake_timers(&mut self) {
         self.wake_first_task();

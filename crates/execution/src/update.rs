@@ -27,7 +27,7 @@ use everspan_proto::{
 use everspan_types::{Error, Result, Time};
 use prost::Message as _;
 
-pub use crate::turn::{UpdateChange, UpdateEvent};
+pub use crate::transaction::{UpdateChange, UpdateEvent};
 
 use crate::{
     errors::{closed, server_application_failure, workflow_closed_failure, workflow_closing},
@@ -36,7 +36,7 @@ use crate::{
         link,
     },
     state::{State, registry::Stage},
-    turn::Turn,
+    transaction::Transaction,
 };
 
 /// From this attempt of a workflow task on, updates are refused. They would only wait for a workflow that
@@ -78,7 +78,7 @@ impl State {
     }
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Admits an update. The call is idempotent for an update ID. The caller gets the result from
     /// [`State::update_status`].
     ///

@@ -4,9 +4,9 @@
 use everspan_proto::enums::{RetryState, TimeoutType};
 use everspan_types::Time;
 
-use crate::{convert::timeout_failure, start::next_run_id, turn::Turn};
+use crate::{convert::timeout_failure, start::next_run_id, transaction::Transaction};
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Handles everything that is due.
     pub fn wake(&mut self) {
         if !self.state.is_running() {

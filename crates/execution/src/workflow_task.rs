@@ -21,7 +21,7 @@ use self::events::{scheduled_attributes, started_attributes};
 use crate::{
     errors::closed,
     state::{WorkflowTask, permits::WORKFLOW},
-    turn::{Turn, is_same_poll, start_stamp, took_offer},
+    transaction::{Transaction, is_same_poll, start_stamp, took_offer},
     versioning::Upgrade,
 };
 
@@ -30,7 +30,7 @@ const BACKOFF_AFTER_ATTEMPT: i32 = 3;
 /// Extensions of the timeout for the attempts after that.
 const BACKOFF: Backoff = Backoff::from_millis(5_000, 600_000);
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Schedules a workflow task for new events, if the execution is a workflow and has no task yet.
     pub(crate) fn ensure_workflow_task(&mut self) {
         if self.state.is_standalone() {

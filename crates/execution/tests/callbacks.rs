@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use common::{NOW, begin, ctx};
 use everspan_execution::{
-    Ctx, State, TaskChange, Turn,
+    Ctx, State, TaskChange, Transaction,
     nexus::{
         BlockReason, EndpointQuery, Endpoints, HandlerReply,
         delivery::{callback_id, callbacks_endpoint, next_delivery, waiting_deliveries},
@@ -46,18 +46,18 @@ impl Life {
             (names_targets && matches!(wanted, EndpointQuery::Callbacks)).then(callbacks_endpoint)
         });
         let mut life = Self { now: NOW, state, endpoints };
-        life.turn(|turn| {
-            turn.terminate(&api::TerminateWorkflowExecutionRequest::default()).unwrap();
+        life.transact(|tx| {
+            tx.terminate(&api::TerminateWorkflowExecutionRequest::default()).unwrap();
         });
         life
     }
 
-    fn turn(&mut self, decide: impl FnOnce(&mut Turn<'_>)) -> Vec<TaskChange> {
+    fn transact(&mut self, decide: impl FnOnce(&mut Transaction<'_>)) -> Vec<TaskChange> {
         let limits = Limits::default();
         let context = Ctx { endpoints: &self.endpoints, ..ctx(self.now, &limits) };
-        let mut turn = Turn::new(&mut self.state, context);
-        decide(&mut turn);
-        turn.finish().tasks
+        let mut tx = Transaction::new(&mut self.state, context);
+        decide(&mut tx);
+        tx.finish().tasks
     }
 
     /// The fairness keys of the waiting requests.
@@ -69,8 +69,8 @@ impl Life {
     fn answer(&mut self, answer: HandlerReply) {
         let task = waiting_deliveries(&self.state).next().unwrap();
         let TaskRef::Nexus { mut stamp, .. } = task.task else { panic!() };
-        let taken = self.turn(|turn| {
-            stamp = turn.start_delivery(0, stamp, &Poller::default()).unwrap();
+        let taken = self.transact(|tx| {
+            stamp = tx.start_delivery(0, stamp, &Poller::default()).unwrap();
         });
         assert_eq!(taken, [TaskChange::Remove(task)], "its row in the backlog is found");
         let token = NexusToken {
@@ -81,7 +81,7 @@ impl Life {
             scheduled_event_id: callback_id(0),
             stamp,
         };
-        self.turn(|turn| turn.answer_nexus(&token, answer).unwrap());
+        self.transact(|tx| tx.answer_nexus(&token, answer).unwrap());
     }
 
     fn described(&self) -> CallbackInfo {
@@ -93,7 +93,7 @@ impl Life {
         let next = next_delivery(&self.state).unwrap();
         let wait = next.since(self.now);
         self.now = next;
-        self.turn(|turn| turn.wake_deliveries());
+        self.transact(|tx| tx.wake_deliveries());
         wait
     }
 }

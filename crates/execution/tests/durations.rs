@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use common::{NOW, begin, ctx, token};
 use everspan_execution::{
-    ActivityRef, ResetOptions, Selector, State, Turn, UnpauseOptions, convert::proto_duration,
-    next_deadline, state::pause::Pause,
+    ActivityRef, ResetOptions, Selector, State, Transaction, UnpauseOptions,
+    convert::proto_duration, next_deadline, state::pause::Pause,
 };
 use everspan_proto::{
     activity::ActivityOptions,
@@ -126,7 +126,7 @@ impl Life {
         let (state, _) = begin(&limits, api::StartWorkflowExecutionRequest::default());
         let mut life = Self { now: NOW, limits, state, end: None };
         let stamp = life.state.info.workflow_task_stamp;
-        life.turn(|t| t.start_workflow_task(stamp, &Poller::default())).unwrap();
+        life.transact(|t| t.start_workflow_task(stamp, &Poller::default())).unwrap();
         let (options, _) = durations.options();
         let attributes = ScheduleActivityTaskCommandAttributes {
             activity_id: "a".into(),
@@ -149,14 +149,14 @@ impl Life {
             commands: vec![command],
             ..Default::default()
         };
-        life.turn(|t| t.complete_workflow_task(&token, &request)).unwrap().reply.unwrap();
+        life.transact(|t| t.complete_workflow_task(&token, &request)).unwrap().reply.unwrap();
         life
     }
 
-    fn turn<T>(&mut self, decide: impl FnOnce(&mut Turn<'_>) -> Result<T>) -> Result<T> {
-        let mut turn = Turn::new(&mut self.state, ctx(self.now, &self.limits));
-        let value = decide(&mut turn)?;
-        let ends = turn.finish().events.iter().filter_map(ending).next();
+    fn transact<T>(&mut self, decide: impl FnOnce(&mut Transaction<'_>) -> Result<T>) -> Result<T> {
+        let mut tx = Transaction::new(&mut self.state, ctx(self.now, &self.limits));
+        let value = decide(&mut tx)?;
+        let ends = tx.finish().events.iter().filter_map(ending).next();
         self.end = self.end.or(ends);
         Ok(value)
     }
@@ -168,14 +168,14 @@ impl Life {
             update_mask: Some(prost_types::FieldMask { paths }),
             ..Default::default()
         };
-        self.turn(|t| t.update_activity_options(Selector::Id("a"), &request, &[])).unwrap();
+        self.transact(|t| t.update_activity_options(Selector::Id("a"), &request, &[])).unwrap();
     }
 
     fn wait(&mut self, time: Duration) {
         let end = self.now + time;
         while let Some(at) = next_deadline(&self.state).filter(|at| *at <= end) {
             self.now = self.now.max(at);
-            self.turn(|t| {
+            self.transact(|t| {
                 t.wake();
                 Ok(())
             })
@@ -190,16 +190,18 @@ impl Life {
         let name = ActivityRef::Id("a");
         match (step, offered) {
             (Step::Start, Some((id, stamp))) => {
-                self.turn(|t| t.start_activity(id, stamp, &Poller::default())).map(drop).unwrap();
+                self.transact(|t| t.start_activity(id, stamp, &Poller::default()))
+                    .map(drop)
+                    .unwrap();
             }
             (Step::Start, None) => {}
             // Both runs refuse it if no worker has the activity.
             (Step::Fail, _) => {
                 let failure = Some(Failure::default());
-                let _ = self.turn(|t| t.fail_activity(name, failure, None, "w", None));
+                let _ = self.transact(|t| t.fail_activity(name, failure, None, "w", None));
             }
             (Step::Heartbeat, _) => {
-                let _ = self.turn(|t| t.heartbeat_activity(name, None, "w"));
+                let _ = self.transact(|t| t.heartbeat_activity(name, None, "w"));
             }
             (Step::Wait(n), _) => self.wait(Duration::from_secs(n)),
         }
@@ -265,15 +267,15 @@ proptest! {
         match requested {
             0 => life.change(durations),
             1 => {
-                life.turn(|t| t.pause(&Default::default())).unwrap();
-                life.turn(|t| t.unpause(&Default::default())).unwrap();
+                life.transact(|t| t.pause(&Default::default())).unwrap();
+                life.transact(|t| t.unpause(&Default::default())).unwrap();
             }
             // By the API, an unpause starts the next attempt at once.
             _ if has_started => return Ok(()),
             _ => {
-                life.turn(|t| t.pause_activities(Selector::All, &pause)).unwrap();
+                life.transact(|t| t.pause_activities(Selector::All, &pause)).unwrap();
                 life.wait(Duration::from_secs(100_000));
-                life.turn(|t| t.unpause_activities(Selector::All, UnpauseOptions::default())).unwrap();
+                life.transact(|t| t.unpause_activities(Selector::All, UnpauseOptions::default())).unwrap();
                 let now = next_deadline(&life.state).map(|at| at.since(life.now));
                 // The time in the queue starts again.
                 prop_assert!(now >= left, "{now:?}, before {left:?}");
@@ -288,7 +290,7 @@ proptest! {
 fn a_reset_activity_has_its_time_whole() {
     let mut life = Life::new(Durations { whole: 100, queue: 0, first_wait: 20, ..LONG });
     life.wait(Duration::from_secs(90));
-    life.turn(|t| t.reset_activities(Selector::All, ResetOptions::default(), &[])).unwrap();
+    life.transact(|t| t.reset_activities(Selector::All, ResetOptions::default(), &[])).unwrap();
     life.wait(Duration::from_secs(90));
     assert_eq!(life.end, None);
     life.step(Step::Start);
@@ -312,7 +314,7 @@ fn a_longer_whole_takes_what_was_derived_from_it_along() {
             ..Default::default()
         };
         let reported =
-            life.turn(|t| t.update_activity_options(Selector::All, &request, &[])).unwrap();
+            life.transact(|t| t.update_activity_options(Selector::All, &request, &[])).unwrap();
         let seconds = |d: Option<prost_types::Duration>| d.unwrap_or_default().seconds;
         [seconds(reported.start_to_close_timeout), seconds(reported.schedule_to_start_timeout)]
     };

@@ -10,7 +10,7 @@ use everspan_execution::{
     message::{Body, Message},
     nexus::Endpoint,
     retry::RetryPolicy,
-    schedule::{self, ScheduleTurn},
+    schedule::{self, ScheduleTransaction},
     standalone::LongPollToken,
     state::{
         Activity, ActivityStarted, AttachedRequest, BufferedEvent, Child, ExternalPayloads,
@@ -624,10 +624,10 @@ fn golden_schedule_rows() {
     };
     let (namespace, run) = (NamespaceId(Uuid::from_u128(1)), RunId(Uuid::from_u128(2)));
     let mut sample = schedule::create(at(1), namespace, run, &request);
-    let mut change = |now, change: &dyn Fn(&mut ScheduleTurn<'_>)| {
-        let mut turn = ScheduleTurn::new(&mut sample, now).unwrap();
-        change(&mut turn);
-        assert!(!turn.finish().is_over);
+    let mut change = |now, change: &dyn Fn(&mut ScheduleTransaction<'_>)| {
+        let mut tx = ScheduleTransaction::new(&mut sample, now).unwrap();
+        change(&mut tx);
+        assert!(!tx.finish().is_over);
     };
     let trigger = |overlap_policy, second| SchedulePatch {
         trigger_immediately: Some(TriggerImmediatelyRequest {
@@ -636,11 +636,11 @@ fn golden_schedule_rows() {
         }),
         ..SchedulePatch::default()
     };
-    change(at(2), &|turn| turn.apply(&trigger(0, 2)));
-    change(at(3), &|turn| turn.started(1, RunId(Uuid::from_u128(3))));
+    change(at(2), &|tx| tx.apply(&trigger(0, 2)));
+    change(at(3), &|tx| tx.started(1, RunId(Uuid::from_u128(3))));
     // Buffer one, allow all.
-    change(at(4), &|turn| turn.apply(&trigger(2, 4)));
-    change(at(5), &|turn| turn.apply(&trigger(6, 5)));
+    change(at(4), &|tx| tx.apply(&trigger(2, 4)));
+    change(at(5), &|tx| tx.apply(&trigger(6, 5)));
     let backfill = BackfillRequest {
         start_time: Some(at(0).to_proto()),
         end_time: Some(at(3_600 * 1_000).to_proto()),
@@ -650,7 +650,7 @@ fn golden_schedule_rows() {
     let request_id = "patch".into();
     let patch =
         api::PatchScheduleRequest { patch: Some(backfill), request_id, ..Default::default() };
-    change(at(6), &|turn| turn.patch(&patch));
+    change(at(6), &|tx| tx.patch(&patch));
     let rows: Rows = sample.take_changed_rows().into_iter().map(|(k, v)| (k, v.unwrap())).collect();
     let kind = RecordKind {
         manifest_dir: env!("CARGO_MANIFEST_DIR"),

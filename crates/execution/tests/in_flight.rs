@@ -7,7 +7,7 @@ use crate::common;
 use std::{collections::BTreeMap, time::Duration};
 
 use common::{NOW, begin, ctx, token};
-use everspan_execution::{InFlightTasks, State, Turn};
+use everspan_execution::{InFlightTasks, State, Transaction};
 use everspan_proto::{
     command::{Command, ScheduleActivityTaskCommandAttributes, command::Attributes},
     enums::CommandType,
@@ -18,11 +18,11 @@ use everspan_types::{Limits, Poller, Result, Time};
 
 const SOON: Time = Time::from_millis(1_700_000_005_000);
 
-fn change<T>(state: &mut State, now: Time, f: impl FnOnce(&mut Turn<'_>) -> Result<T>) -> T {
+fn change<T>(state: &mut State, now: Time, f: impl FnOnce(&mut Transaction<'_>) -> Result<T>) -> T {
     let limits = Limits::default();
-    let mut turn = Turn::new(state, ctx(now, &limits));
-    let value = f(&mut turn).unwrap();
-    let _ = turn.finish();
+    let mut tx = Transaction::new(state, ctx(now, &limits));
+    let value = f(&mut tx).unwrap();
+    let _ = tx.finish();
     value
 }
 

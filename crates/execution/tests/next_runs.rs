@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use common::{NOW, ctx, token};
 use everspan_execution::{
-    Chain, Start, State, Turn,
+    Chain, Start, State, Transaction,
     convert::proto_duration,
     reset::ResetState,
     start,
@@ -437,16 +437,16 @@ impl Before {
         before
     }
 
-    fn turn<T>(&mut self, decide: impl FnOnce(&mut Turn<'_>) -> T) -> T {
-        let mut turn = Turn::new(&mut self.state, ctx(self.now, &self.limits));
-        let value = decide(&mut turn);
-        self.events.extend(turn.finish().events);
+    fn transact<T>(&mut self, decide: impl FnOnce(&mut Transaction<'_>) -> T) -> T {
+        let mut tx = Transaction::new(&mut self.state, ctx(self.now, &self.limits));
+        let value = decide(&mut tx);
+        self.events.extend(tx.finish().events);
         value
     }
 
     fn take_task(&mut self) {
         let stamp = self.state.info.workflow_task_stamp;
-        self.turn(|t| t.start_workflow_task(stamp, &Poller::default()).unwrap());
+        self.transact(|t| t.start_workflow_task(stamp, &Poller::default()).unwrap());
     }
 
     /// Calls of clients to an open run.
@@ -456,8 +456,8 @@ impl Before {
             request_id: "signal".into(),
             ..Default::default()
         };
-        self.turn(|t| t.signal((&signal).into()).unwrap());
-        self.turn(|t| t.request_cancel(&Default::default()).unwrap());
+        self.transact(|t| t.signal((&signal).into()).unwrap());
+        self.transact(|t| t.request_cancel(&Default::default()).unwrap());
         let attach = api::StartWorkflowExecutionRequest {
             request_id: "attached".into(),
             completion_callbacks: vec![callback("https://second")],
@@ -468,7 +468,7 @@ impl Before {
             }),
             ..Default::default()
         };
-        self.turn(|t| t.attach_start(&attach).unwrap());
+        self.transact(|t| t.attach_start(&attach).unwrap());
         let options = api::UpdateWorkflowExecutionOptionsRequest {
             workflow_execution_options: Some(WorkflowExecutionOptions {
                 priority: Some(Priority { priority_key: 4, ..Default::default() }),
@@ -477,7 +477,7 @@ impl Before {
             update_mask: Some(prost_types::FieldMask { paths: vec!["priority".into()] }),
             ..Default::default()
         };
-        self.turn(|t| t.update_options(&options).unwrap());
+        self.transact(|t| t.update_options(&options).unwrap());
     }
 
     /// Completes the workflow task. Returns the next run and its first event.
@@ -492,10 +492,10 @@ impl Before {
             ..Default::default()
         };
         let (token, first) = (token(&self.state), Arc::new(self.events[0].clone()));
-        let turn = Turn::new(&mut self.state, ctx(self.now, &self.limits));
-        let mut turn = turn.with_first_event(Some(first));
-        turn.complete_workflow_task(&token, &request).unwrap().reply.unwrap();
-        let transition = turn.finish();
+        let tx = Transaction::new(&mut self.state, ctx(self.now, &self.limits));
+        let mut tx = tx.with_first_event(Some(first));
+        tx.complete_workflow_task(&token, &request).unwrap().reply.unwrap();
+        let transition = tx.finish();
         self.events.extend(transition.events);
         let next = *transition.next?;
         Some((next.state, next.transition.events[0].clone()))

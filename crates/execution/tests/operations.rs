@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use common::{NOW, begin, ctx};
 use everspan_execution::{
-    ActivityRef, Selector, State, TaskChange, Transition, Turn, UnpauseOptions,
+    ActivityRef, Selector, State, TaskChange, Transaction, Transition, UnpauseOptions,
     WorkflowTaskCompletion,
     convert::proto_duration,
     next_deadline,
@@ -41,10 +41,10 @@ impl Life {
         Self { now: NOW, limits, state, last, events }
     }
 
-    fn turn<T>(&mut self, decide: impl FnOnce(&mut Turn<'_>) -> Result<T>) -> Result<T> {
-        let mut turn = Turn::new(&mut self.state, ctx(self.now, &self.limits));
-        let value = decide(&mut turn)?;
-        self.last = turn.finish();
+    fn transact<T>(&mut self, decide: impl FnOnce(&mut Transaction<'_>) -> Result<T>) -> Result<T> {
+        let mut tx = Transaction::new(&mut self.state, ctx(self.now, &self.limits));
+        let value = decide(&mut tx)?;
+        self.last = tx.finish();
         self.events.extend(self.last.events.iter().map(|e| e.event_type()));
         Ok(value)
     }
@@ -53,7 +53,7 @@ impl Life {
     fn schedule(&mut self, activities: &[(&str, &str)]) -> WorkflowTaskCompletion {
         if self.state.started_workflow_task().is_none() {
             let stamp = self.state.info.workflow_task_stamp;
-            self.turn(|t| t.start_workflow_task(stamp, &Poller::default())).unwrap();
+            self.transact(|t| t.start_workflow_task(stamp, &Poller::default())).unwrap();
         }
         let task = self.state.started_workflow_task().unwrap();
         let token = TaskToken {
@@ -86,7 +86,7 @@ impl Life {
             identity: "worker".into(),
             ..Default::default()
         };
-        self.turn(|t| t.complete_workflow_task(&token, &r)).unwrap()
+        self.transact(|t| t.complete_workflow_task(&token, &r)).unwrap()
     }
 
     fn offers(&self) -> usize {
@@ -134,15 +134,15 @@ fn a_paused_activity_has_no_deadline_and_no_last_attempt() {
     let mut life = Life::new(Default::default());
     let done = life.schedule(&[("a", "q")]);
     assert!(next_deadline(&life.state).is_some());
-    life.turn(|t| t.pause_activities(Selector::All, &by("one"))).unwrap();
+    life.transact(|t| t.pause_activities(Selector::All, &by("one"))).unwrap();
     assert_eq!(next_deadline(&life.state), None);
-    let refused = life.turn(|t| t.pause_activities(Selector::Id("a"), &by("two")));
+    let refused = life.transact(|t| t.pause_activities(Selector::Id("a"), &by("two")));
     assert!(matches!(refused, Err(Error::FailedPrecondition(_))));
     let id = ActivityRef::Id("a");
-    life.turn(|t| t.fail_activity(id, Some(Failure::default()), None, "worker", None)).unwrap();
+    life.transact(|t| t.fail_activity(id, Some(Failure::default()), None, "worker", None)).unwrap();
     assert_eq!((life.offers(), next_deadline(&life.state)), (0, None));
     let how = UnpauseOptions { jitter: Duration::from_secs(8), ..UnpauseOptions::default() };
-    life.turn(|t| t.unpause_activities(Selector::Type("act"), how)).unwrap();
+    life.transact(|t| t.unpause_activities(Selector::Type("act"), how)).unwrap();
     let at = next_deadline(&life.state).unwrap();
     assert!(at > life.now && at < life.now + how.jitter, "within the jitter");
     assert_eq!(life.state.activities.get(&done.eager[0].event_id).unwrap().attempt, 2);
@@ -152,7 +152,7 @@ fn a_paused_activity_has_no_deadline_and_no_last_attempt() {
 fn a_paused_run_records_and_offers_nothing() {
     let mut life = Life::new(Default::default());
     let pause = api::PauseWorkflowExecutionRequest::default();
-    life.turn(|t| t.pause(&pause)).unwrap();
+    life.transact(|t| t.pause(&pause)).unwrap();
     assert!(life.state.is_paused() && life.state.is_running());
     assert_eq!(
         life.events[1..],
@@ -164,13 +164,13 @@ fn a_paused_run_records_and_offers_nothing() {
     );
     let signal =
         api::SignalWorkflowExecutionRequest { signal_name: "s".into(), ..Default::default() };
-    life.turn(|t| t.signal((&signal).into())).unwrap();
+    life.transact(|t| t.signal((&signal).into())).unwrap();
     assert_eq!(life.offers(), 0);
-    life.turn(|t| t.unpause(&Default::default())).unwrap();
+    life.transact(|t| t.unpause(&Default::default())).unwrap();
     assert_eq!(life.offers(), 1);
     assert_eq!(*life.events.last().unwrap(), EventType::WorkflowTaskScheduled);
     assert!(!life.state.is_paused());
-    let refused = life.turn(|t| t.unpause(&Default::default()));
+    let refused = life.transact(|t| t.unpause(&Default::default()));
     assert_eq!(refused, Err(Error::FailedPrecondition("workflow is not paused.".into())));
 }
 
@@ -178,11 +178,11 @@ fn a_paused_run_records_and_offers_nothing() {
 fn a_completion_in_a_paused_run_schedules_but_offers_nothing() {
     let mut life = Life::new(Default::default());
     let stamp = life.state.info.workflow_task_stamp;
-    life.turn(|t| t.start_workflow_task(stamp, &Poller::default())).unwrap();
-    life.turn(|t| t.pause(&Default::default())).unwrap();
+    life.transact(|t| t.start_workflow_task(stamp, &Poller::default())).unwrap();
+    life.transact(|t| t.pause(&Default::default())).unwrap();
     let done = life.schedule(&[("a", "q"), ("b", "q")]);
     assert_eq!((done.eager.len(), life.offers()), (0, 0));
-    life.turn(|t| t.unpause(&Default::default())).unwrap();
+    life.transact(|t| t.unpause(&Default::default())).unwrap();
     assert_eq!(life.offers(), 3, "two activities and a workflow task");
 }
 
@@ -190,7 +190,7 @@ fn a_completion_in_a_paused_run_schedules_but_offers_nothing() {
 fn a_request_is_attached_with_the_event_that_tells_of_it() {
     let mut life = Life::new(Default::default());
     let stamp = life.state.info.workflow_task_stamp;
-    life.turn(|t| t.start_workflow_task(stamp, &Poller::default())).unwrap();
+    life.transact(|t| t.start_workflow_task(stamp, &Poller::default())).unwrap();
     let r = api::StartWorkflowExecutionRequest {
         request_id: "again".into(),
         on_conflict_options: Some(everspan_proto::workflow::OnConflictOptions {
@@ -199,7 +199,7 @@ fn a_request_is_attached_with_the_event_that_tells_of_it() {
         }),
         ..Default::default()
     };
-    life.turn(|t| t.attach_start(&r)).unwrap();
+    life.transact(|t| t.attach_start(&r)).unwrap();
     assert_eq!(life.state.attached_requests.get("again").unwrap().event_id, 0, "held back");
     life.schedule(&[]);
     assert_eq!(life.state.attached_requests.get("again").unwrap().event_id, 5);
@@ -223,7 +223,7 @@ fn a_new_priority_of_the_run_moves_the_activities_that_wait() {
         update_mask: Some(prost_types::FieldMask { paths: vec!["priority".into()] }),
         ..Default::default()
     };
-    life.turn(|t| t.update_options(&request)).unwrap();
+    life.transact(|t| t.update_options(&request)).unwrap();
     // The withdrawn task must equal the offered one, since its row has the old priority.
     for change in &added {
         let TaskChange::Add(task) = change else { continue };
@@ -244,35 +244,36 @@ fn only_the_poll_that_took_a_task_is_told_of_it_again() {
     let mut life = Life::new(Default::default());
     let poll = |id: &str| Poller { request_id: id.into(), ..Poller::default() };
     let stamp = life.state.info.workflow_task_stamp;
-    life.turn(|t| t.start_workflow_task(stamp, &poll("a"))).unwrap();
+    life.transact(|t| t.start_workflow_task(stamp, &poll("a"))).unwrap();
     let events = life.events.len();
-    life.turn(|t| t.start_workflow_task(stamp, &poll("a"))).unwrap();
+    life.transact(|t| t.start_workflow_task(stamp, &poll("a"))).unwrap();
     assert_eq!(life.events.len(), events);
-    assert!(life.turn(|t| t.start_workflow_task(stamp, &poll("b"))).is_err());
+    assert!(life.transact(|t| t.start_workflow_task(stamp, &poll("b"))).is_err());
 
     life.schedule(&[("eager", "other"), ("b", "q")]);
     let activities = life.state.activities.iter();
     let (id, stamp) = activities.map(|(id, a)| (*id, a.stamp)).max().expect("two activities");
-    let taken = life.turn(|t| t.start_activity(id, stamp, &poll("c"))).unwrap();
-    let again = life.turn(|t| t.start_activity(id, stamp, &poll("c"))).unwrap();
+    let taken = life.transact(|t| t.start_activity(id, stamp, &poll("c"))).unwrap();
+    let again = life.transact(|t| t.start_activity(id, stamp, &poll("c"))).unwrap();
     assert_eq!(taken.activity.attempt, again.activity.attempt);
-    assert!(life.turn(|t| t.start_activity(id, stamp, &poll("d"))).is_err());
+    assert!(life.transact(|t| t.start_activity(id, stamp, &poll("d"))).is_err());
     // The start has a stamp of its own, but only for this offer.
-    assert!(life.turn(|t| t.start_activity(id, stamp + 1, &poll("c"))).is_err());
+    assert!(life.transact(|t| t.start_activity(id, stamp + 1, &poll("c"))).is_err());
     // An earlier release stored the offer's stamp.
     life.state.activities.get_mut(&id).unwrap().started.as_mut().unwrap().stamp = stamp;
-    life.turn(|t| t.start_activity(id, stamp, &poll("c"))).unwrap();
+    life.transact(|t| t.start_activity(id, stamp, &poll("c"))).unwrap();
 }
 
 #[test]
 fn a_workflow_that_tries_to_close_hears_of_other_workflows_still() {
     let mut life = Life::new(Default::default());
     let stamp = life.state.info.workflow_task_stamp;
-    life.turn(|t| t.start_workflow_task(stamp, &Poller::default())).unwrap();
+    life.transact(|t| t.start_workflow_task(stamp, &Poller::default())).unwrap();
     life.state.info.close_attempted = true;
     let signal =
         api::SignalWorkflowExecutionRequest { signal_name: "s".into(), ..Default::default() };
-    let refused = life.turn(|t| t.signal((&signal).into())).expect_err("a caller may ask again");
+    let refused =
+        life.transact(|t| t.signal((&signal).into())).expect_err("a caller may ask again");
     assert!(matches!(refused, Error::ResourceExhausted { .. }));
     let sender = Parent {
         namespace: life.state.info.namespace,
@@ -281,7 +282,8 @@ fn a_workflow_that_tries_to_close_hears_of_other_workflows_still() {
         run_id: life.state.info.run_id,
         initiated_event_id: 5,
     };
-    life.turn(|t| t.signal_from(&sender, &signal, false)).expect("a message would come for ever");
+    life.transact(|t| t.signal_from(&sender, &signal, false))
+        .expect("a message would come for ever");
     assert_eq!(life.state.info.signal_count, 1);
 }
 
@@ -293,10 +295,10 @@ fn a_repeated_signal_is_known_when_the_workflow_has_ended() {
         request_id: id.into(),
         ..Default::default()
     };
-    life.turn(|t| t.signal((&signal("a")).into())).unwrap();
-    life.turn(|t| t.terminate(&Default::default())).unwrap();
-    life.turn(|t| t.signal((&signal("a")).into())).expect("its sender did not hear of it");
-    assert!(matches!(life.turn(|t| t.signal((&signal("b")).into())), Err(Error::NotFound(_))));
+    life.transact(|t| t.signal((&signal("a")).into())).unwrap();
+    life.transact(|t| t.terminate(&Default::default())).unwrap();
+    life.transact(|t| t.signal((&signal("a")).into())).expect("its sender did not hear of it");
+    assert!(matches!(life.transact(|t| t.signal((&signal("b")).into())), Err(Error::NotFound(_))));
     assert_eq!(life.state.info.signal_count, 1);
 }
 
@@ -307,20 +309,20 @@ fn a_pause_ends_no_start_delay() {
         workflow_start_delay: Some(proto_duration(delay)),
         ..Default::default()
     });
-    life.turn(|t| t.pause(&Default::default())).unwrap();
-    life.turn(|t| t.unpause(&Default::default())).unwrap();
+    life.transact(|t| t.pause(&Default::default())).unwrap();
+    life.transact(|t| t.unpause(&Default::default())).unwrap();
     assert!(life.state.info.workflow_task.is_none());
     assert_eq!(next_deadline(&life.state), Some(NOW + delay));
     // A start delay that ends during the pause is over when the run resumes.
-    life.turn(|t| t.pause(&Default::default())).unwrap();
+    life.transact(|t| t.pause(&Default::default())).unwrap();
     life.now = NOW + delay;
-    life.turn(|t| {
+    life.transact(|t| {
         t.wake();
         Ok(())
     })
     .unwrap();
     assert!(life.state.info.workflow_task.is_none());
-    life.turn(|t| t.unpause(&Default::default())).unwrap();
+    life.transact(|t| t.unpause(&Default::default())).unwrap();
     assert_eq!(life.offers(), 1);
 }
 
@@ -329,7 +331,7 @@ fn signal_with_start(life: &mut Life, request_id: &str) {
         request_id: request_id.into(),
         ..Default::default()
     };
-    life.turn(|t| t.signal_with_start((&request).into())).unwrap();
+    life.transact(|t| t.signal_with_start((&request).into())).unwrap();
 }
 
 #[test]
@@ -347,7 +349,7 @@ fn only_a_new_signal_with_start_ends_the_wait_for_the_first_task() {
         let due = life.state.info.first_task_at.unwrap();
         let plain =
             api::SignalWorkflowExecutionRequest { request_id: "a".into(), ..Default::default() };
-        life.turn(|t| t.signal((&plain).into())).unwrap();
+        life.transact(|t| t.signal((&plain).into())).unwrap();
         signal_with_start(&mut life, "a");
         assert_eq!((life.offers(), next_deadline(&life.state)), (0, Some(due)));
         signal_with_start(&mut life, "b");
@@ -362,10 +364,10 @@ fn a_signal_with_start_ends_the_start_delay_but_not_the_pause() {
         workflow_start_delay: Some(proto_duration(Duration::from_secs(36_000))),
         ..Default::default()
     });
-    life.turn(|t| t.pause(&Default::default())).unwrap();
+    life.transact(|t| t.pause(&Default::default())).unwrap();
     signal_with_start(&mut life, "a");
     assert!(life.state.info.workflow_task.is_none());
-    life.turn(|t| t.unpause(&Default::default())).unwrap();
+    life.transact(|t| t.unpause(&Default::default())).unwrap();
     assert_eq!(life.offers(), 1);
 }
 
@@ -377,21 +379,21 @@ fn an_operation_that_comes_again_changes_nothing() {
     let unpause =
         api::UnpauseWorkflowExecutionRequest { request_id: "1".into(), ..Default::default() };
     let (a, b) = (Selector::Id("a"), Selector::Id("b"));
-    life.turn(|t| t.pause(&pause)).unwrap();
-    life.turn(|t| t.unpause(&unpause)).unwrap();
-    life.turn(|t| t.pause_activities(a, &by("1"))).unwrap();
-    life.turn(|t| t.unpause_activities(a, UnpauseOptions::default())).unwrap();
+    life.transact(|t| t.pause(&pause)).unwrap();
+    life.transact(|t| t.unpause(&unpause)).unwrap();
+    life.transact(|t| t.pause_activities(a, &by("1"))).unwrap();
+    life.transact(|t| t.unpause_activities(a, UnpauseOptions::default())).unwrap();
     // The same ID belongs to another request if the activity differs.
-    life.turn(|t| t.pause_activities(b, &by("1"))).unwrap();
+    life.transact(|t| t.pause_activities(b, &by("1"))).unwrap();
     assert!(life.state.activities.values().any(|activity| activity.paused.is_some()));
     let mut as_it_is = life.state.clone();
     for is_open in [true, false] {
-        life.turn(|t| t.pause(&pause)).unwrap();
-        life.turn(|t| t.unpause(&unpause)).unwrap();
-        life.turn(|t| t.pause_activities(a, &by("1"))).unwrap();
+        life.transact(|t| t.pause(&pause)).unwrap();
+        life.transact(|t| t.unpause(&unpause)).unwrap();
+        life.transact(|t| t.pause_activities(a, &by("1"))).unwrap();
         assert_eq!(life.state, as_it_is, "open: {is_open}");
         if is_open {
-            life.turn(|t| t.terminate(&Default::default())).unwrap();
+            life.transact(|t| t.terminate(&Default::default())).unwrap();
             as_it_is = life.state.clone();
         }
     }

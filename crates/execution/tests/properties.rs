@@ -18,7 +18,7 @@ use std::{
 
 use commands::messages;
 use everspan_execution::{
-    ActivityRef, Ctx, Start, State, TaskChange, Transition, Turn,
+    ActivityRef, Ctx, Start, State, TaskChange, Transaction, Transition,
     convert::proto_duration,
     fold,
     message::{Body, Message},
@@ -137,21 +137,21 @@ impl Model {
         model
     }
 
-    fn turn<T>(&mut self, decide: impl FnOnce(&mut Turn<'_>) -> Result<T>) -> Option<T> {
+    fn transact<T>(&mut self, decide: impl FnOnce(&mut Transaction<'_>) -> Result<T>) -> Option<T> {
         let before = self.state.clone();
         let limits = self.limits.clone();
         let started = self.history.first().cloned().map(Arc::new);
         let concurrency = &self.gates.limits.clone();
         let ctx = Ctx { concurrency, ..ctx(self.now, &limits) };
-        let mut turn = Turn::new(&mut self.state, ctx).with_first_event(started);
-        match decide(&mut turn) {
+        let mut tx = Transaction::new(&mut self.state, ctx).with_first_event(started);
+        match decide(&mut tx) {
             Ok(value) => {
-                let t = turn.finish();
+                let t = tx.finish();
                 self.keep(t);
                 Some(value)
             }
             Err(_) => {
-                drop(turn);
+                drop(tx);
                 assert_eq!(before, self.state, "a refused input changed the state");
                 None
             }
@@ -317,7 +317,7 @@ impl Model {
                     request_id: if n < 2 { format!("same-{n}") } else { String::new() },
                     ..Default::default()
                 };
-                self.turn(|t| t.signal((&r).into()));
+                self.transact(|t| t.signal((&r).into()));
             }
             Step::Update(n) => {
                 let r = everspan_proto::update::Request {
@@ -327,7 +327,7 @@ impl Model {
                     }),
                     ..Default::default()
                 };
-                if self.turn(|t| t.admit_update(&r)).is_some() {
+                if self.transact(|t| t.admit_update(&r)).is_some() {
                     assert!(self.state.update_status(&format!("u{n}")).is_some());
                 }
             }
@@ -347,20 +347,20 @@ impl Model {
                 self.check();
             }
             Step::Cancel => {
-                self.turn(|t| t.request_cancel(&Default::default()));
+                self.transact(|t| t.request_cancel(&Default::default()));
             }
             Step::StartTask => {
                 let Some(task) = &self.state.info.workflow_task else { return };
                 let (scheduled_event_id, stamp) = (task.scheduled_event_id, task.stamp);
                 self.require_permits(&TaskRef::Workflow { scheduled_event_id, stamp });
                 let poller = Poller { identity: "worker".into(), ..Poller::default() };
-                if self.turn(|t| t.start_workflow_task(stamp, &poller)).is_some() {
+                if self.transact(|t| t.start_workflow_task(stamp, &poller)).is_some() {
                     self.token = self.current_token();
                 }
             }
             Step::StaleTask => {
                 let poller = Poller::default();
-                self.turn(|t| t.start_workflow_task(u32::MAX, &poller));
+                self.transact(|t| t.start_workflow_task(u32::MAX, &poller));
             }
             Step::Complete { commands, sticky, force, inline } => {
                 let Some(token) = self.token.clone() else { return };
@@ -382,7 +382,7 @@ impl Model {
                     }),
                     ..Default::default()
                 };
-                if let Some(done) = self.turn(|t| t.complete_workflow_task(&token, &r)) {
+                if let Some(done) = self.transact(|t| t.complete_workflow_task(&token, &r)) {
                     self.token = self.current_token();
                     for id in done.eager.iter().map(|event| event.event_id) {
                         let activity = self.state.activities.get(&id).unwrap();
@@ -397,21 +397,21 @@ impl Model {
                     cause: WorkflowTaskFailedCause::NonDeterministicError as i32,
                     ..Default::default()
                 };
-                self.turn(|t| t.respond_workflow_task_failed(&token, &r));
+                self.transact(|t| t.respond_workflow_task_failed(&token, &r));
             }
             Step::StartActivity(n) => {
                 let Some(id) = self.nth_activity(n) else { return };
                 let Some(stamp) = self.state.activities.get(&id).map(|a| a.stamp) else { return };
                 self.require_permits(&TaskRef::Activity { scheduled_event_id: id, stamp });
                 let poller = Poller { identity: "worker".into(), ..Poller::default() };
-                if self.turn(|t| t.start_activity(id, stamp, &poller)).is_some() {
+                if self.transact(|t| t.start_activity(id, stamp, &poller)).is_some() {
                     self.keep_activity_token(id);
                 }
             }
             Step::CompleteActivity(n) => {
                 let Some(token) = self.activity_token(n) else { return };
                 let which = ActivityRef::Token(&token);
-                self.turn(|t| t.complete_activity(which, None, "worker", None));
+                self.transact(|t| t.complete_activity(which, None, "worker", None));
             }
             Step::FailActivity(n, is_final) => {
                 let Some(token) = self.activity_token(n) else { return };
@@ -423,25 +423,25 @@ impl Model {
                     ..Failure::default()
                 };
                 let which = ActivityRef::Token(&token);
-                self.turn(|t| t.fail_activity(which, Some(failure), None, "worker", None));
+                self.transact(|t| t.fail_activity(which, Some(failure), None, "worker", None));
             }
             Step::CancelActivity(n) => {
                 let Some(token) = self.activity_token(n) else { return };
-                self.turn(|t| t.cancel_activity(ActivityRef::Token(&token), None, "worker"));
+                self.transact(|t| t.cancel_activity(ActivityRef::Token(&token), None, "worker"));
             }
             Step::Heartbeat(n) => {
                 let Some(token) = self.activity_token(n) else { return };
-                self.turn(|t| t.heartbeat_activity(ActivityRef::Token(&token), None, "worker"));
+                self.transact(|t| t.heartbeat_activity(ActivityRef::Token(&token), None, "worker"));
             }
             Step::CompleteById(n) => {
                 let id = format!("a{n}");
-                self.turn(|t| t.complete_activity(ActivityRef::Id(&id), None, "cli", None));
+                self.transact(|t| t.complete_activity(ActivityRef::Id(&id), None, "cli", None));
             }
             Step::Pass(millis) => {
                 self.now = self.now + Duration::from_millis(millis.into());
                 // The second wake-up handles deadlines that the first one skipped to.
                 for _ in 0..2 {
-                    self.turn(|t| {
+                    self.transact(|t| {
                         t.wake();
                         Ok(())
                     });
@@ -453,7 +453,7 @@ impl Model {
             }
             Step::LeaveSticky => {
                 let stamp = self.state.info.workflow_task_stamp;
-                self.turn(|t| {
+                self.transact(|t| {
                     t.leave_sticky_queue(stamp);
                     Ok(())
                 });
@@ -465,7 +465,7 @@ impl Model {
                 let message = self.messages.remove(usize::from(n) % self.messages.len());
                 let id = message.sender.initiated_event_id;
                 let child = RunId(uuid::Uuid::from_u128(id.unsigned_abs().into()));
-                self.turn(|t| {
+                self.transact(|t| {
                     match message.body {
                         Body::StartChild { .. } | Body::StartChildAhead { .. } if taken => {
                             t.child_started(id, child, None);
@@ -494,13 +494,13 @@ impl Model {
                     return;
                 };
                 let event = HistoryEvent::default();
-                self.turn(|t| {
+                self.transact(|t| {
                     t.child_closed(id, run, run, &event);
                     Ok(())
                 });
             }
             Step::Terminate => {
-                self.turn(|t| t.terminate(&Default::default()));
+                self.transact(|t| t.terminate(&Default::default()));
             }
             Step::TakeNexus(n) => self.take_nexus(n),
             Step::AnswerNexus(n, how) => self.answer_nexus(n, how),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use common::{NOW, begin, ctx};
 use everspan_execution::{
-    Ctx, State, Turn, reset::ResetState, state::ResetTo, update::UpdateStatus,
+    Ctx, State, Transaction, reset::ResetState, state::ResetTo, update::UpdateStatus,
 };
 use everspan_proto::{
     common::{Callback, callback},
@@ -38,13 +38,13 @@ impl Base {
         let (state, last) = begin(&limits, request);
         let mut base = Self { now: NOW, limits, state, events: last.events };
         let stamp = base.state.info.workflow_task_stamp;
-        base.turn(|t| t.start_workflow_task(stamp, &Poller::default()).unwrap());
+        base.transact(|t| t.start_workflow_task(stamp, &Poller::default()).unwrap());
         let signal = api::SignalWorkflowExecutionRequest {
             signal_name: "s".into(),
             request_id: "once".into(),
             ..Default::default()
         };
-        base.turn(|t| t.signal((&signal).into()).unwrap());
+        base.transact(|t| t.signal((&signal).into()).unwrap());
         base
     }
 
@@ -53,10 +53,10 @@ impl Base {
         ctx(self.now + Duration::from_secs(60), &self.limits)
     }
 
-    fn turn(&mut self, decide: impl FnOnce(&mut Turn<'_>)) {
-        let mut turn = Turn::new(&mut self.state, ctx(self.now, &self.limits));
-        decide(&mut turn);
-        self.events.extend(turn.finish().events);
+    fn transact(&mut self, decide: impl FnOnce(&mut Transaction<'_>)) {
+        let mut tx = Transaction::new(&mut self.state, ctx(self.now, &self.limits));
+        decide(&mut tx);
+        self.events.extend(tx.finish().events);
     }
 
     /// Closes the run, and starts another one from its first `kept` events.
@@ -68,7 +68,7 @@ impl Base {
         let begun = ResetState::new(self.ctx(), &self.state, NEW, &self.events[..kept], 0);
         let begun = begun.unwrap();
         let to = ResetTo { run_id: NEW, from_event_id: 4 };
-        self.turn(|t| t.terminate_for_reset("why", Some(to)));
+        self.transact(|t| t.terminate_for_reset("why", Some(to)));
         let (state, transition) = begun.begin(self.ctx(), request, &self.events[kept..], &[]);
         (state, transition.events)
     }
@@ -170,7 +170,7 @@ fn updates_since_the_point_are_admitted_anew() {
     // Workers read them from history, not from messages.
     let stamp = read.info.workflow_task_stamp;
     base.state = read;
-    base.turn(|t| t.start_workflow_task(stamp, &Poller::default()).unwrap());
+    base.transact(|t| t.start_workflow_task(stamp, &Poller::default()).unwrap());
     let started = base.state.started_workflow_task().unwrap().started_event_id;
     assert_eq!(base.state.registry.messages(started), []);
 }
@@ -218,9 +218,9 @@ fn who_waits_for_an_update_hears_that_the_new_run_refused_it() {
     let (state, _) = base.reset(3, &api::ResetWorkflowExecutionRequest::default());
     base.state = state;
     let stamp = base.state.info.workflow_task_stamp;
-    base.turn(|t| t.start_workflow_task(stamp, &Poller::default()).unwrap());
+    base.transact(|t| t.start_workflow_task(stamp, &Poller::default()).unwrap());
     let token = common::token(&base.state);
-    base.turn(|t| {
+    base.transact(|t| {
         t.complete_workflow_task(&token, &with_message("Rejection", &update::Rejection::default()))
             .unwrap();
     });
@@ -246,11 +246,11 @@ fn what_a_worker_says_of_an_admitted_update_counts_after_a_failed_task_too() {
     base.state = state;
     let started = |base: &mut Base| {
         let stamp = base.state.info.workflow_task_stamp;
-        base.turn(|t| t.start_workflow_task(stamp, &Poller::default()).unwrap());
+        base.transact(|t| t.start_workflow_task(stamp, &Poller::default()).unwrap());
         common::token(&base.state)
     };
     let token = started(&mut base);
-    base.turn(|t| {
+    base.transact(|t| {
         t.respond_workflow_task_failed(&token, &api::RespondWorkflowTaskFailedRequest::default())
             .unwrap();
     });
@@ -262,7 +262,7 @@ fn what_a_worker_says_of_an_admitted_update_counts_after_a_failed_task_too() {
         ..Default::default()
     };
     let request = with_message("Acceptance", &acceptance);
-    base.turn(|t| {
+    base.transact(|t| {
         t.complete_workflow_task(&token, &request).unwrap();
     });
     assert_eq!(base.state.update_status("u"), Some(UpdateStatus::Accepted));

@@ -5,7 +5,7 @@
 use everspan_execution::{
     State,
     message::{Body, Message},
-    schedule::{self, ClosedWorkflow, ScheduleSnapshot, ScheduleStep, ScheduleTurn},
+    schedule::{self, ClosedWorkflow, ScheduleSnapshot, ScheduleStep, ScheduleTransaction},
     state::schedule::{Backfill, DueAction, ScheduleImport, ScheduleStage},
 };
 use everspan_proto::{
@@ -59,17 +59,21 @@ fn snapshot(policy: Policy, stage: ScheduleStage) -> ScheduleSnapshot {
     snapshot
 }
 
-fn change(state: &mut State, now: u64, change: impl FnOnce(&mut ScheduleTurn<'_>)) -> Vec<Message> {
-    let mut turn = ScheduleTurn::new(state, at(now)).unwrap();
-    change(&mut turn);
-    turn.finish().messages
+fn change(
+    state: &mut State,
+    now: u64,
+    change: impl FnOnce(&mut ScheduleTransaction<'_>),
+) -> Vec<Message> {
+    let mut tx = ScheduleTransaction::new(state, at(now)).unwrap();
+    change(&mut tx);
+    tx.finish().messages
 }
 
 fn copy(snapshot: &ScheduleSnapshot) -> State {
     let request = CreateScheduleRequest { schedule_id: "s".into(), ..Default::default() };
     let mut state =
         schedule::create(at(106), NamespaceId(Uuid::nil()), RunId(Uuid::nil()), &request);
-    assert_eq!(change(&mut state, 106, |turn| turn.put(snapshot).unwrap()), []);
+    assert_eq!(change(&mut state, 106, |tx| tx.put(snapshot).unwrap()), []);
     state
 }
 
@@ -85,14 +89,14 @@ fn closed_at(seconds: u64) -> ClosedWorkflow {
 #[test]
 fn a_copy_waits_while_its_original_may_act() {
     let mut state = copy(&snapshot(Policy::AllowAll, ScheduleStage::Held));
-    assert_eq!(change(&mut state, 200, |turn| assert!(turn.begin_import(&[]).is_err())), []);
+    assert_eq!(change(&mut state, 200, |tx| assert!(tx.begin_import(&[]).is_err())), []);
     assert_eq!(everspan_execution::next_deadline(&state), None);
 }
 
 #[test]
 fn the_time_of_the_move_does_not_count_against_the_catchup_window() {
     let mut state = copy(&snapshot(Policy::BufferAll, ScheduleStage::Ready));
-    let sent = change(&mut state, 205, |turn| turn.begin_import(&[]).unwrap());
+    let sent = change(&mut state, 205, |tx| tx.begin_import(&[]).unwrap());
     let bodies: Vec<Body> = sent.into_iter().map(|message| message.body).collect();
     assert_eq!(bodies, [Body::WatchScheduled { first_run_id: RUNNING }]);
     change(&mut state, 235, |_| {});
@@ -103,7 +107,7 @@ fn the_time_of_the_move_does_not_count_against_the_catchup_window() {
 #[test]
 fn times_before_the_end_of_a_workflow_are_skipped() {
     let mut state = copy(&snapshot(Policy::Skip, ScheduleStage::Ready));
-    let sent = change(&mut state, 135, |turn| turn.begin_import(&[closed_at(125)]).unwrap());
+    let sent = change(&mut state, 135, |tx| tx.begin_import(&[closed_at(125)]).unwrap());
     let ids: Vec<String> = sent.into_iter().map(|message| message.workflow_id).collect();
     assert_eq!(ids, ["w-1970-01-01T00:02:10Z"]);
 }
@@ -111,8 +115,8 @@ fn times_before_the_end_of_a_workflow_are_skipped() {
 #[test]
 fn a_workflow_that_is_not_here_blocks_nothing() {
     let mut state = copy(&snapshot(Policy::BufferAll, ScheduleStage::Ready));
-    let sent = change(&mut state, 115, |turn| turn.begin_import(&[]).unwrap());
-    let sent = change(&mut state, 116, |turn| turn.not_started(sent[0].sender.initiated_event_id));
+    let sent = change(&mut state, 115, |tx| tx.begin_import(&[]).unwrap());
+    let sent = change(&mut state, 116, |tx| tx.not_started(sent[0].sender.initiated_event_id));
     assert!(matches!(sent[..], [Message { body: Body::StartScheduled { .. }, .. }]));
 }
 
@@ -123,7 +127,7 @@ fn kind<'a>(name: &'a str, rows: &Rows) -> RecordKind<'a> {
 #[test]
 fn golden_moved_schedule() {
     let mut sample = copy(&snapshot(Policy::Skip, ScheduleStage::Ready));
-    let watch = change(&mut sample, 107, |turn| turn.begin_import(&[]).unwrap()).remove(0);
+    let watch = change(&mut sample, 107, |tx| tx.begin_import(&[]).unwrap()).remove(0);
     let rows: Rows =
         sample.take_changed_rows().into_iter().filter_map(|(k, v)| Some((k, v?))).collect();
     kind("moved-schedule-rows", &rows).check(&sample, &rows, |rows| {

@@ -11,7 +11,7 @@ use std::{
 use everspan_execution::{
     State,
     message::{Body, Message},
-    schedule::{self, ScheduleTurn},
+    schedule::{self, ScheduleTransaction},
 };
 use everspan_proto::{
     common::{Payload, Payloads, WorkflowType},
@@ -134,14 +134,14 @@ impl World {
             triggered: 0,
             most_at_once: 0,
         };
-        world.turn(|_| {});
+        world.transact(|_| {});
         world
     }
 
-    fn turn(&mut self, change: impl FnOnce(&mut ScheduleTurn<'_>)) {
-        let mut turn = ScheduleTurn::new(&mut self.state, self.now).unwrap();
-        change(&mut turn);
-        let done = turn.finish();
+    fn transact(&mut self, change: impl FnOnce(&mut ScheduleTransaction<'_>)) {
+        let mut tx = ScheduleTransaction::new(&mut self.state, self.now).unwrap();
+        change(&mut tx);
+        let done = tx.finish();
         assert!(!done.is_over);
         for (key, value) in self.state.take_changed_rows() {
             self.rows.insert(key, value.unwrap());
@@ -163,14 +163,14 @@ impl World {
             Body::StartScheduled { request } => {
                 assert_eq!(request.workflow_id, id);
                 if self.running.contains_key(&id) {
-                    return self.turn(|t| t.not_started(number));
+                    return self.transact(|t| t.not_started(number));
                 }
                 let run_id = RunId(Uuid::from_u128(u128::try_from(number).unwrap()));
                 let ends_at = self.now + self.takes;
                 self.running.insert(id.clone(), Workflow { number, run_id, ends_at });
                 self.taken.push(id);
                 self.most_at_once = self.most_at_once.max(self.running.len());
-                self.turn(|t| t.started(number, run_id));
+                self.transact(|t| t.started(number, run_id));
             }
             Body::EndScheduled { first_run_id, is_terminate, .. } => {
                 assert_eq!(is_terminate, self.policy == Policy::TerminateOther);
@@ -189,7 +189,7 @@ impl World {
             attributes: Some(Attributes::WorkflowExecutionCompletedEventAttributes(attributes)),
             ..Default::default()
         };
-        self.turn(|t| t.closed(workflow.number, id, workflow.run_id, &event));
+        self.transact(|t| t.closed(workflow.number, id, workflow.run_id, &event));
     }
 
     /// Runs everything that happens until `end`, in order.
@@ -204,7 +204,7 @@ impl World {
                 Some((at, id)) if at <= self.now => {
                     self.close(&id, EventType::WorkflowExecutionCompleted);
                 }
-                _ => self.turn(|_| {}),
+                _ => self.transact(|_| {}),
             }
         }
         self.now = end;
@@ -219,7 +219,7 @@ impl World {
 
     fn patch(&mut self, patch: SchedulePatch) {
         let request = api::PatchScheduleRequest { patch: Some(patch), ..Default::default() };
-        self.turn(|t| t.patch(&request));
+        self.transact(|t| t.patch(&request));
     }
 
     /// The times of the spec within a range, without its start.
@@ -321,7 +321,7 @@ fn an_update_right_after_an_outage_loses_no_time() {
     world.now = START + Duration::from_secs(250);
     let schedule = schedule::describe(&world.state, world.now).unwrap().schedule;
     let request = api::UpdateScheduleRequest { schedule, ..Default::default() };
-    world.turn(|t| t.update(&request).unwrap());
+    world.transact(|t| t.update(&request).unwrap());
     world.live(START + Duration::from_secs(260));
     assert_eq!(world.taken.len(), 260);
 }
@@ -362,18 +362,18 @@ fn a_schedule_without_a_future_ends_after_a_week() {
     let state = ScheduleState { limited_actions: true, remaining_actions: 2, ..Default::default() };
     let schedule = Some(Schedule { state: Some(state), ..schedule });
     let request = api::UpdateScheduleRequest { schedule, ..Default::default() };
-    world.turn(|t| t.update(&request).unwrap());
+    world.transact(|t| t.update(&request).unwrap());
     let day = Duration::from_secs(24 * 3_600);
     world.live(START + day * 6);
     assert_eq!(world.taken.len(), 2);
     let end = everspan_execution::next_deadline(&world.state).unwrap();
     assert!(end > START + day * 7 && end < START + day * 8);
-    assert!(ScheduleTurn::new(&mut world.state, end).unwrap().finish().is_over);
+    assert!(ScheduleTransaction::new(&mut world.state, end).unwrap().finish().is_over);
 }
 
-/// Everything that a turn starts is one log entry, which has a size limit.
+/// Everything that a transaction starts is one log entry, which has a size limit.
 #[test]
-fn a_turn_starts_no_more_than_a_log_entry_holds() {
+fn a_transaction_starts_no_more_than_a_log_entry_holds() {
     let mut world = World::new(1, 1_000_000, 0, Policy::BufferAll);
     let mut schedule = schedule::describe(&world.state, world.now).unwrap().schedule.unwrap();
     world.live(START + Duration::from_secs(200));
@@ -392,16 +392,18 @@ fn a_turn_starts_no_more_than_a_log_entry_holds() {
     let request = api::UpdateScheduleRequest { schedule: Some(schedule), ..Default::default() };
     let (mut started, mut now, mut turns) = (0, world.now, 0);
     while started < 199 {
-        let mut turn = ScheduleTurn::new(&mut world.state, now).unwrap();
+        let mut tx = ScheduleTransaction::new(&mut world.state, now).unwrap();
         if turns == 0 {
-            turn.update(&request).unwrap();
+            tx.update(&request).unwrap();
         }
-        let sent = turn.finish().messages;
+        let sent = tx.finish().messages;
         let messages = sent.len();
         assert!((1..=4).contains(&messages), "{messages}");
         for message in sent {
             let number = message.sender.initiated_event_id;
-            ScheduleTurn::new(&mut world.state, now).unwrap().started(number, RunId(Uuid::nil()));
+            ScheduleTransaction::new(&mut world.state, now)
+                .unwrap()
+                .started(number, RunId(Uuid::nil()));
         }
         (started, turns) = (started + messages, turns + 1);
         now = everspan_execution::next_deadline(&world.state).unwrap();
@@ -416,9 +418,9 @@ fn an_update_with_a_large_jitter_walks_no_old_times() {
     world.now = START + Duration::from_secs(40 * 24 * 3_600);
     let schedule = schedule::describe(&world.state, world.now).unwrap().schedule;
     let request = api::UpdateScheduleRequest { schedule, ..Default::default() };
-    world.turn(|t| t.update(&request).unwrap());
+    world.transact(|t| t.update(&request).unwrap());
     let next = everspan_execution::next_deadline(&world.state).unwrap();
-    assert!(next > world.now, "it has caught up in one turn");
+    assert!(next > world.now, "it has caught up in one transaction");
 }
 
 #[test]
@@ -474,7 +476,7 @@ fn an_action_whose_workflow_runs_already_is_left_out_and_counted() {
     let mut schedule = schedule::describe(&world.state, world.now).unwrap().schedule.unwrap();
     schedule.policies.as_mut().unwrap().keep_original_workflow_id = true;
     let request = api::UpdateScheduleRequest { schedule: Some(schedule), ..Default::default() };
-    world.turn(|t| t.update(&request).unwrap());
+    world.transact(|t| t.update(&request).unwrap());
     // Due after 40, 100, 160 and 220 seconds.
     world.live(START + Duration::from_secs(230));
     let info = world.info();

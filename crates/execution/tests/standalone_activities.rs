@@ -50,7 +50,7 @@ impl Life {
         assert!(self.is_offered(), "nobody is to have it");
         let stamp = self.state.the_activity().unwrap().stamp;
         let poller = Poller { identity: "worker".into(), ..Poller::default() };
-        let taken = self.change(|turn| turn.start_activity(SCHEDULED_EVENT_ID, stamp, &poller));
+        let taken = self.change(|tx| tx.start_activity(SCHEDULED_EVENT_ID, stamp, &poller));
         let stamp = taken.unwrap().activity.started.unwrap().stamp;
         let info = &self.state.info;
         TaskToken {
@@ -73,8 +73,8 @@ impl Life {
             failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),
             ..Failure::default()
         };
-        self.change(|turn| {
-            turn.fail_activity(ActivityRef::Token(token), Some(failure), None, "worker", None)
+        self.change(|tx| {
+            tx.fail_activity(ActivityRef::Token(token), Some(failure), None, "worker", None)
         })
     }
 
@@ -111,8 +111,8 @@ fn a_result_ends_it() {
     let mut life = start(api::StartActivityExecutionRequest::default());
     let token = life.start_attempt();
     let result = Some(Payloads::default());
-    life.change(|turn| {
-        turn.complete_activity(ActivityRef::Token(&token), result.clone(), "worker", None)
+    life.change(|tx| {
+        tx.complete_activity(ActivityRef::Token(&token), result.clone(), "worker", None)
     })
     .unwrap();
     assert_eq!(life.described().status(), Status::Completed);
@@ -143,13 +143,13 @@ fn a_pause_does_not_put_the_end_off() {
         schedule_to_close_timeout: seconds(60),
         ..Default::default()
     });
-    life.change(|turn| turn.pause_the_activity(&pause())).unwrap();
+    life.change(|tx| tx.pause_the_activity(&pause())).unwrap();
     assert_eq!(life.described().status(), Status::Paused);
     assert!(!life.is_offered());
     life.pass(SECOND * 30);
-    life.change(|turn| turn.unpause_the_activity(&unpause())).unwrap();
+    life.change(|tx| tx.unpause_the_activity(&unpause())).unwrap();
     assert!(life.is_offered());
-    life.change(|turn| turn.pause_the_activity(&pause())).unwrap();
+    life.change(|tx| tx.pause_the_activity(&pause())).unwrap();
     assert!(life.is_offered(), "that request was done before");
     life.pass(SECOND * 30);
     assert_eq!(life.activity_timeout(), Some(TimeoutType::ScheduleToClose));
@@ -159,12 +159,12 @@ fn a_pause_does_not_put_the_end_off() {
 fn a_pause_keeps_the_worker_and_its_time() {
     let mut life = start(api::StartActivityExecutionRequest::default());
     life.start_attempt();
-    life.change(|turn| turn.pause_the_activity(&pause())).unwrap();
+    life.change(|tx| tx.pause_the_activity(&pause())).unwrap();
     assert_eq!(life.described().run_state(), Standing::PauseRequested);
     life.pass(SECOND * 11);
     assert_eq!(life.described().run_state(), Standing::Paused, "the worker took too long");
     assert!(!life.is_offered());
-    life.change(|turn| turn.unpause_the_activity(&unpause())).unwrap();
+    life.change(|tx| tx.unpause_the_activity(&unpause())).unwrap();
     life.pass(SECOND);
     assert_eq!(life.start_attempt().attempt, 2);
 }
@@ -177,8 +177,8 @@ fn nothing_begins_before_the_start_delay_is_over() {
         ..Default::default()
     });
     life.pass(SECOND * 10);
-    life.change(|turn| turn.pause_the_activity(&pause())).unwrap();
-    life.change(|turn| turn.unpause_the_activity(&unpause())).unwrap();
+    life.change(|tx| tx.pause_the_activity(&pause())).unwrap();
+    life.change(|tx| tx.unpause_the_activity(&unpause())).unwrap();
     assert!(!life.is_offered());
     life.pass(SECOND * 9);
     assert!(!life.is_offered());
@@ -200,11 +200,11 @@ fn a_reset_waits_for_the_attempt_under_way() {
     life.pass(SECOND);
     let second = life.start_attempt();
     assert_eq!(second.attempt, 2);
-    life.change(|turn| turn.reset_the_activity(&reset("one"), None)).unwrap();
-    life.change(|turn| turn.reset_the_activity(&reset("one"), None)).unwrap();
-    assert!(life.change(|turn| turn.reset_the_activity(&reset("two"), None)).is_err());
+    life.change(|tx| tx.reset_the_activity(&reset("one"), None)).unwrap();
+    life.change(|tx| tx.reset_the_activity(&reset("one"), None)).unwrap();
+    assert!(life.change(|tx| tx.reset_the_activity(&reset("two"), None)).is_err());
     let reported = life
-        .change(|turn| turn.heartbeat_activity(ActivityRef::Token(&second), None, "worker"))
+        .change(|tx| tx.heartbeat_activity(ActivityRef::Token(&second), None, "worker"))
         .unwrap();
     assert!(reported.reset);
     life.fail(&second, true).unwrap();
@@ -222,14 +222,14 @@ fn who_waits_is_cancelled_at_once() {
         ..Default::default()
     };
     let mut life = start(api::StartActivityExecutionRequest::default());
-    life.change(|turn| turn.request_cancel_activity(&cancel("one"))).unwrap();
+    life.change(|tx| tx.request_cancel_activity(&cancel("one"))).unwrap();
     assert!(!life.is_offered());
     assert_eq!(life.described().status(), Status::Canceled);
     assert_eq!(life.described().canceled_reason, "why");
     let events = life.events.len();
-    life.change(|turn| turn.request_cancel_activity(&cancel("one"))).unwrap();
+    life.change(|tx| tx.request_cancel_activity(&cancel("one"))).unwrap();
     assert_eq!(life.events.len(), events);
-    assert!(life.change(|turn| turn.request_cancel_activity(&cancel("two"))).is_err());
+    assert!(life.change(|tx| tx.request_cancel_activity(&cancel("two"))).is_err());
 }
 
 #[test]
@@ -237,11 +237,11 @@ fn a_cancellation_ends_a_pause() {
     let cancel = api::RequestCancelActivityExecutionRequest::default();
     let mut life = start(api::StartActivityExecutionRequest::default());
     let token = life.start_attempt();
-    life.change(|turn| turn.pause_the_activity(&pause())).unwrap();
-    life.change(|turn| turn.request_cancel_activity(&cancel)).unwrap();
-    assert!(life.change(|turn| turn.unpause_the_activity(&unpause())).is_err());
+    life.change(|tx| tx.pause_the_activity(&pause())).unwrap();
+    life.change(|tx| tx.request_cancel_activity(&cancel)).unwrap();
+    assert!(life.change(|tx| tx.unpause_the_activity(&unpause())).is_err());
     let reported = life
-        .change(|turn| turn.heartbeat_activity(ActivityRef::Token(&token), None, "worker"))
+        .change(|tx| tx.heartbeat_activity(ActivityRef::Token(&token), None, "worker"))
         .unwrap();
     assert!(reported.cancel_requested && !reported.paused);
     assert_eq!(life.described().run_state(), Standing::CancelRequested);
@@ -265,13 +265,13 @@ fn a_new_policy_leaves_the_wait_that_a_worker_asked_for() {
     // As long as the delay of the policy.
     let info = ApplicationFailureInfo { next_retry_delay: seconds(1), ..Default::default() };
     life.fail_with(&token, info).unwrap();
-    life.change(|turn| turn.update_the_activity(&update(10), None)).unwrap();
+    life.change(|tx| tx.update_the_activity(&update(10), None)).unwrap();
     assert_eq!(life.described().current_retry_interval, seconds(1));
     life.pass(SECOND);
     let token = life.start_attempt();
     life.fail(&token, false).unwrap();
     assert_eq!(life.described().current_retry_interval, seconds(20));
-    life.change(|turn| turn.update_the_activity(&update(20), None)).unwrap();
+    life.change(|tx| tx.update_the_activity(&update(20), None)).unwrap();
     assert_eq!(life.described().current_retry_interval, seconds(40));
 }
 
@@ -281,7 +281,7 @@ fn the_sdk_of_the_last_worker_is_known() {
     let stamp = life.state.the_activity().unwrap().stamp;
     let sdk = Sdk { name: "temporal-go".into(), version: "1.39.0".into() };
     let poller = Poller { sdk, ..Poller::default() };
-    life.change(|turn| turn.start_activity(SCHEDULED_EVENT_ID, stamp, &poller)).unwrap();
+    life.change(|tx| tx.start_activity(SCHEDULED_EVENT_ID, stamp, &poller)).unwrap();
     let described = life.described();
     assert_eq!((&*described.sdk_name, &*described.sdk_version), ("temporal-go", "1.39.0"));
 }
@@ -291,7 +291,7 @@ fn a_cancelled_worker_may_run_out_of_time() {
     let cancel = api::RequestCancelActivityExecutionRequest::default();
     let mut life = start(api::StartActivityExecutionRequest::default());
     life.start_attempt();
-    life.change(|turn| turn.request_cancel_activity(&cancel)).unwrap();
+    life.change(|tx| tx.request_cancel_activity(&cancel)).unwrap();
     assert_eq!(life.described().run_state(), Standing::CancelRequested);
     life.pass(SECOND * 10);
     assert_eq!(

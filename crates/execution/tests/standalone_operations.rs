@@ -5,7 +5,7 @@
 use crate::common;
 
 use everspan_execution::{
-    Turn,
+    Transaction,
     message::{Body, Completion},
     next_deadline,
     nexus::{
@@ -93,7 +93,7 @@ impl Life {
         assert!(self.is_offered(), "nobody is to have it");
         let stamp = self.state.the_operation().unwrap().stamp;
         let poller = Poller::default();
-        let taken = self.change(|turn| turn.start_nexus_task(SCHEDULED_EVENT_ID, stamp, &poller));
+        let taken = self.change(|tx| tx.start_nexus_task(SCHEDULED_EVENT_ID, stamp, &poller));
         let stamp = taken.unwrap().stamp;
         let info = &self.state.info;
         NexusToken {
@@ -107,7 +107,7 @@ impl Life {
     }
 
     fn answer(&mut self, token: &NexusToken, answer: HandlerReply) -> Result<()> {
-        self.change(|turn| turn.answer_nexus(token, answer))
+        self.change(|tx| tx.answer_nexus(token, answer))
     }
 
     /// Completes the workflow that the handler started.
@@ -126,7 +126,7 @@ impl Life {
                 ..HistoryEvent::default()
             },
         };
-        self.change(|turn| turn.nexus_completed(SCHEDULED_EVENT_ID, &completion))
+        self.change(|tx| tx.nexus_completed(SCHEDULED_EVENT_ID, &completion))
     }
 
     fn info(&self) -> NexusOperationExecutionInfo {
@@ -285,9 +285,9 @@ fn a_worker_that_does_not_answer_is_not_waited_for() {
 #[test]
 fn its_handler_decides_whether_it_is_cancelled() {
     let mut life = start(Start::default());
-    life.change(|turn| turn.request_cancel_operation(&cancel("one"))).unwrap();
-    life.change(|turn| turn.request_cancel_operation(&cancel("one"))).unwrap();
-    assert!(life.change(|turn| turn.request_cancel_operation(&cancel("two"))).is_err());
+    life.change(|tx| tx.request_cancel_operation(&cancel("one"))).unwrap();
+    life.change(|tx| tx.request_cancel_operation(&cancel("one"))).unwrap();
+    assert!(life.change(|tx| tx.request_cancel_operation(&cancel("two"))).is_err());
     let info = life.info().cancellation_info.unwrap();
     assert_eq!((info.reason.as_str(), info.attempt), ("why", 0));
     assert_eq!(info.requested_time, Some(NOW.to_proto()));
@@ -319,7 +319,7 @@ fn a_handler_may_end_it_as_cancelled() {
     let canceled = Failure { failure_info: Some(info), ..Failure::default() };
     life.answer(&token, HandlerReply::Unsuccessful(Box::new(canceled.clone()))).unwrap();
     assert_eq!((life.info().status(), life.failure()), (Status::Canceled, canceled));
-    let refused = life.change(|turn| turn.request_cancel_operation(&cancel("one")));
+    let refused = life.change(|tx| tx.request_cancel_operation(&cancel("one")));
     assert!(matches!(refused, Err(Error::FailedPrecondition(_))));
 }
 
@@ -328,16 +328,16 @@ fn a_termination_tells_nobody() {
     for is_taken in [false, true] {
         let mut life = start(Start::default());
         let token = is_taken.then(|| life.take());
-        life.change(|turn| turn.terminate_operation(&terminate("one"))).unwrap();
+        life.change(|tx| tx.terminate_operation(&terminate("one"))).unwrap();
         assert!(!life.is_offered());
         let failure = life.failure();
         assert_eq!(failure.message, "enough");
         assert!(matches!(&failure.failure_info,
             Some(FailureInfo::TerminatedFailureInfo(info)) if info.identity == "operator"));
         let events = life.events.len();
-        life.change(|turn| turn.terminate_operation(&terminate("one"))).unwrap();
+        life.change(|tx| tx.terminate_operation(&terminate("one"))).unwrap();
         assert_eq!(life.events.len(), events);
-        assert!(life.change(|turn| turn.terminate_operation(&terminate("two"))).is_err());
+        assert!(life.change(|tx| tx.terminate_operation(&terminate("two"))).is_err());
         if let Some(token) = token {
             life.answer(&token, begun()).unwrap();
             assert_eq!(life.info().status(), Status::Terminated);
@@ -351,7 +351,7 @@ fn later_starts_attach_their_links() {
     let options = OnConflictOptions { attach_links: true, ..OnConflictOptions::default() };
     let links = [Link::default(), Link::default()];
     for _ in 0..2 {
-        life.change(|turn| turn.attach_to_standalone("other", Some(options), &links, &[])).unwrap();
+        life.change(|tx| tx.attach_to_standalone("other", Some(options), &links, &[])).unwrap();
         assert_eq!(life.info().links.len(), 3);
     }
     assert!(life.state.attached_requests.contains("other"));
@@ -376,7 +376,7 @@ fn callbacks_are_told_of_the_end_as_of_a_workflow() {
     let options = OnConflictOptions { attach_completion_callbacks: true, ..Default::default() };
     for _ in 0..2 {
         let later = [callback("later")];
-        life.change(|turn| turn.attach_to_standalone("other", Some(options), &[], &later)).unwrap();
+        life.change(|tx| tx.attach_to_standalone("other", Some(options), &[], &later)).unwrap();
     }
     let states = |life: &Life| -> Vec<CallbackState> {
         let request = api::DescribeNexusOperationExecutionRequest::default();
@@ -385,10 +385,10 @@ fn callbacks_are_told_of_the_end_as_of_a_workflow() {
     };
     assert_eq!(states(&life), [CallbackState::Standby; 2]);
     let many = vec![callback("many"); 31];
-    let too_many = life.change(|turn| turn.attach_to_standalone("many", Some(options), &[], &many));
+    let too_many = life.change(|tx| tx.attach_to_standalone("many", Some(options), &[], &many));
     assert!(matches!(too_many, Err(Error::FailedPrecondition(_))));
 
-    life.change(|turn| turn.terminate_operation(&terminate("one"))).unwrap();
+    life.change(|tx| tx.terminate_operation(&terminate("one"))).unwrap();
     assert_eq!(states(&life), [CallbackState::Scheduled; 2]);
     let reported: Vec<&str> = life.messages.iter().map(|m| m.workflow_id.as_str()).collect();
     assert_eq!(reported, ["first", "later"]);
@@ -401,12 +401,12 @@ fn callbacks_are_told_of_the_end_as_of_a_workflow() {
         };
         assert_eq!((failure.message.as_str(), is_canceled), ("enough", false));
     }
-    let answer = |turn: &mut Turn<'_>, n: u64, is_taken| {
-        turn.callback_answered(n, is_taken);
+    let answer = |tx: &mut Transaction<'_>, n: u64, is_taken| {
+        tx.callback_answered(n, is_taken);
         Ok(())
     };
-    life.change(|turn| answer(turn, 0, true)).unwrap();
-    life.change(|turn| answer(turn, 1, false)).unwrap();
+    life.change(|tx| answer(tx, 0, true)).unwrap();
+    life.change(|tx| answer(tx, 1, false)).unwrap();
     assert_eq!(states(&life), [CallbackState::Succeeded, CallbackState::Failed]);
 }
 

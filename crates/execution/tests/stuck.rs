@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use common::{NOW, begin, ctx, token};
 use everspan_execution::{
-    ActivityRef, FailingPart, Selector, State, StuckReason, Turn,
+    ActivityRef, FailingPart, Selector, State, StuckReason, Transaction,
     state::{failing, pause::Pause, problems},
     stuck_reasons,
 };
@@ -38,11 +38,11 @@ impl Work {
         Self { state: begin(&Limits::default(), request).0, now: NOW, timeout: 9 }
     }
 
-    fn change<T>(&mut self, decide: impl FnOnce(&mut Turn<'_>) -> Result<T>) -> T {
+    fn change<T>(&mut self, decide: impl FnOnce(&mut Transaction<'_>) -> Result<T>) -> T {
         let limits = Limits::default();
-        let mut turn = Turn::new(&mut self.state, ctx(self.now, &limits));
-        let value = decide(&mut turn).unwrap();
-        let _ = turn.finish();
+        let mut tx = Transaction::new(&mut self.state, ctx(self.now, &limits));
+        let value = decide(&mut tx).unwrap();
+        let _ = tx.finish();
         let _ = self.state.take_changed_rows();
         value
     }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use common::{NOW, begin, ctx, token};
 use everspan_execution::{
-    NextRun, PendingTask, State, TaskChange, Transition, Turn, convert::proto_duration, describe,
-    message::Body, next_deadline,
+    NextRun, PendingTask, State, TaskChange, Transaction, Transition, convert::proto_duration,
+    describe, message::Body, next_deadline,
 };
 use everspan_proto::{
     command::{
@@ -92,17 +92,17 @@ impl Life {
         Self::new(api::StartWorkflowExecutionRequest { time_skipping_config, ..Default::default() })
     }
 
-    fn turn<T>(&mut self, f: impl FnOnce(&mut Turn<'_>) -> Result<T>) -> T {
-        let mut turn = Turn::new(&mut self.state, ctx(self.now, &self.limits));
-        let value = f(&mut turn).unwrap();
-        self.last = turn.finish();
+    fn transact<T>(&mut self, f: impl FnOnce(&mut Transaction<'_>) -> Result<T>) -> T {
+        let mut tx = Transaction::new(&mut self.state, ctx(self.now, &self.limits));
+        let value = f(&mut tx).unwrap();
+        self.last = tx.finish();
         value
     }
 
     /// A worker takes the workflow task and completes it with these commands.
     fn work(&mut self, commands: impl IntoIterator<Item = Attributes>) {
         let stamp = self.state.info.workflow_task.as_ref().unwrap().stamp;
-        self.turn(|t| t.start_workflow_task(stamp, &Poller::default()));
+        self.transact(|t| t.start_workflow_task(stamp, &Poller::default()));
         let token = token(&self.state);
         let commands = commands.into_iter().map(|attributes| Command {
             command_type: kind(&attributes) as i32,
@@ -111,13 +111,13 @@ impl Life {
         });
         let commands = commands.collect();
         let request = api::RespondWorkflowTaskCompletedRequest { commands, ..Default::default() };
-        self.turn(|t| t.complete_workflow_task(&token, &request)).reply.unwrap();
+        self.transact(|t| t.complete_workflow_task(&token, &request)).reply.unwrap();
     }
 
     /// Wakes the run if a deadline has passed.
     fn wake(&mut self) {
         assert_eq!(next_deadline(&self.state).filter(|at| *at > self.now), None, "it is due");
-        self.turn(|t| {
+        self.transact(|t| {
             t.wake();
             Ok(())
         });
@@ -132,7 +132,7 @@ impl Life {
             }),
             ..Default::default()
         };
-        self.turn(|t| t.update_options(&request));
+        self.transact(|t| t.update_options(&request));
     }
 
     fn skipped(&self) -> Duration {
@@ -193,9 +193,9 @@ fn what_a_worker_has_takes_real_time_and_what_is_retried_does_not() {
     assert_eq!(life.skipped(), Duration::ZERO);
     let (id, stamp) =
         life.state.activities.values().map(|a| (a.scheduled_event_id, a.stamp)).next().unwrap();
-    life.turn(|t| t.start_activity(id, stamp, &Poller::default()));
+    life.transact(|t| t.start_activity(id, stamp, &Poller::default()));
     life.now = life.now + HOUR / 2;
-    life.turn(|t| {
+    life.transact(|t| {
         t.fail_activity(
             everspan_execution::ActivityRef::Id("a"),
             Some(Failure::default()),
@@ -246,10 +246,10 @@ fn a_fast_forward_ends_in_real_time_where_none_is_skipped() {
 fn a_paused_run_skips_nothing() {
     let mut life = Life::skipping(None);
     life.work([timer("a", HOUR)]);
-    life.turn(|t| t.pause(&api::PauseWorkflowExecutionRequest::default()));
+    life.transact(|t| t.pause(&api::PauseWorkflowExecutionRequest::default()));
     life.update(skipping());
     assert_eq!(life.skipped(), Duration::ZERO);
-    life.turn(|t| t.unpause(&api::UnpauseWorkflowExecutionRequest::default()));
+    life.transact(|t| t.unpause(&api::UnpauseWorkflowExecutionRequest::default()));
     life.work([]);
     assert_eq!(life.skipped(), HOUR);
 }

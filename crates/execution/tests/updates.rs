@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use common::{NOW, begin, ctx, token};
 use everspan_execution::{
-    State, TaskChange, Transition, Turn, speculative_deadline,
+    State, TaskChange, Transaction, Transition, speculative_deadline,
     update::{UpdateEvent, UpdateStatus},
 };
 use everspan_proto::{
@@ -36,21 +36,24 @@ impl Life {
         life
     }
 
-    fn turn<T>(&mut self, f: impl FnOnce(&mut Turn<'_>) -> Result<T>) -> Result<(T, Transition)> {
-        let mut turn = Turn::new(&mut self.state, ctx(self.now, &self.limits));
-        let value = f(&mut turn)?;
-        Ok((value, turn.finish()))
+    fn transact<T>(
+        &mut self,
+        f: impl FnOnce(&mut Transaction<'_>) -> Result<T>,
+    ) -> Result<(T, Transition)> {
+        let mut tx = Transaction::new(&mut self.state, ctx(self.now, &self.limits));
+        let value = f(&mut tx)?;
+        Ok((value, tx.finish()))
     }
 
     fn request_update(&mut self, id: &str) -> Result<Transition> {
         let meta = Some(update::Meta { update_id: id.into(), ..Default::default() });
         let request = update::Request { meta, ..Default::default() };
-        Ok(self.turn(|t| t.admit_update(&request))?.1)
+        Ok(self.transact(|t| t.admit_update(&request))?.1)
     }
 
     fn take(&mut self) -> Transition {
         let stamp = self.state.info.workflow_task.as_ref().unwrap().stamp;
-        self.turn(|t| t.start_workflow_task(stamp, &Poller::default())).unwrap().1
+        self.transact(|t| t.start_workflow_task(stamp, &Poller::default())).unwrap().1
     }
 
     fn complete(&mut self, messages: &[Message]) -> Transition {
@@ -59,7 +62,7 @@ impl Life {
             messages: messages.to_vec(),
             ..Default::default()
         };
-        self.turn(|t| t.complete_workflow_task(&token, &request)).unwrap().1
+        self.transact(|t| t.complete_workflow_task(&token, &request)).unwrap().1
     }
 
     /// One update from the call to the outcome.
@@ -133,7 +136,7 @@ fn a_poll_that_asks_again_for_a_speculative_task_writes_nothing() {
     let stamp = life.state.info.workflow_task.as_ref().unwrap().stamp;
     let poller = Poller { request_id: "poll".into(), ..Poller::default() };
     for _ in 0..2 {
-        let taken = life.turn(|t| t.start_workflow_task(stamp, &poller)).unwrap().1;
+        let taken = life.transact(|t| t.start_workflow_task(stamp, &poller)).unwrap().1;
         assert!(taken.is_soft);
         assert_eq!(kinds(&taken), []);
     }
@@ -170,7 +173,7 @@ fn a_lost_speculative_task_cannot_be_completed() {
     life.request_update("u").unwrap();
     life.take();
     let request = api::RespondWorkflowTaskCompletedRequest::default();
-    let refused = life.turn(|t| t.complete_workflow_task(&old, &request));
+    let refused = life.transact(|t| t.complete_workflow_task(&old, &request));
     assert!(matches!(refused, Err(Error::NotFound(_))));
     life.complete(&[accept("u"), respond("u")]);
 }
@@ -183,7 +186,7 @@ fn a_speculative_task_waits_five_seconds() {
     assert_eq!(everspan_execution::next_deadline(&life.state), None, "no row for it");
     life.now = life.now + Duration::from_secs(5);
     let (_, woken) = life
-        .turn(|t| {
+        .transact(|t| {
             t.wake();
             Ok(())
         })
@@ -249,7 +252,7 @@ fn an_update_that_nobody_waits_for_is_forgotten() {
     life.request_update("unwanted").unwrap();
     let later = life.now + Duration::from_secs(1);
     let (_, t) = life
-        .turn(|t| {
+        .transact(|t| {
             t.forget_updates(later, |id| id == "wanted");
             Ok(())
         })

@@ -11,7 +11,7 @@ use std::{
 };
 
 use everspan_execution::{
-    Selector, State, TaskChange, Turn, standalone::activity as standalone, waiting_tasks,
+    Selector, State, TaskChange, Transaction, standalone::activity as standalone, waiting_tasks,
 };
 use everspan_proto::{
     activity::ActivityOptions,
@@ -95,9 +95,10 @@ fn a_pinned_run_stays_and_hears_of_the_target_once() {
         ..Default::default()
     };
     let (began, token) = (next.transition.events[0].clone(), token_of(&next.state));
-    let mut turn = Turn::new(&mut next.state, world.ctx()).with_first_event(Some(Arc::new(began)));
-    turn.complete_workflow_task(&token, &request).unwrap().reply.unwrap();
-    let retry = turn.finish().next.unwrap();
+    let mut tx =
+        Transaction::new(&mut next.state, world.ctx()).with_first_event(Some(Arc::new(began)));
+    tx.complete_workflow_task(&token, &request).unwrap().reply.unwrap();
+    let retry = tx.finish().next.unwrap();
     let declined = retry.state.versioning.declined.as_ref().unwrap();
     assert_eq!(declined.version, Some(version("2")), "nor is its retry to hear of it");
 }
@@ -135,8 +136,8 @@ fn an_auto_upgrade_run_goes_to_the_current_version_before_its_activities_do() {
     let upgrade = state.upgrade_for(&world.routing, id, &poller("2", "q")).unwrap();
     assert_eq!(state.upgrade_for(&world.routing, id, &poller("1", "q")), None);
     let ((), done) = world
-        .turn(&mut state, |turn| {
-            turn.upgrade(upgrade);
+        .transact(&mut state, |tx| {
+            tx.upgrade(upgrade);
             Ok(())
         })
         .unwrap();
@@ -217,11 +218,11 @@ fn workers_that_come_late_get_what_waits_for_their_version() {
     assert!(!state.has_late_workers(&world.routing));
     world.is_late_known.store(true, Ordering::Relaxed);
     assert!(state.has_late_workers(&world.routing));
-    let follow = |turn: &mut Turn<'_>| {
-        turn.follow_late_workers();
+    let follow = |tx: &mut Transaction<'_>| {
+        tx.follow_late_workers();
         Ok(())
     };
-    world.turn(&mut state, follow).unwrap();
+    world.transact(&mut state, follow).unwrap();
     assert_eq!(waiting_tasks(&state)[0].queue, version("1").queue("late"));
     assert!(!state.has_late_workers(&world.routing));
     take_activity(&mut world, &mut state, "1", "late").unwrap();
@@ -235,8 +236,8 @@ fn a_run_looks_for_late_workers_ever_more_rarely() {
     world.take(&mut state, "1").unwrap();
     let commands = vec![activity("a", "late")];
     let begun = world.complete(&mut state, "1", Behavior::Pinned, commands);
-    let wake = |turn: &mut Turn<'_>| {
-        turn.wake();
+    let wake = |tx: &mut Transaction<'_>| {
+        tx.wake();
         Ok(())
     };
     let mut next = begun.next_worker_check;
@@ -244,7 +245,7 @@ fn a_run_looks_for_late_workers_ever_more_rarely() {
     while let Some(at) = next {
         waits.push(at.since(world.now).as_secs());
         world.now = at;
-        next = world.turn(&mut state, wake).unwrap().1.next_worker_check;
+        next = world.transact(&mut state, wake).unwrap().1.next_worker_check;
     }
     assert_eq!(waits.first(), Some(&10));
     assert!(waits.is_sorted() && waits.len() < 150, "{waits:?}");
@@ -252,7 +253,7 @@ fn a_run_looks_for_late_workers_ever_more_rarely() {
     assert!(state.may_recheck_workers(), "a server for tests skips no time for that");
 
     world.is_late_known.store(true, Ordering::Relaxed);
-    let found = world.turn(&mut state, wake).unwrap().1;
+    let found = world.transact(&mut state, wake).unwrap().1;
     assert_eq!(found.next_worker_check, None);
     assert!(!state.may_recheck_workers());
     assert_eq!(waiting_tasks(&state)[0].queue, version("1").queue("late"));
@@ -341,11 +342,11 @@ fn move_activities(world: &mut World, state: &mut State, to: &str) {
         update_mask: Some(prost_types::FieldMask { paths: vec!["task_queue.name".into()] }),
         ..Default::default()
     };
-    world.turn(state, |turn| turn.update_activity_options(Selector::All, &request, &[])).unwrap();
+    world.transact(state, |tx| tx.update_activity_options(Selector::All, &request, &[])).unwrap();
 }
 
 /// Random rollouts, rollbacks, ramps and overrides for all types of runs. Workers of every version try to
-/// take every task. [`World::turn`] compares the changes of tasks with all waiting tasks.
+/// take every task. [`World::transact`] compares the changes of tasks with all waiting tasks.
 #[test]
 fn no_task_of_a_pinned_run_goes_elsewhere_and_none_is_lost() {
     for seed in 1..=150 {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Http2 ─▶ Dispatcher ─▶ Guard::who ─┬─▶ Services      the API
-//!                                    └─▶ Gate ─ tonic  health, reflection, the operators' commands
+//!                                    └─▶ GuardedRoutes ─ tonic  health, reflection, the operators' commands
 //! ```
 
 use std::{
@@ -30,7 +30,7 @@ use crate::{
     Services, call_tracking,
     connections::ConnectionInfo,
     grpc::{MessageBody, Method, find_method},
-    guard::Gate,
+    guard::GuardedRoutes,
     stop::StopSignal,
 };
 
@@ -45,7 +45,7 @@ const GRPC: &str = "application/grpc";
 pub(crate) struct Dispatcher {
     pub(crate) services: Services,
     /// The services beside the API's.
-    pub(crate) others: Gate,
+    pub(crate) others: GuardedRoutes,
     pub(crate) stop: StopSignal,
 }
 

@@ -3,14 +3,14 @@
 //! ```text
 //! gRPC ─┐                                  ┌─ RPC of the API: its row in the table, for its namespace
 //!       ├─▶ Guard::who ─▶ CallerIdentity ──┤
-//! HTTP ─┘                                  └─ other service (Gate) or page: its permission in all namespaces
+//! HTTP ─┘                                  └─ other service (GuardedRoutes) or page: its permission in all namespaces
 //! ```
 //!
 //! Without [`Access`], every caller may do anything, and nothing is checked.
 
 mod admin_key;
-mod gate;
 mod keys;
+mod routes;
 
 use std::{
     collections::HashMap,
@@ -35,8 +35,8 @@ use uuid::Uuid;
 
 pub use admin_key::{AdminKey, AdminKeyError};
 
-pub(crate) use gate::Gate;
 use keys::KeyRing;
+pub(crate) use routes::GuardedRoutes;
 
 /// Most callers whose tokens are cached.
 const CACHED_MAX: usize = 10_000;

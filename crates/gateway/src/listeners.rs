@@ -19,7 +19,7 @@ use crate::{
     connections::{self, GrpcConnection},
     dispatch::Dispatcher,
     grpc::Services,
-    guard::{Gate, Guard},
+    guard::{Guard, GuardedRoutes},
     health,
     http::{self, StartingPort},
     http2::{ConnectionLimits, Http2},
@@ -112,13 +112,13 @@ impl Gateway {
         let descriptors =
             [DESCRIPTORS, of_tests, others.descriptors, tonic_health::pb::FILE_DESCRIPTOR_SET];
 
-        let gate = |routes: Routes| Gate {
+        let guarded = |routes: Routes| GuardedRoutes {
             guard: guard.clone(),
             audit: audit.clone(),
             others: others.needs,
             routes: routes.prepare(),
         };
-        let local = LocalServices { api: services.clone(), others: gate(others.routes.clone()) };
+        let local = LocalServices { api: services.clone(), others: guarded(others.routes.clone()) };
         let json = http::JsonMethod::all(others.descriptors, others.json_methods, &local.others);
         let json = json.ok_or_else(|| Error::internal("a method for JSON has no descriptor"))?;
         let routes = if is_for_tests {
@@ -129,7 +129,7 @@ impl Gateway {
         let routes = reflection::add(routes.add_service(health_service), descriptors);
         let calls = Arc::new(Dispatcher {
             services: services.clone(),
-            others: gate(routes),
+            others: guarded(routes),
             stop: stopping.clone(),
         });
         let limits = ConnectionLimits {

@@ -16,13 +16,13 @@ use everspan_types::{
 use futures::future::BoxFuture;
 use tonic::{Status, body::Body};
 
-use crate::{Services, errors, guard::Gate};
+use crate::{Services, errors, guard::GuardedRoutes};
 
 /// All gRPC services, for calls from within the process.
 #[derive(Clone)]
 pub(crate) struct LocalServices {
     pub(crate) api: Services,
-    pub(crate) others: Gate,
+    pub(crate) others: GuardedRoutes,
 }
 
 impl fmt::Debug for LocalServices {

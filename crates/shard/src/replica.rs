@@ -2,7 +2,7 @@
 //! input and a [`ReplicaContext`], and returns actions. A replica has no actors, threads or clocks.
 //!
 //! Each loaded run has its own mailbox, so a busy run does not block the others. The driver keeps
-//! the run's [`Execution`] there and passes it to [`Replica::turn`] with each input.
+//! the run's [`Execution`] there and passes it to [`Replica::handle_run`] with each input.
 
 mod archive;
 pub(crate) mod attempts;

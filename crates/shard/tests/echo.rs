@@ -180,11 +180,11 @@ impl Leader {
                 Action::SendToRun { number, input, .. } => {
                     let at = context(self.now, self.counted, &self.ids);
                     let Some(run) = self.runs.get_mut(&number) else { continue };
-                    let turn = self.replica.turn(&at, run, input);
-                    if turn.is_over {
+                    let output = self.replica.handle_run(&at, run, input);
+                    if output.is_over {
                         self.runs.remove(&number);
                     }
-                    self.act(turn.actions);
+                    self.act(output.actions);
                 }
                 Action::SendToSelf(own) => self.take(Input::FromSelf(own)),
                 Action::Checkpoint(checkpoint) => {

@@ -137,11 +137,11 @@ impl Leader {
                 Action::Load(run) => drop(self.runs.insert(run.number(), *run)),
                 Action::SendToRun { number, input, .. } => {
                     let Some(run) = self.runs.get_mut(&number) else { continue };
-                    let turn = self.replica.turn(&at, run, input);
-                    if turn.is_over {
+                    let output = self.replica.handle_run(&at, run, input);
+                    if output.is_over {
                         self.runs.remove(&number);
                     }
-                    actions.extend(turn.actions);
+                    actions.extend(output.actions);
                 }
                 Action::SendToSelf(own) => {
                     actions.extend(self.replica.handle(&at, Input::FromSelf(own)))

@@ -115,25 +115,25 @@ impl NodeProcess {
         event: NodeEvent,
     ) -> Result<bool, String> {
         match event {
-            NodeEvent::Turn(Addr::Log) => return Ok(self.log_turn(cx)),
-            NodeEvent::Turn(Addr::Checkpoint) => {
+            NodeEvent::Dispatch(Addr::Log) => return Ok(self.dispatch_log(cx)),
+            NodeEvent::Dispatch(Addr::Checkpoint) => {
                 if let Some(MailboxMessage::Checkpoint(id, checkpoint)) =
                     self.post.take(cx, Addr::Checkpoint)
                 {
                     return Ok(self.checkpoint(cx, store, id, &checkpoint));
                 }
             }
-            NodeEvent::Turn(Addr::Meta) => {
+            NodeEvent::Dispatch(Addr::Meta) => {
                 if let Some(MailboxMessage::Meta(message)) = self.post.take(cx, Addr::Meta) {
                     self.meta.take(&mut self.post, cx, message);
                 }
             }
-            NodeEvent::Turn(Addr::Broker) => {
+            NodeEvent::Dispatch(Addr::Broker) => {
                 if let Some(MailboxMessage::Broker(message)) = self.post.take(cx, Addr::Broker) {
                     self.broker.handle(&mut self.post, cx, message);
                 }
             }
-            NodeEvent::Turn(addr @ Addr::Shard(id)) => {
+            NodeEvent::Dispatch(addr @ Addr::Shard(id)) => {
                 match (self.post.take(cx, addr), self.shards.get_mut(&id)) {
                     (Some(MailboxMessage::Shard(message)), Some(shard)) => {
                         shard.handle(&mut self.post, cx, message);
@@ -152,11 +152,11 @@ impl NodeProcess {
                     _ => {}
                 }
             }
-            NodeEvent::Turn(addr @ Addr::Run(id, actor)) => {
+            NodeEvent::Dispatch(addr @ Addr::Run(id, actor)) => {
                 if let Some(MailboxMessage::Run(message)) = self.post.take(cx, addr)
                     && let Some(shard) = self.shards.get_mut(&id)
                 {
-                    shard.turn(&mut self.post, cx, actor, message);
+                    shard.handle_run(&mut self.post, cx, actor, message);
                 }
             }
             NodeEvent::Wake(id, armed) => {

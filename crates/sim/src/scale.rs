@@ -139,7 +139,7 @@ fn setup(nodes: u32) -> Setup {
         loss: 0,
         duplication: 0,
         hiccup_every: 0,
-        turn_delay_us: 50,
+        dispatch_delay_us: 50,
         log_delay_us: 1_000,
         limits: Arc::default(),
         lag_bytes_max: 256 << 20,

@@ -32,7 +32,7 @@ pub(crate) enum Addr {
 #[derive(Debug)]
 pub(crate) enum NodeEvent {
     /// The owner of the mailbox takes a message.
-    Turn(Addr),
+    Dispatch(Addr),
     /// The shard's wake-up timer. Only the latest number counts.
     Wake(u32, u64),
     /// An input that a replica scheduled for itself.

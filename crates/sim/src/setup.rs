@@ -187,7 +187,7 @@ pub(crate) struct Setup {
     pub(crate) moves_slots: bool,
     pub(crate) limits: Arc<Limits>,
     /// Longest time a message waits in a mailbox, in microseconds.
-    pub(crate) turn_delay_us: u64,
+    pub(crate) dispatch_delay_us: u64,
     /// One of this many messages waits for seconds; 0 for none.
     pub(crate) hiccup_every: usize,
     /// Longest time that the log collects proposals, in microseconds.
@@ -383,7 +383,7 @@ impl Setup {
             link_duplication: [0, 5][rng.below(2)],
             shards: 1 + rng.below(3) as u32,
             limits: Arc::new(limits),
-            turn_delay_us: [20, 200, 5_000][rng.below(3)],
+            dispatch_delay_us: [20, 200, 5_000][rng.below(3)],
             hiccup_every: [0, 500, 50][rng.below(3)],
             log_delay_us: [200, 2_000, 50_000][rng.below(3)],
             checkpoint_every: rng.millis(300, 5_000),

@@ -22,7 +22,7 @@ use crate::{
     requests::RequestKind,
     retry::{RetryPolicy, next_retry_delay},
     state::{Activity, State, pause::Pause},
-    turn::Turn,
+    transaction::Transaction,
 };
 
 /// Selects the activities of a call.
@@ -200,7 +200,7 @@ impl Activity {
     }
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Pauses activities. A started attempt continues, and its heartbeat responses report the pause. No other
     /// attempt follows.
     ///

@@ -8,10 +8,10 @@ use crate::{
     convert::{duration, timeout_failure, truncate_failure},
     standalone_id::SCHEDULED_EVENT_ID,
     state::{Activity, standalone::StandaloneActivity},
-    turn::Turn,
+    transaction::Transaction,
 };
 
-impl Turn<'_> {
+impl Transaction<'_> {
     pub(crate) fn standalone_mut(&mut self) -> Option<&mut StandaloneActivity> {
         self.state.standalone_activity_mut()
     }

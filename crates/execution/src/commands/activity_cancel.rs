@@ -6,13 +6,13 @@ use everspan_proto::{
 };
 
 use super::{CommandContext, CommandEffects, CommandError};
-use crate::turn::Turn;
+use crate::transaction::Transaction;
 
 const CAUSE: Cause = Cause::BadRequestCancelActivityAttributes;
 
 /// Requests cancellation of an activity. It is cancelled at once if no worker has it.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
     a: &RequestCancelActivityTaskCommandAttributes,
     done: &mut CommandEffects,
@@ -24,11 +24,11 @@ pub(super) fn apply(
             "ScheduledEventId is not set on RequestCancelActivityTaskCommand.",
         ));
     }
-    let activity = turn.state.activities.get(&id);
+    let activity = tx.state.activities.get(&id);
     // Its closing event may be buffered until this workflow task ends.
     let is_known = match activity {
         Some(activity) => !activity.cancel_requested,
-        None => closed_meanwhile(turn, id),
+        None => closed_meanwhile(tx, id),
     };
     if !is_known {
         return Err(CommandError::task(
@@ -40,7 +40,7 @@ pub(super) fn apply(
         ));
     }
     let is_with_worker = activity.map(|a| a.started.is_some());
-    turn.write(
+    tx.write(
         EventType::ActivityTaskCancelRequested,
         Attributes::ActivityTaskCancelRequestedEventAttributes(
             ActivityTaskCancelRequestedEventAttributes {
@@ -58,14 +58,14 @@ pub(super) fn apply(
                 ..Payload::default()
             }],
         };
-        turn.close_canceled_activity(id, Some(details), by.identity);
+        tx.close_canceled_activity(id, Some(details), by.identity);
         done.needs_workflow_task = true;
     }
     Ok(())
 }
 
-fn closed_meanwhile(turn: &Turn<'_>, id: i64) -> bool {
-    turn.state.buffered.values().any(|held| match &held.0.attributes {
+fn closed_meanwhile(tx: &Transaction<'_>, id: i64) -> bool {
+    tx.state.buffered.values().any(|held| match &held.0.attributes {
         Some(Attributes::ActivityTaskCompletedEventAttributes(a)) => a.scheduled_event_id == id,
         Some(Attributes::ActivityTaskFailedEventAttributes(a)) => a.scheduled_event_id == id,
         Some(Attributes::ActivityTaskTimedOutEventAttributes(a)) => a.scheduled_event_id == id,

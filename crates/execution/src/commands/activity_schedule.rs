@@ -9,21 +9,21 @@ use crate::{
     activity::ActivityTimeouts,
     convert::{normal_queue, proto_duration},
     retry::RetryPolicy,
-    turn::Turn,
+    transaction::Transaction,
 };
 
 const CAUSE: Cause = Cause::BadScheduleActivityAttributes;
 
 /// Schedules an activity.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
     a: &ScheduleActivityTaskCommandAttributes,
     done: &mut CommandEffects,
 ) -> Result<(), CommandError> {
     let summary = by.summary.cloned();
     let bad = |reason: String| CommandError::task(CAUSE, reason);
-    let limits = turn.ctx.limits;
+    let limits = tx.ctx.limits;
     let Some(queue) = &a.task_queue else { return Err(bad("taskQueue is not set".into())) };
     let queue = &queue.name;
     if queue.is_empty() {
@@ -33,7 +33,7 @@ pub(super) fn apply(
     if queue.len() > limits.id_length_max {
         return Err(bad("taskQueue length exceeds limit".into()));
     }
-    check_internal_queue(queue, &turn.state.info.task_queue).map_err(bad)?;
+    check_internal_queue(queue, &tx.state.info.task_queue).map_err(bad)?;
     if a.session_options.as_ref().is_some_and(|options| options.placement.is_some()) {
         return Err(bad("sessions are experimental, and not implemented by Everspan".into()));
     }
@@ -56,24 +56,24 @@ pub(super) fn apply(
     }
     everspan_types::check_priority(a.priority.as_ref())
         .map_err(|e| bad(format!("invalid priorities: {e}")))?;
-    let timeouts = ActivityTimeouts::derive(a, turn.state.info.run_timeout).map_err(bad)?;
+    let timeouts = ActivityTimeouts::derive(a, tx.state.info.run_timeout).map_err(bad)?;
     check_size(
-        turn,
+        tx,
         a.input.as_ref(),
         CAUSE,
         "ScheduleActivityTaskCommandAttributes.Input exceeds size limit.",
     )?;
-    if turn.state.activities.len() >= limits.pending_activities_max {
+    if tx.state.activities.len() >= limits.pending_activities_max {
         return Err(CommandError::task(
             Cause::PendingActivitiesLimitExceeded,
             format!(
                 "the number of pending activities, {}, has reached the per-workflow limit of {}",
-                turn.state.activities.len(),
+                tx.state.activities.len(),
                 limits.pending_activities_max
             ),
         ));
     }
-    if turn.state.activities.named(&a.activity_id).is_some() {
+    if tx.state.activities.named(&a.activity_id).is_some() {
         return Err(CommandError::task(
             Cause::ScheduleActivityDuplicateId,
             format!(
@@ -84,7 +84,7 @@ pub(super) fn apply(
         ));
     }
     let task_queue = normal_queue(queue);
-    let id = turn.write_with(
+    let id = tx.write_with(
         EventType::ActivityTaskScheduled,
         Attributes::ActivityTaskScheduledEventAttributes(
             #[allow(deprecated)]
@@ -109,17 +109,17 @@ pub(super) fn apply(
     );
     // A worker can only start activities of its own queue and version eagerly, and none that needs a place.
     let is_eager = a.request_eager_execution
-        && *queue == turn.state.info.task_queue
-        && turn.state.is_settled()
-        && turn.needs_no_place(id);
-    let is_paused = turn.state.is_paused();
+        && *queue == tx.state.info.task_queue
+        && tx.state.is_settled()
+        && tx.needs_no_place(id);
+    let is_paused = tx.state.is_paused();
     if is_eager && !is_paused {
         done.eager.push(id);
     }
     if is_eager || is_paused {
-        turn.withhold_activity(id);
+        tx.withhold_activity(id);
     } else {
-        turn.offer_activity(id);
+        tx.offer_activity(id);
     }
     Ok(())
 }

@@ -26,7 +26,7 @@ use crate::{
     retry::RetryPolicy,
     start::timeouts,
     state::{Root, versioning::InheritedVersion},
-    turn::Turn,
+    transaction::Transaction,
     versioning,
 };
 
@@ -35,25 +35,25 @@ const COMMAND: &str = "StartChildWorkflowExecutionCommand";
 
 /// Initiates a child workflow.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
     a: &StartChildWorkflowExecutionCommandAttributes,
     done: &mut CommandEffects,
 ) -> Result<(), CommandError> {
     let summary = by.summary.cloned();
-    check_namespace(turn, &a.namespace, CAUSE)?;
-    let request = request(turn, a, summary.clone())?;
+    check_namespace(tx, &a.namespace, CAUSE)?;
+    let request = request(tx, a, summary.clone())?;
     let policy = match a.parent_close_policy() {
         ParentClosePolicy::Unspecified => ParentClosePolicy::Terminate,
         other => other,
     };
-    let (time_skipping_config, time_skipping) = turn.time_skipping_of_child();
-    let id = turn.write_with(
+    let (time_skipping_config, time_skipping) = tx.time_skipping_of_child();
+    let id = tx.write_with(
         EventType::StartChildWorkflowExecutionInitiated,
         Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(Box::new(
             StartChildWorkflowExecutionInitiatedEventAttributes {
                 namespace: request.namespace.clone(),
-                namespace_id: turn.state.info.namespace.to_string(),
+                namespace_id: tx.state.info.namespace.to_string(),
                 workflow_id: request.workflow_id.clone(),
                 workflow_type: request.workflow_type.clone(),
                 task_queue: request.task_queue.clone(),
@@ -80,19 +80,19 @@ pub(super) fn apply(
         summary,
     );
     let queue = request.task_queue.as_ref().map_or("", |queue| queue.name.as_str());
-    if check_override(turn, a, queue).is_err() {
-        turn.refuse_child(id, FailedCause::InvalidVersioningOverride);
+    if check_override(tx, a, queue).is_err() {
+        tx.refuse_child(id, FailedCause::InvalidVersioningOverride);
         done.needs_workflow_task = true;
         return Ok(());
     }
-    let info = &turn.state.info;
+    let info = &tx.state.info;
     let root = info.root.clone().unwrap_or_else(|| Root {
         workflow_id: info.workflow_id.clone(),
         run_id: info.run_id.to_string(),
     });
     let (inherited, given) = match &a.versioning_override {
         Some(given) => (InheritedVersion::default(), Some(normal_override(given))),
-        None => turn.inherited_by_child(queue),
+        None => tx.inherited_by_child(queue),
     };
     let request = Box::new(StartWorkflowExecutionRequest {
         versioning_override: given,
@@ -107,31 +107,31 @@ pub(super) fn apply(
         None if inherited == InheritedVersion::default() => Body::StartChild { request, root },
         None => Body::StartVersionedChild { request, root, inherited },
     };
-    let message = turn.message(&a.workflow_id, id, body);
-    turn.messages.push(message);
+    let message = tx.message(&a.workflow_id, id, body);
+    tx.messages.push(message);
     Ok(())
 }
 
 /// Checks the versioning override of the child.
 fn check_override(
-    turn: &Turn<'_>,
+    tx: &Transaction<'_>,
     a: &StartChildWorkflowExecutionCommandAttributes,
     queue: &str,
 ) -> Result<(), Error> {
     let Some(given) = &a.versioning_override else { return Ok(()) };
-    let namespace = turn.state.info.namespace;
+    let namespace = tx.state.info.namespace;
     let key = QueueKey { namespace, kind: TaskKind::Workflow, name: queue.to_owned() };
-    versioning::check(given, queue, |version| turn.ctx.routing.has(&key, version))
+    versioning::check(given, queue, |version| tx.ctx.routing.has(&key, version))
 }
 
 /// Builds and checks the start request, with defaults filled in.
 fn request(
-    turn: &Turn<'_>,
+    tx: &Transaction<'_>,
     a: &StartChildWorkflowExecutionCommandAttributes,
     user_metadata: Option<UserMetadata>,
 ) -> Result<StartWorkflowExecutionRequest, CommandError> {
-    let info = &turn.state.info;
-    let limit = turn.ctx.limits.id_length_max;
+    let info = &tx.state.info;
+    let limit = tx.ctx.limits.id_length_max;
     let bad = |reason: String| Err(CommandError::task(CAUSE, reason));
     let namespace = &info.namespace_name;
     let (id, kind) = (&a.workflow_id, a.workflow_type.clone().unwrap_or_default().name);
@@ -180,7 +180,7 @@ fn request(
             }
         },
     };
-    if let Err(e) = crate::cron::validate(&a.cron_schedule, turn.ctx.now) {
+    if let Err(e) = crate::cron::validate(&a.cron_schedule, tx.ctx.now) {
         return bad(format!("invalid CronSchedule on {COMMAND}: {e}. {named}"));
     }
     check_search_attributes(a.search_attributes.as_ref())?;
@@ -191,26 +191,26 @@ fn request(
             return bad(format!("invalid TaskQueue on {COMMAND}: {e}. {named} TaskQueue={shown}"));
         }
     };
-    match check_override(turn, a, &queue) {
+    match check_override(tx, a, &queue) {
         // The workflow learns later that a version is missing, since that may change.
         Ok(()) | Err(Error::FailedPrecondition(_)) => {}
         Err(e) => return bad(format!("{e} on {COMMAND}. {named}")),
     }
     check_size(
-        turn,
+        tx,
         a.input.as_ref(),
         CAUSE,
         "StartChildWorkflowExecutionCommandAttributes. Input exceeds size limit.",
     )?;
     check_memo(
-        turn,
+        tx,
         a.memo.as_ref(),
         CAUSE,
         "StartChildWorkflowExecutionCommandAttributes.Memo exceeds size limit.",
     )?;
     check_count(
-        turn.state.children.len(),
-        turn.ctx.limits.pending_children_max,
+        tx.state.children.len(),
+        tx.ctx.limits.pending_children_max,
         Cause::PendingChildWorkflowsLimitExceeded,
         "pending child workflow executions",
     )?;
@@ -237,7 +237,7 @@ fn request(
         user_metadata,
         ..StartWorkflowExecutionRequest::default()
     };
-    let (run_timeout, task_timeout) = timeouts(turn.ctx, &request);
+    let (run_timeout, task_timeout) = timeouts(tx.ctx, &request);
     request.workflow_run_timeout = Some(proto_duration(run_timeout));
     request.workflow_task_timeout = Some(proto_duration(task_timeout));
     Ok(request)

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     message::{Body, request_id},
-    turn::{SERVER_IDENTITY, Turn},
+    transaction::{SERVER_IDENTITY, Transaction},
 };
 
 const CAUSE: Cause = Cause::BadRequestCancelExternalWorkflowExecutionAttributes;
@@ -29,17 +29,17 @@ const COMMAND: &str = "RequestCancelExternalWorkflowExecutionCommand";
 
 /// Initiates a request to cancel another workflow.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
     a: &RequestCancelExternalWorkflowExecutionCommandAttributes,
     _: &mut CommandEffects,
 ) -> Result<(), CommandError> {
     let summary = by.summary.cloned();
-    check_namespace(turn, &a.namespace, CAUSE)?;
+    check_namespace(tx, &a.namespace, CAUSE)?;
     let execution =
         WorkflowExecution { workflow_id: a.workflow_id.clone(), run_id: a.run_id.clone() };
     let (id, run_id, namespace) = (&a.workflow_id, &a.run_id, &a.namespace);
-    check_target(turn, &execution, CAUSE, |bad| match bad {
+    check_target(tx, &execution, CAUSE, |bad| match bad {
         TargetError::Missing => {
             format!("WorkflowId is not set on {COMMAND}. Namespace={namespace} RunId={run_id}")
         }
@@ -53,7 +53,7 @@ pub(super) fn apply(
         ),
     })?;
     let is_same_task = |id: i64| id > by.completed_event_id;
-    if turn
+    if tx
         .state
         .children
         .values()
@@ -69,18 +69,18 @@ pub(super) fn apply(
         ));
     }
     check_count(
-        turn.state.external_cancels.len(),
-        turn.ctx.limits.pending_external_cancels_max,
+        tx.state.external_cancels.len(),
+        tx.ctx.limits.pending_external_cancels_max,
         Cause::PendingRequestCancelLimitExceeded,
         "pending requests to cancel external workflows",
     )?;
-    let id = turn.write_with(
+    let id = tx.write_with(
         EventType::RequestCancelExternalWorkflowExecutionInitiated,
         Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(
             RequestCancelExternalWorkflowExecutionInitiatedEventAttributes {
                 workflow_task_completed_event_id: by.completed_event_id,
                 namespace: a.namespace.clone(),
-                namespace_id: turn.state.info.namespace.to_string(),
+                namespace_id: tx.state.info.namespace.to_string(),
                 workflow_execution: Some(execution.clone()),
                 control: a.control.clone(),
                 child_workflow_only: a.child_workflow_only,
@@ -89,24 +89,24 @@ pub(super) fn apply(
         ),
         summary,
     );
-    let info = &turn.state.info;
+    let info = &tx.state.info;
     if execution.workflow_id == info.workflow_id {
         // A workflow cannot cancel itself this way. As in the Temporal server.
         let failed = FailedCause::ExternalWorkflowExecutionNotFound as i32;
-        let mut answer = turn.message(&execution.workflow_id, id, Body::CancelAnswer { failed });
-        answer.run_id = Some(turn.state.info.run_id);
-        turn.messages.push(answer);
+        let mut answer = tx.message(&execution.workflow_id, id, Body::CancelAnswer { failed });
+        answer.run_id = Some(tx.state.info.run_id);
+        tx.messages.push(answer);
         return Ok(());
     }
     let request = Box::new(RequestCancelWorkflowExecutionRequest {
         identity: SERVER_IDENTITY.into(),
-        request_id: request_id(turn.ctx.now, info.run_id, id),
+        request_id: request_id(tx.ctx.now, info.run_id, id),
         reason: a.reason.clone(),
         ..RequestCancelWorkflowExecutionRequest::default()
     });
     let body = Body::Cancel { request, child_only: a.child_workflow_only, answer: true };
-    let mut message = turn.message(&execution.workflow_id, id, body);
+    let mut message = tx.message(&execution.workflow_id, id, body);
     message.run_id = execution.run_id.parse().ok().map(RunId);
-    turn.messages.push(message);
+    tx.messages.push(message);
     Ok(())
 }

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     message::{Body, request_id},
-    turn::{SERVER_IDENTITY, Turn},
+    transaction::{SERVER_IDENTITY, Transaction},
 };
 
 const CAUSE: Cause = Cause::BadSignalWorkflowExecutionAttributes;
@@ -26,7 +26,7 @@ const COMMAND: &str = "SignalExternalWorkflowExecutionCommand";
 
 /// Initiates a signal to another workflow.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
     a: &SignalExternalWorkflowExecutionCommandAttributes,
     _: &mut CommandEffects,
@@ -35,10 +35,10 @@ pub(super) fn apply(
     let Some(execution) = &a.execution else {
         return Err(CommandError::task(CAUSE, format!("Execution is not set on {COMMAND}.")));
     };
-    check_namespace(turn, &a.namespace, CAUSE)?;
+    check_namespace(tx, &a.namespace, CAUSE)?;
     let (id, run_id, namespace) = (&execution.workflow_id, &execution.run_id, &a.namespace);
     let signal = &a.signal_name;
-    check_target(turn, execution, CAUSE, |bad| match bad {
+    check_target(tx, execution, CAUSE, |bad| match bad {
         TargetError::Missing => format!(
             "WorkflowId is not set on {COMMAND}. Namespace={namespace} RunId={run_id} \
              SignalName={signal}"
@@ -62,24 +62,24 @@ pub(super) fn apply(
         ));
     }
     check_count(
-        turn.state.external_signals.len(),
-        turn.ctx.limits.pending_external_signals_max,
+        tx.state.external_signals.len(),
+        tx.ctx.limits.pending_external_signals_max,
         Cause::PendingSignalsLimitExceeded,
         "pending signals to external workflows",
     )?;
     check_size(
-        turn,
+        tx,
         a.input.as_ref(),
         CAUSE,
         "SignalExternalWorkflowExecutionCommandAttributes.Input exceeds size limit.",
     )?;
-    let id = turn.write_with(
+    let id = tx.write_with(
         EventType::SignalExternalWorkflowExecutionInitiated,
         Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(
             SignalExternalWorkflowExecutionInitiatedEventAttributes {
                 workflow_task_completed_event_id: by.completed_event_id,
                 namespace: a.namespace.clone(),
-                namespace_id: turn.state.info.namespace.to_string(),
+                namespace_id: tx.state.info.namespace.to_string(),
                 workflow_execution: Some(execution.clone()),
                 signal_name: a.signal_name.clone(),
                 input: a.input.clone(),
@@ -90,26 +90,26 @@ pub(super) fn apply(
         ),
         summary,
     );
-    let info = &turn.state.info;
+    let info = &tx.state.info;
     if execution.workflow_id == info.workflow_id {
         // A workflow cannot signal itself this way. As in the Temporal server.
         let failed = FailedCause::ExternalWorkflowExecutionNotFound as i32;
-        let mut answer = turn.message(&execution.workflow_id, id, Body::SignalAnswer { failed });
-        answer.run_id = Some(turn.state.info.run_id);
-        turn.messages.push(answer);
+        let mut answer = tx.message(&execution.workflow_id, id, Body::SignalAnswer { failed });
+        answer.run_id = Some(tx.state.info.run_id);
+        tx.messages.push(answer);
         return Ok(());
     }
     let request = Box::new(SignalWorkflowExecutionRequest {
         signal_name: a.signal_name.clone(),
         input: a.input.clone(),
         identity: SERVER_IDENTITY.into(),
-        request_id: request_id(turn.ctx.now, info.run_id, id),
+        request_id: request_id(tx.ctx.now, info.run_id, id),
         header: a.header.clone(),
         ..SignalWorkflowExecutionRequest::default()
     });
     let body = Body::Signal { request, child_only: a.child_workflow_only };
-    let mut message = turn.message(&execution.workflow_id, id, body);
+    let mut message = tx.message(&execution.workflow_id, id, body);
     message.run_id = execution.run_id.parse().ok().map(RunId);
-    turn.messages.push(message);
+    tx.messages.push(message);
     Ok(())
 }

@@ -6,26 +6,26 @@ use everspan_proto::{
 use prost::Message;
 
 use super::{CommandContext, CommandEffects, CommandError, check_id};
-use crate::turn::Turn;
+use crate::transaction::Transaction;
 
 /// Records work that the worker did locally: local activities, side effects, versions.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
     a: &RecordMarkerCommandAttributes,
     _: &mut CommandEffects,
 ) -> Result<(), CommandError> {
     let summary = by.summary.cloned();
     let cause = Cause::BadRecordMarkerAttributes;
-    check_id(turn, cause, &a.marker_name, "MarkerName", "RecordMarkerCommand")?;
+    check_id(tx, cause, &a.marker_name, "MarkerName", "RecordMarkerCommand")?;
     let size: usize = a.details.values().map(Message::encoded_len).sum();
-    if size > turn.ctx.limits.blob_size_max {
+    if size > tx.ctx.limits.blob_size_max {
         return Err(CommandError::too_large(
             cause,
             "RecordMarkerCommandAttributes.Details exceeds size limit.",
         ));
     }
-    turn.write_with(
+    tx.write_with(
         EventType::MarkerRecorded,
         Attributes::MarkerRecordedEventAttributes(MarkerRecordedEventAttributes {
             marker_name: a.marker_name.clone(),

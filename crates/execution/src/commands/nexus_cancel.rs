@@ -5,20 +5,20 @@ use everspan_proto::{
 };
 
 use super::{CommandContext, CommandEffects, CommandError};
-use crate::turn::Turn;
+use crate::transaction::Transaction;
 
 const CAUSE: Cause = Cause::BadRequestCancelNexusOperationAttributes;
 
 /// Requests cancellation of a Nexus operation, even if it closed during this workflow task.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
     a: &RequestCancelNexusOperationCommandAttributes,
     _: &mut CommandEffects,
 ) -> Result<(), CommandError> {
     let summary = by.summary.cloned();
     let id = a.scheduled_event_id;
-    match turn.state.nexus.get(&id) {
+    match tx.state.nexus.get(&id) {
         Some(operation) if operation.cancel.is_some() => {
             return Err(CommandError::task(
                 CAUSE,
@@ -27,7 +27,7 @@ pub(super) fn apply(
                 ),
             ));
         }
-        None if !has_just_closed(turn, id) => {
+        None if !has_just_closed(tx, id) => {
             return Err(CommandError::task(
                 CAUSE,
                 format!(
@@ -38,7 +38,7 @@ pub(super) fn apply(
         }
         _ => {}
     }
-    turn.write_with(
+    tx.write_with(
         EventType::NexusOperationCancelRequested,
         Attributes::NexusOperationCancelRequestedEventAttributes(
             NexusOperationCancelRequestedEventAttributes {
@@ -48,13 +48,13 @@ pub(super) fn apply(
         ),
         summary,
     );
-    turn.cancel_nexus(id);
+    tx.cancel_nexus(id);
     Ok(())
 }
 
 /// True if the closing event of an operation is buffered, so that the workflow does not know it yet.
-fn has_just_closed(turn: &Turn<'_>, id: i64) -> bool {
-    turn.state.buffered.values().any(|held| {
+fn has_just_closed(tx: &Transaction<'_>, id: i64) -> bool {
+    tx.state.buffered.values().any(|held| {
         let closed = match &held.0.attributes {
             Some(Attributes::NexusOperationCompletedEventAttributes(a)) => a.scheduled_event_id,
             Some(Attributes::NexusOperationFailedEventAttributes(a)) => a.scheduled_event_id,

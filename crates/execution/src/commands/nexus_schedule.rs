@@ -14,7 +14,7 @@ use crate::{
         schedule::{HeaderError, NAME_MAX, OperationTimeouts, header, request_id},
         system,
     },
-    turn::Turn,
+    transaction::Transaction,
 };
 
 const CAUSE: Cause = Cause::BadScheduleNexusOperationAttributes;
@@ -22,7 +22,7 @@ const COMMAND: &str = "ScheduleNexusOperationCommandAttributes";
 
 /// Schedules a Nexus operation.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
     a: &ScheduleNexusOperationCommandAttributes,
     _: &mut CommandEffects,
@@ -34,7 +34,7 @@ pub(super) fn apply(
     {
         return Err(bad(why.clone()));
     }
-    let Some(endpoint) = turn.ctx.endpoints.find(EndpointQuery::Name(&a.endpoint)) else {
+    let Some(endpoint) = tx.ctx.endpoints.find(EndpointQuery::Name(&a.endpoint)) else {
         return Err(bad(format!("endpoint {:?} not found", a.endpoint)));
     };
     system::check(a).map_err(bad)?;
@@ -52,7 +52,7 @@ pub(super) fn apply(
         schedule_to_start: timeout(&a.schedule_to_start_timeout, "ScheduleToStartTimeout")?,
         start_to_close: timeout(&a.start_to_close_timeout, "StartToCloseTimeout")?,
     };
-    check_size(turn, a.input.as_ref(), CAUSE, &format!("{COMMAND}.Input exceeds size limit"))?;
+    check_size(tx, a.input.as_ref(), CAUSE, &format!("{COMMAND}.Input exceeds size limit"))?;
     let nexus_header = header(&a.nexus_header).map_err(|what| {
         bad(match what {
             HeaderError::Own(name) => {
@@ -61,8 +61,8 @@ pub(super) fn apply(
             HeaderError::TooLarge => format!("{COMMAND}.NexusHeader exceeds size limit"),
         })
     })?;
-    let limit = turn.ctx.limits.pending_nexus_operations_max;
-    if turn.state.nexus.len() >= limit {
+    let limit = tx.ctx.limits.pending_nexus_operations_max;
+    if tx.state.nexus.len() >= limit {
         return Err(CommandError::task(
             Cause::PendingNexusOperationsLimitExceeded,
             format!(
@@ -70,11 +70,11 @@ pub(super) fn apply(
             ),
         ));
     }
-    let timeouts = timeouts.within(turn.state.info.run_timeout);
+    let timeouts = timeouts.within(tx.state.info.run_timeout);
     let given = |timeout: Duration, given: &Option<prost_types::Duration>| {
         (given.is_some() || !timeout.is_zero()).then(|| proto_duration(timeout))
     };
-    let info = &turn.state.info;
+    let info = &tx.state.info;
     let number = info.next_event_id.unsigned_abs();
     let attributes = NexusOperationScheduledEventAttributes {
         endpoint: a.endpoint.clone(),
@@ -87,13 +87,13 @@ pub(super) fn apply(
         start_to_close_timeout: given(timeouts.start_to_close, &a.start_to_close_timeout),
         nexus_header,
         workflow_task_completed_event_id: by.completed_event_id,
-        request_id: request_id(info, by.poll, number, turn.ctx.now),
+        request_id: request_id(info, by.poll, number, tx.ctx.now),
     };
-    let id = turn.write_with(
+    let id = tx.write_with(
         EventType::NexusOperationScheduled,
         Attributes::NexusOperationScheduledEventAttributes(attributes),
         summary,
     );
-    turn.request_nexus(id);
+    tx.request_nexus(id);
     Ok(())
 }

@@ -6,11 +6,11 @@ use everspan_proto::{
 use prost::Message as _;
 
 use super::{CommandContext, CommandEffects, CommandError, check_size};
-use crate::turn::Turn;
+use crate::transaction::Transaction;
 
 /// Changes the memo.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
     a: &ModifyWorkflowPropertiesCommandAttributes,
     _: &mut CommandEffects,
@@ -28,8 +28,8 @@ pub(super) fn apply(
         return Err(CommandError::task(cause, reason));
     }
     let too_large = "ModifyWorkflowPropertiesCommandAttributes exceeds size limit.";
-    check_size(turn, a.upserted_memo.as_ref(), cause, too_large)?;
-    turn.write_with(
+    check_size(tx, a.upserted_memo.as_ref(), cause, too_large)?;
+    tx.write_with(
         EventType::WorkflowPropertiesModified,
         Attributes::WorkflowPropertiesModifiedEventAttributes(
             WorkflowPropertiesModifiedEventAttributes {
@@ -39,7 +39,7 @@ pub(super) fn apply(
         ),
         summary,
     );
-    if turn.state.info.memo.encoded_len() > turn.ctx.limits.memo_size_max {
+    if tx.state.info.memo.encoded_len() > tx.ctx.limits.memo_size_max {
         return Err(CommandError::too_large(cause, too_large));
     }
     Ok(())

@@ -7,11 +7,11 @@ use super::{
     CommandError,
     update_messages::{Messages, take_message},
 };
-use crate::turn::Turn;
+use crate::transaction::Transaction;
 
 /// Applies the message that the command names, in the order of the commands.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     command: &Command,
     messages: &mut Messages<'_>,
 ) -> Result<(), CommandError> {
@@ -21,5 +21,5 @@ pub(super) fn apply(
             "ProtocolMessageCommandAttributes is not set on ProtocolMessageCommand.",
         ));
     };
-    take_message(turn, &a.message_id, messages)
+    take_message(tx, &a.message_id, messages)
 }

@@ -5,12 +5,12 @@ use everspan_proto::{
 };
 
 use super::{CommandContext, CommandEffects, CommandError, check_search_attributes, check_size};
-use crate::turn::Turn;
+use crate::transaction::Transaction;
 
 /// Changes search attributes. The gateway has checked names and types, since the run does not know the
 /// namespace's attributes.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
     a: &UpsertWorkflowSearchAttributesCommandAttributes,
     _: &mut CommandEffects,
@@ -29,12 +29,12 @@ pub(super) fn apply(
     }
     check_search_attributes(a.search_attributes.as_ref())?;
     check_size(
-        turn,
+        tx,
         a.search_attributes.as_ref(),
         cause,
         "UpsertWorkflowSearchAttributesCommandAttributes exceeds size limit.",
     )?;
-    turn.write_with(
+    tx.write_with(
         EventType::UpsertWorkflowSearchAttributes,
         Attributes::UpsertWorkflowSearchAttributesEventAttributes(
             UpsertWorkflowSearchAttributesEventAttributes {

@@ -5,18 +5,18 @@ use everspan_proto::{
 };
 
 use super::{CommandContext, CommandEffects, CommandError, check_id};
-use crate::{convert::checked_duration, turn::Turn};
+use crate::{convert::checked_duration, transaction::Transaction};
 
 /// Starts a timer.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
     a: &StartTimerCommandAttributes,
     _: &mut CommandEffects,
 ) -> Result<(), CommandError> {
     let summary = by.summary.cloned();
     let cause = Cause::BadStartTimerAttributes;
-    check_id(turn, cause, &a.timer_id, "TimerId", "StartTimerCommand")?;
+    check_id(tx, cause, &a.timer_id, "TimerId", "StartTimerCommand")?;
     checked_duration(a.start_to_fire_timeout.as_ref()).map_err(|e| {
         CommandError::task(
             cause,
@@ -26,7 +26,7 @@ pub(super) fn apply(
             ),
         )
     })?;
-    if turn.state.timers.contains(&a.timer_id) {
+    if tx.state.timers.contains(&a.timer_id) {
         return Err(CommandError::task(
             Cause::StartTimerDuplicateId,
             format!(
@@ -35,7 +35,7 @@ pub(super) fn apply(
             ),
         ));
     }
-    turn.write_with(
+    tx.write_with(
         EventType::TimerStarted,
         Attributes::TimerStartedEventAttributes(TimerStartedEventAttributes {
             timer_id: a.timer_id.clone(),

@@ -17,7 +17,7 @@ use super::CommandError;
 use crate::{
     convert::cut_causes,
     state::registry::{Stage, request_message_id},
-    turn::{Turn, UpdateEvent},
+    transaction::{Transaction, UpdateEvent},
     update::links_of,
 };
 
@@ -36,7 +36,7 @@ enum UpdateBody {
 
 /// Applies the message that a command names.
 pub(super) fn take_message(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     message_id: &str,
     messages: &mut Messages<'_>,
 ) -> Result<(), CommandError> {
@@ -51,16 +51,16 @@ pub(super) fn take_message(
             format!("ProtocolMessageCommand referenced absent message ID {message_id}"),
         ));
     };
-    take(turn, message)
+    take(tx, message)
 }
 
 /// Applies the messages that no command named.
 pub(super) fn take_messages(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     messages: &mut Messages<'_>,
 ) -> Result<(), CommandError> {
     while let Some(message) = messages.pop_front() {
-        take(turn, message)?;
+        take(tx, message)?;
     }
     Ok(())
 }
@@ -75,7 +75,7 @@ fn name(any: &prost_types::Any) -> &str {
     any.type_url.rsplit_once('/').map_or(any.type_url.as_str(), |(_, name)| name)
 }
 
-fn take(turn: &mut Turn<'_>, message: &Message) -> Result<(), CommandError> {
+fn take(tx: &mut Transaction<'_>, message: &Message) -> Result<(), CommandError> {
     let Some(any) = &message.body else {
         return Err(CommandError::Refused("nil message body".into()));
     };
@@ -88,7 +88,7 @@ fn take(turn: &mut Turn<'_>, message: &Message) -> Result<(), CommandError> {
             "failed to extract protocol type: no . found in {full_name:?}"
         )));
     };
-    if any.encoded_len() > turn.ctx.limits.blob_size_max {
+    if any.encoded_len() > tx.ctx.limits.blob_size_max {
         let reason = format!("Message type {full_name} exceeds size limit.");
         return Err(CommandError::too_large(CAUSE, &reason));
     }
@@ -97,23 +97,23 @@ fn take(turn: &mut Turn<'_>, message: &Message) -> Result<(), CommandError> {
     }
     let body = body(full_name, any);
     let id = &message.protocol_instance_id;
-    if is_rejected_now(turn, id) {
+    if is_rejected_now(tx, id) {
         let name = full_name.rsplit('.').next().unwrap_or_default();
-        return check_state(turn, id, name, false);
+        return check_state(tx, id, name, false);
     }
-    if turn.state.update_status(id).is_none() {
-        resurrect(turn, id, body.as_ref().ok())?;
+    if tx.state.update_status(id).is_none() {
+        resurrect(tx, id, body.as_ref().ok())?;
     }
     let body = body?;
     let is_rejection = matches!(body, UpdateBody::Rejection(_));
-    if !turn.state.is_running() && !is_rejection {
+    if !tx.state.is_running() && !is_rejection {
         // An earlier command closed the run, which also ended its updates.
         return Ok(());
     }
     match body {
-        UpdateBody::Acceptance(a) => accept(turn, id, &a),
-        UpdateBody::Rejection(r) => reject(turn, id, r),
-        UpdateBody::Response(r) => respond(turn, id, r),
+        UpdateBody::Acceptance(a) => accept(tx, id, &a),
+        UpdateBody::Rejection(r) => reject(tx, id, r),
+        UpdateBody::Response(r) => respond(tx, id, r),
     }
 }
 
@@ -136,12 +136,16 @@ fn body(full_name: &str, any: &prost_types::Any) -> Result<UpdateBody, CommandEr
 
 /// Restores an update that was lost with the node's memory, if the worker's response repeats the request. A
 /// worker also sees an admitted update from history again in each replay; its latest response counts.
-fn resurrect(turn: &mut Turn<'_>, id: &str, body: Option<&UpdateBody>) -> Result<(), CommandError> {
-    if turn.state.updates.get(id).is_some() {
-        turn.state.registry.admit(id.to_owned(), None, turn.ctx.now);
+fn resurrect(
+    tx: &mut Transaction<'_>,
+    id: &str,
+    body: Option<&UpdateBody>,
+) -> Result<(), CommandError> {
+    if tx.state.updates.get(id).is_some() {
+        tx.state.registry.admit(id.to_owned(), None, tx.ctx.now);
         return Ok(());
     }
-    turn.check_updates_total().map_err(CommandError::Call)?;
+    tx.check_updates_total().map_err(CommandError::Call)?;
     let request: Option<&Request> = match body {
         Some(UpdateBody::Acceptance(a)) => a.accepted_request.as_ref(),
         Some(UpdateBody::Rejection(r)) => r.rejected_request.as_ref(),
@@ -156,18 +160,18 @@ fn resurrect(turn: &mut Turn<'_>, id: &str, body: Option<&UpdateBody>) -> Result
             ),
         ));
     };
-    turn.state.registry.admit(id.to_owned(), Some(request.clone()), turn.ctx.now);
+    tx.state.registry.admit(id.to_owned(), Some(request.clone()), tx.ctx.now);
     Ok(())
 }
 
 /// True if an earlier message of this completion rejected the update.
-fn is_rejected_now(turn: &Turn<'_>, id: &str) -> bool {
+fn is_rejected_now(tx: &Transaction<'_>, id: &str) -> bool {
     let is_rejection = |what: &UpdateEvent| matches!(what, UpdateEvent::Rejected(_));
-    turn.updates.iter().any(|u| u.update_id == id && is_rejection(&u.what))
+    tx.updates.iter().any(|u| u.update_id == id && is_rejection(&u.what))
 }
 
 fn check_state(
-    turn: &Turn<'_>,
+    tx: &Transaction<'_>,
     id: &str,
     message: &str,
     is_right: bool,
@@ -176,14 +180,14 @@ fn check_state(
         return Ok(());
     }
     // Events of this completion are provisional.
-    let first = turn.events.first().map_or(i64::MAX, |e| e.event_id);
-    let state = match turn.state.updates.get(id) {
-        _ if is_rejected_now(turn, id) => "ProvisionallyCompleted",
+    let first = tx.events.first().map_or(i64::MAX, |e| e.event_id);
+    let state = match tx.state.updates.get(id) {
+        _ if is_rejected_now(tx, id) => "ProvisionallyCompleted",
         Some(record) if record.completed_event_id >= first => "ProvisionallyCompleted",
         Some(record) if record.completed_event_id > 0 => "Completed",
         Some(record) if record.accepted_event_id >= first => "ProvisionallyAccepted",
         Some(record) if record.is_accepted() => "Accepted",
-        _ => match turn.state.registry.get(id).map(|p| p.stage) {
+        _ => match tx.state.registry.get(id).map(|p| p.stage) {
             Some(Stage::Sent) => "Sent",
             _ => "Admitted",
         },
@@ -201,17 +205,17 @@ fn missing(message: &str, field: &str) -> CommandError {
     CommandError::task(CAUSE, format!("invalid *update.{message}: {field} is not set"))
 }
 
-fn accept(turn: &mut Turn<'_>, id: &str, a: &Acceptance) -> Result<(), CommandError> {
-    check_state(turn, id, "Acceptance", turn.state.registry.get(id).is_some())?;
+fn accept(tx: &mut Transaction<'_>, id: &str, a: &Acceptance) -> Result<(), CommandError> {
+    check_state(tx, id, "Acceptance", tx.state.registry.get(id).is_some())?;
     if a.accepted_request_sequencing_event_id == 0 {
         return Err(missing("Acceptance", "accepted_request_sequencing_event_id"));
     }
     if a.accepted_request_message_id.is_empty() {
         return Err(missing("Acceptance", "accepted_request_message_id"));
     }
-    let Some(pending) = turn.state.registry.take(id) else { return Ok(()) };
+    let Some(pending) = tx.state.registry.take(id) else { return Ok(()) };
     let links = pending.request.as_ref().map(links_of).unwrap_or_default();
-    turn.write_linked(
+    tx.write_linked(
         EventType::WorkflowExecutionUpdateAccepted,
         Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(
             WorkflowExecutionUpdateAcceptedEventAttributes {
@@ -223,21 +227,21 @@ fn accept(turn: &mut Turn<'_>, id: &str, a: &Acceptance) -> Result<(), CommandEr
         ),
         links,
     );
-    turn.report_update(id.to_owned(), UpdateEvent::Recorded);
+    tx.report_update(id.to_owned(), UpdateEvent::Recorded);
     Ok(())
 }
 
-fn reject(turn: &mut Turn<'_>, id: &str, r: Rejection) -> Result<(), CommandError> {
-    check_state(turn, id, "Rejection", turn.state.registry.get(id).is_some())?;
-    turn.state.registry.take(id);
-    turn.report_rejection(id.to_owned(), r.failure.unwrap_or_default());
+fn reject(tx: &mut Transaction<'_>, id: &str, r: Rejection) -> Result<(), CommandError> {
+    check_state(tx, id, "Rejection", tx.state.registry.get(id).is_some())?;
+    tx.state.registry.take(id);
+    tx.report_rejection(id.to_owned(), r.failure.unwrap_or_default());
     Ok(())
 }
 
-fn respond(turn: &mut Turn<'_>, id: &str, mut r: Response) -> Result<(), CommandError> {
+fn respond(tx: &mut Transaction<'_>, id: &str, mut r: Response) -> Result<(), CommandError> {
     let accepted_event_id =
-        turn.state.updates.get(id).filter(|u| u.is_open()).map(|u| u.accepted_event_id);
-    check_state(turn, id, "Response", accepted_event_id.is_some())?;
+        tx.state.updates.get(id).filter(|u| u.is_open()).map(|u| u.accepted_event_id);
+    check_state(tx, id, "Response", accepted_event_id.is_some())?;
     let Some(meta) = &r.meta else { return Err(missing("Response", "meta")) };
     if meta.update_id.is_empty() {
         return Err(missing("Response", "meta.update_id"));
@@ -254,7 +258,7 @@ fn respond(turn: &mut Turn<'_>, id: &str, mut r: Response) -> Result<(), Command
     if let Some(outcome::Value::Failure(failure)) = &mut outcome.value {
         cut_causes(Some(failure));
     }
-    turn.write(
+    tx.write(
         EventType::WorkflowExecutionUpdateCompleted,
         Attributes::WorkflowExecutionUpdateCompletedEventAttributes(
             WorkflowExecutionUpdateCompletedEventAttributes {
@@ -264,7 +268,7 @@ fn respond(turn: &mut Turn<'_>, id: &str, mut r: Response) -> Result<(), Command
             },
         ),
     );
-    turn.update_completed(id);
-    turn.report_update(id.to_owned(), UpdateEvent::Recorded);
+    tx.update_completed(id);
+    tx.report_update(id.to_owned(), UpdateEvent::Recorded);
     Ok(())
 }

@@ -5,18 +5,18 @@ use everspan_proto::{
 };
 
 use super::{CommandContext, CommandEffects, CommandError};
-use crate::turn::Turn;
+use crate::transaction::Transaction;
 
 /// Closes the run as canceled.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
     a: &CancelWorkflowExecutionCommandAttributes,
     _: &mut CommandEffects,
 ) -> Result<(), CommandError> {
     let summary = by.summary.cloned();
-    turn.withdraw_all();
-    turn.write_with(
+    tx.withdraw_all();
+    tx.write_with(
         EventType::WorkflowExecutionCanceled,
         Attributes::WorkflowExecutionCanceledEventAttributes(
             WorkflowExecutionCanceledEventAttributes {

@@ -5,11 +5,11 @@ use everspan_proto::{
 };
 
 use super::{CommandContext, CommandEffects, CommandError, check_size};
-use crate::{start::next_run_id, turn::Turn};
+use crate::{start::next_run_id, transaction::Transaction};
 
 /// Closes the run with a result.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
     a: &CompleteWorkflowExecutionCommandAttributes,
     _: &mut CommandEffects,
@@ -17,14 +17,14 @@ pub(super) fn apply(
     let summary = by.summary.cloned();
     // The Temporal server uses this cause, not the command's own, and SDKs expect it.
     check_size(
-        turn,
+        tx,
         a.result.as_ref(),
         Cause::BadScheduleActivityAttributes,
         "CompleteWorkflowExecutionCommandAttributes.Result exceeds size limit.",
     )?;
-    turn.withdraw_all();
-    let next = turn.after_completion(a.result.clone());
-    turn.write_with(
+    tx.withdraw_all();
+    let next = tx.after_completion(a.result.clone());
+    tx.write_with(
         EventType::WorkflowExecutionCompleted,
         Attributes::WorkflowExecutionCompletedEventAttributes(
             WorkflowExecutionCompletedEventAttributes {
@@ -36,7 +36,7 @@ pub(super) fn apply(
         summary,
     );
     if let Some(next) = next {
-        turn.repeat(next);
+        tx.repeat(next);
     }
     Ok(())
 }

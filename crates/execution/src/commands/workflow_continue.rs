@@ -19,7 +19,7 @@ use crate::{
     cron,
     retry::RetryPolicy,
     start::timeouts,
-    turn::Turn,
+    transaction::Transaction,
 };
 
 const CAUSE: Cause = Cause::BadContinueAsNewAttributes;
@@ -27,17 +27,17 @@ const COMMAND: &str = "ContinueAsNewWorkflowExecutionCommand";
 
 /// Closes the run and starts the next.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
     a: &ContinueAsNewWorkflowExecutionCommandAttributes,
     _: &mut CommandEffects,
 ) -> Result<(), CommandError> {
     let summary = by.summary.cloned();
-    let a = complete(turn, a)?;
-    let run_id = turn.next_run_id();
-    turn.continue_as(&a, run_id).map_err(|e| CommandError::task(CAUSE, e))?;
-    turn.withdraw_all();
-    turn.write_with(
+    let a = complete(tx, a)?;
+    let run_id = tx.next_run_id();
+    tx.continue_as(&a, run_id).map_err(|e| CommandError::task(CAUSE, e))?;
+    tx.withdraw_all();
+    tx.write_with(
         EventType::WorkflowExecutionContinuedAsNew,
         Attributes::WorkflowExecutionContinuedAsNewEventAttributes(Box::new(
             #[allow(deprecated)]
@@ -67,12 +67,12 @@ pub(super) fn apply(
 
 /// Checks the command, and fills in missing options from this run.
 fn complete(
-    turn: &Turn<'_>,
+    tx: &Transaction<'_>,
     a: &ContinueAsNewWorkflowExecutionCommandAttributes,
 ) -> Result<ContinueAsNewWorkflowExecutionCommandAttributes, CommandError> {
     let mut a = a.clone();
-    let info = &turn.state.info;
-    let limit = turn.ctx.limits.id_length_max;
+    let info = &tx.state.info;
+    let limit = tx.ctx.limits.id_length_max;
     let kind = match a.workflow_type.take().map(|t| t.name) {
         Some(name) if !name.is_empty() => name,
         _ => info.workflow_type.clone(),
@@ -120,19 +120,19 @@ fn complete(
             )
         })?;
     }
-    cron::validate(&a.cron_schedule, turn.ctx.now).map_err(|e| {
+    cron::validate(&a.cron_schedule, tx.ctx.now).map_err(|e| {
         let reason = format!("{e} on {COMMAND}. WorkflowType={kind} TaskQueue={shown}");
         CommandError::task(CAUSE, reason)
     })?;
     check_search_attributes(a.search_attributes.as_ref())?;
     check_size(
-        turn,
+        tx,
         a.input.as_ref(),
         CAUSE,
         "ContinueAsNewWorkflowExecutionCommandAttributes. Input exceeds size limit.",
     )?;
     check_memo(
-        turn,
+        tx,
         a.memo.as_ref(),
         CAUSE,
         "ContinueAsNewWorkflowExecutionCommandAttributes. Memo exceeds size limit.",
@@ -142,7 +142,7 @@ fn complete(
         _ => Some(proto_duration(inherited)),
     };
     let (run_timeout, task_timeout) = timeouts(
-        turn.ctx,
+        tx.ctx,
         &StartWorkflowExecutionRequest {
             workflow_execution_timeout: Some(proto_duration(info.execution_timeout)),
             workflow_run_timeout: or(a.workflow_run_timeout, info.run_timeout),

@@ -5,11 +5,11 @@ use everspan_proto::{
 };
 
 use super::{CommandContext, CommandEffects, CommandError, check_size};
-use crate::{start::next_run_id, turn::Turn};
+use crate::{start::next_run_id, transaction::Transaction};
 
 /// Closes the run with a failure.
 pub(super) fn apply(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     by: CommandContext<'_>,
     a: &FailWorkflowExecutionCommandAttributes,
     _: &mut CommandEffects,
@@ -23,15 +23,15 @@ pub(super) fn apply(
         ));
     }
     check_size(
-        turn,
+        tx,
         a.failure.as_ref(),
         cause,
         "FailWorkflowExecutionCommandAttributes.Failure exceeds size limit.",
     )?;
-    turn.withdraw_all();
+    tx.withdraw_all();
     let failure = a.failure.clone().unwrap_or_default();
-    let (retry_state, next) = turn.after_failure(&failure);
-    turn.write_with(
+    let (retry_state, next) = tx.after_failure(&failure);
+    tx.write_with(
         EventType::WorkflowExecutionFailed,
         Attributes::WorkflowExecutionFailedEventAttributes(
             WorkflowExecutionFailedEventAttributes {
@@ -44,7 +44,7 @@ pub(super) fn apply(
         summary,
     );
     if let Some(next) = next {
-        turn.repeat(next);
+        tx.repeat(next);
     }
     Ok(())
 }

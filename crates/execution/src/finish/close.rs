@@ -15,13 +15,13 @@ use everspan_types::Result;
 use crate::{
     errors::closed,
     state::{ResetTo, permits::WORKFLOW},
-    turn::{SERVER_IDENTITY, Turn},
+    transaction::{SERVER_IDENTITY, Transaction},
 };
 
 /// Identity that terminates a run for a reset.
 const RESETTER_IDENTITY: &str = "history-resetter";
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Terminates the run at once, without involving a worker.
     ///
     /// # Errors

@@ -10,10 +10,10 @@ use crate::{
     fold::closing_status,
     message::{Body, Message},
     state::{Child, Parent},
-    turn::{SERVER_IDENTITY, Turn},
+    transaction::{SERVER_IDENTITY, Transaction},
 };
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Notifies others that the run closed: the parent, unless another run follows, and the children, by
     /// their close policies.
     pub(super) fn notify_of_close(&mut self) {

@@ -2,7 +2,7 @@
 
 use everspan_types::Time;
 
-use crate::{state::State, timers::first_deadline, turn::Turn};
+use crate::{state::State, timers::first_deadline, transaction::Transaction};
 
 impl State {
     /// True if the run only waits for time to pass. `now` is by its own clock.
@@ -21,7 +21,7 @@ impl State {
     }
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Moves the run's clock to its next deadline, if the run only waits for time to pass.
     pub(super) fn skip_time(&mut self) {
         let now = self.ctx.now;

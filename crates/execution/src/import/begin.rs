@@ -12,7 +12,7 @@ use crate::{
         nexus::{Operation, Phase},
         registry::Registry,
     },
-    turn::{TaskChange, Turn, waiting_tasks},
+    transaction::{TaskChange, Transaction, waiting_tasks},
 };
 
 impl State {
@@ -35,7 +35,7 @@ impl State {
     }
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Begins a run that is ready. `events` are those of [`State::unanswered_requests`], or the last one of a closed
     /// run. Deadlines that passed meanwhile are due at once. The call is idempotent.
     ///

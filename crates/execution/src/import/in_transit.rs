@@ -14,7 +14,7 @@ use everspan_types::{Limits, RunId, Time};
 use crate::{
     message::{Body, Message},
     state::State,
-    turn::{Ctx, SERVER_IDENTITY, Turn},
+    transaction::{Ctx, SERVER_IDENTITY, Transaction},
 };
 
 /// What a cluster had at one moment, and its histories did not show.
@@ -54,9 +54,8 @@ impl State {
             endpoints,
             routing,
         };
-        let mut turn = Turn::new(&mut self, ctx);
-        if let Some(task) = turn.state.info.workflow_task.take_if(|task| task.started_event_id > 0)
-        {
+        let mut tx = Transaction::new(&mut self, ctx);
+        if let Some(task) = tx.state.info.workflow_task.take_if(|task| task.started_event_id > 0) {
             let attributes = WorkflowTaskFailedEventAttributes {
                 scheduled_event_id: task.scheduled_event_id,
                 started_event_id: task.started_event_id,
@@ -65,26 +64,26 @@ impl State {
                 ..WorkflowTaskFailedEventAttributes::default()
             };
             let attributes = Attributes::WorkflowTaskFailedEventAttributes(attributes);
-            turn.write(EventType::WorkflowTaskFailed, attributes);
+            tx.write(EventType::WorkflowTaskFailed, attributes);
         }
-        buffered.iter().for_each(|event| turn.hold_event(event.clone()));
+        buffered.iter().for_each(|event| tx.hold_event(event.clone()));
         for reply in replies {
-            turn.flush_buffer();
+            tx.flush_buffer();
             let id = reply.sender.initiated_event_id;
             match &reply.body {
                 Body::ChildStarted { run_id, header } => {
-                    turn.child_started(id, *run_id, header.clone());
+                    tx.child_started(id, *run_id, header.clone());
                 }
-                Body::ChildNotStarted { cause } => turn.child_not_started(id, *cause),
+                Body::ChildNotStarted { cause } => tx.child_not_started(id, *cause),
                 Body::ChildClosed { first_run_id, run_id, event } => {
-                    turn.child_closed(id, *first_run_id, *run_id, event);
+                    tx.child_closed(id, *first_run_id, *run_id, event);
                 }
-                Body::SignalAnswer { failed } => turn.signal_answered(id, *failed),
-                Body::CancelAnswer { failed } => turn.cancel_answered(id, *failed),
+                Body::SignalAnswer { failed } => tx.signal_answered(id, *failed),
+                Body::CancelAnswer { failed } => tx.cancel_answered(id, *failed),
                 _ => {}
             }
         }
-        turn.flush_buffer();
-        std::mem::take(&mut turn.events)
+        tx.flush_buffer();
+        std::mem::take(&mut tx.events)
     }
 }

@@ -22,7 +22,7 @@ use crate::{
     convert::normal_override,
     message::{Body, request_id},
     state::{Root, State, versioning::InheritedVersion},
-    turn::{SERVER_IDENTITY, Turn},
+    transaction::{SERVER_IDENTITY, Transaction},
 };
 
 impl State {
@@ -38,7 +38,7 @@ impl State {
     }
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Sends the request of an event again.
     pub(super) fn repeat_request(&mut self, event: &HistoryEvent) {
         // With the event's time, a later reset arrives at the same request ID.

@@ -31,7 +31,7 @@ use crate::{
         callback::{CompletionCallback, Delivery},
         nexus::Phase,
     },
-    turn::{Turn, is_close},
+    transaction::{Transaction, is_close},
 };
 
 /// Callback URL for operations of this cluster.
@@ -191,7 +191,7 @@ fn failed_update(event: &HistoryEvent, update_id: &str, failure: Failure) -> His
     }
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Completes the callbacks for the close of the execution.
     pub(crate) fn complete_callbacks(&mut self) {
         self.close_callbacks(|update_id| update_id.is_empty());

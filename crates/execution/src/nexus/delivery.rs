@@ -11,7 +11,7 @@
 use everspan_types::{Error, OWN_NAMESPACE, Poller, Result, Time};
 use uuid::Uuid;
 
-pub use crate::turn::{callback_id, callback_of, waiting_deliveries};
+pub use crate::transaction::{callback_id, callback_of, waiting_deliveries};
 
 use super::{
     HandlerReply, REQUEST_MAX,
@@ -22,7 +22,7 @@ use crate::{
     convert::truncate_failure,
     endpoints::{Endpoint, EndpointQuery},
     state::{State, nexus::Phase},
-    turn::{TaskChange, Turn, delivery_task, is_same_poll, start_stamp, url_of},
+    transaction::{TaskChange, Transaction, delivery_task, is_same_poll, start_stamp, url_of},
 };
 
 /// The task queue of callbacks, in [`OWN_NAMESPACE`].
@@ -49,7 +49,7 @@ fn target_of(state: &State, n: u64) -> Option<String> {
     Some(Uuid::new_v5(&state.info.namespace.0, address.as_bytes()).to_string())
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Offers a callback request to the server's workers.
     pub(super) fn offer_delivery(&mut self, n: u64) {
         let since = self.wall_clock();

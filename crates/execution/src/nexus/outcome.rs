@@ -25,7 +25,7 @@ use crate::{
     message::Completion,
     outcome::null,
     state::nexus::Phase,
-    turn::{Turn, callback_of},
+    transaction::{Transaction, callback_of},
 };
 
 /// A handler's reply to a request.
@@ -121,7 +121,7 @@ pub fn task_not_found() -> Error {
     Error::not_found("Nexus task not found or already expired")
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Handles a handler's reply. The token comes from the request.
     ///
     /// # Errors

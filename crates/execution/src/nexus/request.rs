@@ -21,7 +21,7 @@ use crate::{
     convert::truncate_failure,
     endpoints::{Endpoint, EndpointQuery},
     state::nexus::{Operation, Phase},
-    turn::{TaskChange, Turn, is_same_poll, nexus_task, start_stamp},
+    transaction::{TaskChange, Transaction, is_same_poll, nexus_task, start_stamp},
 };
 
 /// Delay before the second attempt. It doubles with each attempt.
@@ -51,7 +51,7 @@ pub(super) fn doubled(first: Duration, attempts: i32) -> Duration {
     Backoff { first, max: RETRY_MAX }.nth(attempts.max(0).unsigned_abs())
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// The current endpoint for an operation's next request.
     fn nexus_endpoint(&self, id: i64) -> Option<Endpoint> {
         let operation = self.state.nexus.get(&id)?;

@@ -11,7 +11,7 @@ use crate::{
         Parent, State,
         permits::{Permit, Permits, WORKFLOW},
     },
-    turn::Turn,
+    transaction::Transaction,
 };
 
 /// What a new run gets from the previous run of its workflow ID.
@@ -31,7 +31,7 @@ impl State {
         PassedPlaces { inherited: inherited.unwrap_or_default(), ..PassedPlaces::default() }
     }
 
-    /// `passed` with the workflow's own places. Call [`Turn::forget_passed_places`] once a successor has them.
+    /// `passed` with the workflow's own places. Call [`Transaction::forget_passed_places`] once a successor has them.
     #[must_use]
     pub fn with_own_places(&self, passed: PassedPlaces) -> PassedPlaces {
         let run_id = self.info.run_id;
@@ -62,7 +62,7 @@ impl State {
         parent.is_some_and(|parent| parent.workflow_id == sender.workflow_id && is_its_run(parent))
     }
 
-    /// Only records the ancestors' gates. For an imported run that has not begun: others use [`Turn::inherit_places`].
+    /// Only records the ancestors' gates. For an imported run that has not begun: others use [`Transaction::inherit_places`].
     pub fn set_inherited_places(&mut self, gates: &[GateId]) {
         let mut own = self.permits.remove(&WORKFLOW).unwrap_or_default();
         own.lost.append(&mut own.inherited);
@@ -106,7 +106,7 @@ impl State {
     }
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Drops the workflow's places without a release, because its successor has them. The run closes in this change.
     pub fn forget_passed_places(&mut self) {
         if let Some(own) = self.state.permits.get_mut(&WORKFLOW) {

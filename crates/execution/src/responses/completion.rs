@@ -15,7 +15,7 @@ use crate::{
     commands::{self, CommandError, is_rejection},
     convert::{duration, server_failure},
     state::{Sticky, WorkflowTask},
-    turn::Turn,
+    transaction::Transaction,
 };
 
 /// Request ID in the started event of a task that goes out in the response to a completion.
@@ -54,7 +54,7 @@ pub(super) fn command_failure(message: &str) -> Failure {
     Failure { source: String::new(), ..server_failure(message, false) }
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Applies a worker's commands.
     ///
     /// # Errors
@@ -250,12 +250,12 @@ impl Turn<'_> {
         let id = if is_moved {
             let versioning_before = (self.state.behavior(), self.state.version().cloned());
             let was_on_its_way = self.state.versioning.transition.is_some();
-            self.rerouting(|turn| {
-                let id = turn.write(EventType::WorkflowTaskCompleted, attributes);
-                let has_arrived = was_on_its_way && turn.state.versioning.transition.is_none();
-                let versioning_after = (turn.state.behavior(), turn.state.version().cloned());
+            self.rerouting(|tx| {
+                let id = tx.write(EventType::WorkflowTaskCompleted, attributes);
+                let has_arrived = was_on_its_way && tx.state.versioning.transition.is_none();
+                let versioning_after = (tx.state.behavior(), tx.state.version().cloned());
                 if has_arrived || versioning_before != versioning_after {
-                    turn.settle_activities(has_arrived.then_some(task.scheduled_time));
+                    tx.settle_activities(has_arrived.then_some(task.scheduled_time));
                 }
                 id
             })

@@ -3,9 +3,9 @@
 use everspan_proto::{history::HistoryEvent, workflowservice::RespondWorkflowTaskCompletedRequest};
 use everspan_types::Poller;
 
-use crate::{state::State, turn::Turn};
+use crate::{state::State, transaction::Transaction};
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Records activities as started that a worker gets in the response to its workflow task instead of a
     /// poll. Returns their scheduled events, without activities that were cancelled since or closed with the
     /// run.

@@ -11,10 +11,10 @@ use everspan_types::{Result, TaskToken};
 use super::completion::command_failure;
 use crate::{
     errors::closed,
-    turn::{SERVER_IDENTITY, Turn},
+    transaction::{SERVER_IDENTITY, Transaction},
 };
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Handles a worker's report that it could not do the task.
     ///
     /// # Errors

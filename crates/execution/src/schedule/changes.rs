@@ -9,7 +9,7 @@ use everspan_proto::{
 };
 use everspan_types::{Error, Result, Time};
 
-use super::{BUFFER_MAX, REQUESTS_MAX, ScheduleTurn};
+use super::{BUFFER_MAX, REQUESTS_MAX, ScheduleTransaction};
 use crate::{
     convert::{attributes_without_nil, duration, memo_without_nil},
     state::schedule::{Backfill, DueAction},
@@ -24,7 +24,7 @@ pub fn only_pauses(request: &PatchScheduleRequest) -> bool {
     })
 }
 
-impl ScheduleTurn<'_> {
+impl ScheduleTransaction<'_> {
     /// Replaces the schedule. Actions that are due by the old one run first.
     ///
     /// # Errors
@@ -85,14 +85,14 @@ impl ScheduleTurn<'_> {
         if let Some(patch) = &request.patch {
             self.take_due();
             if !patch.pause.is_empty() {
-                // Actions that are due but were left for later turns are skipped now, and counted.
+                // Actions that are due but were left for later transactions are skipped now, and counted.
                 self.buffer_times();
             }
             self.apply(patch);
         }
     }
 
-    /// Applies a patch that [only pauses](only_pauses), and ends the turn. The next wake-up skips the overdue actions.
+    /// Applies a patch that [only pauses](only_pauses), and ends the transaction. The next wake-up skips the overdue actions.
     pub fn pause_without_acting(mut self, request: &PatchScheduleRequest) {
         if let Some(patch) = request.patch.as_ref().filter(|_| !self.is_known(&request.request_id))
         {

@@ -11,7 +11,7 @@ use everspan_types::{Error, NamespaceId, Result, Time};
 use prost::Message as _;
 use prost_types::Timestamp;
 
-use super::{LIST_INFO, SHOWN_MAX, turn::seed};
+use super::{LIST_INFO, SHOWN_MAX, transaction::seed};
 use crate::state::{
     Info, State,
     schedule::{RecentAction, Schedule},
@@ -56,7 +56,7 @@ pub fn describe(state: &State, now: Time) -> Result<DescribeScheduleResponse> {
 /// The state that clients see. A schedule that stands still looks paused.
 fn shown_state(schedule: &Schedule) -> ScheduleState {
     let state = schedule.progress.state.clone();
-    if !schedule.stands_still() {
+    if !schedule.is_moving() {
         return state;
     }
     ScheduleState { paused: true, notes: ON_ITS_WAY.to_owned(), ..state }

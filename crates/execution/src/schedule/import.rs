@@ -16,7 +16,7 @@ use everspan_types::{EnvelopeError, Error, Result, RunId, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BUFFER_MAX, SHOWN_MAX, ScheduleTurn,
+    BUFFER_MAX, SHOWN_MAX, ScheduleTransaction,
     snapshot::{ScheduleSnapshot, VERSION},
 };
 use crate::{
@@ -66,7 +66,7 @@ impl ScheduleStep {
     }
 }
 
-impl ScheduleTurn<'_> {
+impl ScheduleTransaction<'_> {
     /// Takes all that a snapshot has.
     ///
     /// # Errors

@@ -6,13 +6,13 @@ use everspan_proto::{
 };
 use everspan_types::RunId;
 
-use super::{SHOWN_MAX, ScheduleTurn};
+use super::{SHOWN_MAX, ScheduleTransaction};
 use crate::{
     fold::closing_status,
     state::schedule::{RecentAction, RunningWorkflow, StopMode},
 };
 
-impl ScheduleTurn<'_> {
+impl ScheduleTransaction<'_> {
     /// Handles the start of an action's workflow.
     pub fn started(&mut self, number: i64, run_id: RunId) {
         let progress = &mut self.schedule.progress;

@@ -71,7 +71,7 @@ impl ScheduleSnapshot {
             backfills: progress.backfills.clone(),
             last: schedule.last.clone(),
             is_starting: !progress.starting.is_empty(),
-            taken: origin.filter(|_| schedule.stands_still()).map_or(now, |origin| origin.stopped),
+            taken: origin.filter(|_| schedule.is_moving()).map_or(now, |origin| origin.stopped),
             import: origin.map(|origin| origin.import.clone()),
         })
     }

@@ -8,7 +8,7 @@
 mod describe;
 mod operations;
 mod prepare;
-mod turn;
+mod transaction;
 
 use everspan_proto::{
     enums::{EventType, WorkflowExecutionStatus as Status},
@@ -31,7 +31,7 @@ use crate::{
         Activity, Info, State,
         standalone::{KEY, StandaloneActivity},
     },
-    turn::{Ctx, Transition, Turn},
+    transaction::{Ctx, Transaction, Transition},
 };
 
 /// Starts an activity. The gateway has checked the request and filled in timeouts and retry policy. The
@@ -69,8 +69,8 @@ pub fn start(
         },
     );
     state.set_nexus_context(request.propagated_nexus_serialization_context.as_ref());
-    let mut turn = Turn::new(&mut state, ctx);
-    turn.write_event(HistoryEvent {
+    let mut tx = Transaction::new(&mut state, ctx);
+    tx.write_event(HistoryEvent {
         event_time: Some(ctx.now.to_proto()),
         event_type: EventType::ActivityTaskScheduled as i32,
         user_metadata: request.user_metadata.clone(),
@@ -93,10 +93,10 @@ pub fn start(
         )),
         ..HistoryEvent::default()
     });
-    turn.register_callbacks(&request.completion_callbacks);
-    turn.delay_first_attempt(first);
-    turn.offer_activity(SCHEDULED_EVENT_ID);
-    let transition = turn.finish();
+    tx.register_callbacks(&request.completion_callbacks);
+    tx.delay_first_attempt(first);
+    tx.offer_activity(SCHEDULED_EVENT_ID);
+    let transition = tx.finish();
     (state, transition)
 }
 

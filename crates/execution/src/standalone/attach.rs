@@ -6,12 +6,14 @@ use everspan_proto::{
 };
 use everspan_types::{Error, Result};
 
-use crate::{nexus::callback::CALLBACKS_MAX, standalone_id::StandaloneKind, turn::Turn};
+use crate::{
+    nexus::callback::CALLBACKS_MAX, standalone_id::StandaloneKind, transaction::Transaction,
+};
 
 /// Most start requests that may attach to one execution.
 pub const ATTACHED_MAX: usize = 100;
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Attaches the links and callbacks of a start request to the open execution, as the request's options
     /// say. The execution then remembers the request ID.
     ///

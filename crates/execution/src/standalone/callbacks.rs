@@ -15,9 +15,9 @@ use everspan_proto::{
     },
 };
 
-use crate::{state::State, turn::Turn};
+use crate::{state::State, transaction::Transaction};
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Adds the callbacks of the start request.
     pub(super) fn register_callbacks(&mut self, callbacks: &[Callback]) {
         if callbacks.is_empty() {

@@ -2,9 +2,9 @@
 
 use everspan_types::{Error, Result};
 
-use crate::{state::standalone::EndRequest, turn::Turn};
+use crate::{state::standalone::EndRequest, transaction::Transaction};
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Records a cancel request. Returns false if it was recorded before.
     ///
     /// # Errors

@@ -10,7 +10,7 @@
 
 mod describe;
 mod prepare;
-mod turn;
+mod transaction;
 
 use everspan_proto::{
     enums::EventType,
@@ -34,7 +34,7 @@ use crate::{
         Info, State,
         standalone::{EndRequests, StandaloneOperation},
     },
-    turn::{Ctx, Transition, Turn},
+    transaction::{Ctx, Transaction, Transition},
 };
 
 /// Search attributes that only operations have: the name in filters, and the stored name. No custom attribute
@@ -91,8 +91,8 @@ pub fn start(
         workflow_task_completed_event_id: 0,
         request_id: request_id(&state.info, "", SCHEDULED_EVENT_ID.unsigned_abs(), ctx.now),
     };
-    let mut turn = Turn::new(&mut state, ctx);
-    turn.write_event(HistoryEvent {
+    let mut tx = Transaction::new(&mut state, ctx);
+    tx.write_event(HistoryEvent {
         event_time: Some(ctx.now.to_proto()),
         event_type: EventType::NexusOperationScheduled as i32,
         user_metadata: request.user_metadata.clone(),
@@ -100,8 +100,8 @@ pub fn start(
         attributes: Some(Attributes::NexusOperationScheduledEventAttributes(attributes)),
         ..HistoryEvent::default()
     });
-    turn.register_callbacks(&request.completion_callbacks);
-    turn.request_nexus(SCHEDULED_EVENT_ID);
-    let transition = turn.finish();
+    tx.register_callbacks(&request.completion_callbacks);
+    tx.request_nexus(SCHEDULED_EVENT_ID);
+    let transition = tx.finish();
     (state, transition)
 }

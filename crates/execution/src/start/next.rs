@@ -21,7 +21,7 @@ use crate::{
     cron,
     describe::reset_points,
     state::{Root, State, versioning::InheritedVersion},
-    turn::{Ctx, NextRun, Turn},
+    transaction::{Ctx, NextRun, Transaction},
 };
 
 /// Least time between the first tasks of two runs. It prevents tight loops.
@@ -51,7 +51,7 @@ pub(crate) fn next_run_id(next: Option<&Continuation>) -> String {
     next.map(|n| n.run_id.to_string()).unwrap_or_default()
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// The ID of the next run.
     pub(crate) fn next_run_id(&self) -> RunId {
         RunId::derived(self.wall_clock(), self.state.info.run_id, 0)

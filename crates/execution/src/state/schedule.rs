@@ -182,7 +182,7 @@ impl Schedule {
 
     /// True if the schedule is on its way between two servers.
     #[must_use]
-    pub fn stands_still(&self) -> bool {
+    pub fn is_moving(&self) -> bool {
         self.origin.as_ref().is_some_and(|origin| origin.import.stage != ScheduleStage::Begun)
     }
 

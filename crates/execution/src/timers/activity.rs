@@ -5,7 +5,7 @@ use everspan_types::Time;
 
 use crate::{
     state::{Activity, State},
-    turn::Turn,
+    transaction::Transaction,
 };
 
 /// The next deadline of an activity.
@@ -19,7 +19,7 @@ pub(super) fn deadline(state: &State) -> Option<Time> {
     }
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     pub(super) fn wake_activities(&mut self) {
         let (now, counts_pauses) = (self.ctx.now, self.state.counts_pauses());
         let overdue = |activity: &Activity| {

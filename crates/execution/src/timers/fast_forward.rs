@@ -2,14 +2,14 @@
 
 use everspan_types::Time;
 
-use crate::{state::State, turn::Turn};
+use crate::{state::State, transaction::Transaction};
 
 /// When the fast-forward ends.
 pub(super) fn deadline(state: &State) -> Option<Time> {
     state.time_skipping.pending_target()
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Ends time skipping once the clock reaches the end of the fast-forward without a skip.
     pub(super) fn wake_fast_forward(&mut self) {
         let target = self.state.time_skipping.pending_target();

@@ -5,7 +5,7 @@ use everspan_types::Time;
 use crate::{
     nexus::no_answer,
     state::{State, nexus::Phase},
-    turn::Turn,
+    transaction::Transaction,
 };
 
 /// The next deadline of an operation or its request.
@@ -13,7 +13,7 @@ pub(super) fn deadline(state: &State) -> Option<Time> {
     state.nexus.first_deadline()
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Handles due deadlines of operations.
     pub(super) fn wake_nexus(&mut self) {
         let now = self.ctx.now;

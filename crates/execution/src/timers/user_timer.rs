@@ -6,14 +6,14 @@ use everspan_proto::{
 };
 use everspan_types::Time;
 
-use crate::{state::State, turn::Turn};
+use crate::{state::State, transaction::Transaction};
 
 /// When the next timer fires.
 pub(super) fn deadline(state: &State) -> Option<Time> {
     state.timers.first_deadline()
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     pub(super) fn wake_user_timers(&mut self) {
         let due = self.state.timers.due(self.ctx.now).into_iter();
         let mut due: Vec<(Time, i64, String)> = due

@@ -3,7 +3,7 @@
 use everspan_proto::enums::TimeoutType;
 use everspan_types::Time;
 
-use crate::{state::State, turn::Turn};
+use crate::{state::State, transaction::Transaction};
 
 /// The timeout of the current task, or the time of the first one.
 pub(super) fn deadline(state: &State) -> Option<Time> {
@@ -17,7 +17,7 @@ pub(super) fn deadline(state: &State) -> Option<Time> {
     info.first_task_at.into_iter().chain(task).min()
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     pub(super) fn wake_workflow_task(&mut self) {
         let Some(task) = &self.state.info.workflow_task else { return };
         let (at, kind) = match (task.started_time, task.schedule_to_start) {

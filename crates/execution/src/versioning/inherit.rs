@@ -12,10 +12,10 @@ use everspan_types::{QueueKey, TaskKind, Version};
 
 use crate::{
     state::versioning::{InheritedVersion, Pin, pinned_to},
-    turn::Turn,
+    transaction::Transaction,
 };
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// True if workers of a version poll the queue of a workflow that this one starts.
     fn polls(&self, queue: &str, version: &Version) -> bool {
         let info = &self.state.info;

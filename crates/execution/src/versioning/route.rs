@@ -10,7 +10,7 @@ use everspan_types::{Poller, QueueKey, Routing, TaskKind, TaskRef, Time, Version
 
 use crate::{
     state::{State, versioning::Notice},
-    turn::{PendingTask, TaskChange, Turn, waiting_tasks},
+    transaction::{PendingTask, TaskChange, Transaction, waiting_tasks},
 };
 
 /// First wait before a run checks again for late workers of its version.
@@ -142,7 +142,7 @@ impl State {
     }
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Runs a change that may affect the routing of waiting tasks, and offers them on their new queues.
     /// `change` only changes the state. Each call scans all waiting tasks, so do not call it once per task.
     pub(crate) fn rerouting<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
@@ -156,11 +156,11 @@ impl Turn<'_> {
     /// Starts the move to another version. A workflow task on the sticky queue of the old worker now waits
     /// for any worker of the new version.
     pub(crate) fn begin_transition(&mut self, Upgrade(to): Upgrade) {
-        self.rerouting(|turn| {
-            let versioning = &mut *turn.state.versioning;
+        self.rerouting(|tx| {
+            let versioning = &mut *tx.state.versioning;
             versioning.transition = Some(to.version);
             versioning.revision = to.revision;
-            turn.leave_worker();
+            tx.leave_worker();
         });
     }
 
@@ -189,11 +189,11 @@ impl Turn<'_> {
             self.state.pinned().is_some() || self.state.version() == target.version.as_ref();
         let is_kept = self.state.info.workflow_task.as_ref().is_some_and(|t| !t.is_speculative);
         if !is_there && is_kept {
-            self.rerouting(|turn| {
-                let versioning = &mut *turn.state.versioning;
+            self.rerouting(|tx| {
+                let versioning = &mut *tx.state.versioning;
                 versioning.transition = Some(target.version);
                 versioning.revision = target.revision;
-                turn.state.info.sticky = None;
+                tx.state.info.sticky = None;
             });
         }
     }
@@ -244,7 +244,7 @@ impl Turn<'_> {
         let changed: Vec<&str> =
             queues.into_iter().filter(|queue| state.is_queue_outdated(routing, queue)).collect();
         if !changed.is_empty() {
-            self.rerouting(|turn| changed.into_iter().for_each(|q| turn.record_activity_queue(q)));
+            self.rerouting(|tx| changed.into_iter().for_each(|q| tx.record_activity_queue(q)));
         }
     }
 
@@ -260,7 +260,7 @@ impl Turn<'_> {
     /// Moves waiting activities to late workers of the run's version, if there are any.
     pub fn follow_late_workers(&mut self) {
         if self.state.has_late_workers(self.ctx.routing) {
-            self.rerouting(|turn| turn.settle_activities(None));
+            self.rerouting(|tx| tx.settle_activities(None));
         }
     }
 

@@ -16,7 +16,7 @@ use everspan_types::Time;
 use crate::{
     convert::{normal_queue, proto_duration, sticky_queue},
     state::{State, WorkflowTask},
-    turn::Turn,
+    transaction::Transaction,
 };
 
 /// Events of a transient task that the worker sees before they are in history.
@@ -95,7 +95,7 @@ pub(super) fn started_attributes(
     })
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Writes the missing scheduled event of a task, with its original time.
     pub(crate) fn write_scheduled(&mut self, task: &WorkflowTask) -> i64 {
         let event = HistoryEvent {
@@ -104,7 +104,7 @@ impl Turn<'_> {
             attributes: Some(scheduled_attributes(self.state, task)),
             ..HistoryEvent::default()
         };
-        self.without_principal(|turn| turn.write_event(event))
+        self.without_principal(|tx| tx.write_event(event))
     }
 
     /// Writes the missing started event of a task, with its original time.
@@ -120,6 +120,6 @@ impl Turn<'_> {
             attributes: Some(started_attributes(self.state, task, scheduled_event_id, identity)),
             ..HistoryEvent::default()
         };
-        self.without_principal(|turn| turn.write_event(event))
+        self.without_principal(|tx| tx.write_event(event))
     }
 }

@@ -12,9 +12,9 @@ use everspan_proto::{
     },
 };
 
-use crate::{state::problems::Problem, turn::Turn};
+use crate::{state::problems::Problem, transaction::Transaction};
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Fails the started task. Only a first attempt leaves an event.
     pub(crate) fn fail_workflow_task(
         &mut self,

@@ -10,7 +10,7 @@ use everspan_types::Time;
 
 use crate::{
     state::State,
-    turn::{TaskChange, Turn},
+    transaction::{TaskChange, Transaction},
 };
 
 /// How long a task for updates may wait on the normal queue before it is scheduled again. As in the Temporal
@@ -29,7 +29,7 @@ pub fn speculative_deadline(state: &State) -> Option<Time> {
     Some(state.wall_clock(at))
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Schedules a task for pending updates without offering it.
     pub(crate) fn schedule_speculative_workflow_task(&mut self) {
         let mut task = self.new_workflow_task(None);

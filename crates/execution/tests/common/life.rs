@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everspan_execution::{
-    PendingTask, State, TaskChange, Transition, Turn, message::Message, next_deadline,
+    PendingTask, State, TaskChange, Transaction, Transition, message::Message, next_deadline,
     waiting_tasks,
 };
 use everspan_proto::history::HistoryEvent;
@@ -71,12 +71,12 @@ impl Life {
 
     pub(crate) fn change<T>(
         &mut self,
-        decide: impl FnOnce(&mut Turn<'_>) -> Result<T>,
+        decide: impl FnOnce(&mut Transaction<'_>) -> Result<T>,
     ) -> Result<T> {
         let limits = self.limits.clone();
-        let mut turn = Turn::new(&mut self.state, ctx(self.now, &limits));
-        let value = decide(&mut turn)?;
-        let t = turn.finish();
+        let mut tx = Transaction::new(&mut self.state, ctx(self.now, &limits));
+        let value = decide(&mut tx)?;
+        let t = tx.finish();
         self.follow(t);
         Ok(value)
     }
@@ -86,8 +86,8 @@ impl Life {
         let until = self.now + time;
         while let Some(next) = next_deadline(&self.state).filter(|at| *at <= until) {
             self.now = next.max(self.now);
-            self.change(|turn| {
-                turn.wake();
+            self.change(|tx| {
+                tx.wake();
                 Ok(())
             })
             .unwrap();

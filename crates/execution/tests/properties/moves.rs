@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use everspan_execution::{
-    Ctx, State, Turn, describe, import::ImportedRun, message::Body, state::import::ImportStage,
+    Ctx, State, Transaction, describe, import::ImportedRun, message::Body,
+    state::import::ImportStage,
 };
 use everspan_proto::{enums::EventType, history::History};
 use prost::Message as _;
@@ -21,9 +22,9 @@ impl Model {
         }
         let (mut old, mut events, limits) =
             (self.state.clone(), self.history.clone(), self.limits.clone());
-        let mut turn = Turn::new(&mut old, ctx(self.now, &limits));
-        turn.terminate(&Default::default()).unwrap();
-        events.extend(turn.finish().events);
+        let mut tx = Transaction::new(&mut old, ctx(self.now, &limits));
+        tx.terminate(&Default::default()).unwrap();
+        events.extend(tx.finish().events);
         let ended = events.pop().unwrap();
         assert_eq!(ended.event_type(), EventType::WorkflowExecutionTerminated);
 
@@ -68,9 +69,9 @@ impl Model {
             gates: Gates::new(self.gates.limits.clone()),
         };
         let concurrency = &self.gates.limits.clone();
-        let mut turn = Turn::new(&mut self.state, Ctx { concurrency, ..ctx(now, &limits) });
-        turn.begin_import(&unanswered, &keys).unwrap();
-        let transition = turn.finish();
+        let mut tx = Transaction::new(&mut self.state, Ctx { concurrency, ..ctx(now, &limits) });
+        tx.begin_import(&unanswered, &keys).unwrap();
+        let transition = tx.finish();
         assert!(self.state.is_untouched() || transition.closed);
         assert!(matches!(
             self.state.import.as_ref().map(|import| import.stage),
@@ -85,9 +86,9 @@ impl Model {
 
         // It may as well go back, and nobody learns of an end.
         let mut returned = self.state.clone();
-        let mut turn = Turn::new(&mut returned, ctx(now, &limits));
-        turn.return_import().unwrap();
-        let mut back = turn.finish();
+        let mut tx = Transaction::new(&mut returned, ctx(now, &limits));
+        tx.return_import().unwrap();
+        let mut back = tx.finish();
         self.gates.clone().take(&mut back.messages);
         back.messages.retain(|m| !matches!(m.body, Body::SharePlaces { .. }));
         assert!(!back.closed && back.messages.is_empty() && back.events.is_empty());

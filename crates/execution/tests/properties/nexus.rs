@@ -45,12 +45,12 @@ impl Model {
         let waiting: Vec<_> = waiting.map(|o| (o.scheduled_event_id, o.stamp)).collect();
         let Some((id, stamp)) = waiting.get(usize::from(n)).copied() else { return };
         let poller = Poller { request_id: format!("{id}/{stamp}"), ..Poller::default() };
-        let first = self.turn(|t| t.start_nexus_task(id, stamp, &poller));
+        let first = self.transact(|t| t.start_nexus_task(id, stamp, &poller));
         assert!(first.is_some(), "an offer that stands can be taken");
         // The response to the same poll may have been lost.
-        assert_eq!(self.turn(|t| t.start_nexus_task(id, stamp, &poller)), first);
+        assert_eq!(self.transact(|t| t.start_nexus_task(id, stamp, &poller)), first);
         let other = Poller { request_id: "other".into(), ..Poller::default() };
-        assert_eq!(self.turn(|t| t.start_nexus_task(id, stamp, &other)), None);
+        assert_eq!(self.transact(|t| t.start_nexus_task(id, stamp, &other)), None);
     }
 
     /// The worker with the nth request answers it, in one of several ways.
@@ -80,8 +80,8 @@ impl Model {
             stamp,
         };
         let stolen = NexusToken { of_worker: self.state.info.namespace, ..token.clone() };
-        assert_eq!(self.turn(|t| t.answer_nexus(&stolen, answer.clone())), None);
-        self.turn(|t| t.answer_nexus(&token, answer));
+        assert_eq!(self.transact(|t| t.answer_nexus(&stolen, answer.clone())), None);
+        self.transact(|t| t.answer_nexus(&token, answer));
     }
 
     /// The workflow of the nth operation closes, maybe before the request is answered.
@@ -116,8 +116,8 @@ impl Model {
         };
         let id = operation.scheduled_event_id;
         let is_open = self.state.is_running();
-        let taken = self.turn(|t| t.nexus_completed(id, &completion));
+        let taken = self.transact(|t| t.nexus_completed(id, &completion));
         assert_eq!(taken.is_some(), is_open);
-        assert_eq!(self.turn(|t| t.nexus_completed(id, &completion)), None, "it closes once");
+        assert_eq!(self.transact(|t| t.nexus_completed(id, &completion)), None, "it closes once");
     }
 }

@@ -36,7 +36,7 @@ impl Model {
             update_mask: Some(prost_types::FieldMask { paths: vec![path.into()] }),
             ..Default::default()
         };
-        self.turn(|t| t.update_options(&r));
+        self.transact(|t| t.update_options(&r));
     }
 
     pub(crate) fn operate(&mut self, operation: Operation) {
@@ -46,13 +46,13 @@ impl Model {
                 let name = self.activity_name(n);
                 let pause =
                     Pause { time: now, request_id: request.to_string(), ..Pause::default() };
-                self.turn(|t| t.pause_activities(Selector::Id(&name), &pause));
+                self.transact(|t| t.pause_activities(Selector::Id(&name), &pause));
             }
             Operation::UnpauseActivity(n, again) => {
                 let name = self.activity_name(n);
                 let which = if n == 4 { Selector::All } else { Selector::Id(&name) };
                 let how = UnpauseOptions { reset_attempts: again, reset_heartbeat: again, jitter };
-                self.turn(|t| t.unpause_activities(which, how));
+                self.transact(|t| t.unpause_activities(which, how));
             }
             Operation::ResetActivity(n, keep_paused, restore) => {
                 let Some(id) = self.nth_activity(n) else { return };
@@ -60,7 +60,7 @@ impl Model {
                 let originals = restore.then(|| self.original(id));
                 let how = ResetOptions { reset_heartbeat: restore, keep_paused, jitter };
                 let originals: Vec<_> = originals.into_iter().collect();
-                self.turn(|t| t.reset_activities(Selector::Id(&name), how, &originals));
+                self.transact(|t| t.reset_activities(Selector::Id(&name), how, &originals));
             }
             Operation::ActivityOptions(n, close) => {
                 let name = self.activity_name(n);
@@ -78,15 +78,15 @@ impl Model {
                     ..Default::default()
                 };
                 let which = if n == 4 { Selector::All } else { Selector::Id(&name) };
-                self.turn(|t| t.update_activity_options(which, &request, &[]));
+                self.transact(|t| t.update_activity_options(which, &request, &[]));
             }
             Operation::Pause(request) => {
                 let request_id = request.to_string();
                 let r = api::PauseWorkflowExecutionRequest { request_id, ..Default::default() };
-                self.turn(|t| t.pause(&r));
+                self.transact(|t| t.pause(&r));
             }
             Operation::Unpause => {
-                self.turn(|t| t.unpause(&Default::default()));
+                self.transact(|t| t.unpause(&Default::default()));
             }
             Operation::Priority(priority_key) => {
                 let priority = Some(Priority { priority_key, ..Default::default() });
@@ -119,7 +119,7 @@ impl Model {
                     }),
                     ..Default::default()
                 };
-                self.turn(|t| t.attach_start(&r));
+                self.transact(|t| t.attach_start(&r));
             }
         }
     }

@@ -104,8 +104,8 @@ impl Model {
     }
 
     fn review_permits(&mut self) {
-        self.turn(|turn| {
-            turn.review_permits();
+        self.transact(|tx| {
+            tx.review_permits();
             Ok(())
         });
         assert!(!self.state.lacks_permits(&self.gates.limits, self.now));
@@ -120,8 +120,8 @@ impl Model {
             *is_held = true;
         }
         if permit.run_id == self.state.info.run_id {
-            self.turn(|turn| {
-                turn.take_grant(&gate, permit.number);
+            self.transact(|tx| {
+                tx.take_grant(&gate, permit.number);
                 Ok(())
             });
         }

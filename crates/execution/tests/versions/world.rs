@@ -10,7 +10,7 @@ use std::{
 };
 
 use everspan_execution::{
-    Ctx, PendingTask, State, TaskChange, Transition, Turn, nexus::Endpoints, waiting_tasks,
+    Ctx, PendingTask, State, TaskChange, Transaction, Transition, nexus::Endpoints, waiting_tasks,
 };
 use everspan_proto::{
     command::{Command, ScheduleActivityTaskCommandAttributes, command::Attributes},
@@ -119,16 +119,16 @@ impl World {
         first_run(self.ctx(), &request).0
     }
 
-    pub(crate) fn turn<T>(
+    pub(crate) fn transact<T>(
         &mut self,
         state: &mut State,
-        f: impl FnOnce(&mut Turn<'_>) -> Result<T>,
+        f: impl FnOnce(&mut Transaction<'_>) -> Result<T>,
     ) -> Result<(T, Transition)> {
         self.now = self.now + Duration::from_millis(10);
         let mut rows = rows(state);
-        let mut turn = Turn::new(state, self.ctx());
-        let value = f(&mut turn)?;
-        let transition = turn.finish();
+        let mut tx = Transaction::new(state, self.ctx());
+        let value = f(&mut tx)?;
+        let transition = tx.finish();
         for change in &transition.tasks {
             match change {
                 TaskChange::Add(task) | TaskChange::Keep(task) => drop(rows.insert(row(task))),
@@ -154,7 +154,7 @@ impl World {
     pub(crate) fn take(&mut self, state: &mut State, build_id: &str) -> Result<()> {
         let stamp = state.info.workflow_task.as_ref().map_or(0, |task| task.stamp);
         let poller = poller(build_id, "q");
-        self.turn(state, |turn| turn.start_workflow_task(stamp, &poller)).map(drop)
+        self.transact(state, |tx| tx.start_workflow_task(stamp, &poller)).map(drop)
     }
 
     pub(crate) fn complete(
@@ -172,7 +172,7 @@ impl World {
         };
         let token = token_of(state);
         let (done, transition) =
-            self.turn(state, |turn| turn.complete_workflow_task(&token, &request)).unwrap();
+            self.transact(state, |tx| tx.complete_workflow_task(&token, &request)).unwrap();
         done.reply.unwrap();
         transition
     }
@@ -180,7 +180,7 @@ impl World {
     pub(crate) fn signal(&mut self, state: &mut State) {
         let request =
             api::SignalWorkflowExecutionRequest { signal_name: "go".into(), ..Default::default() };
-        self.turn(state, |turn| turn.signal((&request).into())).unwrap();
+        self.transact(state, |tx| tx.signal((&request).into())).unwrap();
     }
 
     pub(crate) fn set_override(
@@ -196,7 +196,7 @@ impl World {
             update_mask: Some(prost_types::FieldMask { paths: vec!["versioning_override".into()] }),
             ..Default::default()
         };
-        let updated = self.turn(state, |turn| turn.update_options(&request))?.0;
+        let updated = self.transact(state, |tx| tx.update_options(&request))?.0;
         Ok(updated.workflow_execution_options.unwrap_or_default())
     }
 }
@@ -255,5 +255,5 @@ pub(crate) fn take_activity(
 ) -> Result<()> {
     let (id, stamp) = state.activities.iter().map(|(id, a)| (*id, a.stamp)).next().unwrap();
     let poller = poller(build_id, on);
-    world.turn(state, |turn| turn.start_activity(id, stamp, &poller)).map(drop)
+    world.transact(state, |tx| tx.start_activity(id, stamp, &poller)).map(drop)
 }

@@ -15,7 +15,7 @@ use super::{
     request::{BodyLimit, RequestError, read, who},
     response::in_parts,
 };
-use crate::{errors, guard::Gate};
+use crate::{errors, guard::GuardedRoutes};
 
 /// Bytes before a gRPC message: a flag, and its length.
 const FRAME_HEADER: usize = 5;
@@ -25,18 +25,22 @@ const FRAME_HEADER: usize = 5;
 pub(crate) struct JsonMethod {
     path: String,
     descriptor: MethodDescriptor,
-    gate: Gate,
+    routes: GuardedRoutes,
 }
 
 impl JsonMethod {
     /// The methods with these names, each `SERVICE/METHOD`. None if the descriptors lack one.
-    pub(crate) fn all(descriptors: &[u8], names: &[&str], gate: &Gate) -> Option<Vec<Self>> {
+    pub(crate) fn all(
+        descriptors: &[u8],
+        names: &[&str],
+        routes: &GuardedRoutes,
+    ) -> Option<Vec<Self>> {
         let pool = DescriptorPool::decode(descriptors).ok()?;
         let method = |name: &&str| {
             let (service, method) = name.split_once('/')?;
             let service = pool.get_service_by_name(service)?;
             let descriptor = service.methods().find(|known| known.name() == method)?;
-            Some(Self { path: format!("/{name}"), descriptor, gate: gate.clone() })
+            Some(Self { path: format!("/{name}"), descriptor, routes: routes.clone() })
         };
         names.iter().map(method).collect()
     }
@@ -47,7 +51,7 @@ impl JsonMethod {
         payload: web::Payload,
         limit: usize,
     ) -> Result<Bytes, RequestError> {
-        let who = who(request, &self.gate.guard).await;
+        let who = who(request, &self.routes.guard).await;
         who.check(Needs::Credentials, None).map_err(|error| errors::status(&error))?;
         // A form of another site cannot send this type.
         if !header(request, "content-type").starts_with("application/json") {
@@ -65,7 +69,7 @@ impl JsonMethod {
         let call = http::Request::post(&self.path).header("content-type", "application/grpc");
         let call = call.body(Body::new(Full::new(frame.freeze())));
         let call = call.map_err(|error| Status::internal(error.to_string()))?;
-        let response = self.gate.call(who, call).await;
+        let response = self.routes.call(who, call).await;
         if let Some(status) = Status::from_header_map(response.headers()) {
             return Err(status.into());
         }

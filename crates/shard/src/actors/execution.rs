@@ -32,7 +32,8 @@ impl ExecutionActor {
         if before < self.skipped {
             self.execution.skip(self.skipped - before);
         }
-        let (timer, is_over) = self.host.borrow_mut().turn(&self.host, &mut self.execution, input);
+        let (timer, is_over) =
+            self.host.borrow_mut().handle_run(&self.host, &mut self.execution, input);
         if is_over {
             ctx.stop();
         } else {

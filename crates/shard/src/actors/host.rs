@@ -211,22 +211,22 @@ impl Host {
 
     /// Passes an input to a loaded run. Returns how to change its timer, and whether the run left
     /// memory.
-    pub(super) fn turn(
+    pub(super) fn handle_run(
         &mut self,
         shared: &Shared,
         execution: &mut Execution,
         input: RunInput,
     ) -> (RunTimer, bool) {
         let (replica, at) = now_of!(self, false);
-        let turn = replica.turn(&at, execution, input);
+        let output = replica.handle_run(&at, execution, input);
         self.load.record_open(replica.shard.open_runs());
         self.activity.update(execution.run());
-        self.act(shared, turn.actions);
-        if turn.is_over {
+        self.act(shared, output.actions);
+        if output.is_over {
             self.runs.remove(&execution.number());
             self.runs_memory.set(self.replica.runs_bytes());
         }
-        (turn.timer, turn.is_over)
+        (output.timer, output.is_over)
     }
 
     fn act(&mut self, shared: &Shared, actions: Vec<Action<Caller>>) {

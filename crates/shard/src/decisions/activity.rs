@@ -53,7 +53,7 @@ impl Run {
             return None;
         }
         let event = shard.event_with(&out.batch, self.id(), SCHEDULED_EVENT_ID).ok()?;
-        self.change(shard, now, out, |turn| turn.start_the_activity_eagerly(r)).ok()?;
+        self.change(shard, now, out, |tx| tx.start_the_activity_eagerly(r)).ok()?;
         self.activity_task(event, self.state.the_activity()?.clone()).ok()
     }
 

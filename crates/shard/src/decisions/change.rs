@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use everspan_execution::{self as execution, TaskChange, Transition, Turn};
+use everspan_execution::{self as execution, TaskChange, Transaction, Transition};
 use everspan_proto::history::HistoryEvent;
 use everspan_storage::Batch;
 use everspan_types::{Offer, Result, Time, Usage};
@@ -25,7 +25,7 @@ impl Run {
         shard: &mut Shard,
         now: Time,
         out: &mut Outcome,
-        decide: impl FnOnce(&mut Turn<'_>) -> Result<T>,
+        decide: impl FnOnce(&mut Transaction<'_>) -> Result<T>,
     ) -> Result<T> {
         let started = self.started_event(shard, false)?;
         self.change_knowing(shard, now, out, started, decide)
@@ -38,14 +38,14 @@ impl Run {
         now: Time,
         out: &mut Outcome,
         started: Option<Arc<HistoryEvent>>,
-        decide: impl FnOnce(&mut Turn<'_>) -> Result<T>,
+        decide: impl FnOnce(&mut Transaction<'_>) -> Result<T>,
     ) -> Result<T> {
         let namespace = self.state.info.namespace;
         let concurrency = shard.concurrency_limits(namespace);
         let ctx = shard.ctx(now, namespace, &concurrency);
-        let mut turn = Turn::new(&mut self.state, ctx).with_first_event(started);
-        let value = decide(&mut turn)?;
-        let mut transition = turn.finish();
+        let mut tx = Transaction::new(&mut self.state, ctx).with_first_event(started);
+        let value = decide(&mut tx)?;
+        let mut transition = tx.finish();
         let next = transition.next.take();
         self.record(shard, &transition, out);
         if let Some(next) = next {

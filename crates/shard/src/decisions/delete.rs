@@ -28,8 +28,8 @@ impl Run {
         out: &mut Outcome,
     ) -> Result<Option<Reply>> {
         if self.state.is_running() {
-            self.change(shard, now, out, |turn| {
-                turn.terminate_for_delete();
+            self.change(shard, now, out, |tx| {
+                tx.terminate_for_delete();
                 Ok(())
             })?;
         }

@@ -154,7 +154,7 @@ impl Run {
                 shard.mark_pending(&self.state, &mut out.batch);
             }
             ImportStep::Begin => self.begin_import(shard, now, out)?,
-            ImportStep::Return => self.change(shard, now, out, |turn| turn.return_import())?,
+            ImportStep::Return => self.change(shard, now, out, |tx| tx.return_import())?,
             ImportStep::Discard => {
                 if self.state.mode().rules().advances && !self.state.only_shows_file() {
                     return Err(Error::FailedPrecondition("the run has begun here".into()));
@@ -208,7 +208,7 @@ impl Run {
         let events = ids.into_iter().map(|id| self.event(shard, id));
         let events: Vec<HistoryEvent> = events.collect::<Result<_>>()?;
         let keys = self.fixed_keys(shard)?;
-        self.change(shard, now, out, |turn| turn.begin_import(&events, &keys))?;
+        self.change(shard, now, out, |tx| tx.begin_import(&events, &keys))?;
         shard.mark_pending(&self.state, &mut out.batch);
         Ok(())
     }

@@ -78,7 +78,7 @@ impl Run {
         let message = message.ok_or_else(unread)?;
         let Body::Complete(completion) = &message.body else { return Err(unread()) };
         let id = token.scheduled_event_id;
-        let taken = self.change(shard, now, out, |turn| turn.nexus_completed(id, completion));
+        let taken = self.change(shard, now, out, |tx| tx.nexus_completed(id, completion));
         match (taken, &self.state().info.reset_to) {
             (Err(Error::NotFound(_)), Some(to)) if id < to.from_event_id => {
                 // A reset has moved the operation to the new run.
@@ -103,7 +103,7 @@ impl Run {
         let stale = || Error::not_found("Nexus task not found.");
         let event_id = self.state().deliveries.get(&n).ok_or_else(stale)?.event_id;
         let event = shard.event(self.id(), event_id)?;
-        let stamp = self.change(shard, now, out, |turn| turn.start_delivery(n, stamp, poller))?;
+        let stamp = self.change(shard, now, out, |tx| tx.start_delivery(n, stamp, poller))?;
         let callback =
             self.state().callbacks.get(&n).and_then(|known| known.callback.variant.clone());
         let completion = self.state().completion(n, &event).ok_or_else(stale)?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everspan_execution::{
-    Turn,
+    Transaction,
     import::FixedKeys,
     message::{Body, Message},
     state::permits::WORKFLOW,
@@ -51,8 +51,8 @@ impl Run {
         if matches!(limits, KnownLimits::Unknown) {
             return Err(limits_unknown());
         }
-        self.change(shard, *now, out, |turn| {
-            turn.review_permits();
+        self.change(shard, *now, out, |tx| {
+            tx.review_permits();
             Ok(())
         })?;
         // The limits may have become unknown since the first lookup.
@@ -74,7 +74,7 @@ impl Run {
         };
         Some(match &message.body {
             Body::Grant { gate, number } if self.state.has_permit(gate, *number) => {
-                self.change_permits(shard, now, |turn| turn.take_grant(gate, *number))
+                self.change_permits(shard, now, |tx| tx.take_grant(gate, *number))
             }
             Body::Grant { .. } => Ok(shard.receive_without_run(message)),
             // An imported parent may begin before its child.
@@ -108,12 +108,12 @@ impl Run {
                 Ok(out)
             }
             Body::ReviewPermits if self.lacks_permits(shard, now) => {
-                self.change_permits(shard, now, |turn| turn.review_permits())
+                self.change_permits(shard, now, |tx| tx.review_permits())
             }
             Body::SharePlaces { gates, first_run_id }
                 if self.state.is_child_of(&message.sender, first_run_id) =>
             {
-                let changed = self.change_permits(shard, now, |turn| turn.inherit_places(gates));
+                let changed = self.change_permits(shard, now, |tx| tx.inherit_places(gates));
                 changed.map(|mut out| {
                     if self.state.permits.get(&WORKFLOW).is_some_and(|own| !own.lost.is_empty()) {
                         shard.review_again(message.namespace, &mut out.batch);
@@ -175,11 +175,11 @@ impl Run {
         &mut self,
         shard: &mut Shard,
         now: Time,
-        change: impl FnOnce(&mut Turn<'_>),
+        change: impl FnOnce(&mut Transaction<'_>),
     ) -> Result<Outcome> {
         let mut out = Outcome::default();
-        self.change(shard, now, &mut out, |turn| {
-            change(turn);
+        self.change(shard, now, &mut out, |tx| {
+            change(tx);
             Ok(())
         })?;
         Ok(out)

@@ -174,8 +174,8 @@ impl Run {
     pub fn offer_soft(&mut self, shard: &mut Shard, now: Time) -> Outcome {
         let mut out = Outcome::default();
         if self.state.has_late_workers(&shard.routing) {
-            let followed = self.change(shard, now, &mut out, |turn| {
-                turn.follow_late_workers();
+            let followed = self.change(shard, now, &mut out, |tx| {
+                tx.follow_late_workers();
                 Ok(())
             });
             if let Err(error) = followed {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use everspan_execution::{
-    self as execution, Start, Turn,
+    self as execution, Start, Transaction,
     message::{Body, Message},
     state::versioning::InheritedVersion,
 };
@@ -117,12 +117,13 @@ impl Run {
             shard.post(&Message { run_id: Some(to.run_id), ..message.clone() }, &mut out);
             return Ok(out);
         }
-        let mut record = |run: &mut Run, shard: &mut Shard, change: &dyn Fn(&mut Turn<'_>)| {
-            run.change(shard, now, &mut out, |turn| {
-                change(turn);
-                Ok(())
-            })
-        };
+        let mut record =
+            |run: &mut Run, shard: &mut Shard, change: &dyn Fn(&mut Transaction<'_>)| {
+                run.change(shard, now, &mut out, |tx| {
+                    change(tx);
+                    Ok(())
+                })
+            };
         match &message.body {
             Body::ChildStarted { run_id, header } => {
                 record(self, shard, &|t| t.child_started(id, *run_id, header.clone()))?;
@@ -219,8 +220,8 @@ impl Run {
         let mut begun = Outcome::default();
         let child = shard.begin_child(now, new_run, message, &mut begun)?;
         let mut out = Outcome::default();
-        self.change(shard, now, &mut out, |turn| {
-            turn.terminate_for_new_run(&new_run.to_string());
+        self.change(shard, now, &mut out, |tx| {
+            tx.terminate_for_new_run(&new_run.to_string());
             Ok(())
         })?;
         // The new run's rows come last, which makes it the latest run of its ID. The reply comes

@@ -50,8 +50,8 @@ impl Run {
                 self.complete_workflow_task(shard, now, &r, out)
             }
             PageResult::TooLarge => {
-                self.change(shard, now, out, |turn| {
-                    turn.refuse_as_too_large(&task, TOO_LARGE, &r.identity)
+                self.change(shard, now, out, |tx| {
+                    tx.refuse_as_too_large(&task, TOO_LARGE, &r.identity)
                 })?;
                 Err(Error::invalid(TOO_LARGE))
             }

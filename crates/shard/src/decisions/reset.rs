@@ -122,11 +122,11 @@ impl Run {
         let to = ResetTo { run_id: new_run, from_event_id: from };
         let own_to = (base_id == self.id()).then(|| to.clone());
         if self.state.is_running() {
-            self.change(shard, now, out, |turn| {
-                turn.terminate_for_reset(&r.reason, own_to);
-                turn.forget_passed_places();
+            self.change(shard, now, out, |tx| {
+                tx.terminate_for_reset(&r.reason, own_to);
+                tx.forget_passed_places();
                 if is_of_other_chain {
-                    turn.abandon_starters();
+                    tx.abandon_starters();
                 }
                 Ok(())
             })?;

@@ -68,8 +68,8 @@ impl Run {
                 shard.wake_later(self.id(), now);
             }
             _ if next_delivery(&self.state).is_some_and(|at| at <= now) => {
-                let woken = self.change(shard, now, out, |turn| {
-                    turn.wake_deliveries();
+                let woken = self.change(shard, now, out, |tx| {
+                    tx.wake_deliveries();
                     Ok(())
                 });
                 if let Err(error) = woken {

@@ -39,8 +39,8 @@ impl Run {
             return Ok(());
         };
         let Some(pause) = shard.rules.pause(&self.state, activity, *now) else { return Ok(()) };
-        self.change(shard, *now, out, |turn| {
-            turn.pause_each(&[scheduled_event_id], &pause);
+        self.change(shard, *now, out, |tx| {
+            tx.pause_each(&[scheduled_event_id], &pause);
             Ok(())
         })?;
         Err(Error::not_found("a workflow rule paused the activity"))
@@ -79,8 +79,8 @@ impl Run {
         let meant = waiting.filter(|activity| is_about(&rule, &subject(&self.state, activity)));
         let ids: Vec<i64> = meant.map(|activity| activity.scheduled_event_id).collect();
         if !ids.is_empty() {
-            self.change(shard, now, out, |turn| {
-                turn.pause_each(&ids, &pause);
+            self.change(shard, now, out, |tx| {
+                tx.pause_each(&ids, &pause);
                 Ok(())
             })?;
         }

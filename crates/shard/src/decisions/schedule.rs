@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use everspan_execution::{
     message::{Body, Message},
-    schedule::{self, ScheduleTurn},
+    schedule::{self, ScheduleTransaction},
     state::schedule::Schedule,
 };
 use everspan_proto::{enums::WorkflowExecutionStatus as Status, workflowservice as api};
@@ -49,9 +49,9 @@ impl Shard {
         let mut out = Outcome::default();
         let mut run = Run::new(schedule::create(now, namespace, new_run, r));
         self.record_start(&run.state, &mut out.batch);
-        run.change_schedule(self, now, &mut out, |turn| {
+        run.change_schedule(self, now, &mut out, |tx| {
             if let Some(patch) = &r.initial_patch {
-                turn.apply(patch);
+                tx.apply(patch);
             }
             Ok(())
         })?;
@@ -120,7 +120,7 @@ impl Run {
 
     /// Checks that the schedule does not stand still. Clients wait, and try again.
     fn check_acts(&self) -> Result<()> {
-        if self.state.schedule.as_deref().is_some_and(Schedule::stands_still) {
+        if self.state.schedule.as_deref().is_some_and(Schedule::is_moving) {
             let id = schedule::id_of(&self.state.info);
             return Err(Error::unavailable(format!(
                 "the schedule {id:?} is on its way between two servers"
@@ -135,7 +135,7 @@ impl Run {
         r: api::UpdateScheduleRequest,
     ) -> CallResult {
         self.check_acts()?;
-        self.change_schedule(cx.shard, cx.now, cx.out, |turn| turn.update(&r))?;
+        self.change_schedule(cx.shard, cx.now, cx.out, |tx| tx.update(&r))?;
         Ok(Some(Reply::UpdateSchedule(Box::default())))
     }
 
@@ -146,15 +146,15 @@ impl Run {
     ) -> CallResult {
         self.check_acts()?;
         if cx.shard.is_frozen() {
-            ScheduleTurn::new(&mut self.state, cx.now)
+            ScheduleTransaction::new(&mut self.state, cx.now)
                 .ok_or_else(missing)?
                 .pause_without_acting(&r);
             self.record_rows(cx.shard, cx.out);
             self.write_list_record(cx.shard, &mut cx.out.batch);
             return Ok(Some(Reply::PatchSchedule(Box::default())));
         }
-        self.change_schedule(cx.shard, cx.now, cx.out, |turn| {
-            turn.patch(&r);
+        self.change_schedule(cx.shard, cx.now, cx.out, |tx| {
+            tx.patch(&r);
             Ok(())
         })?;
         Ok(Some(Reply::PatchSchedule(Box::default())))
@@ -219,12 +219,12 @@ impl Run {
         shard: &mut Shard,
         now: Time,
         out: &mut Outcome,
-        decide: impl FnOnce(&mut ScheduleTurn<'_>) -> Result<()>,
+        decide: impl FnOnce(&mut ScheduleTransaction<'_>) -> Result<()>,
     ) -> Result<()> {
         let skipped = self.state.skipped_starts();
-        let mut turn = ScheduleTurn::new(&mut self.state, now).ok_or_else(missing)?;
-        decide(&mut turn)?;
-        let done = turn.finish();
+        let mut tx = ScheduleTransaction::new(&mut self.state, now).ok_or_else(missing)?;
+        decide(&mut tx)?;
+        let done = tx.finish();
         if done.is_over {
             return self.end_schedule(shard, now, Status::Completed, out);
         }
@@ -267,12 +267,12 @@ impl Run {
     ) -> Outcome {
         let number = message.sender.initiated_event_id;
         let mut out = Outcome::default();
-        let taken = self.change_schedule(shard, now, &mut out, |turn| {
+        let taken = self.change_schedule(shard, now, &mut out, |tx| {
             match &message.body {
-                Body::ChildStarted { run_id, .. } => turn.started(number, *run_id),
-                Body::ChildNotStarted { .. } => turn.not_started(number),
+                Body::ChildStarted { run_id, .. } => tx.started(number, *run_id),
+                Body::ChildNotStarted { .. } => tx.not_started(number),
                 Body::ChildClosed { first_run_id, event, .. } => {
-                    turn.closed(number, &message.sender.workflow_id, *first_run_id, event);
+                    tx.closed(number, &message.sender.workflow_id, *first_run_id, event);
                 }
                 _ => return Err(missing()),
             }

@@ -34,8 +34,8 @@ impl Shard {
         };
         let mut state = schedule::create(now, call.namespace, new_run, &request);
         // A snapshot that is refused must leave no trace in the shard's counts.
-        schedule::ScheduleTurn::new(&mut state, now)
-            .map_or(Ok(()), |mut turn| turn.put(snapshot))?;
+        schedule::ScheduleTransaction::new(&mut state, now)
+            .map_or(Ok(()), |mut tx| tx.put(snapshot))?;
         let (mut run, mut out) = (Run::new(state), Outcome::default());
         self.record_start(&run.state, &mut out.batch);
         run.change_schedule(self, now, &mut out, |_| Ok(()))?;
@@ -54,21 +54,21 @@ impl Run {
         step: &ScheduleStep,
     ) -> Outcome {
         let mut out = Outcome::default();
-        let stands_still = self.state.schedule.as_deref().is_some_and(Schedule::stands_still);
+        let is_moving = self.state.schedule.as_deref().is_some_and(Schedule::is_moving);
         let done = match step {
             ScheduleStep::Describe => Ok(()),
-            ScheduleStep::Put(_) if !stands_still => Err(Error::AlreadyExists(format!(
+            ScheduleStep::Put(_) if !is_moving => Err(Error::AlreadyExists(format!(
                 "the schedule ID {:?} is in use",
                 schedule::id_of(&self.state.info)
             ))),
             ScheduleStep::Put(snapshot) => {
-                self.change_schedule(shard, now, &mut out, |turn| turn.put(snapshot))
+                self.change_schedule(shard, now, &mut out, |tx| tx.put(snapshot))
             }
             ScheduleStep::Begin(closed) => {
-                self.change_schedule(shard, now, &mut out, |turn| turn.begin_import(closed))
+                self.change_schedule(shard, now, &mut out, |tx| tx.begin_import(closed))
             }
-            ScheduleStep::Return => self.change_schedule(shard, now, &mut out, |turn| {
-                turn.return_import();
+            ScheduleStep::Return => self.change_schedule(shard, now, &mut out, |tx| {
+                tx.return_import();
                 Ok(())
             }),
         };
@@ -93,8 +93,8 @@ impl Run {
         }
         let mut out = Outcome::default();
         if self.state.is_running() {
-            self.change(shard, now, &mut out, |turn| {
-                turn.watch_for(message.sender.clone());
+            self.change(shard, now, &mut out, |tx| {
+                tx.watch_for(message.sender.clone());
                 Ok(())
             })?;
         } else {

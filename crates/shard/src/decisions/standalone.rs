@@ -113,8 +113,8 @@ impl Run {
         if !start.uses_existing {
             return Err(self.standalone_already_started(start.kind));
         }
-        self.change(shard, now, out, |turn| {
-            turn.attach_to_standalone(start.request_id, start.options, start.links, start.callbacks)
+        self.change(shard, now, out, |tx| {
+            tx.attach_to_standalone(start.request_id, start.options, start.links, start.callbacks)
         })?;
         Ok(Some(started(start.kind, self.id(), false)))
     }

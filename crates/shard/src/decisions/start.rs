@@ -137,7 +137,7 @@ impl Run {
         match r.workflow_id_conflict_policy() {
             WorkflowIdConflictPolicy::UseExisting => {
                 if r.on_conflict_options.is_some() {
-                    self.change(shard, now, out, |turn| turn.attach_start(r))?;
+                    self.change(shard, now, out, |tx| tx.attach_start(r))?;
                 }
                 let mut reply = started(self, false);
                 if let Reply::StartWorkflowExecution(response) = &mut reply {
@@ -265,8 +265,8 @@ impl Run {
         let (run, started) = shard.start(starting, call)?;
         let mut out = Outcome::default();
         let text = starting.new_run.to_string();
-        self.change(shard, starting.now, &mut out, |turn| {
-            turn.terminate_for_new_run(&text);
+        self.change(shard, starting.now, &mut out, |tx| {
+            tx.terminate_for_new_run(&text);
             Ok(())
         })?;
         // The new run's rows come last, which makes it the latest run of its ID.

@@ -74,7 +74,7 @@ impl Run {
         let TaskCx { shard, now, poller, out } = taking;
         let is_sticky = self.state.info.workflow_task.as_ref().is_some_and(|t| t.is_sticky);
         let was_started = self.state.started_workflow_task().is_some();
-        self.change(shard, *now, out, |turn| turn.start_workflow_task(stamp, poller))?;
+        self.change(shard, *now, out, |tx| tx.start_workflow_task(stamp, poller))?;
         if !was_started {
             // A repeated poll gets only the queries that it got before. Its history lacks newer
             // events, which a later query must see.
@@ -112,8 +112,8 @@ impl Run {
         let mut out = Outcome::default();
         match task {
             TaskRef::Workflow { stamp, .. } => {
-                let moved = self.change(shard, now, &mut out, |turn| {
-                    turn.leave_sticky_queue(*stamp);
+                let moved = self.change(shard, now, &mut out, |tx| {
+                    tx.leave_sticky_queue(*stamp);
                     Ok(())
                 });
                 debug_assert!(moved.is_ok(), "moving a task cannot fail");

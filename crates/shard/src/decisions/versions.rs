@@ -66,8 +66,8 @@ impl Run {
             self.state.activities.get(&scheduled_event_id).is_some_and(|a| a.stamp == stamp);
         let upgrade = self.state.upgrade_for(&shard.routing, scheduled_event_id, poller);
         let Some(upgrade) = upgrade.filter(|_| is_meant) else { return Ok(()) };
-        self.change(shard, *now, out, |turn| {
-            turn.upgrade(upgrade);
+        self.change(shard, *now, out, |tx| {
+            tx.upgrade(upgrade);
             Ok(())
         })?;
         Err(Error::not_found("the activity waits until its run is on the worker's version"))

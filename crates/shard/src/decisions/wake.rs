@@ -34,8 +34,8 @@ impl Run {
                 // The wake-up row that fired is used up.
                 shard.set_wake(self.id(), self.state.info.wake_at.take(), None, &mut out.batch);
             }
-            let woken = self.change(shard, now, &mut out, |turn| {
-                turn.wake();
+            let woken = self.change(shard, now, &mut out, |tx| {
+                tx.wake();
                 Ok(())
             });
             debug_assert!(woken.is_ok(), "waking cannot fail");

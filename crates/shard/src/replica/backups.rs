@@ -76,7 +76,7 @@ impl<D: Driver> Replica<D> {
 
     /// Stores a rewind that is only in memory.
     pub(super) fn write_rewind(&mut self, at: &ReplicaContext<'_, D>) {
-        if self.takes_changes() && !self.shard.stands_still() {
+        if self.is_active_leader() && !self.shard.is_halted() {
             let mut outcome = Outcome::default();
             self.shard.write_rewind(&mut outcome.batch);
             if !outcome.batch.is_empty() {
@@ -87,7 +87,7 @@ impl<D: Driver> Replica<D> {
 
     /// Starts the shard's work once it is full or thawed, in the term that committed the last step.
     pub(super) fn end_filling(&mut self, at: &ReplicaContext<'_, D>, term: u64) {
-        if self.term() != Some(term) || !self.shard.stands_still() {
+        if self.term() != Some(term) || !self.shard.is_halted() {
             return;
         }
         match self.shard.is_filling() {

@@ -36,7 +36,7 @@ impl<D: Driver> Replica<D> {
     /// Does the next step.
     pub(super) fn count_usage(&mut self, at: &ReplicaContext<'_, D>) {
         self.is_counting = false;
-        if !self.takes_changes() {
+        if !self.is_active_leader() {
             // The next leader continues.
             return;
         }

@@ -55,7 +55,7 @@ impl<C> Default for Inbox<C> {
 impl<D: Driver> Replica<D> {
     /// Sends the waiting messages for a shard, unless a delivery is in flight.
     pub(super) fn send_messages(&mut self, to: ShardId) {
-        let Some(term) = self.term().filter(|_| !self.shard.stands_still()) else { return };
+        let Some(term) = self.term().filter(|_| !self.shard.is_halted()) else { return };
         match self.outbox.next(&self.shard, to) {
             Ok(None) => {}
             Ok(Some(delivery)) => self.act(Action::Deliver { to, delivery, term }),

@@ -29,7 +29,7 @@ const PRUNE_EVERY: Duration = Duration::from_secs(10);
 /// Smallest change of a run's memory that the replica records, in bytes.
 const RESIZE_MIN: usize = 4 << 10;
 
-/// A loaded run. The driver keeps it with its mailbox and passes it to [`Replica::turn`].
+/// A loaded run. The driver keeps it with its mailbox and passes it to [`Replica::handle_run`].
 #[derive(Debug)]
 pub struct Execution {
     run: Run,
@@ -119,7 +119,7 @@ impl<D: Driver> Replica<D> {
     }
 
     /// Handles an input of a loaded run. Inputs must come in order.
-    pub fn turn(
+    pub fn handle_run(
         &mut self,
         at: &ReplicaContext<'_, D>,
         execution: &mut Execution,
@@ -156,13 +156,13 @@ impl<D: Driver> Replica<D> {
                     timer => timer,
                 };
                 let is_over = self.leaves_deleted(execution);
-                return self.end_turn(timer, is_over);
+                return self.run_output(timer, is_over);
             }
         };
-        self.end_turn(RunTimer::Keep, is_over)
+        self.run_output(RunTimer::Keep, is_over)
     }
 
-    fn end_turn(&mut self, timer: RunTimer, is_over: bool) -> RunOutput<D::Caller> {
+    fn run_output(&mut self, timer: RunTimer, is_over: bool) -> RunOutput<D::Caller> {
         if is_over {
             metrics::add(&metrics::EXECUTION_ACTORS, -1);
         }

@@ -75,7 +75,7 @@ impl<D: Driver> Replica<D> {
     /// Does the next step.
     pub(super) fn step_gates(&mut self, at: &ReplicaContext<'_, D>) {
         self.has_gate_step = false;
-        if !self.takes_changes() || self.shard.stands_still() {
+        if !self.is_active_leader() || self.shard.is_halted() {
             // The next leader, or the thaw, continues.
             return;
         }

@@ -58,7 +58,7 @@ impl<D: Driver> Replica<D> {
     }
 
     /// True if this replica leads and takes new work.
-    pub(super) fn takes_changes(&self) -> bool {
+    pub(super) fn is_active_leader(&self) -> bool {
         matches!(self.role, Role::Leading { .. })
     }
 

@@ -13,12 +13,12 @@ use crate::outcome::{Effect, Outcome};
 #[derive(Debug)]
 pub(crate) struct Pipeline<R> {
     next_seq: u64,
-    gates: VecDeque<Gate<R>>,
+    commits: VecDeque<PendingCommit<R>>,
 }
 
 /// Effects and reads that wait for the commit of proposal `seq`.
 #[derive(Debug)]
-struct Gate<R> {
+struct PendingCommit<R> {
     seq: u64,
     effects: Vec<Effect>,
     later: Vec<Effect>,
@@ -54,7 +54,7 @@ pub(crate) struct Released<R> {
 
 impl<R> Default for Pipeline<R> {
     fn default() -> Self {
-        Self { next_seq: 0, gates: VecDeque::new() }
+        Self { next_seq: 0, commits: VecDeque::new() }
     }
 }
 
@@ -64,10 +64,10 @@ impl<R> Pipeline<R> {
         let Outcome { mut batch, effects, runs } = outcome;
         debug_assert!(runs.is_empty(), "runs that began are loaded by the shell");
         if batch.ops.is_empty() {
-            return match self.gates.back_mut() {
+            return match self.commits.back_mut() {
                 // The effects may depend on uncommitted rows.
-                Some(gate) => {
-                    gate.later.extend(effects);
+                Some(commit) => {
+                    commit.later.extend(effects);
                     Submitted::Waits
                 }
                 None => Submitted::Perform(effects),
@@ -77,15 +77,20 @@ impl<R> Pipeline<R> {
         let seq = self.next_seq;
         let data = batch.encode_shared();
         table.stage(seq, batch);
-        self.gates.push_back(Gate { seq, effects, later: Vec::new(), reads: Vec::new() });
+        self.commits.push_back(PendingCommit {
+            seq,
+            effects,
+            later: Vec::new(),
+            reads: Vec::new(),
+        });
         Submitted::Propose { seq, data }
     }
 
     /// Holds a read until all earlier proposals are committed. Returns it if they already are.
     pub(crate) fn after_pending(&mut self, read: R) -> Option<R> {
-        match self.gates.back_mut() {
-            Some(gate) => {
-                gate.reads.push(read);
+        match self.commits.back_mut() {
+            Some(commit) => {
+                commit.reads.push(read);
                 None
             }
             None => Some(read),
@@ -94,29 +99,29 @@ impl<R> Pipeline<R> {
 
     /// Releases what waits for the commit of proposal `seq`, or of an earlier one. Call it until nothing is left.
     pub(crate) fn release(&mut self, seq: u64) -> Option<Released<R>> {
-        if self.gates.front()?.seq > seq {
+        if self.commits.front()?.seq > seq {
             return None;
         }
-        let Gate { effects, later, reads, .. } = self.gates.pop_front()?;
+        let PendingCommit { effects, later, reads, .. } = self.commits.pop_front()?;
         Some(Released { effects, later, reads })
     }
 
     /// Removes and returns the waiting reads, to be refused since the log cannot be written.
     pub(crate) fn take_reads(&mut self) -> Vec<R> {
-        self.gates.iter_mut().flat_map(|gate| std::mem::take(&mut gate.reads)).collect()
+        self.commits.iter_mut().flat_map(|commit| std::mem::take(&mut commit.reads)).collect()
     }
 
     /// True if all proposals are committed.
     #[must_use]
     pub(crate) fn is_idle(&self) -> bool {
-        self.gates.is_empty()
+        self.commits.is_empty()
     }
 
     /// Drops everything that waits, since its result is unknown. Returns the reads, so that their callers can
     /// be notified.
     #[must_use]
     pub(crate) fn clear(&mut self) -> Vec<R> {
-        self.gates.drain(..).flat_map(|gate| gate.reads).collect()
+        self.commits.drain(..).flat_map(|commit| commit.reads).collect()
     }
 }
 

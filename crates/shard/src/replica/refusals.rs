@@ -73,7 +73,7 @@ impl<D: Driver> Replica<D> {
                 self.shard.id
             )));
         }
-        if !self.takes_changes() {
+        if !self.is_active_leader() {
             return Some(self.elsewhere(at));
         }
         if self.callers.len() >= CALLS_MAX

@@ -14,7 +14,7 @@ const PAGE: usize = 100;
 impl<D: Driver> Replica<D> {
     /// True if no input is on its way to a run, to the log or to another shard.
     pub(crate) fn is_at_rest(&self) -> bool {
-        self.takes_changes()
+        self.is_active_leader()
             && self.is_settled()
             && self.outbox.lanes().is_empty()
             && self.runs.iter().all(|(_, loaded)| loaded.pending == 0)

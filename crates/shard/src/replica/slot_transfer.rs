@@ -108,7 +108,7 @@ impl<D: Driver> Replica<D> {
 
     /// Does one step. Returns the delay before the next one, if any.
     fn next_step(&mut self, at: &ReplicaContext<'_, D>) -> Option<Duration> {
-        if !self.takes_changes() || self.shard.stands_still() {
+        if !self.is_active_leader() || self.shard.is_halted() {
             return None;
         }
         let begun =

@@ -21,7 +21,7 @@ impl<D: Driver> Replica<D> {
     /// True if runs may be woken. During a hand-over no new work starts; the next leader wakes
     /// them.
     fn wakes_runs(&self) -> bool {
-        self.takes_changes() && !self.shard.stands_still()
+        self.is_active_leader() && !self.shard.is_halted()
     }
 
     /// Wakes the runs that are due.

@@ -100,7 +100,7 @@ impl Shard {
     }
 
     /// True if the shard wakes no run, sends no message and gives no slots.
-    pub(crate) fn stands_still(&self) -> bool {
+    pub(crate) fn is_halted(&self) -> bool {
         self.is_frozen || self.is_filling()
     }
 

@@ -39,7 +39,7 @@ impl Shard {
         self.rewinds.last = self.latest_rewind()?;
         let recorded_at = self.rewinds.last.map(|last| last.recorded_at);
         match self.rewinds.recovered_at {
-            Some(at) if recorded_at < Some(at) && !self.stands_still() => self.rewind(now.max(at)),
+            Some(at) if recorded_at < Some(at) && !self.is_halted() => self.rewind(now.max(at)),
             _ => Ok(()),
         }
     }

@@ -14,7 +14,7 @@ use crate::{
 const LOG_RETRY: Duration = Duration::from_millis(500);
 
 impl NodeProcess {
-    pub(super) fn log_turn(&mut self, cx: &mut NodeContext<'_>) -> bool {
+    pub(super) fn dispatch_log(&mut self, cx: &mut NodeContext<'_>) -> bool {
         let most = 1 + cx.sched.rng.below(64);
         for message in self.post.take_all(Addr::Log, most, cx) {
             match message {

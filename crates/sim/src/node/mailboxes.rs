@@ -96,7 +96,7 @@ impl Mailboxes {
         let wait = match to {
             Addr::Log => cx.sched.rng.micros(50, cx.setup.log_delay_us),
             Addr::Checkpoint => cx.sched.rng.millis(1, 200),
-            _ => cx.sched.rng.micros(1, cx.setup.turn_delay_us),
+            _ => cx.sched.rng.micros(1, cx.setup.dispatch_delay_us),
         };
         // Sometimes a step takes long, as on a slow disk or a busy core.
         let hiccup = match cx.setup.hiccup_every {
@@ -104,7 +104,7 @@ impl Mailboxes {
             n if cx.sched.rng.below(n) > 0 => Duration::ZERO,
             _ => cx.sched.rng.millis(50, 3_000),
         };
-        cx.after(wait + hiccup, NodeEvent::Turn(to));
+        cx.after(wait + hiccup, NodeEvent::Dispatch(to));
     }
 
     pub(super) fn take(&mut self, cx: &mut NodeContext<'_>, from: Addr) -> Option<MailboxMessage> {

@@ -267,7 +267,7 @@ impl ShardShell {
     }
 
     /// Gives a loaded run an input, and carries out the actions.
-    pub(crate) fn turn(
+    pub(crate) fn handle_run(
         &mut self,
         post: &mut Mailboxes,
         cx: &mut NodeContext<'_>,
@@ -288,12 +288,12 @@ impl ShardShell {
         }
         let player = self.player(cx, matches!(input, RunInput::Wake | RunInput::Timer));
         let at = self.moment(post, cx, &player);
-        let turn = self.replica.turn(&at, &mut loaded.execution, input);
-        if !turn.is_over {
-            self.arm(cx, &mut loaded, turn.timer);
+        let output = self.replica.handle_run(&at, &mut loaded.execution, input);
+        if !output.is_over {
+            self.arm(cx, &mut loaded, output.timer);
             self.runs.insert(number, loaded);
         }
-        self.act(post, cx, &player, turn.actions);
+        self.act(post, cx, &player, output.actions);
     }
 
     fn arm(&mut self, cx: &mut NodeContext<'_>, loaded: &mut LoadedRun, timer: RunTimer) {
@@ -317,7 +317,7 @@ impl ShardShell {
         timer: u64,
     ) {
         if self.runs.get(&number).is_some_and(|loaded| loaded.timer == timer) {
-            self.turn(post, cx, number, RunInput::Timer);
+            self.handle_run(post, cx, number, RunInput::Timer);
         }
     }
 

@@ -21,10 +21,10 @@ use crate::{
     requests::RequestKind,
     standalone_id::SCHEDULED_EVENT_ID,
     state::{pause::Pause, standalone::PendingReset},
-    turn::Turn,
+    transaction::Transaction,
 };
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Pauses the activity. A started attempt continues, but no other follows. The call is idempotent, even
     /// after the activity is unpaused.
     ///

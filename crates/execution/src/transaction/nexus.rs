@@ -4,7 +4,7 @@
 use everspan_types::{FAIRNESS_KEY_MAX, Priority, TaskKind, TaskRef};
 use url::Url;
 
-use super::{PendingTask, TaskChange, Turn};
+use super::{PendingTask, TaskChange, Transaction};
 use crate::state::{
     State,
     callback::Delivery,
@@ -30,7 +30,7 @@ pub(crate) fn nexus_task(state: &State, operation: &Operation) -> Option<Pending
     })
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Withdraws the offer of an operation's request.
     pub(crate) fn withdraw_nexus(&mut self, id: i64) {
         let task = self.state.nexus.get(&id).and_then(|o| nexus_task(self.state, o));

@@ -9,13 +9,15 @@ use everspan_proto::{
 };
 use everspan_types::{Error, Result};
 
-use crate::{standalone_id::SCHEDULED_EVENT_ID, state::standalone::EndRequest, turn::Turn};
+use crate::{
+    standalone_id::SCHEDULED_EVENT_ID, state::standalone::EndRequest, transaction::Transaction,
+};
 
 fn closed() -> Error {
     Error::FailedPrecondition("operation already completed".into())
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Asks the handler to cancel the operation once it has started. The operation continues until the
     /// handler ends it. The call is idempotent.
     ///

@@ -1,4 +1,4 @@
-//! One change to a run. A turn writes events, applies them to the state, offers tasks to workers, and sends
+//! One change to a run. A transaction writes events, applies them to the state, offers tasks to workers, and sends
 //! messages. Its result is a [`Transition`]. The features decide what to write.
 
 mod nexus;
@@ -75,16 +75,16 @@ pub struct Transition {
     pub next_worker_check: Option<Time>,
 }
 
-/// A change to a run in progress. Methods that fail leave state and turn untouched.
+/// A change to a run in progress. Methods that fail leave state and transaction untouched.
 #[derive(Debug)]
-pub struct Turn<'a> {
+pub struct Transaction<'a> {
     pub(crate) state: &'a mut State,
     pub(crate) ctx: Ctx<'a>,
     pub(crate) events: Vec<HistoryEvent>,
     pub(crate) tasks: Vec<TaskChange>,
     pub(crate) messages: Vec<Message>,
     pub(crate) next: Option<Box<NextRun>>,
-    /// The run's first event, if it may be needed: see [`Turn::with_first_event`].
+    /// The run's first event, if it may be needed: see [`Transaction::with_first_event`].
     pub(crate) started: Option<Arc<HistoryEvent>>,
     /// First event ID that this change can write.
     pub(crate) first_event_id: i64,
@@ -96,14 +96,14 @@ pub struct Turn<'a> {
     /// See [`Transition::had_speculative_task`].
     pub(crate) had_speculative_task: bool,
     pub(crate) was_running: bool,
-    /// See [`Turn::review_permits`].
+    /// See [`Transaction::review_permits`].
     pub(crate) permit_check: PermitCheck,
 }
 
 /// Identity in events that the server causes.
 pub(crate) const SERVER_IDENTITY: &str = "history-service";
 
-impl<'a> Turn<'a> {
+impl<'a> Transaction<'a> {
     /// Begins a change at `ctx.now`, a time of the node's clock. The change itself uses the run's own clock.
     pub fn new(state: &'a mut State, ctx: Ctx<'a>) -> Self {
         let ctx = Ctx { now: state.clock(ctx.now), ..ctx };
@@ -137,7 +137,7 @@ impl<'a> Turn<'a> {
         self
     }
 
-    /// The state, including this turn's changes so far.
+    /// The state, including this transaction's changes so far.
     #[must_use]
     pub fn state(&self) -> &State {
         self.state

@@ -23,7 +23,7 @@ const NO_TEMPORAL_ADMIN: &str = "Everspan does not have Temporal's AdminService.
 /// Authorises calls of services other than the API's, and records them in the audit log. The API's RPCs depend on a
 /// namespace, so they check permissions themselves.
 #[derive(Clone)]
-pub(crate) struct Gate {
+pub(crate) struct GuardedRoutes {
     pub(crate) guard: Guard,
     pub(crate) audit: Audit,
     /// Permissions for the server's other services, by path.
@@ -31,7 +31,7 @@ pub(crate) struct Gate {
     pub(crate) routes: Routes,
 }
 
-impl Gate {
+impl GuardedRoutes {
     /// The permission that a path needs in all namespaces.
     fn needs(&self, path: &str) -> Needs {
         let service = path.trim_start_matches('/').split('/').next().unwrap_or_default();

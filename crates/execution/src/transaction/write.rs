@@ -10,10 +10,10 @@ use everspan_proto::{
 };
 use prost::Message as _;
 
-use super::Turn;
+use super::Transaction;
 use crate::{fold, state::BufferedEvent};
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Returns an event that this change wrote.
     pub(crate) fn written(&self, event_id: i64) -> Option<&HistoryEvent> {
         let first = self.events.first()?.event_id;

@@ -2,7 +2,7 @@
 
 use everspan_types::{NamespaceId, Poller, Priority, TaskKind, TaskRef};
 
-use super::{Turn, callback_of, nexus::waiting_delivery, nexus_task, waiting_deliveries};
+use super::{Transaction, callback_of, nexus::waiting_delivery, nexus_task, waiting_deliveries};
 use crate::state::{Activity, State, WorkflowTask, permits::WORKFLOW};
 
 /// A task that waits for a worker. It is one row in the run's shard.
@@ -34,7 +34,7 @@ pub enum TaskChange {
     Keep(PendingTask),
 }
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Offers the run's workflow task to workers.
     pub(crate) fn offer_workflow_task(&mut self) {
         if let Some(task) = pending_workflow_task(self.state) {

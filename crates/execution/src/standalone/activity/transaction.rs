@@ -11,10 +11,10 @@ use everspan_types::{Poller, Result};
 
 use crate::{
     activity::StandaloneStatus, standalone_id::SCHEDULED_EVENT_ID, state::standalone::EndRequest,
-    turn::Turn,
+    transaction::Transaction,
 };
 
-impl Turn<'_> {
+impl Transaction<'_> {
     /// Hands the first attempt of a new activity to the caller of its start.
     ///
     /// # Errors

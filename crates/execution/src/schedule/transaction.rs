@@ -35,7 +35,7 @@ const TIMES_MAX: usize = 10_000;
 
 /// A change to a schedule in progress.
 #[derive(Debug)]
-pub struct ScheduleTurn<'a> {
+pub struct ScheduleTransaction<'a> {
     pub(super) info: &'a mut Info,
     pub(super) schedule: &'a mut Schedule,
     pub(super) now: Time,
@@ -62,11 +62,11 @@ pub struct ScheduleEffects {
     pub is_over: bool,
 }
 
-impl<'a> ScheduleTurn<'a> {
+impl<'a> ScheduleTransaction<'a> {
     /// Begins a change at `now`. None if the execution is no schedule.
     pub fn new(state: &'a mut State, now: Time) -> Option<Self> {
         let schedule = state.schedule.as_deref_mut()?;
-        let mut turn = Self {
+        let mut tx = Self {
             info: &mut state.info,
             schedule,
             now,
@@ -77,8 +77,8 @@ impl<'a> ScheduleTurn<'a> {
             search_left: [SEARCH_MAX; 2],
             is_held: false,
         };
-        turn.measure();
-        Some(turn)
+        tx.measure();
+        Some(tx)
     }
 
     /// Computes how many workflows may start, by the current definition.
@@ -104,7 +104,7 @@ impl<'a> ScheduleTurn<'a> {
 
     /// Runs due actions. Returns when the next ones are due.
     pub(super) fn take_due(&mut self) -> Option<Time> {
-        if self.schedule.stands_still() {
+        if self.schedule.is_moving() {
             return None;
         }
         let next = self.take_times();
@@ -125,7 +125,7 @@ impl<'a> ScheduleTurn<'a> {
         next.into_iter().chain(more).chain(held).min()
     }
 
-    /// Also buffers due actions that were left for later turns, since the schedule is about to change.
+    /// Also buffers due actions that were left for later transactions, since the schedule is about to change.
     pub(super) fn buffer_times(&mut self) {
         self.starts_left = usize::MAX;
         self.take_times();
@@ -211,7 +211,7 @@ impl<'a> ScheduleTurn<'a> {
         None
     }
 
-    /// True if this turn has done enough. Returns when the next one follows.
+    /// True if this transaction has done enough. Returns when the next one follows.
     fn is_enough(&mut self) -> Option<Time> {
         if self.starts_left == 0 {
             return Some(self.now + PAUSE);
@@ -385,7 +385,7 @@ impl<'a> ScheduleTurn<'a> {
             || !p.backfills.is_empty()
             || !p.starting.is_empty()
             || !p.running.is_empty();
-        if p.state.paused || next.is_some() || has_work || self.schedule.stands_still() {
+        if p.state.paused || next.is_some() || has_work || self.schedule.is_moving() {
             return None;
         }
         let last = p.recent.last().map_or(p.created, |taken| taken.started);
