@@ -1,13 +1,14 @@
 //! Copies one shard's rows, and their changes up to the shard's cut.
 
 use std::{
+    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use everspan_admin_api::BackupPart;
-use everspan_shard::{Routes, Shards, cut_of, decompressed, is_local_row};
+use everspan_shard::{Changes, Routes, Shards, cut_of, decompressed, is_local_row};
 use everspan_storage::Batch;
 use everspan_types::{Backoff, Error, Result, ShardId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -29,8 +30,65 @@ const POLL_DELAYS: Backoff = Backoff::from_millis(10, 2_000);
 const SIGN: Duration = Duration::from_secs(5);
 /// How long a replica may lack new entries before a cut. After that, its log may not be receiving any.
 const SILENT_MAX: Duration = Duration::from_secs(20);
-/// Cut number that means that the backup is done.
-pub(super) const DONE: u64 = u64::MAX;
+
+/// What the backup wants of its copiers.
+pub(super) enum CopyGoal {
+    /// Send all changes.
+    Follow,
+    /// Send none: a cut is being taken, and they may lie after it.
+    Pause,
+    /// Send the changes up to the cut with this number.
+    Cut(u64, BTreeMap<ShardId, CopyEnd>),
+    Done,
+}
+
+/// The last log entry of a copy.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum CopyEnd {
+    Index(u64),
+    /// The first with a cut's row of at least this number. Only for nodes whose protocol cannot hold shards.
+    Row(u64),
+}
+
+/// How far a copy has got in its shard's log.
+#[derive(Default)]
+struct CopyPosition {
+    /// Index of the last entry that was sent.
+    after: u64,
+    /// The pages may have the rows of entries up to this index.
+    paged: u64,
+    /// Number of the last cut's row that was sent.
+    row: u64,
+}
+
+impl CopyPosition {
+    /// True if the copy can no longer end there.
+    fn has_passed(&self, end: CopyEnd) -> bool {
+        match end {
+            CopyEnd::Index(last) => self.after.max(self.paged) > last,
+            CopyEnd::Row(number) => self.row >= number,
+        }
+    }
+
+    /// The rows of the changes up to `end`, and whether they reach it.
+    fn advance(&mut self, changes: &Changes, end: Option<CopyEnd>) -> Result<(Batch, bool)> {
+        let last = if let Some(CopyEnd::Index(last)) = end { last } else { u64::MAX };
+        let mut rows = Batch::default();
+        for (index, data) in &changes.entries {
+            if *index > last {
+                return Ok((rows, true));
+            }
+            let batch = Batch::decode(data).map_err(|e| Error::internal(e.to_string()))?;
+            (self.after, self.row) = (*index, self.row.max(cut_of(&batch).unwrap_or(0)));
+            rows.merge(batch);
+            if matches!(end, Some(CopyEnd::Row(number)) if self.row >= number) {
+                return Ok((rows, true));
+            }
+        }
+        // A reply omits entries without rows, and may stop before the applied one.
+        Ok((rows, changes.entries.is_empty() && changes.applied >= last))
+    }
+}
 
 /// Progress of a shard's copy.
 #[derive(Clone, Debug, PartialEq)]
@@ -53,8 +111,7 @@ pub(super) struct Copier {
     pub(super) shards: Shards,
     pub(super) routes: Routes,
     pub(super) parts: mpsc::Sender<Result<BackupPart, Status>>,
-    /// Number of the wanted cut; 0 if there is none.
-    pub(super) wanted: watch::Receiver<u64>,
+    pub(super) wanted: watch::Receiver<CopyGoal>,
     pub(super) steps: mpsc::UnboundedSender<(ShardId, CopyStep)>,
     /// Limits how many shards copy rows at the same time.
     pub(super) turns: Arc<Semaphore>,
@@ -124,13 +181,15 @@ impl Copier {
         let (mut turn, mut wanted) = (Some(turn), self.wanted.clone());
         self.send(BackupPart { begins: true, ..BackupPart::default() }).await?;
         let index = shards.changes(node, shard, copy, None).await?.applied;
-        let (mut after, mut next) = (index, Some(Bytes::new()));
-        // The wanted cut, whether it was found, and the last cut that was missed.
-        let (mut number, mut is_found, mut passed) = (0, false, 0);
+        let mut position = CopyPosition { after: index, ..CopyPosition::default() };
+        // The next page, the wanted cut, and whether the copy has reached that.
+        let (mut next, mut cut, mut is_found) = (Some(Bytes::new()), None, false);
         let (mut pause, mut replied_at) = (POLL_DELAYS.first, Instant::now());
         loop {
             if let Some(from) = next.take() {
-                let (rows, more) = shards.page(node, shard, index, from).await?.into_rows();
+                let page = shards.page(node, shard, index, from).await?;
+                position.paged = page.applied;
+                let (rows, more) = page.into_rows();
                 let size: usize = rows.iter().map(|(key, value)| key.len() + value.len()).sum();
                 let ops = rows.into_iter().map(|(key, value)| (key, Some(value))).collect();
                 self.send_rows(Batch { ops }).await?;
@@ -144,48 +203,45 @@ impl Copier {
                     drop(turn.take());
                 }
             }
-            let latest = *wanted.borrow_and_update();
-            if latest == DONE {
-                // Notify the replica that the copy is done. Otherwise it notices only after a while.
-                let _ = shards.changes(node, shard, copy, Some(DONE)).await;
-                return Ok(());
-            }
-            if latest != number {
-                (number, is_found, pause, replied_at) =
+            let (latest, is_paused) = match &*wanted.borrow_and_update() {
+                CopyGoal::Follow => (None, false),
+                CopyGoal::Pause => (None, true),
+                // A copy that began again has made this cut void.
+                CopyGoal::Cut(..) if next.is_some() => (None, false),
+                CopyGoal::Cut(number, ends) => (ends.get(&shard).map(|end| (*number, *end)), false),
+                CopyGoal::Done => break,
+            };
+            if latest != cut {
+                (cut, is_found, pause, replied_at) =
                     (latest, false, POLL_DELAYS.first, Instant::now());
-                if number > 0 && passed >= number {
-                    self.report_step(CopyStep::Missed(number));
-                }
             }
-            if is_found {
-                // Everything has been sent, so the replica no longer matters, unless another cut is wanted.
+            let missed = cut.filter(|(_, end)| !is_found && position.has_passed(*end));
+            if let Some((number, _)) = missed {
+                self.report_step(CopyStep::Missed(number));
+            }
+            if is_found || is_paused || missed.is_some() {
+                // The replica matters again only with the next goal.
                 tokio::select! {
                     changed = wanted.changed() => if changed.is_err() { return Ok(()) },
                     () = tokio::time::sleep(SIGN) => {
-                        let _ = shards.changes(node, shard, copy, Some(after)).await;
+                        let _ = shards.changes(node, shard, copy, Some(position.after)).await;
                     }
                 }
                 continue;
             }
-            let changes = shards.changes(node, shard, copy, Some(after)).await?;
-            let mut rows = Batch::default();
-            for (index, data) in &changes.entries {
-                let batch = Batch::decode(data).map_err(|e| Error::internal(e.to_string()))?;
-                let cut = cut_of(&batch);
-                rows.merge(batch);
-                after = *index;
-                passed = passed.max(cut.unwrap_or(0));
-                is_found = next.is_none() && number > 0 && cut.is_some_and(|cut| cut >= number);
-                if is_found {
-                    break;
-                }
+            let changes = shards.changes(node, shard, copy, Some(position.after)).await?;
+            if wanted.has_changed().unwrap_or(false) {
+                // These may lie after a cut. The replica keeps them for the next request.
+                continue;
             }
+            let rows;
+            (rows, is_found) = position.advance(&changes, cut.map(|(_, end)| end))?;
             self.send_rows(rows).await?;
-            if is_found {
+            if let Some((number, _)) = cut.filter(|_| is_found) {
                 self.report_step(CopyStep::Cut(number));
             } else if !changes.entries.is_empty() {
                 (pause, replied_at) = (POLL_DELAYS.first, Instant::now());
-            } else if number > 0 && passed < number && replied_at.elapsed() >= SILENT_MAX {
+            } else if cut.is_some() && replied_at.elapsed() >= SILENT_MAX {
                 return Err(Error::unavailable("the replica does not receive new log entries"));
             } else if next.is_none() {
                 tokio::select! {
@@ -194,5 +250,32 @@ impl Copier {
                 }
             }
         }
+        // Notify the replica that the copy is done. Otherwise it notices only after a while.
+        let _ = shards.changes(node, shard, copy, Some(u64::MAX)).await;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn a_copy_ends_at_the_index_of_its_cut() {
+        let end = CopyEnd::Index(7);
+        let advance = |applied, indices: &[u64]| {
+            let entries = indices.iter().map(|index| (*index, Batch::default().encode())).collect();
+            let mut position = CopyPosition { after: 4, ..CopyPosition::default() };
+            let (_, is_found) = position.advance(&Changes { applied, entries }, Some(end)).unwrap();
+            (position.after, is_found)
+        };
+        assert_eq!(advance(9, &[5, 7, 8]), (7, true));
+        assert_eq!(advance(9, &[5]), (5, false), "the reply was full");
+        assert_eq!(advance(6, &[]), (4, false), "the replica lags");
+        assert_eq!(advance(7, &[]), (4, true), "the last entries have no rows");
+        let has_passed = |(after, paged)| CopyPosition { after, paged, row: 0 }.has_passed(end);
+        assert_eq!([(7, 7), (8, 4), (4, 8)].map(has_passed), [false, true, true]);
     }
 }

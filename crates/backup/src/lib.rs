@@ -9,9 +9,8 @@
 //!
 //! A copier copies each shard's rows page by page while they change, and then the log entries written since.
 //! Both together give the rows as of any later entry (`everspan_storage`). Once all shards are copied, the
-//! backup writes a cut with one number to every shard's log (`everspan_shard`), and ends at these cuts. If a
-//! replica goes away, the copier copies its shard again from another one. If a cut fails, the backup repeats
-//! it.
+//! backup takes the same cut as a continuous one, and each copy ends at its shard's index in it. If a replica goes
+//! away, the copier copies its shard again from another one. If a cut fails, the backup repeats it.
 //!
 //! What lives here: the files of a backup, and the node's side of writing and restoring one. What may not: the command
 //! line, and what rows mean.
@@ -20,6 +19,7 @@ mod audit;
 mod buffers;
 pub mod continuous;
 mod copier;
+mod cutter;
 mod files;
 mod follower;
 mod layout;

@@ -9,7 +9,6 @@ use everspan_clock::now;
 use everspan_meta::Snapshot;
 use everspan_placement::Placement;
 use everspan_shard::VoidCut;
-use everspan_storage::Batch;
 use everspan_types::{Error, Result, ShardId, Time};
 use futures::{
     future::try_join_all,
@@ -24,7 +23,10 @@ use tonic::Status;
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use super::copier::{Copier, CopyStep, DONE};
+use crate::{
+    copier::{Copier, CopyEnd, CopyGoal, CopyStep},
+    cutter::{Cutter, last_shard},
+};
 
 /// Number of parts that may wait to be sent.
 const PARTS_MAX: usize = 4;
@@ -51,7 +53,7 @@ pub fn begin(placement: Placement, name: String) -> PartStream {
     tokio::spawn(async move {
         // An automatic split would make the backup wait, and repeat its cut.
         let _announced = placement.shards.announce_backup();
-        let (wanted, _) = watch::channel(0);
+        let (wanted, _) = watch::channel(CopyGoal::Follow);
         let (steps, received) = mpsc::unbounded_channel();
         let backup = Backup {
             placement,
@@ -78,7 +80,7 @@ struct Backup {
     /// Name of the cluster.
     name: String,
     parts: mpsc::Sender<Result<BackupPart, Status>>,
-    wanted: watch::Sender<u64>,
+    wanted: watch::Sender<CopyGoal>,
     steps: mpsc::UnboundedSender<(ShardId, CopyStep)>,
     received: mpsc::UnboundedReceiver<(ShardId, CopyStep)>,
     copiers: JoinSet<()>,
@@ -88,23 +90,23 @@ struct Backup {
     is_over: bool,
 }
 
-/// True if both snapshots have the same shards with the same slots.
-fn is_same_map(one: &Snapshot, other: &Snapshot) -> bool {
-    one.slots == other.slots && one.added == other.added && other.moves.is_empty()
-}
-
 impl Backup {
     async fn run(mut self) -> Result<()> {
         let began = Instant::now();
         info!("a backup started");
         let (mut cuts, mut unled_since) = (0, None);
-        let (snapshot, rows, taken_at) = loop {
+        let (rows, taken_at) = loop {
             self.await_slots().await?;
             self.copy_all();
             while self.shards.values().any(|step| *step == CopyStep::Copying) {
                 self.receive_step().await?;
             }
-            match self.moment().await {
+            let moment = self.moment().await;
+            if !matches!(moment, Ok(Some(_))) {
+                // Withdraw this cut. Copiers that reached it continue, and the next cut has another number.
+                self.wanted.send_replace(CopyGoal::Follow);
+            }
+            match moment {
                 Ok(Some(moment)) => break moment,
                 Ok(None) => (cuts, unled_since) = (cuts + 1, None),
                 // A shard or the meta group may have no leader for a while. That is no reason to repeat hours
@@ -118,8 +120,6 @@ impl Backup {
                 }
                 Err(error) => return Err(error),
             }
-            // Withdraw this cut. Shards that found it continue, and the next cut has another number.
-            self.wanted.send_replace(0);
             if cuts == CUTS_MAX {
                 return Err(Error::unavailable(
                     "nodes or slots keep changing; run the backup again later",
@@ -127,14 +127,12 @@ impl Backup {
             }
             info!("a backup cut is repeated");
         };
-        let rows = rows.into_iter().map(|(key, value)| (key, Some(value))).collect();
-        let rows = Batch { ops: rows }.encode();
         self.send(BackupPart { begins: true, rows, ..BackupPart::default() }).await?;
         let count = u32::try_from(self.shards.len()).unwrap_or(u32::MAX);
         let info = BackupInfo {
             id: Uuid::new_v4().to_string(),
             cluster: std::mem::take(&mut self.name),
-            cluster_id: snapshot.cluster_id.to_string(),
+            cluster_id: self.snapshot().cluster_id.to_string(),
             founded_shards: self.placement.founded,
             shards: count,
             taken_at: taken_at.to_proto().to_string(),
@@ -143,36 +141,28 @@ impl Backup {
         };
         info!(backup = info.id, shards = count, took = ?began.elapsed(), "a backup is complete");
         self.send(BackupPart { info: Some(info), ..BackupPart::default() }).await?;
-        self.wanted.send_replace(DONE);
+        self.wanted.send_replace(CopyGoal::Done);
         let end = async { while self.copiers.join_next().await.is_some() {} };
         // A replica that misses this drops the copy by itself.
         let _ = tokio::time::timeout(END_MAX, end).await;
         Ok(())
     }
 
-    /// Cuts all shards, and returns the meta group's state at that moment; `None` if the cut failed.
-    async fn moment(&mut self) -> Result<Option<(Arc<Snapshot>, Vec<(Bytes, Bytes)>, Time)>> {
-        let older = self.placement.meta.backup().await?;
-        let number = self.placement.meta.cut().await?;
-        let (before, taken_at) = (self.snapshot(), now());
-        let is_whole = before.moves.is_empty() && self.cut(number).await?;
-        let newer = self.placement.meta.backup().await?;
+    /// Cuts all shards, and returns the meta group's rows at that moment; `None` if the cut failed.
+    async fn moment(&mut self) -> Result<Option<(Bytes, Time)>> {
+        let (mut cutter, number) = (Cutter::default(), self.placement.meta.cut().await?);
+        let (start, taken_at) = (cutter.begin(&self.placement).await?, now());
+        if !start.snapshot.moves.is_empty() || !self.cut(number).await? {
+            return Ok(None);
+        }
         // Read the current state, not the last one that this node received.
         self.placement.meta.cut().await?;
-        let after = self.snapshot();
-        // The next round copies shards that were created during this one.
-        let has_all = self.shards.len() == self.last_shard(&after) as usize;
-        let is_one = is_whole && has_all && is_same_map(&before, &after);
-        Ok(is_one.then(|| (after, everspan_meta::rows_as_of_a_cut(older, newer), taken_at)))
+        let rows = cutter.finish(&self.placement, start, self.shards.len()).await?;
+        Ok(rows.map(|rows| (rows, taken_at)))
     }
 
     fn snapshot(&self) -> Arc<Snapshot> {
         self.placement.meta.snapshot().clone()
-    }
-
-    /// Number of the last shard. Shards are numbered from 1, without gaps.
-    fn last_shard(&self, snapshot: &Snapshot) -> u32 {
-        snapshot.added.last_key_value().map_or(self.placement.founded, |(id, _)| id.0)
     }
 
     async fn send(&self, part: BackupPart) -> Result<()> {
@@ -198,7 +188,7 @@ impl Backup {
 
     /// Starts copiers for all shards without one.
     fn copy_all(&mut self) {
-        let last = self.last_shard(&self.snapshot());
+        let last = last_shard(&self.placement, &self.snapshot());
         for shard in (1..=last).map(ShardId) {
             if self.shards.contains_key(&shard) {
                 continue;
@@ -241,11 +231,20 @@ impl Backup {
 
     /// Cuts all shards. Returns false if a shard did not reach the cut, or must be copied again.
     async fn cut(&mut self, number: u64) -> Result<bool> {
-        self.wanted.send_replace(number);
         let shards = &self.placement.shards;
         if shards.can_hold() {
-            shards.write_cut(number).await.map_err(VoidCut::into_error)?;
+            self.wanted.send_replace(CopyGoal::Pause);
+            let cut = async { shards.take_cut(&shards.survey(&[]).await?).await }.await;
+            let cut = cut.map_err(VoidCut::into_error)?;
+            let ends: BTreeMap<_, _> =
+                cut.iter().map(|at| (at.shard, CopyEnd::Index(at.index))).collect();
+            if !ends.keys().eq(self.shards.keys()) {
+                return Ok(false);
+            }
+            self.wanted.send_replace(CopyGoal::Cut(number, ends));
         } else {
+            let ends = self.shards.keys().map(|shard| (*shard, CopyEnd::Row(number))).collect();
+            self.wanted.send_replace(CopyGoal::Cut(number, ends));
             try_join_all(self.shards.keys().map(|shard| shards.cut(*shard, number))).await?;
         }
         loop {

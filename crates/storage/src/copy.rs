@@ -32,7 +32,7 @@ pub struct Page {
     to: Option<Bytes>,
     rows: Vec<(Bytes, Bytes)>,
     /// Log index up to which the replica had applied entries.
-    applied: u64,
+    pub applied: u64,
 }
 
 impl Page {

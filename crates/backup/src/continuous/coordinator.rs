@@ -22,13 +22,14 @@ use super::{
     attach::{Attachment, attach, report_loss},
     bases::BaseCopies,
     context::{Context, CoordinatorView, RoundError},
-    cut::Cutter,
+    cut::ClusterCut,
     divergence::{DIVERGED_EPOCH, Divergence, diverged_shard},
     metrics::{self, FailedWork, ObjectKind},
     shipping::Shipper,
     upkeep::{Loss, Upkeep},
 };
 use crate::{
+    cutter::Cutter,
     moments::{MomentError, Timeline},
     ownership::{lease_left, reclaim},
 };
@@ -369,7 +370,7 @@ impl Coordinator {
         }
         let last = progress.continued().cloned();
         let must_hold = progress.has_news() || self.bases.has_copied() || number.is_some();
-        let cut = self.cutter.cut(&context, last.as_ref(), must_hold).await;
+        let cut = ClusterCut::take(&mut self.cutter, &context, last.as_ref(), must_hold).await;
         let cut = cut.map_err(RoundError::Void)?;
         let snapshot = context.placement.meta.snapshot().clone();
         if let Some(last) = &last

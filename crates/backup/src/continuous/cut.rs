@@ -1,17 +1,16 @@
 //! Takes a cut of all shards, together with the meta group's rows.
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use everspan_backup_format::{LogPosition, Manifest, ShardPosition};
-use everspan_meta::{Snapshot, rows_as_of_a_cut};
 use everspan_shard::{CutPosition, LogSurvey, SurveyedShard, VoidCut};
-use everspan_storage::Batch;
 use everspan_types::{Error, Result, Time};
-use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
+use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::Instant;
 
 use super::{context::Context, metrics, questions::BackupQuestion};
+use crate::cutter::Cutter;
 
 /// Timeout for a voter of the meta group to name its leader.
 const VOTER_MAX: Duration = Duration::from_secs(2);
@@ -28,26 +27,17 @@ pub(super) struct ClusterCut {
     pub(super) is_idle: bool,
 }
 
-/// Reads the meta group's rows only after they have changed.
-#[derive(Default)]
-pub(super) struct Cutter {
-    /// The rows, and a future that is ready once they are outdated.
-    rows: Option<(Arc<Vec<(Bytes, Bytes)>>, Pin<Box<dyn Future<Output = ()> + Send + Sync>>)>,
-    /// The last result of two equal readings.
-    encoded: Option<(Arc<Vec<(Bytes, Bytes)>>, Bytes)>,
-}
-
-impl Cutter {
+impl ClusterCut {
     /// Takes a cut. Unless `must_hold`, it holds no shard if none has changed since `last`.
-    pub(super) async fn cut(
-        &mut self,
+    pub(super) async fn take(
+        cutter: &mut Cutter,
         context: &Context,
         last: Option<&Manifest>,
         must_hold: bool,
-    ) -> Result<ClusterCut> {
-        let (meta, shards) = (&context.placement.meta, &context.placement.shards);
+    ) -> Result<Self> {
+        let shards = &context.placement.shards;
         let taken_at = everspan_clock::now();
-        let (before, older) = (meta.snapshot().clone(), self.meta_rows(context).await?);
+        let start = cutter.begin(&context.placement).await?;
         let positions = last.map_or(&[][..], |last| &last.shards);
         let kept: Vec<_> = positions.iter().map(|at| (at.shard, at.index)).collect();
         let survey = shards.survey(&kept).await.map_err(VoidCut::into_error)?;
@@ -63,40 +53,10 @@ impl Cutter {
             }
         };
         confirm_leadership(context).await?;
-        let (newer, after) = (self.meta_rows(context).await?, meta.snapshot().clone());
-        let count = after.added.last_key_value().map_or(context.placement.founded, |(id, _)| id.0);
-        if !is_same_cluster(&before, &after) || cut.len() != count as usize {
+        let Some(meta) = cutter.finish(&context.placement, start, cut.len()).await? else {
             return Err(Error::unavailable("the shards or the cluster's role changed meanwhile"));
-        }
-        Ok(ClusterCut { taken_at, survey, shards: cut, meta: self.encode(older, newer), is_idle })
-    }
-
-    async fn meta_rows(&mut self, context: &Context) -> Result<Arc<Vec<(Bytes, Bytes)>>> {
-        if let Some((rows, mut changed)) = self.rows.take()
-            && tokio::task::unconstrained(&mut changed).now_or_never().is_none()
-        {
-            return Ok(self.rows.insert((rows, changed)).0.clone());
-        }
-        let changed = Box::pin(context.placement.meta.changed());
-        let rows = Arc::new(context.placement.meta.backup().await?);
-        Ok(self.rows.insert((rows, changed)).0.clone())
-    }
-
-    fn encode(
-        &mut self,
-        older: Arc<Vec<(Bytes, Bytes)>>,
-        newer: Arc<Vec<(Bytes, Bytes)>>,
-    ) -> Bytes {
-        let is_steady = Arc::ptr_eq(&older, &newer);
-        match &self.encoded {
-            Some((rows, encoded)) if is_steady && Arc::ptr_eq(rows, &newer) => encoded.clone(),
-            _ => {
-                let rows = rows_as_of_a_cut(older.to_vec(), newer.to_vec()).into_iter();
-                let encoded = Batch { ops: rows.map(|(k, v)| (k, Some(v))).collect() }.encode();
-                self.encoded = is_steady.then(|| (newer, encoded.clone()));
-                encoded
-            }
-        }
+        };
+        Ok(Self { taken_at, survey, shards: cut, meta, is_idle })
     }
 }
 
@@ -112,15 +72,6 @@ fn unchanged(positions: &[ShardPosition], survey: &LogSurvey) -> Option<Vec<CutP
     };
     let has_all = positions.len() == survey.shards.len();
     has_all.then(|| positions.iter().zip(&survey.shards).map(position).collect())?
-}
-
-fn is_same_cluster(one: &Snapshot, other: &Snapshot) -> bool {
-    one.slots == other.slots
-        && one.moves == other.moves
-        && one.added == other.added
-        && one.renewed == other.renewed
-        && one.restore == other.restore
-        && one.role == other.role
 }
 
 /// Checks that most voters of the meta group still follow this node. A deposed leader may have outdated rows.

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_types::{Error, Result, ShardId, wire::CONTINUOUS_BACKUPS};
+use everspan_types::{Result, ShardId, wire::CONTINUOUS_BACKUPS};
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
@@ -100,23 +100,6 @@ impl Shards {
     /// # Errors
     /// If a shard could not be held. The next call then holds none until all have answered.
     pub async fn take_cut(&self, survey: &LogSurvey) -> Result<Vec<CutPosition>, VoidCut> {
-        self.hold_all(survey, None).await
-    }
-
-    /// Writes the row of a cut into each shard's log while all are held. The rows mark a cut like that of
-    /// [`Shards::take_cut`].
-    ///
-    /// # Errors
-    /// If a shard could not be held. Some shards may have the row then, so the next cut needs a new number.
-    pub async fn write_cut(&self, number: u64) -> Result<(), VoidCut> {
-        self.hold_all(&self.survey(&[]).await?, Some(number)).await.map(drop)
-    }
-
-    async fn hold_all(
-        &self,
-        survey: &LogSurvey,
-        number: Option<u64>,
-    ) -> Result<Vec<CutPosition>, VoidCut> {
         let (pace, token) = (*self.hold_pace().lock(), Uuid::new_v4());
         if pace.needs_rehearsal {
             let step = |_| HoldStep::Begin { token, max: Duration::ZERO };
@@ -124,21 +107,11 @@ impl Shards {
         }
         let began = Instant::now();
         let begin = |_| HoldStep::Begin { token, max: pace.max };
-        let HoldAnswers { held, mut void } = self.step_all(survey, HOLD_MAX, begin).await;
-        if let Some(number) = number.filter(|_| void.is_none()) {
-            void = match held.iter().find(|(_, (at, _))| at.cut >= number) {
-                Some((shard, _)) => {
-                    Some(VoidCut::Refused(*shard, Error::unavailable("another backup cut it")))
-                }
-                None => {
-                    self.step_all(survey, HOLD_MAX, |_| HoldStep::WriteCut { number }).await.void
-                }
-            };
-        }
+        let HoldAnswers { held, void } = self.step_all(survey, HOLD_MAX, begin).await;
         let took = began.elapsed();
         let end = |shard| {
             let index = held.get(&shard).map_or(0, |(at, _)| at.index);
-            HoldStep::End { token, index, is_written: number.is_some() }
+            HoldStep::End { token, index, is_written: false }
         };
         let ended = self.step_all(survey, ANSWER_MAX, end).await;
         if let Some(void) = void.or(ended.void) {

@@ -26,7 +26,7 @@ pub(crate) const HOLD_MAX: Duration = Duration::from_secs(1);
 pub enum HoldStep {
     /// Defer commits until `End`, for `max` at most. A shard that is held for another cut stays held for that one.
     Begin { token: Uuid, max: Duration },
-    /// Propose the row of a cut, for a one-time backup.
+    /// Propose the row of a cut. Only release 0.4.0 sends this, for a one-time backup.
     WriteCut { number: u64 },
     /// Go on. Succeeds only if the shard is still at `index` and its leader is confirmed.
     End {
