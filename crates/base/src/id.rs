@@ -34,6 +34,12 @@ impl RunId {
         let millis = now.as_nanos() / 1_000_000;
         RunId(uuid::Builder::from_unix_timestamp_millis(millis, &random).into_uuid())
     }
+
+    /// The ID of the copy that an import makes from this run's history file.
+    #[must_use]
+    pub fn copy_id(self, workflow_id: &str) -> Self {
+        RunId(Uuid::new_v5(&self.0, workflow_id.as_bytes()))
+    }
 }
 
 /// A shard: one Raft group that owns a set of slots. Group 0 is the meta group, so shards

@@ -6,7 +6,7 @@ use everspan_proto::{
     enums::WorkflowTaskFailedCause,
     history::{HistoryEvent, history_event::Attributes},
 };
-use everspan_types::Time;
+use everspan_types::{RunId, Time};
 use uuid::Uuid;
 
 /// How an open history from a file is imported.
@@ -59,7 +59,7 @@ impl RunIdentity {
         Ok(Self {
             workflow_id: named.map_or_else(|| format!("imported-{chain}"), str::to_owned),
             run_id: own,
-            copy_id: Uuid::new_v5(&own, a.workflow_id.as_bytes()),
+            copy_id: RunId(own).copy_id(&a.workflow_id).0,
             began_at,
             previous,
             is_closed: events.last().is_some_and(|e| closing_status(e.event_type()).is_some()),
