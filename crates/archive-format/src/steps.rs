@@ -1,14 +1,8 @@
 //! Derives the rows of a run's activities, children and timers from its history.
 
-use std::collections::HashMap;
-
 use bytes::Bytes;
-use everspan_proto::{
-    enums::EventType,
-    failure::{Failure, failure::FailureInfo},
-    history::{HistoryEvent, history_event::Attributes},
-    workflow::PendingActivityInfo,
-};
+use everspan_history::{RunStep, RunSteps, StepKind, StepOutcome};
+use everspan_proto::{enums::EventType, history::HistoryEvent, workflow::PendingActivityInfo};
 use everspan_types::Time;
 use everspan_visibility::Record;
 use prost::{
@@ -24,8 +18,6 @@ use crate::{
     table::{Cell, Row, Table},
 };
 
-/// Longest message or type of a failure in a row, in bytes. The history has the whole text.
-const FAILURE_BYTES_MAX: usize = 1000;
 /// The number of the field `event_type` in a `HistoryEvent`.
 const EVENT_TYPE_FIELD: u32 = 3;
 
@@ -40,15 +32,11 @@ pub struct StepRows {
 impl StepRows {
     /// Takes the rows of a table. `workflows` has none.
     pub fn take(&mut self, table: Table) -> Vec<Row> {
-        self.of(table).map(std::mem::take).unwrap_or_default()
-    }
-
-    fn of(&mut self, table: Table) -> Option<&mut Vec<Row>> {
         match table {
-            Table::Workflows => None,
-            Table::Activities => Some(&mut self.activities),
-            Table::Children => Some(&mut self.children),
-            Table::Timers => Some(&mut self.timers),
+            Table::Workflows => Vec::new(),
+            Table::Activities => std::mem::take(&mut self.activities),
+            Table::Children => std::mem::take(&mut self.children),
+            Table::Timers => std::mem::take(&mut self.timers),
         }
     }
 }
@@ -59,7 +47,7 @@ pub struct Steps {
     /// The columns that name the run. All tables of steps begin with them.
     run: [Cell; 4],
     is_closed: bool,
-    rows: StepRows,
+    steps: RunSteps,
 }
 
 impl Steps {
@@ -72,7 +60,7 @@ impl Steps {
             text(&record.workflow_type),
             record.close_time.map_or(Cell::Null, |time| Cell::Time(micros(time))),
         ];
-        Steps { run, is_closed: record.close_time.is_some(), rows: StepRows::default() }
+        Steps { run, is_closed: record.close_time.is_some(), steps: RunSteps::default() }
     }
 
     /// Adds the events of an encoded `History`, which may be a part of the whole.
@@ -92,46 +80,48 @@ impl Steps {
 
     /// Adds the next event.
     pub fn add(&mut self, event: &HistoryEvent) {
-        let Some(attributes) = &event.attributes else { return };
-        let time = event.event_time.as_ref().map(|time| micros(Time::from_proto(time)));
-        let time = time.map_or(Cell::Null, Cell::Time);
-        self.add_activity(event.event_id, &time, attributes);
-        self.add_child(event.event_id, &time, attributes);
-        self.add_timer(event.event_id, &time, attributes);
+        self.steps.fold(event);
     }
 
     /// True if the events so far lack the end of an activity.
     #[must_use]
     pub fn has_open_activities(&self) -> bool {
-        self.rows.activities.iter().any(is_open)
+        self.steps.open(StepKind::Activity).next().is_some()
     }
 
     /// Adds the attempts of activities that have not ended, from the run's description. Call it after the last event.
     pub fn add_pending(&mut self, pending: &[PendingActivityInfo]) {
-        let by_id: HashMap<&str, &PendingActivityInfo> =
-            pending.iter().map(|info| (info.activity_id.as_str(), info)).collect();
-        // An activity that has ended may have the same ID.
-        for row in self.rows.activities.iter_mut().filter(|row| is_open(row)) {
-            let found = row[activity::ACTIVITY_ID].as_text().and_then(|id| by_id.get(id).copied());
-            let Some(info) = found else { continue };
-            let start = info.last_started_time.as_ref().map(|time| micros(Time::from_proto(time)));
-            if start.is_some() || info.attempt > 1 || info.last_failure.is_some() {
-                let start = start.map_or(Cell::Null, Cell::Time);
-                let (worker, failure) = (&info.last_worker_identity, info.last_failure.as_ref());
-                set_attempt(row, info.attempt, &start, worker, failure.map(cells));
-            }
-        }
+        self.steps.add_pending(pending);
     }
 
-    /// The rows of all steps so far.
+    /// The rows of all steps so far. A step that had ended before a reset has its row in the earlier run only.
     #[must_use]
     pub fn finish(self) -> StepRows {
-        self.rows
+        let mut rows = StepRows::default();
+        for step in self.steps.own() {
+            match step.kind {
+                StepKind::Activity => rows.activities.push(self.activity_row(step)),
+                StepKind::Child => rows.children.push(self.child_row(step)),
+                StepKind::Timer => rows.timers.push(self.timer_row(step)),
+                _ => {}
+            }
+        }
+        rows
     }
 
-    /// The status of a step whose end the history does not have.
-    fn open_status(&self, while_open: &str) -> Cell {
-        text(if self.is_closed { "Unfinished" } else { while_open })
+    fn status(&self, step: &RunStep) -> Cell {
+        text(match step.outcome {
+            None if self.is_closed => "Unfinished",
+            None if step.kind == StepKind::Child && step.started.is_some() => "Running",
+            None => "Pending",
+            Some(StepOutcome::Completed) if step.kind == StepKind::Timer => "Fired",
+            Some(StepOutcome::Completed) => "Completed",
+            Some(StepOutcome::Failed) => "Failed",
+            Some(StepOutcome::StartFailed) => "StartFailed",
+            Some(StepOutcome::TimedOut) => "TimedOut",
+            Some(StepOutcome::Canceled) => "Canceled",
+            Some(StepOutcome::Terminated) => "Terminated",
+        })
     }
 
     fn new_row(&self, table: Table, event_id: i64) -> Row {
@@ -141,133 +131,56 @@ impl Steps {
         row
     }
 
-    fn row(&mut self, table: Table, event_id: i64) -> Option<&mut Row> {
-        let rows = self.rows.of(table)?;
-        let found = rows.binary_search_by_key(&Some(event_id), |r| r[activity::EVENT_ID].as_int());
-        rows.get_mut(found.ok()?)
-    }
-
-    fn add_activity(&mut self, event_id: i64, time: &Cell, attributes: &Attributes) -> Option<()> {
-        let (scheduled, status, failure) = match attributes {
-            Attributes::ActivityTaskScheduledEventAttributes(a) => {
-                let mut row = self.new_row(Table::Activities, event_id);
-                row[activity::ACTIVITY_ID] = text(&a.activity_id);
-                row[activity::TYPE] = optional(a.activity_type.as_ref().map(|t| &t.name));
-                row[activity::STATUS] = self.open_status("Pending");
-                row[activity::TASK_QUEUE] = optional(a.task_queue.as_ref().map(|q| &q.name));
-                row[activity::SCHEDULE_TIME] = time.clone();
-                self.rows.activities.push(row);
-                return Some(());
-            }
-            Attributes::ActivityTaskStartedEventAttributes(a) => {
-                let row = self.row(Table::Activities, a.scheduled_event_id)?;
-                set_attempt(row, a.attempt, time, &a.identity, a.last_failure.as_ref().map(cells));
-                return Some(());
-            }
-            Attributes::ActivityTaskCompletedEventAttributes(a) => {
-                (a.scheduled_event_id, "Completed", None)
-            }
-            Attributes::ActivityTaskFailedEventAttributes(a) => {
-                (a.scheduled_event_id, "Failed", a.failure.as_ref().map(cells))
-            }
-            Attributes::ActivityTaskTimedOutEventAttributes(a) => {
-                (a.scheduled_event_id, "TimedOut", a.failure.as_ref().map(cells))
-            }
-            Attributes::ActivityTaskCanceledEventAttributes(a) => {
-                (a.scheduled_event_id, "Canceled", None)
-            }
-            _ => return None,
-        };
-        let row = self.row(Table::Activities, scheduled)?;
-        row[activity::STATUS] = text(status);
-        row[activity::CLOSE_TIME] = time.clone();
-        row[activity::DURATION] = seconds(&row[activity::START_TIME], time);
-        row[activity::TOTAL_DURATION] = seconds(&row[activity::SCHEDULE_TIME], time);
-        if let Some(failure) = failure {
-            (row[activity::FAILURE_TYPE], row[activity::FAILURE_MESSAGE]) = failure;
+    fn activity_row(&self, step: &RunStep) -> Row {
+        let mut row = self.new_row(Table::Activities, step.first);
+        row[activity::ACTIVITY_ID] = text(&step.id);
+        row[activity::TYPE] = optional(step.type_name.as_deref());
+        row[activity::STATUS] = self.status(step);
+        row[activity::TASK_QUEUE] = optional(step.task_queue.as_deref());
+        row[activity::SCHEDULE_TIME] = time(Some(step.begun));
+        row[activity::START_TIME] = time(step.started);
+        row[activity::CLOSE_TIME] = time(step.closed);
+        row[activity::DURATION] = seconds(step.started, step.closed);
+        (row[activity::FAILURE_TYPE], row[activity::FAILURE_MESSAGE]) = failure(step);
+        row[activity::TOTAL_DURATION] = seconds(Some(step.begun), step.closed);
+        if let Some(worker) = &step.worker {
+            row[activity::ATTEMPTS] = Cell::Int(step.tries.into());
+            row[activity::WORKER] = text(worker);
         }
-        Some(())
+        if step.tries == 1 {
+            row[activity::QUEUE_WAIT] = seconds(Some(step.begun), step.started);
+        }
+        row
     }
 
-    fn add_child(&mut self, event_id: i64, time: &Cell, attributes: &Attributes) -> Option<()> {
-        let (initiated, status, failure) = match attributes {
-            Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a) => {
-                let mut row = self.new_row(Table::Children, event_id);
-                row[child::CHILD_WORKFLOW_ID] = text(&a.workflow_id);
-                row[child::TYPE] = optional(a.workflow_type.as_ref().map(|t| &t.name));
-                row[child::STATUS] = self.open_status("Pending");
-                row[child::TASK_QUEUE] = optional(a.task_queue.as_ref().map(|q| &q.name));
-                row[child::SCHEDULE_TIME] = time.clone();
-                self.rows.children.push(row);
-                return Some(());
-            }
-            Attributes::ChildWorkflowExecutionStartedEventAttributes(a) => {
-                let status = self.open_status("Running");
-                let row = self.row(Table::Children, a.initiated_event_id)?;
-                row[child::CHILD_RUN_ID] =
-                    optional(a.workflow_execution.as_ref().map(|e| &e.run_id));
-                row[child::STATUS] = status;
-                row[child::START_TIME] = time.clone();
-                return Some(());
-            }
-            Attributes::StartChildWorkflowExecutionFailedEventAttributes(a) => {
-                let cause = a.cause().as_str_name();
-                let cause =
-                    cause.trim_start_matches("START_CHILD_WORKFLOW_EXECUTION_FAILED_CAUSE_");
-                (a.initiated_event_id, "StartFailed", Some((text(cause), Cell::Null)))
-            }
-            Attributes::ChildWorkflowExecutionCompletedEventAttributes(a) => {
-                (a.initiated_event_id, "Completed", None)
-            }
-            Attributes::ChildWorkflowExecutionFailedEventAttributes(a) => {
-                (a.initiated_event_id, "Failed", a.failure.as_ref().map(cells))
-            }
-            Attributes::ChildWorkflowExecutionCanceledEventAttributes(a) => {
-                (a.initiated_event_id, "Canceled", None)
-            }
-            Attributes::ChildWorkflowExecutionTimedOutEventAttributes(a) => {
-                (a.initiated_event_id, "TimedOut", None)
-            }
-            Attributes::ChildWorkflowExecutionTerminatedEventAttributes(a) => {
-                (a.initiated_event_id, "Terminated", None)
-            }
-            _ => return None,
-        };
-        let row = self.row(Table::Children, initiated)?;
-        row[child::STATUS] = text(status);
-        row[child::CLOSE_TIME] = time.clone();
-        row[child::DURATION] = seconds(&row[child::START_TIME], time);
-        (row[child::FAILURE_TYPE], row[child::FAILURE_MESSAGE]) = failure.unwrap_or_default();
-        Some(())
+    fn child_row(&self, step: &RunStep) -> Row {
+        let mut row = self.new_row(Table::Children, step.first);
+        row[child::CHILD_WORKFLOW_ID] = text(&step.id);
+        row[child::CHILD_RUN_ID] = optional(step.child.as_ref().and_then(|c| c.run_id.as_deref()));
+        row[child::TYPE] = optional(step.type_name.as_deref());
+        row[child::STATUS] = self.status(step);
+        row[child::TASK_QUEUE] = optional(step.task_queue.as_deref());
+        row[child::SCHEDULE_TIME] = time(Some(step.begun));
+        row[child::START_TIME] = time(step.started);
+        row[child::CLOSE_TIME] = time(step.closed);
+        row[child::DURATION] = seconds(step.started, step.closed);
+        (row[child::FAILURE_TYPE], row[child::FAILURE_MESSAGE]) = failure(step);
+        row
     }
 
-    fn add_timer(&mut self, event_id: i64, time: &Cell, attributes: &Attributes) -> Option<()> {
-        let (started, status) = match attributes {
-            Attributes::TimerStartedEventAttributes(a) => {
-                let mut row = self.new_row(Table::Timers, event_id);
-                row[timer::TIMER_ID] = text(&a.timer_id);
-                row[timer::STATUS] = self.open_status("Pending");
-                row[timer::START_TIME] = time.clone();
-                if let Some(timeout) = &a.start_to_fire_timeout {
-                    let seconds = timeout.seconds as f64 + f64::from(timeout.nanos) / 1e9;
-                    row[timer::TIMEOUT] = Cell::Double(seconds);
-                }
-                self.rows.timers.push(row);
-                return Some(());
-            }
-            Attributes::TimerFiredEventAttributes(a) => (a.started_event_id, "Fired"),
-            Attributes::TimerCanceledEventAttributes(a) => (a.started_event_id, "Canceled"),
-            _ => return None,
-        };
-        let row = self.row(Table::Timers, started)?;
-        row[timer::STATUS] = text(status);
-        row[timer::CLOSE_TIME] = time.clone();
-        row[timer::DURATION] = seconds(&row[timer::START_TIME], time);
-        Some(())
+    fn timer_row(&self, step: &RunStep) -> Row {
+        let mut row = self.new_row(Table::Timers, step.first);
+        row[timer::TIMER_ID] = text(&step.id);
+        row[timer::STATUS] = self.status(step);
+        row[timer::START_TIME] = time(Some(step.begun));
+        row[timer::CLOSE_TIME] = time(step.closed);
+        row[timer::DURATION] = seconds(Some(step.begun), step.closed);
+        row[timer::TIMEOUT] = step.timeout.map_or(Cell::Null, |d| Cell::Double(d.as_secs_f64()));
+        row
     }
 }
 
-/// False for the most frequent events that belong to no step. It decodes only the first fields of an encoded event.
+/// False for the most frequent events that belong to no row. It decodes only the first fields of an encoded event.
 fn may_be_step(event: &[u8]) -> bool {
     !matches!(
         event_type(event),
@@ -295,60 +208,32 @@ fn event_type(mut event: &[u8]) -> Option<EventType> {
     }
 }
 
-fn is_open(row: &Row) -> bool {
-    row[activity::CLOSE_TIME] == Cell::Null
-}
-
-/// Records an activity's last attempt, with the failure of the one before it.
-fn set_attempt(
-    row: &mut Row,
-    attempt: i32,
-    start: &Cell,
-    worker: &str,
-    failure: Option<(Cell, Cell)>,
-) {
-    row[activity::START_TIME] = start.clone();
-    row[activity::ATTEMPTS] = Cell::Int(attempt.into());
-    row[activity::WORKER] = text(worker);
-    if attempt <= 1 {
-        row[activity::QUEUE_WAIT] = seconds(&row[activity::SCHEDULE_TIME], start);
-    }
-    if let Some(failure) = failure {
-        (row[activity::FAILURE_TYPE], row[activity::FAILURE_MESSAGE]) = failure;
-    }
-}
-
 fn text(text: &str) -> Cell {
     Cell::Text(text.to_owned())
 }
 
-fn optional(value: Option<&String>) -> Cell {
-    value.map_or(Cell::Null, |value| text(value))
+fn optional(value: Option<&str>) -> Cell {
+    value.map_or(Cell::Null, text)
+}
+
+/// Null for zero too, which stands for an event without a time.
+fn time(time: Option<Time>) -> Cell {
+    time.filter(|time| *time != Time::ZERO).map_or(Cell::Null, |time| Cell::Time(micros(time)))
 }
 
 /// Never negative, although the clocks of two leaders may differ.
-fn seconds(from: &Cell, to: &Cell) -> Cell {
-    let times = from.as_time().zip(to.as_time());
+fn seconds(from: Option<Time>, to: Option<Time>) -> Cell {
+    let times = time(from).as_time().zip(time(to).as_time());
     times.map_or(Cell::Null, |(from, to)| Cell::Double((to - from).max(0) as f64 / 1e6))
 }
 
-/// The type and the message of a failure.
-fn cells(failure: &Failure) -> (Cell, Cell) {
-    let kind = match &failure.failure_info {
-        Some(FailureInfo::ApplicationFailureInfo(info)) if !info.r#type.is_empty() => &info.r#type,
-        Some(FailureInfo::ApplicationFailureInfo(_)) => "ApplicationFailure",
-        Some(FailureInfo::TimeoutFailureInfo(_)) => "TimeoutFailure",
-        Some(FailureInfo::CanceledFailureInfo(_)) => "CanceledFailure",
-        Some(FailureInfo::TerminatedFailureInfo(_)) => "TerminatedFailure",
-        Some(FailureInfo::ServerFailureInfo(_)) => "ServerFailure",
-        Some(FailureInfo::ActivityFailureInfo(_)) => "ActivityFailure",
-        Some(FailureInfo::ChildWorkflowExecutionFailureInfo(_)) => "ChildWorkflowFailure",
-        _ => "Failure",
-    };
-    (cut(kind), cut(&failure.message))
-}
-
-fn cut(whole: &str) -> Cell {
-    let end = (0..=whole.len().min(FAILURE_BYTES_MAX)).rfind(|end| whole.is_char_boundary(*end));
-    text(&whole[..end.unwrap_or(0)])
+/// The type and the message of a step's latest failure. A child that did not start has only a cause.
+fn failure(step: &RunStep) -> (Cell, Cell) {
+    match &step.last_failure {
+        Some([cause, _]) if step.outcome == Some(StepOutcome::StartFailed) => {
+            (text(cause), Cell::Null)
+        }
+        Some([kind, message]) => (text(kind), text(message)),
+        None => (Cell::Null, Cell::Null),
+    }
 }

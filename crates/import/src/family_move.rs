@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use everspan_admin_api::{ImportDescription, ImportOrder, ImportStage, ImportStep, ImportedRun};
+use everspan_history::reset::undo::is_started;
 use everspan_proto::{enums::EventType, history::HistoryEvent};
 use everspan_types::Time;
 use prost::Message;
@@ -42,7 +43,7 @@ impl MovingRun {
     fn may_request_place(&self) -> bool {
         let activities = &self.member.description.pending_activities;
         self.member.on_source == SourceStatus::Ended
-            && !(self.has_completed_task && activities.iter().all(obstacles::is_started))
+            && !(self.has_completed_task && activities.iter().all(is_started))
     }
 
     /// Adds the run to the figures of its family.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use everspan_execution::import::begins_batch;
+use everspan_history::HistoryPager;
 use everspan_proto::{
     common::WorkflowExecution,
     enums::{EncodingType, HistoryEventFilterType},
@@ -27,62 +28,43 @@ const TAIL_MAX: i64 = 1_000;
 #[derive(Debug)]
 pub(crate) struct HistoryReader<'r> {
     remote: &'r Remote,
-    namespace: &'r str,
-    execution: WorkflowExecution,
-    /// None once all is read.
-    token: Option<Bytes>,
+    pager: HistoryPager,
     has_events: bool,
     /// Fields of the events so far that this release does not know.
     pub(crate) unknown_fields: UnknownFields,
 }
 
 impl<'r> HistoryReader<'r> {
-    pub(crate) fn new(
-        remote: &'r Remote,
-        namespace: &'r str,
-        execution: &WorkflowExecution,
-    ) -> Self {
-        Self {
-            remote,
-            namespace,
-            execution: execution.clone(),
-            token: Some(Bytes::new()),
-            has_events: false,
-            unknown_fields: UnknownFields::new(),
-        }
+    pub(crate) fn new(remote: &'r Remote, namespace: &str, execution: &WorkflowExecution) -> Self {
+        let pager = HistoryPager::new(namespace, execution.clone(), 0);
+        Self { remote, pager, has_events: false, unknown_fields: UnknownFields::new() }
     }
 
     /// The next events; none at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<HistoryEvent>>> {
-        let Some(token) = self.token.take() else { return Ok(None) };
-        let request = api::GetWorkflowExecutionHistoryRequest {
-            namespace: self.namespace.to_owned(),
-            execution: Some(self.execution.clone()),
-            next_page_token: token,
-            ..Default::default()
-        };
-        let (events, token) = read_page(self.remote, request, &mut self.unknown_fields).await?;
-        self.token = Some(token).filter(|token| !token.is_empty());
+        let (remote, unknown) = (self.remote, &mut self.unknown_fields);
+        let page = self.pager.forward(|request| read_page(remote, request, unknown)).await?;
+        let Some(events) = page else { return Ok(None) };
         self.has_events |= !events.is_empty();
-        match self.token {
-            Some(_) => Ok(Some(events)),
-            None if self.has_events => Ok(Some(without_transient(events))),
-            None => Err(Error::Invalid(format!("{} shows no event of it", self.remote.address()))),
+        match self.pager.is_done() {
+            false => Ok(Some(events)),
+            true if self.has_events => Ok(Some(without_transient(events))),
+            true => Err(Error::Invalid(format!("{} shows no event of it", self.remote.address()))),
         }
     }
 }
 
-/// The events of a page, and the token of the next page.
+/// A page, with its raw events decoded.
 async fn read_page(
     remote: &Remote,
     request: api::GetWorkflowExecutionHistoryRequest,
     unknown: &mut UnknownFields,
-) -> Result<(Vec<HistoryEvent>, Bytes)> {
-    let (page, in_page) = remote.history_page(request).await?;
+) -> Result<api::GetWorkflowExecutionHistoryResponse> {
+    let (mut page, in_page) = remote.history_page(request).await?;
     unknown.extend(in_page);
-    let mut events = page.history.unwrap_or_default().events;
+    let events = &mut page.history.get_or_insert_default().events;
     // A Temporal server with `frontend.sendRawWorkflowHistory` sends the events as it stores them.
-    for blob in page.raw_history {
+    for blob in page.raw_history.drain(..) {
         let history = History::decode(&blob.data[..]).ok();
         let history = history.filter(|_| blob.encoding_type() == EncodingType::Proto3);
         let history = history.ok_or_else(|| {
@@ -95,7 +77,7 @@ async fn read_page(
         unknown.extend(unknown_fields::find(&history, &blob.data, name, Depth::Any));
         events.extend(history.events);
     }
-    Ok((events, page.next_page_token))
+    Ok(page)
 }
 
 /// The events of a history that `is_wanted` accepts.
@@ -118,13 +100,12 @@ pub(crate) async fn first_events(
     namespace: &str,
     execution: &WorkflowExecution,
 ) -> Result<Vec<HistoryEvent>> {
-    let request = api::GetWorkflowExecutionHistoryRequest {
-        namespace: namespace.to_owned(),
-        execution: Some(execution.clone()),
-        maximum_page_size: 1,
-        ..Default::default()
-    };
-    Ok(read_page(remote, request, &mut UnknownFields::new()).await?.0)
+    first_page(remote, HistoryPager::new(namespace, execution.clone(), 1)).await
+}
+
+async fn first_page(remote: &Remote, pager: HistoryPager) -> Result<Vec<HistoryEvent>> {
+    let page = read_page(remote, pager.request, &mut UnknownFields::new()).await?;
+    Ok(page.history.unwrap_or_default().events)
 }
 
 /// The attributes of the start event, if these events begin with one.
@@ -178,13 +159,9 @@ pub(crate) async fn close_event(
     namespace: &str,
     execution: &WorkflowExecution,
 ) -> Result<Option<HistoryEvent>> {
-    let request = api::GetWorkflowExecutionHistoryRequest {
-        namespace: namespace.to_owned(),
-        execution: Some(execution.clone()),
-        history_event_filter_type: HistoryEventFilterType::CloseEvent as i32,
-        ..Default::default()
-    };
-    Ok(read_page(remote, request, &mut UnknownFields::new()).await?.0.pop())
+    let mut pager = HistoryPager::new(namespace, execution.clone(), 0);
+    pager.request.set_history_event_filter_type(HistoryEventFilterType::CloseEvent);
+    Ok(first_page(remote, pager).await?.pop())
 }
 
 /// What happened to a run after its history was copied.
@@ -208,44 +185,21 @@ pub(crate) async fn tail(
     if length - next >= TAIL_MAX {
         return Ok(Tail::Long);
     }
-    let (mut events, mut token) = (Vec::new(), Bytes::new());
-    loop {
-        let request = api::GetWorkflowExecutionHistoryReverseRequest {
-            namespace: namespace.to_owned(),
-            execution: Some(execution.clone()),
-            next_page_token: token,
-            ..Default::default()
-        };
-        let page = remote.get_workflow_execution_history_reverse(request).await?;
-        token = page.next_page_token;
-        for event in page.history.unwrap_or_default().events {
+    let (mut events, mut pager) = (Vec::new(), HistoryPager::new(namespace, execution.clone(), 0));
+    let call = |request| remote.get_workflow_execution_history_reverse(request);
+    'pages: while let Some(page) = pager.backward(call).await? {
+        for event in page {
             if event.event_id >= next {
                 events.push(event);
-                continue;
-            }
-            if event.task_id != last_task_id {
+            } else if event.task_id == last_task_id {
+                break 'pages;
+            } else {
                 return Ok(Tail::Changed);
             }
-            events.reverse();
-            return Ok(Tail::Events(events));
-        }
-        if token.is_empty() {
-            events.reverse();
-            return Ok(Tail::Events(events));
         }
     }
-}
-
-/// The run that follows a closed one, according to its last event.
-pub(crate) fn next_run(event: &HistoryEvent) -> Option<&str> {
-    let id = match event.attributes.as_ref()? {
-        Attributes::WorkflowExecutionCompletedEventAttributes(a) => &a.new_execution_run_id,
-        Attributes::WorkflowExecutionFailedEventAttributes(a) => &a.new_execution_run_id,
-        Attributes::WorkflowExecutionTimedOutEventAttributes(a) => &a.new_execution_run_id,
-        Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a) => &a.new_execution_run_id,
-        _ => return None,
-    };
-    Some(id.as_str()).filter(|id| !id.is_empty())
+    events.reverse();
+    Ok(Tail::Events(events))
 }
 
 #[cfg(test)]

@@ -41,7 +41,6 @@ mod plan;
 mod raw_codec;
 mod remote;
 mod report;
-mod reset_point;
 pub mod restore;
 mod schedules;
 mod settings;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use everspan_history::reset::undo::is_started;
 use everspan_proto::{
-    enums::{ParentClosePolicy, PendingActivityState},
+    enums::ParentClosePolicy,
     history::{HistoryEvent, history_event::Attributes},
-    workflow::{PendingActivityInfo, PendingChildExecutionInfo},
+    workflow::PendingChildExecutionInfo,
     workflowservice::DescribeWorkflowExecutionResponse,
 };
 
@@ -40,16 +41,6 @@ pub fn obstacle(description: &DescribeWorkflowExecutionResponse) -> Option<Strin
 pub fn in_progress(description: &DescribeWorkflowExecutionResponse) -> Option<String> {
     let child = description.pending_children.iter().find(|child| child.run_id.is_empty())?;
     Some(format!("its child {:?} is starting", child.workflow_id))
-}
-
-/// True if a worker runs the activity, or if it waits for an asynchronous completion.
-pub(crate) fn is_started(activity: &PendingActivityInfo) -> bool {
-    matches!(
-        activity.state(),
-        PendingActivityState::Started
-            | PendingActivityState::CancelRequested
-            | PendingActivityState::PauseRequested
-    )
 }
 
 pub(crate) fn started_activities(description: &DescribeWorkflowExecutionResponse) -> u64 {

@@ -1,5 +1,6 @@
 //! Reads the state of a run on the old server: whether it is open, and what closed it.
 
+use everspan_history::next_run_id;
 use everspan_proto::{
     common::WorkflowExecution,
     enums::WorkflowExecutionStatus as Status,
@@ -212,7 +213,7 @@ impl Source<'_> {
         }
         let reset = self.reset_run(&member).await?;
         member.is_reset = reset.is_some();
-        member.next_run = reset.or(event.as_ref().and_then(histories::next_run).map(str::to_owned));
+        member.next_run = reset.or(event.as_ref().and_then(next_run_id).map(str::to_owned));
         member.on_source = match member.ending {
             _ if member.next_run.is_some() => SourceStatus::Continued,
             Some(Ending::Moved(_)) => SourceStatus::Ended,

@@ -1,7 +1,10 @@
 //! Undoes a migration: returns runs to the old server, as long as they have made no progress on this server.
 
-use bytes::Bytes;
 use everspan_admin_api::{ImportOrder, ImportStage};
+use everspan_history::{
+    HistoryPager,
+    reset::undo::{self, UndoError, UndoPoint, UndoPointSearch},
+};
 use everspan_proto::{common::WorkflowExecution, enums::EventType, workflowservice as api};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -13,7 +16,6 @@ use crate::{
     histories, lists,
     migration::{Migration, Selection},
     report::Report,
-    reset_point::{self, UndoPoint, UndoPointSearch},
     schedules::HeldSchedules,
     source::{Ending, IDENTITY, Member, RETURNED},
     steps::SourceStatus,
@@ -200,8 +202,7 @@ impl Migration {
     /// The event to which the old server can reset the run, so that nothing is lost or repeated.
     async fn reset_point(&self, member: &Member, held: &HeldSchedules) -> Result<UndoPoint> {
         let description = &member.description;
-        if let Some(why) = held.obstacle(description).or_else(|| reset_point::obstacle(description))
-        {
+        if let Some(why) = held.obstacle(description).or_else(|| undo::obstacle(description)) {
             return Err(Error::Invalid(why));
         }
         let latest = self.source().inspect(&member.sibling(""), None).await?.execution;
@@ -217,28 +218,21 @@ impl Migration {
                     e.event_type() == EventType::ActivityTaskScheduled
                 })
                 .await?;
-            let why = reset_point::obstacle(&on_target)
-                .or_else(|| reset_point::changed_activity(&on_target, &scheduled));
+            let why = undo::obstacle(&on_target)
+                .or_else(|| undo::changed_activity(&on_target, &scheduled));
             why.map_or(Ok(()), |why| Err(Error::Invalid(why)))?;
         }
-        let (mut token, mut search) = (Bytes::new(), UndoPointSearch::new(description));
-        loop {
-            let request = api::GetWorkflowExecutionHistoryReverseRequest {
-                namespace: self.namespace.clone(),
-                execution: Some(member.execution.clone()),
-                next_page_token: token,
-                ..Default::default()
-            };
-            let page = self.from.get_workflow_execution_history_reverse(request).await?;
-            for event in page.history.unwrap_or_default().events {
-                if let Some(point) = search.step_back(&event).map_err(Error::Invalid)? {
+        let mut search = UndoPointSearch::new(description);
+        let mut pager = HistoryPager::new(&self.namespace, member.execution.clone(), 0);
+        let call = |request| self.from.get_workflow_execution_history_reverse(request);
+        let refuse = |why: UndoError| Error::Invalid(why.to_string());
+        while let Some(events) = pager.backward(call).await? {
+            for event in events {
+                if let Some(point) = search.step_back(&event).map_err(refuse)? {
                     return Ok(point);
                 }
             }
-            token = page.next_page_token;
-            if token.is_empty() {
-                return Err(Error::Invalid(reset_point::NO_TASK.into()));
-            }
         }
+        Err(refuse(UndoError::NoTask))
     }
 }

@@ -9,7 +9,6 @@ mod name;
 pub(crate) mod places;
 pub(crate) mod progress;
 pub(crate) mod reset;
-pub(crate) mod retry;
 pub(crate) mod standalone;
 pub(crate) mod state;
 pub(crate) mod trouble;

@@ -10,10 +10,11 @@ mod group;
 mod labels;
 mod scale;
 
+use everspan_history::RunSteps;
 use everspan_types::Time;
 use maud::{Markup, html};
 
-use crate::run::{lane::Lanes, trouble::Trouble};
+use crate::run::trouble::Trouble;
 
 /// Most lanes that are drawn one by one. Beyond that, those of one name become one.
 const LANES_MAX: usize = 40;
@@ -21,7 +22,7 @@ const LANES_MAX: usize = 40;
 /// What a timeline is drawn from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timeline<'t> {
-    pub(crate) lanes: &'t Lanes,
+    pub(crate) lanes: &'t RunSteps,
     pub(crate) troubles: &'t [Trouble],
     /// When the run closed; `None` if it is open.
     pub(crate) closed: Option<Time>,

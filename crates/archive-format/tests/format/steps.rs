@@ -1,7 +1,11 @@
 //! The rows of activities, children and timers.
 
 use everspan_archive_format::{Cell, Row, Steps, Table};
-use everspan_proto::workflow::PendingActivityInfo;
+use everspan_proto::{
+    enums::{EventType, WorkflowTaskFailedCause},
+    history::{WorkflowTaskFailedEventAttributes, history_event::Attributes},
+    workflow::PendingActivityInfo,
+};
 use everspan_types::Time;
 use everspan_visibility::Record;
 use prost::Message;
@@ -88,4 +92,24 @@ fn a_clock_that_goes_back_gives_no_negative_duration() {
     events[10].event_time = Some(Time::from_millis(NOON_MILLIS).to_proto());
     events.iter().for_each(|event| steps.add(event));
     assert_eq!(shown(&steps.finish().timers)[0], "10 t Fired @10 @0 0s 1.5s");
+}
+
+/// SQL and the page of a workflow type both count these rows.
+#[test]
+fn an_activity_that_ended_before_a_reset_has_no_second_row() {
+    let activities = |new_run_id: &str| {
+        let (mut steps, mut history) = (Steps::new(&record(1)), history());
+        let reset = WorkflowTaskFailedEventAttributes {
+            cause: WorkflowTaskFailedCause::ResetWorkflow.into(),
+            new_run_id: new_run_id.into(),
+            ..Default::default()
+        };
+        // At this event, "a" is under way, "b" has completed, and "c" is yet to come.
+        history.events[4].set_event_type(EventType::WorkflowTaskFailed);
+        history.events[4].attributes = Some(Attributes::WorkflowTaskFailedEventAttributes(reset));
+        steps.add_encoded(&history.encode_to_vec().into()).unwrap();
+        shown(&steps.finish().activities).iter().map(|row| &row[2..3]).collect::<String>()
+    };
+    assert_eq!(activities("new"), "ac");
+    assert_eq!(activities(""), "abc", "a worker that reports this cause resets nothing");
 }

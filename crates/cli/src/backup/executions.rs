@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use everspan_client::connect::{self, Connection};
+use everspan_history::HistoryPager;
 use everspan_proto::{
     common::WorkflowExecution,
     enums::{EventType, NamespaceState, WorkflowExecutionStatus},
@@ -279,25 +280,19 @@ impl NamespaceReader<'_> {
         if status != entry.status {
             return fault(format!("it is {status:?}, but listed as {:?}", entry.status));
         }
-        let (mut last, mut is_closed, mut next_page_token) = (0, false, Bytes::new());
-        loop {
-            let page = rpc!(
-                self,
-                get_workflow_execution_history,
-                GetWorkflowExecutionHistoryRequest {
-                    execution: Some(run.clone()),
-                    next_page_token,
-                }
-            )?;
-            for event in page.history.unwrap_or_default().events {
+        let (mut last, mut is_closed, mut pager) =
+            (0, false, HistoryPager::new(&self.name, run, 0));
+        let read = |request: api::GetWorkflowExecutionHistoryRequest| {
+            call(self.client, request, async |client, request| {
+                client.get_workflow_execution_history(request).await
+            })
+        };
+        while let Some(events) = pager.forward(read).await? {
+            for event in events {
                 if event.event_id != last + 1 {
                     return fault(format!("event {} follows event {last}", event.event_id));
                 }
                 (last, is_closed) = (event.event_id, is_closed || is_closing(event.event_type()));
-            }
-            next_page_token = page.next_page_token;
-            if next_page_token.is_empty() {
-                break;
             }
         }
         // The history of an open run may end with events of a task that are not stored yet.

@@ -1,11 +1,8 @@
 //! Reads histories page by page.
 
-use bytes::Bytes;
+use everspan_history::HistoryPager;
 use everspan_proto::{
-    common::WorkflowExecution,
-    enums::HistoryEventFilterType,
-    history::{HistoryEvent, history_event::Attributes},
-    workflowservice as api,
+    common::WorkflowExecution, enums::HistoryEventFilterType, history::HistoryEvent,
 };
 
 use super::{
@@ -26,10 +23,8 @@ pub(super) enum HistoryOrder {
 
 pub(super) struct HistoryPages<'s> {
     session: &'s Session<'s>,
-    execution: WorkflowExecution,
     order: HistoryOrder,
-    /// `None` after the last page.
-    token: Option<Bytes>,
+    pager: HistoryPager,
 }
 
 impl<'s> HistoryPages<'s> {
@@ -38,38 +33,23 @@ impl<'s> HistoryPages<'s> {
         execution: &WorkflowExecution,
         order: HistoryOrder,
     ) -> Self {
-        Self { session, execution: execution.clone(), order, token: Some(Bytes::new()) }
+        let mut pager = HistoryPager::new(&session.namespace(), execution.clone(), 0);
+        pager.request.wait_new_event = order != HistoryOrder::Forward;
+        pager.request.set_history_event_filter_type(match order {
+            HistoryOrder::CloseEvent => HistoryEventFilterType::CloseEvent,
+            _ => HistoryEventFilterType::AllEvent,
+        });
+        Self { session, order, pager }
     }
 
     /// The next page, which may be empty. `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<HistoryEvent>>> {
-        let Some(next_page_token) = self.token.take() else { return Ok(None) };
-        let (namespace, execution) = (self.session.namespace(), Some(self.execution.clone()));
-        let (history, token) = if self.order == HistoryOrder::Reverse {
-            let request = api::GetWorkflowExecutionHistoryReverseRequest {
-                namespace,
-                execution,
-                next_page_token,
-                ..Default::default()
-            };
-            self.session.call(&request).await.map(|page| (page.history, page.next_page_token))?
+        let session = self.session;
+        if self.order == HistoryOrder::Reverse {
+            self.pager.backward(|request| async move { session.call(&request).await }).await
         } else {
-            let filter = match self.order {
-                HistoryOrder::CloseEvent => HistoryEventFilterType::CloseEvent,
-                _ => HistoryEventFilterType::AllEvent,
-            };
-            let request = api::GetWorkflowExecutionHistoryRequest {
-                namespace,
-                execution,
-                next_page_token,
-                wait_new_event: self.order != HistoryOrder::Forward,
-                history_event_filter_type: filter.into(),
-                ..Default::default()
-            };
-            self.session.call(&request).await.map(|page| (page.history, page.next_page_token))?
-        };
-        self.token = Some(token).filter(|token| !token.is_empty());
-        Ok(Some(history.unwrap_or_default().events))
+            self.pager.forward(|request| async move { session.call(&request).await }).await
+        }
     }
 
     /// The first event that `is_wanted`.
@@ -96,16 +76,4 @@ pub(super) async fn close_event(
     event.ok_or_else(|| {
         WorkflowError::Outcome("the server sent no event that closes the run".into())
     })
-}
-
-/// The run that follows a close event: after continue-as-new, as a retry, or by a cron schedule.
-pub(super) fn next_run_id(event: &HistoryEvent) -> Option<&str> {
-    let run_id = match event.attributes.as_ref()? {
-        Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a) => &a.new_execution_run_id,
-        Attributes::WorkflowExecutionCompletedEventAttributes(a) => &a.new_execution_run_id,
-        Attributes::WorkflowExecutionFailedEventAttributes(a) => &a.new_execution_run_id,
-        Attributes::WorkflowExecutionTimedOutEventAttributes(a) => &a.new_execution_run_id,
-        _ => return None,
-    };
-    Some(run_id.as_str()).filter(|run_id| !run_id.is_empty())
 }

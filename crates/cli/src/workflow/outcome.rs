@@ -1,5 +1,6 @@
 //! How a workflow ended, and `everspan workflow result`.
 
+use everspan_history::next_run_id;
 use everspan_proto::{
     common::WorkflowExecution,
     history::{HistoryEvent, history_event::Attributes},
@@ -54,7 +55,7 @@ pub(super) fn print_card(out: &Printer, close: &HistoryEvent) -> Result<()> {
         }
         _ => {}
     }
-    fields.push(("Next run", history::next_run_id(close).unwrap_or_default().to_owned()));
+    fields.push(("Next run", next_run_id(close).unwrap_or_default().to_owned()));
     out.card("Outcome", &fields)
 }
 
@@ -80,7 +81,7 @@ pub(super) async fn wait(
 ) -> Result<(WorkflowExecution, HistoryEvent)> {
     loop {
         let close = history::close_event(session, &execution).await?;
-        match history::next_run_id(&close) {
+        match next_run_id(&close) {
             Some(run_id) => run_id.clone_into(&mut execution.run_id),
             None => return Ok((execution, close)),
         }

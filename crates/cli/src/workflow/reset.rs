@@ -1,11 +1,12 @@
 //! `everspan workflow reset`.
 
 use clap::{ArgGroup, Args, ValueEnum};
+use everspan_history::reset::{TaskSearch, build_point};
 use everspan_proto::{
     batch::BatchOperationReset,
     common::{ResetOptions, WorkflowExecution, reset_options::Target},
-    enums::{EventType, ResetReapplyExcludeType, ResetReapplyType},
-    history::{HistoryEvent, history_event::Attributes},
+    enums::{ResetReapplyExcludeType, ResetReapplyType},
+    history::history_event::Attributes,
     workflow::WorkflowExecutionInfo,
     workflowservice::{ResetWorkflowExecutionRequest, start_batch_operation_request::Operation},
 };
@@ -16,7 +17,7 @@ use super::{
     error::{Result, WorkflowError},
     flags::{self, RequestIdFlag, TargetFlags, not_blank},
     history::{HistoryOrder, HistoryPages},
-    printer,
+    printer, reset_warnings,
     session::{self, Session},
 };
 
@@ -134,9 +135,13 @@ pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<(
         );
         fields.push(("Run ID", reply.run_id.clone()));
     } else {
-        warn_of_repeated_steps(session, &base, event_id).await;
         let is_open = session::is_open(latest.status());
         let terminated = latest.execution.filter(|_| is_open).unwrap_or_default();
+        let was_open = terminated.run_id == base.run_id;
+        // The reset has succeeded, so an error here must not fail the command.
+        if reset_warnings::print_for_run(session, &base, was_open, event_id).await.is_err() {
+            reset_warnings::print_repeated("any activity or child", event_id);
+        }
         fields.extend([
             ("Reset to", format!("event {event_id} of run {}", base.run_id)),
             ("Terminated run", terminated.run_id),
@@ -145,32 +150,6 @@ pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<(
     }
     out.card("Reset", &fields)?;
     out.json(&out.to_json(&reply)?)
-}
-
-/// Warns of the activities and children that completed after the point of a reset.
-async fn warn_of_repeated_steps(session: &Session<'_>, base: &WorkflowExecution, event_id: i64) {
-    let mut repeated = 0;
-    let mut is_before = |event: &HistoryEvent| {
-        let is_after = event.event_id > event_id;
-        repeated += usize::from(match &event.attributes {
-            Some(Attributes::ActivityTaskCompletedEventAttributes(_)) => is_after,
-            // The new run gets the result of a child that began earlier.
-            Some(Attributes::ChildWorkflowExecutionCompletedEventAttributes(a)) => {
-                a.initiated_event_id > event_id
-            }
-            _ => false,
-        });
-        !is_after
-    };
-    // The reset has succeeded, so an error here must not fail the command.
-    let read = HistoryPages::new(session, base, HistoryOrder::Reverse).find(&mut is_before).await;
-    let steps = match (read, repeated) {
-        (Ok(_), 0) => return,
-        (Ok(_), 1) => "1 activity or child".to_owned(),
-        (Ok(_), count) => format!("{count} activities or children"),
-        (Err(_), _) => "any activity or child".to_owned(),
-    };
-    printer::warn(&format!("the new run may repeat {steps} that completed after event {event_id}"));
 }
 
 /// True if the run in a reset's reply existed before the call, when `latest` was the latest run.
@@ -232,16 +211,15 @@ async fn find_point(
         }
         Some(ResetTypeFlag::BuildId) => {
             let build_id = flags.build_id.clone().unwrap_or_default();
-            let points = info.auto_reset_points.unwrap_or_default().points;
-            let point =
-                points.into_iter().find(|point| point.build_id == build_id && point.resettable);
-            let point = point.ok_or_else(|| {
+            let mut points = info.auto_reset_points.unwrap_or_default().points;
+            points.retain(|point| point.resettable);
+            let (run_id, event_id) = build_point(points, &build_id, None, None).map_err(|_| {
                 WorkflowError::Outcome(format!(
                     "the workflow has no reset point of the build {build_id}"
                 ))
             })?;
-            run.run_id = point.run_id;
-            point.first_workflow_task_completed_id
+            run.run_id = run_id;
+            event_id
         }
     };
     Ok((run, event_id))
@@ -253,18 +231,13 @@ async fn workflow_task(
     run: &WorkflowExecution,
     order: HistoryOrder,
 ) -> Result<i64> {
-    let (mut after_scheduled, mut last_id) = (None::<i64>, 0);
-    let mut is_completed = |event: &HistoryEvent| {
-        last_id = event.event_id.max(last_id);
-        if event.event_type() == EventType::WorkflowTaskScheduled {
-            after_scheduled = Some(after_scheduled.unwrap_or(i64::MAX).min(event.event_id + 1));
+    let (mut pages, mut search) = (HistoryPages::new(session, run, order), TaskSearch::default());
+    while let Some(events) = pages.next().await? {
+        if let Some(event_id) = search.find(&events) {
+            return Ok(event_id);
         }
-        event.event_type() == EventType::WorkflowTaskCompleted
-    };
-    let completed = HistoryPages::new(session, run, order).find(&mut is_completed).await?;
-    let event_id =
-        completed.map(|event| event.event_id).or(after_scheduled.filter(|id| *id <= last_id));
-    event_id.ok_or_else(|| {
+    }
+    search.fallback.filter(|id| *id <= search.last_event).ok_or_else(|| {
         WorkflowError::Outcome(
             "the run has no workflow task to reset to: no worker has started one".into(),
         )

@@ -1,13 +1,18 @@
-//! Warns of what a batch reset does beyond the runs that its filter matches.
+//! Warns of what a reset does to a run, and of what a batch reset does beyond the runs that its filter matches.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
-use everspan_proto::workflowservice::ListWorkflowExecutionsRequest;
+use everspan_history::{
+    RunSteps, StepKind,
+    reset::{ResetBase, ResetEffect, RetryPlan, unfinished_children},
+};
+use everspan_proto::{common::WorkflowExecution, workflowservice::ListWorkflowExecutionsRequest};
 use futures::future::try_join_all;
 
 use super::{
     error::{Result, WorkflowError},
+    history::{HistoryOrder, HistoryPages},
     printer,
     session::{self, Session},
 };
@@ -19,6 +24,49 @@ const DESCRIPTIONS_AT_ONCE: usize = 16;
 const TERMINATES: &str = "the job terminates open runs that the filter does not match";
 const REPEATS: &str =
     "the job resets workflows once for each matching run, so they may repeat more work";
+
+/// Prints the warnings for a run that was just reset to the event `point`.
+pub(super) async fn print_for_run(
+    session: &Session<'_>,
+    run: &WorkflowExecution,
+    was_open: bool,
+    point: i64,
+) -> Result<()> {
+    let info = session.info(run).await?;
+    let (mut steps, mut last, mut children) = (RunSteps::default(), None, HashMap::new());
+    let mut pages = HistoryPages::new(session, run, HistoryOrder::Forward);
+    while let Some(mut events) = pages.next().await? {
+        events.iter().for_each(|event| steps.fold(event));
+        last = events.pop().or(last);
+    }
+    for (event, id) in unfinished_children(&steps) {
+        // An open run has missed no child's end. The new run may have started later children again by now.
+        if !was_open && event < point {
+            let child = session.latest(&id).await?;
+            children.insert(event, child.is_some_and(|child| session::is_open(child.status())));
+        }
+    }
+    let now = everspan_clock::now();
+    let base = ResetBase { steps: &steps, is_open: was_open, children: &children, now };
+    let repeated = steps.all.iter().filter(|step| {
+        matches!(step.kind, StepKind::Activity | StepKind::LocalActivity | StepKind::Child)
+            && base.effect(step, point, None) == Some(ResetEffect::RunsTwice)
+    });
+    match repeated.count() {
+        0 => {}
+        1 => print_repeated("1 activity or child", point),
+        count => print_repeated(&format!("{count} activities or children"), point),
+    }
+    let failed = last.and_then(|last| RetryPlan::new(&base, &last)?.failed.step());
+    for warning in base.warnings(point, failed).into_iter().chain(base.origin_warnings(&info)) {
+        printer::warn(&warning.to_string());
+    }
+    Ok(())
+}
+
+pub(super) fn print_repeated(steps: &str, point: i64) {
+    printer::warn(&format!("the new run may repeat {steps} that completed after event {point}"));
+}
 
 /// Prints the warnings for a filter.
 pub(super) async fn print(session: &Session<'_>, query: &str) -> Result<()> {

@@ -3,6 +3,7 @@
 use clap::Args;
 use everspan_api_json::output::message_to_json;
 use everspan_client::terminal::{self, Overflow};
+use everspan_history::next_run_id;
 use everspan_proto::{
     common::{Payloads, WorkflowExecution},
     history::{HistoryEvent, history_event::Attributes},
@@ -11,7 +12,7 @@ use everspan_proto::{
 use super::{
     error::Result,
     flags::{RunFlags, TimeFormat},
-    history::{self, HistoryOrder, HistoryPages},
+    history::{HistoryOrder, HistoryPages},
     json, outcome,
     printer::Printer,
     session::Session,
@@ -91,7 +92,7 @@ pub(super) async fn print_events(
             }
             close = close.or(events.into_iter().find(|event| outcome::status(event).is_some()));
         }
-        match close.as_ref().and_then(history::next_run_id) {
+        match close.as_ref().and_then(next_run_id) {
             Some(run_id) if order == HistoryOrder::Follow => {
                 run_id.clone_into(&mut execution.run_id)
             }

@@ -8,6 +8,7 @@ use std::{
 
 use everspan_chaos::{AcknowledgedCounts, Acknowledgement, ChaosReport, RunFacts, breaches};
 use everspan_clock::now;
+use everspan_history::HistoryPager;
 use everspan_proto::{
     common::WorkflowExecution,
     enums::PendingWorkflowTaskState,
@@ -191,22 +192,17 @@ async fn read_run(
     run_id: &str,
 ) -> Result<Option<RunFacts>, Status> {
     let mut facts = RunFacts::default();
-    let mut request = GetWorkflowExecutionHistoryRequest {
-        namespace: subject.namespace.clone(),
-        execution: Some(execution(subject, run_id)),
-        ..Default::default()
-    };
-    loop {
-        let page = patiently(async || {
+    let mut pager = HistoryPager::new(&subject.namespace, execution(subject, run_id), 0);
+    let call = |request: GetWorkflowExecutionHistoryRequest| {
+        patiently(async move || {
             client.api.clone().get_workflow_execution_history(request.clone()).await
-        });
-        let Some(page) = found(page.await)? else { return Ok(None) };
-        page.history.iter().flat_map(|history| &history.events).for_each(|event| facts.take(event));
-        if page.next_page_token.is_empty() {
-            return Ok(Some(facts));
-        }
-        request.next_page_token = page.next_page_token;
+        })
+    };
+    while !pager.is_done() {
+        let Some(page) = found(pager.forward(call).await)? else { return Ok(None) };
+        page.iter().flatten().for_each(|event| facts.take(event));
     }
+    Ok(Some(facts))
 }
 
 /// Repeats a call while the cluster is busy, or not whole yet.

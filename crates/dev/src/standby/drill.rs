@@ -5,13 +5,12 @@ use std::{cell::RefCell, collections::HashMap, net::SocketAddr, time::Duration};
 
 use everspan_admin_api::{GetBackupStatusRequest, SwitchOverRequest};
 use everspan_client::output::println;
+use everspan_history::HistoryPager;
 use everspan_proto::{
     common::{WorkflowExecution, WorkflowType},
     history::history_event::Attributes,
     taskqueue::TaskQueue,
-    workflowservice::{
-        GetWorkflowExecutionHistoryRequest, SignalWithStartWorkflowExecutionRequest,
-    },
+    workflowservice::SignalWithStartWorkflowExecutionRequest,
 };
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
@@ -138,29 +137,24 @@ async fn await_standby(primary: &NodeClient) -> Result<(), DrillError> {
 /// How often a caller's workflow has each signal.
 async fn signals(site: &NodeClient, caller: usize) -> Result<HashMap<String, usize>, DrillError> {
     let execution = WorkflowExecution { workflow_id: workflow_id(caller), run_id: String::new() };
-    let mut request = GetWorkflowExecutionHistoryRequest {
-        namespace: NAMESPACE.into(),
-        execution: Some(execution),
-        ..Default::default()
+    let (mut pager, mut counts) = (HistoryPager::new(NAMESPACE, execution, 0), HashMap::new());
+    let call = |request| async move {
+        site.api.clone().get_workflow_execution_history(request).await.map(|r| r.into_inner())
     };
-    let (mut api, mut counts) = (site.api.clone(), HashMap::new());
-    loop {
-        let page = match api.get_workflow_execution_history(request.clone()).await {
-            Err(status) if status.code() == Code::NotFound => return Ok(counts),
-            page => page.map_err(call_failed("a history"))?.into_inner(),
+    while !pager.is_done() {
+        let page = match pager.forward(call).await {
+            Err(status) if status.code() == Code::NotFound => break,
+            page => page.map_err(call_failed("a history"))?,
         };
-        for event in page.history.into_iter().flat_map(|history| history.events) {
+        for event in page.unwrap_or_default() {
             if let Some(Attributes::WorkflowExecutionSignaledEventAttributes(signal)) =
                 event.attributes
             {
                 *counts.entry(signal.signal_name).or_default() += 1;
             }
         }
-        if page.next_page_token.is_empty() {
-            return Ok(counts);
-        }
-        request.next_page_token = page.next_page_token;
     }
+    Ok(counts)
 }
 
 /// Checks a site's histories, and returns the number of acknowledged signals.

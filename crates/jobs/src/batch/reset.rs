@@ -1,16 +1,18 @@
 //! Resets one workflow of a batch operation: finds the event to reset to, then resets the run.
 
 use everspan_clock::now;
+use everspan_history::{
+    HistoryPager,
+    reset::{TaskSearch, build_point},
+};
 use everspan_meta::{BatchOrder, BatchTarget};
 use everspan_proto::{
     batch::BatchOperationReset,
     common::{WorkflowExecution, reset_options::Target},
-    enums::{EventType, ResetType},
-    history::History,
+    enums::ResetType,
     workflowservice as api,
 };
 use everspan_rpcs::{Rpcs, Sender};
-use everspan_types::Time;
 use tonic::{Code, Status};
 
 use super::operation::request_id;
@@ -83,52 +85,20 @@ impl<R: Rpcs> ResetRun<'_, R> {
     /// Event ID of the first or the last completed workflow task. If none was completed, the event after the first
     /// scheduled one.
     async fn workflow_task(&self, is_last: bool) -> Result<i64, Status> {
-        let (mut token, mut scheduled) = (bytes::Bytes::new(), None::<i64>);
+        let mut pager = HistoryPager::new(self.namespace, self.execution.clone(), PAGE_EVENTS);
+        let (rpcs, server, mut search) = (self.rpcs, self.server, TaskSearch::default());
         loop {
-            let (history, next) = self.page(token, is_last).await.map_err(no_history)?;
-            for (kind, id) in kinds(history.as_ref()) {
-                match kind {
-                    EventType::WorkflowTaskCompleted => return Ok(id),
-                    EventType::WorkflowTaskScheduled => {
-                        scheduled = Some(scheduled.map_or(id + 1, |first| first.min(id + 1)));
-                    }
-                    _ => {}
-                }
-            }
-            token = next;
-            if token.is_empty() {
-                return scheduled.ok_or_else(no_workflow_task);
-            }
-        }
-    }
-
-    /// A page of the history, from its beginning or its end, and the token of the next page.
-    async fn page(
-        &self,
-        next_page_token: bytes::Bytes,
-        is_reverse: bool,
-    ) -> Result<(Option<History>, bytes::Bytes), Status> {
-        let (namespace, execution) = (self.namespace.to_owned(), Some(self.execution.clone()));
-        let maximum_page_size = PAGE_EVENTS;
-        if is_reverse {
-            let call = api::GetWorkflowExecutionHistoryReverseRequest {
-                namespace,
-                execution,
-                maximum_page_size,
-                next_page_token,
+            let page = match is_last {
+                true => pager.backward(|call| async move { rpcs.call(&call, server).await }).await,
+                false => pager.forward(|call| async move { rpcs.call(&call, server).await }).await,
             };
-            let page = self.rpcs.call(&call, self.server).await?;
-            return Ok((page.history, page.next_page_token));
+            let Some(events) = page.map_err(no_history)? else {
+                return search.fallback.ok_or_else(no_workflow_task);
+            };
+            if let Some(event) = search.find(&events) {
+                return Ok(event);
+            }
         }
-        let call = api::GetWorkflowExecutionHistoryRequest {
-            namespace,
-            execution,
-            maximum_page_size,
-            next_page_token,
-            ..Default::default()
-        };
-        let page = self.rpcs.call(&call, self.server).await?;
-        Ok((page.history, page.next_page_token))
     }
 
     /// Finds the first workflow task that a build completed. It may be in an earlier run, which is then the one to
@@ -142,28 +112,13 @@ impl<R: Rpcs> ResetRun<'_, R> {
         let info = described.workflow_execution_info.unwrap_or_default();
         let current = info.execution.unwrap_or_default().run_id;
         let points = info.auto_reset_points.unwrap_or_default().points;
-        let refuse = |why: &str| {
-            Err(Status::failed_precondition(format!("the reset point of build {build} {why}")))
-        };
-        let Some(point) = points.into_iter().find(|point| point.build_id == build) else {
-            return refuse("does not exist");
-        };
-        if !point.resettable {
-            return refuse("does not allow a reset");
-        }
-        if point.expire_time.is_some_and(|at| Time::from_proto(&at) < now()) {
-            return refuse("has expired");
-        }
-        if only_current && point.run_id != current {
-            return refuse("is in another run");
-        }
-        self.execution.run_id = point.run_id;
-        Ok(point.first_workflow_task_completed_id)
+        let point = build_point(points, build, Some(now()), only_current.then_some(&*current));
+        let (run_id, event) = point.map_err(|why| {
+            Status::failed_precondition(format!("the reset point of build {build} {why}"))
+        })?;
+        self.execution.run_id = run_id;
+        Ok(event)
     }
-}
-
-fn kinds(history: Option<&History>) -> impl Iterator<Item = (EventType, i64)> {
-    history.into_iter().flat_map(|h| &h.events).map(|event| (event.event_type(), event.event_id))
 }
 
 fn no_workflow_task() -> Status {
@@ -183,7 +138,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::time::Duration;
 
-    use everspan_proto::history::HistoryEvent;
+    use everspan_proto::{
+        enums::EventType,
+        history::{History, HistoryEvent},
+    };
     use futures::FutureExt;
 
     use super::*;

@@ -7,14 +7,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use everspan_proto::{
-    history::{History, HistoryEvent},
-    workflowservice as api,
-};
+use everspan_history::{HistoryPager, RunSteps};
+use everspan_proto::history::HistoryEvent;
 use tonic::Status;
 
 use crate::{
-    run::{RunName, cache::SharedHistory, lane::Lanes},
+    run::{RunName, cache::SharedHistory, lane::WORDING},
     visit::Visit,
 };
 
@@ -23,47 +21,21 @@ const PAGE: i32 = 500;
 /// How long an answer waits for the lanes. The stream of changes brings what comes later.
 const WAIT: Duration = Duration::from_millis(60);
 
-/// Events with the token of the next page.
-type EventPage = (Vec<HistoryEvent>, Bytes);
+/// The next events, or `None` at the end.
+type EventPage = Result<Option<Vec<HistoryEvent>>, Status>;
 
-fn events(history: Option<History>) -> Vec<HistoryEvent> {
-    history.map(|history| history.events).unwrap_or_default()
+fn pager(run: &RunName, size: i32, token: Bytes) -> HistoryPager {
+    let mut pager = HistoryPager::new(&run.namespace, run.execution(), size);
+    pager.request.next_page_token = token;
+    pager
 }
 
-/// Events in order. `waits` for new ones at the end of an open run.
-async fn forward(
-    visit: &Visit,
-    run: &RunName,
-    (size, waits): (i32, bool),
-    token: Bytes,
-) -> Result<EventPage, Status> {
-    let request = api::GetWorkflowExecutionHistoryRequest {
-        namespace: run.namespace.clone(),
-        execution: Some(run.execution()),
-        maximum_page_size: size,
-        next_page_token: token,
-        wait_new_event: waits,
-        ..Default::default()
-    };
-    let answer = visit.call(&request).await?;
-    Ok((events(answer.history), answer.next_page_token))
+async fn forward(visit: &Visit, pager: &mut HistoryPager) -> EventPage {
+    pager.forward(|request| async move { visit.call(&request).await }).await
 }
 
-/// Events from the latest back, newest first.
-async fn backward(
-    visit: &Visit,
-    run: &RunName,
-    size: i32,
-    token: Bytes,
-) -> Result<EventPage, Status> {
-    let request = api::GetWorkflowExecutionHistoryReverseRequest {
-        namespace: run.namespace.clone(),
-        execution: Some(run.execution()),
-        maximum_page_size: size,
-        next_page_token: token,
-    };
-    let answer = visit.call(&request).await?;
-    Ok((events(answer.history), answer.next_page_token))
+async fn backward(visit: &Visit, pager: &mut HistoryPager) -> EventPage {
+    pager.backward(|request| async move { visit.call(&request).await }).await
 }
 
 /// The latest events, newest first.
@@ -72,7 +44,7 @@ pub(crate) async fn latest(
     run: &RunName,
     count: i32,
 ) -> Result<Vec<HistoryEvent>, Status> {
-    Ok(backward(visit, run, count, Bytes::new()).await?.0)
+    Ok(backward(visit, &mut pager(run, count, Bytes::new())).await?.unwrap_or_default())
 }
 
 /// The first event, with the run's input.
@@ -94,16 +66,10 @@ pub(crate) async fn beginning(
     visit: &Visit,
     run: &RunName,
 ) -> Result<(Option<HistoryEvent>, HistorySource), Status> {
-    let request = api::GetWorkflowExecutionHistoryRequest {
-        namespace: run.namespace.clone(),
-        execution: Some(run.execution()),
-        maximum_page_size: 1,
-        ..Default::default()
-    };
-    match visit.call(&request).await {
+    match visit.call(&pager(run, 1, Bytes::new()).request).await {
         Ok(page) => {
             let source = if page.archived { HistorySource::Archive } else { HistorySource::Shard };
-            Ok((events(page.history).into_iter().next(), source))
+            Ok((page.history.unwrap_or_default().events.into_iter().next(), source))
         }
         Err(status) if status.message().contains("is archived without its history") => {
             Ok((None, HistorySource::Missing))
@@ -123,15 +89,15 @@ pub(crate) async fn news(
         let shared = visit.site.histories.of(run);
         *token = shared.get().places.last().map(|(_, token)| token.clone()).unwrap_or_default();
     }
-    loop {
-        let (events, next) = forward(visit, run, (PAGE, true), token.clone()).await?;
-        // Without a token, the run has closed.
-        let is_over = next.is_empty();
-        *token = next;
-        if is_over || events.last().is_some_and(|event| event.event_id > known) {
-            return Ok(());
+    let mut pager = pager(run, PAGE, token.clone());
+    pager.request.wait_new_event = true;
+    while let Some(events) = forward(visit, &mut pager).await? {
+        token.clone_from(&pager.request.next_page_token);
+        if events.last().is_some_and(|event| event.event_id > known) {
+            break;
         }
     }
+    Ok(())
 }
 
 /// Folds events until the lanes have all `length` events.
@@ -153,14 +119,15 @@ async fn read_on(
                 read.lanes.next,
             )
         };
-        let (events, token) = forward(visit, run, (PAGE, false), token).await?;
+        let mut pager = pager(run, PAGE, token);
+        let events = forward(visit, &mut pager).await?.unwrap_or_default();
         let mut read = shared.get();
-        events.iter().for_each(|event| read.lanes.fold(event));
+        events.iter().for_each(|event| read.lanes.fold_with(event, &WORDING));
         let reached = read.lanes.next;
-        if token.is_empty() || reached == next {
+        if pager.is_done() || reached == next {
             read.end = reached;
         } else if read.places.last().is_none_or(|(place, _)| *place < reached) {
-            read.places.push((reached, token));
+            read.places.push((reached, pager.request.next_page_token));
         }
     }
     // Later events are few, so they are read from the end.
@@ -168,7 +135,7 @@ async fn read_on(
     if next <= length {
         let new = range(visit, run, next, length).await?;
         let mut read = shared.get();
-        new.iter().for_each(|event| read.lanes.fold(event));
+        new.iter().for_each(|event| read.lanes.fold_with(event, &WORDING));
     }
     Ok(())
 }
@@ -206,17 +173,14 @@ pub(crate) async fn all_lanes(
 pub(crate) async fn closed_lanes(
     visit: &Visit,
     run: &RunName,
-) -> Result<(Lanes, Option<HistoryEvent>), Status> {
-    let (mut lanes, mut last, mut token) = (Lanes::default(), None, Bytes::new());
-    loop {
-        let (mut events, next) = forward(visit, run, (PAGE, false), token).await?;
-        events.iter().for_each(|event| lanes.fold(event));
+) -> Result<(RunSteps, Option<HistoryEvent>), Status> {
+    let (mut lanes, mut last) = (RunSteps::default(), None);
+    let mut pager = pager(run, PAGE, Bytes::new());
+    while let Some(mut events) = forward(visit, &mut pager).await? {
+        events.iter().for_each(|event| lanes.fold_with(event, &WORDING));
         last = events.pop().or(last);
-        if next.is_empty() {
-            return Ok((lanes, last));
-        }
-        token = next;
     }
+    Ok((lanes, last))
 }
 
 /// Events from `first` to `last`, in order.
@@ -235,26 +199,25 @@ pub(crate) async fn range(
     };
     let mut found = Vec::new();
     let is_wanted = |event: &HistoryEvent| (first..=last).contains(&event.event_id);
-    if let Some(mut token) = place {
-        loop {
-            let (events, next) = forward(visit, run, (PAGE, false), token).await?;
+    if let Some(token) = place {
+        let mut pager = pager(run, PAGE, token);
+        while let Some(events) = forward(visit, &mut pager).await? {
             let reached = events.last().map_or(last, |event| event.event_id);
             found.extend(events.into_iter().filter(is_wanted));
-            if reached >= last || next.is_empty() {
-                return Ok(found);
+            if reached >= last {
+                break;
             }
-            token = next;
         }
+        return Ok(found);
     }
-    let mut token = Bytes::new();
-    loop {
-        let (events, next) = backward(visit, run, PAGE, token).await?;
+    let mut pager = pager(run, PAGE, Bytes::new());
+    while let Some(events) = backward(visit, &mut pager).await? {
         let reached = events.last().map_or(first, |event| event.event_id);
         found.extend(events.into_iter().filter(is_wanted));
-        if reached <= first || next.is_empty() {
-            found.reverse();
-            return Ok(found);
+        if reached <= first {
+            break;
         }
-        token = next;
     }
+    found.reverse();
+    Ok(found)
 }

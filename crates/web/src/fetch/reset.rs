@@ -10,16 +10,9 @@ use uuid::Uuid;
 
 use super::watch;
 use crate::{
-    run::{
-        RunName,
-        lane::{LaneEnd, LaneKind, Lanes},
-        state::is_open,
-    },
+    run::{RunName, state::is_open},
     visit::Visit,
 };
-
-/// Most children of a run that a preview describes. It expects of the others what their close policy says.
-const CHILDREN_MAX: usize = 50;
 
 /// The latest run with a run's workflow ID.
 pub(crate) async fn latest_run(
@@ -33,13 +26,6 @@ pub(crate) async fn latest_run(
 /// The run ID in a description.
 pub(crate) fn run_id(info: &WorkflowExecutionInfo) -> &str {
     info.execution.as_ref().map_or("", |execution| &execution.run_id)
-}
-
-/// The children that may run although the history does not show it: the events that began them, and their IDs.
-pub(crate) fn unfinished_children(lanes: &Lanes) -> Vec<(i64, String)> {
-    let children = lanes.all.iter().rev().filter(|lane| lane.kind == LaneKind::Child);
-    let unfinished = children.filter(|lane| lane.end != LaneEnd::Completed).take(CHILDREN_MAX);
-    unfinished.map(|lane| (lane.first, lane.id.to_string())).collect()
 }
 
 /// Whether these children run now, by the events that began them.

@@ -1,5 +1,6 @@
 //! Asks how executions are, for lists and for single pages.
 
+use everspan_history::RunSteps;
 use everspan_proto::{
     failure::Failure,
     history::{HistoryEvent, history_event::Attributes},
@@ -17,7 +18,7 @@ use crate::{
     pieces::mark::Mark,
     run::{
         RunName,
-        lane::Lanes,
+        lane::WORDING,
         standalone,
         state::{self, RunState},
         trouble,
@@ -142,8 +143,8 @@ async fn open_workflow(
     if troubles.is_empty() && state::working(described).is_none() {
         troubles = places::troubles(visit, run, described, WaitDetail::Row).await;
     }
-    let mut lanes = Lanes::default();
-    recent.iter().rev().for_each(|event| lanes.fold(event));
+    let mut lanes = RunSteps::default();
+    recent.iter().rev().for_each(|event| lanes.fold_with(event, &WORDING));
     let is_whole = recent.last().is_some_and(|event| event.event_id == 1);
     Ok(state::open(described, (&lanes, is_whole), &troubles, visit.now))
 }

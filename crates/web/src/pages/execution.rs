@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use actix_web::web;
 use bytes::Bytes;
+use everspan_history::{RunSteps, next_run_id};
 use everspan_proto::{
-    history::{HistoryEvent, history_event::Attributes},
-    workflow::WorkflowExecutionInfo,
+    history::HistoryEvent, workflow::WorkflowExecutionInfo,
     workflowservice::DescribeWorkflowExecutionResponse,
 };
 use futures::future;
@@ -32,7 +32,6 @@ use crate::{
     problem::Problem,
     run::{
         RunName,
-        lane::Lanes,
         state::{self, RunState, is_open},
         trouble::{self, Obstacle, Trouble},
     },
@@ -191,7 +190,7 @@ async fn stuck_children(
 }
 
 impl Execution {
-    fn draw(&self, visit: &Visit, shown: &Shown<'_>, seen: &Seen, lanes: &Lanes) -> Screen {
+    fn draw(&self, visit: &Visit, shown: &Shown<'_>, seen: &Seen, lanes: &RunSteps) -> Screen {
         let mut parts = Parts::default();
         let RunName { namespace, id, .. } = shown.run;
         let may_write = visit.may_write(namespace);
@@ -230,7 +229,7 @@ impl Execution {
         Screen::new(id, Place::Executions, main).live(parts)
     }
 
-    fn timeline(&self, visit: &Visit, shown: &Shown<'_>, lanes: &Lanes) -> Markup {
+    fn timeline(&self, visit: &Visit, shown: &Shown<'_>, lanes: &RunSteps) -> Markup {
         let timeline = Timeline {
             lanes,
             troubles: &shown.troubles,
@@ -269,7 +268,7 @@ impl Shown<'_> {
         let RunName { namespace, id, .. } = self.run;
         let kind = self.info.r#type.as_ref().map(|t| t.name.as_str()).unwrap_or_default();
         let list = Address::within(namespace, &["workflows"]);
-        let has_next = seen.table.latest.first().and_then(next_run).is_some();
+        let has_next = seen.table.latest.first().and_then(next_run_id).is_some();
         let is_paused = self.state.mark == Mark::Paused;
         let is_here = seen.source == reader::HistorySource::Shard;
         let has_history = seen.source != reader::HistorySource::Missing;
@@ -389,16 +388,4 @@ impl Shown<'_> {
             }
         }
     }
-}
-
-/// The run that an event leads to.
-fn next_run(event: &HistoryEvent) -> Option<&str> {
-    let run = match event.attributes.as_ref()? {
-        Attributes::WorkflowExecutionCompletedEventAttributes(a) => &a.new_execution_run_id,
-        Attributes::WorkflowExecutionFailedEventAttributes(a) => &a.new_execution_run_id,
-        Attributes::WorkflowExecutionTimedOutEventAttributes(a) => &a.new_execution_run_id,
-        Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a) => &a.new_execution_run_id,
-        _ => return None,
-    };
-    Some(run.as_str()).filter(|run| !run.is_empty())
 }

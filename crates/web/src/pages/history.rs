@@ -1,6 +1,7 @@
 //! The history of a run: a page of its events, one event in full, and all of it as a file.
 
 use actix_web::{HttpResponse, web};
+use everspan_history::RunSteps;
 use everspan_proto::history::{History, HistoryEvent};
 use everspan_types::Time;
 use maud::{Markup, html};
@@ -18,7 +19,6 @@ use crate::{
     run::{
         RunName,
         event::{after_start, event_text, is_minor},
-        lane::Lanes,
     },
     visit::Visit,
 };
@@ -111,7 +111,12 @@ impl EventTable {
     }
 
     /// The table.
-    pub(super) fn draw(&self, params: &HistoryParameters, run: &RunName, lanes: &Lanes) -> Markup {
+    pub(super) fn draw(
+        &self,
+        params: &HistoryParameters,
+        run: &RunName,
+        lanes: &RunSteps,
+    ) -> Markup {
         let start = lanes.times.map(|(first, _)| first);
         html! {
             table."list events" #events {
@@ -137,7 +142,7 @@ fn row(
     event: &HistoryEvent,
     params: &HistoryParameters,
     run: &RunName,
-    lanes: &Lanes,
+    lanes: &RunSteps,
     start: Option<Time>,
 ) -> Markup {
     let (id, described) = (event.event_id, event_text(event, lanes));
@@ -187,7 +192,7 @@ pub(super) fn section(
     params: &HistoryParameters,
     table: &EventTable,
     run: &RunName,
-    lanes: &Lanes,
+    lanes: &RunSteps,
     rows: Markup,
 ) -> Markup {
     let (first, last) = (
@@ -242,7 +247,7 @@ async fn data(Segments([namespace, id, run, event]): Segments<4>, visit: Visit) 
     let event: i64 = event.parse().unwrap_or(0);
     match reader::range(&visit, &run, event, event).await {
         Ok(found) => {
-            let text = found.first().map(|event| event_text(event, &Lanes::default()).whole());
+            let text = found.first().map(|event| event_text(event, &RunSteps::default()).whole());
             answer::file(&visit, "text/plain; charset=utf-8", None, text.unwrap_or_default())
         }
         Err(status) => answer::plain(&visit, &Problem::from(status).screen()),

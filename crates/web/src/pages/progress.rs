@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use everspan_history::{RunSteps, StepKind};
 use everspan_proto::{sdk::UserMetadata, workflowservice::DescribeWorkflowExecutionResponse};
 use everspan_types::Time;
 use maud::{Markup, html};
@@ -9,11 +10,7 @@ use maud::{Markup, html};
 use crate::{
     paths,
     pieces::{mark::Mark, markdown, payload, text, time},
-    run::{
-        RunName,
-        lane::{LaneKind, Lanes},
-        progress::RunningActivity,
-    },
+    run::{RunName, progress::RunningActivity},
 };
 
 /// Most running activities that a page shows.
@@ -59,10 +56,10 @@ pub(super) fn about(
 /// The running activities of a workflow, the oldest first.
 pub(super) fn activities(
     described: &DescribeWorkflowExecutionResponse,
-    lanes: &Lanes,
+    lanes: &RunSteps,
     now: Time,
 ) -> Markup {
-    let open = lanes.all.iter().filter(|lane| lane.kind == LaneKind::Activity && lane.is_open());
+    let open = lanes.all.iter().filter(|lane| lane.kind == StepKind::Activity && lane.is_open());
     let summaries: HashMap<&str, &str> =
         open.filter_map(|lane| Some((&*lane.id, lane.summary.as_deref()?))).collect();
     let is_open =

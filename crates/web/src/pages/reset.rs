@@ -3,9 +3,15 @@
 use std::collections::{BTreeMap, HashMap};
 
 use actix_web::{HttpResponse, http::StatusCode, web};
+use everspan_history::{
+    RunStep, RunSteps, StepEnd,
+    reset::{
+        self, FailedStep, ResetBase, ResetEffect, ResetWarning, RetryPlan, StepCounts,
+        WarningSubject,
+    },
+};
 use everspan_proto::{
-    enums::VersioningBehavior, workflow::WorkflowExecutionInfo,
-    workflowservice::DescribeWorkflowExecutionResponse,
+    workflow::WorkflowExecutionInfo, workflowservice::DescribeWorkflowExecutionResponse,
 };
 use everspan_types::rpc::Needs;
 use maud::{Markup, html};
@@ -23,9 +29,7 @@ use crate::{
     problem::{self, Problem},
     run::{
         RunName,
-        lane::{Lane, LaneEnd, Lanes},
-        reset::{self, ResetBase, ResetEffect, ResetPreview, StepCounts, step_name, step_names},
-        retry::{self, FailedStep, RetryPlan},
+        reset::{ResetPreview, step_name, step_names},
         state,
     },
     visit::Visit,
@@ -35,8 +39,6 @@ use crate::{
 const STEPS_MAX: usize = 200;
 /// Longest name among them, in characters.
 const NAME_MAX: usize = 80;
-/// The search attribute of runs that a schedule started.
-const SCHEDULED_BY: &str = "TemporalScheduledById";
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/workflows/{{id}}/{{run}}/reset");
@@ -45,7 +47,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 
 /// True if a run failed or timed out, and nobody has reset it yet.
 pub(super) fn offers_retry(run: &DescribeWorkflowExecutionResponse) -> bool {
-    run.workflow_execution_info.as_ref().is_some_and(|info| retry::is_failed(info.status()))
+    run.workflow_execution_info.as_ref().is_some_and(|info| reset::is_failed(info.status()))
         && run.workflow_extended_info.as_ref().is_none_or(|info| info.reset_run_id.is_empty())
 }
 
@@ -82,7 +84,7 @@ async fn screen(
     // The cache has histories by their run IDs.
     let run = &RunName { run: run_id(&info).to_owned(), ..run.clone() };
     let shared = reader::all_lanes(visit, run, info.history_length).await?;
-    let children = fetch::reset::unfinished_children(&shared.get().lanes);
+    let children = reset::unfinished_children(&shared.get().lanes);
     let (latest, last, children) = futures::try_join!(
         fetch::reset::latest_run(visit, run),
         reader::latest(visit, run, 1),
@@ -90,21 +92,23 @@ async fn screen(
     )?;
     let read = shared.get();
     let is_open = state::is_open(info.status());
-    let base = ResetBase { lanes: &read.lanes, is_open, children: &children, now: visit.now };
+    let base = ResetBase { steps: &read.lanes, is_open, children: &children, now: visit.now };
     let plan = last.first().and_then(|last| RetryPlan::new(&base, last));
     let point = match (event, plan) {
         (None, Some(plan)) => Some(plan.point),
-        _ => reset::point(base.lanes, event).map(|point| point.event),
+        _ => reset::point(base.steps, event).map(|point| point.event),
     };
     let Some(point) = point else {
         let text = "No worker has decided anything yet, so there is nothing to do again.";
         return Err(Problem::new(StatusCode::OK, "There is nothing to reset", text));
     };
-    let mut preview = base.preview(point, plan.and_then(|plan| plan.failed.lane()));
+    let failed = plan.and_then(|plan| plan.failed.step());
+    let warnings = sentences(run, base.warnings(point, failed));
+    let mut preview = ResetPreview { effects: base.effects(point, failed), warnings };
     preview
         .warnings
         .extend(plan.filter(|_| event.is_none()).and_then(|plan| repetition_warning(&base, &plan)));
-    preview.warnings.extend(origin_warnings(run, &info));
+    preview.warnings.extend(sentences(run, base.origin_warnings(&info)));
     preview.warnings.extend(later_run_warning(run, &latest));
     let cause = (!is_open).then(|| state::closed(&info, &last).line);
     let form = ResetForm { run, base, plan, event, point, latest: run_id(&latest), cause, preview };
@@ -113,8 +117,7 @@ async fn screen(
 
 /// Warns if a retry repeats work that had completed.
 pub(super) fn repetition_warning(base: &ResetBase<'_>, plan: &RetryPlan<'_>) -> Option<Sentence> {
-    let steps =
-        base.preview(plan.point, plan.failed.lane()).effects.remove(&ResetEffect::RunsTwice)?;
+    let steps = base.effects(plan.point, plan.failed.step()).remove(&ResetEffect::RunsTwice)?;
     let line = match plan.restarted_child {
         Some(child) => Sentence::new("The retry goes back to the start of ")
             .and(step_name(child.kind, &child.name))
@@ -124,34 +127,22 @@ pub(super) fn repetition_warning(base: &ResetBase<'_>, plan: &RetryPlan<'_>) -> 
     Some(line.plain(" repeats steps that had completed: ").and(step_names(&steps)).plain("."))
 }
 
-/// Warnings that follow from who started a run, and for which workers.
-pub(super) fn origin_warnings(run: &RunName, info: &WorkflowExecutionInfo) -> Vec<Sentence> {
-    let versioning = info.versioning_info.as_ref();
-    let pinned = versioning.filter(|v| v.behavior() == VersioningBehavior::Pinned);
-    let pinned = pinned.filter(|v| v.versioning_override.is_none());
-    let pinned = pinned.and_then(|v| v.deployment_version.as_ref()).map(|version| {
-        Sentence::new("It is pinned to version ")
-            .strong(&version.build_id)
-            .plain(". The new run does not get a fix that only a later version has.")
-    });
-    let attributes = info.search_attributes.as_ref();
-    let is_scheduled = attributes.is_some_and(|all| all.indexed_fields.contains_key(SCHEDULED_BY));
-    let scheduled = (is_scheduled && !state::is_open(info.status())).then(|| {
-        Sentence::new(
-            "A schedule started it. The new run may overlap with the schedule's other runs.",
-        )
-    });
-    [parent_warning(run, info), pinned, scheduled].into_iter().flatten().collect()
-}
-
-/// Warns that the parent of a closed run does not learn of its reset.
-fn parent_warning(run: &RunName, info: &WorkflowExecutionInfo) -> Option<Sentence> {
-    let parent = info.parent_execution.as_ref().filter(|parent| !parent.workflow_id.is_empty())?;
-    let to = paths::run(&run.namespace, &parent.workflow_id, &parent.run_id, "");
-    let line = Sentence::new("Its parent ").link(&parent.workflow_id, to);
-    let line = line
-        .plain(" does not get the new result. A retry of the parent would, but runs this child from its start.");
-    (!state::is_open(info.status())).then_some(line)
+/// The planner's warnings, with names and links.
+pub(super) fn sentences(run: &RunName, warnings: Vec<ResetWarning>) -> Vec<Sentence> {
+    let sentence = |warning: ResetWarning| {
+        let line = Sentence::new(warning.before);
+        let line = match warning.subject {
+            WarningSubject::Nothing => line,
+            WarningSubject::Steps(steps) => line.and(step_names(&steps)),
+            WarningSubject::Build(id) => line.strong(id),
+            WarningSubject::Parent(parent) => {
+                let to = paths::run(&run.namespace, &parent.workflow_id, &parent.run_id, "");
+                line.link(parent.workflow_id, to)
+            }
+        };
+        line.plain(warning.after)
+    };
+    warnings.into_iter().map(sentence).collect()
 }
 
 fn later_run_warning(run: &RunName, latest: &WorkflowExecutionInfo) -> Option<Sentence> {
@@ -204,17 +195,17 @@ struct ResetForm<'f> {
 }
 
 /// A step among the choices: "ship (activity, failed)".
-fn choice(lane: &Lane) -> String {
-    let end = match lane.end {
-        LaneEnd::Failed => ", failed",
-        LaneEnd::Open | LaneEnd::Completed | LaneEnd::Ended => "",
+fn choice(lane: &RunStep) -> String {
+    let end = match lane.end() {
+        StepEnd::Failed => ", failed",
+        StepEnd::Open | StepEnd::Completed | StepEnd::Ended => "",
     };
     let summary = lane.summary.as_ref().map(|summary| format!(": {summary}")).unwrap_or_default();
     let name = text::short(&format!("{}{summary}", lane.name), NAME_MAX);
     format!("{name} ({}{end}, event {})", lane.kind.name(), lane.first)
 }
 
-fn steps(lanes: &Lanes) -> Vec<&Lane> {
+fn steps(lanes: &RunSteps) -> Vec<&RunStep> {
     lanes.all.iter().filter(|lane| !lane.is_message()).collect()
 }
 
@@ -222,8 +213,8 @@ impl ResetForm<'_> {
     fn title(&self) -> String {
         let id = &self.run.id;
         let step = match self.event {
-            Some(event) => self.base.lanes.by_event(event).filter(|lane| !lane.is_message()),
-            None => self.plan.and_then(|plan| plan.failed.lane()),
+            Some(event) => self.base.steps.by_event(event).filter(|lane| !lane.is_message()),
+            None => self.plan.and_then(|plan| plan.failed.step()),
         };
         match (self.plan.is_some(), step) {
             (true, Some(step)) => {
@@ -258,10 +249,10 @@ impl ResetForm<'_> {
 
     /// The steps by name, the latest first. The field belongs to a form of its own, which only shows.
     fn choices(&self) -> Markup {
-        let lanes = self.base.lanes;
+        let lanes = self.base.steps;
         let steps = steps(lanes);
         let last_task = lanes.points.last().map(|point| point.event);
-        let failed = self.plan.and_then(|plan| plan.failed.lane());
+        let failed = self.plan.and_then(|plan| plan.failed.step());
         let mut choices = vec![match failed {
             Some(step) => (None, format!("The failed step: {}", text::short(&step.name, NAME_MAX))),
             None => (None, "Where the workflow's code ran last".to_owned()),
@@ -324,7 +315,7 @@ impl ResetForm<'_> {
         screen.main = html! {
             (screen.main)
             form #step action=(to) data-auto {}
-            @if steps(self.base.lanes).len() > STEPS_MAX {
+            @if steps(self.base.steps).len() > STEPS_MAX {
                 div.first {
                     form.row action=(to) {
                         label for="event" { "The list has the latest " (STEPS_MAX) " steps. Go back to event" }
@@ -383,7 +374,7 @@ async fn repeats_more(
     let shared = reader::all_lanes(visit, run, info.history_length).await?;
     let read = shared.get();
     let is_open = state::is_open(info.status());
-    let base = ResetBase { lanes: &read.lanes, is_open, children: &HashMap::new(), now: visit.now };
+    let base = ResetBase { steps: &read.lanes, is_open, children: &HashMap::new(), now: visit.now };
     Ok(base.repeated_names(point) > seen)
 }
 

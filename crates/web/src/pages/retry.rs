@@ -6,6 +6,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use actix_web::{HttpResponse, http::StatusCode, web};
+use everspan_history::reset::{
+    self, FailedStep, ResetBase, ResetEffect, RetryPlan, StepCounts, counted,
+};
 use everspan_types::rpc::Needs;
 use futures::{StreamExt, stream};
 use maud::{Markup, html};
@@ -15,7 +18,7 @@ use tonic::{Code, Status};
 use super::{
     failures,
     question::{ChangeQuestion, Weight},
-    reset::{effects, origin_warnings, repetition_warning},
+    reset::{effects, repetition_warning, sentences},
 };
 use crate::{
     answer,
@@ -38,8 +41,7 @@ use crate::{
     problem::{self, Problem},
     run::{
         RunName,
-        reset::{ResetBase, ResetEffect, ResetPreview, StepCounts, counted, step_name},
-        retry::{self, FailedStep, RetryPlan},
+        reset::{ResetPreview, step_name},
     },
     visit::Visit,
 };
@@ -140,19 +142,21 @@ async fn screen(
 async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Status> {
     let info = watch::describe(visit, run).await?.workflow_execution_info.unwrap_or_default();
     let (lanes, last) = reader::closed_lanes(visit, run).await?;
-    let children = fetch::reset::unfinished_children(&lanes);
+    let children = reset::unfinished_children(&lanes);
     let children = fetch::reset::running_children(visit, &run.namespace, children).await?;
-    let base = ResetBase { lanes: &lanes, is_open: false, children: &children, now: visit.now };
+    let base = ResetBase { steps: &lanes, is_open: false, children: &children, now: visit.now };
     let Some(plan) = last.and_then(|last| RetryPlan::new(&base, &last)) else { return Ok(None) };
-    let mut preview = base.preview(plan.point, plan.failed.lane());
-    preview.effects = base.effects_by_type(plan.point, plan.failed.lane());
+    let mut preview = ResetPreview {
+        effects: base.effects_by_type(plan.point, plan.failed.step()),
+        warnings: sentences(run, base.warnings(plan.point, plan.failed.step())),
+    };
     if let FailedStep::Likely(step) = plan.failed {
         let line =
             Sentence::new("Its error names no step. It would go back to the last that failed: ");
         preview.warnings.push(line.and(step_name(step.kind, &step.name)).plain("."));
     }
     preview.warnings.extend(repetition_warning(&base, &plan));
-    preview.warnings.extend(origin_warnings(run, &info));
+    preview.warnings.extend(sentences(run, base.origin_warnings(&info)));
     Ok(Some(PlannedRetry {
         point: plan.point,
         preview,
@@ -287,7 +291,7 @@ async fn retry_one(
 ) -> Result<RetryOutcome, Status> {
     let skipped = |why: &str| Ok(RetryOutcome::Skipped(why.to_owned()));
     let described = watch::describe(visit, run).await?;
-    if !retry::is_failed(described.workflow_execution_info.unwrap_or_default().status()) {
+    if !reset::is_failed(described.workflow_execution_info.unwrap_or_default().status()) {
         return skipped("It has not failed.");
     }
     if described.workflow_extended_info.is_some_and(|info| !info.reset_run_id.is_empty()) {

@@ -6,8 +6,9 @@ use std::{
 };
 
 use bytes::Bytes;
+use everspan_history::RunSteps;
 
-use super::{RunName, lane::Lanes};
+use super::RunName;
 
 /// Most runs whose lanes stay in memory. A run has up to some megabytes of them.
 const KEPT_MAX: usize = 32;
@@ -15,7 +16,7 @@ const KEPT_MAX: usize = 32;
 /// What was read of a history.
 #[derive(Debug, Default)]
 pub(crate) struct ReadHistory {
-    pub(crate) lanes: Lanes,
+    pub(crate) lanes: RunSteps,
     /// Places to read on from: the next event, and its page token.
     pub(crate) places: Vec<(i64, Bytes)>,
     /// The event after the last that these places lead to; 0 until it is known.

@@ -35,7 +35,10 @@ impl FailureCause {
         let (step, error) = match last.attributes.as_ref()? {
             Attributes::WorkflowExecutionFailedEventAttributes(a) => {
                 let failure = a.failure.clone().unwrap_or_default();
-                (failure::step(&failure).unwrap_or_default().1, Some(failure::headline(&failure)))
+                (
+                    everspan_history::failure::step(&failure).unwrap_or_default().1,
+                    Some(failure::headline(&failure)),
+                )
             }
             Attributes::WorkflowExecutionTimedOutEventAttributes(_) => (String::new(), None),
             _ => return None,

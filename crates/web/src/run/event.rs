@@ -1,5 +1,6 @@
 //! Events of a history in words.
 
+use everspan_history::{RunSteps, is_about_tasks};
 use everspan_proto::{
     common::{Payload, RetryPolicy},
     enums::WorkflowTaskFailedCause,
@@ -10,7 +11,7 @@ use everspan_proto::{
 
 use super::{
     failure,
-    lane::{Lanes, is_about_tasks, summary, timer_name},
+    lane::{summary, timer_name},
 };
 use crate::pieces::{
     payload::{self, list},
@@ -121,11 +122,11 @@ fn type_name(name: Option<&everspan_proto::common::WorkflowType>) -> String {
 }
 
 /// The name of the lane that an event belongs to, or the number of its first event if the history was not read so far.
-fn of(lanes: &Lanes, first: i64) -> String {
+fn of(lanes: &RunSteps, first: i64) -> String {
     lanes.by_event(first).map_or_else(|| format!("event {first}"), |lane| lane.name.to_string())
 }
 
-fn tries(lanes: &Lanes, first: i64) -> String {
+fn tries(lanes: &RunSteps, first: i64) -> String {
     match lanes.by_event(first).map_or(1, |lane| lane.tries) {
         1 => String::new(),
         tries => format!("at try {tries}"),
@@ -133,7 +134,7 @@ fn tries(lanes: &Lanes, first: i64) -> String {
 }
 
 /// Puts an event into words.
-pub(crate) fn event_text<'e>(event: &'e HistoryEvent, lanes: &Lanes) -> EventText<'e> {
+pub(crate) fn event_text<'e>(event: &'e HistoryEvent, lanes: &RunSteps) -> EventText<'e> {
     let Some(attributes) = &event.attributes else {
         return EventText::new("Unknown event", "").extra("of a later release");
     };
@@ -246,7 +247,7 @@ fn own_of_run(attributes: &Attributes) -> Option<EventText<'_>> {
 fn of_activity<'e>(
     event: &HistoryEvent,
     attributes: &'e Attributes,
-    lanes: &Lanes,
+    lanes: &RunSteps,
 ) -> Option<EventText<'e>> {
     use Attributes as A;
     let new = |what, first| EventText::new(what, of(lanes, first));
@@ -300,7 +301,7 @@ fn of_activity<'e>(
     })
 }
 
-fn of_child<'e>(attributes: &'e Attributes, lanes: &Lanes) -> Option<EventText<'e>> {
+fn of_child<'e>(attributes: &'e Attributes, lanes: &RunSteps) -> Option<EventText<'e>> {
     use Attributes as A;
     let new = |what, first| EventText::new(what, of(lanes, first));
     Some(match attributes {
@@ -342,7 +343,7 @@ fn of_child<'e>(attributes: &'e Attributes, lanes: &Lanes) -> Option<EventText<'
     })
 }
 
-fn of_operation<'e>(attributes: &'e Attributes, lanes: &Lanes) -> Option<EventText<'e>> {
+fn of_operation<'e>(attributes: &'e Attributes, lanes: &RunSteps) -> Option<EventText<'e>> {
     use Attributes as A;
     let new = |what, first| EventText::new(what, of(lanes, first));
     Some(match attributes {
@@ -503,7 +504,7 @@ mod tests {
         assert_eq!((text.what, text.name.as_str()), ("Activity completed", "AuthorizeCard"));
         assert_eq!(text.extra, "at try 2");
         // The history was not read so far.
-        assert_eq!(event_text(&events[2], &Lanes::default()).name, "event 5");
+        assert_eq!(event_text(&events[2], &RunSteps::default()).name, "event 5");
         assert!(is_minor(&events[1]) && !is_minor(&events[2]));
     }
 
@@ -522,7 +523,7 @@ mod tests {
         };
         let event = event(5, 0, Attributes::ActivityTaskScheduledEventAttributes(a));
         assert_eq!(
-            event_text(&event, &Lanes::default()).facts.join(" · "),
+            event_text(&event, &RunSteps::default()).facts.join(" · "),
             "30 s for each try · after a failed try, waits 1 min, then 2 times as long, 15 min at most"
         );
         let set = timer(5, 0, "cooling-off", 3_600);
@@ -531,13 +532,16 @@ mod tests {
 
     #[test]
     fn every_event_has_words() {
-        assert_eq!(event_text(&HistoryEvent::default(), &Lanes::default()).what, "Unknown event");
+        assert_eq!(
+            event_text(&HistoryEvent::default(), &RunSteps::default()).what,
+            "Unknown event"
+        );
         let all = event(
             1,
             0,
             Attributes::WorkflowPropertiesModifiedExternallyEventAttributes(Default::default()),
         );
-        assert_eq!(event_text(&all, &Lanes::default()).what, "Changed");
+        assert_eq!(event_text(&all, &RunSteps::default()).what, "Changed");
     }
 
     #[test]

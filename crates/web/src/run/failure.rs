@@ -1,5 +1,6 @@
 //! Failures in a few words, and in full.
 
+use everspan_history::failure::chain;
 use everspan_proto::{
     enums::TimeoutType,
     failure::{Failure, failure::FailureInfo},
@@ -9,8 +10,6 @@ use crate::pieces::text;
 
 /// Longest message in a sentence, in characters.
 const MESSAGE_MAX: usize = 200;
-/// Most causes that are shown.
-const CAUSES_MAX: usize = 20;
 
 /// The failure that says what happened. Those of activities, children and operations only wrap their cause.
 fn unwrap_cause(failure: &Failure) -> &Failure {
@@ -56,33 +55,6 @@ pub(crate) fn headline(failure: &Failure) -> String {
         _ if message.is_empty() => "no reason given".into(),
         _ => message,
     }
-}
-
-/// A failure and its causes, from the outside in.
-pub(crate) fn chain(failure: &Failure) -> impl Iterator<Item = &Failure> {
-    std::iter::successors(Some(failure), |failure| failure.cause.as_deref()).take(CAUSES_MAX)
-}
-
-/// The first line of the innermost cause.
-pub(crate) fn root_message(failure: &Failure) -> String {
-    let root = chain(failure).last().unwrap_or(failure);
-    text::short(text::first_line(&root.message), MESSAGE_MAX)
-}
-
-/// The step that a run's failure came from: the event that began it, and its type. Steps further in are a child's.
-pub(crate) fn step(failure: &Failure) -> Option<(i64, String)> {
-    chain(failure).find_map(|failure| match failure.failure_info.as_ref()? {
-        FailureInfo::ActivityFailureInfo(info) => {
-            Some((info.scheduled_event_id, info.activity_type.clone().unwrap_or_default().name))
-        }
-        FailureInfo::ChildWorkflowExecutionFailureInfo(info) => {
-            Some((info.initiated_event_id, info.workflow_type.clone().unwrap_or_default().name))
-        }
-        FailureInfo::NexusOperationExecutionFailureInfo(info) => {
-            Some((info.scheduled_event_id, format!("{}.{}", info.service, info.operation)))
-        }
-        _ => None,
-    })
 }
 
 /// True if a type says nothing, or if the message says it too.

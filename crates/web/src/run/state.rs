@@ -1,5 +1,6 @@
 //! One sentence for the state of a workflow: who does what, until when.
 
+use everspan_history::{RunStep, RunSteps};
 use everspan_proto::{
     enums::{PendingActivityState, PendingWorkflowTaskState, WorkflowExecutionStatus as Status},
     history::{HistoryEvent, history_event::Attributes},
@@ -8,11 +9,7 @@ use everspan_proto::{
 };
 use everspan_types::Time;
 
-use super::{
-    failure,
-    lane::{Lane, Lanes},
-    trouble::Trouble,
-};
+use super::{failure, trouble::Trouble};
 use crate::pieces::{
     line::{Sentence, names},
     mark::{Mark, Tone},
@@ -77,7 +74,7 @@ pub(crate) fn closed(info: &WorkflowExecutionInfo, last: &[HistoryEvent]) -> Run
         Some(Attributes::WorkflowExecutionFailedEventAttributes(a)) => {
             a.failure.as_ref().map_or_else(
                 || with(""),
-                |failure| match failure::step(failure) {
+                |failure| match everspan_history::failure::step(failure) {
                     Some((_, step)) if !step.is_empty() => {
                         let line = Sentence::new("Failed in ").strong(step);
                         line.plain(format!(": {}", failure::headline(failure)))
@@ -111,14 +108,14 @@ pub(crate) fn closed(info: &WorkflowExecutionInfo, last: &[HistoryEvent]) -> Run
 }
 
 /// What a timer is called, unless it has only the number that an SDK gave it.
-fn timer(lane: &Lane) -> Sentence {
+fn timer(lane: &RunStep) -> Sentence {
     if lane.is_named { Sentence::new("Timer ").strong(&*lane.name) } else { Sentence::new("Timer") }
 }
 
 /// An open run. `lanes` are of its whole history if `is_whole`, otherwise of its latest part.
 pub(crate) fn open(
     run: &DescribeWorkflowExecutionResponse,
-    (lanes, is_whole): (&Lanes, bool),
+    (lanes, is_whole): (&RunSteps, bool),
     troubles: &[Trouble],
     now: Time,
 ) -> RunState {
@@ -162,7 +159,7 @@ pub(crate) fn working(run: &DescribeWorkflowExecutionResponse) -> Option<RunStat
 
 fn waiting(
     run: &DescribeWorkflowExecutionResponse,
-    lanes: &Lanes,
+    lanes: &RunSteps,
     is_whole: bool,
     now: Time,
 ) -> Sentence {
@@ -197,7 +194,7 @@ fn waiting(
     }
     match lanes.next_timer() {
         Some(lane) => {
-            let left = lane.due.unwrap_or(now).since(now);
+            let left = lane.due().unwrap_or(now).since(now);
             timer(lane).plain(format!(", {} left", time::took(left)))
         }
         None if is_whole => Sentence::new("Nothing is due: a signal or an update moves it on"),
@@ -217,7 +214,7 @@ mod tests {
         *,
     };
 
-    fn text(run: &DescribeWorkflowExecutionResponse, lanes: &Lanes) -> (Mark, String) {
+    fn text(run: &DescribeWorkflowExecutionResponse, lanes: &RunSteps) -> (Mark, String) {
         let state = open(run, (lanes, true), &[], at(1_000));
         (state.mark, state.line.text())
     }
@@ -225,7 +222,7 @@ mod tests {
     #[test]
     fn an_open_run_says_what_it_does() {
         let mut run = DescribeWorkflowExecutionResponse::default();
-        let none = Lanes::default();
+        let none = RunSteps::default();
         let idle = "Nothing is due: a signal or an update moves it on";
         assert_eq!(text(&run, &none), (Mark::Waits, idle.into()));
         let timers = folded(&[timer(5, 0, "cooling-off", 3_600), timer(6, 0, "7", 7_200)]);
@@ -250,7 +247,7 @@ mod tests {
             workflow_execution_info: Some(info),
             ..Default::default()
         };
-        assert!(text(&run, &Lanes::default()).1.starts_with("Starts "));
+        assert!(text(&run, &RunSteps::default()).1.starts_with("Starts "));
         let task = Attributes::WorkflowTaskCompletedEventAttributes(Default::default());
         assert!(text(&run, &folded(&[event(5, 0, task)])).1.starts_with("Nothing is due"));
     }

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use everspan_history::{RunStep, StepEnd, StepKind};
 use everspan_types::Time;
 
 use super::{LANES_MAX, Timeline};
@@ -10,10 +11,7 @@ use crate::{
         mark::{Mark, Tone},
         text, time,
     },
-    run::{
-        lane::{Lane, LaneEnd, LaneKind},
-        trouble::{FailingActivity, Obstacle, Trouble},
-    },
+    run::trouble::{FailingActivity, Obstacle, Trouble},
 };
 
 /// A part of a row.
@@ -87,48 +85,48 @@ pub(super) struct Row {
     pub(super) pieces: Vec<Piece>,
 }
 
-fn activity<'t>(troubles: &'t [Trouble], lane: &Lane) -> Option<(&'t FailingActivity, bool)> {
+fn activity<'t>(troubles: &'t [Trouble], lane: &RunStep) -> Option<(&'t FailingActivity, bool)> {
     troubles.iter().find_map(|trouble| match &trouble.obstacle {
         Obstacle::Activity(failing) if failing.id == *lane.id => Some((failing, trouble.is_stuck)),
         _ => None,
     })
 }
 
-fn waits_for_place(troubles: &[Trouble], lane: &Lane) -> bool {
+fn waits_for_place(troubles: &[Trouble], lane: &RunStep) -> bool {
     troubles.iter().any(|trouble| match &trouble.obstacle {
         Obstacle::Place(wait) => wait.activities.iter().any(|id| *id == *lane.id),
         _ => false,
     })
 }
 
-fn is_held(troubles: &[Trouble], lane: &Lane) -> bool {
+fn is_held(troubles: &[Trouble], lane: &RunStep) -> bool {
     let holds =
         |trouble: &Trouble| matches!(&trouble.obstacle, Obstacle::Child(id, _) if *id == *lane.id);
     troubles.iter().any(holds)
 }
 
-fn pieces(lane: &Lane, of: &Timeline<'_>) -> Vec<Piece> {
+fn pieces(lane: &RunStep, of: &Timeline<'_>) -> Vec<Piece> {
     let end = lane.closed.or(of.closed).unwrap_or(of.now).max(lane.begun);
     let begun = lane.begun;
     match lane.kind {
-        LaneKind::Signal | LaneKind::SentSignal => vec![Piece::Message(begun)],
-        LaneKind::LocalActivity if lane.end == LaneEnd::Failed => vec![Piece::Failed(begun, end)],
-        LaneKind::LocalActivity => vec![Piece::Work(begun, end)],
-        LaneKind::Update => match lane.closed {
+        StepKind::Signal | StepKind::SentSignal => vec![Piece::Message(begun)],
+        StepKind::LocalActivity if lane.end() == StepEnd::Failed => vec![Piece::Failed(begun, end)],
+        StepKind::LocalActivity => vec![Piece::Work(begun, end)],
+        StepKind::Update => match lane.closed {
             Some(closed) if closed > begun => vec![Piece::Work(begun, closed)],
             _ => vec![Piece::Message(begun)],
         },
-        LaneKind::Timer => {
+        StepKind::Timer => {
             let is_on = lane.is_open() && of.closed.is_none();
-            let due = if is_on { lane.due.unwrap_or(end).max(of.now) } else { end };
+            let due = if is_on { lane.due().unwrap_or(end).max(of.now) } else { end };
             vec![Piece::Timer(begun, due, is_on)]
         }
-        LaneKind::Child if is_held(of.troubles, lane) => vec![Piece::Held(begun, end)],
-        LaneKind::Child | LaneKind::Operation if lane.is_open() && of.closed.is_none() => {
+        StepKind::Child if is_held(of.troubles, lane) => vec![Piece::Held(begun, end)],
+        StepKind::Child | StepKind::Operation if lane.is_open() && of.closed.is_none() => {
             vec![Piece::ChildRuns(begun, end)]
         }
-        LaneKind::Child | LaneKind::Operation => vec![Piece::Child(begun, end)],
-        LaneKind::Activity => match activity(of.troubles, lane).filter(|_| lane.is_open()) {
+        StepKind::Child | StepKind::Operation => vec![Piece::Child(begun, end)],
+        StepKind::Activity => match activity(of.troubles, lane).filter(|_| lane.is_open()) {
             Some((failing, _)) => tries(lane, failing, of.now),
             None => worked(lane, end, of),
         },
@@ -136,7 +134,7 @@ fn pieces(lane: &Lane, of: &Timeline<'_>) -> Vec<Piece> {
 }
 
 /// An activity of which the history tells when its last try began.
-fn worked(lane: &Lane, end: Time, of: &Timeline<'_>) -> Vec<Piece> {
+fn worked(lane: &RunStep, end: Time, of: &Timeline<'_>) -> Vec<Piece> {
     let Some(started) = lane.started.map(|started| started.min(end)) else {
         // The start of an open activity is written with its end.
         let is_over = lane.closed.is_some() || of.closed.is_some();
@@ -145,12 +143,12 @@ fn worked(lane: &Lane, end: Time, of: &Timeline<'_>) -> Vec<Piece> {
         return vec![piece(lane.begun, end)];
     };
     let before = if lane.tries > 1 { Piece::Tries } else { Piece::Queued };
-    let last = if lane.end == LaneEnd::Failed { Piece::Failed } else { Piece::Work };
+    let last = if lane.end() == StepEnd::Failed { Piece::Failed } else { Piece::Work };
     vec![before(lane.begun, started), last(started, end)]
 }
 
 /// An open activity whose tries fail: the API tells the times of the last one, and of the next.
-fn tries(lane: &Lane, failing: &FailingActivity, now: Time) -> Vec<Piece> {
+fn tries(lane: &RunStep, failing: &FailingActivity, now: Time) -> Vec<Piece> {
     let until = failing.next.unwrap_or(now).max(lane.begun);
     let mut pieces = vec![Piece::Rest(lane.begun, until)];
     pieces.extend(failing.last.map(|last| Piece::Failed(last, last)));
@@ -158,19 +156,19 @@ fn tries(lane: &Lane, failing: &FailingActivity, now: Time) -> Vec<Piece> {
     pieces
 }
 
-fn row(lane: &Lane, of: &Timeline<'_>) -> Row {
+fn row(lane: &RunStep, of: &Timeline<'_>) -> Row {
     let failing = activity(of.troubles, lane).filter(|_| lane.is_open());
     let is_stuck = failing.is_some_and(|(_, is_stuck)| is_stuck) || is_held(of.troubles, lane);
     let is_on = lane.is_open() && of.closed.is_none();
-    let mark = match lane.end {
-        LaneEnd::Open if is_stuck => Mark::Stuck,
-        LaneEnd::Open if !is_on => Mark::Ended,
-        LaneEnd::Open if waits_for_place(of.troubles, lane) => Mark::Waits,
-        LaneEnd::Open if lane.kind == LaneKind::Activity && failing.is_none() => Mark::Works,
-        LaneEnd::Open => Mark::Waits,
-        LaneEnd::Completed => Mark::Completed,
-        LaneEnd::Failed => Mark::Failed,
-        LaneEnd::Ended => Mark::Ended,
+    let mark = match lane.end() {
+        StepEnd::Open if is_stuck => Mark::Stuck,
+        StepEnd::Open if !is_on => Mark::Ended,
+        StepEnd::Open if waits_for_place(of.troubles, lane) => Mark::Waits,
+        StepEnd::Open if lane.kind == StepKind::Activity && failing.is_none() => Mark::Works,
+        StepEnd::Open => Mark::Waits,
+        StepEnd::Completed => Mark::Completed,
+        StepEnd::Failed => Mark::Failed,
+        StepEnd::Ended => Mark::Ended,
     };
     let tries = failing.map_or(lane.tries, |(failing, _)| failing.failed);
     let what = lane.summary.as_deref().unwrap_or(lane.kind.name());
@@ -179,9 +177,9 @@ fn row(lane: &Lane, of: &Timeline<'_>) -> Row {
         n => format!("{what}, {n} tries"),
     };
     let end = lane.closed.or(of.closed).unwrap_or(of.now);
-    let took = match (lane.kind, lane.due) {
-        (LaneKind::Signal | LaneKind::SentSignal | LaneKind::LocalActivity, _) => String::new(),
-        (LaneKind::Timer, Some(due)) if is_on => format!("{} left", time::took(due.since(of.now))),
+    let took = match (lane.kind, lane.due()) {
+        (StepKind::Signal | StepKind::SentSignal | StepKind::LocalActivity, _) => String::new(),
+        (StepKind::Timer, Some(due)) if is_on => format!("{} left", time::took(due.since(of.now))),
         _ => time::took(end.since(lane.begun)),
     };
     let tone = if is_stuck { Tone::Wait } else { Tone::Soft };
@@ -190,7 +188,7 @@ fn row(lane: &Lane, of: &Timeline<'_>) -> Row {
 }
 
 /// All lanes of one name.
-fn grouped(lanes: &[&Lane], of: &Timeline<'_>) -> Option<Row> {
+fn grouped(lanes: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
     let first = lanes.first()?;
     let single: Vec<Row> = lanes.iter().map(|lane| row(lane, of)).collect();
     if let ([_], Some(row)) = (lanes, single.into_iter().next()) {
@@ -218,8 +216,8 @@ fn grouped(lanes: &[&Lane], of: &Timeline<'_>) -> Option<Row> {
         mark,
         name: match first.kind {
             // One name cannot stand for all of these.
-            LaneKind::Child => "Children".into(),
-            LaneKind::Timer => "Timers".into(),
+            StepKind::Child => "Children".into(),
+            StepKind::Timer => "Timers".into(),
             _ => first.name.clone(),
         },
         what,
@@ -235,14 +233,14 @@ pub(super) fn rows(of: &Timeline<'_>) -> (Vec<Row>, usize) {
     if lanes.len() <= LANES_MAX {
         return (lanes.iter().map(|lane| row(lane, of)).collect(), 0);
     }
-    let mut groups: BTreeMap<(LaneKind, &str), Vec<&Lane>> = BTreeMap::new();
+    let mut groups: BTreeMap<(StepKind, &str), Vec<&RunStep>> = BTreeMap::new();
     for lane in lanes {
         // Children and SDKs' timers have names of their own, so the kind groups them.
-        let is_named = !matches!(lane.kind, LaneKind::Child | LaneKind::Timer);
+        let is_named = !matches!(lane.kind, StepKind::Child | StepKind::Timer);
         let name = if is_named { &*lane.name } else { "" };
         groups.entry((lane.kind, name)).or_default().push(lane);
     }
-    let mut groups: Vec<Vec<&Lane>> = groups.into_values().collect();
+    let mut groups: Vec<Vec<&RunStep>> = groups.into_values().collect();
     groups.sort_by_key(|lanes| lanes.first().map(|lane| lane.first));
     let left_out = groups.len().saturating_sub(LANES_MAX);
     let rows = groups.iter().take(LANES_MAX).filter_map(|lanes| grouped(lanes, of));
@@ -251,13 +249,12 @@ pub(super) fn rows(of: &Timeline<'_>) -> (Vec<Row>, usize) {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::*;
-    use crate::run::lane::{
-        Lanes,
-        tests::{at, completed, folded, scheduled, signal, started, timer},
-    };
+    use everspan_history::RunSteps;
 
-    pub(in super::super) fn timeline(lanes: &Lanes, now: Time) -> Timeline<'_> {
+    use super::*;
+    use crate::run::lane::tests::{at, completed, folded, scheduled, signal, started, timer};
+
+    pub(in super::super) fn timeline(lanes: &RunSteps, now: Time) -> Timeline<'_> {
         let faults = Box::leak(Box::default());
         Timeline { lanes, troubles: &[], closed: None, now, folds: true, faults }
     }

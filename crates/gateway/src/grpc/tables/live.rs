@@ -2,12 +2,11 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use everspan_archive_format::{ColumnSet, MicrosRange, Row, RunKey, Steps, Table, workflow_cell};
 use everspan_archiver::ScanRequest;
+use everspan_history::HistoryPager;
 use everspan_proto::{
-    common::WorkflowExecution,
-    workflowservice::{DescribeWorkflowExecutionRequest, GetWorkflowExecutionHistoryRequest},
+    common::WorkflowExecution, workflowservice::DescribeWorkflowExecutionRequest,
 };
 use everspan_rpcs::CallerIdentity;
 use everspan_types::{Error, Result, RunId};
@@ -108,36 +107,24 @@ impl PageReader<'_> {
 
     /// The rows that a run's history gives. None if the run is gone: then it is deleted, or in the archive.
     async fn steps(&self, record: &Record) -> Result<Vec<Row>> {
-        let (mut steps, mut token) = (Steps::new(record), Bytes::new());
-        let execution = Some(WorkflowExecution {
+        let mut steps = Steps::new(record);
+        let run = WorkflowExecution {
             workflow_id: record.workflow_id.clone(),
             run_id: record.run_id.to_string(),
-        });
+        };
         let cx = || CallContext::new(&http::HeaderMap::new(), CallerIdentity::Anyone);
-        loop {
-            let request = GetWorkflowExecutionHistoryRequest {
-                namespace: self.namespace.name.clone(),
-                execution: execution.clone(),
-                maximum_page_size: EVENTS,
-                next_page_token: token,
-                skip_archival: true,
-                ..Default::default()
-            };
-            let page = match self.frontend.get_workflow_execution_history(cx(), request).await {
+        let mut pager = HistoryPager::new(&self.namespace.name, run.clone(), EVENTS);
+        pager.request.skip_archival = true;
+        let call = |request| self.frontend.get_workflow_execution_history(cx(), request);
+        while !pager.is_done() {
+            match pager.forward(call).await {
                 Err(Error::NotFound(_)) => return Ok(Vec::new()),
-                page => page?,
-            };
-            for event in page.history.iter().flat_map(|history| &history.events) {
-                steps.add(event);
+                page => page?.iter().flatten().for_each(|event| steps.add(event)),
             }
-            if page.next_page_token.is_empty() {
-                break;
-            }
-            token = page.next_page_token;
         }
         if self.table == Table::Activities && steps.has_open_activities() {
             let namespace = self.namespace.name.clone();
-            let request = DescribeWorkflowExecutionRequest { namespace, execution };
+            let request = DescribeWorkflowExecutionRequest { namespace, execution: Some(run) };
             let description = match self.frontend.forward(cx(), request).await {
                 Err(Error::NotFound(_)) => return Ok(Vec::new()),
                 description => description?,

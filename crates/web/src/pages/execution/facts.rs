@@ -2,24 +2,25 @@
 
 use std::collections::HashMap;
 
+use everspan_history::{RunSteps, next_run_id};
 use everspan_proto::{common::Payload, history::history_event::Attributes};
 use maud::{Markup, html};
 
-use super::{Seen, Shown, next_run};
+use super::{Seen, Shown};
 use crate::{
     fetch::reader::HistorySource,
     pages::history,
     paths,
     pieces::{payload, text, time},
-    run::{event::event_text, lane::Lanes, places},
+    run::{event::event_text, places},
     visit::Visit,
 };
 
 impl Shown<'_> {
-    pub(super) fn facts(&self, visit: &Visit, seen: &Seen, lanes: &Lanes) -> Markup {
-        let input = seen.first.as_ref().map(|event| event_text(event, &Lanes::default()).data);
+    pub(super) fn facts(&self, visit: &Visit, seen: &Seen, lanes: &RunSteps) -> Markup {
+        let input = seen.first.as_ref().map(|event| event_text(event, &RunSteps::default()).data);
         let last = seen.table.latest.first().filter(|_| !self.is_open);
-        let none = Lanes::default();
+        let none = RunSteps::default();
         let end = last.map(|event| event_text(event, &none));
         let whole = |event: i64| history::data_address(self.run, event);
         let last_id = last.map_or(0, |event| event.event_id);
@@ -63,7 +64,7 @@ impl Shown<'_> {
         }
     }
 
-    fn fact_rows(&self, visit: &Visit, seen: &Seen, lanes: &Lanes) -> Vec<(String, Markup)> {
+    fn fact_rows(&self, visit: &Visit, seen: &Seen, lanes: &RunSteps) -> Vec<(String, Markup)> {
         let (info, now) = (self.info, visit.now);
         let namespace = &self.run.namespace;
         let mut rows: Vec<(String, Markup)> = Vec::new();
@@ -102,7 +103,7 @@ impl Shown<'_> {
         if let Some(origin) = &lanes.origin {
             add("Reset of", link("An earlier run", other(&origin.base_run)));
         }
-        if let Some(next) = seen.table.latest.first().and_then(next_run) {
+        if let Some(next) = seen.table.latest.first().and_then(next_run_id) {
             add("Next run", link("See it", other(next)));
         }
         if let Some(parent) = info.parent_execution.as_ref().filter(|p| !p.workflow_id.is_empty()) {

@@ -6,35 +6,54 @@
 use everspan_proto::{
     activity::ActivityOptions,
     common::RetryPolicy,
-    enums::EventType,
+    enums::{EventType, PendingActivityState},
     history::{ActivityTaskScheduledEventAttributes, HistoryEvent, history_event::Attributes},
     taskqueue::TaskQueue,
+    workflow::PendingActivityInfo,
     workflowservice::DescribeWorkflowExecutionResponse,
 };
 
-use crate::obstacles;
-
-pub(crate) const NO_TASK: &str = "no workflow task has begun, so the old server cannot reset it";
 /// Markers by which SDKs record the version of the code. Others hold the results of local activities and side effects.
 const VERSION_MARKERS: [&str; 2] = ["core_patch", "Version"];
 
+/// Why no reset restores a run.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UndoError {
+    #[error("no workflow task has begun, so the old server cannot reset it")]
+    NoTask,
+    #[error("a reset would lose or repeat event {0} ({1})")]
+    Event(i64, &'static str),
+}
+
+/// The point of a reset that restores a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct UndoPoint {
-    pub(crate) event_id: i64,
+pub struct UndoPoint {
+    pub event_id: i64,
     /// True if a timer or a timeout gets its whole duration again.
-    pub(crate) restarts_timer: bool,
+    pub restarts_timer: bool,
+}
+
+/// True if a worker runs the activity, or if it waits for an asynchronous completion.
+pub fn is_started(activity: &PendingActivityInfo) -> bool {
+    matches!(
+        activity.state(),
+        PendingActivityState::Started
+            | PendingActivityState::CancelRequested
+            | PendingActivityState::PauseRequested
+    )
 }
 
 /// Why a reset would repeat work, judged by the description of a run.
-pub(crate) fn obstacle(description: &DescribeWorkflowExecutionResponse) -> Option<String> {
-    let activity = description.pending_activities.iter().find(|activity| {
-        obstacles::is_started(activity) || activity.attempt > 1 || activity.paused
-    })?;
+pub fn obstacle(description: &DescribeWorkflowExecutionResponse) -> Option<String> {
+    let activity = description
+        .pending_activities
+        .iter()
+        .find(|activity| is_started(activity) || activity.attempt > 1 || activity.paused)?;
     Some(format!("a reset would start its activity {:?} again", activity.activity_id))
 }
 
 /// Names an activity whose options have changed since it was scheduled. A reset takes them from the history.
-pub(crate) fn changed_activity(
+pub fn changed_activity(
     description: &DescribeWorkflowExecutionResponse,
     scheduled: &[HistoryEvent],
 ) -> Option<String> {
@@ -71,14 +90,15 @@ fn has_options(a: &ActivityTaskScheduledEventAttributes, b: &ActivityOptions) ->
 
 /// A search for the reset point, from the last event backwards.
 #[derive(Debug, Default)]
-pub(crate) struct UndoPointSearch {
+pub struct UndoPointSearch {
     /// ID of the event after the next one to inspect.
     later: Option<i64>,
     restarts_timer: bool,
 }
 
 impl UndoPointSearch {
-    pub(crate) fn new(description: &DescribeWorkflowExecutionResponse) -> Self {
+    /// Begins the search for the run with this description.
+    pub fn new(description: &DescribeWorkflowExecutionResponse) -> Self {
         let config = description.execution_config.clone().unwrap_or_default();
         let timeouts = [config.workflow_execution_timeout, config.workflow_run_timeout];
         let options = description.pending_activities.iter().flat_map(|a| &a.activity_options);
@@ -91,7 +111,7 @@ impl UndoPointSearch {
     ///
     /// # Errors
     /// With the reason, if a reset cannot drop this event.
-    pub(crate) fn step_back(&mut self, event: &HistoryEvent) -> Result<Option<UndoPoint>, String> {
+    pub fn step_back(&mut self, event: &HistoryEvent) -> Result<Option<UndoPoint>, UndoError> {
         let later = self.later.replace(event.event_id);
         let event_id = match event.event_type() {
             EventType::WorkflowTaskCompleted
@@ -99,7 +119,7 @@ impl UndoPointSearch {
             | EventType::WorkflowTaskTimedOut => Some(event.event_id),
             // The run ended while a worker was about to get this task.
             EventType::WorkflowTaskScheduled | EventType::WorkflowTaskStarted => later,
-            EventType::WorkflowExecutionStarted => return Err(NO_TASK.into()),
+            EventType::WorkflowExecutionStarted => return Err(UndoError::NoTask),
             EventType::TimerStarted => {
                 self.restarts_timer = true;
                 None
@@ -107,10 +127,7 @@ impl UndoPointSearch {
             _ if can_drop(event) => None,
             kind => {
                 let kind = kind.as_str_name().trim_start_matches("EVENT_TYPE_");
-                return Err(format!(
-                    "a reset would lose or repeat event {} ({kind})",
-                    event.event_id
-                ));
+                return Err(UndoError::Event(event.event_id, kind));
             }
         };
         Ok(event_id.map(|event_id| UndoPoint { event_id, restarts_timer: self.restarts_timer }))
@@ -143,7 +160,7 @@ mod tests {
     use super::*;
 
     /// The reset point of a history that begins, has these events, and is terminated.
-    fn point(kinds: &[EventType]) -> Result<(i64, bool), String> {
+    fn point(kinds: &[EventType]) -> Result<(i64, bool), UndoError> {
         let kinds = [&[WorkflowExecutionStarted], kinds, &[WorkflowExecutionTerminated]].concat();
         let events = (1..).zip(kinds).map(|(event_id, kind)| HistoryEvent {
             event_id,
@@ -169,7 +186,7 @@ mod tests {
 
     #[test]
     fn what_a_reset_would_lose_or_repeat_is_named() {
-        assert_eq!(point(&[]), Err(NO_TASK.into()));
+        assert_eq!(point(&[]), Err(UndoError::NoTask));
         for kind in [
             ActivityTaskCompleted,
             MarkerRecorded,
@@ -179,7 +196,7 @@ mod tests {
             WorkflowExecutionUpdateCompleted,
         ] {
             let refusal = point(&[WorkflowTaskScheduled, kind]).unwrap_err();
-            assert!(refusal.contains("event 3"), "{kind:?}: {refusal}");
+            assert!(refusal.to_string().contains("event 3"), "{kind:?}: {refusal}");
         }
     }
 }

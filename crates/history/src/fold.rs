@@ -1,0 +1,368 @@
+//! Folds a history into steps, event by event.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use everspan_proto::{
+    common::Payload,
+    enums::WorkflowTaskFailedCause,
+    failure::Failure,
+    history::{HistoryEvent, MarkerRecordedEventAttributes, history_event::Attributes},
+    workflow::PendingActivityInfo,
+};
+use everspan_types::Time;
+
+use crate::{
+    failure,
+    step::{ChildOptions, ResetOrigin, ResetPoint, RunStep, StepKind, StepOutcome},
+};
+
+/// All steps of a run, as far as its history was read.
+#[derive(Clone, Debug, Default)]
+pub struct RunSteps {
+    pub all: Vec<RunStep>,
+    /// The next event to fold.
+    pub next: i64,
+    /// Places in `all`, by the event that began the step.
+    by_event: HashMap<i64, usize>,
+    names: HashSet<Arc<str>>,
+    pub points: Vec<ResetPoint>,
+    /// Number of events that only pass work to workers.
+    pub task_events: i64,
+    /// Time of the first and of the latest event.
+    pub times: Option<(Time, Time)>,
+    /// The latest reset in the history.
+    pub origin: Option<ResetOrigin>,
+    /// The event by which somebody requested to cancel the run.
+    pub cancel_event: Option<i64>,
+    /// Names of admitted updates by their IDs. The event that accepts one lacks its request.
+    admitted: HashMap<String, String>,
+    /// The latest event that scheduled a workflow task.
+    task_scheduled: i64,
+}
+
+/// How a reader words the names of steps.
+#[derive(Clone, Copy, Debug)]
+pub struct StepWording {
+    pub payload: fn(&Payload) -> String,
+    pub summary: fn(&HistoryEvent) -> Option<String>,
+    /// The name of a timer with this ID. Without one, its duration names it.
+    pub timer: fn(&HistoryEvent, &str) -> Option<String>,
+    pub duration: fn(Duration) -> String,
+}
+
+/// No summaries, and timers by their IDs.
+const PLAIN: StepWording = StepWording {
+    payload: |payload| serde_json::from_slice(&payload.data).unwrap_or_else(|_| "unnamed".into()),
+    summary: |_| None,
+    timer: |_, id| Some(id.to_owned()),
+    duration: |duration| format!("{duration:?}"),
+};
+
+/// True for events that only pass work to workers. The events beside them say what it was.
+pub fn is_about_tasks(attributes: &Attributes) -> bool {
+    use Attributes as A;
+    matches!(
+        attributes,
+        A::WorkflowTaskScheduledEventAttributes(_)
+            | A::WorkflowTaskStartedEventAttributes(_)
+            | A::WorkflowTaskCompletedEventAttributes(_)
+            | A::ActivityTaskStartedEventAttributes(_)
+            | A::ChildWorkflowExecutionStartedEventAttributes(_)
+    )
+}
+
+/// The type of the local activity whose result a marker records. Each SDK has its own format.
+fn local_activity(marker: &MarkerRecordedEventAttributes, wording: &StepWording) -> Option<String> {
+    if !matches!(marker.marker_name.as_str(), "core_local_activity" | "LocalActivity") {
+        return None;
+    }
+    let field = |name: &str| marker.details.get(name)?.payloads.first();
+    let in_data = field("data").and_then(|data| {
+        let data: serde_json::Value = serde_json::from_slice(&data.data).ok()?;
+        Some(data["activity_type"].as_str().or(data["ActivityType"].as_str())?.to_owned())
+    });
+    in_data.or_else(|| field("type").map(wording.payload)).or_else(|| Some("unnamed".into()))
+}
+
+/// The failure with which an event ends a step.
+fn failure_in(attributes: &Attributes) -> Option<&Failure> {
+    use Attributes as A;
+    match attributes {
+        A::ActivityTaskFailedEventAttributes(a) => a.failure.as_ref(),
+        A::ActivityTaskTimedOutEventAttributes(a) => a.failure.as_ref(),
+        A::ChildWorkflowExecutionFailedEventAttributes(a) => a.failure.as_ref(),
+        A::NexusOperationFailedEventAttributes(a) => a.failure.as_ref(),
+        A::NexusOperationTimedOutEventAttributes(a) => a.failure.as_ref(),
+        A::MarkerRecordedEventAttributes(a) => a.failure.as_ref(),
+        _ => None,
+    }
+}
+
+impl RunSteps {
+    /// Folds the next event. Those that were folded already change nothing.
+    pub fn fold(&mut self, event: &HistoryEvent) {
+        self.fold_with(event, &PLAIN);
+    }
+
+    /// Like [`Self::fold`], with the reader's own names for steps.
+    pub fn fold_with(&mut self, event: &HistoryEvent, wording: &StepWording) {
+        if event.event_id < self.next {
+            return;
+        }
+        self.next = event.event_id.saturating_add(1);
+        let at = event.event_time.as_ref().map(Time::from_proto).unwrap_or_default();
+        self.times = Some((self.times.map_or(at, |(first, _)| first), at));
+        let Some(attributes) = &event.attributes else { return };
+        self.fold_tasks(event.event_id, at, attributes);
+        if let Some(mut step) = self.new_step(event, wording) {
+            if !matches!(step.kind, StepKind::Timer | StepKind::Signal) {
+                step.summary = (wording.summary)(event).map(|summary| self.shared(&summary));
+            }
+            self.by_event.insert(event.event_id, self.all.len());
+            self.all.push(RunStep { first: event.event_id, begun: at, ..step });
+        }
+        self.fold_progress(event.event_id, at, attributes);
+        self.fold_end(event.event_id, at, attributes);
+    }
+
+    fn fold_tasks(&mut self, id: i64, time: Time, attributes: &Attributes) {
+        use Attributes as A;
+        self.task_events += i64::from(is_about_tasks(attributes));
+        if let A::WorkflowTaskCompletedEventAttributes(_)
+        | A::WorkflowTaskFailedEventAttributes(_)
+        | A::WorkflowTaskTimedOutEventAttributes(_) = attributes
+        {
+            self.points.push(ResetPoint { event: id, time });
+        }
+        match attributes {
+            A::WorkflowTaskScheduledEventAttributes(_) => self.task_scheduled = id,
+            A::WorkflowTaskFailedEventAttributes(a)
+                if a.cause() == WorkflowTaskFailedCause::ResetWorkflow
+                    && !a.new_run_id.is_empty() =>
+            {
+                self.origin = Some(ResetOrigin { event: id, base_run: a.base_run_id.clone() });
+            }
+            // No worker took the first task in time. A reset offers it again.
+            A::WorkflowExecutionTimedOutEventAttributes(_)
+                if self.points.is_empty() && self.task_scheduled > 0 =>
+            {
+                self.points.push(ResetPoint { event: id, time });
+            }
+            A::WorkflowExecutionCancelRequestedEventAttributes(_) => self.cancel_event = Some(id),
+            _ => {}
+        }
+    }
+
+    /// The step that an event begins, with the fields that depend on its kind.
+    fn new_step(&mut self, event: &HistoryEvent, wording: &StepWording) -> Option<RunStep> {
+        use Attributes as A;
+        Some(match event.attributes.as_ref()? {
+            A::ActivityTaskScheduledEventAttributes(a) => {
+                let name = a.activity_type.as_ref().map(|t| t.name.as_str());
+                RunStep {
+                    type_name: name.map(|name| self.shared(name)),
+                    task_queue: a.task_queue.as_ref().map(|queue| self.shared(&queue.name)),
+                    ..self.named(StepKind::Activity, name.unwrap_or_default(), &a.activity_id)
+                }
+            }
+            A::TimerStartedEventAttributes(a) => {
+                let timeout = a.start_to_fire_timeout.and_then(|d| Duration::try_from(d).ok());
+                let name = (wording.timer)(event, &a.timer_id);
+                let is_named = name.is_some();
+                let name = name.unwrap_or_else(|| (wording.duration)(timeout.unwrap_or_default()));
+                RunStep { timeout, is_named, ..self.named(StepKind::Timer, &name, &a.timer_id) }
+            }
+            A::MarkerRecordedEventAttributes(a) => {
+                self.named(StepKind::LocalActivity, &local_activity(a, wording)?, "")
+            }
+            A::SignalExternalWorkflowExecutionInitiatedEventAttributes(a) => {
+                self.named(StepKind::SentSignal, &a.signal_name, "")
+            }
+            A::WorkflowExecutionUpdateAdmittedEventAttributes(a) => {
+                let request = a.request.as_ref()?;
+                let (meta, input) = request.meta.as_ref().zip(request.input.as_ref())?;
+                self.admitted.insert(meta.update_id.clone(), input.name.clone());
+                return None;
+            }
+            A::StartChildWorkflowExecutionInitiatedEventAttributes(a) => RunStep {
+                type_name: a.workflow_type.as_ref().map(|t| self.shared(&t.name)),
+                task_queue: a.task_queue.as_ref().map(|queue| self.shared(&queue.name)),
+                child: Some(ChildOptions {
+                    run_id: None,
+                    close: a.parent_close_policy(),
+                    reuse: a.workflow_id_reuse_policy(),
+                }),
+                ..self.named(StepKind::Child, &a.workflow_id, &a.workflow_id)
+            },
+            A::NexusOperationScheduledEventAttributes(a) => {
+                self.named(StepKind::Operation, &format!("{}.{}", a.service, a.operation), "")
+            }
+            A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
+                let input = a.accepted_request.as_ref().and_then(|r| r.input.as_ref());
+                let admitted = self.admitted.remove(&a.protocol_instance_id);
+                let name = input.map(|input| input.name.clone()).or(admitted).unwrap_or_default();
+                self.named(StepKind::Update, &name, &a.protocol_instance_id)
+            }
+            A::WorkflowExecutionSignaledEventAttributes(a) => {
+                self.named(StepKind::Signal, &a.signal_name, "")
+            }
+            _ => return None,
+        })
+    }
+
+    fn fold_progress(&mut self, id: i64, at: Time, attributes: &Attributes) -> Option<()> {
+        use Attributes as A;
+        let step = match attributes {
+            A::ActivityTaskStartedEventAttributes(a) => self.set_attempt(
+                a.scheduled_event_id,
+                a.attempt,
+                &a.identity,
+                a.last_failure.as_ref(),
+            )?,
+            A::ActivityTaskCancelRequestedEventAttributes(a) => {
+                self.by_event_mut(a.scheduled_event_id)?.cancel_event = id;
+                return None;
+            }
+            A::ChildWorkflowExecutionStartedEventAttributes(a) => {
+                let step = self.by_event_mut(a.initiated_event_id)?;
+                step.child.as_mut()?.run_id =
+                    a.workflow_execution.as_ref().map(|run| run.run_id.as_str().into());
+                step
+            }
+            A::NexusOperationStartedEventAttributes(a) => {
+                self.by_event_mut(a.scheduled_event_id)?
+            }
+            _ => return None,
+        };
+        (step.started, step.started_event) = (Some(at), id);
+        Some(())
+    }
+
+    fn fold_end(&mut self, id: i64, at: Time, attributes: &Attributes) {
+        use Attributes as A;
+        use StepOutcome::{Canceled, Completed, Failed, StartFailed, Terminated, TimedOut};
+        let mut texts = failure_in(attributes).map(failure::type_and_message);
+        let (first, outcome) = match attributes {
+            A::WorkflowExecutionSignaledEventAttributes(_) => (id, Completed),
+            A::ActivityTaskCompletedEventAttributes(a) => (a.scheduled_event_id, Completed),
+            A::ActivityTaskFailedEventAttributes(a) => (a.scheduled_event_id, Failed),
+            A::ActivityTaskTimedOutEventAttributes(a) => (a.scheduled_event_id, TimedOut),
+            A::ActivityTaskCanceledEventAttributes(a) => (a.scheduled_event_id, Canceled),
+            A::TimerFiredEventAttributes(a) => (a.started_event_id, Completed),
+            A::TimerCanceledEventAttributes(a) => (a.started_event_id, Canceled),
+            A::StartChildWorkflowExecutionFailedEventAttributes(a) => {
+                let prefix = "START_CHILD_WORKFLOW_EXECUTION_FAILED_CAUSE_";
+                texts = Some([a.cause().as_str_name().trim_start_matches(prefix), ""]);
+                (a.initiated_event_id, StartFailed)
+            }
+            A::ChildWorkflowExecutionCompletedEventAttributes(a) => {
+                (a.initiated_event_id, Completed)
+            }
+            A::ChildWorkflowExecutionFailedEventAttributes(a) => (a.initiated_event_id, Failed),
+            A::ChildWorkflowExecutionTimedOutEventAttributes(a) => (a.initiated_event_id, TimedOut),
+            A::ChildWorkflowExecutionCanceledEventAttributes(a) => (a.initiated_event_id, Canceled),
+            A::ChildWorkflowExecutionTerminatedEventAttributes(a) => {
+                (a.initiated_event_id, Terminated)
+            }
+            A::WorkflowExecutionUpdateCompletedEventAttributes(a) => {
+                (a.accepted_event_id, Completed)
+            }
+            A::NexusOperationCompletedEventAttributes(a) => (a.scheduled_event_id, Completed),
+            A::NexusOperationFailedEventAttributes(a) => (a.scheduled_event_id, Failed),
+            A::NexusOperationTimedOutEventAttributes(a) => (a.scheduled_event_id, TimedOut),
+            A::NexusOperationCanceledEventAttributes(a) => (a.scheduled_event_id, Canceled),
+            A::MarkerRecordedEventAttributes(a) if a.failure.is_some() => (id, Failed),
+            A::MarkerRecordedEventAttributes(_) => (id, Completed),
+            A::ExternalWorkflowExecutionSignaledEventAttributes(a) => {
+                (a.initiated_event_id, Completed)
+            }
+            A::SignalExternalWorkflowExecutionFailedEventAttributes(a) => {
+                (a.initiated_event_id, Failed)
+            }
+            _ => return,
+        };
+        let texts = texts.map(|texts| texts.map(|text| self.shared(text)));
+        let failure = failure_in(attributes).map(|f| self.shared(&failure::root_message(f)));
+        if let Some(step) = self.by_event_mut(first) {
+            (step.last, step.closed, step.outcome) = (id, Some(at), Some(outcome));
+            (step.failure, step.last_failure) = (failure, texts.or(step.last_failure.take()));
+        }
+    }
+
+    /// One copy of a text for all steps that have it.
+    fn shared(&mut self, text: &str) -> Arc<str> {
+        if let Some(known) = self.names.get(text) {
+            return known.clone();
+        }
+        let shared: Arc<str> = text.into();
+        self.names.insert(shared.clone());
+        shared
+    }
+
+    fn named(&mut self, kind: StepKind, name: &str, id: &str) -> RunStep {
+        let name = self.shared(name);
+        RunStep { kind, name, id: id.into(), tries: 1, is_named: true, ..RunStep::default() }
+    }
+
+    /// Records an activity's last attempt, with the failure of the one before it.
+    fn set_attempt(
+        &mut self,
+        first: i64,
+        attempt: i32,
+        worker: &str,
+        failure: Option<&Failure>,
+    ) -> Option<&mut RunStep> {
+        let worker = self.shared(worker);
+        let texts = failure.map(|f| failure::type_and_message(f).map(|text| self.shared(text)));
+        let step = self.by_event_mut(first)?;
+        (step.tries, step.worker) = (attempt.max(1), Some(worker));
+        step.last_failure = texts.or(step.last_failure.take());
+        Some(step)
+    }
+
+    /// Adds the attempts of activities that have not ended, from the run's description. Call it after the last event.
+    pub fn add_pending(&mut self, pending: &[PendingActivityInfo]) {
+        // An activity that has ended may have the same ID.
+        let by_id: HashMap<_, _> =
+            self.open(StepKind::Activity).map(|step| (step.id.clone(), step.first)).collect();
+        for info in pending {
+            let start = info.last_started_time.as_ref().map(Time::from_proto);
+            let (worker, failure) = (&info.last_worker_identity, info.last_failure.as_ref());
+            if (start.is_some() || info.attempt > 1 || failure.is_some())
+                && let Some(first) = by_id.get(info.activity_id.as_str())
+                && let Some(step) = self.set_attempt(*first, info.attempt, worker, failure)
+            {
+                step.started = start;
+            }
+        }
+    }
+
+    /// The steps of a kind that have not ended.
+    pub fn open(&self, kind: StepKind) -> impl Iterator<Item = &RunStep> {
+        self.all.iter().filter(move |step| step.kind == kind && step.is_open())
+    }
+
+    /// The steps without those that had ended before a reset copied them. They are the work of an earlier run.
+    pub fn own(&self) -> impl Iterator<Item = &RunStep> {
+        let reset = self.origin.as_ref().map_or(0, |origin| origin.event);
+        self.all.iter().filter(move |step| step.is_open() || step.last >= reset)
+    }
+
+    fn by_event_mut(&mut self, event: i64) -> Option<&mut RunStep> {
+        self.by_event.get(&event).and_then(|place| self.all.get_mut(*place))
+    }
+
+    /// The step that an event began.
+    pub fn by_event(&self, event: i64) -> Option<&RunStep> {
+        self.by_event.get(&event).and_then(|place| self.all.get(*place))
+    }
+
+    /// The open timer that fires first.
+    pub fn next_timer(&self) -> Option<&RunStep> {
+        self.open(StepKind::Timer).min_by_key(|step| step.due())
+    }
+}

@@ -1,0 +1,20 @@
+//! What clients of the API derive from a run's history.
+//!
+//! What lives here: the pager of histories, the model of a run's steps, and the planner of resets. What may not:
+//! connections, clocks and markup. The caller makes each call, and passes the time.
+//!
+//! ```text
+//! HistoryPager ─ events ─┬─▶ RunSteps ─┬─▶ the page's timeline, rows of the archive and of SQL
+//!                        │             └─▶ ResetBase ─▶ effects, warnings, RetryPlan
+//!                        └─▶ TaskSearch, UndoPointSearch ─▶ the event to reset to
+//! ```
+
+pub mod failure;
+mod fold;
+mod pager;
+pub mod reset;
+mod step;
+
+pub use fold::{RunSteps, StepWording, is_about_tasks};
+pub use pager::{HistoryPager, next_run_id};
+pub use step::{ChildOptions, ResetOrigin, ResetPoint, RunStep, StepEnd, StepKind, StepOutcome};

@@ -1,0 +1,170 @@
+//! The safety rules of resets.
+
+use std::fmt;
+
+use everspan_proto::{
+    common::WorkflowExecution,
+    enums::{VersioningBehavior, WorkflowIdReusePolicy as Reuse},
+    workflow::WorkflowExecutionInfo,
+};
+
+use super::{ResetBase, ResetEffect, StepCounts, counted};
+use crate::step::{RunStep, StepEnd, StepKind};
+
+/// Most names in the text of a warning.
+const NAMES_MAX: usize = 8;
+/// The search attribute of runs that a schedule started.
+const SCHEDULED_BY: &str = "TemporalScheduledById";
+
+/// Why the new run may do harm, fail or hang: a sentence around its subject.
+#[derive(Debug)]
+pub struct ResetWarning {
+    pub before: &'static str,
+    pub subject: WarningSubject,
+    pub after: &'static str,
+}
+
+/// What a warning names.
+#[derive(Debug)]
+pub enum WarningSubject {
+    Nothing,
+    Steps(StepCounts),
+    Build(String),
+    Parent(WorkflowExecution),
+}
+
+impl ResetWarning {
+    fn plain(before: &'static str) -> Self {
+        Self { before, subject: WarningSubject::Nothing, after: "" }
+    }
+}
+
+impl fmt::Display for ResetWarning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let subject = match &self.subject {
+            WarningSubject::Nothing => "",
+            WarningSubject::Build(id) => id,
+            WarningSubject::Parent(parent) => &parent.workflow_id,
+            WarningSubject::Steps(steps) => {
+                let names = steps.iter().map(|(kind, name, _)| format!("{} {name}", kind.name()));
+                let more = if steps.len() > NAMES_MAX { " and more" } else { "" };
+                &(names.take(NAMES_MAX).collect::<Vec<_>>().join(", ") + more)
+            }
+        };
+        write!(f, "{}{subject}{}", self.before, self.after)
+    }
+}
+
+impl ResetBase<'_> {
+    /// Warnings that follow from the steps. `failed` is the step that the run failed in.
+    pub fn warnings(&self, point: i64, failed: Option<&RunStep>) -> Vec<ResetWarning> {
+        use ResetEffect as E;
+        let mut warnings = Vec::new();
+        let with_effect = |effect: E| {
+            self.steps
+                .all
+                .iter()
+                .filter(move |step| self.effect(step, point, failed) == Some(effect))
+        };
+        let mut warn = |effects: &[E], is_meant: &dyn Fn(&RunStep) -> bool, (before, after)| {
+            let steps = effects.iter().copied().flat_map(with_effect).filter(|step| is_meant(step));
+            let steps = counted(steps.map(|step| (step.kind, &*step.name, 1)));
+            if !steps.is_empty() {
+                warnings.push(ResetWarning {
+                    before,
+                    subject: WarningSubject::Steps(steps),
+                    after,
+                });
+            }
+        };
+        warn(
+            &[E::StaysFailed],
+            &|step| failed.is_some_and(|failed| failed.first == step.first),
+            (
+                "This keeps the failure of ",
+                ", so the new run fails again unless its code has changed.",
+            ),
+        );
+        warn(
+            &[E::FollowedFailure],
+            // A step that timed out, or that is still open, may have taken effect too.
+            &|step| step.kind != StepKind::Timer,
+            (
+                "After the failure, the workflow ran ",
+                ". If that undid earlier steps, go back to the first of them.",
+            ),
+        );
+        warn(
+            &[E::Lost],
+            &|_| true,
+            ("The new run never gets the result of ", ". If it waits for that, it waits forever."),
+        );
+        warn(
+            &[E::GoesOn],
+            &|step| {
+                !self.is_open && matches!(step.kind, StepKind::Operation | StepKind::SentSignal)
+            },
+            ("The result of ", " is lost if it came after this run closed."),
+        );
+        warn(
+            &[E::RunsAgain],
+            &|step| step.kind == StepKind::Child && step.started.is_some(),
+            (
+                "The new run starts ",
+                " from the beginning, which repeats the steps completed there.",
+            ),
+        );
+        let again = [E::RunsAgain, E::RunsTwice];
+        warn(
+            &again,
+            &|step| step.kind == StepKind::Child && self.runs(step),
+            ("The new run cannot start ", " under the same ID while the earlier one runs."),
+        );
+        let is_refused = |step: &RunStep| match step.child.as_ref().map(|child| child.reuse) {
+            Some(Reuse::RejectDuplicate) => true,
+            Some(Reuse::AllowDuplicateFailedOnly) => step.end() == StepEnd::Completed,
+            _ => false,
+        };
+        warn(
+            &again,
+            &is_refused,
+            ("The ID reuse policy of ", " refuses a second start under the same ID."),
+        );
+        warnings.extend(self.steps.cancel_event.map(|event| {
+            ResetWarning::plain(match event < point {
+                true => "The request to cancel came earlier, so the new run has it too.",
+                false => "The request to cancel came later, so the new run does not get it.",
+            })
+        }));
+        warnings
+    }
+
+    /// Warnings that follow from who started the run, and for which workers.
+    pub fn origin_warnings(&self, info: &WorkflowExecutionInfo) -> Vec<ResetWarning> {
+        let parent = info.parent_execution.clone().filter(|run| !run.workflow_id.is_empty());
+        let parent = parent.filter(|_| !self.is_open).map(|parent| ResetWarning {
+            before: "Its parent ",
+            subject: WarningSubject::Parent(parent),
+            after: " does not get the new result. A retry of the parent would, but runs this child \
+                    from its start.",
+        });
+        let versioning = info.versioning_info.as_ref();
+        let pinned = versioning.filter(|v| v.behavior() == VersioningBehavior::Pinned);
+        let pinned = pinned.filter(|v| v.versioning_override.is_none());
+        let pinned =
+            pinned.and_then(|v| v.deployment_version.as_ref()).map(|version| ResetWarning {
+                before: "It is pinned to version ",
+                subject: WarningSubject::Build(version.build_id.clone()),
+                after: ". The new run does not get a fix that only a later version has.",
+            });
+        let attributes = info.search_attributes.as_ref();
+        let is_scheduled =
+            attributes.is_some_and(|all| all.indexed_fields.contains_key(SCHEDULED_BY));
+        let scheduled = (is_scheduled && !self.is_open).then(|| {
+            ResetWarning::plain(
+                "A schedule started it. The new run may overlap with the schedule's other runs.",
+            )
+        });
+        [parent, pinned, scheduled].into_iter().flatten().collect()
+    }
+}
