@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import collections
+import gc
 import os
 import pathlib
 import signal
@@ -19,16 +19,10 @@ from harness import Process, Server, add_search_attributes, process
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# Files with one test that takes minutes. At the end of a run, the other processes would sit idle.
-LONG_FILES = {"test_generated.py"}
 
-
-@pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Begins a parallel run with the files that take longest: in general, those with most tests."""
-    if hasattr(config, "workerinput"):
-        tests = collections.Counter(item.path for item in items)
-        items.sort(key=lambda item: (item.path.name not in LONG_FILES, -tests[item.path]))
+def pytest_collection_finish() -> None:
+    """Spares the garbage collector the modules and tests, which stay to the end anyway."""
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")

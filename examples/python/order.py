@@ -106,7 +106,7 @@ async def main() -> None:
                 )
                 print(f"{order.id}: {result}")
             except WorkflowFailureError as error:
-                print(f"{order.id} failed: {error.cause.cause}")
+                print(f"{order.id} failed: {error.cause.__cause__}")
 
 
 if __name__ == "__main__":

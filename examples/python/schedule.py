@@ -7,6 +7,7 @@ from temporalio import workflow
 from temporalio.client import (
     Client,
     Schedule,
+    ScheduleActionExecutionStartWorkflow,
     ScheduleActionStartWorkflow,
     ScheduleAlreadyRunningError,
     ScheduleCalendarSpec,
@@ -53,7 +54,9 @@ async def main() -> None:
         await reports.trigger()
         while not (info := (await reports.describe()).info).recent_actions:
             await asyncio.sleep(0.1)
-        report = client.get_workflow_handle(info.recent_actions[-1].action.workflow_id)
+        started = info.recent_actions[-1].action
+        assert isinstance(started, ScheduleActionExecutionStartWorkflow)
+        report = client.get_workflow_handle(started.workflow_id)
         print(f"Made {await report.result()}.")
         print(f"The next one is due at {info.next_action_times[0]:%A %H:%M} UTC.")
         # The server would go on, and each report wait for a worker.

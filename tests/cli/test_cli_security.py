@@ -1,4 +1,4 @@
-"""The `temporal` command with TLS, certificates and API keys, as docs/operations/security.md has it."""
+"""The `temporal` command with TLS, certificates and API keys (docs/operations/security.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Generated programs that are correct as docs/guides/chaos.md defines it, and the code that runs them.
+"""Generated programs that are correct by docs/guides/chaos.md, and the code that runs them.
 
 A program is JSON: a workflow interprets its steps, and a client sends its messages.
 """

@@ -40,7 +40,7 @@ OPEN = (
 
 
 def documented() -> dict[str, tuple[str, bool]]:
-    """The role that each RPC needs by docs/reference/access.md, and whether it is in one namespace."""
+    """The role of each RPC in docs/reference/access.md, and whether it is in one namespace."""
     found = {}
     for line in (ROOT / "docs/reference/access.md").read_text().splitlines():
         cells = [cell.strip() for cell in line.strip("|").split("|")]
