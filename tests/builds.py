@@ -7,6 +7,7 @@ between runs, so that only the first run downloads and compiles everything).
 from __future__ import annotations
 
 import fcntl
+import json
 import os
 import pathlib
 import shutil
@@ -56,20 +57,36 @@ def needs(tool: str) -> None:
         pytest.skip(f"{tool} is not installed")
 
 
+def chromium() -> str:
+    """The path of a browser. The headless shell takes the least processor time."""
+    for name in ("chromium-headless-shell", "chromium", "google-chrome"):
+        if path := shutil.which(name):
+            return path
+    pytest.skip("chromium is not installed")
+
+
 def build_npm(source: pathlib.Path, name: str) -> pathlib.Path:
-    """A copy of an npm package, with its dependencies, built."""
+    """A copy of an npm package, with its dependencies. It is built if a source has changed."""
     needs("npm")
     folder = BUILD / name
     lock = folder / "package-lock.json"
     if not lock.exists() or lock.read_bytes() != (source / lock.name).read_bytes():
         shutil.rmtree(folder, ignore_errors=True)
-    fresh = not folder.exists()
+    files = sorted([*source.glob("*.json"), *source.glob("src/**/*.*")])
+    sources = json.dumps({str(file.relative_to(source)): file.read_text() for file in files})
+    built = folder / "built-from"
+    if built.exists() and built.read_text() == sources:
+        return folder
+    built.unlink(missing_ok=True)
+    for stale in ("src", "lib"):
+        shutil.rmtree(folder / stale, ignore_errors=True)
     shutil.copytree(
         source, folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("node_modules", "lib")
     )
-    if fresh or not (folder / "node_modules" / ".package-lock.json").exists():
+    if not (folder / "node_modules" / ".package-lock.json").exists():
         call(["npm", "ci", "--no-audit", "--no-fund"], folder, BUILD_TIMEOUT)
     call(["npm", "run", "build"], folder, BUILD_TIMEOUT)
+    built.write_text(sources)
     return folder
 
 
@@ -79,6 +96,9 @@ def run_maven(
     """Runs goals of a Maven project. Its downloads must not run beside those of another test."""
     needs("mvn")
     command = ["mvn", "-q", "-B", f"-Dbuild.dir={BUILD / name}", *goals]
+    # These programs end before the optimising compiler pays off.
+    options = os.environ.get("JAVA_TOOL_OPTIONS", "")
+    environment["JAVA_TOOL_OPTIONS"] = f"{options} -XX:TieredStopAtLevel=1"
     BUILD.mkdir(parents=True, exist_ok=True)
     with (BUILD / "maven.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

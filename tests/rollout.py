@@ -22,6 +22,8 @@ from temporalio.common import RetryPolicy, VersioningBehavior, WorkerDeploymentV
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker, WorkerDeploymentConfig
 
+from polling import eventually
+
 PATIENCE = 60.0
 RETRY = RetryPolicy(initial_interval=timedelta(milliseconds=100))
 
@@ -114,21 +116,15 @@ class Rollout:
     async def until(self, reached: Callable[[], Awaitable[Any]], what: str) -> Any:
         """Waits until something is true, whatever fails until then."""
 
-        async def wait() -> Any:
-            while True:
-                try:
-                    value = await reached()
-                    if value:
-                        return value
-                except RPCError as error:
-                    if error.status not in (RPCStatusCode.NOT_FOUND, RPCStatusCode.UNAVAILABLE):
-                        raise
-                await asyncio.sleep(0.05)
+        async def look() -> Any:
+            try:
+                return await asyncio.wait_for(reached(), PATIENCE)
+            except RPCError as error:
+                if error.status not in (RPCStatusCode.NOT_FOUND, RPCStatusCode.UNAVAILABLE):
+                    raise
+                return None
 
-        try:
-            return await asyncio.wait_for(wait(), PATIENCE)
-        except TimeoutError:
-            raise AssertionError(f"never: {what}") from None
+        return await eventually(look, what)
 
     async def describe(self) -> WorkerDeploymentInfo:
         """The deployment as the server shows it."""

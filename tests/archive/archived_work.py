@@ -22,7 +22,8 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 import harness
-from archives import Clock, Namespace, becomes, settings
+from archives import Clock, Namespace, settings
+from polling import becomes
 
 ORDERS = 6
 # Its run was archived without a history.

@@ -8,7 +8,6 @@ import struct
 import subprocess
 import time
 import uuid
-from collections.abc import Callable
 from typing import Any
 
 import grpc
@@ -21,7 +20,8 @@ from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 
 import harness
-from nodes import PATIENCE, until
+from nodes import PATIENCE
+from polling import becomes
 from stores import Bucket
 
 HOUR = 3_600
@@ -41,11 +41,6 @@ def settings(*stores: object, interval_ms: int = 100) -> dict[str, str]:
         "EVERSPAN_ARCHIVE_STORES": ",".join(map(str, stores)),
         "EVERSPAN_ARCHIVE_INTERVAL_MS": str(interval_ms),
     }
-
-
-def becomes(look: Callable[[], Any], wanted: Any) -> None:
-    """Waits until something is as it should be."""
-    until(lambda: look() == wanted, lambda: f"{look()!r:.2000} instead of {wanted!r:.2000}")
 
 
 def series(node: harness.Process, name: str) -> float:

@@ -17,7 +17,6 @@ import signal
 import sys
 import tempfile
 import threading
-import time
 import urllib.parse
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -28,6 +27,7 @@ sys.path[1:1] = [str(TESTS), str(TESTS / "cluster")]
 import harness  # noqa: E402
 import stores  # noqa: E402
 from archives import Clock, Namespace, histories_of, objects_in, run_ids_in, settings  # noqa: E402
+from polling import becomes, until  # noqa: E402
 from soak_load import Orders, digest  # noqa: E402
 
 PATIENCE = 600
@@ -80,15 +80,6 @@ def seaweedfs(place: pathlib.Path) -> Iterator[Store]:
         yield bucket.environment, bucket.url, fail, lambda: histories_of(bucket)
 
 
-def wait(what: str, look: Callable[[], object], wanted: object) -> None:
-    """Waits until something is as it should be."""
-    print(f"checking {what}", flush=True)
-    deadline = time.monotonic() + PATIENCE
-    while (seen := look()) != wanted:
-        assert time.monotonic() < deadline, f"{what}: {seen!r:.300} instead of {wanted!r:.300}"
-        time.sleep(1)
-
-
 def soak(options: argparse.Namespace, place: pathlib.Path, store: Store) -> None:
     """Runs the load, and then the checks."""
     environment, url, fail, objects = store
@@ -121,10 +112,10 @@ def soak(options: argparse.Namespace, place: pathlib.Path, store: Store) -> None
                 is_over.set()
         runs = list(orders.closed.values())
         clock.jump()
-        wait("runs on the shards", shop.live, 0)
+        becomes(shop.live, 0, PATIENCE)
         wanted = sorted(run.run_id for run, _ in runs)
         assert shop.archived() == wanted, "the list of the archive differs"
-        wait("the objects as they lie", lambda: run_ids_in(objects()) == wanted, True)
+        until(lambda: run_ids_in(objects()) == wanted, "each run is stored once", PATIENCE, every=1)
         witnessed = [(run, was) for run, was in runs if was is not None]
         print("checking each history by its ID", flush=True)
         with ThreadPoolExecutor(8) as threads:

@@ -18,13 +18,13 @@ from archives import (
     NO_GRACE,
     Clock,
     Namespace,
-    becomes,
     histories_of,
     objects_in,
     run_ids_in,
     series,
     settings,
 )
+from polling import becomes
 from sites import Sites
 
 pytestmark = pytest.mark.everspan

@@ -3,126 +3,34 @@
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import json
 import os
 import pathlib
 import shutil
-import subprocess
 from collections.abc import Iterator
 
 import duckdb
-import grpc
 import pytest
-from temporalio.api.operatorservice.v1 import DeleteNamespaceRequest
-from temporalio.api.operatorservice.v1.service_pb2_grpc import OperatorServiceStub
 
-import harness
 import stores
-from archives import HOUR, ON, Clock, Namespace, becomes, objects_in, run_ids_in, settings
-from nodes import PATIENCE
+from archive_site import ArchiveSite, ids
+from archives import ON, Namespace, objects_in, settings
+from polling import becomes
 
 RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
 
 pytestmark = pytest.mark.everspan
 
 
-@dataclasses.dataclass
-class Site:
-    """Two stores and a clock, with one cluster at a time."""
-
-    directory: pathlib.Path
-    clock: Clock
-    store: pathlib.Path
-    second: pathlib.Path
-    nodes: list[harness.Process] = dataclasses.field(default_factory=list)
-
-    @property
-    def node(self) -> harness.Process:
-        """The present cluster."""
-        return self.nodes[-1]
-
-    def stop(self) -> None:
-        """Loses the present cluster."""
-        if self.nodes and self.node.running:
-            self.node.kill9()
-
-    def start(self, release: str = "", **more: str) -> Namespace:
-        """Replaces the cluster with an empty one. Its namespace is not registered yet."""
-        self.stop()
-        own = self.directory / f"node-{len(self.nodes)}"
-        own.mkdir()
-        self.nodes.append(harness.process(own, own / "data"))
-        self.node.release = pathlib.Path(release) if release else None
-        self.node.environment = self.clock.environment | settings(self.store, self.second) | more
-        self.node.start()
-        return Namespace([self.node.address], "shop")
-
-    def run(self, *words: object, code: int = 0) -> str:
-        """All that a command prints. Only the environment names the namespace."""
-        done = subprocess.run(
-            [harness.binary(), *map(str, words), "--address", self.node.address],
-            env=os.environ | {"TEMPORAL_NAMESPACE": "shop"},
-            input="",
-            capture_output=True,
-            text=True,
-            timeout=PATIENCE,
-        )
-        assert done.returncode == code, done
-        return done.stderr + done.stdout
-
-    def back_up(self) -> None:
-        """Writes the backup for `restore`."""
-        self.run("cluster", "backup", "--to", self.directory / "backup")
-
-    def restore(self) -> Namespace:
-        """Replaces the cluster with a restored one, which takes charge."""
-        shop = self.start()
-        self.run("cluster", "restore", "--from", self.directory / "backup")
-        self.run("cluster", "promote")
-        return shop
-
-    def pass_days(self, days: int) -> None:
-        """In steps that the node sees: it distrusts a leap of a whole day."""
-        for _ in range(2 * days):
-            self.clock.jump(12 * HOUR)
-            Namespace([self.node.address], "default").live()
-
-    def old_runs(self, shop: Namespace, count: int) -> tuple[list, list]:
-        """Runs that only the archive has, and their histories."""
-        runs = [shop.echo(), *shop.closed(count - 1)]
-        histories = [shop.history(run) for run in runs]
-        shop.await_archived(count)
-        self.clock.jump()
-        becomes(shop.live, 0)
-        return runs, histories
-
-    def delete_namespace(self, shop: Namespace) -> None:
-        """Returns when the archive has recorded the deletion."""
-        roots = pathlib.Path(shop.status()["tables_url"]) / "roots"
-        with grpc.insecure_channel(self.node.address) as channel:
-            OperatorServiceStub(channel).DeleteNamespace(DeleteNamespaceRequest(namespace="shop"))
-        becomes(lambda: b'"delete_micros":null' in max(objects_in(roots).items())[1], False)
-
-    def stored(self) -> list[str]:
-        """The runs whose histories lie in the first store."""
-        return run_ids_in(objects_in(self.store))
-
-
 @pytest.fixture
-def site(tmp_path: pathlib.Path) -> Iterator[Site]:
+def site(tmp_path: pathlib.Path) -> Iterator[ArchiveSite]:
     """It has no cluster yet."""
-    site = Site(tmp_path, Clock(tmp_path), tmp_path / "store", tmp_path / "second")
+    site = ArchiveSite(tmp_path)
     yield site
     site.stop()
 
 
-def ids(runs: list) -> list[str]:
-    """Their run IDs, in order."""
-    return sorted(run.run_id for run in runs)
-
-
-def test_deleted_runs_come_back_for_a_week(site: Site) -> None:
+def test_deleted_runs_come_back_for_a_week(site: ArchiveSite) -> None:
     shop = site.start().register()
     runs, histories = site.old_runs(shop, 4)
     site.run("workflow", "delete", "-w", runs[3].workflow_id)
@@ -149,7 +57,7 @@ def test_deleted_runs_come_back_for_a_week(site: Site) -> None:
     assert [shop.history(run) for run in runs[:3]] == histories[:3]
 
 
-def test_expired_runs_and_a_deleted_namespace_come_back(site: Site) -> None:
+def test_expired_runs_and_a_deleted_namespace_come_back(site: ArchiveSite) -> None:
     shop = site.start().register()
     runs, histories = site.old_runs(shop, 2)
     site.pass_days(3)
@@ -176,7 +84,7 @@ def test_expired_runs_and_a_deleted_namespace_come_back(site: Site) -> None:
     becomes(lambda: objects_in(site.store), {})
 
 
-def test_an_erasure_is_immediate_and_audited(site: Site) -> None:
+def test_an_erasure_is_immediate_and_audited(site: ArchiveSite) -> None:
     """It reaches runs that are expired, deleted, archived, closed and open."""
     audit = site.directory / "audit.log"
     shop = site.start(EVERSPAN_AUDIT_FILE=str(audit)).register()
@@ -216,7 +124,7 @@ def test_an_erasure_is_immediate_and_audited(site: Site) -> None:
     assert plain.live() == 0
 
 
-def test_a_restore_undoes_deletions_but_no_erasure_or_hold(site: Site) -> None:
+def test_a_restore_undoes_deletions_but_no_erasure_or_hold(site: ArchiveSite) -> None:
     shop = site.start().register()
     (*old, deleted_before), histories = site.old_runs(shop, 3)
     site.run("workflow", "delete", "-w", deleted_before.workflow_id)
@@ -246,7 +154,7 @@ def test_a_restore_undoes_deletions_but_no_erasure_or_hold(site: Site) -> None:
     becomes(site.stored, ids([*old, twice, deleted_before]))
 
 
-def test_a_restore_to_a_moment_before_a_move(site: Site) -> None:
+def test_a_restore_to_a_moment_before_a_move(site: ArchiveSite) -> None:
     shop = site.start().register()
     erased, kept = shop.closed(2)
     shop.await_archived(2)
@@ -272,7 +180,7 @@ def test_a_restore_to_a_moment_before_a_move(site: Site) -> None:
     assert shop.archived() == ids([kept, *later])
 
 
-def test_an_archive_moves_and_outlives_its_cluster(site: Site) -> None:
+def test_an_archive_moves_and_outlives_its_cluster(site: ArchiveSite) -> None:
     shop = site.start().register()
     runs, histories = site.old_runs(shop, 2)
     site.run("archive", "retention", "2557d", "-y")
@@ -313,7 +221,7 @@ def test_an_archive_moves_and_outlives_its_cluster(site: Site) -> None:
 
 
 def test_a_store_is_checked_when_it_is_named(
-    site: Site, bucket: stores.Bucket, rclone_bucket: stores.Bucket
+    site: ArchiveSite, bucket: stores.Bucket, rclone_bucket: stores.Bucket
 ) -> None:
     """The archive's own endpoint counts, and not that of backups."""
     own = {"EVERSPAN_ARCHIVE_ENDPOINT": rclone_bucket.environment["EVERSPAN_BACKUP_ENDPOINT"]}
@@ -327,7 +235,7 @@ def test_a_store_is_checked_when_it_is_named(
     assert not shop.status()["exists"]
 
 
-def test_a_read_has_the_index_and_the_catalogue_rebuilt(site: Site) -> None:
+def test_a_read_has_the_index_and_the_catalogue_rebuilt(site: ArchiveSite) -> None:
     shop = site.start().register()
     runs, histories = site.old_runs(shop, 2)
     for pattern in ("index/*", "catalogue/*/*"):
@@ -338,7 +246,7 @@ def test_a_read_has_the_index_and_the_catalogue_rebuilt(site: Site) -> None:
     shop.await_archived(2)
 
 
-def test_retention_waits_while_the_store_has_lost_runs(site: Site) -> None:
+def test_retention_waits_while_the_store_has_lost_runs(site: ArchiveSite) -> None:
     """A take-over then goes on by itself after a failure of the store."""
     shop, plain = site.start().register(), Namespace([site.node.address]).register(None)
     runs = shop.closed(2)
@@ -358,7 +266,7 @@ def test_retention_waits_while_the_store_has_lost_runs(site: Site) -> None:
 
 
 @pytest.mark.skipif(not RELEASED, reason="EVERSPAN_RELEASED_BIN names no binary")
-def test_an_archive_that_the_released_build_wrote(site: Site) -> None:
+def test_an_archive_that_the_released_build_wrote(site: ArchiveSite) -> None:
     """That build also reads what this one writes until the cluster's protocol rises."""
     shop = site.start(RELEASED).register()
     runs, histories = site.old_runs(shop, 3)

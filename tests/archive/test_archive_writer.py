@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import os
 import pathlib
 import re
@@ -20,77 +19,37 @@ from temporalio.api.operatorservice.v1 import DeleteNamespaceRequest
 from temporalio.api.operatorservice.v1.service_pb2_grpc import OperatorServiceStub
 
 import harness
+from archive_site import ArchiveSite, ids
 from archives import (
     HOUR,
     NO_GRACE,
     OFF,
     ON,
-    Clock,
     Namespace,
-    becomes,
     histories_in,
     objects_in,
     run_ids_in,
     series,
-    settings,
 )
 from nodes import PATIENCE
+from polling import becomes
 
 pytestmark = pytest.mark.everspan
 
 
-@dataclasses.dataclass
-class Site:
-    """A node, its clock, and its two stores."""
-
-    node: harness.Process
-    clock: Clock
-    store: pathlib.Path
-    second: pathlib.Path
-
-    def namespace(self) -> Namespace:
-        """One that is not registered yet."""
-        return Namespace([self.node.address])
-
-    def objects(self, namespace: Namespace) -> dict[str, bytes]:
-        """Its objects in the default store."""
-        return objects_in(self.store / namespace.id)
-
-    def pass_days(self, days: int) -> None:
-        """In steps that the node sees: it distrusts a leap of a whole day."""
-        for _ in range(2 * days):
-            self.clock.jump(12 * HOUR)
-            Namespace([self.node.address], "default").live()
-
-    def gauge(self, name: str, namespace: Namespace) -> float:
-        """A namespace's series of a metric."""
-        page = requests.get(f"http://{self.node.http}/metrics", timeout=PATIENCE).text
-        found = re.search(rf'^{name}{{namespace="{namespace.name}"}} (\S+)$', page, re.MULTILINE)
-        return float(found[1]) if found else -1
-
-
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ArchiveSite]:
     """One for all tests."""
-    directory = tmp_path_factory.mktemp("archive")
-    clock, node = Clock(directory), harness.process(directory, directory / "data")
-    site = Site(node, clock, directory / "store", directory / "second")
+    site = ArchiveSite(tmp_path_factory.mktemp("archive"))
     site.store.mkdir()
-    node.environment = clock.environment | settings(site.store, site.second, interval_ms=50)
-    node.environment |= NO_GRACE
     # A batch then has 3 MiB.
-    node.environment["EVERSPAN_NODE_MEMORY_BYTES"] = str(384 << 20)
-    node.start()
+    memory = str(384 << 20)
+    site.start(EVERSPAN_ARCHIVE_INTERVAL_MS="50", EVERSPAN_NODE_MEMORY_BYTES=memory, **NO_GRACE)
     yield site
-    node.stop()
+    site.node.stop()
 
 
-def ids(runs: list) -> list[str]:
-    """Their run IDs, in order."""
-    return sorted(run.run_id for run in runs)
-
-
-def test_states_and_uris(site: Site) -> None:
+def test_states_and_uris(site: ArchiveSite) -> None:
     """They are set as in Temporal, and only below the operator's stores."""
     shop = site.namespace().register(None)
     assert not shop.status()["exists"]
@@ -140,7 +99,7 @@ def test_a_server_without_stores_says_so(server: harness.Server) -> None:
     shop.call("RegisterNamespace", history_archival_state=OFF, **retention)
 
 
-def test_runs_outlive_their_retention(site: Site) -> None:
+def test_runs_outlive_their_retention(site: ArchiveSite) -> None:
     """Also those that closed before archival was on, and one whose history needs many pages."""
     shop = site.namespace().register(None)
     runs = shop.closed(5)
@@ -166,7 +125,7 @@ def test_runs_outlive_their_retention(site: Site) -> None:
     assert shop.archived() == ids(runs)
 
 
-def test_small_files_are_merged(site: Site) -> None:
+def test_small_files_are_merged(site: ArchiveSite) -> None:
     """A day that is over has one file of each kind."""
     shop, runs = site.namespace().register(), []
     for _ in range(3):
@@ -184,7 +143,7 @@ def test_small_files_are_merged(site: Site) -> None:
     assert [shop.history(run) for run in runs] == histories
 
 
-def test_a_store_that_is_gone(site: Site) -> None:
+def test_a_store_that_is_gone(site: ArchiveSite) -> None:
     """Runs stay beyond their retention until it is back. Other namespaces go on meanwhile."""
     shop, other = site.namespace().register(str(site.second)), site.namespace().register()
     runs = shop.closed(2)
@@ -225,7 +184,7 @@ def readable(objects: dict[str, bytes]) -> bytes:
     return b"".join(parts)
 
 
-def test_erasure_leaves_no_byte(site: Site) -> None:
+def test_erasure_leaves_no_byte(site: ArchiveSite) -> None:
     """Of a run that only the archive has, one that is in both places, and one that is open."""
     shop = site.namespace().register()
     secrets = [uuid.uuid4().hex.encode() for _ in range(5)]
@@ -262,7 +221,7 @@ def test_erasure_leaves_no_byte(site: Site) -> None:
     becomes(folder.exists, False)
 
 
-def test_a_deletion_by_filter_reaches_the_archive(site: Site) -> None:
+def test_a_deletion_by_filter_reaches_the_archive(site: ArchiveSite) -> None:
     """The command names both numbers. The job waits for the store, and counts each run once."""
     shop, other = site.namespace().register(), site.namespace().register()
     old = [shop.close(shop.start(f"ann-{n % 2}")) for n in range(3)]
@@ -300,7 +259,7 @@ def test_a_deletion_by_filter_reaches_the_archive(site: Site) -> None:
     assert (shop.archived(), other.archived()) == (ids(kept), ids(foreign))
 
 
-def test_a_deletion_without_a_run_id_goes_on_to_the_earlier_run(site: Site) -> None:
+def test_a_deletion_without_a_run_id_goes_on_to_the_earlier_run(site: ArchiveSite) -> None:
     """That one is on its shard and in the archive."""
     shop, workflow = site.namespace().register(), {"workflow_id": "twice"}
     for _ in range(2):
@@ -314,7 +273,7 @@ def test_a_deletion_without_a_run_id_goes_on_to_the_earlier_run(site: Site) -> N
         assert shop.live() == left
 
 
-def test_days_expire(site: Site) -> None:
+def test_days_expire(site: ArchiveSite) -> None:
     """By the archive's own retention, which the command sets."""
     shop = site.namespace().register()
     shop.closed(2)
@@ -334,7 +293,7 @@ def test_days_expire(site: Site) -> None:
     assert re.search("Retention +for ever", shop.command("retention", "forever").stdout)
 
 
-def test_histories_follow_when_they_are_switched_on(site: Site) -> None:
+def test_histories_follow_when_they_are_switched_on(site: ArchiveSite) -> None:
     """The archive had only the rows of runs that are still on their shards."""
     shop = site.namespace().register(None)
     shop.call("UpdateNamespace", config={"visibility_archival_state": ON})
@@ -348,7 +307,7 @@ def test_histories_follow_when_they_are_switched_on(site: Site) -> None:
     assert shop.archived() == ids(runs)
 
 
-def test_a_new_archive_gets_what_the_shards_have(site: Site) -> None:
+def test_a_new_archive_gets_what_the_shards_have(site: ArchiveSite) -> None:
     """The lost archive had acknowledged these runs."""
     shop = site.namespace().register()
     runs = shop.closed(2)
@@ -361,7 +320,7 @@ def test_a_new_archive_gets_what_the_shards_have(site: Site) -> None:
     assert shop.archived() == ids(runs)
 
 
-def test_a_deleted_run_is_imported_again(site: Site, tmp_path: pathlib.Path) -> None:
+def test_a_deleted_run_is_imported_again(site: ArchiveSite, tmp_path: pathlib.Path) -> None:
     """While its erasure waits for the store."""
     shop, file = site.namespace().register(), tmp_path / "run.json"
     source = site.namespace().register(None)
@@ -384,7 +343,7 @@ def test_a_deleted_run_is_imported_again(site: Site, tmp_path: pathlib.Path) -> 
     assert shop.archived() == [run_id]
 
 
-def test_the_removal_waits_for_the_store(site: Site) -> None:
+def test_the_removal_waits_for_the_store(site: ArchiveSite) -> None:
     """Here only the store of the histories is gone."""
     shop, uri = site.namespace().register(None), site.store / "histories-apart"
     uris = {"history_archival_uri": str(uri), "visibility_archival_uri": str(site.store)}
@@ -406,7 +365,7 @@ def test_the_removal_waits_for_the_store(site: Site) -> None:
     becomes(lambda: [folder.exists() for folder in folders], [False, False])
 
 
-def test_an_operator_abandons_a_lost_archive(site: Site) -> None:
+def test_an_operator_abandons_a_lost_archive(site: ArchiveSite) -> None:
     """The warning names the command, which is only for deleted namespaces."""
     shop = site.namespace().register()
     shop.closed(1)
@@ -423,7 +382,7 @@ def test_an_operator_abandons_a_lost_archive(site: Site) -> None:
     assert "cannot be removed: none" in shop.command("abandon", namespace_id).stderr
 
 
-def test_damage_holds_up_only_its_day(site: Site) -> None:
+def test_damage_holds_up_only_its_day(site: ArchiveSite) -> None:
     """The runs that it refuses fill more than a batch. The status names it until it is repaired."""
     shop = site.namespace().register()
     runs = [shop.close(shop.start("order"))]
@@ -450,7 +409,7 @@ def test_damage_holds_up_only_its_day(site: Site) -> None:
     assert shop.archived() == ids([*runs, kept])
 
 
-def test_the_page_switches_it_on(site: Site) -> None:
+def test_the_page_switches_it_on(site: ArchiveSite) -> None:
     """And shows its state."""
     shop, session = site.namespace().register(None), requests.Session()
     page = f"http://{site.node.http}/ui/{shop.name}/settings"

@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-import dataclasses
-import json
 import pathlib
 import shutil
-import subprocess
 import uuid
 from collections.abc import Iterator
 from typing import Any
 
-import duckdb
 import pytest
 from temporalio.api.common.v1 import WorkflowExecution
 
-import harness
-from archives import ON, Namespace, becomes, objects_in, run_ids_in, settings
-from nodes import PATIENCE
+from archive_site import ArchiveSite
+from archives import ON, objects_in, run_ids_in, settings
+from polling import becomes
 
 pytestmark = pytest.mark.everspan
 
@@ -25,50 +21,14 @@ ATTEMPTS = """select activity_id, status, start_time is not null as has_started,
     failure_type, failure_message from activities order by event_id"""
 
 
-@dataclasses.dataclass
-class Site:
-    """A node and its store."""
-
-    address: str
-    store: pathlib.Path
-
-    def namespace(self) -> Namespace:
-        """A new namespace with an archive."""
-        return Namespace([self.address]).register()
-
-    def sql(self, shop: Namespace, *words: str) -> subprocess.CompletedProcess[str]:
-        """Runs `everspan sql`."""
-        node = ["--address", self.address, "--namespace", shop.name, "--output", "json"]
-        command = [str(harness.binary()), "sql", *node, *words]
-        return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
-
-    def rows(self, shop: Namespace, *words: str) -> list[tuple[Any, ...]]:
-        """The result of a statement."""
-        done = self.sql(shop, *words)
-        assert done.returncode == 0, done.stderr
-        return [tuple(row.values()) for row in json.loads(done.stdout)]
-
-    def check_closed(self, shop: Namespace, table: str, statement: str, wanted: Any) -> None:
-        """The shard, the archive and its files give the same rows for the namespace's only run."""
-        assert self.rows(shop, "--skip-archive", statement) == wanted
-        shop.await_archived(1)
-        assert self.rows(shop, statement) == wanted
-        files = f"read_parquet('{self.store / shop.id / table}/*/*.parquet')"
-        assert duckdb.sql(f"with {table} as (from {files}) {statement}").fetchall() == wanted
-
-
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ArchiveSite]:
     """One node for all tests."""
-    directory = tmp_path_factory.mktemp("archived-rows")
-    node, store = harness.process(directory, directory / "data"), directory / "store"
-    store.mkdir()
-    node.environment = settings(store, interval_ms=50)
-    try:
-        node.start()
-        yield Site(node.address, store)
-    finally:
-        node.stop()
+    site = ArchiveSite(tmp_path_factory.mktemp("archived-rows"))
+    site.store.mkdir()
+    site.start(**settings(site.store, interval_ms=50))
+    yield site
+    site.node.stop()
 
 
 def schedule(run: WorkflowExecution, name: str, backoff: dict[str, int]) -> dict[str, Any]:
@@ -85,8 +45,8 @@ def schedule(run: WorkflowExecution, name: str, backoff: dict[str, int]) -> dict
     }
 
 
-def test_an_activity_without_an_end_keeps_its_attempts(site: Site) -> None:
-    shop = site.namespace()
+def test_an_activity_without_an_end_keeps_its_attempts(site: ArchiveSite) -> None:
+    shop = site.namespace().register()
     run, hour = shop.start(), {"seconds": 3_600}
     backoffs = {"running": {"nanos": 1_000_000}, "waiting": hour, "untouched": hour}
     task = shop.call("PollWorkflowTaskQueue", task_queue={"name": run.workflow_id})
@@ -114,8 +74,8 @@ def test_an_activity_without_an_end_keeps_its_attempts(site: Site) -> None:
     site.check_closed(shop, "activities", ATTEMPTS, wanted("Unfinished"))
 
 
-def test_a_run_that_closes_before_its_first_task_has_no_duration(site: Site) -> None:
-    shop = site.namespace()
+def test_a_run_that_closes_before_its_first_task_has_no_duration(site: ArchiveSite) -> None:
+    shop = site.namespace().register()
     started = shop.call(
         "StartWorkflowExecution",
         workflow_id="delayed",
@@ -130,8 +90,11 @@ def test_a_run_that_closes_before_its_first_task_has_no_duration(site: Site) -> 
     assert shop.archived() == [started.run_id]
 
 
-def test_a_malformed_filter_is_refused_beside_a_condition(site: Site) -> None:
-    shop, statement = site.namespace(), "select workflow_id from workflows where type = 'Order'"
+def test_a_malformed_filter_is_refused_beside_a_condition(site: ArchiveSite) -> None:
+    shop, statement = (
+        site.namespace().register(),
+        "select workflow_id from workflows where type = 'Order'",
+    )
     shop.start("a)")
     shop.start("b")
     assert site.rows(shop, "--query", "WorkflowId = 'a)'", statement) == [("a)",)]
@@ -139,16 +102,16 @@ def test_a_malformed_filter_is_refused_beside_a_condition(site: Site) -> None:
     assert done.returncode == 1 and "invalid query" in done.stderr, done.stderr
 
 
-def test_a_uri_cannot_lead_through_a_file(site: Site) -> None:
-    shop = Namespace([site.address]).register(None)
+def test_a_uri_cannot_lead_through_a_file(site: ArchiveSite) -> None:
+    shop = site.namespace().register(None)
     (site.store / "file").write_text("")
     config = {"history_archival_state": ON, "history_archival_uri": f"{site.store}/file/x"}
     code, message = shop.refusal("UpdateNamespace", config=config) or ("OK", "")
     assert code == "INVALID_ARGUMENT" and "leads through a file" in message
 
 
-def test_an_older_copy_stops_until_a_take_over(site: Site, tmp_path: pathlib.Path) -> None:
-    shop = site.namespace()
+def test_an_older_copy_stops_until_a_take_over(site: ArchiveSite, tmp_path: pathlib.Path) -> None:
+    shop = site.namespace().register()
     folder, runs = site.store / shop.id, shop.closed(1)
     shop.await_archived(1)
     for name, body in objects_in(folder).items():
@@ -171,8 +134,8 @@ def test_an_older_copy_stops_until_a_take_over(site: Site, tmp_path: pathlib.Pat
     assert shop.archived() == sorted(run.run_id for run in runs)
 
 
-def test_no_take_over_builds_on_a_root_whose_objects_are_gone(site: Site) -> None:
-    shop = site.namespace()
+def test_no_take_over_builds_on_a_root_whose_objects_are_gone(site: ArchiveSite) -> None:
+    shop = site.namespace().register()
     roots, runs = site.store / shop.id / "roots", shop.closed(1)
     shop.await_archived(1)
     older = max(roots.iterdir())
@@ -191,9 +154,9 @@ def test_no_take_over_builds_on_a_root_whose_objects_are_gone(site: Site) -> Non
     assert shop.archived() == sorted(run.run_id for run in runs)
 
 
-def test_an_archive_without_roots_is_not_empty(site: Site) -> None:
+def test_an_archive_without_roots_is_not_empty(site: ArchiveSite) -> None:
     """Also after a take-over, which the writer refuses."""
-    shop = site.namespace()
+    shop = site.namespace().register()
     roots, [run] = site.store / shop.id / "roots", shop.closed(1)
     shop.await_archived(1)
     aside = roots.rename(site.store / "all-roots")
@@ -205,9 +168,9 @@ def test_an_archive_without_roots_is_not_empty(site: Site) -> None:
     assert shop.archived() == [run.run_id]
 
 
-def test_a_refused_take_over_does_not_happen_later(site: Site) -> None:
+def test_a_refused_take_over_does_not_happen_later(site: ArchiveSite) -> None:
     """It would begin an empty archive while the operator puts a whole copy in place."""
-    shop, other = site.namespace(), site.namespace()
+    shop, other = site.namespace().register(), site.namespace().register()
     folder, runs = site.store / shop.id, shop.closed(1)
     shop.await_archived(1)
     roots = (folder / "roots").rename(site.store / "roots-of-the-copy")
@@ -225,8 +188,8 @@ def test_a_refused_take_over_does_not_happen_later(site: Site) -> None:
     assert shop.archived() == sorted(run.run_id for run in runs)
 
 
-def test_a_merge_copies_no_damaged_history(site: Site) -> None:
-    shop = site.namespace()
+def test_a_merge_copies_no_damaged_history(site: ArchiveSite) -> None:
+    shop = site.namespace().register()
     [first] = shop.closed(1)
     shop.await_archived(1)
     [path] = (site.store / shop.id).glob("histories/*/*.zst")

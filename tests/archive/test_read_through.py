@@ -7,7 +7,6 @@ import json
 import os
 import pathlib
 import re
-import shutil
 import subprocess
 from collections.abc import Iterator
 from typing import Any
@@ -26,9 +25,11 @@ from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 import harness
 import stores
 from archived_work import LISTED_ONLY, ArchivedShop, Purchase, Shipment, archive_shop
-from archives import Clock, Namespace, becomes, histories_in, settings
+from archives import Clock, Namespace, histories_in, settings
+from builds import chromium
 from newer_api import Api
 from nodes import PATIENCE
+from polling import becomes
 from programs_in_go import installed
 
 pytestmark = pytest.mark.everspan
@@ -279,11 +280,8 @@ def test_the_calls_of_temporals_web_ui_work(old: ArchivedShop) -> None:
 
 
 def test_the_page_opens_and_lists_archived_runs(old: ArchivedShop) -> None:
-    chromium = shutil.which("chromium") or shutil.which("google-chrome")
-    if chromium is None:
-        pytest.skip("chromium is not installed")
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
+        browser = playwright.chromium.launch(executable_path=chromium(), args=["--no-sandbox"])
         size = {"width": 1440, "height": 900}
         tab = browser.new_context(base_url=f"http://{old.node.http}", viewport=size).new_page()
         rows = tab.locator("table.runs tbody tr")

@@ -21,7 +21,8 @@ from temporalio.service import RPCError, RPCStatusCode
 
 import harness
 import http2
-from helpers import eventually, working
+from helpers import working
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

@@ -35,12 +35,9 @@ from load import Work  # noqa: E402
 
 import harness  # noqa: E402
 from disks import mounted  # noqa: E402
-from nodes import (  # noqa: E402
-    Cluster,
-    Node,
-    until,  # noqa: E402
-)
+from nodes import Cluster, Node  # noqa: E402
 from nodes import cluster as make  # noqa: E402
+from polling import until  # noqa: E402
 
 # Where all nodes note what they acknowledge.
 NOTES = "acknowledged"
@@ -61,6 +58,8 @@ class Plan:
     only: list[str] = field(default_factory=list)
     disk_mebibytes: int = 512
     operators: int = 3
+    # Faults go on for up to a minute more, until so many signals are acknowledged.
+    signals_min: int = 0
 
 
 @dataclass
@@ -171,7 +170,11 @@ async def disturb(
     if plan.only:
         kinds = {name: kinds[name] for name in plan.only}
     due: list[str] = []
-    while time.monotonic() < ends:
+
+    def overtime() -> float:
+        return 60 if sum(map(len, work.told.signals.values())) < plan.signals_min else 0
+
+    while time.monotonic() < ends + overtime():
         if not due:
             due = chance.sample(list(kinds), len(kinds))
         name = due.pop()

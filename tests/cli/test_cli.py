@@ -7,7 +7,8 @@ import time
 
 import harness
 from command import Cli
-from work import PATIENCE, eventually, started, status, working
+from polling import until
+from work import PATIENCE, started, status, working
 
 
 async def test_a_workflow_s_life(cli: Cli, name: str) -> None:
@@ -64,7 +65,9 @@ async def test_list_and_count(cli: Cli, name: str) -> None:
     ask = asyncio.to_thread
     await ask(started, cli, "CliTalk", name, "--input", '"x"')
     query = ("--query", f"WorkflowId = '{name}' AND ExecutionStatus = 'Running'")
-    listed = await eventually(lambda: cli.json("workflow", "list", *query), "a row in the list")
+    listed = await asyncio.to_thread(
+        until, lambda: cli.json("workflow", "list", *query), "a row in the list"
+    )
     assert [row["execution"]["workflowId"] for row in listed] == [name]
     assert "CliTalk" in await ask(cli.run, "workflow", "list", *query)
     assert (await ask(cli.json, "workflow", "count", *query))["count"] in (1, "1")
@@ -92,7 +95,7 @@ async def test_cancel_and_terminate(cli: Cli, name: str) -> None:
         def canceled() -> bool:
             return status(cli, other) == "CANCELED"
 
-        await eventually(canceled, "the workflow canceled")
+        await asyncio.to_thread(until, canceled, "the workflow canceled")
 
     for verb in ("cancel", "terminate", "describe", "result"):
         words = ("workflow", verb, "--workflow-id", "cli-nobody")
@@ -188,7 +191,7 @@ async def test_namespace_deletion(cli: Cli, name: str) -> None:
             return False
         return True
 
-    await eventually(takes_work, "a workflow in the new namespace")
+    await asyncio.to_thread(until, takes_work, "a workflow in the new namespace")
     deleted = await ask(cli.run, "operator", "namespace", "delete", *this, "--yes")
     assert "has been deleted" in deleted
     for words in (("operator", "namespace", "describe"), ("workflow", "list")):

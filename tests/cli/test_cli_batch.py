@@ -6,7 +6,8 @@ import asyncio
 from typing import Any
 
 from command import Cli
-from work import eventually, started, status, working
+from polling import until
+from work import started, status, working
 
 COMPLETED = "BATCH_OPERATION_STATE_COMPLETED"
 
@@ -25,7 +26,7 @@ async def test_over_a_query(cli: Cli, name: str) -> None:
             found = cli.json("batch", "describe", "--job-id", job)
             return found if found["state"] == COMPLETED else None
 
-        return await eventually(over, f"the end of {words[0]}")
+        return await asyncio.to_thread(until, over, f"the end of {words[0]}")
 
     async with working(cli, name):
         for run in runs:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 from contextlib import asynccontextmanager
 from typing import Any, AsyncIterator
@@ -12,7 +13,8 @@ from temporalio.common import VersioningBehavior, WorkerDeploymentVersion
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker, WorkerDeploymentConfig
 
 from command import Cli
-from work import eventually, status
+from polling import until
+from work import status
 
 DEPLOYMENT = ("worker", "deployment")
 
@@ -77,7 +79,9 @@ async def test_a_version_s_life(cli: Cli, name: str) -> None:
     of = ("--deployment-name", name)
     async with version(client, name, "1"):
         async with version(client, name, "2"):
-            await eventually(lambda: builds(cli, name) == {"1", "2"}, "both versions are listed")
+            await asyncio.to_thread(
+                until, lambda: builds(cli, name) == {"1", "2"}, "both versions are listed"
+            )
             cli.run(*DEPLOYMENT, "set-current-version", *of, "--build-id", "1", "--yes")
             assert described(cli, name)["routingConfig"]["currentVersionBuildID"] == "1"
             ramp = (*DEPLOYMENT, "set-ramping-version", *of, "--build-id", "2", "--yes")
@@ -104,11 +108,13 @@ async def test_runs_move_between_versions(cli: Cli, name: str) -> None:
     of = ("--deployment-name", name)
     async with version(client, name, "1"):
         async with version(client, name, "2"):
-            await eventually(lambda: builds(cli, name) == {"1", "2"}, "both versions are listed")
+            await asyncio.to_thread(
+                until, lambda: builds(cli, name) == {"1", "2"}, "both versions are listed"
+            )
             cli.run(*DEPLOYMENT, "set-current-version", *of, "--build-id", "1", "--yes")
             await client.start_workflow(CliOrder.run, id=name, task_queue=name)
-            await eventually(
-                lambda: run_version(cli, name).get("behavior"), "the run has a version"
+            await asyncio.to_thread(
+                until, lambda: run_version(cli, name).get("behavior"), "the run has a version"
             )
             cli.run(*DEPLOYMENT, "set-current-version", *of, "--build-id", "2", "--yes")
             assert run_version(cli, name)["deploymentVersion"]["buildId"] == "1"
@@ -117,5 +123,5 @@ async def test_runs_move_between_versions(cli: Cli, name: str) -> None:
             to = ("--versioning-override-deployment-name", name)
             cli.run(*move, *pinned, *to, "--versioning-override-build-id", "2")
             await client.get_workflow_handle(name).signal(CliOrder.end)
-            await eventually(lambda: status(cli, name) == "COMPLETED", "the run ends")
+            await asyncio.to_thread(until, lambda: status(cli, name) == "COMPLETED", "the run ends")
             assert run_version(cli, name)["deploymentVersion"]["buildId"] == "2"

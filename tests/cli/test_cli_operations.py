@@ -6,7 +6,8 @@ import asyncio
 from typing import Any
 
 from command import Cli
-from work import eventually, started, status, working
+from polling import until
+from work import started, status, working
 
 
 async def test_update(cli: Cli, name: str) -> None:
@@ -77,7 +78,7 @@ async def test_pause_and_reset_an_activity(cli: Cli, name: str) -> None:
                 "PENDING_ACTIVITY_STATE_SCHEDULED",
             )
 
-        await eventually(lambda: attempt(2), "a second attempt waits")
+        await asyncio.to_thread(until, lambda: attempt(2), "a second attempt waits")
         await ask(cli.run, "activity", "pause", *this)
         paused = await ask(activity_of, cli, name)
         assert paused["paused"] and paused["state"] == "PENDING_ACTIVITY_STATE_PAUSED"
@@ -138,7 +139,7 @@ async def test_delete(cli: Cli, name: str) -> None:
     def gone() -> bool:
         return cli.json("workflow", "list", "--query", f"WorkflowId = '{name}'") == []
 
-    await eventually(gone, "the workflow gone")
+    await asyncio.to_thread(until, gone, "the workflow gone")
 
 
 async def test_task_queues(cli: Cli, name: str) -> None:
@@ -150,7 +151,7 @@ async def test_task_queues(cli: Cli, name: str) -> None:
         def polled() -> Any:
             return cli.json("task-queue", "describe", *this).get("pollers")
 
-        pollers = await eventually(polled, "a poller is seen")
+        pollers = await asyncio.to_thread(until, polled, "a poller is seen")
         kinds = {poller["taskQueueType"] for poller in pollers}
         assert kinds <= {"workflow", "activity"} and kinds
         assert "Pollers" in await ask(cli.run, "task-queue", "describe", *this)
@@ -169,7 +170,7 @@ async def test_task_queues(cli: Cli, name: str) -> None:
         counts = {row["taskQueueType"]: row["approximateBacklogCount"] for row in stats}
         return str(counts["workflow"]) == "1"
 
-    await eventually(waits, "the workflow task is counted")
+    await asyncio.to_thread(until, waits, "the workflow task is counted")
     await ask(cli.run, "workflow", "terminate", "--workflow-id", name)
 
 

@@ -6,7 +6,8 @@ import asyncio
 from typing import Any
 
 from command import Cli
-from work import eventually, working
+from polling import until
+from work import working
 
 
 async def test_a_schedule_s_life(cli: Cli, name: str) -> None:
@@ -39,15 +40,19 @@ async def test_a_schedule_s_life(cli: Cli, name: str) -> None:
         assert name in await ask(cli.run, "schedule", "describe", *this)
 
         query = ("--query", f"ScheduleId = '{name}' AND EverspanKeyword = 'blue'")
-        listed = await eventually(lambda: cli.json("schedule", "list", *query), "it in the list")
+        listed = await asyncio.to_thread(
+            until, lambda: cli.json("schedule", "list", *query), "it in the list"
+        )
         assert [entry["scheduleId"] for entry in listed] == [name]
         assert name in await ask(cli.run, "schedule", "list", "--long", *query)
 
         await ask(cli.run, "schedule", "trigger", *this)
-        await eventually(actions(1), "the action")
+        await asyncio.to_thread(until, actions(1), "the action")
         past = ("--start-time", "2024-01-01T00:00:00Z", "--end-time", "2024-01-01T12:00:00Z")
         await ask(cli.run, "schedule", "backfill", *this, *past, "--overlap-policy", "AllowAll")
-        await eventually(lambda: int(described()["info"]["actionCount"]) >= 3, "the backfill")
+        await asyncio.to_thread(
+            until, lambda: int(described()["info"]["actionCount"]) >= 3, "the backfill"
+        )
 
         await ask(cli.run, "schedule", "toggle", *this, "--pause", "--reason", "enough")
         state = (await ask(described))["schedule"]["state"]

@@ -12,7 +12,7 @@ import pytest
 from certificates import Authority
 from command import Cli
 from harness import binary, free_port, process
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

@@ -12,7 +12,8 @@ import pytest
 import requests
 
 from harness import Process, binary
-from nodes import cluster, until
+from nodes import cluster
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

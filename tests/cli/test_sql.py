@@ -42,6 +42,7 @@ from temporalio.worker import Worker
 
 from archives import Clock, settings
 from harness import Process, binary, process
+from polling import becomes
 
 pytestmark = pytest.mark.everspan
 
@@ -301,9 +302,11 @@ async def test_pages(cluster: Cluster) -> None:
     assert cluster.rows(COUNTS, "-n", "crowd") == counts
     await configure(client, **ARCHIVES, **EXPIRES)
     cluster.clock.jump()
-    until = time.monotonic() + 90
-    while cluster.rows("select 1 from workflows", "-n", "crowd", "--skip-archive"):
-        assert time.monotonic() < until
+    becomes(
+        lambda: cluster.rows("select 1 from workflows", "-n", "crowd", "--skip-archive"),
+        [],
+        timeout=90,
+    )
     assert cluster.rows(COUNTS, "-n", "crowd") == counts
 
 

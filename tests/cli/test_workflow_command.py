@@ -19,7 +19,8 @@ from temporalio.worker import Replayer, UnsandboxedWorkflowRunner, Worker
 
 from command import Cli
 from harness import binary
-from work import CliTalk, eventually, started, status, working
+from polling import until
+from work import CliTalk, started, status, working
 
 pytestmark = pytest.mark.everspan
 
@@ -155,7 +156,7 @@ async def test_what_a_workflow_waits_for(own: Cli, name: str) -> None:
             text = own.run("workflow", "describe", "-w", name)
             return text if "Last failure" in text else ""
 
-        text = await eventually(failing, "the activity fails")
+        text = await asyncio.to_thread(until, failing, "the activity fails")
     assert re.search(r"Last failure +RuntimeError: attempt 1\n", text), text
     assert re.search(r"Next attempt +in (59 min|1 h)", text), text
 
@@ -168,7 +169,7 @@ async def test_why_a_workflow_task_fails(own: Cli, name: str) -> None:
             text = own.run("workflow", "describe", "-w", name)
             return text if "Failure" in text else ""
 
-        text = await eventually(failing, "the workflow task fails")
+        text = await asyncio.to_thread(until, failing, "the workflow task fails")
         await call(own.run, "workflow", "terminate", "-w", name)
     assert re.search(r"Pending workflow task\n.*Failure .*NoWorkerKnowsIt", text, re.DOTALL), text
 
@@ -203,7 +204,9 @@ async def test_lists_and_histories_have_all_pages(own: Cli, cli: Cli, name: str)
     ids = [f"{name}-{n}" for n in range(12)]
     handles = [await client.start_workflow("T", id=id, task_queue=name) for id in ids]
     these = ("-q", f"TaskQueue = '{name}'")
-    await eventually(lambda: own.json("workflow", "count", *these) == {"count": "12"}, "listed")
+    await asyncio.to_thread(
+        until, lambda: own.json("workflow", "count", *these) == {"count": "12"}, "listed"
+    )
     listed = same(own, cli, "list", *these)
     assert sorted(one["execution"]["workflowId"] for one in listed) == sorted(ids)
     assert own.json("workflow", "list", *these, "--page-size", "5") == listed
@@ -302,7 +305,7 @@ async def test_a_reset_warns_of_repeated_steps(own: Cli, name: str) -> None:
 async def test_batch_jobs(own: Cli, cli: Cli, name: str) -> None:
     run_id = started(own, "T", name)
     these = ("-q", f"TaskQueue = '{name}'", "--yes")
-    await eventually(lambda: own.json("workflow", "list", *these[:2]), "listed")
+    await asyncio.to_thread(until, lambda: own.json("workflow", "list", *these[:2]), "listed")
 
     async def job(*words: str) -> None:
         job_id = own.json("workflow", *words, *these, "--reason", "why")["batchJobId"]
@@ -311,7 +314,7 @@ async def test_batch_jobs(own: Cli, cli: Cli, name: str) -> None:
             described = cli.json("batch", "describe", "--job-id", job_id)
             return described["state"].endswith("COMPLETED") and described
 
-        described = await eventually(completed, f"{words} completes")
+        described = await asyncio.to_thread(until, completed, f"{words} completes")
         assert (described["reason"], described["completeOperationCount"]) == ("why", "1")
 
     await job("signal", "--name", "s", "-i", "7", "--rps", "50")

@@ -20,7 +20,7 @@ import grpc
 import pytest
 
 from harness import Process, binary, free_port
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 
@@ -319,7 +319,7 @@ def test_a_lost_reply_has_no_second_effect(shell: Shell, server, name: str) -> N
         assert signals(shell, name) == 1
         shell.await_listed(query, 1)
         lossy.run("workflow", "signal", "-q", query, "--name", "s", "-y")
-        until(lambda: signals(shell, name) == 2, lambda: "the batch job signals")
+        until(lambda: signals(shell, name) == 2, "the batch job signals")
         lossy.run("workflow", "reset", "-w", name, "--reason", "r", "-t", "FirstWorkflowTask")
         lossy.run("workflow", "cancel", "-w", name)
         lossy.run("workflow", "terminate", "-w", name)

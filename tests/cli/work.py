@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from contextlib import asynccontextmanager
 from datetime import timedelta
-from typing import Any, AsyncIterator, Callable
+from typing import AsyncIterator
 
 from temporalio import activity, workflow
 from temporalio.client import Client
@@ -130,17 +129,6 @@ async def working(cli: Cli, queue: str) -> AsyncIterator[Client]:
         workflow_runner=UnsandboxedWorkflowRunner(),
     ):
         yield client
-
-
-async def eventually(look: Callable[[], Any], what: str) -> Any:
-    """Waits until `look`, on a thread, gives something true."""
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        found = await asyncio.to_thread(look)
-        if found:
-            return found
-        assert time.monotonic() < deadline, f"never: {what}"
-        await asyncio.sleep(0.1)
 
 
 def started(cli: Cli, kind: str, name: str, *more: str) -> str:

@@ -6,26 +6,17 @@ import json
 import pathlib
 import signal
 import subprocess
-import time
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 import requests
 
 import harness
+from polling import until
 
 PATIENCE = 60.0
 # The default of `cluster.stop_wait_ms_max`, in seconds.
 STOP_WAIT = 30.0
-
-
-def until(is_so: Callable[[], bool], what: Callable[[], str]) -> None:
-    """Waits for a condition, with a bound; `what` says what was found instead."""
-    deadline = time.monotonic() + PATIENCE
-    while not is_so():
-        assert time.monotonic() < deadline, what()
-        time.sleep(0.05)
 
 
 class Network(Protocol):

@@ -13,9 +13,9 @@ from temporalio.service import RPCError
 from test_upgrade import again
 
 from harness import binary
-from helpers import eventually
-from nodes import PATIENCE, Cluster, Node, until
+from nodes import PATIENCE, Cluster, Node
 from nodes import cluster as make
+from polling import eventually, until
 
 pytestmark = pytest.mark.everspan
 

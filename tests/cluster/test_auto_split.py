@@ -12,8 +12,9 @@ import pytest
 import requests
 from temporalio.client import Client
 
-from nodes import Cluster, until
+from nodes import Cluster
 from nodes import cluster as make
+from polling import until
 from starts import Load
 
 pytestmark = pytest.mark.everspan

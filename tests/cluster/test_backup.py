@@ -22,8 +22,9 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 import harness
 from cluster_commands import everspan, works
-from nodes import PATIENCE, until
+from nodes import PATIENCE
 from nodes import cluster as make
+from polling import until
 from starts import Load
 
 pytestmark = pytest.mark.everspan
@@ -107,7 +108,7 @@ async def test_a_cluster_goes_on_elsewhere(tmp_path: pathlib.Path) -> None:
                 for n, player in enumerate(players)
             ]
             await asyncio.gather(*(handle.signal(Player.go) for handle in handles))
-            await asyncio.to_thread(until, lambda: len(load.started) > 40, lambda: "no load")
+            await asyncio.to_thread(until, lambda: len(load.started) > 40, "no load")
             acknowledged = list(load.started)
             address = old.nodes[1].address
             said = await asyncio.to_thread(works, address, "backup", "--to", str(backup))

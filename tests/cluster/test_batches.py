@@ -15,7 +15,8 @@ from temporalio.api.workflowservice.v1 import (
 )
 from temporalio.client import Client
 
-from nodes import PATIENCE, Cluster, until
+from nodes import PATIENCE, Cluster
+from polling import until
 
 pytestmark = pytest.mark.everspan
 
@@ -54,7 +55,7 @@ async def test_another_node_goes_on(cluster: Cluster) -> None:
     runner = next(node for node in cluster.nodes if BEGUN in node.messages())
     runner.kill9()
     others = cluster.others(runner)
-    until(lambda: any(BEGUN in node.messages() for node in others), lambda: "nobody goes on")
+    until(lambda: any(BEGUN in node.messages() for node in others), "nobody goes on")
     client = await Client.connect(others[0].address)
     job = await reached(client, COUNT)
     assert (job.complete_operation_count, job.total_operation_count) == (COUNT, COUNT)

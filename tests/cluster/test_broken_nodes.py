@@ -16,8 +16,9 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 
 import harness
-from nodes import Cluster, Node, until
+from nodes import Cluster, Node
 from nodes import cluster as make
+from polling import until
 
 pytestmark = pytest.mark.everspan
 
@@ -84,7 +85,11 @@ def test_a_node_is_cut_off_for_a_while(breakable: Cluster, sides: tuple[str, ...
     break_node(two, lasts_ms=4_000, **{side: [1, 3] for side in sides})
     with pytest.raises(grpc.RpcError, match="another fault"):
         break_node(two, lasts_ms=1)
-    until(lambda: not sees(breakable, one, two) and not sees(breakable, two, one), two.tail)
+    until(
+        lambda: not sees(breakable, one, two) and not sees(breakable, two, one),
+        two.tail,
+        every=0.05,
+    )
     assert sees(breakable, one, three)
     until(lambda: sees(breakable, one, two) and sees(breakable, two, one), two.tail)
     assert two.metric("everspan_broken") == 0
@@ -100,12 +105,14 @@ async def test_a_disk_is_full_or_slow_for_a_while(breakable: Cluster) -> None:
 
     async with starts(one):
         break_node(two, lasts_ms=3_000, is_disk_full=True)
-        await asyncio.to_thread(until, lambda: two.metric("everspan_log_stalled") == 1, two.tail)
+        await asyncio.to_thread(
+            until, lambda: two.metric("everspan_log_stalled") == 1, two.tail, every=0.05
+        )
         await asyncio.to_thread(until, lambda: two.metric("everspan_log_stalled") == 0, two.tail)
         await asyncio.to_thread(until, lambda: two.metric("everspan_broken") == 0, two.tail)
         break_node(two, lasts_ms=60_000, sync_delay_ms=300)
         seconds, count = written()
-        await asyncio.to_thread(until, lambda: written()[1] >= count + 4, two.tail)
+        await asyncio.to_thread(until, lambda: written()[1] >= count + 4, two.tail, every=0.05)
         # The first write may have begun before.
         assert written()[0] - seconds >= 3 * 0.3
         call(two, "EndFault")

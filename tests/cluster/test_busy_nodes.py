@@ -1,4 +1,7 @@
-"""Leaders that change places for what their shards have to do."""
+"""Leaders that change places for what their shards have to do.
+
+The short cases are the tests in crates/placement/src/load.rs.
+"""
 
 from __future__ import annotations
 
@@ -51,6 +54,7 @@ async def signal(handle: WorkflowHandle) -> None:
         await asyncio.sleep(PAUSE)
 
 
+@pytest.mark.long
 async def test_two_busy_shards_do_not_stay_on_one_node(tmp_path: pathlib.Path) -> None:
     """Of three nodes with four shards, one leads two. Those have all the work; so it gives one of
     them for a quiet one, and no call fails."""

@@ -6,7 +6,6 @@ import asyncio
 import collections
 import itertools
 import pathlib
-from collections.abc import Callable
 from datetime import datetime, timedelta, timezone
 
 import pytest
@@ -18,8 +17,9 @@ from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
 from temporalio.worker import Worker
 
 from cluster_commands import run_everspan, works
-from nodes import PATIENCE, Cluster, until
+from nodes import PATIENCE, Cluster
 from nodes import cluster as make
+from polling import until
 
 pytestmark = pytest.mark.everspan
 
@@ -72,7 +72,9 @@ class Steps:
     async def do(self, count: int) -> None:
         """Waits until so many more steps have succeeded."""
         self.allowed += count
-        await eventually(lambda: self.done >= self.allowed, lambda: f"{self.done} steps are done")
+        await asyncio.to_thread(
+            until, lambda: self.done >= self.allowed, lambda: f"{self.done} steps are done"
+        )
 
     def worker(self, client: Client) -> Worker:
         """Without a cache, no task waits for a killed node's sticky queue."""
@@ -83,11 +85,6 @@ class Steps:
             activities=[self.step],
             max_cached_workflows=0,
         )
-
-
-async def eventually(is_so: Callable[[], bool], what: Callable[[], str]) -> None:
-    """Waits for a condition while the worker runs."""
-    await asyncio.to_thread(until, is_so, what)
 
 
 def set_limit(cluster: Cluster, places: int, *scope: str) -> None:

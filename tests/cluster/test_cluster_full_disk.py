@@ -12,7 +12,7 @@ from temporalio.client import Client
 
 from disks import fill, mounted
 from nodes import cluster as make
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

@@ -17,9 +17,9 @@ from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 
 from harness import binary
-from helpers import eventually
 from nodes import Cluster, Node
 from nodes import cluster as make
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

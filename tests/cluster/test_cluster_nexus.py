@@ -25,8 +25,8 @@ from temporalio.api.workflowservice.v1 import (
 from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-from helpers import eventually
 from nodes import cluster as make
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

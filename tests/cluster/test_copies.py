@@ -12,9 +12,10 @@ from collections.abc import Iterator
 import pytest
 from temporalio.client import Client
 
-from helpers import eventually
-from nodes import Cluster, Node, until
+from nodes import Cluster, Node
 from nodes import cluster as make
+from polling import eventually, until
+from timing import long_case
 
 pytestmark = pytest.mark.everspan
 
@@ -72,7 +73,7 @@ async def let_go(nodes: list[Node]) -> list[str]:
     return ids
 
 
-@pytest.mark.parametrize("crash", [False, True])
+@pytest.mark.parametrize("crash", [long_case(False), True])
 async def test_a_node_that_was_away_copies_rows(forgetful: Cluster, crash: bool) -> None:
     """All that was acknowledged while it was away is there when it is needed, also if it is killed
     while it copies."""
@@ -84,7 +85,7 @@ async def test_a_node_that_was_away_copies_rows(forgetful: Cluster, crash: bool)
     third.spawn()
     if crash:
         began = lambda: times(third, "copying rows from another node") > 0  # noqa: E731
-        await asyncio.to_thread(until, began, third.tail)
+        await asyncio.to_thread(until, began, third.tail, every=0.05)
         third.kill9()
         third.spawn()
     await asyncio.to_thread(third.await_serving)

@@ -10,7 +10,7 @@ import pytest
 from temporalio.client import Client
 
 from nodes import cluster as make
-from nodes import until
+from polling import until
 from starts import Load
 
 pytestmark = pytest.mark.everspan
@@ -39,7 +39,7 @@ async def test_a_cluster_survives_the_loss_of_a_node_in_each_copyset(
             return json.dumps(cluster.look())
 
         async with load.running():
-            await asyncio.to_thread(until, lambda: len(load.started) > 40, lambda: "no load")
+            await asyncio.to_thread(until, lambda: len(load.started) > 40, "no load")
             await asyncio.to_thread(cluster.add)
             await asyncio.to_thread(until, lambda: are_gathered(2), shown)
             # Both new shards start in the first copyset, so one shard moves with all its replicas.

@@ -13,8 +13,9 @@ from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest, Register
 from temporalio.client import Client
 
 import harness
-from nodes import PATIENCE, Cluster, Node, until
+from nodes import PATIENCE, Cluster, Node
 from nodes import cluster as make
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

@@ -10,7 +10,7 @@ import subprocess
 import pytest
 
 import harness
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

@@ -20,7 +20,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 from test_dev import first_port, is_open
 
 import harness
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

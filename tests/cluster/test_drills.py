@@ -16,8 +16,9 @@ from temporalio.service import RPCError
 from test_broken_nodes import sees
 
 import harness
-from nodes import Cluster, until
+from nodes import Cluster
 from nodes import cluster as make
+from polling import until
 
 pytestmark = pytest.mark.everspan
 
@@ -52,7 +53,7 @@ def begin(cluster: Cluster, *arguments: str) -> subprocess.Popen[str]:
             assert "a replica is missing" in line or "another drill is on" in line, line
         return bool(tries)
 
-    until(has_begun, lambda: "the cluster is never whole")
+    until(has_begun, "the cluster is never whole")
     return tries[0]
 
 

@@ -12,7 +12,7 @@ from temporalio.client import Client
 import harness
 from disks import no_panic
 from nodes import cluster as make
-from nodes import until
+from polling import until
 from starts import Load
 
 pytestmark = pytest.mark.everspan

@@ -14,8 +14,9 @@ from temporalio.common import Priority
 
 import harness
 from concurrency_limits import Limits
-from nodes import Node, until
+from nodes import Node
 from nodes import cluster as make
+from polling import until
 from starts import Load
 
 pytestmark = pytest.mark.everspan
@@ -39,7 +40,7 @@ async def test_one_of_three_goes_on(tmp_path: pathlib.Path) -> None:
         one, two, three = cluster.nodes
         load = Load([await Client.connect(node.address) for node in cluster.nodes])
         async with load.running():
-            await asyncio.to_thread(until, lambda: len(load.started) > 100, lambda: "no load")
+            await asyncio.to_thread(until, lambda: len(load.started) > 100, "no load")
         for node in (one, two):
             node.kill9()
             shutil.rmtree(node.data)
@@ -94,7 +95,7 @@ async def test_a_shard_without_any_replica_begins_anew(tmp_path: pathlib.Path) -
         *lost, left = cluster.nodes
         load = Load([await Client.connect(node.address) for node in cluster.nodes])
         async with load.running():
-            await asyncio.to_thread(until, lambda: len(load.started) > 100, lambda: "no load")
+            await asyncio.to_thread(until, lambda: len(load.started) > 100, "no load")
         # Each key has one holder and one waiter. The lost shard has some, and some gates.
         scope = {"workflow_type": "Limited", "by_fairness_key": True}
         limits = Limits(left.http)
@@ -128,7 +129,7 @@ async def test_a_shard_without_any_replica_begins_anew(tmp_path: pathlib.Path) -
         led = {str(shard["id"]): shard["leader"] for shard in cluster.look()["shards"]}
         assert led == {shard: 0 if shard == gone_shard else 4 for shard in "1234"}
         marker = left.data / "recovered"
-        await asyncio.to_thread(until, lambda: not marker.exists(), lambda: "nothing counts again")
+        await asyncio.to_thread(until, lambda: not marker.exists(), "nothing counts again")
         numbers += [int(limits.call("ListConcurrencyLimits")["limits"][0]["number"])]
         lost_nodes = ("--lost", "1,2,3")
         assert "--accept-loss" in refused(gone_shard, *lost_nodes)
@@ -153,7 +154,7 @@ async def test_a_shard_without_any_replica_begins_anew(tmp_path: pathlib.Path) -
             await asyncio.to_thread(limits.await_gate, holders, waiters, key, **scope)
         new = Load([client])
         async with new.running():
-            await asyncio.to_thread(until, lambda: len(new.started) > 50, lambda: "no load")
+            await asyncio.to_thread(until, lambda: len(new.started) > 50, "no load")
         for _ in range(2):
             await asyncio.to_thread(cluster.add)
         await asyncio.to_thread(cluster.await_settled, {4: 4, 5: 4, 6: 4})

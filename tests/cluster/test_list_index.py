@@ -13,8 +13,9 @@ from test_upgrade import again
 
 import harness
 from ancestry import assert_found_by_ancestors_and_start, start_families
-from nodes import Cluster, until
+from nodes import Cluster
 from nodes import cluster as make
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

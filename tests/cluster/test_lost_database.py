@@ -11,7 +11,7 @@ import pytest
 from temporalio.client import Client
 
 from nodes import cluster as make
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

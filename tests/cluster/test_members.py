@@ -11,8 +11,9 @@ import pytest
 from temporalio.client import Client
 
 import harness
-from nodes import Loopback, make_node, until
+from nodes import Loopback, make_node
 from nodes import cluster as make
+from polling import until
 from starts import Load
 
 pytestmark = pytest.mark.everspan
@@ -171,7 +172,7 @@ async def test_add_node_writes_a_configuration_and_tells_how_far_the_node_is(
         def is_written() -> bool:
             return node.config.exists() and "#tls" in node.config.read_text()
 
-        await asyncio.to_thread(until, is_written, lambda: "no configuration")
+        await asyncio.to_thread(until, is_written, "no configuration")
         cluster.nodes.append(node)
         node.spawn()
         done = await adding
@@ -205,7 +206,7 @@ async def test_a_node_joins_while_a_newcomer_leads(tmp_path: pathlib.Path) -> No
                     founder.await_serving()
             return leader == newcomer.number
 
-        await asyncio.to_thread(until, newcomer_leads, lambda: "a founder leads")
+        await asyncio.to_thread(until, newcomer_leads, "a founder leads")
         await asyncio.to_thread(cluster.add)
     finally:
         cluster.stop()

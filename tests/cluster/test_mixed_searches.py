@@ -12,7 +12,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from test_upgrade import again, protocol
 
 from nodes import cluster as make
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

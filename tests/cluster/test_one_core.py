@@ -11,7 +11,7 @@ from temporalio.client import Client
 
 from certificates import node_files
 from nodes import cluster as make
-from nodes import until
+from polling import until
 from starts import Load
 
 pytestmark = pytest.mark.everspan

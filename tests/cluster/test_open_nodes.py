@@ -6,8 +6,9 @@ import pathlib
 
 import pytest
 
-from nodes import Node, until
+from nodes import Node
 from nodes import cluster as make
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

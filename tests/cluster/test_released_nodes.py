@@ -25,9 +25,11 @@ from test_split import Talk, run
 from test_upgrade import again, protocol
 
 import harness
-from nodes import Cluster, until
+from nodes import Cluster
 from nodes import cluster as make
+from polling import until
 from starts import Load
+from timing import long_case
 
 RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
 
@@ -42,7 +44,7 @@ def assert_same_rows(cluster: Cluster) -> None:
     assert {tuple(shard["same"]) for shard in compared} == {(1, 2, 3)}, compared
 
 
-@pytest.fixture(params=[{1}, {2, 3}], ids=["one-released", "two-released"])
+@pytest.fixture(params=[{1}, long_case({2, 3})], ids=["one-released", "two-released"])
 def mixed(request: pytest.FixtureRequest, tmp_path: pathlib.Path) -> Iterator[Cluster]:
     """A cluster of both builds that divides queues at once, and soon forgets its log."""
     environment = FORGETFUL | {"EVERSPAN_QUEUES_PARTITION_TASKS_PER_SECOND": str(BUSY)}

@@ -13,8 +13,9 @@ from temporalio.client import Client
 from test_copies import FORGETFUL, fill, let_go, times
 
 import harness
-from nodes import Cluster, Node, until
+from nodes import Cluster, Node
 from nodes import cluster as make
+from polling import until
 from starts import Load
 
 pytestmark = pytest.mark.everspan

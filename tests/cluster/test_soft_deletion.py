@@ -14,10 +14,10 @@ import requests
 from guarded import ADMIN_KEY
 
 from harness import process
-from helpers import eventually
 from newer_api import Api, kind_of
 from nodes import PATIENCE
 from nodes import cluster as make
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

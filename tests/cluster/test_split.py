@@ -15,8 +15,9 @@ from temporalio.client import Client
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
-from nodes import Cluster, until
+from nodes import Cluster
 from nodes import cluster as make
+from polling import until
 from starts import Load
 
 pytestmark = pytest.mark.everspan
@@ -89,7 +90,7 @@ async def test_shards_split_and_merge_under_load(tmp_path: pathlib.Path) -> None
 
         async with load.running():
             looking = asyncio.create_task(look())
-            await asyncio.to_thread(until, lambda: len(load.started) > 100, lambda: "no load")
+            await asyncio.to_thread(until, lambda: len(load.started) > 100, "no load")
             said = await asyncio.to_thread(run, cluster, "split")
             assert "8 shards have slots" in said
             assert sorted(holders(cluster).values()) == [(n * 2048, 2048) for n in range(8)]

@@ -11,7 +11,7 @@ from temporalio.client import Client
 
 from certificates import node_files
 from nodes import cluster as make
-from nodes import until
+from polling import until
 from starts import Load
 
 pytestmark = pytest.mark.everspan
@@ -31,7 +31,7 @@ async def test_nodes_take_only_those_of_their_authority(tmp_path: pathlib.Path) 
         three.spawn()
         load = Load([await Client.connect(node.address) for node in (one, two)])
         async with load.running():
-            await asyncio.to_thread(until, lambda: len(load.started) > 50, lambda: "no load")
+            await asyncio.to_thread(until, lambda: len(load.started) > 50, "no load")
             for reason, environment in (
                 ("of another authority with the name of a known one", {}),
                 ("it does not speak TLS", {"EVERSPAN_CLUSTER_TLS": str(own)}),

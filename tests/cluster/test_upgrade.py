@@ -11,8 +11,9 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 from temporalio.testing import TimeSkipper
 
-from nodes import Cluster, Node, until
+from nodes import Cluster, Node
 from nodes import cluster as make
+from polling import until
 from starts import Load
 
 pytestmark = pytest.mark.everspan

@@ -10,8 +10,9 @@ from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 from test_upgrade import again, protocol
 
-from nodes import Cluster, Node, until
+from nodes import Cluster, Node
 from nodes import cluster as make
+from polling import until
 from rollout import Rollout, roll_out
 
 pytestmark = pytest.mark.everspan

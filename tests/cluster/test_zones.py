@@ -8,7 +8,7 @@ import pathlib
 import pytest
 
 from nodes import cluster as make
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

@@ -9,7 +9,6 @@ import os
 import pathlib
 import re
 import resource
-import struct
 import subprocess
 import time
 import uuid
@@ -25,9 +24,11 @@ from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 
 import harness
+from archives import Clock
 from certificates import node_files
-from nodes import PATIENCE, Cluster, Node, until
+from nodes import PATIENCE, Cluster, Node
 from nodes import cluster as make
+from polling import becomes, until
 from sites import Sites
 
 pytestmark = pytest.mark.everspan
@@ -60,11 +61,6 @@ def series(nodes: list[Node], name: str, *labels: str) -> list[tuple[Any, ...]]:
     return sorted((*(of[label] for label in labels), n) for of, n in samples(nodes, name))
 
 
-def becomes(look: Callable[[], Any], wanted: Any) -> None:
-    """Waits until something is as it should be."""
-    until(lambda: look() == wanted, lambda: f"{look()!r:.2000} instead of {wanted!r:.2000}")
-
-
 def start(service: WorkflowServiceStub, namespace: str, queue: str) -> str:
     """Starts a workflow; its ID."""
     request = api.StartWorkflowExecutionRequest(
@@ -94,17 +90,17 @@ def schedule(service: WorkflowServiceStub, namespace: str, queues: list[str]) ->
 
 
 @dataclass
-class Site:
+class IdleCluster:
     """A cluster with work that waits in two namespaces, and no workers."""
 
     cluster: Cluster
     directory: pathlib.Path
     environment: dict[str, str]
+    clock: Clock
     certified: float
     # Shards meet the abandoned queues of `crowded` first.
     crowded: str = ""
     shop: str = ""
-    ahead: int = 0
     # When a run of `shop` closed. The store of its archive is gone.
     closed: float = 0
     # When the restored cluster began. The store has the backup of the one before.
@@ -117,7 +113,7 @@ class Site:
 
     def now(self) -> float:
         """The time of the nodes."""
-        return time.time() + self.ahead
+        return time.time() + self.clock.ahead
 
     def command(self, *arguments: str) -> None:
         """Runs `everspan cluster`."""
@@ -152,7 +148,7 @@ class Site:
             service.UpdateNamespace(
                 api.UpdateNamespaceRequest(namespace=self.shop, config=archived)
             )
-            until(lambda: list(self.directory.glob("archive/*/roots/*")), lambda: "no archive")
+            until(lambda: list(self.directory.glob("archive/*/roots/*")), "no archive")
             (self.directory / "archive").rename(self.directory / "archive-away")
             (self.directory / "archive").touch()
             run = {"workflow_id": start(service, self.shop, "orders")}
@@ -170,21 +166,19 @@ class Site:
                 service.RespondActivityTaskFailed(failed, timeout=PATIENCE)
 
 
-def silence(site: Site) -> None:
+def silence(site: IdleCluster) -> None:
     """An hour passes, by the clock that timers, brokers and certificates use."""
     site.await_count("backlog")
-    site.ahead += HOUR
-    with open(site.environment["CLOCK_AHEAD"], "r+b") as file:
-        file.write(struct.pack("q", site.ahead))
+    site.clock.jump(HOUR)
 
 
-def split(site: Site) -> None:
+def split(site: IdleCluster) -> None:
     """Waiting tasks move to a new shard."""
     site.command("split", "--shard", "2")
     site.cluster.shards += 1
 
 
-def failover(site: Site) -> None:
+def failover(site: IdleCluster) -> None:
     """The node that reports the figures of the cluster dies."""
     site.await_count("backlog")
     [reporter] = (node for node in site.nodes if samples([node], "everspan_task_backlog"))
@@ -192,13 +186,13 @@ def failover(site: Site) -> None:
     site.cluster.await_leaders()
 
 
-def restart(site: Site) -> None:
+def restart(site: IdleCluster) -> None:
     """All nodes die, and start again."""
     site.cluster.stop()
     site.cluster.start()
 
 
-def restore(site: Site) -> None:
+def restore(site: IdleCluster) -> None:
     """A new cluster takes a backup, after it has counted that nothing waits in it."""
     backup, directory = str(site.directory / "backup"), site.directory / "restored"
     site.command("backup", "--to", backup)
@@ -213,17 +207,13 @@ def restore(site: Site) -> None:
 
 
 @pytest.fixture(scope="module")
-def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdleCluster]:
     """The site, before anything happens to it."""
     directory = tmp_path_factory.mktemp("gauges")
-    library, ahead = directory / "clock_ahead.so", directory / "ahead"
-    source = pathlib.Path(__file__).with_name("clock_ahead.c")
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
-    ahead.write_bytes(bytes(8))
+    clock = Clock(directory)
     (directory / "store").mkdir()
     environment = {
-        "LD_PRELOAD": str(library),
-        "CLOCK_AHEAD": str(ahead),
+        **clock.environment,
         "EVERSPAN_ARCHIVE_STORES": str(directory / "archive"),
         "EVERSPAN_ARCHIVE_INTERVAL_MS": "500",
         "EVERSPAN_BACKUP_TO": str(directory / "store"),
@@ -231,7 +221,9 @@ def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         "EVERSPAN_CLUSTER_TLS": str(node_files(directory / "tls")),
         "EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0",
     }
-    site = Site(make(directory, environment=environment), directory, environment, time.time())
+    site = IdleCluster(
+        make(directory, environment=environment), directory, environment, clock, time.time()
+    )
     try:
         site.cluster.start()
         site.fill()
@@ -241,14 +233,14 @@ def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 
 @pytest.fixture(scope="module", params=[silence, split, failover, restart, restore])
-def site(filled: Site, request: pytest.FixtureRequest) -> Site:
+def site(filled: IdleCluster, request: pytest.FixtureRequest) -> IdleCluster:
     """The site after each of the events in turn."""
     request.param(filled)
     filled.await_count("backlog", "stuck")
     return filled
 
 
-def task_backlog(site: Site, name: str) -> None:
+def task_backlog(site: IdleCluster, name: str) -> None:
     """Each queue in which tasks wait has one series in the whole cluster."""
     wanted = [(site.crowded, f"host-{n}", "activity", 1) for n in range(ABANDONED_QUEUES)]
     wanted += [(site.shop, "orders", "workflow", 40), (site.shop, "cards", "activity", 200)]
@@ -256,7 +248,7 @@ def task_backlog(site: Site, name: str) -> None:
     becomes(lambda: [row for row in series(site.nodes, name, *labels) if row[-1]], sorted(wanted))
 
 
-def stuck_executions(site: Site, name: str) -> None:
+def stuck_executions(site: IdleCluster, name: str) -> None:
     """The abandoned queues of one namespace hide nothing of the other."""
     wanted = [
         # One execution waits in all those queues.
@@ -267,7 +259,7 @@ def stuck_executions(site: Site, name: str) -> None:
     becomes(lambda: series(site.nodes, name, "namespace", "cause"), sorted(wanted))
 
 
-def cut_off(site: Site, name: str) -> None:
+def cut_off(site: IdleCluster, name: str) -> None:
     """Metric and command say whose answer lacks something."""
     becomes(lambda: series(site.nodes, name, "namespace", "list"), [(site.crowded, "stuck", 1)])
     command = [str(harness.binary()), "stuck", "--json", "--address", site.nodes[0].address]
@@ -277,12 +269,12 @@ def cut_off(site: Site, name: str) -> None:
         assert json.loads(done.stdout)["is_cut"] == (namespace == site.crowded)
 
 
-def uncounted_shards(site: Site, name: str) -> None:
+def uncounted_shards(site: IdleCluster, name: str) -> None:
     """All shards answer."""
     becomes(lambda: series(site.nodes, name, "list"), [("backlog", 0), ("stuck", 0)])
 
 
-def shard_actors(site: Site, name: str) -> None:
+def shard_actors(site: IdleCluster, name: str) -> None:
     """Each node has the gauge, also one that leads nothing."""
 
     def led() -> tuple[int, float]:
@@ -292,24 +284,24 @@ def shard_actors(site: Site, name: str) -> None:
     becomes(led, (len(site.nodes), site.cluster.shards))
 
 
-def log_stalled(site: Site, name: str) -> None:
+def log_stalled(site: IdleCluster, name: str) -> None:
     """Each node can write."""
     assert series(site.nodes, name) == [(0,)] * len(site.nodes)
 
 
-def log_memory_bytes(site: Site, name: str) -> None:
+def log_memory_bytes(site: IdleCluster, name: str) -> None:
     """No node holds more than the little that was written."""
     assert [held < 8e6 for _, held in samples(site.nodes, name)] == [True] * len(site.nodes)
 
 
-def memory_budget_bytes(site: Site, name: str) -> None:
+def memory_budget_bytes(site: IdleCluster, name: str) -> None:
     """Each node has a budget, which is less than the machine."""
     machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     budgets = [budget for _, budget in samples(site.nodes, name)]
     assert [128 << 20 <= budget < machine for budget in budgets] == [True] * len(site.nodes)
 
 
-def memory_bytes(site: Site, name: str) -> None:
+def memory_bytes(site: IdleCluster, name: str) -> None:
     """Checkpoints empty the tables of idle nodes."""
 
     def tables() -> list[float]:
@@ -318,18 +310,18 @@ def memory_bytes(site: Site, name: str) -> None:
     becomes(tables, [0] * len(site.nodes))
 
 
-def memory_pressure(site: Site, name: str) -> None:
+def memory_pressure(site: IdleCluster, name: str) -> None:
     """Idle nodes have room."""
     assert series(site.nodes, name) == [(0,)] * len(site.nodes)
 
 
-def certificate_days_left(site: Site, name: str) -> None:
+def certificate_days_left(site: IdleCluster, name: str) -> None:
     """The certificate was made for two days."""
     left = pytest.approx(2 - (site.now() - site.certified) / (24 * HOUR), abs=0.01)
     becomes(lambda: series(site.nodes, name, "side"), [("nodes", left)] * len(site.nodes))
 
 
-def rpc_in_flight(site: Site, name: str) -> None:
+def rpc_in_flight(site: IdleCluster, name: str) -> None:
     """Polls count while they wait, and no longer."""
     method = "PollActivityTaskQueue"
 
@@ -344,7 +336,7 @@ def rpc_in_flight(site: Site, name: str) -> None:
     becomes(waiting, 0)
 
 
-def archive_oldest_pending_seconds(site: Site, name: str) -> None:
+def archive_oldest_pending_seconds(site: IdleCluster, name: str) -> None:
     """One node reports how long the closed run has waited."""
 
     def errors() -> list[tuple[str, bool]]:
@@ -354,7 +346,7 @@ def archive_oldest_pending_seconds(site: Site, name: str) -> None:
     becomes(errors, [(site.shop, True)])
 
 
-def backup_age_seconds(site: Site, name: str) -> None:
+def backup_age_seconds(site: IdleCluster, name: str) -> None:
     """Each node knows that the backup is new. A blocked one is as old as its cluster."""
     if site.restored is None:
         becomes(lambda: [age < 5 for _, age in samples(site.nodes, name)], [True] * len(site.nodes))
@@ -363,53 +355,53 @@ def backup_age_seconds(site: Site, name: str) -> None:
         assert series(site.nodes, name) == [(age,)] * len(site.nodes)
 
 
-def backup_blocked(site: Site, name: str) -> None:
+def backup_blocked(site: IdleCluster, name: str) -> None:
     """Only the coordinator of the restored cluster reports it."""
     wanted = [(0,)] * (len(site.nodes) - 1) + [(int(site.restored is not None),)]
     becomes(lambda: series(site.nodes, name), wanted)
 
 
-def backup_kept_log_bytes(site: Site, name: str) -> None:
+def backup_kept_log_bytes(site: IdleCluster, name: str) -> None:
     """Logs keep next to nothing for a backup that has everything."""
     most = 100_000 if site.restored is None else 8e6
     becomes(lambda: [n < most for _, n in samples(site.nodes, name)], [True] * len(site.nodes))
 
 
-def backup_kept_log_bytes_max(site: Site, name: str) -> None:
+def backup_kept_log_bytes_max(site: IdleCluster, name: str) -> None:
     """The setting, unless the node's memory allows less."""
     for node in site.nodes:
         assert node.metric(name) == min(1 << 30, node.metric("everspan_memory_budget_bytes") // 6)
 
 
-def cluster_role(site: Site, name: str) -> None:
+def cluster_role(site: IdleCluster, name: str) -> None:
     """Each node has one role."""
     roles = [row for row in series(site.nodes, name, "role") if row[-1]]
     assert roles == [("primary", 1)] * len(site.nodes)
 
 
-def standby_lag_seconds(site: Site, name: str) -> None:
+def standby_lag_seconds(site: IdleCluster, name: str) -> None:
     """A primary lags behind nothing."""
     becomes(lambda: series(site.nodes, name), [(0,)] * len(site.nodes))
 
 
-def standby_silence_seconds(site: Site, name: str) -> None:
+def standby_silence_seconds(site: IdleCluster, name: str) -> None:
     """A primary without standbys misses none."""
     becomes(lambda: series(site.nodes, name), [(0,)] * len(site.nodes))
 
 
-def open_fds(site: Site, name: str) -> None:
+def open_fds(site: IdleCluster, name: str) -> None:
     """As the kernel counts them. The scrape itself opens a few."""
     for node in site.nodes:
         becomes(lambda n=node: abs(n.metric(name) - len(os.listdir(f"/proc/{n.pid}/fd"))) < 5, True)
 
 
-def max_fds(site: Site, name: str) -> None:
+def max_fds(site: IdleCluster, name: str) -> None:
     """The limit of the process."""
     for node in site.nodes:
         assert node.metric(name) == resource.prlimit(node.pid, resource.RLIMIT_NOFILE)[0]
 
 
-CASES: dict[str, Callable[[Site, str], None]] = {
+CASES: dict[str, Callable[[IdleCluster, str], None]] = {
     "everspan_archive_oldest_pending_seconds": archive_oldest_pending_seconds,
     "everspan_backup_age_seconds": backup_age_seconds,
     "everspan_backup_blocked": backup_blocked,
@@ -436,7 +428,7 @@ CASES: dict[str, Callable[[Site, str], None]] = {
 
 
 @pytest.mark.parametrize("gauge", gauges_of_alerts())
-def test_the_gauge_is_right(site: Site, gauge: str) -> None:
+def test_the_gauge_is_right(site: IdleCluster, gauge: str) -> None:
     """Nobody polls, describes or starts anything to make it so."""
     assert gauge in CASES, "an alert reads this gauge: add a case for it"
     CASES[gauge](site, gauge)
@@ -447,7 +439,7 @@ def test_each_case_is_of_an_alert() -> None:
     assert sorted(CASES) == gauges_of_alerts()
 
 
-def test_counting_wakes_no_shard(filled: Site) -> None:
+def test_counting_wakes_no_shard(filled: IdleCluster) -> None:
     """Shards sleep from one count to the next while tasks wait in them. An earlier test or a late
     beat may wake them too, so one such period is enough: counts that woke them would allow none."""
     nodes, shards = filled.nodes, filled.cluster.shards
@@ -464,7 +456,7 @@ def test_counting_wakes_no_shard(filled: Site) -> None:
         # The first count was before the sleep.
         return len(counts) > 2
 
-    until(has_slept_a_period, lambda: "the shards never sleep from one count to the next")
+    until(has_slept_a_period, "the shards never sleep from one count to the next")
 
 
 def test_gauges_follow_the_store_and_the_roles(tmp_path: pathlib.Path) -> None:

@@ -22,7 +22,7 @@ from temporalio.service import RPCError
 from temporalio.worker import Worker
 
 import harness
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 
@@ -105,7 +105,7 @@ def watching(server: harness.Server, tmp_path: pathlib.Path) -> Iterator[Prometh
             return False
 
     try:
-        until(is_ready, lambda: "Prometheus is not ready")
+        until(is_ready, "Prometheus is not ready")
         yield Prometheus(address)
     finally:
         child.terminate()

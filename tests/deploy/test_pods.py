@@ -18,8 +18,8 @@ from temporalio.service import TLSConfig
 import harness
 from certificates import Authority, openssl
 from chart import Chart
-from nodes import until
 from pods import Machine, Manifests, Pod, Secrets, Service
+from polling import until
 from starts import Load
 from stores import Bucket
 

@@ -17,8 +17,10 @@ import pytest
 
 from programs import load
 from record import EXPECTED, OWN, pretty, run
+from timing import long_case
 
 PROGRAMS = load()
+LONG_WALKS = [name for name in PROGRAMS if name.startswith("walk_")][6:]
 # The API's comments, or what users rightly expect, come before what the real server does.
 DIFFERENT = {
     **dict.fromkeys(
@@ -62,7 +64,7 @@ def recordings(request: pytest.FixtureRequest, server) -> Iterator[dict[str, "Fu
         }
 
 
-@pytest.mark.parametrize("name", sorted(PROGRAMS))
+@pytest.mark.parametrize("name", [long_case(x) if x in LONG_WALKS else x for x in PROGRAMS])
 def test_as_the_real_server(name: str, recordings: dict[str, "Future[list]"]) -> None:
     """The program's recording is the one the real server gave."""
     recorded = OWN if name in DIFFERENT else EXPECTED

@@ -22,7 +22,7 @@ from test_upgrade import again, protocol
 
 import harness
 from nodes import cluster as make
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

@@ -21,6 +21,7 @@ import pytest
 
 import harness
 from disks import PATIENCE, Client, no_panic
+from timing import long_case
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("EVERSPAN_ADDRESS") and not os.environ.get("EVERSPAN_BIN")),
@@ -176,7 +177,11 @@ CASES: list[tuple[str, Callable[..., None], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("damage", "wanted"), [c[1:] for c in CASES], ids=[c[0] for c in CASES])
+@pytest.mark.parametrize(
+    ("damage", "wanted"),
+    [long_case(*c[1:]) if c[0].endswith(("-early", "-late")) else c[1:] for c in CASES],
+    ids=[c[0] for c in CASES],
+)
 def test_damaged(
     written: Written, tmp_path: pathlib.Path, damage: Callable[..., None], wanted: str
 ) -> None:

@@ -22,7 +22,8 @@ from temporalio.api.workflowservice import v1 as api
 import harness
 from disks import Client
 from nodes import cluster as make
-from nodes import until
+from polling import until
+from timing import sized
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("EVERSPAN_ADDRESS") and not os.environ.get("EVERSPAN_BIN")),
@@ -30,7 +31,7 @@ pytestmark = pytest.mark.skipif(
 )
 
 SEED = int(os.environ.get("EVERSPAN_SEED", "0")) or random.randrange(1, 1 << 30)
-CUTS = int(os.environ.get("EVERSPAN_CUTS", "3"))
+CUTS = int(os.environ.get("EVERSPAN_CUTS", sized(1, 3)))
 IMAGE_MEBIBYTES = 1024
 CALLERS = 6
 # Beside a row, in a page of its own, and in many.

@@ -13,6 +13,7 @@ import pytest
 
 import harness
 from disks import PATIENCE, Client, fill, mounted, no_panic, restarted
+from timing import sized
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("EVERSPAN_ADDRESS") and not os.environ.get("EVERSPAN_BIN")),
@@ -28,7 +29,8 @@ SMALL = {
     "EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "200",
 }
 # Free bytes, as parts of what the database has. A repair needs as many, and some more.
-FREE = [float(part) for part in os.environ.get("EVERSPAN_FREE", "0.5,1.05,1.6").split(",")]
+PARTS = os.environ.get("EVERSPAN_FREE", sized("0.5,1.6", "0.5,1.05,1.6"))
+FREE = [float(part) for part in PARTS.split(",")]
 LACKS_ROOM = "too little room to repair it"
 REPAIRED = "the database was rebuilt"
 

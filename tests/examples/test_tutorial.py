@@ -16,12 +16,12 @@ import re
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 
 import harness
+from polling import until
 
 BLOCK = re.compile(r"(.*?)^```(\w*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 # Commands that only read. The reader repeats them until the order has come that far.
@@ -35,14 +35,6 @@ def matches(shown: str, printed: str) -> bool:
     """Whether the page shows this output. `…` is any text within a line; spacing may differ."""
     words = (".*".join(map(re.escape, word.split("…"))) for word in shown.split())
     return re.fullmatch(r"\s+".join(words), printed.strip()) is not None
-
-
-def wait_for(read: Callable[[], str], is_right: Callable[[str], bool], shown: str) -> None:
-    """Reads until the text is right."""
-    deadline = time.monotonic() + TIMEOUT
-    while not is_right(printed := read()):
-        assert time.monotonic() < deadline, f"the page shows:\n{shown}\nbut there was:\n{printed}"
-        time.sleep(0.1)
 
 
 class Terminals:
@@ -96,7 +88,10 @@ class Terminals:
             self.start_worker(command)
             self.await_worker(shown)
         elif command.startswith(REPEATABLE):
-            wait_for(lambda: self.run(command), lambda printed: matches(shown, printed), shown)
+            until(
+                lambda: matches(shown, self.run(command)),
+                lambda: f"the page shows:\n{shown}\nbut there was:\n{self.run(command)}",
+            )
         else:
             printed = self.run(command)
             assert matches(shown, printed), f"{command} printed:\n{printed}"
@@ -127,7 +122,7 @@ class Terminals:
     def await_worker(self, shown: str) -> None:
         """Waits until the current worker has printed this."""
         log = self.root / f"worker-{len(self.workers) - 1}.log"
-        wait_for(log.read_text, lambda printed: shown in printed, shown)
+        until(lambda: shown in log.read_text(), lambda: f"{shown} in:\n{log.read_text()}")
 
     def close(self) -> None:
         """Ends what still runs."""

@@ -7,9 +7,10 @@ import uuid
 import pytest
 
 from node import Node
+from timing import long_case
 
 
-@pytest.fixture(params=["steady", "killed"])
+@pytest.fixture(params=["steady", long_case("killed")])
 def node(request: pytest.FixtureRequest) -> Node:
     """A node that stays up, and one of the test's own that is killed midway."""
     is_killed = request.param == "killed"

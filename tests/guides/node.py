@@ -6,11 +6,15 @@ import asyncio
 from contextlib import asynccontextmanager
 from typing import Any, AsyncIterator
 
+import pytest
 from temporalio.client import Client, WorkflowHandle
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from flows import ACTIVITIES, WORKFLOWS
 from harness import Process, Server
+
+# For one test of each kind of state. The others are killed only with `--long`.
+always_killed = pytest.mark.parametrize("node", ["steady", "killed"], indirect=True)
 
 
 class Node:

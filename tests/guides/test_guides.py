@@ -4,7 +4,6 @@ the middle. A test is named as the heading that it shows."""
 from __future__ import annotations
 
 import asyncio
-import time
 from typing import Any, Awaitable, Callable
 
 import pytest
@@ -27,20 +26,10 @@ from temporalio.workflow import ParentClosePolicy
 
 import flows
 from flows import SECOND
-from node import Node
+from node import Node, always_killed
+from polling import eventually
 
 PATIENCE = 30.0
-
-
-async def until(reached: Callable[[], Awaitable[Any]], what: str) -> Any:
-    """Waits until `reached` gives something true."""
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        value = await reached()
-        if value:
-            return value
-        assert time.monotonic() < deadline, f"never: {what}"
-        await asyncio.sleep(0.05)
 
 
 async def result(handle: WorkflowHandle) -> Any:
@@ -92,12 +81,13 @@ async def test_send_signal_from_client(node: Node) -> None:
         await handle.signal(flows.Greeting.submit_greeting, "User 1")
         await node.midway()
         # It waits behind a workflow task that is with a worker.
-        await until(has(handle, "workflow_execution_signaled"), "the signal's event")
+        await eventually(has(handle, "workflow_execution_signaled"), "the signal's event")
         await handle.signal(flows.Greeting.exit)
         assert await result(started) == ["User 1"]
         assert (await kinds(handle)).count("workflow_execution_signaled") == 2
 
 
+@always_killed
 async def test_send_signal_from_workflow(node: Node) -> None:
     """The sender tells of it in its history, the receiver has the signal."""
     async with node.working():
@@ -175,6 +165,7 @@ async def test_workflow_timeouts(node: Node, option: str) -> None:
         assert (await handle.describe()).status == WorkflowExecutionStatus.TIMED_OUT
 
 
+@always_killed
 async def test_workflow_retries(node: Node) -> None:
     """A failed workflow runs again by its policy, and not without one."""
     async with node.working():
@@ -226,7 +217,7 @@ async def test_activity_timeouts(node: Node, timeout: str, kind: TimeoutType) ->
         if kind == TimeoutType.SCHEDULE_TO_START:
             options |= {"schedule_to_close_timeout": 60, "task_queue": f"{node.name}-nobody"}
         handle = await node.start(flows.Calls.run, "never", "x", options)
-        await until(has(handle, "activity_task_scheduled"), "the activity")
+        await eventually(has(handle, "activity_task_scheduled"), "the activity")
         await node.midway()
         error = await cause(handle)
         assert isinstance(error, ActivityError)
@@ -261,6 +252,7 @@ async def test_next_retry_delay(node: Node) -> None:
         assert await result(handle) == 2
 
 
+@always_killed
 async def test_activity_heartbeats(node: Node) -> None:
     """The next attempt has the details of the last heartbeat."""
     async with node.working():
@@ -291,7 +283,7 @@ async def test_asynchronous_activity_completion(node: Node) -> None:
             return flows.TOKENS.get(node.name)
 
         elsewhere = node.client.get_async_activity_handle(
-            task_token=await until(token, "the token")
+            task_token=await eventually(token, "the token")
         )
         await elsewhere.heartbeat("half")
         await node.midway()
@@ -308,7 +300,7 @@ async def test_cancel_an_activity(node: Node) -> None:
             pending = (await handle.describe()).raw_description.pending_activities
             return bool(pending) and pending[0].HasField("heartbeat_details")
 
-        await until(beats, "a heartbeat")
+        await eventually(beats, "a heartbeat")
         await handle.signal(flows.CancelsActivity.cancel_it)
         await node.midway()
         assert await result(handle) == "CancelledError"
@@ -317,11 +309,12 @@ async def test_cancel_an_activity(node: Node) -> None:
 # Interrupting workflows.
 
 
+@always_killed
 async def test_cancel_a_workflow_execution(node: Node) -> None:
     """Gracefully: it is told, and cleans up."""
     async with node.working():
         handle = await node.start(flows.Forever.run)
-        await until(has(handle, "timer_started"), "its timer")
+        await eventually(has(handle, "timer_started"), "its timer")
         await node.client.get_workflow_handle(node.name).cancel()
         await node.midway()
         assert isinstance(await cause(handle), CancelledError)
@@ -335,7 +328,7 @@ async def test_terminate_a_workflow_execution(node: Node) -> None:
     """At once, and nothing comes after."""
     async with node.working():
         handle = await node.start(flows.Forever.run)
-        await until(has(handle, "timer_started"), "its timer")
+        await eventually(has(handle, "timer_started"), "its timer")
         await node.client.get_workflow_handle(node.name).terminate()
         await node.midway()
         assert isinstance(await cause(handle), TerminatedError)
@@ -347,12 +340,13 @@ async def test_terminate_a_workflow_execution(node: Node) -> None:
 # Children, chains, timers, cron.
 
 
+@always_killed
 async def test_child_workflows(node: Node) -> None:
     """Executed, signalled while it runs; its events are in the parent's history."""
     async with node.working():
         child = f"{node.name}-child"
         parent = await node.start(flows.Parent.run, child)
-        await until(has(parent, "child_workflow_execution_started"), "the child")
+        await eventually(has(parent, "child_workflow_execution_started"), "the child")
         await node.midway()
         handle = node.client.get_workflow_handle(child)
         await handle.signal(flows.Greeting.submit_greeting, "User 1")
@@ -381,8 +375,8 @@ async def test_parent_close_policy(
     async with node.working():
         child = node.client.get_workflow_handle(f"{node.name}-child")
         parent = await node.start(flows.Closes.run, child.id, int(policy))
-        await until(has(parent, "child_workflow_execution_started"), "the child")
-        await until(has(child, "timer_started"), "the child's timer")
+        await eventually(has(parent, "child_workflow_execution_started"), "the child")
+        await eventually(has(child, "timer_started"), "the child's timer")
         await parent.signal(flows.Closes.close)
         await node.midway()
         await result(parent)
@@ -390,11 +384,12 @@ async def test_parent_close_policy(
         async def ended() -> bool:
             return (await child.describe()).status == status
 
-        await until(ended, f"the child is {status.name}")
+        await eventually(ended, f"the child is {status.name}")
         if policy == ParentClosePolicy.ABANDON:
             await child.terminate()
 
 
+@always_killed
 async def test_continue_as_new(node: Node) -> None:
     """The same ID, new runs, fresh histories, the last one's result."""
     async with node.working():
@@ -411,12 +406,13 @@ async def test_timers(node: Node) -> None:
     """A timer fires, not early, wherever the server was in between."""
     async with node.working():
         handle = await node.start(flows.Sleeps.run, 1.0)
-        await until(has(handle, "timer_started"), "the timer")
+        await eventually(has(handle, "timer_started"), "the timer")
         await node.midway()
         assert await result(handle) >= 1.0
         assert (await kinds(handle)).count("timer_fired") == 1
 
 
+@always_killed
 async def test_temporal_cron_jobs(node: Node) -> None:
     """Run after run by the schedule, each with the last one's result."""
     async with node.working():
@@ -429,5 +425,5 @@ async def test_temporal_cron_jobs(node: Node) -> None:
             started = events[0].workflow_execution_started_event_attributes
             return [p.data for p in started.last_completion_result.payloads] == [b"2"]
 
-        await until(third, "the third run")
+        await eventually(third, "the third run")
         await node.client.get_workflow_handle(node.name).terminate()

@@ -22,10 +22,10 @@ from temporalio.client import (
     ScheduleUpdateInput,
 )
 from temporalio.service import RPCError, RPCStatusCode
-from test_guides import until
 
 import flows
-from node import Node
+from node import Node, always_killed
+from polling import eventually
 
 SECOND = timedelta(seconds=1)
 
@@ -55,9 +55,10 @@ async def described(
         description = await handle.describe()
         return description if reached(description) else None
 
-    return await until(look, what)
+    return await eventually(look, what)
 
 
+@always_killed
 async def test_create_a_scheduled_workflow(node: Node) -> None:
     """It takes its action again and again."""
     async with node.working():
@@ -125,7 +126,7 @@ async def test_list_a_scheduled_workflow(node: Node) -> None:
         async def listed() -> bool:
             return node.name in [entry.id async for entry in await node.client.list_schedules()]
 
-        await until(listed, "the schedule in the list")
+        await eventually(listed, "the schedule in the list")
         await handle.delete()
 
 
@@ -144,7 +145,7 @@ async def test_pause_a_scheduled_workflow(node: Node) -> None:
         async def second() -> bool:
             return datetime.now(timezone.utc) > paused + 2 * SECOND
 
-        await until(second, "two seconds")
+        await eventually(second, "two seconds")
         unpaused = datetime.now(timezone.utc)
         await handle.unpause()
         count = shown.info.num_actions

@@ -21,8 +21,10 @@ from temporalio.service import RPCError, RPCStatusCode
 from test_moving import only, settled
 
 from deployments import Pinned, Shop
-from helpers import PATIENCE, eventually, kind, kinds
+from helpers import PATIENCE, kind, kinds
 from pair import Pair
+from polling import eventually
+from timing import sized
 from travellers import (
     LANGUAGES,
     OUTCOMES,
@@ -34,9 +36,10 @@ from travellers import (
     workers,
 )
 
-CROWD = int(os.environ.get("EVERSPAN_CROWD", "48"))
+# 24 have each state in each language.
+CROWD = int(os.environ.get("EVERSPAN_CROWD", sized(24, 48)))
 # Timers and attempts last about as long as the preparation and the move.
-SECONDS = 8 + CROWD / 5
+SECONDS = 8 + max(CROWD, 48) / 5
 AT_ONCE = 8
 KILLS_MAX = 200
 

@@ -8,7 +8,8 @@ from test_moved_schedules import Move, move, temporal  # noqa: F401
 from test_moving import workers
 from test_twins import finish, signal_with_start
 
-from helpers import await_event, eventually
+from helpers import await_event
+from polling import eventually
 
 
 async def test_its_signal_reaches_the_run_that_went_back(move: Move) -> None:  # noqa: F811

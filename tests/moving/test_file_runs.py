@@ -14,9 +14,10 @@ from temporalio.client import Client
 from test_files import bring, everspan, namespace
 from test_moving import workers
 
-from helpers import await_event, events, eventually
+from helpers import await_event, events
 from movable import QUEUE, Chain, Waits
 from pair import Pair
+from polling import eventually
 
 MODES = pytest.mark.parametrize("flags", [[], ["--begin"]], ids=["copy", "begin"])
 # The first event that a run of `signaled` has for a signal.

@@ -18,9 +18,10 @@ from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 from test_moving import clients, workers
 
 from harness import Server, binary
-from helpers import await_event, events, eventually
+from helpers import await_event, events
 from movable import QUEUE, WORKFLOWS, Acts, Waits
 from pair import Pair
+from polling import eventually
 
 
 def everspan(*arguments: str | pathlib.Path, fails: bool = False) -> str:

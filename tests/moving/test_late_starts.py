@@ -10,9 +10,9 @@ from temporalio.api.workflowservice.v1 import ListWorkflowExecutionsResponse
 from test_moving import clients, only
 
 from harness import Server
-from helpers import eventually
 from movable import QUEUE, Waits
 from pair import Pair
+from polling import eventually
 from relay import relay
 
 # A Temporal server lists a new workflow only after a while.

@@ -16,9 +16,9 @@ from test_files import bring, everspan
 from test_moved_schedules import Move, moving
 
 from concurrency_limits import Limits
-from helpers import eventually
 from pair import Pair
 from permit_holders import CUSTOMER, Gate, Holder, begins, of_customer, order
+from polling import eventually
 
 QUEUE = "limited"
 BY_CUSTOMER = {"by_attribute": CUSTOMER.name}

@@ -33,10 +33,11 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 from test_settings import connect
 
 from harness import Server
-from helpers import eventually
 from pair import COMMAND_MAX, Pair
+from polling import eventually
 from relay import Answered, Unauthorized, relay
 from temporal_server import TemporalServer
+from timing import long_case
 
 SECOND, DAY = timedelta(seconds=1), timedelta(days=1)
 
@@ -189,7 +190,7 @@ async def moving(pair: Pair, namespace: str) -> AsyncIterator[Move]:
                 await client.get_schedule_handle("ticks").delete()
 
 
-@pytest.fixture(params=["temporal", "everspan"])
+@pytest.fixture(params=["temporal", long_case("everspan")])
 async def move(
     request: pytest.FixtureRequest, pair: Pair, temporal: Pair, name: str
 ) -> AsyncIterator[Move]:
@@ -199,6 +200,7 @@ async def move(
 
 
 from_temporal = pytest.mark.parametrize("move", ["temporal"], indirect=True)
+always_from_both = pytest.mark.parametrize("move", ["temporal", "everspan"], indirect=True)
 
 
 def working(client: Client) -> Worker:
@@ -230,6 +232,7 @@ async def skips_two(handle: ScheduleHandle) -> None:
     await eventually(has_skipped, "two skipped times", every=0.3)
 
 
+@always_from_both
 async def test_a_schedule_keeps_its_jitter(move: Move) -> None:
     await move.create(DAY, Overlap.SKIP, jitter=DAY / 2)
     before = (await move.there.describe()).info.next_action_times
@@ -255,8 +258,8 @@ async def test_the_comparison_finds_other_times(move: Move) -> None:
     ("overlap", "call"),
     [
         (Overlap.ALLOW_ALL, ("ImportSchedule", 2)),
-        (Overlap.ALLOW_ALL, ("PatchSchedule", 1)),
-        (Overlap.BUFFER_ALL, ("PatchSchedule", 1)),
+        long_case(Overlap.ALLOW_ALL, ("PatchSchedule", 1)),
+        long_case(Overlap.BUFFER_ALL, ("PatchSchedule", 1)),
         (Overlap.BUFFER_ALL, ("TerminateWorkflowExecution", 1)),
     ],
 )
@@ -281,6 +284,7 @@ async def test_a_buffer_that_the_paused_schedule_drops_is_not_lost(move: Move) -
     await move.is_gapless(move.new)
 
 
+@always_from_both
 async def test_a_moved_workflow_counts_for_the_overlap_policy(move: Move) -> None:
     await move.create(SECOND, Overlap.SKIP)
     [first] = await times(move.old)
@@ -315,8 +319,10 @@ async def test_a_moved_workflow_makes_room(move: Move, overlap: Overlap) -> None
 
 
 @pytest.mark.parametrize(
-    "call", [None, ("PatchSchedule", 1), ("DeleteSchedule", 1), ("CreateSchedule", 1)]
+    "call",
+    [("DeleteSchedule", 1), *map(long_case, [None, ("PatchSchedule", 1), ("CreateSchedule", 1)])],
 )
+@always_from_both
 async def test_a_backfill_runs_once(move: Move, call: tuple[str, int] | None) -> None:
     await move.create(DAY, Overlap.BUFFER_ALL)
     days = await move.backfill(45, Overlap.BUFFER_ALL)
@@ -398,10 +404,10 @@ async def test_a_schedule_goes_on_where_its_workflow_has_stayed(move: Move) -> N
     "call",
     [
         None,
-        ("ResetWorkflowExecution", 1),
+        long_case(("ResetWorkflowExecution", 1)),
         ("ResetWorkflowExecution", 2),
-        ("UpdateSchedule", 1),
-        ("PatchSchedule", 1),
+        long_case(("UpdateSchedule", 1)),
+        long_case(("PatchSchedule", 1)),
     ],
 )
 @from_temporal
@@ -419,7 +425,8 @@ async def test_undo_gives_the_buffer_back(move: Move, call: tuple[str, int] | No
     await move.is_gapless(move.old)
 
 
-@pytest.mark.parametrize("call", [None, ("DeleteSchedule", 1)])
+@pytest.mark.parametrize("call", [long_case(None), ("DeleteSchedule", 1)])
+@always_from_both
 async def test_undo_gives_a_backfill_back(move: Move, call: tuple[str, int] | None) -> None:
     await move.create(DAY, Overlap.BUFFER_ALL)
     days = await move.backfill(25, Overlap.BUFFER_ALL)
@@ -430,7 +437,11 @@ async def test_undo_gives_a_backfill_back(move: Move, call: tuple[str, int] | No
 
 
 @pytest.mark.parametrize(
-    "call", [("ImportSchedule", 2), ("ResetWorkflowExecution", 2), ("UpdateSchedule", 1)]
+    "call",
+    [
+        ("ResetWorkflowExecution", 2),
+        *map(long_case, [("ImportSchedule", 2), ("UpdateSchedule", 1)]),
+    ],
 )
 @from_temporal
 async def test_a_move_follows_an_interrupted_undo(move: Move, call: tuple[str, int]) -> None:

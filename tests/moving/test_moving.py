@@ -14,9 +14,10 @@ from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHandle, W
 from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSearchAttributes
 from temporalio.service import RPCError, RPCStatusCode
 
-from helpers import PATIENCE, await_event, events, eventually, kind, kinds, working
+from helpers import PATIENCE, await_event, events, kind, kinds, working
 from movable import ACTIVITIES, QUEUE, WORKFLOWS, Acts, Chain, Parent, Sleeps, Waits
 from pair import Pair
+from polling import eventually
 
 WORD = SearchAttributeKey.for_keyword("EverspanKeyword")
 

@@ -22,14 +22,16 @@ from temporalio.service import RPCError, RPCStatusCode
 from test_moving import clients, only, workers
 
 from harness import Server, process
-from helpers import eventually, working
+from helpers import working
 from movable import QUEUE, Parent, Waits
 from pair import Pair
+from polling import eventually
 from relay import relay
 from temporal_server import TemporalServer
+from timing import long_case
 
 
-@pytest.fixture(scope="module", params=["temporal", "everspan"])
+@pytest.fixture(scope="module", params=["temporal", long_case("everspan")])
 def pair(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Pair]:

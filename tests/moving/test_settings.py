@@ -26,9 +26,9 @@ from temporalio.service import RPCError
 from test_moving import WORD, clients
 
 from harness import Server
-from helpers import eventually
 from movable import Waits
 from pair import Pair
+from polling import eventually
 from relay import Unauthorized, relay
 
 KEYWORD = IndexedValueType.INDEXED_VALUE_TYPE_KEYWORD

@@ -22,9 +22,10 @@ from test_twins import delete
 
 from deployments import Pinned, Shop
 from harness import Server
-from helpers import await_event, events, eventually, kinds
+from helpers import await_event, events, kinds
 from movable import QUEUE, Breeds, Broken, Busy, Waits
 from pair import Pair
+from polling import eventually
 from relay import Answered, relay
 
 

@@ -13,9 +13,9 @@ from temporalio.client import Client, WorkflowExecutionStatus
 from test_moving import clients, only, workers
 
 from harness import Server, binary
-from helpers import eventually
 from movable import QUEUE, Waits
 from pair import Pair
+from polling import eventually
 from relay import Unauthorized, relay
 
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import shutil
 from typing import Iterator
 
 import pytest
 from playwright.sync_api import Browser, Page, sync_playwright
 
+from builds import chromium
 from harness import Process, process
 from shop import Shop
 
@@ -15,11 +15,8 @@ from shop import Shop
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     """Chromium."""
-    path = shutil.which("chromium") or shutil.which("google-chrome")
-    if path is None:
-        pytest.skip("chromium is not installed")
     with sync_playwright() as playwright:
-        own = playwright.chromium.launch(executable_path=path, args=["--no-sandbox"])
+        own = playwright.chromium.launch(executable_path=chromium(), args=["--no-sandbox"])
         yield own
         own.close()
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import shutil
 import sys
 import tempfile
 from datetime import timedelta
@@ -24,6 +23,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 TESTS = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(TESTS))
 
+from builds import chromium  # noqa: E402
 from harness import process  # noqa: E402
 
 LIMIT = {"start_to_close_timeout": timedelta(minutes=30)}
@@ -116,8 +116,9 @@ async def stage(client: Client) -> None:
 
 async def take(http: str, directory: Path) -> None:
     async with async_playwright() as playwright:
-        path = shutil.which("chromium") or shutil.which("google-chrome")
-        browser = await playwright.chromium.launch(executable_path=path, args=["--no-sandbox"])
+        browser = await playwright.chromium.launch(
+            executable_path=chromium(), args=["--no-sandbox"]
+        )
         tab = await browser.new_page(base_url=f"http://{http}")
         for name, page, height, part, texts in [
             ("execution", f"/{STUCK}", 720, "#work", ["ReserveStock", "mail-84213"]),

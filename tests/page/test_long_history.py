@@ -1,4 +1,4 @@
-"""An execution with 50,000 events."""
+"""An execution with up to 50,000 events."""
 
 from __future__ import annotations
 
@@ -12,8 +12,9 @@ from temporalio.api.workflowservice import v1 as api
 from temporalio.client import Client
 
 from shop import Shop
+from timing import sized
 
-EVENTS = 50_000
+EVENTS = sized(12_000, 50_000)
 # Activities of a workflow task. Each has two events of commands, and one of its end.
 AT_ONCE = 1_000
 PATIENCE = 90_000

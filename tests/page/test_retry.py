@@ -6,11 +6,10 @@ import asyncio
 import contextlib
 import html
 import re
-import time
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, Callable, Iterator
+from typing import Any, Iterator
 
 import pytest
 import requests
@@ -28,6 +27,7 @@ from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker, WorkerDeploymentConfig
 
 from harness import Process, process
+from polling import until
 from shop import Shop
 from steps import QUEUE, RAN, REPAIRED, Step, Steps, act
 from tabs import field as form_field
@@ -216,13 +216,6 @@ CASES = {
         options={"run_timeout": timedelta(seconds=12)},
     ),
 }
-
-
-def until(holds: Callable[[], Any], what: str) -> None:
-    deadline = time.monotonic() + 60
-    while not holds():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.05)
 
 
 def status(shop: Shop, workflow_id: str) -> Status | None:

@@ -17,7 +17,7 @@ from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from builds import build_npm
 from harness import Process, free_port, process
-from nodes import until
+from polling import until
 
 HERE = Path(__file__).parent
 LIST = "/ui/default/workflows"

@@ -13,7 +13,8 @@ from issuer import Issuer
 from playwright.sync_api import Browser, expect
 from test_sign_in import CONTINUE, LIST, START, cookies, enter
 
-from nodes import Cluster, Node, cluster, until
+from nodes import Cluster, Node, cluster
+from polling import until
 
 RENEW = "/ui/sign-in-renew"
 

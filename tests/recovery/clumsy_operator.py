@@ -14,8 +14,8 @@ from collections.abc import Callable
 from datetime import datetime
 
 import harness
-import nodes
 from archives import settings
+from polling import until
 from sites import Site, Sites, await_heartbeats, is_primary
 
 CLOSED = "ExecutionStatus != 'Running'"
@@ -191,7 +191,7 @@ class Operator:
             states = [f"{name}: {site.status()}" for name, site in self.running().items()]
             return "\n".join(self.log + states)
 
-        nodes.until(has_one, describe)
+        until(has_one, describe)
 
     def steps(self, rounds: int) -> list[Callable[[], object]]:
         """Each round has every kind of step, in another order."""

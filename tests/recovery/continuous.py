@@ -20,7 +20,8 @@ from temporalio.service import RPCError
 
 import harness
 from cluster_commands import run_everspan
-from nodes import PATIENCE, until
+from nodes import PATIENCE
+from polling import until
 
 INTERVAL = 0.2
 

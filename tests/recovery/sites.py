@@ -9,8 +9,7 @@ import pathlib
 import shutil
 import signal
 import subprocess
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
@@ -18,6 +17,8 @@ from typing import Any
 from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.service import RPCError
+
+from polling import eventually, until
 
 with workflow.unsafe.imports_passed_through():
     import requests
@@ -105,7 +106,7 @@ class Site:
             status = self.status()
             return "error" not in status and holds(status)
 
-        nodes.until(is_so, lambda: f"{self.status()}\n{self.members[0].tail(15)}")
+        until(is_so, lambda: f"{self.status()}\n{self.members[0].tail(15)}")
 
     def await_role(self, role: str) -> None:
         self.await_status(lambda status: status["role"] == role)
@@ -171,13 +172,6 @@ class Sites:
             site.kill()
 
 
-async def eventually(holds: Callable[[], Awaitable[bool]]) -> None:
-    deadline = time.monotonic() + nodes.PATIENCE
-    while not await holds():
-        assert time.monotonic() < deadline, "it never happened"
-        await asyncio.sleep(0.05)
-
-
 async def begin(site: Site, *ids: str) -> None:
     client = await Client.connect(site.address)
     await asyncio.gather(
@@ -220,7 +214,7 @@ def await_heartbeats(folder: pathlib.Path, count: int) -> None:
         seen.add(tuple(path.read_bytes() for path in sorted(folder.glob("*"))))
         return len(seen) > count
 
-    nodes.until(has_them, lambda: f"{len(seen)} heartbeats")
+    until(has_them, lambda: f"{len(seen)} heartbeats")
 
 
 def newest(store: pathlib.Path) -> int:
@@ -265,7 +259,7 @@ async def balancer(*sites: Site) -> AsyncIterator[str]:
     port = harness.free_port()
     server = await asyncio.start_server(accept, "127.0.0.1", port)
     try:
-        await asyncio.to_thread(nodes.until, lambda: bool(healthy), lambda: "no primary")
+        await asyncio.to_thread(until, lambda: bool(healthy), "no primary")
         yield f"127.0.0.1:{port}"
     finally:
         server.close()

@@ -28,13 +28,17 @@ from temporalio.service import RPCError
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner, Worker
 
 import nodes
-from archives import ON, Namespace, becomes
+from archives import ON, Namespace
+from polling import becomes
 from sites import QUEUE, Doubler, Sites, balancer, double
+from timing import sized
 
 pytestmark = pytest.mark.everspan
 
 SEED = int(os.environ.get("EVERSPAN_SEED", "1"))
 ROUNDS = int(os.environ.get("EVERSPAN_OPERATOR_ROUNDS", "1"))
+# The usual seed begins with a lost site, a copied disk, a clean-up and a random command.
+STEPS_MAX = None if "EVERSPAN_OPERATOR_ROUNDS" in os.environ else sized(4, None)
 ACCOUNTS = ["account-1", "account-2"]
 SOON = timedelta(seconds=3)
 
@@ -79,7 +83,7 @@ async def test_no_work_is_lost_and_one_cluster_is_in_charge(sites: Sites) -> Non
 
     def operate() -> None:
         becomes(lambda: bool(namespace().archived()), True)
-        for step in operator.steps(ROUNDS):
+        for step in operator.steps(ROUNDS)[:STEPS_MAX]:
             archived.update(namespace().archived())
             step()
             operator.settle()

@@ -23,7 +23,7 @@ from continuous import (
 import stores
 from cluster_commands import run_everspan
 from nodes import cluster as make
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

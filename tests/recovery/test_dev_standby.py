@@ -17,7 +17,8 @@ from temporalio.client import Client
 from temporalio.worker import Worker
 
 import harness
-from nodes import PATIENCE, until
+from nodes import PATIENCE
+from polling import until
 from sites import QUEUE, Collector, Site
 
 pytestmark = pytest.mark.everspan

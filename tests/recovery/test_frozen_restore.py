@@ -7,7 +7,6 @@ import json
 import pathlib
 import time
 from datetime import timedelta
-from typing import Awaitable, Callable
 
 import grpc
 import pytest
@@ -37,6 +36,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 import harness
 from cluster_commands import everspan, works
 from nodes import PATIENCE
+from polling import eventually
 from rpc_table import ROWS
 from sites import Sites
 
@@ -62,14 +62,6 @@ def worker(client: Client) -> Worker:
     """Runs naps."""
     runner = UnsandboxedWorkflowRunner()
     return Worker(client, task_queue="naps", workflows=[Nap], workflow_runner=runner)
-
-
-async def eventually(is_so: Callable[[], Awaitable[bool]]) -> None:
-    """Waits for a condition, with a bound."""
-    deadline = time.monotonic() + PATIENCE
-    while not await is_so():
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.05)
 
 
 async def everything(client: Client) -> dict[str, object]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import itertools
 import json
 import os
 import pathlib
@@ -14,7 +15,7 @@ import signal
 import subprocess
 import time
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from typing import Any
@@ -28,6 +29,8 @@ from temporalio.client import Client, Schedule, ScheduleActionStartWorkflow, Sch
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 import harness
+from polling import until
+from timing import sized
 
 pytestmark = pytest.mark.everspan
 
@@ -71,13 +74,6 @@ def result(*words: object, code: int = 0, zone: str = "UTC") -> Any:
 
 def refusal(*words: object, zone: str = "UTC") -> str:
     return everspan("cluster", "restore", "--check", *words, code=1, zone=zone).stderr
-
-
-def wait_for(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 def objects(store: pathlib.Path, kind: str) -> list[pathlib.Path]:
@@ -283,8 +279,12 @@ def test_wrong_sources_and_keys_are_explained(timeline: Timeline, tmp_path: path
         assert "key" in text and "damaged" not in text
 
 
-@pytest.mark.parametrize("damage", ["changed", "cut", "missing", "swapped"])
-@pytest.mark.parametrize("kind", ["segments", "manifests", "meta", "bases"])
+KINDS = ["segments", "manifests", "meta", "bases"]
+DAMAGES = ["changed", "missing", "swapped", "cut"]
+FAULTS = sized(zip(KINDS, DAMAGES, strict=True), itertools.product(KINDS, DAMAGES))
+
+
+@pytest.mark.parametrize(("kind", "damage"), list(FAULTS))
 def test_a_faulty_object_is_named_and_an_earlier_moment_offered(
     timeline: Timeline, copy: pathlib.Path, kind: str, damage: str
 ) -> None:
@@ -396,7 +396,7 @@ def test_an_interrupted_verify_leaves_nothing(
 ) -> None:
     command = [harness.binary(), "backup", "verify", "--scratch-dir", tmp_path, *timeline.flags()]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as running:
-        wait_for(lambda: list(tmp_path.iterdir()))
+        until(lambda: list(tmp_path.iterdir()))
         running.send_signal(number)
     assert running.returncode != 0
-    wait_for(lambda: not list(tmp_path.iterdir()))
+    until(lambda: not list(tmp_path.iterdir()))

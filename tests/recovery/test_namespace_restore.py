@@ -9,9 +9,8 @@ import os
 import pathlib
 import signal
 import subprocess
-import time
 import uuid
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -43,6 +42,7 @@ from concurrency_limits import Limits
 from harness import Process, binary, process
 from newer_api import Api
 from permit_holders import CUSTOMER, Gate, Holder, begins, of_customer
+from polling import eventually
 from relay import relay
 
 pytestmark = pytest.mark.everspan
@@ -54,7 +54,7 @@ RUNNING = "ExecutionStatus = 'Running'"
 
 
 @dataclass
-class Site:
+class Restorer:
     """A server, and the commands against it."""
 
     server: Process
@@ -126,7 +126,7 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Restorer]:
     directory = tmp_path_factory.mktemp("namespace")
     for name in ("scratch", "store"):
         (directory / name).mkdir()
@@ -138,7 +138,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         "EVERSPAN_BACKUP_INTERVAL_MS": "200",
     }
     server.start()
-    yield Site(server, directory)
+    yield Restorer(server, directory)
     server.kill9()
 
 
@@ -152,14 +152,6 @@ def worker(client: Client) -> Worker:
     )
 
 
-async def until(condition: Callable[[], Awaitable[Any]]) -> Any:
-    deadline = time.monotonic() + 60
-    while not (found := await condition()):
-        assert time.monotonic() < deadline, "the condition never held"
-        await asyncio.sleep(0.05)
-    return found
-
-
 async def count(client: Client, query: str = "") -> int:
     return (await client.count_workflows(query)).count
 
@@ -168,7 +160,7 @@ async def has(client: Client, number: int, query: str = "") -> None:
     async def is_reached() -> bool:
         return await count(client, query) == number
 
-    await until(is_reached)
+    await eventually(is_reached)
 
 
 async def histories(client: Client) -> dict[str, Any]:
@@ -201,11 +193,11 @@ async def busy_order(client: Client, workflow_id: str, **options: Any) -> list[A
         beating = [a for a in pending if a.heartbeat_details.payloads]
         return len(beating) == 2
 
-    await until(is_busy)
+    await eventually(is_busy)
     return await order.query(Order.numbers)
 
 
-async def test_workflows_come_back_after_a_wrong_batch(site: Site) -> None:
+async def test_workflows_come_back_after_a_wrong_batch(site: Restorer) -> None:
     orders, other = await site.namespace("orders"), await site.namespace("other")
     await orders.operator_service.add_search_attributes(
         operatorservice.v1.AddSearchAttributesRequest(
@@ -234,7 +226,7 @@ async def test_workflows_come_back_after_a_wrong_batch(site: Site) -> None:
                 request_id="reset",
             )
         )
-        drawn_after_reset = await until(
+        drawn_after_reset = await eventually(
             lambda: orders.get_workflow_handle("reset").query(Order.numbers)
         )
 
@@ -250,7 +242,7 @@ async def test_workflows_come_back_after_a_wrong_batch(site: Site) -> None:
         async def has_timer() -> bool:
             return (await sleeper.describe()).history_length >= 5
 
-        await until(has_timer)
+        await eventually(has_timer)
         backup = await site.backup()
     await terminate_all(orders)
     before = await histories(orders), await histories(other)
@@ -296,7 +288,7 @@ async def test_workflows_come_back_after_a_wrong_batch(site: Site) -> None:
     assert [schedule async for schedule in await restored.list_schedules()] == []
 
 
-async def test_a_signal_that_waited_for_a_workflow_task_is_kept(site: Site) -> None:
+async def test_a_signal_that_waited_for_a_workflow_task_is_kept(site: Restorer) -> None:
     client = await site.namespace("buffered")
     held = await client.start_workflow(
         Listener.run, [], id="held", task_queue=QUEUE, task_timeout=timedelta(minutes=2)
@@ -316,7 +308,7 @@ async def test_a_signal_that_waited_for_a_workflow_task_is_kept(site: Site) -> N
         assert await restored.get_workflow_handle("held").result() == ["one", "two", "end"]
 
 
-async def test_a_busy_moment_survives_a_killed_command(site: Site) -> None:
+async def test_a_busy_moment_survives_a_killed_command(site: Restorer) -> None:
     client = await site.namespace("busy")
     ids = [f"chatter-{n}" for n in range(8)]
     async with worker(client):
@@ -328,7 +320,7 @@ async def test_a_busy_moment_survives_a_killed_command(site: Site) -> None:
         async def has_many() -> bool:
             return await count(client) > 80
 
-        await until(has_many)
+        await eventually(has_many)
         # Under this load, a moment has buffered events and messages between shards.
         busy_at = datetime.now(UTC).isoformat()
     store = str(site.dir / "store")
@@ -348,11 +340,11 @@ async def test_a_busy_moment_survives_a_killed_command(site: Site) -> None:
 
     for number in (signal.SIGKILL, signal.SIGINT):
         command = site.spawn(*site.words(store, "busy"), "--at", at)
-        await until(has_runs if number == signal.SIGKILL else lambda: has_scratch(site))
+        await eventually(has_runs if number == signal.SIGKILL else lambda: has_scratch(site))
         command.send_signal(number)
         await asyncio.to_thread(command.communicate, timeout=60)
         assert command.returncode == -number
-        await until(is_tidy)
+        await eventually(is_tidy)
 
     _, errors = await site.run(*site.words(await site.backup(), "busy"), code=1)
     assert "is from another restore" in errors and "finish that restore" in errors
@@ -367,11 +359,11 @@ async def test_a_busy_moment_survives_a_killed_command(site: Site) -> None:
     await has(restored, 0, "ExecutionStatus != 'Completed'")
 
 
-async def has_scratch(site: Site) -> bool:
+async def has_scratch(site: Restorer) -> bool:
     return any(site.scratch.glob("*/admin.key"))
 
 
-async def test_a_query_brings_whole_families(site: Site) -> None:
+async def test_a_query_brings_whole_families(site: Restorer) -> None:
     client = await site.namespace("some")
     async with worker(client):
         drawn, _ = await asyncio.gather(busy_order(client, "hit"), busy_order(client, "spared"))
@@ -391,7 +383,7 @@ async def test_a_query_brings_whole_families(site: Site) -> None:
     assert original.status == WorkflowExecutionStatus.RUNNING
 
 
-async def test_concurrency_limits_come_back_with_their_lines(site: Site) -> None:
+async def test_concurrency_limits_come_back_with_their_lines(site: Restorer) -> None:
     client = await site.namespace("limited")
     original, restored = (Limits(site.server.http, n, KEY) for n in ("limited", "limited-restored"))
     original.set(1, workflow_type="any")
@@ -422,7 +414,7 @@ async def test_concurrency_limits_come_back_with_their_lines(site: Site) -> None
     assert config.queue_rate_limit.rate_limit.requests_per_second == 7
 
 
-async def test_holders_come_back_before_their_waiters(site: Site) -> None:
+async def test_holders_come_back_before_their_waiters(site: Restorer) -> None:
     client = await site.namespace("mutex")
     original, restored = (Limits(site.server.http, n, KEY) for n in ("mutex", "mutex-restored"))
     original.set(1, by_fairness_key=True)
@@ -448,7 +440,7 @@ async def test_holders_come_back_before_their_waiters(site: Site) -> None:
     assert [(one["places"], one.get("reason", "")) for one in restored.all()] == [(1, "")]
 
 
-async def test_limits_hold_wherever_a_restore_is_interrupted(site: Site) -> None:
+async def test_limits_hold_wherever_a_restore_is_interrupted(site: Restorer) -> None:
     client = await site.namespace("again")
     keyword = {CUSTOMER.name: enums.v1.IndexedValueType.INDEXED_VALUE_TYPE_KEYWORD}
     await client.operator_service.add_search_attributes(
@@ -481,7 +473,7 @@ async def test_limits_hold_wherever_a_restore_is_interrupted(site: Site) -> None
     async def is_tidy() -> bool:
         return list(site.scratch.iterdir()) == []
 
-    await until(is_tidy)
+    await eventually(is_tidy)
     assert (await site.restore(backup, "again"))["warnings"] == []
 
     def rules(limits: Limits) -> list[Any]:
@@ -494,7 +486,7 @@ async def test_limits_hold_wherever_a_restore_is_interrupted(site: Site) -> None
     await Gate(restored, "", {"workflow_type": "Holder"}).has(["holder", "other"])
 
 
-async def test_what_stays_behind_is_named(site: Site) -> None:
+async def test_what_stays_behind_is_named(site: Restorer) -> None:
     client = await site.namespace("linked")
     target = nexus.v1.EndpointTarget.Worker(namespace="linked", task_queue="nobody")
     spec = nexus.v1.EndpointSpec(name="billing", target=nexus.v1.EndpointTarget(worker=target))
@@ -528,7 +520,7 @@ async def test_what_stays_behind_is_named(site: Site) -> None:
         async def calls() -> Any:
             return (await caller.describe()).raw_description.pending_nexus_operations
 
-        await until(calls)
+        await eventually(calls)
 
     report = await site.restore(await site.backup(), "linked", code=1)
     left_out, warnings = (
@@ -548,7 +540,7 @@ async def test_what_stays_behind_is_named(site: Site) -> None:
 
 
 async def test_nothing_begins_until_all_open_workflows_are_copied(
-    site: Site, tmp_path: pathlib.Path
+    site: Restorer, tmp_path: pathlib.Path
 ) -> None:
     client = await site.namespace("long")
     await client.start_workflow(Listener.run, [], id="short", task_queue=QUEUE)
@@ -557,7 +549,7 @@ async def test_nothing_begins_until_all_open_workflows_are_copied(
         await long.signal(Listener.hear, "x" * 300_000)
     backup = await site.backup()
 
-    strict = Site(process(tmp_path, tmp_path / "data"), site.dir)
+    strict = Restorer(process(tmp_path, tmp_path / "data"), site.dir)
     strict.server.environment = {
         "EVERSPAN_LIMITS_HISTORY_BYTES_MAX": str(1 << 20),
         "EVERSPAN_LIMITS_HISTORY_BYTES_WARN": str(1 << 20),
@@ -577,7 +569,7 @@ async def test_nothing_begins_until_all_open_workflows_are_copied(
         strict.server.kill9()
 
 
-async def test_mistakes_change_nothing(site: Site) -> None:
+async def test_mistakes_change_nothing(site: Restorer) -> None:
     client = await site.namespace("wrong")
     await client.start_workflow(Listener.run, [], id="one", task_queue=QUEUE)
     backup = await site.backup()
@@ -609,7 +601,7 @@ async def test_mistakes_change_nothing(site: Site) -> None:
     assert list(site.scratch.iterdir()) == []
 
 
-async def test_a_closed_run_remembers_the_request_that_started_it(site: Site) -> None:
+async def test_a_closed_run_remembers_the_request_that_started_it(site: Restorer) -> None:
     client = await site.namespace("repeated")
     request = api.StartWorkflowExecutionRequest(
         namespace="repeated",
@@ -627,7 +619,7 @@ async def test_a_closed_run_remembers_the_request_that_started_it(site: Site) ->
     assert (await count(copy), await count(copy, RUNNING)) == (1, 0)
 
 
-async def test_a_soft_deleted_namespace_comes_back_with_its_priorities(site: Site) -> None:
+async def test_a_soft_deleted_namespace_comes_back_with_its_priorities(site: Restorer) -> None:
     await site.namespace("regretted")
     old = Api(site.server.address, "regretted", KEY)
     for _ in range(2):

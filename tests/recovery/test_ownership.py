@@ -19,8 +19,9 @@ from temporalio.client import Client
 import harness
 import nodes
 import stores
-from archives import Clock, Namespace, becomes, series, settings
+from archives import Clock, Namespace, series, settings
 from cluster_commands import run_everspan
+from polling import becomes, eventually, until
 from sites import (
     Site,
     Sites,
@@ -28,7 +29,6 @@ from sites import (
     await_listed,
     balancer,
     begin,
-    eventually,
     is_primary,
     listed,
     primary_with_standbys,
@@ -305,7 +305,7 @@ async def test_expiry_spares_the_moment_of_a_restore(sites: Sites) -> None:
     words = [harness.binary(), "cluster", "restore", "--address", new.address, *source]
     with subprocess.Popen(words) as restore:
         try:
-            nodes.until(lambda: any(store.glob("pins/*")), lambda: "no pin")
+            until(lambda: any(store.glob("pins/*")), "no pin")
         finally:
             restore.send_signal(signal.SIGKILL)
     held.unlink()

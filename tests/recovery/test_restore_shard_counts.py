@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import pathlib
-import time
 
 import continuous
 import grpc
@@ -19,6 +18,8 @@ import harness
 from cluster_commands import works
 from nodes import PATIENCE
 from nodes import cluster as make
+from polling import eventually
+from timing import long_case
 
 pytestmark = pytest.mark.everspan
 
@@ -133,7 +134,7 @@ async def test_into_a_single_node(backup: pathlib.Path, count: int, tmp_path: pa
             process.kill9()
 
 
-@pytest.mark.parametrize(("nodes", "count", "is_frozen"), [(3, 2, True), (1, 6, False)])
+@pytest.mark.parametrize(("nodes", "count", "is_frozen"), [(3, 2, True), long_case(1, 6, False)])
 async def test_into_a_cluster_that_then_splits_and_merges(
     backup: pathlib.Path, nodes: int, count: int, is_frozen: bool, tmp_path: pathlib.Path
 ) -> None:
@@ -201,10 +202,7 @@ async def test_a_split_goes_on_after_the_thaw(tmp_path: pathlib.Path) -> None:
             listed = [w.id async for w in client.list_workflows()]
             assert len(listed) == len(set(listed)) == (await client.count_workflows()).count > 0
             works(new.address, "thaw")
-            deadline = time.monotonic() + PATIENCE
-            while moves(new):
-                assert time.monotonic() < deadline
-                await asyncio.sleep(0.1)
+            await eventually(lambda: not moves(new), "the end of all moves")
             assert sorted([w.id async for w in client.list_workflows()]) == names
             await asyncio.gather(*(client.get_workflow_handle(n).signal("s") for n in names))
             return

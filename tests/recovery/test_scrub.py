@@ -10,7 +10,7 @@ import pytest
 from temporalio.client import Client
 
 from harness import Process
-from nodes import until
+from polling import until
 from sites import Site, Sites, await_listed, begin
 
 pytestmark = pytest.mark.everspan

@@ -8,8 +8,8 @@ import signal
 
 import pytest
 
-import nodes
 from cluster_commands import run_everspan
+from polling import until
 from sites import Sites, await_listed, begin, is_primary, listed, newest, primary_with_standbys
 
 pytestmark = pytest.mark.everspan
@@ -77,7 +77,7 @@ async def test_a_standby_that_cannot_follow_names_a_better_one(sites: Sites) -> 
             path.write_bytes(b"damaged")
     west.start()
     advice = f"{north.address} has a moment"
-    nodes.until(lambda: advice in west.refuses("cluster", "promote"), west.members[0].tail)
+    until(lambda: advice in west.refuses("cluster", "promote"), west.members[0].tail)
 
 
 async def test_an_offer_lapses_and_a_stuck_hand_over_is_not_healthy(sites: Sites) -> None:
@@ -88,7 +88,7 @@ async def test_an_offer_lapses_and_a_stuck_hand_over_is_not_healthy(sites: Sites
     arguments = ("cluster", "switch-over", "--timeout", "3s")
     command = asyncio.create_task(asyncio.to_thread(east.refuses, *arguments))
     await asyncio.to_thread(east.await_role, "handing-over")
-    nodes.until(lambda: newest(store) > before, east.members[0].tail)
+    until(lambda: newest(store) > before, east.members[0].tail)
     away = store.rename(store.with_name("away"))
     east.await_state("behind")
     assert "no cluster takes changes" in east.refuses("backup", "status")
@@ -123,9 +123,9 @@ async def test_a_removed_key_brings_new_bases(sites: Sites) -> None:
     keys.write_text(new + old)
     before = newest(sites.store)
     await begin(east, "under-the-new-key")
-    nodes.until(lambda: newest(sites.store) > before, east.members[0].tail)
+    until(lambda: newest(sites.store) > before, east.members[0].tail)
     await begin(east, "the-newest-manifest-has-the-new-key")
-    nodes.until(lambda: newest(sites.store) > before + 1, east.members[0].tail)
+    until(lambda: newest(sites.store) > before + 1, east.members[0].tail)
     keys.write_text(new)
 
     def verify() -> str:
@@ -134,7 +134,7 @@ async def test_a_removed_key_brings_new_bases(sites: Sites) -> None:
         )
         return done.stderr if done.returncode else ""
 
-    nodes.until(lambda: not verify(), verify)
+    until(lambda: not verify(), verify)
     east.await_state("working")
 
     # The list begins with the first moment that restores.

@@ -2,7 +2,8 @@
 
 The promoted standby is the primary of the next round. EVERSPAN_SITE_LOSSES=50,20 runs so many
 rounds with a sound store and with a faulty one, at the default `backup.interval_ms`. Without it,
-each has one round with a short interval. `pytest -s` shows the figures.
+each has one round with a short interval. `pytest -s` shows the figures. The faulty store needs
+`--long`.
 """
 
 from __future__ import annotations
@@ -319,6 +320,7 @@ async def test_a_lost_site(tmp_path: pathlib.Path) -> None:
     check_planted_errors(rounds[0])
 
 
+@pytest.mark.long
 async def test_a_lost_site_with_a_faulty_store(tmp_path: pathlib.Path, seaweedfs_port: int) -> None:
     proxies: list[stores.StoreProxy] = []
     with contextlib.ExitStack() as stack:

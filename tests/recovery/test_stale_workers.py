@@ -27,7 +27,9 @@ import harness
 import tokens
 from builds import BUILD, BUILD_TIMEOUT, build_npm, call, needs, run_maven
 from nodes import PATIENCE, Node
-from sites import Site, Sites, eventually
+from polling import eventually
+from sites import Site, Sites
+from timing import long_case
 
 pytestmark = pytest.mark.everspan
 
@@ -204,7 +206,8 @@ async def restored(sites: Sites, name: str, *flags: str, count: int = 0) -> Site
     return site
 
 
-@pytest.mark.parametrize("bank", ["python", "go", "java", "typescript"], indirect=True)
+# The SDKs of TypeScript and Python share the core that caches runs.
+@pytest.mark.parametrize("bank", ["python", "go", "java", long_case("typescript")], indirect=True)
 async def test_a_restore(sites: Sites, bank: Bank) -> None:
     old = await started(sites, "old")
     await bank.open(old)

@@ -28,8 +28,8 @@ from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceSt
 from temporalio.client import Client, WorkflowExecutionStatus
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-import nodes
 import stores
+from polling import eventually, until
 from sites import (
     QUEUE,
     Collector,
@@ -40,7 +40,6 @@ from sites import (
     balancer,
     begin,
     double,
-    eventually,
     is_primary,
     listed,
     newest,
@@ -172,7 +171,7 @@ async def test_a_switch_over_is_undone_without_the_standby(sites: Sites) -> None
         asyncio.to_thread(east.refuses, "cluster", "switch-over", "--timeout", "1")
     )
     await asyncio.to_thread(
-        nodes.until, lambda: command.done() or not is_primary(east.members[0]), east.members[0].tail
+        until, lambda: command.done() or not is_primary(east.members[0]), east.members[0].tail
     )
     if not command.done():
         # A call waits for the outcome. On a slow machine it may even come after that.
@@ -341,7 +340,7 @@ async def test_promote_without_the_store(sites: Sites) -> None:
     west.await_status(lambda s: s["standbys"][0]["manifest"] == newest(sites.store))
     store = sites.store
     away = store.rename(store.with_name("away"))
-    nodes.until(lambda: lag(west) > 1, lambda: "the lag does not grow")
+    until(lambda: lag(west) > 1, "the lag does not grow")
     assert "cannot read the store" in west.refuses("backup", "status")
     assert "--without-fencing" in west.refuses("cluster", "promote")
     assert west.does("cluster", "promote", "--without-fencing")["epoch"] == 0
@@ -385,7 +384,7 @@ async def test_following_through_splits_damage_and_expiry(sites: Sites) -> None:
         numbers = range(shipped + 1, newest(sites.store) + 1)
         return [path for n in numbers for path in sites.store.glob(f"segments/*/{n:012}-*")]
 
-    nodes.until(lambda: unapplied() != [], lambda: "no new segment")
+    until(lambda: unapplied() != [], "no new segment")
     # The primary would copy new bases at once.
     east.members[0].send(signal.SIGSTOP)
     damaged = unapplied()[0]
@@ -462,7 +461,7 @@ async def test_promote_past_damage(sites: Sites) -> None:
         path.write_bytes(b"damaged")
     west.start()
     west.await_status(lambda status: status["state"] == "behind")
-    nodes.until(lambda: "is damaged" in west.refuses("cluster", "promote"), west.members[0].tail)
+    until(lambda: "is damaged" in west.refuses("cluster", "promote"), west.members[0].tail)
     done = west.does("cluster", "promote", "--accept-loss")
     assert "is damaged" in done["problem"]
     assert await listed(west) == {"kept"}

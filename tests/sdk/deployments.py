@@ -19,7 +19,8 @@ from temporalio.common import (
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import WorkerDeploymentConfig
 
-from helpers import events, eventually, working
+from helpers import events, working
+from polling import eventually
 
 PINNED = VersioningBehavior.PINNED
 AUTO_UPGRADE = VersioningBehavior.AUTO_UPGRADE

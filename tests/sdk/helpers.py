@@ -1,12 +1,9 @@
-"""What the SDK's tests share: workers, waiting, looking at histories."""
+"""What the SDK's tests share: workers, and looking at histories."""
 
 from __future__ import annotations
 
-import asyncio
-import inspect
-import time
 from contextlib import asynccontextmanager
-from typing import Any, AsyncIterator, Awaitable, Callable, Sequence, TypeVar
+from typing import Any, AsyncIterator, Callable, Sequence
 
 from temporalio.api.common.v1 import Payloads, WorkflowExecution
 from temporalio.api.enums.v1 import EventType
@@ -15,7 +12,7 @@ from temporalio.client import Client, WorkflowHandle
 from temporalio.converter import DataConverter
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-T = TypeVar("T")
+from polling import eventually
 
 # Longer than any test means to wait; a test that needs it is broken.
 PATIENCE = 30.0
@@ -35,24 +32,6 @@ async def working(
         client, task_queue=queue, workflows=workflows, activities=activities, **options
     ) as worker:
         yield worker
-
-
-async def eventually(
-    reached: Callable[[], T | Awaitable[T]],
-    what: str,
-    timeout: float = PATIENCE,
-    every: float = 0.02,
-) -> T:
-    """Waits until `reached` gives something true, and returns it."""
-    deadline = time.monotonic() + timeout
-    while True:
-        value = reached()
-        if inspect.isawaitable(value):
-            value = await value
-        if value:
-            return value  # type: ignore[return-value]
-        assert time.monotonic() < deadline, f"never: {what}"
-        await asyncio.sleep(every)
 
 
 async def payloads(*values: Any) -> Payloads:

@@ -23,7 +23,8 @@ from temporalio.common import (
 from temporalio.exceptions import ApplicationError
 
 from concurrency_limits import Limits
-from helpers import PATIENCE, events, eventually, kind, kinds
+from helpers import PATIENCE, events, kind, kinds
+from polling import eventually
 
 CUSTOMER = SearchAttributeKey.for_keyword("EverspanKeyword")
 HOUR = timedelta(hours=1)

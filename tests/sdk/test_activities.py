@@ -22,7 +22,8 @@ from activities import (
     start,
     worker,
 )
-from helpers import await_event, events, eventually, kind, kinds, working
+from helpers import await_event, events, kind, kinds, working
+from polling import eventually
 
 
 async def test_success(client: Client, name: str) -> None:

@@ -13,7 +13,8 @@ from temporalio.service import RPCError, RPCStatusCode
 from temporalio.workflow import ActivityCancellationType
 
 from activities import TOKENS, CancelActivity, activity_error, start, worker
-from helpers import await_event, events, eventually, kind
+from helpers import await_event, events, kind
+from polling import eventually
 
 
 async def test_asynchronous_completion_by_token(client: Client, name: str) -> None:

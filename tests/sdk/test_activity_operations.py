@@ -27,7 +27,8 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
 from harness import Process
-from helpers import eventually, execution, working
+from helpers import execution, working
+from polling import eventually
 
 PAUSED = PendingActivityState.PENDING_ACTIVITY_STATE_PAUSED
 PAUSE_REQUESTED = PendingActivityState.PENDING_ACTIVITY_STATE_PAUSE_REQUESTED

@@ -18,7 +18,8 @@ from temporalio.exceptions import ActivityError, ApplicationError, CancelledErro
 from temporalio.service import RPCError, RPCStatusCode
 
 from harness import Process
-from helpers import await_event, eventually, working
+from helpers import await_event, working
+from polling import eventually
 
 TOKENS: dict[str, bytes] = {}
 

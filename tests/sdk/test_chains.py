@@ -25,7 +25,8 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
-from helpers import eventually, kind, working
+from helpers import kind, working
+from polling import eventually
 
 CLOSE = HistoryEventFilterType.HISTORY_EVENT_FILTER_TYPE_CLOSE_EVENT
 FOLLOWS = {"supported-features": "another,follows-next-run-id"}

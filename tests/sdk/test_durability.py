@@ -23,11 +23,13 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError
 from temporalio.service import RPCError, RPCStatusCode
 
-from helpers import events, eventually, execution, kind, working
+from helpers import events, execution, kind, working
+from polling import eventually
+from timing import sized
 
 # Says what is drawn, so that a failure can be had again: EVERSPAN_SEED=n.
 SEED = int(os.environ.get("EVERSPAN_SEED", "0")) or random.randrange(1, 1 << 30)
-KILLS = int(os.environ.get("EVERSPAN_KILLS", "4"))
+KILLS = int(os.environ.get("EVERSPAN_KILLS", sized(4, 12)))
 CLIENTS = 3
 SIGNALS = 4
 TIMERS_MS = (50, 400, 1500)

@@ -25,7 +25,8 @@ from temporalio.exceptions import (
 )
 from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
-from helpers import events, eventually, working
+from helpers import events, working
+from polling import eventually
 
 CHILDREN = 8
 

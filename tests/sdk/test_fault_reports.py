@@ -28,7 +28,8 @@ from temporalio.exceptions import ApplicationError, TerminatedError
 from temporalio.service import RPCError
 
 from harness import Process, process
-from helpers import PATIENCE, await_event, eventually, working
+from helpers import PATIENCE, await_event, working
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

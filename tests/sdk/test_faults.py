@@ -35,7 +35,8 @@ from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 
 import harness
 from harness import Process, process
-from helpers import eventually, payloads, working
+from helpers import payloads, working
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

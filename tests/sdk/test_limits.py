@@ -32,7 +32,8 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
 from harness import Process, binary, process
-from helpers import eventually, working
+from helpers import working
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

@@ -22,8 +22,8 @@ from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 
 import harness
-from helpers import eventually
 from newer_api import all_rpcs
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

@@ -11,7 +11,8 @@ from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.service import RPCError
 
-from helpers import eventually, working
+from helpers import working
+from polling import eventually
 
 
 @activity.defn

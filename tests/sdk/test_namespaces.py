@@ -30,7 +30,8 @@ from temporalio.client import (
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import Worker
 
-from helpers import eventually, working
+from helpers import working
+from polling import eventually
 
 DAY = 24 * 3600
 

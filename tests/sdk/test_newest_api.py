@@ -10,8 +10,8 @@ import grpc
 import pytest
 from temporalio.api.update import v1 as update
 
-from helpers import eventually
 from newer_api import Api
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

@@ -54,7 +54,7 @@ from temporalio.exceptions import (
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-from helpers import eventually
+from polling import eventually
 
 
 @nexusrpc.service

@@ -30,9 +30,10 @@ from temporalio.exceptions import ApplicationError, CancelledError, NexusOperati
 from temporalio.service import RPCError, RPCStatusCode
 
 from harness import Process
-from helpers import eventually, payloads, working
+from helpers import payloads, working
 from outside import Answer, Outside, complete, post
 from outside import Request as Asked
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

@@ -20,8 +20,9 @@ from temporalio.api.workflowservice.v1 import StartWorkflowExecutionRequest
 from temporalio.client import Client, WorkflowHandle
 
 from harness import Process, free_port, process
-from helpers import eventually, working
+from helpers import working
 from outside import Answer, Outside
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

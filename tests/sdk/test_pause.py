@@ -25,7 +25,8 @@ from temporalio.client import Client, WorkflowHandle
 from temporalio.service import RPCError, RPCStatusCode
 
 from harness import Process
-from helpers import await_event, eventually, execution, kinds, working
+from helpers import await_event, execution, kinds, working
+from polling import eventually
 
 RUNNING = 1  # WORKFLOW_EXECUTION_STATUS_RUNNING
 PAUSED = 8  # WORKFLOW_EXECUTION_STATUS_PAUSED

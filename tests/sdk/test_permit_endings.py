@@ -16,7 +16,7 @@ from temporalio.exceptions import ApplicationError
 
 from concurrency_limits import Limits
 from harness import Process, process
-from helpers import await_event, eventually, working
+from helpers import await_event, working
 from permit_holders import (
     ATTEMPTS,
     HOUR,
@@ -32,6 +32,7 @@ from permit_holders import (
     order,
     reset,
 )
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

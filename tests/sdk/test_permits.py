@@ -31,7 +31,7 @@ from temporalio.workflow import ParentClosePolicy
 
 from concurrency_limits import Limits
 from harness import Process, binary, process
-from helpers import await_event, events, eventually, kinds, working
+from helpers import await_event, events, kinds, working
 from permit_holders import (
     ATTEMPTS,
     Gate,
@@ -46,6 +46,7 @@ from permit_holders import (
     reset,
     waiters_of,
 )
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

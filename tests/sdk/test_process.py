@@ -24,7 +24,7 @@ from temporalio.bridge.proto.health.v1 import health_pb2
 from temporalio.client import Client
 
 import harness
-from nodes import until
+from polling import until
 
 TIMEOUT = 30
 
@@ -438,7 +438,7 @@ def test_too_many_connections(tmp_path: pathlib.Path) -> None:
                 return harness.health(own.address) == 1
             return False
 
-        until(is_served, lambda: "no place is free")
+        until(is_served, "no place is free")
     finally:
         for connection in connections:
             connection.close()

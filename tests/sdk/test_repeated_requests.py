@@ -29,7 +29,7 @@ from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 
-from helpers import eventually
+from polling import eventually
 
 # How often each call is tried, and how much may happen before it comes again.
 TRIES = 6

@@ -9,7 +9,8 @@ from temporalio import workflow
 from temporalio.client import Client, WithStartWorkflowOperation, WorkflowHandle
 from temporalio.common import WorkflowIDConflictPolicy
 
-from helpers import eventually, working
+from helpers import working
+from polling import eventually
 
 
 @workflow.defn

@@ -20,7 +20,8 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
-from helpers import events, eventually, working
+from helpers import events, working
+from polling import eventually
 
 
 @workflow.defn

@@ -42,7 +42,8 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
 from harness import Process
-from helpers import eventually, working
+from helpers import working
+from polling import eventually
 
 SECOND = timedelta(seconds=1)
 HOUR = timedelta(hours=1)

@@ -16,7 +16,7 @@ from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceSt
 from temporalio.testing import WorkflowEnvironment
 
 import harness
-from helpers import eventually
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

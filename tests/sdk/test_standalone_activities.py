@@ -47,7 +47,8 @@ from temporalio.exceptions import (
 from temporalio.service import RPCError, RPCStatusCode
 
 from harness import Process
-from helpers import eventually, working
+from helpers import working
+from polling import eventually
 
 TOKENS: dict[str, bytes] = {}
 SECOND = timedelta(seconds=1)

@@ -31,8 +31,9 @@ from temporalio.exceptions import ApplicationError, CancelledError, NexusOperati
 from temporalio.service import RPCError, RPCStatusCode
 
 from harness import Process
-from helpers import events, eventually, payloads, working
+from helpers import events, payloads, working
 from outside import Answer, Outside
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

@@ -48,7 +48,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from harness import Process
-from helpers import eventually
+from polling import eventually
 
 T = TypeVar("T")
 SECOND = timedelta(seconds=1)

@@ -22,7 +22,7 @@ from temporalio.testing import WorkflowEnvironment
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 import harness
-from helpers import eventually
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

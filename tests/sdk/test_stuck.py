@@ -23,7 +23,8 @@ from temporalio.client import Client
 from temporalio.common import RetryPolicy
 
 import harness
-from helpers import eventually, working
+from helpers import working
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

@@ -34,7 +34,7 @@ from temporalio.service import RPCError
 import harness
 import nodes
 import stuck_states
-from helpers import eventually
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

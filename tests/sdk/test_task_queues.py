@@ -24,7 +24,8 @@ from temporalio.client import Client
 from temporalio.common import Priority
 
 from harness import process
-from helpers import eventually, working
+from helpers import working
+from polling import becomes, eventually
 
 WORKFLOW = TaskQueueType.TASK_QUEUE_TYPE_WORKFLOW
 ACTIVITY = TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY
@@ -417,10 +418,7 @@ def test_shutdown_ends_the_polls_of_the_worker(server, name: str) -> None:
     with ThreadPoolExecutor(3) as pool:
         gone = [pool.submit(poll, going) for _ in range(2)]
         stays = pool.submit(poll, staying)
-        deadline = time.monotonic() + 10
-        while pollers() != {going, staying}:
-            assert time.monotonic() < deadline
-            time.sleep(0.02)
+        becomes(pollers, {going, staying}, timeout=10)
         stub.ShutdownWorker(
             api.ShutdownWorkerRequest(
                 namespace="default",

@@ -21,7 +21,7 @@ from temporalio.bridge.proto.health.v1 import health_pb2
 
 import harness
 from harness import Server
-from helpers import eventually
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

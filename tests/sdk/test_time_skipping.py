@@ -46,7 +46,7 @@ from temporalio.testing import WorkflowEnvironment
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 import harness
-from helpers import eventually
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 
@@ -356,10 +356,7 @@ async def test_retention_passes_where_it_was_asked_for(env: WorkflowEnvironment,
             return True
         return False
 
-    deadline = time.monotonic() + MOMENT
-    while not await is_gone():
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.05)
+    await eventually(is_gone, timeout=MOMENT)
     # The first namespace keeps what it has for longer than a test skips.
     await env.sleep(20 * YEAR)
     await env.client.get_workflow_handle(name).describe()

@@ -24,7 +24,8 @@ from temporalio.common import WorkflowIDConflictPolicy, WorkflowIDReusePolicy
 from temporalio.exceptions import ApplicationError, WorkflowAlreadyStartedError
 from temporalio.service import RPCError, RPCStatusCode
 
-from helpers import await_event, events, eventually, execution, kind, kinds, working
+from helpers import await_event, events, execution, kind, kinds, working
+from polling import eventually
 
 
 @activity.defn

@@ -34,7 +34,8 @@ from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSear
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
-from helpers import events, eventually, working
+from helpers import events, working
+from polling import eventually
 
 # A namespace may list and count ten times a second.
 PAUSE = 0.3

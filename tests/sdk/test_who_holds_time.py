@@ -40,7 +40,8 @@ from temporalio.worker import WorkerDeploymentConfig
 
 import harness
 from deployments import PINNED, Shop
-from helpers import await_event, eventually, working
+from helpers import await_event, working
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 

@@ -35,7 +35,8 @@ from deployments import (
     versioning,
 )
 from harness import process
-from helpers import events, eventually, execution, payloads, working
+from helpers import events, execution, payloads, working
+from polling import eventually
 
 # Long enough for a task to come that must not come.
 A_WHILE = 0.5

@@ -25,7 +25,8 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
-from helpers import eventually, execution, working
+from helpers import execution, working
+from polling import eventually
 
 
 @workflow.defn

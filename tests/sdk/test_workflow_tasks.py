@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import pathlib
 import subprocess
 import sys
@@ -23,7 +24,8 @@ from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceSt
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 
-from helpers import await_event, events, eventually, execution, kind, kinds, working
+from helpers import await_event, events, execution, kind, kinds, working
+from polling import eventually
 
 HERE = pathlib.Path(__file__).parent
 TIMEOUT = timedelta(seconds=20)
@@ -112,7 +114,8 @@ async def test_worker_crash_falls_back_and_replays(client: Client, server, name:
     """A killed worker's cached run goes on elsewhere, replayed from the start."""
     handle = await client.start_workflow(Steps.run, 3, id=name, task_queue=name)
     doomed = subprocess.Popen(
-        [sys.executable, str(HERE / "crashing_worker.py"), server.address, name]
+        [sys.executable, str(HERE / "crashing_worker.py"), server.address, name],
+        env=os.environ | {"PYTHONPATH": str(HERE.parent)},
     )
     try:
         await handle.signal(Steps.word, "one")

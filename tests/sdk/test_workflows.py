@@ -40,7 +40,8 @@ from temporalio.exceptions import (
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import Worker
 
-from helpers import await_event, events, eventually, execution, kind, kinds, working
+from helpers import await_event, events, execution, kind, kinds, working
+from polling import eventually
 
 KEYWORD = SearchAttributeKey.for_keyword("EverspanKeyword")
 NUMBER = SearchAttributeKey.for_int("EverspanInt")

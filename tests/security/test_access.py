@@ -25,7 +25,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from certificates import Authority
 from harness import ROOT, process
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 
@@ -72,7 +72,7 @@ def bad(guarded: Guarded) -> dict[str, str]:
     revoked = guarded.create_key("admin", "--all-namespaces")
     guarded.run("keys", "revoke", revoked.split("_")[1])
     expired = guarded.create_key("admin", "--all-namespaces", "--expires-in", "1s")
-    until(lambda: '"is_expired": true' in guarded.run("keys", "list", "--json"), lambda: "it lasts")
+    until(lambda: '"is_expired": true' in guarded.run("keys", "list", "--json"), "it lasts")
     forged = provider.token("system:admin")
     named = {"kid": provider.keys[0].id}
     return {

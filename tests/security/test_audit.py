@@ -16,7 +16,7 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 
 from harness import process
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

@@ -19,7 +19,7 @@ from guarded import ADMIN_KEY
 
 from certificates import Authority, openssl
 from harness import Process, binary, process
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

@@ -21,7 +21,7 @@ from temporalio.service import TLSConfig
 
 from certificates import Authority
 from harness import Process, binary, free_port, process
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

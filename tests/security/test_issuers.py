@@ -10,7 +10,7 @@ import requests
 from identity import Provider
 
 from harness import Process, process
-from nodes import until
+from polling import until
 
 WARNING = "these keys vouch for tokens of any issuer: name yours in auth.jwt_issuers"
 UNASSIGNED = "these keys may vouch for every named issuer: name theirs in auth.jwt_keys"

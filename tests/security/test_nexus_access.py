@@ -28,7 +28,7 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-from nodes import until
+from polling import until
 
 pytestmark = pytest.mark.everspan
 

@@ -7,12 +7,11 @@ import json
 import secrets
 import subprocess
 import threading
-import time
 import urllib.parse
 import uuid
 from dataclasses import dataclass, field
 from http.client import HTTPConnection
-from typing import Any, Callable, Iterator
+from typing import Any, Iterator
 
 import grpc
 from google.protobuf import any_pb2, json_format, message_factory
@@ -33,15 +32,6 @@ DAY = {"seconds": 86_400}
 def new_tag() -> str:
     """A part of names that occurs nowhere else. All have the same length."""
     return secrets.token_hex(6).translate(str.maketrans("0123456789", "ghijklmnop"))
-
-
-def awaited(look: Callable[[], Any], what: str) -> Any:
-    """What `look` returns once that is true."""
-    deadline = time.monotonic() + TIMEOUT
-    while not (seen := look()):
-        assert time.monotonic() < deadline, f"waited in vain for {what}"
-        time.sleep(0.005)
-    return seen
 
 
 def request_id(rpc: str) -> str:

@@ -11,9 +11,10 @@ from temporalio.api.command.v1 import Command
 from temporalio.api.enums.v1 import BatchOperationState, CallbackState, EventType
 from temporalio.api.workflowservice.v1 import SignalWithStartWorkflowExecutionRequest
 
+from polling import until
 from rpc_cases import KINDS, MESSAGES, PLAIN, execution
 from surface import RPCS
-from tenant import Answer, Tenant, World, as_text, awaited, new_tag
+from tenant import Answer, Tenant, World, as_text, new_tag
 from things import CALLBACK_HEADER, OPTIONS, Ids, Things, command
 from wall import Case, check, check_unloaded, kinds_in, rewritten
 
@@ -32,7 +33,7 @@ def by_command(build: Callable[[Ids], dict[str, Any]], tenant: Tenant, ids: Ids)
         if error.code() != grpc.StatusCode.INVALID_ARGUMENT:
             return Answer(error.code().name, refusal)
     # After the first task come its end, the command's event, and the outcome.
-    [event] = awaited(
+    [event] = until(
         lambda: sender.history()[3:4] if refusal else sender.history()[5:6], "its outcome"
     )
     attributes = getattr(event, event.WhichOneof("attributes"))
@@ -95,7 +96,7 @@ def by_callback(tenant: Tenant, ids: Ids) -> Answer:
     sender.started(completion_callbacks=[{"nexus": {"url": "temporal://system", "header": header}}])
     sender.respond(command("complete_workflow_execution", result=tenant.payloads))
     ended = (CallbackState.CALLBACK_STATE_SUCCEEDED, CallbackState.CALLBACK_STATE_FAILED)
-    [callback] = awaited(
+    [callback] = until(
         lambda: [c for c in sender.describe().callbacks if c.state in ended], "the callback"
     )
     return Answer(
@@ -156,7 +157,7 @@ def by_batch(
         described = tenant.call("DescribeBatchOperation", **job)
         return described.state != BatchOperationState.BATCH_OPERATION_STATE_RUNNING and described
 
-    done = awaited(ended, "the end of the batch operation")
+    done = until(ended, "the end of the batch operation")
     return Answer(
         "OK", f"{done.state} {done.complete_operation_count} {done.failure_operation_count}"
     )

@@ -10,9 +10,10 @@ from typing import Any, Callable
 
 import pytest
 
+from polling import until
 from rpc_cases import BEFORE, OWNERS
 from surface import page_routes
-from tenant import Answer, Client, World, as_text, awaited
+from tenant import Answer, Client, World, as_text
 from things import Ids, Things
 from wall import Attempt, Case, assert_holds, check_unloaded, invalid_requests, kinds_in
 
@@ -180,4 +181,4 @@ def test_a_stranger_begins_no_count(world: World) -> None:
     assert world.b.by_http("GET", f"/ui/{tenant.name}/schedules", None, {}).code == "403"
     assert counted() == before
     tenant.by_http("GET", f"/ui/{tenant.name}/schedules", None, {})
-    awaited(lambda: counted() != before, "the count for the namespace's own reader")
+    until(lambda: counted() != before, "the count for the namespace's own reader")

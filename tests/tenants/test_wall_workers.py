@@ -10,9 +10,10 @@ from temporalio.api.enums.v1 import CallbackState, WorkflowTaskFailedCause
 
 from outside import Answer as Reply
 from outside import Outside
+from polling import until
 from rpc_cases import HANDLER_ERROR, NEXUS_RESULT, POLL_TIMEOUT
 from surface import RPCS
-from tenant import DAY, TIMEOUT, Answer, Tenant, World, awaited
+from tenant import DAY, TIMEOUT, Answer, Tenant, World
 from things import Ids, Things, command
 from wall import Case, check, rewritten, sealed
 
@@ -120,7 +121,7 @@ def test_a_made_up_nexus_token_tells_nothing_and_ends_no_callback(world: World) 
         assert answer_nexus_task(world.b, of_ended) == NO_TASK
         assert closed.describe().callbacks[0].state != CallbackState.CALLBACK_STATE_SUCCEEDED
         released.set()
-        awaited(
+        until(
             lambda: closed.describe().callbacks[0].state == CallbackState.CALLBACK_STATE_SUCCEEDED,
             "the callback",
         )

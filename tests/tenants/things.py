@@ -9,8 +9,9 @@ from typing import Any, Callable
 import grpc
 
 from concurrency_limits import Limits
+from polling import until
 from surface import RPCS
-from tenant import DAY, SERVED, Tenant, awaited, new_tag
+from tenant import DAY, SERVED, Tenant, new_tag
 
 # Identifiers by their kind.
 Ids = dict[str, Any]
@@ -365,7 +366,7 @@ class Things:
                 ).version_task_queues
             )
         )
-        awaited(lambda: self.state()[-1] not in (GONE, []), "the version's task queue")
+        until(lambda: self.state()[-1] not in (GONE, []), "the version's task queue")
         poll.cancel()
 
     def page_token(self, rpc: str, **fields: Any) -> None:

@@ -15,7 +15,8 @@ import zlib
 from dataclasses import dataclass, field
 from typing import Any, Callable, Iterator
 
-from tenant import Answer, Tenant, World, awaited, new_tag
+from polling import until
+from tenant import Answer, Tenant, World, new_tag
 from things import GONE, UUIDS, Ids, Things
 
 # A way to send a request. None if it cannot express the identifiers.
@@ -261,7 +262,7 @@ def invalid_requests(world: World, case: Case) -> list[str]:
         before = things.state() if case.acts_later else None
         answer = way(tenant, ids)
         if case.acts_later:
-            awaited(lambda: things.state() != before, f"an effect of {case.name}")
+            until(lambda: things.state() != before, f"an effect of {case.name}")
         things.close()
         if answer and not answer.is_ok and answer.code not in case.own_codes:
             faults.append(

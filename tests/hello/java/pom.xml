@@ -10,7 +10,7 @@
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <temporal.version>1.32.0</temporal.version>
-    <exec.mainClass>hello.Main</exec.mainClass>
+    <exec.mainClass>hello.Skipping</exec.mainClass>
     <!-- Outside of the checkout: -Dbuild.dir=DIR. -->
     <build.dir>${java.io.tmpdir}/everspan-hello-java</build.dir>
   </properties>

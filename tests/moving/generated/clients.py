@@ -9,7 +9,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from generated.acts import Answer, ClientAct, End, Signal, Start, Update
 from generated.interpreter import Interpreter, Ledger, start_options
-from generated.sites import QUEUE, Site, is_open
+from generated.sites import QUEUE, Application, is_open
 
 # The identity with which the command terminates runs.
 COMMAND = "everspan import"
@@ -18,7 +18,7 @@ COMMAND = "everspan import"
 class Clients:
     """The clients of one run."""
 
-    def __init__(self, old: Site, ledger: Ledger) -> None:
+    def __init__(self, old: Application, ledger: Ledger) -> None:
         self.old = old
         # The servers on which they look for a workflow, the old one first.
         self.sites = [old]
@@ -26,7 +26,7 @@ class Clients:
         self.answers: dict[str, str] = {}
         self._refused: list[ClientAct] = []
 
-    async def holder(self, workflow_id: str) -> Site:
+    async def holder(self, workflow_id: str) -> Application:
         """The server on which a workflow goes on, or has come to its own end."""
         if len(self.sites) == 1:
             return self.sites[0]
@@ -88,7 +88,7 @@ class Clients:
         run = await self.old.describe(workflow_id)
         return run is not None and run.raw_description.workflow_extended_info.cancel_requested
 
-    async def _send(self, act: ClientAct, site: Site) -> str | None:
+    async def _send(self, act: ClientAct, site: Application) -> str | None:
         client = site.client(workflow_id_of(act))
         handle = client.get_workflow_handle(workflow_id_of(act))
         match act:

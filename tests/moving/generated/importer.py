@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from generated.acts import ClientAct, Command, Point
-from generated.sites import Site, Violation
+from generated.sites import Application, Violation
 from harness import binary
 from pair import COMMAND_MAX
 from relay import relay
@@ -47,7 +47,7 @@ class Ending:
 class Importer:
     """The command between two sites. `journal` gets each call of it, and what it printed."""
 
-    def __init__(self, old: Site, new: Site, journal: list[str]) -> None:
+    def __init__(self, old: Application, new: Application, journal: list[str]) -> None:
         self.old = old
         self.new = new
         self.journal = journal

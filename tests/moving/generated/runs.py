@@ -16,7 +16,7 @@ from generated.importer import Importer
 from generated.interpreter import Ledger
 from generated.schedules import ScheduleClient
 from generated.scripts import Script
-from generated.sites import WAIT_MAX, Site, is_open, until
+from generated.sites import WAIT_MAX, Application, await_all, is_open
 from pair import COMMAND_MAX
 
 ACT_MAX = WAIT_MAX + 2 * COMMAND_MAX
@@ -26,7 +26,7 @@ STARTED = PendingActivityState.PENDING_ACTIVITY_STATE_STARTED
 class Run:
     """Without `new`, the run on Temporal alone."""
 
-    def __init__(self, script: Script, old: Site, new: Site | None = None) -> None:
+    def __init__(self, script: Script, old: Application, new: Application | None = None) -> None:
         self.script = script
         self.old = old
         self.sites = [old, new] if new else [old]
@@ -83,10 +83,10 @@ class Run:
     async def _do(self, act: Act, number: int) -> None:
         match act:
             case Await():
-                await until("side effects", lambda: self._missing(act.effects))
-                await until("the end of workflows", lambda: self._open(act.closed))
+                await await_all("side effects", lambda: self._missing(act.effects))
+                await await_all("the end of workflows", lambda: self._open(act.closed))
             case StopWorkers():
-                await until("idle workers", self._busy)
+                await await_all("idle workers", self._busy)
                 await self._stop_workers()
             case StartWorkers():
                 self.clients.sites = self._known[-1:] if act.is_old_deserted else self._known
@@ -107,7 +107,7 @@ class Run:
             for _, stale in command.meanwhile:
                 await self.clients.do_stale(stale.act)
             return
-        await until("the old server's list", self._unlisted)
+        await await_all("the old server's list", self._unlisted)
         ending = await self.importer.run(command, self.clients.do_stale)
         if not await self.importer.new.unknown_namespaces():
             self.clients.sites = self._known = self.sites

@@ -25,7 +25,7 @@ from generated.acts import (
 )
 from generated.clients import Clients
 from generated.interpreter import ACTION, Action, action_time
-from generated.sites import QUEUE, until
+from generated.sites import QUEUE, await_all
 
 SCHEDULE = "schedule"
 
@@ -78,9 +78,9 @@ class ScheduleClient:
                 async def has_not_skipped() -> bool:
                     return await self._skipped() == before and not await self._is_spent()
 
-                await until("a skipped action", has_not_skipped)
+                await await_all("a skipped action", has_not_skipped)
             case AwaitActions():
-                await until("actions", lambda: self._lacking(act))
+                await await_all("actions", lambda: self._lacking(act))
 
     async def _create(self, act: CreateSchedule) -> None:
         self.created = act
@@ -96,7 +96,7 @@ class ScheduleClient:
         async def is_unlisted() -> bool:
             return not [listed async for listed in await client.list_schedules()]
 
-        await until("the list of schedules", is_unlisted)
+        await await_all("the list of schedules", is_unlisted)
 
     async def _delete(self) -> None:
         """Deletes the paused original too, or the command would report a lost schedule."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 
@@ -22,6 +21,7 @@ from temporalio.worker import (
 
 from generated.interpreter import Action, Interpreter, Ledger
 from generated.program import is_far
+from polling import eventually
 
 QUEUE = "generated"
 # Temporal's scheduler repeats a lost activity of its own after 65 seconds.
@@ -32,14 +32,15 @@ class Violation(Exception):
     """A run cannot go on as its script says."""
 
 
-async def until(what: str, lacking: Callable[[], Awaitable[object]]) -> None:
+async def await_all(what: str, lacking: Callable[[], Awaitable[object]]) -> None:
     """Waits until nothing is lacking."""
-    deadline, pause = time.monotonic() + WAIT_MAX, 0.05
-    while lack := await lacking():
-        if time.monotonic() > deadline:
-            raise Violation(f"waited {WAIT_MAX} s for {what}: {lack}")
-        await asyncio.sleep(pause)
-        pause = min(pause * 1.5, 0.5)
+    lack: object = None
+
+    async def has_all() -> bool:
+        nonlocal lack
+        return not (lack := await lacking())
+
+    await eventually(has_all, lambda: f"{what}: {lack}", WAIT_MAX)
 
 
 def is_open(run: WorkflowExecutionDescription | None) -> bool:
@@ -68,7 +69,7 @@ class FarChildren(UnsandboxedWorkflowRunner):
         return instance
 
 
-class Site:
+class Application:
     """`namespaces` has the first namespace, and the second one if the programs need it."""
 
     def __init__(self, connected: Client, namespaces: list[str]) -> None:
@@ -90,7 +91,7 @@ class Site:
             )
             await client.workflow_service.register_namespace(request)
 
-        await until("the namespaces", self.unknown_namespaces)
+        await await_all("the namespaces", self.unknown_namespaces)
 
     async def unknown_namespaces(self) -> list[str]:
         """The namespaces that the server does not serve yet."""

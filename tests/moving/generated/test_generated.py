@@ -16,10 +16,11 @@ from temporalio.runtime import Runtime, TelemetryConfig
 from generated.program import is_far
 from generated.runs import Run
 from generated.scripts import THEMES, draw_script
-from generated.sites import Site
+from generated.sites import Application
 from harness import Server, process
 from pair import Pair
 from temporal_server import TemporalServer
+from timing import sized
 
 pytestmark = pytest.mark.everspan
 
@@ -39,9 +40,11 @@ OLD_SETTINGS = {
 
 
 def batches() -> list[list[int]]:
-    """The seeds of a text such as `7,100-399`. By default, one for each theme."""
+    """The seeds of a text such as `7,100-399`. By default, one for each chosen theme."""
     seeds: list[int] = []
-    for part in os.environ.get("EVERSPAN_MOVE_SEEDS", f"0-{len(THEMES) - 1}").split(","):
+    themes = sized(("child", "far", "backfill"), THEMES)
+    usual = ",".join(str(THEMES.index(theme)) for theme in themes)
+    for part in os.environ.get("EVERSPAN_MOVE_SEEDS", usual).split(","):
         first, _, last = part.partition("-")
         seeds += range(int(first), int(last or first) + 1)
     return [seeds[at : at + BATCH] for at in range(0, len(seeds), BATCH)]
@@ -63,9 +66,9 @@ async def compare(seed: int, old: Client, new: Client) -> str | None:
     """Runs a seed both ways. Returns what is wrong, if anything."""
     script = draw_script(seed)
     suffixes = ["", "-far"] if any(map(is_far, script.workflow_ids)) else [""]
-    alone = Run(script, Site(old, [f"alone-{seed}{suffix}" for suffix in suffixes]))
+    alone = Run(script, Application(old, [f"alone-{seed}{suffix}" for suffix in suffixes]))
     namespaces = [f"moved-{seed}{suffix}" for suffix in suffixes]
-    moved = Run(script, Site(old, namespaces), Site(new, namespaces))
+    moved = Run(script, Application(old, namespaces), Application(new, namespaces))
     expected, outcome = await asyncio.gather(alone.play(), moved.play(), return_exceptions=True)
     if isinstance(expected, BaseException):
         run, wrong = alone, ["on Temporal alone:", *traceback.format_exception(expected, limit=-2)]
