@@ -171,8 +171,10 @@ class Namespace:
         """What `everspan archive status` prints."""
         self.call("DescribeNamespace")
         done = self.command("status", "--json")
-        assert done.returncode == 0, done.stderr
-        return json.loads(done.stdout)
+        assert done.stdout, done.stderr
+        status = json.loads(done.stdout)
+        assert done.returncode == (1 if status["problem"] else 0), done
+        return status
 
     def await_archived(self, runs: int) -> None:
         """Waits until the archive has so many runs, and nothing is pending."""

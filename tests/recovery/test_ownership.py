@@ -129,6 +129,7 @@ def test_a_fresh_copy_leaves_the_archive_alone(sites: Sites, has_backup: bool) -
     if has_backup:
         assert not copy.takes_changes()
         copy.await_status(lambda status: "is a copy" in status["detail"])
+        assert "not healthy" in copy.refuses("archive", "status", "-n", shop.name)
     else:
         trial.call("DeleteWorkflowExecution", workflow_execution=runs[0])
         becomes(lambda: "is a copy" in trial.status()["problem"], True)

@@ -10,6 +10,7 @@ use everspan_admin_api::{
 use everspan_client::{
     connect::{self, Client, NodeArgs, user_message},
     output::{cells, say, table},
+    terminal::escape,
 };
 
 use crate::{
@@ -124,6 +125,9 @@ async fn command(args: &ArchiveArgs) -> Result<(), String> {
         false if matches!(args.command, ArchiveCommand::Abandon { .. }) => abandoned(&status),
         false => described(&status),
     });
+    if matches!(args.command, ArchiveCommand::Status) && !status.problem.is_empty() {
+        return Err(format!("the archive is not healthy: {}", escape(&status.problem)));
+    }
     Ok(())
 }
 

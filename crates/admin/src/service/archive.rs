@@ -12,7 +12,8 @@ use everspan_archive_format::{DayEntry, Root, names};
 use everspan_archiver::{WriteError, first_kept_day, newest_root};
 use everspan_gateway::TenantCall;
 use everspan_meta::{
-    ArchiveChange, ArchiveOrderKind, ArchiveTakeOver, MetaHandle, Namespace, NamespaceArchive,
+    ArchiveChange, ArchiveOrderKind, ArchiveTakeOver, ClusterMode, MetaHandle, Namespace,
+    NamespaceArchive,
 };
 use everspan_shard::ArchiveBacklog;
 use everspan_types::{Error, NamespaceId, Result};
@@ -125,6 +126,10 @@ impl AdminService {
         let problem = match root.filter(|root| archive.is_begun && *root < archive.promised_root) {
             Some(0) => WriteError::Lost.to_string(),
             Some(_) => WriteError::outdated(archive.promised_root).to_string(),
+            // No writer runs that could report it.
+            None if archive.problem.is_empty() && self.frontend.mode() == ClusterMode::Blocked => {
+                self.frontend.mode_reason().unwrap_or_default()
+            }
             None => archive.problem.clone(),
         };
         let mut backlog = ArchiveBacklog::default();
