@@ -7,11 +7,13 @@ import json
 import os
 import pathlib
 import shutil
+import subprocess
 from collections.abc import Iterator
 
 import duckdb
 import pytest
 
+import harness
 import stores
 from archive_site import ArchiveSite, ids
 from archives import ON, Namespace, objects_in, settings
@@ -152,6 +154,34 @@ def test_a_restore_undoes_deletions_but_no_erasure_or_hold(site: ArchiveSite) ->
     becomes(shop.live, 0)
     assert (shop.archived(), shop.history(twice)) == (ids([*old, twice]), history)
     becomes(site.stored, ids([*old, twice, deleted_before]))
+
+
+def test_an_import_brings_no_erased_run_back(site: ArchiveSite) -> None:
+    shop = site.start().register()
+    erased, kept = shop.echo(), shop.echo()
+    for run in (erased, kept):
+        site.run("export", site.directory / f"{run.run_id}.json", "-w", run.workflow_id)
+    site.run("workflow", "erase", "-w", erased.workflow_id, "-r", erased.run_id, "-y")
+    for run, is_refused in [(erased, True), (kept, False)]:
+        file = site.directory / f"{run.run_id}.json"
+        command = [harness.binary(), "import", file, "-n", "shop", "--to", site.node.address]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+        assert (done.returncode != 0) == is_refused, done
+        assert ("was erased" in done.stdout + done.stderr) == is_refused, done
+
+
+def test_an_erasure_is_not_complete_beside_orphans(site: ArchiveSite) -> None:
+    shop = site.start().register()
+    [run] = shop.closed(1)
+    shop.await_archived(1)
+    site.back_up()
+    orphans = site.store / site.restore().id / "orphans"
+    orphans.mkdir(exist_ok=True)
+    (orphans / "late").write_text(run.run_id)
+    erase = ("workflow", "erase", "-q", f"RunId = '{run.run_id}'", "-y")
+    assert "erased 1 run, but" in site.run(*erase, code=1)
+    shutil.rmtree(orphans)
+    assert "Erased 0 runs" in site.run(*erase)
 
 
 def test_a_restore_to_a_moment_before_a_move(site: ArchiveSite) -> None:

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_archive_format::{Root, history_place};
+use everspan_archive_format::{Root, history_place, names};
 use everspan_memory::Holder;
 use everspan_meta::{ArchiveChange, MetaHandle, Namespace};
 use everspan_proto::enums::{ResourceExhaustedCause, ResourceExhaustedScope};
@@ -191,6 +191,39 @@ impl NamespaceReader {
             self.source.find(&root, workflow_id, run).await.ok()?
         };
         find.map(|found| found.is_some()).boxed()
+    }
+
+    /// True if the run was erased. With a workflow ID, also if it is the copy of an erased run's history file.
+    pub fn is_erased<'a>(
+        &'a self,
+        run: RunId,
+        copy_of: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<bool>> {
+        let read = move |root: Arc<Root>| async move {
+            for file in &root.erasures {
+                let (erased, id) =
+                    (self.source.erased_runs(*file).await?, copy_of.map(str::to_owned));
+                let search = move || {
+                    let has_original = |id: String| erased.iter().any(|e| e.copy_id(&id) == run);
+                    Ok(erased.binary_search(&run).is_ok() || id.is_some_and(has_original))
+                };
+                if self.source.decode(names::ERASURES, search).await? {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        let find = async move {
+            // The promised root has every erasure that has ended. So an import need not list the roots for each run.
+            if let Some(root) = self.source.recent_root()
+                && root.number >= self.source.promised_root
+                && let Ok(is_erased) = read(root).await
+            {
+                return Ok(is_erased);
+            }
+            self.read(&self.share.lookups, read).await
+        };
+        find.boxed()
     }
 
     /// Finds a run as [`Self::find`] does, and reads a page of its history. The page is absent if the run was archived

@@ -1,14 +1,20 @@
 //! Handles the steps that import runs and schedules from other servers.
 
+use std::time::Duration;
+
 use everspan_admin_api::{
     ImportOrder, ImportRunRequest, ImportScheduleRequest, ImportStage as Stage,
     ImportStep as Requested, ImportedRun, ImportedSchedule,
 };
 use everspan_execution::{import, schedule::ScheduleStep, state::import::ImportStage};
+use everspan_meta::Namespace;
 use everspan_shard::{ImportCall, ImportProgress, ImportStep};
 use everspan_types::{Error, Result, RunId, wire};
 
 use super::AdminService;
+
+/// Longest wait for an archive's record of erasures.
+const ERASURES_WAIT_MAX: Duration = Duration::from_secs(2);
 
 fn run_id(text: &str) -> Result<RunId> {
     text.parse().map(RunId).map_err(|_| Error::invalid(format!("{text:?} is not a run ID")))
@@ -58,10 +64,22 @@ fn imported_run(progress: &ImportProgress) -> ImportedRun {
     }
 }
 
+/// True if the namespace's archive has recorded the run's erasure. None if there is no such record to read: imports go
+/// on while a store fails.
+async fn is_erased(
+    service: &AdminService,
+    namespace: &Namespace,
+    run: &import::ImportedRun,
+) -> Option<bool> {
+    let archive = service.frontend.archive_reader()?.open(namespace).ok()??;
+    let copy_of = run.source.is_empty().then_some(run.workflow_id.as_str());
+    tokio::time::timeout(ERASURES_WAIT_MAX, archive.is_erased(run.run_id, copy_of)).await.ok()?.ok()
+}
+
 /// Does the step.
 ///
 /// # Errors
-/// `NOT_FOUND` for an unknown namespace, and those of the run's shard.
+/// `NOT_FOUND` for an unknown namespace, `FAILED_PRECONDITION` for an erased run, and those of the run's shard.
 pub(super) async fn step(service: &AdminService, request: ImportRunRequest) -> Result<ImportedRun> {
     let placement = &service.placement;
     if placement.peers.protocol() < wire::IMPORTS {
@@ -84,6 +102,12 @@ pub(super) async fn step(service: &AdminService, request: ImportRunRequest) -> R
         source,
     };
     let call = ImportCall { run, step: requested(step)? };
+    if matches!(call.step, ImportStep::Events { first_event_id: 1, .. })
+        && is_erased(service, &known, &call.run).await == Some(true)
+    {
+        let what = "the run was erased from this namespace: delete it at its source too";
+        return Err(Error::FailedPrecondition(what.into()));
+    }
     placement.shards.import(call).await.map(|progress| imported_run(&progress))
 }
 

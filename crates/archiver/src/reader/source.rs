@@ -12,11 +12,11 @@ use std::{
 
 use bytes::Bytes;
 use everspan_archive_format::{
-    Day, DayCatalogue, DayEntry, Footer, FormatError, Root, TableFile, names,
+    Day, DayCatalogue, DayEntry, ErasuresFile, Footer, FormatError, Root, TableFile, names,
 };
 use everspan_memory::{Claim, Holder, Pool, Reservation, budget};
 use everspan_objects::{PlainFolder, StoreError};
-use everspan_types::{Error, NamespaceId};
+use everspan_types::{Error, NamespaceId, RunId};
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::cache::PartCache;
@@ -209,6 +209,17 @@ impl PartSource {
         let (size, entry) = (bytes.len(), *entry);
         let catalogue = self.decode(&name, move || DayCatalogue::decode(&entry, &bytes)).await?;
         Ok(self.keep(&name, catalogue, size))
+    }
+
+    pub(super) async fn erased_runs(&self, file: ErasuresFile) -> ReadResult<Arc<Vec<RunId>>> {
+        let name = names::erasures(file.number);
+        if let Some(known) = self.cached(&name) {
+            return Ok(known);
+        }
+        let bytes = self.request(GET_TIME_MAX, self.folders.tables.get(&name)).await?;
+        let size = bytes.len();
+        let runs = self.decode(&name, move || file.decode(&bytes)).await?;
+        Ok(self.keep(&name, runs, size))
     }
 
     pub(super) async fn footer(&self, day: Day, file: &TableFile) -> ReadResult<Arc<Footer>> {
