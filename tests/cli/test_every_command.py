@@ -208,6 +208,15 @@ def test_a_destructive_command_names_cluster_namespace_and_count(node: Process, 
     assert done.returncode == 1 and state(node) == (5, 0, 2, 0)
 
 
+def test_a_promotion_counts_the_open_workflows_of_all_namespaces(node: Process) -> None:
+    start(node, "elsewhere", "default")
+    listed = run(node, "workflow list --json -q ExecutionStatus='Running'", "default")
+    count = 3 + len(json.loads(listed.stdout))
+    assert (
+        f"with {count} open workflows, in the cluster east" in run(node, "cluster promote").stderr
+    )
+
+
 @pytest.mark.parametrize("verb", ["cancel", "delete", "reset", "terminate"])
 @pytest.mark.parametrize("target", ["-w {}", "-y -q WorkflowId='{}'"])
 def test_it_names_them_without_a_question_too(node: Process, verb: str, target: str) -> None:

@@ -56,6 +56,7 @@ async def test_one_of_three_goes_on(tmp_path: pathlib.Path) -> None:
         done = recover(three, "--left", "3")
         assert done.returncode == 0, done.stderr
         assert "Nothing was changed" in done.stdout and "shard 4: nodes 1,2,3 vote" in done.stdout
+        assert "may lose changes, in all namespaces: 4\n" in done.stdout
         done = recover(three, "--left", "3", "--accept-loss")
         assert done.returncode == 0, done.stderr
         assert "the meta group: nodes 1,2,3 vote, 3 remain;" in done.stdout
@@ -135,6 +136,7 @@ async def test_a_shard_without_any_replica_begins_anew(tmp_path: pathlib.Path) -
         assert "--accept-loss" in refused(gone_shard, *lost_nodes)
         has_one = refused(other_shard, *lost_nodes, "--accept-loss")
         assert f"has a replica of shard {other_shard}" in has_one
+        assert "with 4096 of the 16384 slots" in has_one
         assert "drain it first" in refused(gone_shard, *lost_nodes, "--accept-loss")
         for gone in ("1", "2", "3"):
             assert cluster.command("drain", gone, "--no-wait").returncode == 0

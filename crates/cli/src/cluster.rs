@@ -19,6 +19,7 @@ use everspan_admin_api::{
     NO_CLUSTER, RebalanceRequest, RemoveNodeRequest, RenewShardRequest, Shard, SplitShardsRequest,
     TransferLeaderRequest, VerifyRowsRequest,
 };
+use everspan_types::SLOTS;
 use tonic::{Code, Status};
 
 use crate::confirm::CommandTarget;
@@ -143,8 +144,11 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
             })
         }
         ClusterCommand::Promote(flags) => {
-            let cluster = CommandTarget::cluster(&mut client, &args.node).await;
-            cluster.announce("Take charge of all namespaces");
+            let (cluster, work) = tokio::join!(
+                CommandTarget::cluster(&mut client, &args.node),
+                standby::open_work(&args.node)
+            );
+            cluster.announce(&format!("Take charge of {work}"));
             let reply = standby::promote(&mut client, flags).await?;
             show(args, &reply, || standby::promoted(&reply))
         }
@@ -168,7 +172,12 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
         )),
         ClusterCommand::Renew { shard, lost, .. } => {
             let cluster = CommandTarget::cluster(&mut client, &args.node).await;
-            cluster.announce(&format!("Empty 1 shard, number {shard}, for all namespaces"));
+            // Nobody can count the workflows of a lost shard. Its slots tell their share.
+            let shards = fetch_cluster(&mut client).await?.shards;
+            let slots = shards.iter().find(|s| s.id == *shard).map_or(0, |s| s.slots);
+            cluster.announce(&format!(
+                "Empty shard {shard}, with {slots} of the {SLOTS} slots of all namespaces,"
+            ));
             let request = RenewShardRequest { shard: *shard, lost: lost.clone() };
             client.renew_shard(request).await.map_err(user_message)?;
             changed(args, &mut client).await

@@ -70,12 +70,10 @@ pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<Strin
     if let Some(unknown) = left.difference(&known).next() {
         return Err(RecoverError::UnknownNode(*unknown));
     }
+    let groups = found.iter().map(|orphaned| orphaned.group).filter(|group| *group != META_GROUP);
+    let shards: Vec<_> = groups.filter_map(|group| group.try_into().ok().map(ShardId)).collect();
     if accept_loss {
         data.record_recovery(found.iter().any(|orphaned| orphaned.group == META_GROUP))?;
-        let groups =
-            found.iter().map(|orphaned| orphaned.group).filter(|group| *group != META_GROUP);
-        let shards: Vec<_> =
-            groups.filter_map(|group| group.try_into().ok().map(ShardId)).collect();
         data.record_rewind(&shards, everspan_clock::now())?;
         log.recover(&left, META_GROUP, true)?;
     }
@@ -94,7 +92,12 @@ pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<Strin
             list(left)
         )
     };
-    let lines: String = found.iter().map(line).collect();
+    let mut lines = format!(
+        "Shards of the cluster {} on node {me} that may lose changes, in all namespaces: {}\n",
+        config.cluster.name.as_str(),
+        shards.len()
+    );
+    lines.extend(found.iter().map(line));
     Ok(if accept_loss {
         format!("{lines}\nThese groups now continue with the remaining nodes.\n\n{WARNING}")
     } else {

@@ -1,6 +1,6 @@
 //! `everspan cluster promote`, `switch-over` and `unshipped`.
 
-use std::fmt::Write;
+use std::{fmt::Write, time::Duration};
 
 use clap::Args;
 use everspan_admin_api::{
@@ -8,12 +8,18 @@ use everspan_admin_api::{
     UnshippedExecution,
 };
 use everspan_client::{
-    connect::{self, Client},
+    connect::{self, Client, KeyUse, NodeArgs},
     output::{cells, table},
     terminal::escape,
 };
+use everspan_proto::workflowservice::{
+    self as api, workflow_service_client::WorkflowServiceClient,
+};
 use everspan_types::duration;
 use tonic::Status;
+
+/// Longest delay of a promotion for counting workflows.
+const COUNT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Flags of `everspan cluster promote`.
 #[derive(Debug, Args)]
@@ -56,6 +62,33 @@ pub(super) struct Unshipped {
 /// The message may quote what other clusters wrote to the store.
 fn failure(status: Status) -> String {
     escape(&connect::user_message(status)).into_owned()
+}
+
+/// The work that a promotion takes charge of, in words.
+pub(super) async fn open_work(node: &NodeArgs) -> String {
+    match tokio::time::timeout(COUNT_WAIT_MAX, count_open(node)).await {
+        Ok(Some(1)) => "all namespaces, with 1 open workflow,".into(),
+        Ok(Some(count)) => format!("all namespaces, with {count} open workflows,"),
+        _ => "all namespaces".into(),
+    }
+}
+
+async fn count_open(node: &NodeArgs) -> Option<i64> {
+    let connection = node.connection(false, KeyUse::Released).await.ok()?;
+    let mut client = WorkflowServiceClient::new(connection);
+    let (mut list, mut count) = (api::ListNamespacesRequest::default(), 0);
+    loop {
+        let page = client.list_namespaces(list.clone()).await.ok()?.into_inner();
+        for info in page.namespaces.into_iter().filter_map(|found| found.namespace_info) {
+            let query = "ExecutionStatus IN ('Running', 'Paused')".into();
+            let request = api::CountWorkflowExecutionsRequest { namespace: info.name, query };
+            count += client.count_workflow_executions(request).await.ok()?.into_inner().count;
+        }
+        if page.next_page_token.is_empty() {
+            return Some(count);
+        }
+        list.next_page_token = page.next_page_token;
+    }
 }
 
 pub(super) async fn promote(client: &mut Client, args: &PromoteArgs) -> Result<Promoted, String> {
