@@ -325,12 +325,14 @@ async def test_each_run_counts_once_on_its_way_to_the_archive(cluster: Cluster) 
     await configure(client, **ARCHIVES)
     while await archived() < 8:
         assert cluster.rows(COUNTS, "-n", "kept") == ALL_ROWS and time.monotonic() < until
+        await asyncio.sleep(0.2)
     assert everything() == live
 
     await configure(client, **EXPIRES)
     cluster.clock.jump()
     while cluster.rows(COUNTS, "-n", "kept", "--skip-archive")[0]["w"] > len(HOSTILE):
         assert cluster.rows(COUNTS, "-n", "kept") == ALL_ROWS and time.monotonic() < until
+        await asyncio.sleep(0.2)
     assert everything() == live
     done = cluster.sql("select workflow_id from workflows where status = 'Failed'", "-n", "kept")
     assert (done.stdout, done.stderr) == ("workflow_id\no0\n", "")

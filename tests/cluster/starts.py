@@ -11,6 +11,11 @@ from temporalio import workflow
 from temporalio.client import Client
 from temporalio.worker import Worker
 
+from timing import sized
+
+# Without `--long`, a load slows down after so many starts.
+BRISK_STARTS = 110
+
 
 @workflow.defn(sandboxed=False)
 class Echo:
@@ -50,7 +55,7 @@ class Load:
             self.slowest = max(self.slowest, loop.time() - began)
             self.started.append(word)
             # Enough to be in the way, and few enough to end soon.
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(0.1 if len(self.started) < BRISK_STARTS else sized(0.4, 0.1))
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:

@@ -20,6 +20,7 @@ from harness import binary
 from nodes import Cluster, Node
 from nodes import cluster as make
 from polling import eventually
+from timing import sized
 
 pytestmark = pytest.mark.everspan
 
@@ -161,6 +162,7 @@ async def test_a_limit_holds_while_leaders_change(tmp_path: pathlib.Path) -> Non
                     statuses.append(RPCStatusCode.OK)
                 except RPCError as error:
                     statuses.append(error.status)
+                await asyncio.sleep(sized(0.02, 0))
 
         callers = [asyncio.create_task(insist(client)) for client in others for _ in "ab"]
         try:

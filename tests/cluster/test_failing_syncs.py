@@ -14,6 +14,7 @@ from disks import no_panic
 from nodes import cluster as make
 from polling import until
 from starts import Load
+from timing import sized
 
 pytestmark = pytest.mark.everspan
 
@@ -77,7 +78,7 @@ async def test_a_disk_that_does_not_answer_holds_nobody_up(tmp_path: pathlib.Pat
             flag.touch()
             count = len(load.started)
             # Each of the four that start them waits once at most, until others lead.
-            enough = lambda: len(load.started) > count + 200  # noqa: E731
+            enough = lambda: len(load.started) > count + sized(80, 200)  # noqa: E731
             await asyncio.to_thread(until, enough, stuck.tail)
             flag.unlink()
             await asyncio.to_thread(cluster.await_settled, {1: 4, 2: 4, 3: 4})

@@ -29,6 +29,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 import harness
 from nodes import Cluster, Node
+from timing import sized
 
 pytestmark = pytest.mark.everspan
 
@@ -303,6 +304,7 @@ async def test_rolling_restart(cluster: Cluster) -> None:
                 await handle.signal(Steps.note, str(count))
                 await client.start_workflow(Steps.run, 0, id=fresh("r"), task_queue="nobody")
                 count += 1
+                await asyncio.sleep(sized(0.02, 0))
             await restarted
             assert await handle.query(Steps.notes) == [str(n) for n in range(count)]
             await handle.signal(Steps.finish)

@@ -15,6 +15,7 @@ from nodes import Loopback, make_node
 from nodes import cluster as make
 from polling import until
 from starts import Load
+from timing import sized
 
 pytestmark = pytest.mark.everspan
 
@@ -50,7 +51,7 @@ async def test_nodes_come_and_go(tmp_path: pathlib.Path) -> None:
         # Without the work of the client's node that dies.
         fourth.kill9()
         await asyncio.to_thread(cluster.await_settled, {2: 4, 3: 4, 5: 4}, third)
-        assert len(load.started) > 300
+        assert len(load.started) > sized(110, 300)
         await load.finish(load.clients[0])
         # It is taken in no more.
         first = cluster.nodes[0]

@@ -29,7 +29,7 @@ from nodes import Cluster
 from nodes import cluster as make
 from polling import until
 from starts import Load
-from timing import long_case
+from timing import long_case, sized
 
 RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
 
@@ -142,7 +142,8 @@ async def test_each_node_serves_a_busy_queue(mixed: Cluster) -> None:
 
 async def test_each_node_copies_rows_from_the_others(mixed: Cluster) -> None:
     ids: list[str] = []
-    for node in mixed.nodes:
+    # The first two nodes are of different builds.
+    for node in mixed.nodes[: sized(2, 3)]:
         node.kill9()
         await asyncio.to_thread(mixed.await_leaders)
         ids += await fill(mixed.others(node)[0], 600)
@@ -159,7 +160,7 @@ async def test_workflows_talk_while_shards_split_and_merge(mixed: Cluster) -> No
     async with Worker(client, task_queue="talk", workflows=[Talk]):
         handles = [
             await client.start_workflow(Talk.run, f"{n ^ 1}", id=f"{n}", task_queue="talk")
-            for n in range(20)
+            for n in range(sized(10, 20))
         ]
         for handle in handles[::2]:
             await handle.signal(Talk.say, 1)
@@ -168,4 +169,4 @@ async def test_workflows_talk_while_shards_split_and_merge(mixed: Cluster) -> No
         for handle in handles:
             await handle.signal(Talk.end)
         heard = [await handle.result() for handle in handles]
-    assert all(abs(heard[n] - heard[n ^ 1]) == 1 for n in range(20)), heard
+    assert all(abs(heard[n] - heard[n ^ 1]) == 1 for n in range(len(heard))), heard

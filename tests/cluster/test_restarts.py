@@ -17,6 +17,7 @@ from nodes import Cluster, Node
 from nodes import cluster as make
 from polling import until
 from starts import Load
+from timing import sized
 
 pytestmark = pytest.mark.everspan
 
@@ -100,7 +101,7 @@ async def test_the_next_node_stops_the_moment_the_last_is_ready(tmp_path: pathli
     cluster = make(tmp_path, environment=FORGETFUL | {"EVERSPAN_CLUSTER_STOP_WAIT_MS_MAX": "0"})
     try:
         await asyncio.to_thread(start, cluster)
-        await roll(cluster, [(node, None) for node in reversed(cluster.nodes)])
+        await roll(cluster, [(node, None) for node in reversed(cluster.nodes)][: sized(2, 3)])
     finally:
         cluster.stop()
 

@@ -19,11 +19,12 @@ from nodes import Cluster
 from nodes import cluster as make
 from polling import until
 from starts import Load
+from timing import sized
 
 pytestmark = pytest.mark.everspan
 
 SLOTS = 16_384
-PAIRS = 20
+PAIRS = sized(6, 20)
 
 
 @workflow.defn(sandboxed=False)
@@ -87,6 +88,7 @@ async def test_shards_split_and_merge_under_load(tmp_path: pathlib.Path) -> None
                 after = len(load.started) + 4
                 if not before <= count <= after:
                     wrong.append(f"{count} are listed, of {before} to {after}")
+                await asyncio.sleep(sized(0.03, 0))
 
         async with load.running():
             looking = asyncio.create_task(look())
@@ -110,7 +112,7 @@ async def test_shards_split_and_merge_under_load(tmp_path: pathlib.Path) -> None
         assert sum(count for _, count in found.values()) == SLOTS
         assert not wrong, wrong[:5]
         assert load.slowest < 3
-        assert len(load.started) > 300
+        assert len(load.started) > sized(110, 300)
         # All of them are gone at once, and come back.
         for node in cluster.nodes:
             node.kill9()
@@ -147,7 +149,7 @@ async def test_workflows_talk_while_slots_go_back_and_forth(tmp_path: pathlib.Pa
             ]
             for first, _ in pairs:
                 await first.signal(Talk.say, 1)
-            for _ in range(3):
+            for _ in range(sized(2, 3)):
                 await asyncio.to_thread(run, cluster, "split")
                 said = await asyncio.to_thread(run, cluster, "merge")
                 assert "4 shards have slots" in said

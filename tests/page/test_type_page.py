@@ -124,6 +124,7 @@ def test_live_and_archived_runs_give_the_same_figures(
     while shop.do(shop.client.count_workflows()).count > 1:
         tab.goto(PAGE)
         assert tab.locator(".totals dd").first.inner_text() == "4" and time.monotonic() < until
+        time.sleep(0.3)
     check_figures(tab)
 
     config.history_archival_state = ArchivalState.ARCHIVAL_STATE_DISABLED
@@ -139,6 +140,7 @@ def test_live_and_archived_runs_give_the_same_figures(
     store.touch()
     while not tab.locator(".trend .strip").count():
         assert time.monotonic() < until
+        time.sleep(0.5)
         tab.goto(PAGE)
     expect(tab.locator(".trend .strip")).to_contain_text("Archived runs are missing")
     expect(tab.locator(".totals dd").first).to_have_text("1")
