@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! request ─▶ Transaction ─ checks ─▶ events ─▶ fold (computes the state from events) ─▶ Transition
-//!              │                                                                 events, tasks
+//!              │                                                                        events, tasks
 //!              └─ error: state unchanged
 //! ```
 //!

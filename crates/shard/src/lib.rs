@@ -109,7 +109,7 @@ pub use shard::{
     derived::ListEras,
     freezing::{FreezeOrder, KnownRole},
     gates::{
-        GateStep,
+        Gates,
         reports::{BusiestGates, BusiestQuery, GateLoad, GateQuery, GateReport},
     },
     outbox::{Delivery, Outbox, Receipt},
@@ -118,10 +118,12 @@ pub use shard::{
     retention::Retention,
     route::CallRoute,
     rules::WorkflowRules,
+    scans::{BackgroundScan, ScanStep},
     stuck::{FailingRuns, ObstaclesCall, StuckFacts, StuckReport, StuckSurvey, WorkerRuns},
     suspensions::{RESUME_INTERVAL, Suspensions},
     transfer::TransferStep,
-    usage::CountingStep,
+    usage::Ledger,
+    wakes::Wakes,
 };
 pub use slots::{Ownership, SHARDS_MAX, ShardMap, SlotRecord, SlotTransfer};
 pub use usage::{

@@ -6,13 +6,11 @@
 
 mod archive;
 pub(crate) mod attempts;
-mod backlogs;
 mod backups;
 mod calls;
 mod catch_up;
 mod changes;
 mod checkpoint;
-mod counting;
 mod damage;
 mod delivery;
 pub(crate) mod execution;
@@ -28,9 +26,9 @@ pub(crate) mod memory;
 pub mod message;
 pub(crate) mod pipeline;
 mod refusals;
+mod scans;
 mod skipping;
 mod slot_transfer;
-mod stuck;
 pub(crate) mod verify;
 mod wakes;
 
@@ -60,7 +58,7 @@ use crate::{
         slot_transfer::SlotGiver,
         verify::{RowSums, mark_of},
     },
-    shard::{Shard, outbox::Outbox},
+    shard::{Shard, outbox::Outbox, scans::BackgroundScan},
 };
 
 /// Interval of passivation and checkpoint checks. An idle shard does not tick: most of thousands of
@@ -134,10 +132,8 @@ pub struct Replica<D: Driver> {
     is_writing: bool,
     /// True if the last checkpoint was not written.
     has_checkpoint_failed: bool,
-    /// True if the next step of counting namespace usage is scheduled.
-    is_counting: bool,
-    /// True if the next step of the gates is scheduled.
-    has_gate_step: bool,
+    /// The scans whose next step is scheduled.
+    scheduled_scans: Vec<BackgroundScan>,
     stopping: Option<D::Caller>,
     closing: Option<D::Caller>,
     /// Actions of the current input.
@@ -180,8 +176,7 @@ impl<D: Driver> Replica<D> {
             last_checkpoint: counted,
             is_writing: false,
             has_checkpoint_failed: false,
-            is_counting: false,
-            has_gate_step: false,
+            scheduled_scans: Vec::new(),
             stopping: None,
             closing: None,
             actions: Vec::new(),
@@ -247,7 +242,9 @@ impl<D: Driver> Replica<D> {
                 Err(error) => Err(error),
             },
             ShardRequest::CountBacklog(queue) => {
-                let counts = self.readable(at).and_then(|()| self.shard.count_backlog(&queue));
+                let counts = self
+                    .readable(at)
+                    .and_then(|()| self.shard.backlog.count(&self.shard.table, &queue));
                 counts.map(Answer::BacklogCounts)
             }
             ShardRequest::Import(call) => return self.import(at, call, caller),
@@ -270,12 +267,15 @@ impl<D: Driver> Replica<D> {
             }
             ShardRequest::BusiestGates(query) => {
                 return self.report_gates(at, caller, |s| {
-                    Ok(Answer::BusiestGates((s.slot_record().slots, s.busiest_gates(query)?)))
+                    Ok(Answer::BusiestGates((
+                        s.slot_record().slots,
+                        s.gates.busiest(&s.table, query)?,
+                    )))
                 });
             }
             ShardRequest::CountedLimits(of) => {
                 return self.report_gates(at, caller, |s| {
-                    Ok(Answer::CountedLimits((s.slot_record().slots, s.counted_limits(of))))
+                    Ok(Answer::CountedLimits((s.slot_record().slots, s.gates.counted_limits(of))))
                 });
             }
             ShardRequest::Rows { index, from } => self.rows(index, &from).map(Answer::Rows),
@@ -334,8 +334,7 @@ impl<D: Driver> Replica<D> {
             SelfMessage::Give => self.give(at),
             SelfMessage::Fetch => self.fetch(at),
             SelfMessage::Checkpoint => self.checkpoint_if_due(at),
-            SelfMessage::CountUsage => self.count_usage(at),
-            SelfMessage::StepGates => self.step_gates(at),
+            SelfMessage::StepScan(scan) => self.step_scan(at, scan),
         }
     }
 

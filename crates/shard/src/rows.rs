@@ -10,7 +10,43 @@ pub(crate) mod letter;
 pub(crate) mod list_record;
 pub(crate) mod rewind;
 
-use everspan_types::Error;
+use bytes::Bytes;
+use everspan_storage::{ScanPart, Table};
+use everspan_types::{Error, NamespaceId, Result};
+
+/// Reads of a shard's table, with the errors that callers get. They include proposed rows.
+pub(crate) trait ReadRows {
+    fn row(&self, key: &[u8]) -> Result<Option<Bytes>>;
+    fn rows(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>>;
+    /// See [`Table::scan_part`].
+    fn rows_part(&self, start: &[u8], end: &[u8], limit: usize) -> Result<ScanPart>;
+
+    fn rows_under(&self, prefix: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
+        self.rows(prefix, &keys::past(prefix), limit)
+    }
+
+    /// The next namespace that has runs here.
+    fn next_namespace(&self, after: Option<NamespaceId>) -> Result<Option<NamespaceId>> {
+        let prefix = keys::VISIBILITY;
+        let start = after.map_or(prefix.to_vec(), |id| keys::past(&keys::of_namespace(prefix, id)));
+        let first = self.rows(&start, &keys::past(prefix), 1)?.pop();
+        Ok(first.and_then(|(key, _)| keys::parse_namespace(&key)))
+    }
+}
+
+impl ReadRows for Table {
+    fn row(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.get(key).map_err(unreadable)
+    }
+
+    fn rows(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
+        self.scan(start, end, limit, false).map_err(unreadable)
+    }
+
+    fn rows_part(&self, start: &[u8], end: &[u8], limit: usize) -> Result<ScanPart> {
+        self.scan_part(start, end, limit).map_err(unreadable)
+    }
+}
 
 /// The error that callers get for an unreadable row. Damage is permanent on this replica; a disk
 /// error may pass.

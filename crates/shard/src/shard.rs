@@ -23,30 +23,32 @@ pub(crate) mod route;
 pub(crate) mod rules;
 mod run_groups;
 pub(crate) mod runs;
+pub(crate) mod scans;
 pub(crate) mod slots;
 mod sources;
 pub(crate) mod stuck;
 pub(crate) mod suspensions;
 pub(crate) mod transfer;
 pub(crate) mod usage;
-mod wakes;
+pub(crate) mod wakes;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use everspan_broker::{BacklogPage, BacklogRequest};
 use everspan_execution::{Ctx, nexus::Endpoints};
 use everspan_storage::{ScanPart, Table};
 use everspan_types::{
-    Limits, NamespaceId, Principal, Result, Routing, ShardId, Time,
+    Limits, NamespaceId, Principal, QueueKey, Result, Routing, ShardId, Time,
     concurrency::{ConcurrencyLookup, KnownLimits},
 };
 
 use crate::{
-    rows::{keys, unreadable},
+    rows::{ReadRows, keys, unreadable},
     run::completion_pages::Budget,
     shard::{
         archive::ArchivalLookup,
-        backlog::Counts,
+        backlog::TaskBacklog,
         compression::CompressionPermit,
         derived::{DerivedRows, ListEras},
         filling::FillProgress,
@@ -54,12 +56,12 @@ use crate::{
         gates::Gates,
         outbox::Mail,
         protocol::SpokenProtocol,
-        queue_sums::QueueSums,
         retention::Retention,
         rewinds::Rewinds,
         rules::WorkflowRules,
         runs::OpenRuns,
         slots::OwnSlots,
+        sources::BacklogReader,
         stuck::StuckRuns,
         suspensions::Suspensions,
         usage::Ledger,
@@ -86,11 +88,7 @@ pub struct Shard {
     pub(crate) routing: Routing,
     /// Workflow rules that may pause activities before they start.
     pub(crate) rules: WorkflowRules,
-    /// The concurrency limits, as far as this node knows them.
-    pub(crate) concurrency: ConcurrencyLookup,
-    pub(crate) gates: Gates,
-    /// The namespaces whose runs stand still.
-    pub(crate) suspensions: Suspensions,
+    pub gates: Gates,
     /// The caller of the current decision: see [`Shard::on_behalf_of`].
     pub(crate) principal: Option<Arc<Principal>>,
     /// Number of the last cut.
@@ -106,15 +104,12 @@ pub struct Shard {
     pub(crate) slots: OwnSlots,
     /// Messages to other shards.
     pub(crate) mail: Mail,
-    pub(crate) wakes: Wakes,
+    pub wakes: Wakes,
     pub(crate) open_runs: OpenRuns,
-    /// Decides whether clients may start executions.
-    pub(crate) admission: Admission,
     pub(crate) protocol: SpokenProtocol,
     compression: CompressionPermit,
-    pub(crate) usage: Ledger,
-    backlog_counts: Counts,
-    queue_sums: QueueSums,
+    pub usage: Ledger,
+    pub(crate) backlog: TaskBacklog,
     pub(crate) stuck: StuckRuns,
     pub(crate) lists: DerivedRows,
     list_eras: ListEras,
@@ -123,7 +118,7 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// Opens a shard over its rows. Call [`Shard::load_slots`] and [`Shard::load_wakes`] once the
+    /// Opens a shard over its rows. Call [`Shard::load_slots`] and [`Wakes::load`] once the
     /// log is replayed.
     #[must_use]
     pub fn new(id: ShardId, mut table: Table, limits: Arc<Limits>, map: ShardMap) -> Self {
@@ -141,9 +136,7 @@ impl Shard {
             endpoints: Endpoints::default(),
             routing: Routing::default(),
             rules: WorkflowRules::default(),
-            concurrency: ConcurrencyLookup::default(),
             gates: Gates::default(),
-            suspensions: Suspensions::default(),
             principal: None,
             cut: 0,
             filling: None,
@@ -155,12 +148,10 @@ impl Shard {
             mail: Mail::default(),
             wakes: Wakes::default(),
             open_runs: OpenRuns::default(),
-            admission: Admission::default(),
             protocol: SpokenProtocol::default(),
             compression: CompressionPermit::default(),
-            usage: Ledger::default(),
-            backlog_counts: Counts::default(),
-            queue_sums: QueueSums::default(),
+            usage: Ledger::new(id),
+            backlog: TaskBacklog::default(),
             stuck: StuckRuns::default(),
             lists: DerivedRows::default(),
             list_eras: ListEras::default(),
@@ -189,7 +180,7 @@ impl Shard {
     /// Sets the lookup of concurrency limits. By default, there are none.
     #[must_use]
     pub fn with_concurrency(self, concurrency: ConcurrencyLookup) -> Self {
-        Self { concurrency, ..self }
+        Self { gates: self.gates.with_concurrency(concurrency), ..self }
     }
 
     /// Sets the lookup of worker versions for tasks. By default, tasks have no version.
@@ -201,10 +192,16 @@ impl Shard {
     /// Sets the admission check for starts. By default, clients may start anything.
     #[must_use]
     pub fn with_admission(self, admission: Admission) -> Self {
-        Self { admission, ..self }
+        Self { usage: self.usage.with_admission(admission), ..self }
     }
 
-    /// The context of a change in a namespace. `concurrency` comes from [`Shard::concurrency_limits`].
+    /// Sets the lookup of namespaces whose runs stand still. By default, there are none.
+    #[must_use]
+    pub fn with_suspensions(self, suspensions: Suspensions) -> Self {
+        Self { wakes: self.wakes.with_suspensions(suspensions), ..self }
+    }
+
+    /// The context of a change in a namespace. `concurrency` comes from [`Gates::limits`].
     pub(crate) fn ctx<'a>(
         &'a self,
         now: Time,
@@ -247,7 +244,7 @@ impl Shard {
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.table.get(key).map_err(unreadable)
+        self.table.row(key)
     }
 
     pub(crate) fn scan(
@@ -256,12 +253,12 @@ impl Shard {
         end: &[u8],
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>> {
-        self.table.scan(start, end, limit, false).map_err(unreadable)
+        self.table.rows(start, end, limit)
     }
 
     /// See [`Table::scan_part`].
     pub(crate) fn scan_part(&self, start: &[u8], end: &[u8], limit: usize) -> Result<ScanPart> {
-        self.table.scan_part(start, end, limit).map_err(unreadable)
+        self.table.rows_part(start, end, limit)
     }
 
     /// The last key in `start..end`.
@@ -270,12 +267,40 @@ impl Shard {
         Ok(rows.into_iter().next().map(|(key, _)| key))
     }
 
+    /// Records that a closed run of a namespace gets its wake-up by the current retention.
+    pub(crate) fn record_retention(&mut self, namespace: NamespaceId) {
+        self.wakes.overdue().record(namespace, self.retention.of(namespace));
+    }
+
+    /// The broker's queue for a task of a workflow.
+    pub(crate) fn broker_queue(&self, queue: QueueKey, workflow_id: &str, ramps: bool) -> QueueKey {
+        let Some(route) = self.routing.of(&queue) else { return queue };
+        match &route.target(workflow_id, ramps).version {
+            Some(version) => QueueKey { name: version.queue(&queue.name), ..queue },
+            None => queue,
+        }
+    }
+
+    /// Reads a page of a queue's backlog for its broker.
+    ///
+    /// # Errors
+    /// If rows cannot be read.
+    pub fn backlog(&self, request: &BacklogRequest) -> Result<BacklogPage> {
+        BacklogReader { shard: self.id, table: &self.table, routing: &self.routing }.read(request)
+    }
+
+    /// Drops all that the leader knows of waiting tasks and stuck runs, since rows changed without notice.
+    pub(crate) fn forget_waiting(&mut self) {
+        self.backlog = TaskBacklog::default();
+        self.stuck.clear();
+    }
+
     /// Drops uncommitted proposals and the in-memory state based on them. Call
-    /// [`Shard::load_wakes`] once the shard leads again.
+    /// [`Wakes::load`] once the shard leads again.
     pub fn forget_proposed(&mut self) {
         self.table.discard_staged();
-        self.wakes = Wakes::default();
-        self.gates = Gates::default();
+        self.wakes.clear();
+        self.gates.clear();
         self.lists = DerivedRows::default();
     }
 }

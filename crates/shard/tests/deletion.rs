@@ -146,8 +146,8 @@ fn goes_when_its_retention_has_passed(request: api::StartWorkflowExecutionReques
     life.write(early).unwrap();
     assert!(!run.is_deleted());
     let late = NOW + KEPT;
-    life.shard.load_wakes(late).unwrap();
-    assert_eq!(life.shard.take_due(late, 10).unwrap(), [RUN]);
+    life.shard.wakes.load(&life.shard.table, late).unwrap();
+    assert_eq!(life.shard.wakes.take_due(&life.shard.table, late, 10).unwrap(), [RUN]);
     let out = run.wake(&mut life.shard, late);
     life.write(out).unwrap();
     assert!(run.is_deleted());
@@ -178,14 +178,14 @@ impl Life {
 
     fn pass(&mut self, mut now: Time, until: Time) {
         while now <= until {
-            let mut due = self.shard.take_due(now, 1_000).unwrap();
+            let mut due = self.shard.wakes.take_due(&self.shard.table, now, 1_000).unwrap();
             due.extend(self.shard.take_overdue(now));
             for run in due {
                 let Some(mut run) = self.shard.load_any(run).unwrap() else { continue };
                 let out = run.wake(&mut self.shard, now);
                 self.write(out).unwrap();
             }
-            now = self.shard.next_wake().max(now + Duration::from_millis(1));
+            now = self.shard.wakes.next_wake().max(now + Duration::from_millis(1));
         }
     }
 

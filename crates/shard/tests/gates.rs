@@ -106,7 +106,7 @@ impl Gated {
 
     fn step(&mut self) -> bool {
         let step = self.shard.continue_gates(NOW).unwrap();
-        step.map(|step| self.commit(step.outcome)).is_some()
+        step.map(|step| self.commit(step.outcome.unwrap())).is_some()
     }
 
     /// Commits a change, and takes its grants out of it.
@@ -157,7 +157,8 @@ impl Gated {
     fn sums(&self) -> (u64, u64, u64) {
         let all = self
             .shard
-            .busiest_gates(BusiestQuery { namespace: NAMESPACE, limit: 1, rows: 0 })
+            .gates
+            .busiest(&self.shard.table, BusiestQuery { namespace: NAMESPACE, limit: 1, rows: 0 })
             .unwrap();
         (all.gate_count, all.holder_count, all.waiter_count)
     }
@@ -190,7 +191,7 @@ impl Gated {
                 self.commit(gone);
             }
             // A new leader continues from the rows.
-            self.shard.load_gates().unwrap();
+            self.shard.gates.load(&self.shard.table).unwrap();
         }
     }
 }
@@ -271,13 +272,13 @@ fn a_changed_limit_reaches_every_gate_in_bounded_steps() {
     (2_000..2_200).for_each(|number| gated.request("hot", request(number)));
     assert_eq!((gated.sums(), gated.grants.len()), ((401, 0, 1_400), 0));
     let query = BusiestQuery { namespace: NAMESPACE, limit: 1, rows: 1 };
-    assert_eq!(gated.shard.busiest_gates(query).unwrap().gates[0].key, "hot");
+    assert_eq!(gated.shard.gates.busiest(&gated.shard.table, query).unwrap().gates[0].key, "hot");
 
     gated.learn(2, Some(2));
     (0..3).for_each(|_| assert!(gated.step()));
     assert!((1..=128).contains(&gated.grants.len()), "{}", gated.grants.len());
     // A new leader.
-    gated.shard.load_gates().unwrap();
+    gated.shard.gates.load(&gated.shard.table).unwrap();
     while gated.step() {}
     assert_eq!(gated.sums(), (401, 802, 598));
 
@@ -302,7 +303,7 @@ fn a_sweep_waits_for_the_delivery_of_its_grants() {
     for _ in 0..100 {
         let step = gated.shard.continue_gates(NOW).unwrap().unwrap();
         gated.changes += 1;
-        gated.shard.table.stage(gated.changes, step.outcome.batch);
+        gated.shard.table.stage(gated.changes, step.outcome.unwrap().batch);
         gated.shard.table.commit(gated.changes, gated.changes);
     }
     let letters = gated.rows(b'o');
@@ -337,8 +338,8 @@ fn a_leader_on_a_lagging_node_grants_nothing_until_it_has_caught_up() {
     gated.set(2, Some(1));
     gated.request("a", request(1));
     gated.learn(1, Some(5));
-    gated.shard.load_gates().unwrap();
-    assert_eq!(gated.shard.concurrency_limits(NAMESPACE), KnownLimits::Unknown);
+    gated.shard.gates.load(&gated.shard.table).unwrap();
+    assert_eq!(gated.shard.gates.limits(NAMESPACE), KnownLimits::Unknown);
     (2..=3).for_each(|number| gated.request("a", request(number)));
     gated.release("a", 1);
     while gated.step() {}
@@ -378,7 +379,7 @@ fn gates_move_with_their_slots_and_keep_their_order() {
     assert!(left.0 > 0 && moved.0 > 0);
     assert_eq!((left.0 + moved.0, left.1 + moved.1, left.2 + moved.2), sums);
     assert_ne!(one.report("7", 0).is_some(), two.report("7", 0).is_some());
-    assert_eq!(two.shard.concurrency_limits(NAMESPACE), KnownLimits::Unknown, "its node lags");
+    assert_eq!(two.shard.gates.limits(NAMESPACE), KnownLimits::Unknown, "its node lags");
 
     one.give(&mut two, Slots::ALL);
     two.set(1, Some(1));
@@ -393,14 +394,14 @@ fn runs_from_a_shard_that_has_not_counted_them_are_counted_again() {
     let map = ShardMap::founded(2);
     let (mut one, mut two) = (Gated::new(1, &map), Gated::new(2, &map));
     two.set(1, Some(1));
-    assert_eq!(two.shard.counted_limits(NAMESPACE), 1);
+    assert_eq!(two.shard.gates.counted_limits(NAMESPACE), 1);
     // The first shard has seen the limit, and no more.
     one.learn(1, Some(1));
     assert!(one.step());
     one.give(&mut two, Slots::ALL);
-    assert_eq!(two.shard.counted_limits(NAMESPACE), 0);
+    assert_eq!(two.shard.gates.counted_limits(NAMESPACE), 0);
     while two.step() {}
-    assert_eq!(two.shard.counted_limits(NAMESPACE), 1);
+    assert_eq!(two.shard.gates.counted_limits(NAMESPACE), 1);
 }
 
 #[test]
@@ -417,12 +418,12 @@ fn golden_gates() {
         let ops = rows.iter().map(|(key, value)| (key.clone().into(), Some(value.clone().into())));
         read.commit(Outcome { batch: Batch { ops: ops.collect() }, ..Outcome::default() });
         read.learn(1, Some(1));
-        read.shard.load_gates()?;
+        read.shard.gates.load(&read.shard.table)?;
         read.release("a", 2);
         Ok::<_, everspan_types::Error>((
             read.report("a", 3),
             read.sums(),
-            read.shard.counted_limits(NAMESPACE),
+            read.shard.gates.counted_limits(NAMESPACE),
         ))
     };
     gated.release("a", 2);

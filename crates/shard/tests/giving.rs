@@ -30,14 +30,14 @@ impl One {
         let table = Table::open(ShardId(id), Arc::new(MemStore::default())).unwrap();
         let mut shard = Shard::new(ShardId(id), table, Arc::new(Limits::default()), map.clone());
         shard.load_slots().unwrap();
-        shard.load_usage();
+        shard.usage.load(&shard.table);
         shard.load_derived_rows();
         Self { shard, changes: 0 }
     }
 
     fn commit(&mut self, mut outcome: Outcome) {
         self.shard.count_open_runs(&mut outcome.batch);
-        self.shard.count_usage(&mut outcome.batch);
+        self.shard.usage.write_changes(&self.shard.table, &mut outcome.batch);
         self.shard.add_derived_rows(&mut outcome.batch);
         self.changes += 1;
         self.shard.table.stage(self.changes, outcome.batch);

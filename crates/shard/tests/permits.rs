@@ -144,7 +144,7 @@ impl Family {
     fn settle(&mut self) {
         self.deliver();
         while let Some(step) = self.shard.continue_gates(NOW).unwrap() {
-            self.commit(step.outcome);
+            self.commit(step.outcome.unwrap());
             self.deliver();
         }
     }

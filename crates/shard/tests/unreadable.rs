@@ -82,7 +82,7 @@ fn shard() -> (Arc<Unreadable>, Shard) {
     let id = ShardId(1);
     let table = Table::open(id, store.clone()).unwrap();
     let mut shard = Shard::new(id, table, Arc::new(Limits::default()), ShardMap::founded(1));
-    shard.load_wakes(NOW).unwrap();
+    shard.wakes.load(&shard.table, NOW).unwrap();
     let call: Call = api::StartWorkflowExecutionRequest {
         workflow_id: "w".into(),
         workflow_type: Some(WorkflowType { name: "W".into() }),
@@ -103,14 +103,14 @@ fn what_is_known_is_woken_and_the_rest_is_looked_for_later() {
     let (store, mut shard) = shard();
     store.is_broken.store(true, Ordering::Relaxed);
     let now = NOW + Duration::from_secs(100);
-    assert_eq!(shard.take_due(now, 9), Ok(vec![RUN]), "it was known before");
-    assert!(shard.next_wake() > now, "no spinning");
+    assert_eq!(shard.wakes.take_due(&shard.table, now, 9), Ok(vec![RUN]), "it was known before");
+    assert!(shard.wakes.next_wake() > now, "no spinning");
     // The run itself was unreadable, so it is woken again.
-    shard.wake_later(RUN, now);
-    assert_eq!(shard.take_due(now, 9), Ok(vec![]));
-    let later = shard.next_wake();
+    shard.wakes.wake_later(RUN, now);
+    assert_eq!(shard.wakes.take_due(&shard.table, now, 9), Ok(vec![]));
+    let later = shard.wakes.next_wake();
     store.is_broken.store(false, Ordering::Relaxed);
-    assert!(shard.take_due(later, 9).unwrap().contains(&RUN));
+    assert!(shard.wakes.take_due(&shard.table, later, 9).unwrap().contains(&RUN));
 }
 
 #[test]
@@ -119,13 +119,13 @@ fn a_wake_up_that_fails_keeps_its_row() {
     let mut run =
         shard.load(RunKey { namespace: NAMESPACE, workflow_id: "w", run_id: RUN }).unwrap();
     let now = NOW + Duration::from_secs(11);
-    assert_eq!(shard.take_due(now, 9), Ok(vec![RUN]));
+    assert_eq!(shard.wakes.take_due(&shard.table, now, 9), Ok(vec![RUN]));
     store.is_broken.store(true, Ordering::Relaxed);
     let out = run.wake(&mut shard, now);
     assert!(out.batch.is_empty(), "its retry needs the first event");
-    let later = shard.next_wake();
+    let later = shard.wakes.next_wake();
     store.is_broken.store(false, Ordering::Relaxed);
-    assert_eq!(shard.take_due(later, 9), Ok(vec![RUN]));
+    assert_eq!(shard.wakes.take_due(&shard.table, later, 9), Ok(vec![RUN]));
     let out = run.wake(&mut shard, later);
     assert_eq!(out.runs.len(), 1, "it timed out, and runs again");
 }

@@ -15,8 +15,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_shard::{
-    Admission, CallId, CallRoute, CountingStep, ListEras, Outcome, RunKey, Shard, ShardMap,
-    StartParams,
+    Admission, CallId, CallRoute, ListEras, Outcome, RunKey, Shard, ShardMap, StartParams,
     call::{Call, ShardCall},
 };
 use everspan_storage::{MemStore, Table};
@@ -74,7 +73,7 @@ impl Life {
         let spoken = protocol.clone();
         let admission = Admission::new(move || spoken() == PROTOCOL, |_, _, _| Ok(()));
         let mut shard = shard.with_admission(admission).with_protocol(protocol);
-        shard.load_usage();
+        shard.usage.load(&shard.table);
         shard.load_derived_rows();
         Self { shard, changes: 0, runs: 0, reported: Usage::default(), keeps_sums: true }
     }
@@ -92,10 +91,10 @@ impl Life {
     fn write(&mut self, outcome: Outcome, is_committed: bool) {
         let mut batch = outcome.batch;
         if self.keeps_sums {
-            self.shard.count_usage(&mut batch);
+            self.shard.usage.write_changes(&self.shard.table, &mut batch);
             self.shard.add_derived_rows(&mut batch);
         }
-        for (_, change) in self.shard.take_usage_changes() {
+        for (_, change) in self.shard.usage.take_unreported() {
             self.reported += change;
         }
         self.changes += 1;
@@ -135,9 +134,9 @@ impl Life {
 
     fn lead(&mut self) {
         self.shard.forget_proposed();
-        self.shard.load_usage();
+        self.shard.usage.load(&self.shard.table);
         self.shard.load_derived_rows();
-        for (_, change) in self.shard.take_usage_changes() {
+        for (_, change) in self.shard.usage.take_unreported() {
             self.reported += change;
         }
     }
@@ -145,14 +144,15 @@ impl Life {
     /// Does the next step of counting. Returns true if nothing is left.
     fn count(&mut self) -> bool {
         let counting = self.shard.continue_counting().unwrap();
-        for (_, change) in self.shard.take_usage_changes() {
+        for (_, change) in self.shard.usage.take_unreported() {
             self.reported += change;
         }
-        if let CountingStep::Write(outcome) = counting {
-            self.write(*outcome, true);
+        let Some(step) = counting else { return true };
+        if let Some(outcome) = step.outcome {
+            self.write(outcome, true);
             return false;
         }
-        matches!(counting, CountingStep::Done | CountingStep::Later)
+        !step.has_advanced
     }
 
     fn take(&mut self, step: Step) {

@@ -242,8 +242,8 @@ fn shard_rows(key: &[u8], value: &[u8]) {
             let _ = outbox.next(&shard, to);
         }
     }
-    let _ = shard.load_wakes(NOW);
-    let _ = shard.take_due(NOW, 10);
+    let _ = shard.wakes.load(&shard.table, NOW);
+    let _ = shard.wakes.take_due(&shard.table, NOW, 10);
     let Ok(all) = Query::parse("", &|_| None) else { panic!("the empty filter is refused") };
     let _ = shard.list(NAMESPACE, &all, None, 10);
     let _ = shard.count(NAMESPACE, &all);

@@ -213,8 +213,8 @@ impl Shard {
             self.lists.record_change(old.as_ref(), new.as_ref());
         }
         for (old, new) in &heads {
-            old.iter().for_each(|info| self.record_usage(info, of_run(info), Usage::default()));
-            new.iter().for_each(|info| self.record_usage(info, Usage::default(), of_run(info)));
+            old.iter().for_each(|info| self.usage.record(info, of_run(info), Usage::default()));
+            new.iter().for_each(|info| self.usage.record(info, Usage::default(), of_run(info)));
         }
         let mut batch = Batch::default();
         batch.ops.extend(rows);

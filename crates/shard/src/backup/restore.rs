@@ -118,7 +118,7 @@ impl Shard {
                     )));
                 }
                 out.batch = self.restored_rows(rows)?;
-                if !self.admission.is_on() {
+                if !self.usage.admission().is_on() {
                     // Older nodes would not update these rows.
                     out.batch.ops.retain(|(key, _)| !keys::is_usage(key));
                 }

@@ -46,7 +46,7 @@ impl Run {
             TaskRef::Activity { scheduled_event_id: SCHEDULED_EVENT_ID, stamp: activity.stamp };
         // An activity that waits for its start delay or for a place has no task.
         self.state.waiting_task(&task)?;
-        let limits = shard.concurrency_limits(self.state.info.namespace);
+        let limits = shard.gates.limits(self.state.info.namespace);
         if !self.state.is_permitted(&limits, &task, now)
             || shard.rules.pause(&self.state, activity, now).is_some()
         {

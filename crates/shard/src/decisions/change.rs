@@ -41,7 +41,7 @@ impl Run {
         decide: impl FnOnce(&mut Transaction<'_>) -> Result<T>,
     ) -> Result<T> {
         let namespace = self.state.info.namespace;
-        let concurrency = shard.concurrency_limits(namespace);
+        let concurrency = shard.gates.limits(namespace);
         let ctx = shard.ctx(now, namespace, &concurrency);
         let mut tx = Transaction::new(&mut self.state, ctx).with_first_event(started);
         let value = decide(&mut tx)?;
@@ -133,7 +133,7 @@ impl Run {
     /// Charges the run's current usage to its namespace.
     pub(crate) fn charge(&mut self, shard: &mut Shard, now: Usage) {
         let before = std::mem::replace(&mut self.counted, now);
-        shard.record_usage(&self.state.info, before, now);
+        shard.usage.record(&self.state.info, before, now);
     }
 
     /// Writes and deletes the rows of waiting tasks, and offers new ones.
@@ -162,16 +162,16 @@ impl Run {
         let info = &self.state.info;
         match change {
             TaskChange::Add(task) | TaskChange::Keep(task) => {
-                shard.put_task((info.run_id, &info.workflow_id), task, batch);
+                shard.backlog.put_task((info.run_id, &info.workflow_id), task, batch);
                 if matches!(change, TaskChange::Add(_)) {
                     offers.add(self.offer(shard, task));
                 }
             }
             TaskChange::Remove(task) => {
                 if had_speculative_task {
-                    shard.delete_task_if_stored(info.run_id, task, batch);
+                    shard.backlog.delete_task_if_stored(&shard.table, info.run_id, task, batch);
                 } else {
-                    shard.delete_task(info.run_id, task, batch);
+                    shard.backlog.delete_task(info.run_id, task, batch);
                 }
                 offers.withdraw(|| self.offer(shard, task));
             }
@@ -202,7 +202,7 @@ impl Run {
             self.retention_wake(shard, next_worker_check).into_iter().chain(next).min()
         };
         if wanted != stored {
-            shard.set_wake(self.id(), stored, wanted, batch);
+            shard.wakes.set(self.id(), stored, wanted, batch);
             self.state.info.wake_at = wanted;
         }
     }

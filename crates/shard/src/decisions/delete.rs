@@ -69,7 +69,7 @@ impl Run {
             out.batch.set(key, value);
         }
         self.record = None;
-        shard.set_wake(self.id(), self.state.info.wake_at.take(), None, &mut out.batch);
+        shard.wakes.set(self.id(), self.state.info.wake_at.take(), None, &mut out.batch);
         let missing = self.key().not_found();
         for call in self.waiting() {
             out.effects.push(Effect::Reply(call, Err(missing.clone())));

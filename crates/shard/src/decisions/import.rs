@@ -197,7 +197,7 @@ impl Run {
     fn begin_import(&mut self, shard: &mut Shard, now: Time, out: &mut Outcome) -> Result<()> {
         // No later change has the run claim places under the active limits.
         if !self.state.mode().rules().advances
-            && shard.concurrency_limits(self.state.info.namespace) == KnownLimits::Unknown
+            && shard.gates.limits(self.state.info.namespace) == KnownLimits::Unknown
         {
             return Err(limits_unknown());
         }
@@ -265,7 +265,7 @@ impl Run {
         self.write_list_record(shard, &mut out.batch);
     }
 
-    /// Checks that a call may use this run, in its mode.
+    /// Checks that a call may use this run in its mode.
     ///
     /// # Errors
     /// `UNAVAILABLE` if the run is on its way here: clients wait and try again. `FAILED_PRECONDITION` for a change of a

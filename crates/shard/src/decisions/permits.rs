@@ -33,7 +33,7 @@ pub(crate) fn limits_unknown() -> Error {
 impl Run {
     /// True if a review of the run's permits would change something.
     pub(crate) fn lacks_permits(&self, shard: &Shard, now: Time) -> bool {
-        self.state.lacks_permits(&shard.concurrency_limits(self.state.info.namespace), now)
+        self.state.lacks_permits(&shard.gates.limits(self.state.info.namespace), now)
     }
 
     /// Refuses to start a task that lacks a place, because the limit is newer than the task. The task then leaves the
@@ -44,7 +44,7 @@ impl Run {
         task: &TaskRef,
     ) -> Result<()> {
         let TaskCx { shard, now, out, .. } = taking;
-        let limits = shard.concurrency_limits(self.state.info.namespace);
+        let limits = shard.gates.limits(self.state.info.namespace);
         if self.state.is_permitted(&limits, task, *now) || self.state.waiting_task(task).is_none() {
             return Ok(());
         }
@@ -69,9 +69,8 @@ impl Run {
         now: Time,
         message: &Message,
     ) -> Option<Result<Outcome>> {
-        let is_unknown = |shard: &Shard| {
-            matches!(shard.concurrency_limits(message.namespace), KnownLimits::Unknown)
-        };
+        let is_unknown =
+            |shard: &Shard| matches!(shard.gates.limits(message.namespace), KnownLimits::Unknown);
         Some(match &message.body {
             Body::Grant { gate, number } if self.state.has_permit(gate, *number) => {
                 self.change_permits(shard, now, |tx| tx.take_grant(gate, *number))
@@ -104,7 +103,7 @@ impl Run {
             // A refusal would hold up the sender's messages of all namespaces.
             Body::ReviewPermits if is_unknown(shard) => {
                 let mut out = Outcome::default();
-                shard.review_again(message.namespace, &mut out.batch);
+                shard.gates.review_again(message.namespace, &mut out.batch);
                 Ok(out)
             }
             Body::ReviewPermits if self.lacks_permits(shard, now) => {
@@ -116,7 +115,7 @@ impl Run {
                 let changed = self.change_permits(shard, now, |tx| tx.inherit_places(gates));
                 changed.map(|mut out| {
                     if self.state.permits.get(&WORKFLOW).is_some_and(|own| !own.lost.is_empty()) {
-                        shard.review_again(message.namespace, &mut out.batch);
+                        shard.gates.review_again(message.namespace, &mut out.batch);
                     }
                     out
                 })
@@ -139,7 +138,7 @@ impl Run {
     /// Reads the keys of an imported workflow from its history, if a limit may count it.
     pub(crate) fn fixed_keys(&self, shard: &Shard) -> Result<FixedKeys> {
         let (mut keys, end) = (FixedKeys::default(), self.state.info.next_event_id);
-        let limits = shard.concurrency_limits(self.state.info.namespace);
+        let limits = shard.gates.limits(self.state.info.namespace);
         let is_counted =
             self.state.info.close_time.is_none() && matches!(limits, KnownLimits::Some(_));
         let mut next = is_counted.then_some(1);
@@ -158,7 +157,7 @@ impl Run {
         keys: &FixedKeys,
         out: &mut Outcome,
     ) {
-        let limits = shard.concurrency_limits(self.state.info.namespace);
+        let limits = shard.gates.limits(self.state.info.namespace);
         for message in self.state.claim_imported_places(&limits, keys) {
             shard.post(&message, out);
         }
@@ -201,7 +200,7 @@ impl Run {
         if !permit.gate.key.is_empty() {
             text += &format!(" of {:?}", permit.gate.key);
         }
-        if let KnownLimits::Some(limits) = shard.concurrency_limits(self.state.info.namespace)
+        if let KnownLimits::Some(limits) = shard.gates.limits(self.state.info.namespace)
             && let LimitStatus::Exists(limit) = limits.status(permit.gate.limit)
         {
             text += &format!(" under the concurrency limit on {}", limit.scope);

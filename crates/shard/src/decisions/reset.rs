@@ -91,7 +91,7 @@ impl Run {
         }
         let new_run = RunId::derived(now, info.run_id, 2);
         let namespace = info.namespace;
-        let concurrency = shard.concurrency_limits(namespace);
+        let concurrency = shard.gates.limits(namespace);
         if matches!(concurrency, KnownLimits::Unknown) {
             return Err(limits_unknown());
         }

@@ -65,7 +65,7 @@ impl Run {
                 // The wake-up row stays and fires again.
                 tracing::error!(run_id = %self.id(), %error, "a run cannot be deleted");
                 *out = Outcome::default();
-                shard.wake_later(self.id(), now);
+                shard.wakes.wake_later(self.id(), now);
             }
             _ if next_delivery(&self.state).is_some_and(|at| at <= now) => {
                 let woken = self.change(shard, now, out, |tx| {
@@ -74,7 +74,7 @@ impl Run {
                 });
                 if let Err(error) = woken {
                     tracing::error!(run_id = %self.id(), %error, "callbacks cannot be retried now");
-                    shard.wake_later(self.id(), now);
+                    shard.wakes.wake_later(self.id(), now);
                 }
             }
             _ => {

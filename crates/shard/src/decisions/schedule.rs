@@ -247,14 +247,14 @@ impl Run {
     pub(crate) fn wake_schedule(&mut self, shard: &mut Shard, now: Time, out: &mut Outcome) {
         // The wake-up row that fired is used up.
         let at = self.state.info.wake_at.take();
-        shard.set_wake(self.id(), at, None, &mut out.batch);
+        shard.wakes.set(self.id(), at, None, &mut out.batch);
         if let Err(error) = self.change_schedule(shard, now, out, |_| Ok(())) {
             // Only for a finished schedule that cannot be deleted. Its wake-up row stays and fires
             // again.
             tracing::error!(run_id = %self.id(), %error, "a schedule cannot be deleted");
             *out = Outcome::default();
             self.state.info.wake_at = at;
-            shard.wake_later(self.id(), now);
+            shard.wakes.wake_later(self.id(), now);
         }
     }
 

@@ -47,7 +47,7 @@ impl Shard {
         begin: impl FnOnce(Ctx<'_>) -> (State, Transition),
     ) -> (Run, Outcome) {
         let mut out = Outcome::default();
-        let concurrency = self.concurrency_limits(namespace);
+        let concurrency = self.gates.limits(namespace);
         let (state, transition) = begin(self.ctx(now, namespace, &concurrency));
         let mut run = Run::new(state);
         self.record_start(&run.state, &mut out.batch);

@@ -104,7 +104,7 @@ impl Shard {
         schedule: Option<Parent>,
         out: &mut Outcome,
     ) -> Result<Run> {
-        let concurrency = self.concurrency_limits(start.namespace);
+        let concurrency = self.gates.limits(start.namespace);
         let ctx = self.ctx(now, start.namespace, &concurrency);
         let (mut state, transition) = execution::start(ctx, start)?;
         state.info.scheduled_by = schedule;

@@ -15,7 +15,7 @@ impl Run {
         let mut out = Outcome::default();
         let is_due = |at: Option<Time>| at.is_some_and(|at| at <= now);
         let is_woken = is_due(self.state.info.wake_at);
-        if shard.postpones(self.state.info.namespace, now) {
+        if shard.wakes.postpones(self.state.info.namespace, now) {
             // The wake-up row stays.
         } else if self.state.schedule.is_some() {
             if is_woken {
@@ -27,12 +27,12 @@ impl Run {
             // Reads before any change. If this fails, the wake-up row stays and fires again.
             if let Err(error) = self.started_event(shard, false) {
                 tracing::error!(run_id = %self.id(), %error, "a run cannot be woken now");
-                shard.wake_later(self.id(), now);
+                shard.wakes.wake_later(self.id(), now);
                 return out;
             }
             if is_woken {
                 // The wake-up row that fired is used up.
-                shard.set_wake(self.id(), self.state.info.wake_at.take(), None, &mut out.batch);
+                shard.wakes.set(self.id(), self.state.info.wake_at.take(), None, &mut out.batch);
             }
             let woken = self.change(shard, now, &mut out, |tx| {
                 tx.wake();

@@ -94,7 +94,7 @@ impl<D: Driver> Replica<D> {
             true => info!(shard = %self.shard.id, "the shard is restored"),
             false => info!(shard = %self.shard.id, "the shard is thawed"),
         }
-        self.shard.read_wakes_again();
+        self.shard.wakes.read_again();
         self.lead(at, term);
     }
 }

@@ -104,7 +104,7 @@ impl<D: Driver> Replica<D> {
     }
 
     fn start(&mut self, at: &ReplicaContext<'_, D>, id: CallId, request: &Request) -> Result<()> {
-        self.shard.admission.check(at.now, request.namespace, StartEffect::Another)?;
+        self.shard.usage.admission().check(at.now, request.namespace, StartEffect::Another)?;
         let start = |shard: &mut Shard| shard.start(starting(at, id, request), &request.call);
         let (run, outcome) = self.shard.on_behalf_of(request.principal.clone(), start)?;
         self.submit(at, outcome);
@@ -167,8 +167,8 @@ impl<D: Driver> Replica<D> {
         }
         // The queue of a Nexus task may be of another namespace.
         let of_queue = offer.queue.namespace;
-        if self.shard.postpones(namespace, at.now)
-            || (of_queue != namespace && self.shard.postpones(of_queue, at.now))
+        if self.shard.wakes.postpones(namespace, at.now)
+            || (of_queue != namespace && self.shard.wakes.postpones(of_queue, at.now))
         {
             self.rearm(at);
             // Retries would hold up the tasks of other namespaces in the same queue.

@@ -18,6 +18,7 @@ use crate::{
         message::{Action, Answer, Driver, ReplicaBug, ReplicaContext, SelfMessage},
         pipeline::Submitted,
     },
+    shard::scans::BackgroundScan,
 };
 
 /// An answer based on uncommitted rows. It becomes an error if they are never committed.
@@ -72,12 +73,12 @@ impl<D: Driver> Replica<D> {
         let runs = std::mem::take(&mut outcome.runs);
         let open_runs = self.shard.open_runs();
         self.shard.count_open_runs(&mut outcome.batch);
-        self.shard.count_usage(&mut outcome.batch);
+        self.shard.usage.write_changes(&self.shard.table, &mut outcome.batch);
         self.shard.add_derived_rows(&mut outcome.batch);
         self.shard.compress_histories(&mut outcome.batch);
         self.report_usage();
         // A sum that could not be read is counted again.
-        self.go_on_counting();
+        self.resume_scan(BackgroundScan::Counting);
         match self.pipeline.submit(&mut self.shard.table, outcome) {
             Submitted::Perform(effects) => self.perform_leading(at, effects),
             Submitted::Waits => {}
@@ -87,8 +88,8 @@ impl<D: Driver> Replica<D> {
         if delta != 0 {
             metrics::add(&metrics::OPEN_EXECUTIONS, delta);
         }
-        if self.shard.next_wake() < self.armed {
-            self.armed = self.shard.next_wake();
+        if self.shard.wakes.next_wake() < self.armed {
+            self.armed = self.shard.wakes.next_wake();
             self.act(Action::SendToSelf(SelfMessage::Rearm));
         }
         for run in runs {

@@ -23,6 +23,7 @@ use crate::{
         Shard,
         outbox::{Delivery, Outbox, Receipt},
         route::CallRoute,
+        scans::BackgroundScan,
     },
 };
 
@@ -213,7 +214,7 @@ impl<D: Driver> Replica<D> {
         if let Some(mut outcome) = outcome {
             Shard::take(from, sequence, &mut outcome.batch);
             self.submit(at, outcome);
-            self.go_on_with_gates();
+            self.resume_scan(BackgroundScan::Gates);
         }
         if let Some(first) = self.inbox.waiting.front_mut()
             && first.from == from

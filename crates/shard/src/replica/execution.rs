@@ -149,7 +149,7 @@ impl<D: Driver> Replica<D> {
                 let timer = match execution.arm(at.now) {
                     // The deadline of a speculative task stays in the past while its run stands still.
                     RunTimer::Set(Duration::ZERO)
-                        if self.shard.suspensions.has(execution.run.state.info.namespace) =>
+                        if self.shard.wakes.is_suspended(execution.run.state.info.namespace) =>
                     {
                         RunTimer::Set(RESUME_INTERVAL)
                     }
@@ -316,7 +316,7 @@ impl<D: Driver> Replica<D> {
         request: &Request,
     ) -> Option<Outcome> {
         let admitted =
-            self.shard.admission.check(at.now, request.namespace, StartEffect::Replacement);
+            self.shard.usage.admission().check(at.now, request.namespace, StartEffect::Replacement);
         let replace =
             |shard: &mut Shard| run.replace(shard, starting(at, id, request), &request.call);
         let replaced =

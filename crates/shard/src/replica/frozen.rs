@@ -18,7 +18,7 @@ use crate::{
     },
     rows::keys,
     run::Run,
-    shard::freezing::FreezeOrder,
+    shard::{freezing::FreezeOrder, scans::BackgroundScan},
 };
 
 /// Time for the runs of a shard that freezes to end their long polls.
@@ -116,9 +116,9 @@ impl<D: Driver> Replica<D> {
         let progress = self.shard.progress();
         if was_wiping && !progress.is_wiping {
             self.shard.load_derived_rows();
-            self.shard.load_usage();
+            self.shard.usage.load(&self.shard.table);
             self.report_usage();
-            self.go_on_counting();
+            self.resume_scan(BackgroundScan::Counting);
         }
         if has_rows {
             self.read_followed_rows();
@@ -140,7 +140,7 @@ impl<D: Driver> Replica<D> {
         if let Err(error) = self.shard.load_slots() {
             error!(shard = %self.shard.id, %error, "the slots of a frozen shard cannot be read");
         }
-        if let Err(error) = self.shard.load_gates() {
+        if let Err(error) = self.shard.gates.load(&self.shard.table) {
             error!(shard = %self.shard.id, %error, "the gates of a frozen shard cannot be read");
         }
         self.shard.forget_waiting();

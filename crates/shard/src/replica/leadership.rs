@@ -12,6 +12,7 @@ use crate::{
         Replica,
         message::{Action, Answer, Driver, ReplicaBug, ReplicaContext, RunInput, SelfMessage},
     },
+    shard::scans::BackgroundScan,
 };
 
 /// Delay before a shard with unreadable rows tries to lead again.
@@ -97,9 +98,9 @@ impl<D: Driver> Replica<D> {
         metrics::add(&metrics::OPEN_EXECUTIONS, self.shard.open_runs() - counted);
         self.shard.forget_waiting();
         self.shard.load_derived_rows();
-        self.shard.load_usage();
+        self.shard.usage.load(&self.shard.table);
         self.report_usage();
-        self.go_on_counting();
+        self.resume_scan(BackgroundScan::Counting);
         if !led_before {
             metrics::add(&metrics::SHARD_ACTORS, 1);
         }
@@ -116,7 +117,7 @@ impl<D: Driver> Replica<D> {
         }
         // Continue what the last leader began.
         self.go_on_giving(at);
-        self.go_on_with_gates();
+        self.resume_scan(BackgroundScan::Gates);
         if !std::mem::replace(&mut self.has_led, true) {
             self.act(Action::Leads(Ok(())));
         }
@@ -124,8 +125,8 @@ impl<D: Driver> Replica<D> {
 
     fn load_to_lead(&mut self, at: &ReplicaContext<'_, D>) -> Result<()> {
         self.shard.load_slots()?;
-        self.shard.load_gates()?;
-        self.shard.load_wakes(at.now)?;
+        self.shard.gates.load(&self.shard.table)?;
+        self.shard.wakes.load(&self.shard.table, at.now)?;
         self.load_outbox(at)?;
         self.shard.load_rewind(at.now)
     }
@@ -226,7 +227,7 @@ impl<D: Driver> Replica<D> {
             metrics::add(&metrics::OPEN_EXECUTIONS, -self.shard.open_runs());
         }
         if !at.driver.has(ReplicaBug::KeepUsage) {
-            self.shard.forget_usage();
+            self.shard.usage.clear();
             self.report_usage();
         }
         for (run, loaded) in std::mem::take(&mut self.runs).iter() {

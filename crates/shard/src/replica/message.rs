@@ -23,7 +23,10 @@ use crate::{
         execution::Execution,
         lists::{CountCall, ListCall},
     },
-    shard::outbox::{Delivery, Receipt},
+    shard::{
+        outbox::{Delivery, Receipt},
+        scans::BackgroundScan,
+    },
 };
 
 /// An input of a replica.
@@ -112,10 +115,8 @@ pub enum SelfMessage<C> {
     Fetch,
     /// Write a checkpoint, since all rows are copied.
     Checkpoint,
-    /// Do the next step of counting namespace usage.
-    CountUsage,
-    /// Do the next step of what changed concurrency limits need.
-    StepGates,
+    /// Do the next step of a scan.
+    StepScan(BackgroundScan),
 }
 
 impl<C> SelfMessage<C> {

@@ -29,12 +29,12 @@ impl<D: Driver> Replica<D> {
         if !self.wakes_runs() {
             return;
         }
-        if self.shard.resume_namespaces(at.now) {
+        if self.shard.wakes.resume_namespaces(at.now) {
             self.act(Action::Refresh { is_adopted: false });
             self.offer_soft();
         }
         let at_once = if at.driver.is_shared() { WAKES_AT_ONCE_SHARED } else { WAKES_AT_ONCE };
-        let mut due = match self.shard.take_due(at.now, at_once) {
+        let mut due = match self.shard.wakes.take_due(&self.shard.table, at.now, at_once) {
             Ok(due) => due,
             Err(error) => {
                 return error!(shard = %self.shard.id, %error, "wake-ups cannot be read");
@@ -56,7 +56,7 @@ impl<D: Driver> Replica<D> {
             Ok(loaded) => loaded?,
             Err(error) => {
                 error!(run_id = %run, %error, "a run with a due wake-up cannot be read");
-                self.shard.wake_later(run, at.now);
+                self.shard.wakes.wake_later(run, at.now);
                 return None;
             }
         };
@@ -65,7 +65,7 @@ impl<D: Driver> Replica<D> {
             // The run is woken once its slot has moved or stays.
             return None;
         }
-        if self.shard.postpones(info.namespace, at.now) {
+        if self.shard.wakes.postpones(info.namespace, at.now) {
             return None;
         }
         self.load_run(loaded)
@@ -73,7 +73,7 @@ impl<D: Driver> Replica<D> {
 
     /// Sets the timer for the first wake-up.
     pub(super) fn rearm(&mut self, at: &ReplicaContext<'_, D>) {
-        self.armed = self.shard.next_wake();
+        self.armed = self.shard.wakes.next_wake();
         // Only a leader wakes runs. It sets the timer when it starts leading.
         let wait = self.wakes_runs().then(|| self.armed.since(at.now));
         self.act(Action::WakeAfter(wait));

@@ -1,20 +1,22 @@
-//! The backlog: rows of waiting tasks. Reads them for brokers and counts them.
+//! The backlog: rows of waiting tasks. Writes and counts them. [`super::sources`] reads them for brokers.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
-use bytes::Bytes;
-use everspan_broker::{BacklogCounts, BacklogPage, BacklogPosition, BacklogRequest, Lane};
+use everspan_broker::{BacklogCounts, BacklogPosition, Lane};
 use everspan_execution::PendingTask;
-use everspan_storage::Batch;
-use everspan_types::{Offer, PRIORITY_LAST, QueueKey, Result, RunId, Time};
+use everspan_storage::{Batch, Table};
+use everspan_types::{PRIORITY_LAST, QueueKey, Result, RunId, Time};
 
 use crate::{
-    rows::keys::{self, Backlog},
-    shard::{Shard, queue_sums::QueueSums, sources::Source},
+    rows::{
+        ReadRows,
+        keys::{self, Backlog},
+    },
+    shard::queue_sums::QueueSums,
 };
 
 /// Lanes visited by one read. The survey continues after them.
-const LANES_MAX: usize = 256;
+pub(super) const LANES_MAX: usize = 256;
 /// Rows counted in one step. Calls wait meanwhile.
 pub(super) const COUNT_STEP: usize = 10_000;
 /// Most queues with a maintained count.
@@ -38,14 +40,15 @@ impl Count {
     }
 }
 
-/// Counts of the requested queues, updated as rows come and go.
+/// Writes the rows of waiting tasks, and keeps their counts up to date.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
-    /// By the prefix of their rows.
+pub(crate) struct TaskBacklog {
+    sums: QueueSums,
+    /// The counts that brokers requested, by the prefix of their rows.
     queues: HashMap<Vec<u8>, Count>,
 }
 
-impl Counts {
+impl TaskBacklog {
     /// The count that includes a row, if its queue is counted.
     fn slot_of(&mut self, key: &[u8]) -> Option<&mut u64> {
         if self.queues.is_empty() {
@@ -64,9 +67,7 @@ impl Counts {
         all.sort_by_key(|(_, count)| count.counts.iter().sum::<u64>());
         self.queues.extend(all.split_off(all.len() / 2));
     }
-}
 
-impl Shard {
     /// Adds the row of a task that now waits to a batch.
     pub(crate) fn put_task(
         &mut self,
@@ -86,9 +87,10 @@ impl Shard {
         batch.set(key, None);
     }
 
-    /// Like [`Shard::delete_task`], for a task that may be speculative. That one has no row, and was never counted.
+    /// Like [`Self::delete_task`], for a task that may be speculative. That one has no row, and was never counted.
     pub(crate) fn delete_task_if_stored(
         &mut self,
+        table: &Table,
         run: RunId,
         task: &PendingTask,
         batch: &mut Batch,
@@ -96,7 +98,7 @@ impl Shard {
         let key = keys::backlog(run, task);
         let has_row = match batch.ops.iter().rfind(|(known, _)| *known == key) {
             Some((_, value)) => value.is_some(),
-            None => !matches!(self.get(&key), Ok(None)),
+            None => !matches!(table.row(&key), Ok(None)),
         };
         if has_row {
             self.delete_task(run, task, batch);
@@ -113,108 +115,18 @@ impl Shard {
     }
 
     fn count_task_row(&mut self, key: &[u8], is_sticky: bool, is_added: bool) {
-        if let Some(count) = self.backlog_counts.slot_of(key) {
+        if let Some(count) = self.slot_of(key) {
             *count = if is_added { *count + 1 } else { count.saturating_sub(1) };
         }
         // Tasks of a sticky queue soon move to the normal one.
         if !is_sticky {
-            self.queue_sums.record(key, is_added);
+            self.sums.record(key, is_added);
         }
     }
 
-    /// Drops all that the leader knows of waiting tasks and stuck runs, since rows changed without notice.
-    pub(crate) fn forget_waiting(&mut self) {
-        self.backlog_counts = Counts::default();
-        self.queue_sums = QueueSums::default();
-        self.stuck.clear();
-    }
-
-    /// Reads a page of a queue's backlog for its broker.
-    ///
-    /// # Errors
-    /// If rows cannot be read.
-    pub fn backlog(&self, request: &BacklogRequest) -> Result<BacklogPage> {
-        let sources = self.sources(&request.queue);
-        let mut page = BacklogPage::default();
-        for place in &request.lanes {
-            match request.limit.saturating_sub(page.offers.len()) {
-                0 => page.more.push(*place),
-                room => self.read_lane(request, &sources, *place, room, &mut page)?,
-            }
-        }
-        let Some(mut from) = request.survey else { return Ok(page) };
-        for _ in 0..LANES_MAX {
-            let room = request.limit.saturating_sub(page.offers.len());
-            if room == 0 {
-                page.survey = Some(from);
-                return Ok(page);
-            }
-            let firsts = sources.iter().map(|source| self.first_place(&source.prefix, from));
-            let firsts = firsts.collect::<Result<Vec<_>>>()?;
-            let Some(first) = firsts.into_iter().flatten().min() else { return Ok(page) };
-            self.read_lane(request, &sources, first, room, &mut page)?;
-            match past_lane(first.lane) {
-                Some(next) => from = next,
-                None => return Ok(page),
-            }
-        }
-        page.survey = Some(from);
-        Ok(page)
-    }
-
-    fn first_place(&self, prefix: &[u8], from: BacklogPosition) -> Result<Option<BacklogPosition>> {
-        let start = keys::backlog_place(prefix, &from);
-        let rows = self.scan(&start, &keys::past(prefix), 1)?;
-        Ok(rows.first().and_then(|(key, _)| keys::parse_backlog(prefix, key)))
-    }
-
-    fn read_lane(
-        &self,
-        request: &BacklogRequest,
-        sources: &[Source],
-        from: BacklogPosition,
-        room: usize,
-        page: &mut BacklogPage,
-    ) -> Result<()> {
-        let limit = room.min(request.lane_limit);
-        let part = (from, past_lane(from.lane));
-        let (mut offers, mut next) = (Vec::new(), None);
-        for source in sources {
-            let found = self.read_source(request, source, part, limit)?;
-            offers.extend(found.offers);
-            next = [next, found.next].into_iter().flatten().min();
-        }
-        if sources.len() > 1 {
-            // Sort the tasks, and keep those before the first place that was not read.
-            offers.sort_by_key(|(place, _)| *place);
-            if let Some((place, _)) = offers.get(limit) {
-                next = Some(next.map_or(*place, |next| next.min(*place)));
-            }
-            offers.retain(|(place, _)| next.is_none_or(|next| *place < next));
-        }
-        page.more.extend(next);
-        page.offers.extend(offers.into_iter().map(|(_, offer)| offer));
-        Ok(())
-    }
-
-    pub(crate) fn offer_of_row(
-        &self,
-        queue: &QueueKey,
-        run_id: RunId,
-        sequence: u64,
-        value: &Bytes,
-    ) -> Option<Offer> {
-        let task = Backlog::from_bytes(value).ok()?;
-        Some(Offer {
-            queue: queue.clone(),
-            shard: self.id,
-            workflow_id: task.workflow_id,
-            run_id,
-            task: task.task,
-            sequence,
-            priority: task.priority,
-            sticky: task.sticky,
-        })
+    /// The sums of all queues.
+    pub(super) fn sums(&mut self) -> &mut QueueSums {
+        &mut self.sums
     }
 
     /// Counts a queue's waiting tasks. Each call counts a part of them until the count is complete.
@@ -222,16 +134,16 @@ impl Shard {
     ///
     /// # Errors
     /// If rows cannot be read.
-    pub fn count_backlog(&mut self, queue: &QueueKey) -> Result<BacklogCounts> {
+    pub(crate) fn count(&mut self, table: &Table, queue: &QueueKey) -> Result<BacklogCounts> {
         let prefix = keys::queue(queue);
-        let mut count = self.backlog_counts.queues.remove(&prefix).unwrap_or_default();
-        if self.backlog_counts.queues.len() >= COUNTED_QUEUES_MAX {
-            self.backlog_counts.make_room();
+        let mut count = self.queues.remove(&prefix).unwrap_or_default();
+        if self.queues.len() >= COUNTED_QUEUES_MAX {
+            self.make_room();
         }
         if !count.is_complete {
             let from = count.upto.unwrap_or(BacklogPosition::FIRST);
             let start = keys::backlog_place(&prefix, &from);
-            let rows = self.scan(&start, &keys::past(&prefix), COUNT_STEP + 1)?;
+            let rows = table.rows(&start, &keys::past(&prefix), COUNT_STEP + 1)?;
             let places = rows.iter().filter_map(|(key, _)| keys::parse_backlog(&prefix, key));
             for (n, place) in places.enumerate() {
                 if n == COUNT_STEP {
@@ -248,32 +160,57 @@ impl Shard {
             is_complete: count.is_complete,
         };
         if count.is_complete {
-            answer.oldest = self.oldest(&prefix)?;
+            answer.oldest = oldest(table, &prefix)?;
         }
-        self.backlog_counts.queues.insert(prefix, count);
+        self.queues.insert(prefix, count);
         Ok(answer)
-    }
-
-    /// The creation time of the oldest task of each priority. It is among the first tasks of the
-    /// priority's lanes.
-    pub(crate) fn oldest(&self, prefix: &[u8]) -> Result<[Option<Time>; PRIORITY_LAST as usize]> {
-        let mut oldest = [None; PRIORITY_LAST as usize];
-        let mut from = Some(BacklogPosition::FIRST);
-        let mut scanned = 0;
-        while let Some(place) = from.filter(|_| scanned < LANES_MAX) {
-            let Some(first) = self.first_place(prefix, place)? else { break };
-            let slot = &mut oldest[usize::from(first.lane.priority.clamp(1, PRIORITY_LAST)) - 1];
-            let at = Time::from_nanos(first.sequence);
-            *slot = Some(slot.map_or(at, |old: Time| old.min(at)));
-            from = past_lane(first.lane);
-            scanned += 1;
-        }
-        Ok(oldest)
     }
 }
 
+pub(super) fn first_place(
+    table: &Table,
+    prefix: &[u8],
+    from: BacklogPosition,
+) -> Result<Option<BacklogPosition>> {
+    let start = keys::backlog_place(prefix, &from);
+    let rows = table.rows(&start, &keys::past(prefix), 1)?;
+    Ok(rows.first().and_then(|(key, _)| keys::parse_backlog(prefix, key)))
+}
+
+/// The creation time of the oldest task of each priority. It is among the first tasks of the
+/// priority's lanes.
+pub(super) fn oldest(
+    table: &Table,
+    prefix: &[u8],
+) -> Result<[Option<Time>; PRIORITY_LAST as usize]> {
+    let mut oldest = [None; PRIORITY_LAST as usize];
+    let mut from = Some(BacklogPosition::FIRST);
+    let mut scanned = 0;
+    while let Some(place) = from.filter(|_| scanned < LANES_MAX) {
+        let Some(first) = first_place(table, prefix, place)? else { break };
+        let slot = &mut oldest[usize::from(first.lane.priority.clamp(1, PRIORITY_LAST)) - 1];
+        let at = Time::from_nanos(first.sequence);
+        *slot = Some(slot.map_or(at, |old: Time| old.min(at)));
+        from = past_lane(first.lane);
+        scanned += 1;
+    }
+    Ok(oldest)
+}
+
+/// The runs of the first tasks in a queue, and how many tasks were read.
+pub(super) fn runs_in(
+    table: &Table,
+    queue: &QueueKey,
+    limit: usize,
+) -> Result<(BTreeSet<RunId>, usize)> {
+    let prefix = keys::queue(queue);
+    let rows = table.rows_under(&prefix, limit)?;
+    let places = rows.iter().filter_map(|(key, _)| keys::parse_backlog(&prefix, key));
+    Ok((places.map(|place| place.run).collect(), rows.len()))
+}
+
 /// The start of the next possible lane.
-fn past_lane(lane: Lane) -> Option<BacklogPosition> {
+pub(super) fn past_lane(lane: Lane) -> Option<BacklogPosition> {
     let next = match lane.lane.checked_add(1) {
         Some(next) => Lane { lane: next, ..lane },
         None => Lane { priority: lane.priority.checked_add(1)?, lane: 0 },
@@ -285,11 +222,13 @@ fn past_lane(lane: Lane) -> Option<BacklogPosition> {
 mod tests {
     use std::sync::Arc;
 
-    use everspan_storage::{MemStore, Table};
+    use everspan_broker::{BacklogPage, BacklogRequest};
+    use everspan_storage::MemStore;
     use everspan_types::{Limits, NamespaceId, Priority, ShardId, TaskKind, TaskRef};
     use uuid::Uuid;
 
     use super::*;
+    use crate::shard::Shard;
 
     const NAMESPACE: NamespaceId = NamespaceId(Uuid::nil());
 
@@ -397,12 +336,15 @@ mod tests {
     fn questions_about_other_queues_do_not_undo_a_long_count() {
         let tasks: Vec<PendingTask> = (0..=COUNT_STEP as u64).map(|n| task(n, 3, "")).collect();
         let mut shard = shard(&tasks);
-        assert!(!shard.count_backlog(&queue()).unwrap().is_complete);
+        assert!(!shard.backlog.count(&shard.table, &queue()).unwrap().is_complete);
         for n in 0..3 * COUNTED_QUEUES_MAX {
-            shard.count_backlog(&QueueKey { name: n.to_string(), ..queue() }).unwrap();
+            shard
+                .backlog
+                .count(&shard.table, &QueueKey { name: n.to_string(), ..queue() })
+                .unwrap();
         }
-        assert!(shard.count_backlog(&queue()).unwrap().is_complete);
-        assert!(shard.backlog_counts.queues.len() <= COUNTED_QUEUES_MAX);
+        assert!(shard.backlog.count(&shard.table, &queue()).unwrap().is_complete);
+        assert!(shard.backlog.queues.len() <= COUNTED_QUEUES_MAX);
     }
 
     #[test]
@@ -410,26 +352,29 @@ mod tests {
         let count = COUNT_STEP as u64 + 500;
         let tasks: Vec<PendingTask> = (1..=count).map(|n| task(n, (n % 2 + 2) as u8, "")).collect();
         let mut shard = shard(&tasks);
-        let part = shard.count_backlog(&queue()).unwrap();
+        let part = shard.backlog.count(&shard.table, &queue()).unwrap();
         assert!(!part.is_complete);
         let change = |shard: &mut Shard, task: &PendingTask, is_added: bool| {
             let mut batch = Batch::default();
             if is_added {
-                shard.put_task((run(), "workflow"), task, &mut batch);
+                shard.backlog.put_task((run(), "workflow"), task, &mut batch);
             } else {
-                shard.delete_task(run(), task, &mut batch);
+                shard.backlog.delete_task(run(), task, &mut batch);
             }
             shard.table.apply(2, batch);
         };
         // One change before the current position of the count, and one after it.
         change(&mut shard, &task(2, 2, ""), false);
         change(&mut shard, &task(count + 9, 5, ""), true);
-        let whole = shard.count_backlog(&queue()).unwrap();
+        let whole = shard.backlog.count(&shard.table, &queue()).unwrap();
         assert!(whole.is_complete);
         assert_eq!(whole.counts, [0, count / 2 - 1, count / 2, 0, 1]);
         assert_eq!(whole.oldest[2], Some(Time::from_nanos(1)));
         change(&mut shard, &task(3, 3, ""), false);
-        assert_eq!(shard.count_backlog(&queue()).unwrap().total(), count - 1);
-        assert_eq!(shard.count_backlog(&queue()).unwrap().oldest[1], Some(Time::from_nanos(4)));
+        assert_eq!(shard.backlog.count(&shard.table, &queue()).unwrap().total(), count - 1);
+        assert_eq!(
+            shard.backlog.count(&shard.table, &queue()).unwrap().oldest[1],
+            Some(Time::from_nanos(4))
+        );
     }
 }

@@ -11,8 +11,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, wire};
-use everspan_visibility::{self as visibility, Record};
+use everspan_types::{Error, NamespaceId, Result, wire};
+use everspan_visibility::{self as visibility, Record, Sum};
+use foldhash::HashMap;
 use tracing::{error, info};
 use uuid::Uuid;
 
@@ -22,7 +23,7 @@ use crate::{
         extent::{ExtentRow, IncludedRecords},
         keys,
     },
-    shard::{Shard, list_sums::ListSums, lists::Rows, usage::CountingStep},
+    shard::{Shard, list_sums::ListSums, lists::Rows, scans::ScanStep},
 };
 
 /// Records added, or invalid rows deleted, in one step. Calls wait meanwhile.
@@ -84,7 +85,7 @@ pub(super) struct Extent {
 }
 
 impl Extent {
-    pub(super) fn includes(&self, record: &Record) -> bool {
+    fn includes(&self, record: &Record) -> bool {
         match &self.records {
             Some(IncludedRecords::All) => true,
             Some(IncludedRecords::UpTo(last)) => {
@@ -94,7 +95,7 @@ impl Extent {
         }
     }
 
-    pub(super) fn is_valid(&self) -> bool {
+    fn is_valid(&self) -> bool {
         self.records.is_some()
     }
 
@@ -107,7 +108,7 @@ impl Extent {
 #[derive(Debug, Default)]
 pub(crate) struct DerivedRows {
     pub(super) summed: Extent,
-    pub(super) sums: ListSums,
+    sums: ListSums,
     pub(super) indexed: Extent,
     /// Changes of the extra index by the current decision.
     index_changes: Vec<(Bytes, Option<Bytes>)>,
@@ -215,7 +216,7 @@ impl Shard {
             return self.lists.index_changes.clear();
         }
         batch.ops.append(&mut self.lists.index_changes);
-        if let Err(error) = self.write_changed_sums(batch) {
+        if let Err(error) = self.lists.sums.write_changes(&self.table, batch) {
             self.give_derived_rows_up(DerivedKind::Sums, &error);
         }
         for kind in DerivedKind::ALL {
@@ -234,24 +235,23 @@ impl Shard {
     }
 
     /// Does the next step of deriving rows from the records.
-    pub(super) fn derive_on(&mut self) -> Result<CountingStep> {
+    pub(super) fn derive_on(&mut self) -> Result<Option<ScanStep>> {
         for kind in DerivedKind::ALL {
-            match self.derive_some(kind)? {
-                CountingStep::Done => {}
-                step => return Ok(step),
+            if let Some(step) = self.derive_some(kind)? {
+                return Ok(Some(step));
             }
         }
-        Ok(CountingStep::Done)
+        Ok(None)
     }
 
-    fn derive_some(&mut self, kind: DerivedKind) -> Result<CountingStep> {
+    fn derive_some(&mut self, kind: DerivedKind) -> Result<Option<ScanStep>> {
         if matches!(self.lists.extent(kind), Extent { records: None, is_due: false }) {
             // Other nodes may have been upgraded since the shard began to lead.
             self.load_extent(kind);
         }
         let mut out = Outcome::default();
         let reached = match self.lists.extent(kind).records.clone() {
-            Some(IncludedRecords::All) => return Ok(CountingStep::Done),
+            Some(IncludedRecords::All) => return Ok(None),
             Some(IncludedRecords::UpTo(last)) => {
                 let records =
                     visibility::records_after(&Rows(self), keys::VISIBILITY, &last, STEP)?;
@@ -260,7 +260,7 @@ impl Shard {
                 let last = last.map(|record| visibility::record_key(keys::VISIBILITY, record));
                 Some(last.map_or(IncludedRecords::All, IncludedRecords::UpTo))
             }
-            None if self.protocol.get() < kind.protocol() => return Ok(CountingStep::Later),
+            None if self.protocol.get() < kind.protocol() => return Ok(Some(ScanStep::WAIT)),
             None => {
                 let invalid = self.scan(kind.prefix(), &keys::past(kind.prefix()), STEP)?;
                 let is_clear = invalid.len() < STEP;
@@ -273,7 +273,7 @@ impl Shard {
         }
         self.lists.extent(kind).records = reached;
         self.write_extent(kind, &mut out.batch);
-        Ok(CountingStep::Write(Box::new(out)))
+        Ok(Some(ScanStep::write(out)))
     }
 
     /// Keys of the extra index that are missing or left over, or have a wrong value. For checks: it
@@ -292,5 +292,28 @@ impl Shard {
         let stored = self.scan(keys::EXTRA_INDEX, &keys::past(keys::EXTRA_INDEX), usize::MAX)?;
         let stored = BTreeSet::from_iter(stored);
         Ok(real.symmetric_difference(&stored).map(|(key, _)| key.clone()).collect())
+    }
+
+    /// Namespaces whose stored sums differ from their records. For checks: it reads every record.
+    ///
+    /// # Errors
+    /// If rows cannot be read.
+    pub fn wrong_sums(&self) -> Result<Vec<NamespaceId>> {
+        if !self.lists.summed.is_valid() {
+            return Ok(Vec::new());
+        }
+        let mut real: HashMap<Bytes, Sum> = HashMap::default();
+        let records = visibility::records_after(&Rows(self), keys::VISIBILITY, &[], usize::MAX)?;
+        for record in records.iter().filter(|record| self.lists.summed.includes(record)) {
+            real.entry(Sum::key(keys::LIST_SUMS, record).into()).or_default().add(record.status, 1);
+        }
+        let mut wrong = Vec::new();
+        for (key, raw) in self.scan(keys::LIST_SUMS, &keys::past(keys::LIST_SUMS), usize::MAX)? {
+            if real.remove(&key) != Some(Sum::from_row(&raw)?) {
+                wrong.push(key);
+            }
+        }
+        wrong.extend(real.into_keys());
+        Ok(wrong.iter().filter_map(|key| keys::parse_namespace(key)).collect())
     }
 }

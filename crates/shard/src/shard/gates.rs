@@ -14,14 +14,15 @@ use everspan_execution::{
     gate::{GateCall, GateId},
     message::Message,
 };
-use everspan_storage::Batch;
+use everspan_storage::{Batch, Table};
 use everspan_types::{
     Error, NamespaceId, Result, ShardId, Time,
-    concurrency::{ConcurrencyLimit, KnownLimits, LimitStatus, Places},
+    concurrency::{ConcurrencyLimit, ConcurrencyLookup, KnownLimits, LimitStatus, Places},
 };
 
 use self::{
     change::{GateChange, GateResult},
+    reports::{GateQuery, GateReport},
     review::RunReview,
     sweep::GateSweep,
 };
@@ -29,10 +30,11 @@ use crate::{
     metrics::{self, PermitCounts},
     outcome::{Effect, Outcome},
     rows::{
+        ReadRows,
         gate::{self, GateHead, GateKeys, LimitId, LimitMarks, LimitSums},
         keys,
     },
-    shard::Shard,
+    shard::{Shard, scans::ScanStep},
 };
 
 /// Most places that one change grants. A sweep grants the rest.
@@ -40,9 +42,11 @@ const GRANTS_MAX: usize = 64;
 /// Sweeps and reviews wait while so many of their messages are undelivered. All namespaces share the lanes.
 const UNDELIVERED_MAX: usize = 512;
 
-/// What the leader keeps in memory. It includes proposed changes.
+/// What the leader keeps in memory of its gates. It includes proposed changes.
 #[derive(Debug, Default)]
-pub(crate) struct Gates {
+pub struct Gates {
+    /// The concurrency limits, as far as this node knows them.
+    concurrency: ConcurrencyLookup,
     sums: BTreeMap<LimitId, LimitSums>,
     marks: BTreeMap<NamespaceId, LimitMarks>,
     sweeps: BTreeMap<LimitId, GateSweep>,
@@ -54,10 +58,20 @@ pub(crate) struct Gates {
     /// Steps since the last one that advanced.
     idle_steps: usize,
     /// True if a sweep or a review may be due.
-    pub(crate) has_work: bool,
+    has_work: bool,
 }
 
 impl Gates {
+    pub(super) fn with_concurrency(mut self, concurrency: ConcurrencyLookup) -> Self {
+        self.concurrency = concurrency;
+        self
+    }
+
+    /// Drops all that a leader has loaded or proposed.
+    pub(super) fn clear(&mut self) {
+        *self = Self::default().with_concurrency(self.concurrency.clone());
+    }
+
     /// Replaces the sums of a limit in memory.
     fn set_sums(&mut self, limit: LimitId, sums: LimitSums) {
         let old = match sums.gates {
@@ -90,6 +104,81 @@ impl Gates {
             sweep.revision = None;
         }
         self.has_work = true;
+    }
+
+    /// Loads the sums of limits and the marks of namespaces.
+    ///
+    /// # Errors
+    /// If rows cannot be read.
+    pub fn load(&mut self, table: &Table) -> Result<()> {
+        let mut gates = Self::default().with_concurrency(self.concurrency.clone());
+        for (key, raw) in table.rows_under(gate::SUMS, usize::MAX)? {
+            gates.set_sums(gate::parse_limit(&key)?, gate::decode(&raw)?);
+        }
+        for (key, raw) in table.rows_under(gate::MARKS, usize::MAX)? {
+            gates.marks.insert(marks::namespace_of(&key)?, gate::decode(&raw)?);
+        }
+        *self = gates;
+        self.on_concurrency_changed();
+        Ok(())
+    }
+
+    /// Call this when the node's copy of the concurrency limits has changed.
+    pub(crate) fn on_concurrency_changed(&mut self) {
+        self.has_work =
+            !self.sums.is_empty() || !self.marks.is_empty() || !self.concurrency.all().is_empty();
+    }
+
+    /// True until the shard has done what the last change of concurrency limits needs.
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        self.has_work
+    }
+
+    fn gate_limit(&self, (namespace, number): LimitId) -> GateLimit {
+        let KnownLimits::Some(limits) = self.limits(namespace) else {
+            return GateLimit::Unknown;
+        };
+        match (limits.limits.get(&number), limits.status(number)) {
+            (Some(limit), _) => GateLimit::Exists(limit.clone()),
+            (None, LimitStatus::Removed) => GateLimit::Removed,
+            (None, _) => GateLimit::Unknown,
+        }
+    }
+
+    /// A request with the weight that its task queue gives its fairness key. None if the call stays as it is.
+    fn with_queue_weight(
+        &self,
+        namespace: NamespaceId,
+        limit: &GateLimit,
+        call: &GateCall,
+    ) -> Option<GateCall> {
+        let (GateLimit::Exists(limit), GateCall::Request(request)) = (limit, call) else {
+            return None;
+        };
+        let queue = limit.scope.task_queue().filter(|_| request.takes_turns)?;
+        let weight =
+            self.concurrency.fairness_weight(namespace, queue, &request.priority.fairness_key)?;
+        let mut request = request.clone();
+        request.priority.fairness_weight = weight;
+        Some(GateCall::Request(request))
+    }
+
+    /// True if sweeps and reviews must wait for the delivery of their messages.
+    fn has_many_undelivered(&mut self, table: &Table) -> Result<bool> {
+        let is_many =
+            |gates: &Gates| gates.posted.values().map(Vec::len).sum::<usize>() >= UNDELIVERED_MAX;
+        if !is_many(self) {
+            return Ok(false);
+        }
+        for to in self.posted.keys().copied().collect::<Vec<_>>() {
+            let lane = keys::outbox(to);
+            let first = table.rows_under(&lane, 1)?.pop();
+            let first = first.and_then(|(key, _)| keys::parse_outbox(&key));
+            let is_undelivered = |sequence: &u64| first.is_some_and(|(_, n)| n <= *sequence);
+            self.posted.entry(to).or_default().retain(is_undelivered);
+        }
+        Ok(is_many(self))
     }
 }
 
@@ -142,54 +231,14 @@ impl GateLimit {
     }
 }
 
-/// The result of a step of the sweeps and the reviews.
-#[derive(Debug)]
-pub struct GateStep {
-    pub outcome: Outcome,
-    /// False if the step only found that messages or slots are still on their way.
-    pub has_advanced: bool,
-}
-
+/// What needs more of the shard than its rows: its slots, its runs and its outbox.
 impl Shard {
-    /// Loads the sums of limits and the marks of namespaces.
+    /// The holders and waiters of a gate. None if the shard does not own its slot.
     ///
     /// # Errors
     /// If rows cannot be read.
-    pub fn load_gates(&mut self) -> Result<()> {
-        let mut gates = Gates::default();
-        for (key, raw) in self.scan(gate::SUMS, &keys::past(gate::SUMS), usize::MAX)? {
-            gates.set_sums(gate::parse_limit(&key)?, gate::decode(&raw)?);
-        }
-        for (key, raw) in self.scan(gate::MARKS, &keys::past(gate::MARKS), usize::MAX)? {
-            gates.marks.insert(marks::namespace_of(&key)?, gate::decode(&raw)?);
-        }
-        self.gates = gates;
-        self.on_concurrency_changed();
-        Ok(())
-    }
-
-    /// Call this when the node's copy of the concurrency limits has changed.
-    pub(crate) fn on_concurrency_changed(&mut self) {
-        self.gates.has_work = !self.gates.sums.is_empty()
-            || !self.gates.marks.is_empty()
-            || !self.concurrency.all().is_empty();
-    }
-
-    /// True until the shard has done what the last change of concurrency limits needs.
-    #[must_use]
-    pub fn has_gate_work(&self) -> bool {
-        self.gates.has_work
-    }
-
-    fn gate_limit(&self, (namespace, number): LimitId) -> GateLimit {
-        let KnownLimits::Some(limits) = self.concurrency_limits(namespace) else {
-            return GateLimit::Unknown;
-        };
-        match (limits.limits.get(&number), limits.status(number)) {
-            (Some(limit), _) => GateLimit::Exists(limit.clone()),
-            (None, LimitStatus::Removed) => GateLimit::Removed,
-            (None, _) => GateLimit::Unknown,
-        }
+    pub fn gate_report(&self, query: &GateQuery) -> Result<Option<GateReport>> {
+        GateReport::read(&self.table, self.slot_record().slots, query)
     }
 
     /// Handles a run's message to a gate, and grants the places that are free then.
@@ -204,9 +253,11 @@ impl Shard {
         call: &GateCall,
     ) -> Result<Outcome> {
         let keys = GateKeys::new(namespace, gate.clone());
-        let (id, limit) = (keys.limit(), self.gate_limit(keys.limit()));
-        let mut change = GateChange::open(self, keys, limit.places(&gate.key), now)?;
-        change.apply(self.with_queue_weight(namespace, &limit, call).as_ref().unwrap_or(call))?;
+        let (id, limit) = (keys.limit(), self.gates.gate_limit(keys.limit()));
+        let mut change = GateChange::open(&self.table, keys, limit.places(&gate.key), now)?;
+        change.apply(
+            self.gates.with_queue_weight(namespace, &limit, call).as_ref().unwrap_or(call),
+        )?;
         let has_more = change.grant_free_places(GRANTS_MAX)?;
         let result = change.finish();
 
@@ -219,24 +270,6 @@ impl Shard {
             self.gates.sweep_again(id, &mut out.batch);
         }
         Ok(out)
-    }
-
-    /// A request with the weight that its task queue gives its fairness key. None if the call stays as it is.
-    fn with_queue_weight(
-        &self,
-        namespace: NamespaceId,
-        limit: &GateLimit,
-        call: &GateCall,
-    ) -> Option<GateCall> {
-        let (GateLimit::Exists(limit), GateCall::Request(request)) = (limit, call) else {
-            return None;
-        };
-        let queue = limit.scope.task_queue().filter(|_| request.takes_turns)?;
-        let weight =
-            self.concurrency.fairness_weight(namespace, queue, &request.priority.fairness_key)?;
-        let mut request = request.clone();
-        request.priority.fairness_weight = weight;
-        Some(GateCall::Request(request))
     }
 
     /// Adds the rows and the grants of a gate's change to `out`.
@@ -264,29 +297,29 @@ impl Shard {
     ///
     /// # Errors
     /// If rows cannot be read.
-    pub fn continue_gates(&mut self, now: Time) -> Result<Option<GateStep>> {
+    pub fn continue_gates(&mut self, now: Time) -> Result<Option<ScanStep>> {
         let mut outcome = Outcome::default();
-        self.update_marks(&mut outcome.batch);
+        self.gates.update_marks(&mut outcome.batch);
         if !outcome.batch.is_empty() {
-            return Ok(Some(GateStep { outcome, has_advanced: true }));
+            return Ok(Some(ScanStep::write(outcome)));
         }
-        let (sweeps, reviews) = (self.due_sweeps(), self.due_reviews());
+        let (sweeps, reviews) = (self.gates.due_sweeps(), self.gates.due_reviews());
         let count = sweeps.len() + reviews.len();
         self.gates.has_work = count > 0;
         if count == 0 {
             return Ok(None);
         }
-        if self.has_many_undelivered()? {
-            return Ok(Some(GateStep { outcome, has_advanced: false }));
+        if self.gates.has_many_undelivered(&self.table)? {
+            return Ok(Some(ScanStep { outcome: Some(outcome), has_advanced: false }));
         }
         self.gates.steps = self.gates.steps.wrapping_add(1);
         let turn = self.gates.steps % count;
         let mut step = match (sweeps.get(turn), reviews.get(turn.wrapping_sub(sweeps.len()))) {
             (Some(limit), _) => self.continue_sweep(now, *limit)?,
-            (None, Some(limits)) => self.continue_review(now, limits)?,
+            (None, Some(limits)) => review::step(self, now, limits)?,
             (None, None) => return Err(Error::internal("no step of the gates is due")),
         };
-        for effect in &step.outcome.effects {
+        for effect in step.outcome.iter().flat_map(|outcome| &outcome.effects) {
             if let Effect::Deliver(to, sequence) = effect {
                 self.gates.posted.entry(*to).or_default().push(*sequence);
             }
@@ -297,20 +330,14 @@ impl Shard {
         Ok(Some(step))
     }
 
-    /// True if sweeps and reviews must wait for the delivery of their messages.
-    fn has_many_undelivered(&mut self) -> Result<bool> {
-        let is_many =
-            |gates: &Gates| gates.posted.values().map(Vec::len).sum::<usize>() >= UNDELIVERED_MAX;
-        if !is_many(&self.gates) {
-            return Ok(false);
+    /// Sweeps the next gates of a limit.
+    fn continue_sweep(&mut self, now: Time, id: LimitId) -> Result<ScanStep> {
+        let mut plan = self.gates.plan_sweep(&self.table, self.slot_record().slots, now, id)?;
+        let (mut outcome, has_more) = (Outcome::default(), plan.next.is_some());
+        for result in plan.results.drain(..) {
+            self.record_gate_result(now, result, None, &mut outcome);
         }
-        for to in self.gates.posted.keys().copied().collect::<Vec<_>>() {
-            let lane = keys::outbox(to);
-            let first = self.scan(&lane, &keys::past(&lane), 1)?.pop();
-            let first = first.and_then(|(key, _)| keys::parse_outbox(&key));
-            let is_undelivered = |sequence: &u64| first.is_some_and(|(_, n)| n <= *sequence);
-            self.gates.posted.entry(to).or_default().retain(is_undelivered);
-        }
-        Ok(is_many(&self.gates))
+        self.gates.advance_sweep(id, plan, &mut outcome.batch);
+        Ok(ScanStep { has_advanced: has_more || !outcome.batch.is_empty(), outcome: Some(outcome) })
     }
 }

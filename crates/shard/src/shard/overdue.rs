@@ -8,21 +8,16 @@
 use std::{collections::BTreeMap, ops::Bound, time::Duration};
 
 use bytes::Bytes;
-use everspan_types::{Error, NamespaceId, Result, RunId, Time};
+use everspan_storage::Table;
+use everspan_types::{Error, NamespaceId, Result, RunId, ShardId, Time};
 use everspan_visibility as visibility;
 use tracing::error;
 
 use crate::{
-    rows::{keys, unreadable},
-    shard::Shard,
+    rows::{ReadRows, keys, unreadable},
+    shard::{retention::Retention, scans::ScanPace},
 };
 
-/// Shortest time between two rounds. The first one waits as long, since a node that has just
-/// started may not know the current retentions yet. A round has no timer of its own: the shard
-/// wakes this often to read wake-ups.
-const ROUND: Duration = Duration::from_secs(30);
-/// Delay between the steps of a round. It leaves most of the time to calls.
-const STEP_DELAY: Duration = Duration::from_millis(20);
 /// Rows read in one step, and about the most runs that it wakes.
 const STEP_ROWS: usize = 64;
 /// Records of a namespace that are read before the next one has its turn.
@@ -73,71 +68,74 @@ impl OverdueSearch {
     pub(super) fn next_step(&self) -> Option<Time> {
         self.next_step.filter(|_| self.last.is_some() || self.has_more)
     }
-}
 
-impl Shard {
     /// Does the next step of the search if it is due. Returns the runs to wake.
-    pub fn take_overdue(&mut self, now: Time) -> Vec<RunId> {
+    pub(super) fn step(
+        &mut self,
+        shard: ShardId,
+        table: &Table,
+        retention: &Retention,
+        now: Time,
+    ) -> Vec<RunId> {
         let mut runs = Vec::new();
-        if now < *self.wakes.overdue.next_step.get_or_insert(now + ROUND) {
+        if now < *self.next_step.get_or_insert(now + ScanPace::OVERDUE.wait) {
             return runs;
         }
-        let is_under_way = self.find_overdue(now, &mut runs).unwrap_or_else(|error| {
-            error!(shard = %self.id, %error, "closed runs cannot be read for their retention");
-            false
-        });
-        let delay = if is_under_way { STEP_DELAY } else { ROUND };
-        self.wakes.overdue.next_step = Some(now + delay);
+        let is_under_way =
+            self.find_overdue(table, retention, now, &mut runs).inspect_err(|error| {
+                error!(%shard, %error, "closed runs cannot be read for their retention");
+            });
+        self.next_step = Some(now + ScanPace::OVERDUE.delay(&is_under_way));
         runs
     }
 
     /// Gives namespaces their turns. Returns true if more is left to do now.
-    fn find_overdue(&mut self, now: Time, runs: &mut Vec<RunId>) -> Result<bool> {
+    fn find_overdue(
+        &mut self,
+        table: &Table,
+        retention: &Retention,
+        now: Time,
+        runs: &mut Vec<RunId>,
+    ) -> Result<bool> {
         let mut rows = 0;
         while rows < STEP_ROWS {
-            let search = &self.wakes.overdue;
-            let next = if search.has_all {
-                let after = search.last.map_or(Bound::Unbounded, Bound::Excluded);
-                search.namespaces.range((after, Bound::Unbounded)).next().map(|(id, _)| *id)
+            let next = if self.has_all {
+                let after = self.last.map_or(Bound::Unbounded, Bound::Excluded);
+                self.namespaces.range((after, Bound::Unbounded)).next().map(|(id, _)| *id)
             } else {
                 rows += 1;
-                self.next_listed_namespace(search.last)?
+                table.next_namespace(self.last)?
             };
-            self.wakes.overdue.last = next;
+            self.last = next;
             if let Some(namespace) = next {
-                rows += self.find_overdue_of(namespace, now, runs)?;
+                rows +=
+                    self.find_overdue_of(table, namespace, retention.of(namespace), now, runs)?;
                 continue;
             }
-            self.wakes.overdue.has_all = true;
-            if !std::mem::take(&mut self.wakes.overdue.has_more) {
+            self.has_all = true;
+            if !std::mem::take(&mut self.has_more) {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    fn next_listed_namespace(&self, after: Option<NamespaceId>) -> Result<Option<NamespaceId>> {
-        let prefix = keys::VISIBILITY;
-        let start = after.map_or(prefix.to_vec(), |id| keys::past(&keys::of_namespace(prefix, id)));
-        let first = self.scan(&start, &keys::past(prefix), 1)?.pop();
-        Ok(first.and_then(|(key, _)| keys::parse_namespace(&key)))
-    }
-
     /// The turn of one namespace. Returns the number of rows that it cost.
     fn find_overdue_of(
         &mut self,
+        table: &Table,
         namespace: NamespaceId,
+        retention: Option<Duration>,
         now: Time,
         runs: &mut Vec<RunId>,
     ) -> Result<usize> {
-        let retention = self.retention.of(namespace);
-        let known = self.wakes.overdue.closed_runs(namespace, retention);
+        let known = self.closed_runs(namespace, retention);
         let Some(retention) = retention.filter(|_| known.due <= now) else { return Ok(0) };
         let closed = visibility::closed_keys(keys::VISIBILITY, namespace);
         let end = known.passed.as_deref().unwrap_or(&closed.end);
-        let oldest = self.table.scan(&closed.start, end, TURN_ROWS, true).map_err(unreadable)?;
+        let oldest = table.scan(&closed.start, end, TURN_ROWS, true).map_err(unreadable)?;
         if oldest.is_empty() && known.passed.is_none() {
-            self.wakes.overdue.namespaces.remove(&namespace);
+            self.namespaces.remove(&namespace);
             return Ok(1);
         }
         known.due = if oldest.len() == TURN_ROWS { now } else { now + retention };
@@ -152,7 +150,7 @@ impl Shard {
             runs.push(run);
             known.passed = Some(key.clone());
         }
-        self.wakes.overdue.has_more |= known.due <= now;
+        self.has_more |= known.due <= now;
         Ok(1 + oldest.len())
     }
 }

@@ -9,14 +9,18 @@ use std::{
     time::Duration,
 };
 
+use everspan_storage::Table;
 use everspan_types::{
     FairShare, NamespaceId, OWN_NAMESPACE, QueueKey, Result, RunId, TaskKind, Time, plain_queue,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    rows::keys::{self, Backlog},
-    shard::{Shard, backlog::COUNT_STEP},
+    rows::{
+        ReadRows,
+        keys::{self, Backlog},
+    },
+    shard::backlog::{self, COUNT_STEP},
 };
 
 /// Most queues of one namespace with a sum of their own. The tasks of further queues have one sum for each kind.
@@ -216,7 +220,7 @@ impl QueueSums {
         sums.and_then(|sums| sums.named.get(&keys::queue(queue))).map_or(0, |sum| sum.tasks)
     }
 
-    /// The runs that each entry of [`Shard::long_waits`] has counted one by one.
+    /// The runs that each entry of [`Self::long_waits`] has counted one by one.
     pub(super) fn counted_runs(&self, waiting: &[WaitingRuns]) -> Vec<Vec<RunId>> {
         let sum = |queue: &QueueKey| {
             self.namespaces.get(&queue.namespace)?.named.get(&keys::queue(queue))
@@ -237,35 +241,22 @@ impl QueueSums {
             !sums.named.is_empty() || !sums.others.is_empty()
         });
     }
-}
 
-/// The queues of the next step.
-fn next_step<'a>(outdated: impl Iterator<Item = &'a &'a QueueSum>) -> Vec<QueueKey> {
-    outdated.take(QUEUES_STEP).map(|sum| sum.queue.clone()).collect()
-}
-
-impl Shard {
-    /// Lists a namespace's queues that have waiting tasks, with the age of each oldest task. Without a namespace, it
-    /// lists the queues of all namespaces, omits the ages, and includes queues that had tasks recently.
-    ///
-    /// Returns none while rows remain to be read: call it again with the same `requested_at`. Each call does
-    /// one step.
-    ///
-    /// # Errors
-    /// If rows cannot be read.
-    pub fn backlogs(
+    /// One step of [`crate::Shard::backlogs`].
+    pub(super) fn survey(
         &mut self,
+        table: &Table,
         requested_at: Time,
         namespace: Option<NamespaceId>,
     ) -> Result<Option<BacklogSurvey>> {
-        if !self.sum_queues()? {
+        if !self.sum_queues(table)? {
             return Ok(None);
         }
         let is_list = namespace.is_some();
         if !is_list {
-            self.queue_sums.drop_empty(requested_at);
+            self.drop_empty(requested_at);
         }
-        let sums = self.queue_sums.of(namespace).flat_map(|(_, sums)| sums.named.values());
+        let sums = self.of(namespace).flat_map(|(_, sums)| sums.named.values());
         let mut sums: Vec<&QueueSum> = sums.filter(|sum| sum.tasks > 0 || !is_list).collect();
         sums.sort_by_key(|sum| Reverse(sum.tasks));
         let limit = if is_list { LISTED_MAX } else { SURVEYED_MAX };
@@ -274,11 +265,11 @@ impl Shard {
             kept.iter().filter(|sum| is_list && sum.is_outdated(sum.oldest_read, requested_at)),
         );
         if !outdated.is_empty() {
-            outdated.iter().try_for_each(|queue| self.read_oldest(queue, requested_at))?;
+            outdated.iter().try_for_each(|queue| self.read_oldest(table, queue, requested_at))?;
             return Ok(None);
         }
         let mut others = BTreeMap::new();
-        for (namespace, sums) in self.queue_sums.of(namespace) {
+        for (namespace, sums) in self.of(namespace) {
             others.extend(sums.others.iter().map(|(kind, tasks)| ((*namespace, *kind), *tasks)));
         }
         for sum in cut.iter().filter(|sum| sum.tasks > 0) {
@@ -293,18 +284,19 @@ impl Shard {
     }
 
     /// The queues in which tasks have waited for longer than an idle worker would let them, and the namespaces that may
-    /// have more such queues. Works in steps, like [`Shard::backlogs`].
+    /// have more such queues. Works in steps, like [`Self::survey`].
     pub(super) fn long_waits(
         &mut self,
+        table: &Table,
         requested_at: Time,
         namespace: Option<NamespaceId>,
+        wait_max: Duration,
     ) -> Result<Option<(Vec<WaitingRuns>, BTreeSet<NamespaceId>)>> {
-        if !self.sum_queues()? {
+        if !self.sum_queues(table)? {
             return Ok(None);
         }
         // The server polls its own queues.
-        let of_users = || self.queue_sums.of(namespace).filter(|(id, _)| **id != OWN_NAMESPACE);
-        let wait_max = self.limits.unpolled_task_wait_max;
+        let of_users = || self.of(namespace).filter(|(id, _)| **id != OWN_NAMESPACE);
         let is_late = |sum: &&QueueSum| sum.tasks > 0 && requested_at.since(sum.oldest) >= wait_max;
         let mut late: Vec<&QueueSum> =
             of_users().flat_map(|(_, sums)| sums.named.values()).filter(is_late).collect();
@@ -314,8 +306,8 @@ impl Shard {
             next_step(kept.iter().filter(|sum| sum.is_outdated(sum.sample_read, requested_at)));
         if !outdated.is_empty() {
             for queue in &outdated {
-                self.read_oldest(queue, requested_at)?;
-                self.read_sample(queue, requested_at)?;
+                self.read_oldest(table, queue, requested_at)?;
+                self.read_sample(table, queue, requested_at)?;
             }
             return Ok(None);
         }
@@ -325,35 +317,33 @@ impl Shard {
     }
 
     /// Counts the next rows. Returns true if all are counted.
-    fn sum_queues(&mut self) -> Result<bool> {
-        let sums = &mut self.queue_sums;
-        let start = match &sums.counted {
+    fn sum_queues(&mut self, table: &Table) -> Result<bool> {
+        let start = match &self.counted {
             CountedRows::Before(next) => next.clone(),
-            CountedRows::All if !sums.namespaces.values().any(NamespaceSums::has_room_again) => {
+            CountedRows::All if !self.namespaces.values().any(NamespaceSums::has_room_again) => {
                 return Ok(true);
             }
             CountedRows::All | CountedRows::None => {
-                *sums = QueueSums::default();
+                *self = Self::default();
                 keys::BACKLOG.to_vec()
             }
         };
-        let mut rows = self.scan(&start, &keys::past(keys::BACKLOG), COUNT_STEP + 1)?;
+        let mut rows = table.rows(&start, &keys::past(keys::BACKLOG), COUNT_STEP + 1)?;
         let next = if rows.len() > COUNT_STEP { rows.pop() } else { None };
         for (key, task) in &rows {
             if !Backlog::is_sticky(task) {
                 // A damaged key does not hide the others.
-                let _ = self.queue_sums.count(key, true);
+                let _ = self.count(key, true);
             }
         }
         let is_done = next.is_none();
-        self.queue_sums.counted =
-            next.map_or(CountedRows::All, |(key, _)| CountedRows::Before(key.to_vec()));
+        self.counted = next.map_or(CountedRows::All, |(key, _)| CountedRows::Before(key.to_vec()));
         Ok(is_done)
     }
 
-    fn read_oldest(&mut self, queue: &QueueKey, requested_at: Time) -> Result<()> {
-        let oldest = self.oldest(&keys::queue(queue))?.into_iter().flatten().min();
-        if let Some(sum) = self.queue_sums.get_mut(queue) {
+    fn read_oldest(&mut self, table: &Table, queue: &QueueKey, requested_at: Time) -> Result<()> {
+        let oldest = backlog::oldest(table, &keys::queue(queue))?.into_iter().flatten().min();
+        if let Some(sum) = self.get_mut(queue) {
             sum.oldest = oldest.unwrap_or(sum.oldest);
             let requested_at = requested_at.max(sum.oldest_read.requested_at);
             sum.oldest_read = Reading { changes: sum.changes, requested_at };
@@ -361,14 +351,19 @@ impl Shard {
         Ok(())
     }
 
-    fn read_sample(&mut self, queue: &QueueKey, requested_at: Time) -> Result<()> {
-        let (runs, read) = self.runs_in(queue, TASKS_READ)?;
-        if let Some(sum) = self.queue_sums.get_mut(queue) {
+    fn read_sample(&mut self, table: &Table, queue: &QueueKey, requested_at: Time) -> Result<()> {
+        let (runs, read) = backlog::runs_in(table, queue, TASKS_READ)?;
+        if let Some(sum) = self.get_mut(queue) {
             sum.sample = (runs.into_iter().collect(), read as u64);
             sum.sample_read = Reading { changes: sum.changes, requested_at };
         }
         Ok(())
     }
+}
+
+/// The queues of the next step.
+fn next_step<'a>(outdated: impl Iterator<Item = &'a &'a QueueSum>) -> Vec<QueueKey> {
+    outdated.take(QUEUES_STEP).map(|sum| sum.queue.clone()).collect()
 }
 
 /// The runs of each queue's sample. A run that waits for a workflow task and for an activity in queues of one name is

@@ -7,10 +7,18 @@
 
 use std::sync::Arc;
 
-use everspan_broker::{BacklogPosition, BacklogRequest};
-use everspan_types::{Offer, QueueKey, QueueRoute, Result, Version};
+use bytes::Bytes;
+use everspan_broker::{BacklogPage, BacklogPosition, BacklogRequest};
+use everspan_storage::Table;
+use everspan_types::{Offer, QueueKey, QueueRoute, Result, Routing, RunId, ShardId, Version};
 
-use crate::{rows::keys, shard::Shard};
+use crate::{
+    rows::{
+        ReadRows,
+        keys::{self, Backlog},
+    },
+    shard::backlog::{LANES_MAX, first_place, past_lane},
+};
 
 /// Most rows of a plain queue that one read visits to find those of a version. The next read
 /// continues after them.
@@ -20,24 +28,110 @@ const SCANNED_MAX: usize = 10_000;
 const STEP: usize = 100;
 
 /// A range of rows that belongs to a broker's queue.
-pub(crate) struct Source {
+struct Source {
     /// The prefix of their keys.
-    pub(crate) prefix: Vec<u8>,
+    prefix: Vec<u8>,
     /// Selects the rows whose workflow is routed to this version; none for all rows.
     part: Option<(Arc<QueueRoute>, Option<Version>)>,
 }
 
 /// A page of tasks from a source.
 #[derive(Default)]
-pub(crate) struct SourcePage {
-    pub(crate) offers: Vec<(BacklogPosition, Offer)>,
+struct SourcePage {
+    offers: Vec<(BacklogPosition, Offer)>,
     /// Where the next page starts, if there is one.
-    pub(crate) next: Option<BacklogPosition>,
+    next: Option<BacklogPosition>,
 }
 
-impl Shard {
+/// Reads the backlog of a shard for brokers.
+pub(super) struct BacklogReader<'a> {
+    pub(super) shard: ShardId,
+    pub(super) table: &'a Table,
+    pub(super) routing: &'a Routing,
+}
+
+impl BacklogReader<'_> {
+    /// Reads a page of a queue's backlog for its broker.
+    pub(super) fn read(&self, request: &BacklogRequest) -> Result<BacklogPage> {
+        let sources = self.sources(&request.queue);
+        let mut page = BacklogPage::default();
+        for place in &request.lanes {
+            match request.limit.saturating_sub(page.offers.len()) {
+                0 => page.more.push(*place),
+                room => self.read_lane(request, &sources, *place, room, &mut page)?,
+            }
+        }
+        let Some(mut from) = request.survey else { return Ok(page) };
+        for _ in 0..LANES_MAX {
+            let room = request.limit.saturating_sub(page.offers.len());
+            if room == 0 {
+                page.survey = Some(from);
+                return Ok(page);
+            }
+            let firsts = sources.iter().map(|source| first_place(self.table, &source.prefix, from));
+            let firsts = firsts.collect::<Result<Vec<_>>>()?;
+            let Some(first) = firsts.into_iter().flatten().min() else { return Ok(page) };
+            self.read_lane(request, &sources, first, room, &mut page)?;
+            match past_lane(first.lane) {
+                Some(next) => from = next,
+                None => return Ok(page),
+            }
+        }
+        page.survey = Some(from);
+        Ok(page)
+    }
+
+    fn read_lane(
+        &self,
+        request: &BacklogRequest,
+        sources: &[Source],
+        from: BacklogPosition,
+        room: usize,
+        page: &mut BacklogPage,
+    ) -> Result<()> {
+        let limit = room.min(request.lane_limit);
+        let part = (from, past_lane(from.lane));
+        let (mut offers, mut next) = (Vec::new(), None);
+        for source in sources {
+            let found = self.read_source(request, source, part, limit)?;
+            offers.extend(found.offers);
+            next = [next, found.next].into_iter().flatten().min();
+        }
+        if sources.len() > 1 {
+            // Sort the tasks, and keep those before the first place that was not read.
+            offers.sort_by_key(|(place, _)| *place);
+            if let Some((place, _)) = offers.get(limit) {
+                next = Some(next.map_or(*place, |next| next.min(*place)));
+            }
+            offers.retain(|(place, _)| next.is_none_or(|next| *place < next));
+        }
+        page.more.extend(next);
+        page.offers.extend(offers.into_iter().map(|(_, offer)| offer));
+        Ok(())
+    }
+
+    fn offer_of_row(
+        &self,
+        queue: &QueueKey,
+        run_id: RunId,
+        sequence: u64,
+        value: &Bytes,
+    ) -> Option<Offer> {
+        let task = Backlog::from_bytes(value).ok()?;
+        Some(Offer {
+            queue: queue.clone(),
+            shard: self.shard,
+            workflow_id: task.workflow_id,
+            run_id,
+            task: task.task,
+            sequence,
+            priority: task.priority,
+            sticky: task.sticky,
+        })
+    }
+
     /// The sources of a broker's queue.
-    pub(crate) fn sources(&self, queue: &QueueKey) -> Vec<Source> {
+    fn sources(&self, queue: &QueueKey) -> Vec<Source> {
         let own = |part| Source { prefix: keys::queue(queue), part };
         let Some((version, plain)) = Version::of_queue(&queue.name) else {
             return vec![own(self.routing.of(queue).map(|route| (route, None)))];
@@ -52,7 +146,7 @@ impl Shard {
     }
 
     /// Reads at most `limit` tasks of a source, from a place up to `end`.
-    pub(crate) fn read_source(
+    fn read_source(
         &self,
         request: &BacklogRequest,
         source: &Source,
@@ -66,7 +160,7 @@ impl Shard {
         let mut found = SourcePage::default();
         let mut scanned = 0;
         loop {
-            let rows = self.scan(&start, &end, step + 1)?;
+            let rows = self.table.rows(&start, &end, step + 1)?;
             found.next = None;
             for (n, (key, value)) in rows.iter().enumerate() {
                 let Some(place) = keys::parse_backlog(prefix, key) else { continue };
@@ -89,15 +183,6 @@ impl Shard {
                 }
                 _ => return Ok(found),
             }
-        }
-    }
-
-    /// The broker's queue for a task of a workflow.
-    pub(crate) fn broker_queue(&self, queue: QueueKey, workflow_id: &str, ramps: bool) -> QueueKey {
-        let Some(route) = self.routing.of(&queue) else { return queue };
-        match &route.target(workflow_id, ramps).version {
-            Some(version) => QueueKey { name: version.queue(&queue.name), ..queue },
-            None => queue,
         }
     }
 }

@@ -15,10 +15,11 @@ use everspan_visibility as visibility;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    rows::keys,
+    rows::ReadRows,
     run_key::RunKey,
     shard::{
         Shard,
+        backlog::runs_in,
         overlaps::{EntryRuns, FactIndex, RunOverlaps},
         queue_sums::WaitingRuns,
         run_groups::RunGroups,
@@ -272,11 +273,14 @@ impl Shard {
         if !self.find_failing()? {
             return Ok(None);
         }
-        let Some((waiting, cut)) = self.long_waits(asked, namespace)? else { return Ok(None) };
+        let (sums, wait_max) = (self.backlog.sums(), self.limits.unpolled_task_wait_max);
+        let Some((waiting, cut)) = sums.long_waits(&self.table, asked, namespace, wait_max)? else {
+            return Ok(None);
+        };
         let mut facts = self.stuck.facts(namespace);
         facts.cut.extend(cut);
-        facts.tasks = waiting.iter().map(|runs| self.queue_sums.tasks(&runs.queue)).collect();
-        let counted = self.queue_sums.counted_runs(&waiting);
+        facts.tasks = waiting.iter().map(|runs| sums.tasks(&runs.queue)).collect();
+        let counted = sums.counted_runs(&waiting);
         facts.report.waiting = waiting;
         facts.overlaps = Some(self.stuck.overlaps(&facts, counted));
         Ok(Some(facts))
@@ -300,7 +304,7 @@ impl Shard {
     /// Finds the next failing runs. Returns true if all are found.
     fn find_failing(&mut self) -> Result<bool> {
         let place = match self.stuck.search {
-            StuckSearch::NotBegun => self.next_namespace(None)?.map(|first| (first, None)),
+            StuckSearch::NotBegun => self.table.next_namespace(None)?.map(|first| (first, None)),
             StuckSearch::At(namespace, after) => Some((namespace, after)),
             StuckSearch::Done => return Ok(true),
         };
@@ -312,7 +316,7 @@ impl Shard {
         let page = self.list(namespace, &query, after.as_ref(), RUNS_STEP)?;
         let next = match page.next.filter(|_| !self.stuck.failing.is_cut(namespace)) {
             Some(last) => Some((namespace, Some(last))),
-            None => self.next_namespace(Some(namespace))?.map(|next| (next, None)),
+            None => self.table.next_namespace(Some(namespace))?.map(|next| (next, None)),
         };
         self.stuck.search =
             next.map_or(StuckSearch::Done, |(namespace, after)| StuckSearch::At(namespace, after));
@@ -323,29 +327,6 @@ impl Shard {
             }
         }
         Ok(next.is_none())
-    }
-
-    /// The next namespace that has runs here.
-    fn next_namespace(&self, after: Option<NamespaceId>) -> Result<Option<NamespaceId>> {
-        let prefix = keys::VISIBILITY;
-        let start = after.map_or_else(
-            || prefix.to_vec(),
-            |namespace| keys::past(&keys::of_namespace(prefix, namespace)),
-        );
-        let first = self.scan(&start, &keys::past(prefix), 1)?.pop();
-        Ok(first.and_then(|(key, _)| keys::parse_namespace(&key)))
-    }
-
-    /// The runs of the first tasks in a queue, and how many tasks were read.
-    pub(super) fn runs_in(
-        &self,
-        queue: &QueueKey,
-        limit: usize,
-    ) -> Result<(BTreeSet<RunId>, usize)> {
-        let prefix = keys::queue(queue);
-        let rows = self.scan(&prefix, &keys::past(&prefix), limit)?;
-        let places = rows.iter().filter_map(|(key, _)| keys::parse_backlog(&prefix, key));
-        Ok((places.map(|place| place.run).collect(), rows.len()))
     }
 
     /// The runs with a task that waits in a queue, whatever its kind and its version of workers. None if
@@ -364,7 +345,7 @@ impl Shard {
             }
             for name in names {
                 let queue = QueueKey { name, ..plain.clone() };
-                match self.runs_in(&queue, TASKS_LISTED)? {
+                match runs_in(&self.table, &queue, TASKS_LISTED)? {
                     (_, TASKS_LISTED) => return Ok(None),
                     (found, _) => runs.extend(found),
                 }

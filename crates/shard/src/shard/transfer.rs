@@ -287,7 +287,7 @@ impl Shard {
     /// Ends the quiet period without giving the slots.
     pub fn end_quiet(&mut self) {
         self.slots.quiet = Slots::default();
-        self.read_wakes_again();
+        self.wakes.read_again();
     }
 
     fn put_slot_record(&self, out: &mut Outcome) {
@@ -325,7 +325,8 @@ impl Shard {
             }
         }
         let has_erasures = !self.take_erasures(giving.slots, &mut rows)?;
-        let has_gates = !self.take_gate_rows(giving.slots, &mut rows, (size, LETTER_BYTES))?;
+        let has_gates =
+            !self.gates.take_rows(&self.table, giving.slots, &mut rows, (size, LETTER_BYTES))?;
         let (records, gates) = (records_in(&rows)?, MovingGates::of(&rows)?);
         // Nothing fails from here on.
         for (key, _) in &rows.ops {
@@ -334,14 +335,14 @@ impl Shard {
         let mut open_runs = 0;
         for info in &given {
             let usage = usage::of_run(info);
-            self.record_usage(info, usage, Usage::default());
+            self.usage.record(info, usage, Usage::default());
             open_runs += usage.open;
         }
         self.open_runs.delta -= open_runs;
-        self.count_task_rows(&rows, false);
+        self.backlog.count_task_rows(&rows, false);
         self.stuck.clear();
         records.iter().for_each(|record| self.lists.record_change(Some(record), None));
-        self.record_gates_given(&gates, &mut rows, &mut out.batch);
+        self.gates.record_given(&gates, &mut rows, &mut out.batch);
         if !rows.is_empty() {
             self.attach_rewind(&mut rows);
             let letter = Letter::Rows { rows: rows.encode(), open_runs };
@@ -446,13 +447,13 @@ impl Shard {
         self.check_run_ids(&batch)?;
         let (records, gates) = (records_in(&batch)?, MovingGates::of(&batch)?);
         let rewind = self.merge_rewind(&mut batch)?;
-        self.record_usage_of_rows(&batch)?;
+        self.usage.record_rows(&batch)?;
         self.rewinds.last = rewind;
         self.open_runs.delta += open_runs;
-        self.count_task_rows(&batch, true);
+        self.backlog.count_task_rows(&batch, true);
         self.stuck.clear();
         records.iter().for_each(|record| self.lists.record_change(None, Some(record)));
-        self.record_gates_taken(&gates, &mut batch);
+        self.gates.record_taken(&gates, &mut batch);
         // The index lacks these runs.
         self.slots.index = None;
         Ok(Outcome { batch, ..Outcome::default() })
@@ -485,9 +486,9 @@ impl Shard {
         self.slots.index = None;
         let mut out = Outcome::default();
         self.put_slot_record(&mut out);
-        self.sweep_arrived_gates(&mut out.batch);
+        self.gates.sweep_arrived(&mut out.batch);
         out.effects.push(Effect::Adopt);
-        self.read_wakes_again();
+        self.wakes.read_again();
         Ok(out)
     }
 

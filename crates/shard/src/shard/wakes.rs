@@ -4,15 +4,21 @@
 //! Rows that were long overdue when the shard began to read have a cursor of their own, and only a share of each step.
 //! Those of a soft-deleted namespace stay, so each leader meets them again. They must not delay other namespaces.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use everspan_storage::Batch;
+use everspan_storage::{Batch, Table};
 use everspan_types::{NamespaceId, Result, RunId, Time};
 
 use crate::{
-    rows::keys,
-    shard::{Shard, overdue::OverdueSearch, suspensions::SkippedWork},
+    rows::{ReadRows, keys},
+    shard::{
+        overdue::OverdueSearch,
+        suspensions::{RESUME_INTERVAL, Suspensions},
+    },
 };
 
 /// Later wake-ups stay in the store until they are this close.
@@ -36,20 +42,26 @@ struct OldWakes {
 
 /// The wake-ups in memory.
 #[derive(Debug, Default)]
-pub(crate) struct Wakes {
+pub struct Wakes {
     /// All wake-ups before `horizon`, except those in `old`.
     near: BTreeSet<(Time, RunId)>,
     old: Option<OldWakes>,
     horizon: Time,
     /// After a read error: when to read the wake-ups past the horizon again.
     refill_from: Time,
-    pub(super) overdue: OverdueSearch,
-    pub(super) skipped: SkippedWork,
+    overdue: OverdueSearch,
+    suspensions: Suspensions,
+    /// The namespaces with skipped work, each with the time of its next check.
+    skipped: BTreeMap<NamespaceId, Time>,
 }
 
-impl Shard {
+impl Wakes {
+    pub(super) fn with_suspensions(self, suspensions: Suspensions) -> Self {
+        Self { suspensions, ..self }
+    }
+
     /// Moves a run's wake-up row.
-    pub(crate) fn set_wake(
+    pub(crate) fn set(
         &mut self,
         run: RunId,
         old: Option<Time>,
@@ -58,12 +70,12 @@ impl Shard {
     ) {
         if let Some(at) = old {
             batch.set(keys::timer(at, run), None);
-            self.wakes.near.remove(&(at, run));
+            self.near.remove(&(at, run));
         }
         if let Some(at) = new {
             batch.put(keys::timer(at, run), Bytes::new());
-            if at < self.wakes.horizon {
-                self.wakes.near.insert((at, run));
+            if at < self.horizon {
+                self.near.insert((at, run));
             }
         }
     }
@@ -72,24 +84,24 @@ impl Shard {
     ///
     /// # Errors
     /// If they cannot be read.
-    pub fn load_wakes(&mut self, now: Time) -> Result<()> {
-        self.load_page_of_wakes(now, PAGE)
+    pub fn load(&mut self, table: &Table, now: Time) -> Result<()> {
+        self.load_page(table, now, PAGE)
     }
 
-    fn load_page_of_wakes(&mut self, now: Time, page: usize) -> Result<()> {
+    fn load_page(&mut self, table: &Table, now: Time, page: usize) -> Result<()> {
         let until = now + HORIZON;
-        if until <= self.wakes.horizon {
+        if until <= self.horizon {
             return Ok(());
         }
-        if self.wakes.horizon == Time::ZERO {
+        if self.horizon == Time::ZERO {
             let (start, end) = (keys::timers_from(Time::ZERO).to_vec(), now - HORIZON);
-            if end > Time::ZERO && !self.scan(&start, &keys::timers_from(end), 1)?.is_empty() {
-                self.wakes.old = Some(OldWakes { start, end, read_at: Time::ZERO });
-                self.wakes.horizon = end;
+            if end > Time::ZERO && !table.rows(&start, &keys::timers_from(end), 1)?.is_empty() {
+                self.old = Some(OldWakes { start, end, read_at: Time::ZERO });
+                self.horizon = end;
             }
         }
-        let start = keys::timers_from(self.wakes.horizon);
-        let mut rows = self.scan(&start, &keys::timers_from(until), page)?;
+        let start = keys::timers_from(self.horizon);
+        let mut rows = table.rows(&start, &keys::timers_from(until), page)?;
         let mut horizon = until;
         if let Some((last, _)) = rows.last().filter(|_| rows.len() >= page)
             && let Some((at, _)) = keys::parse_timer(last)
@@ -98,10 +110,10 @@ impl Shard {
             // number of them.
             horizon = at + Duration::from_nanos(1);
             let after = [last.as_ref(), &[0]].concat();
-            rows.extend(self.scan(&after, &keys::timers_from(horizon), usize::MAX)?);
+            rows.extend(table.rows(&after, &keys::timers_from(horizon), usize::MAX)?);
         }
-        self.wakes.horizon = horizon;
-        self.wakes.near.extend(rows.iter().filter_map(|(key, _)| keys::parse_timer(key)));
+        self.horizon = horizon;
+        self.near.extend(rows.iter().filter_map(|(key, _)| keys::parse_timer(key)));
         Ok(())
     }
 
@@ -109,29 +121,29 @@ impl Shard {
     ///
     /// # Errors
     /// If wake-ups cannot be read.
-    pub fn take_due(&mut self, now: Time, limit: usize) -> Result<Vec<RunId>> {
-        if now + HORIZON / 2 > self.wakes.horizon
-            && now >= self.wakes.refill_from
-            && let Err(error) = self.load_wakes(now)
+    pub fn take_due(&mut self, table: &Table, now: Time, limit: usize) -> Result<Vec<RunId>> {
+        if now + HORIZON / 2 > self.horizon
+            && now >= self.refill_from
+            && let Err(error) = self.load(table, now)
         {
             // Runs that are already in memory are still woken.
-            self.wakes.refill_from = now + READ_AGAIN;
-            if self.wakes.near.first().is_none_or(|(at, _)| *at > now) {
+            self.refill_from = now + READ_AGAIN;
+            if self.near.first().is_none_or(|(at, _)| *at > now) {
                 return Err(error);
             }
         }
-        let has_old = self.wakes.old.as_ref().is_some_and(|old| old.read_at <= now);
+        let has_old = self.old.as_ref().is_some_and(|old| old.read_at <= now);
         let reserved = if has_old { limit / OLD_SHARE } else { 0 };
         let mut due = Vec::new();
         while due.len() < limit - reserved {
-            match self.wakes.near.first() {
+            match self.near.first() {
                 Some((at, _)) if *at <= now => {}
                 _ => break,
             }
-            due.extend(self.wakes.near.pop_first().map(|(_, run)| run));
+            due.extend(self.near.pop_first().map(|(_, run)| run));
         }
         if has_old && due.len() < limit {
-            match self.take_old(now, limit - due.len()) {
+            match self.take_old(table, now, limit - due.len()) {
                 Ok(old) => due.extend(old),
                 Err(error) if due.is_empty() => return Err(error),
                 // The next attempt reports it.
@@ -141,45 +153,84 @@ impl Shard {
         Ok(due)
     }
 
-    fn take_old(&mut self, now: Time, limit: usize) -> Result<Vec<RunId>> {
-        let Some(old) = self.wakes.old.take() else { return Ok(Vec::new()) };
-        let rows = match self.scan(&old.start, &keys::timers_from(old.end), limit) {
+    fn take_old(&mut self, table: &Table, now: Time, limit: usize) -> Result<Vec<RunId>> {
+        let Some(old) = self.old.take() else { return Ok(Vec::new()) };
+        let rows = match table.rows(&old.start, &keys::timers_from(old.end), limit) {
             Ok(rows) => rows,
             Err(error) => {
-                self.wakes.old = Some(OldWakes { read_at: now + READ_AGAIN, ..old });
+                self.old = Some(OldWakes { read_at: now + READ_AGAIN, ..old });
                 return Err(error);
             }
         };
         if let Some((last, _)) = rows.last().filter(|_| rows.len() >= limit) {
-            self.wakes.old = Some(OldWakes { start: [last.as_ref(), &[0]].concat(), ..old });
+            self.old = Some(OldWakes { start: [last.as_ref(), &[0]].concat(), ..old });
         }
         Ok(rows.iter().filter_map(|(key, _)| Some(keys::parse_timer(key)?.1)).collect())
     }
 
     /// Wakes a run again after it could not be read. Its row is still there, so nothing is written.
     pub fn wake_later(&mut self, run: RunId, now: Time) {
-        self.wakes.near.insert((now + READ_AGAIN, run));
+        self.near.insert((now + READ_AGAIN, run));
     }
 
-    /// The latest time for the next call of [`Shard::take_due`].
+    /// The latest time for the next call of [`Self::take_due`].
     #[must_use]
     pub fn next_wake(&self) -> Time {
-        let refill = (self.wakes.horizon - HORIZON / 2).max(self.wakes.refill_from);
-        let first = self.wakes.near.first().map(|(at, _)| *at);
-        let first = first.into_iter().chain(self.wakes.skipped.next_check());
-        let first = first.chain(self.wakes.old.as_ref().map(|old| old.read_at));
-        first.chain(self.wakes.overdue.next_step()).fold(refill, Time::min)
+        let refill = (self.horizon - HORIZON / 2).max(self.refill_from);
+        let first = self.near.first().map(|(at, _)| *at);
+        let first = first.into_iter().chain(self.skipped.values().min().copied());
+        let first = first.chain(self.old.as_ref().map(|old| old.read_at));
+        first.chain(self.overdue.next_step()).fold(refill, Time::min)
     }
 
-    /// Records that a closed run of a namespace gets its wake-up by the current retention.
-    pub(crate) fn record_retention(&mut self, namespace: NamespaceId) {
-        self.wakes.overdue.record(namespace, self.retention.of(namespace));
+    /// The search for runs that have outlived their retention.
+    pub(super) fn overdue(&mut self) -> &mut OverdueSearch {
+        &mut self.overdue
     }
 
     /// Reads the wake-ups again, for runs that arrived or were skipped.
-    pub(crate) fn read_wakes_again(&mut self) {
-        let skipped = std::mem::take(&mut self.wakes.skipped);
-        self.wakes = Wakes { skipped, ..Wakes::default() };
+    pub(crate) fn read_again(&mut self) {
+        let skipped = std::mem::take(&mut self.skipped);
+        self.clear();
+        self.skipped = skipped;
+    }
+
+    /// Drops all that a leader has read or skipped.
+    pub(super) fn clear(&mut self) {
+        *self = Self::default().with_suspensions(self.suspensions.clone());
+    }
+
+    /// True if no run of a namespace may wake.
+    pub(crate) fn is_suspended(&self, namespace: NamespaceId) -> bool {
+        self.suspensions.has(namespace)
+    }
+
+    /// True if the caller must skip a wake-up or a task of a namespace. It comes again when the namespace goes on.
+    pub(crate) fn postpones(&mut self, namespace: NamespaceId, now: Time) -> bool {
+        let is_suspended = self.suspensions.has(namespace);
+        if is_suspended {
+            self.skipped.insert(namespace, now + RESUME_INTERVAL);
+        }
+        is_suspended
+    }
+
+    /// Reads the wake-ups again if a namespace with skipped work goes on. Returns true then: its tasks must be offered
+    /// again.
+    pub(crate) fn resume_namespaces(&mut self, now: Time) -> bool {
+        let skipped = &mut self.skipped;
+        let before = skipped.len();
+        skipped.retain(|namespace, check| {
+            if *check > now {
+                return true;
+            }
+            *check = now + RESUME_INTERVAL;
+            self.suspensions.has(*namespace)
+        });
+        let has_resumed = skipped.len() < before;
+        if has_resumed {
+            self.read_again();
+        }
+        has_resumed
     }
 }
 
@@ -187,12 +238,12 @@ impl Shard {
 mod tests {
     use std::sync::Arc;
 
-    use everspan_storage::{MemStore, Table};
+    use everspan_storage::MemStore;
     use everspan_types::{Limits, ShardId};
     use uuid::Uuid;
 
     use super::*;
-    use crate::slots::ShardMap;
+    use crate::{shard::Shard, slots::ShardMap};
 
     fn empty_shard() -> Shard {
         let table = Table::open(ShardId(1), Arc::<MemStore>::default()).expect("a table");
@@ -207,18 +258,18 @@ mod tests {
         let (old, new): (Vec<_>, Vec<_>) = (runs(&[1, 2, 3, 4, 5]), runs(&[6, 7, 8, 9]));
         let mut batch = Batch::default();
         for (runs, at) in [(old, Time::ZERO + HORIZON), (new, now)] {
-            runs.into_iter().for_each(|run| shard.set_wake(run, None, Some(at), &mut batch));
+            runs.into_iter().for_each(|run| shard.wakes.set(run, None, Some(at), &mut batch));
         }
         shard.table.stage(1, batch);
 
         // The rows stay, as those of a soft-deleted namespace do.
         for _ in 0..2 {
             for step in [&[6, 7, 8, 1][..], &[9, 2, 3, 4], &[5]] {
-                assert!(shard.next_wake() <= now);
-                assert_eq!(shard.take_due(now, 4), Ok(runs(step)));
+                assert!(shard.wakes.next_wake() <= now);
+                assert_eq!(shard.wakes.take_due(&shard.table, now, 4), Ok(runs(step)));
             }
-            assert!(shard.next_wake() > now, "no spinning");
-            shard.read_wakes_again();
+            assert!(shard.wakes.next_wake() > now, "no spinning");
+            shard.wakes.read_again();
         }
     }
 
@@ -230,17 +281,17 @@ mod tests {
         let mut batch = Batch::default();
         for run in 1..=9 {
             let at = if run == 9 { later } else { at };
-            shard.set_wake(RunId(Uuid::from_u128(run)), None, Some(at), &mut batch);
+            shard.wakes.set(RunId(Uuid::from_u128(run)), None, Some(at), &mut batch);
         }
         shard.table.stage(1, batch);
 
-        shard.load_page_of_wakes(Time::ZERO, 3).expect("read");
+        shard.wakes.load_page(&shard.table, Time::ZERO, 3).expect("read");
         assert_eq!(shard.wakes.near.len(), 8, "those of one instant stay together");
-        assert_eq!(shard.next_wake(), Time::ZERO, "the rest is read soon");
-        shard.load_page_of_wakes(Time::ZERO, 3).expect("read");
-        assert_eq!(shard.next_wake(), at);
-        assert_eq!(shard.take_due(at, 5).expect("read").len(), 5);
-        assert_eq!(shard.take_due(at, 5).expect("read").len(), 3);
-        assert_eq!(shard.next_wake(), later);
+        assert_eq!(shard.wakes.next_wake(), Time::ZERO, "the rest is read soon");
+        shard.wakes.load_page(&shard.table, Time::ZERO, 3).expect("read");
+        assert_eq!(shard.wakes.next_wake(), at);
+        assert_eq!(shard.wakes.take_due(&shard.table, at, 5).expect("read").len(), 5);
+        assert_eq!(shard.wakes.take_due(&shard.table, at, 5).expect("read").len(), 3);
+        assert_eq!(shard.wakes.next_wake(), later);
     }
 }

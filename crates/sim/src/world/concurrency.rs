@@ -73,7 +73,7 @@ impl Simulation {
         };
         let is_counted = leaders.iter().all(|shell| {
             shell.replica.is_settled()
-                && shell.replica.shard.counted_limits(NAMESPACE) >= limit.number
+                && shell.replica.shard.gates.counted_limits(NAMESPACE) >= limit.number
         });
         if is_counted && Slots::are_all(leaders.iter().map(|s| s.replica.shard.slot_record().slots))
         {
@@ -110,7 +110,7 @@ impl Simulation {
         rests
             && self
                 .leaders()
-                .is_some_and(|all| all.iter().all(|s| !s.replica.shard.has_gate_work()))
+                .is_some_and(|all| all.iter().all(|s| !s.replica.shard.gates.has_work()))
     }
 
     /// Checks that the gates have exactly the permits of the open runs. No change or message may be on its way.
@@ -150,8 +150,10 @@ impl Simulation {
 
 fn permits_at_gates(shard: &Shard, limit: u64) -> Result<Vec<PermitFact>> {
     let mut found = Vec::new();
-    for load in
-        shard.busiest_gates(BusiestQuery { namespace: NAMESPACE, limit, rows: ALL_ROWS })?.gates
+    for load in shard
+        .gates
+        .busiest(&shard.table, BusiestQuery { namespace: NAMESPACE, limit, rows: ALL_ROWS })?
+        .gates
     {
         let gate = GateName { namespace: NAMESPACE, limit, key: load.key.clone() };
         let report = shard.gate_report(&GateQuery { gate, rows: ALL_ROWS, position_of: None })?;

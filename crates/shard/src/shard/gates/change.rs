@@ -11,19 +11,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use everspan_execution::gate::{GateCall, PermitId, PermitOwner, PlacePart, PlaceRequest};
-use everspan_storage::Batch;
+use everspan_storage::{Batch, Table};
 use everspan_types::{Error, Result, Time, concurrency::Places};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{
-    rows::{
-        gate::{
-            self, GateHead, GateKeys, GateMember, GateRow, GateWaiter, KeyTurns, LinePosition,
-            WaiterLine,
-        },
-        keys,
+use crate::rows::{
+    ReadRows,
+    gate::{
+        self, GateHead, GateKeys, GateMember, GateRow, GateWaiter, KeyTurns, LinePosition,
+        WaiterLine,
     },
-    shard::Shard,
+    keys,
 };
 
 /// The distance between two turns of a key with the lowest weight.
@@ -31,7 +29,7 @@ const TURN_MAX: u64 = 1 << 32;
 
 /// A change in progress. It reads the shard's rows through its own writes, and changes nothing in the shard.
 pub(super) struct GateChange<'a> {
-    shard: &'a Shard,
+    table: &'a Table,
     keys: GateKeys,
     places: Places,
     now: Time,
@@ -57,14 +55,14 @@ fn lost_waiter() -> Error {
 
 impl<'a> GateChange<'a> {
     pub(super) fn open(
-        shard: &'a Shard,
+        table: &'a Table,
         keys: GateKeys,
         places: Places,
         now: Time,
     ) -> Result<Self> {
-        let head = shard.gate_head(&keys)?;
+        let head = gate_head(table, &keys)?;
         let (written, granted) = (BTreeMap::new(), Vec::new());
-        Ok(Self { shard, keys, places, now, old: head.clone(), head, written, granted })
+        Ok(Self { table, keys, places, now, old: head.clone(), head, written, granted })
     }
 
     pub(super) fn apply(&mut self, call: &GateCall) -> Result<()> {
@@ -244,7 +242,7 @@ impl<'a> GateChange<'a> {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.written.get(key).map_or_else(|| self.shard.get(key), |value| Ok(value.clone()))
+        self.written.get(key).map_or_else(|| self.table.row(key), |value| Ok(value.clone()))
     }
 
     fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>> {
@@ -260,7 +258,7 @@ impl<'a> GateChange<'a> {
         let mut own = self.written.range(start.clone()..end.to_vec());
         let own = own.find_map(|(key, value)| Some((key.clone(), value.clone()?)));
         let end = own.as_ref().map_or(end, |(key, _)| key);
-        while let Some((key, value)) = self.shard.scan(&start, end, 1)?.pop() {
+        while let Some((key, value)) = self.table.rows(&start, end, 1)?.pop() {
             if !self.written.contains_key(key.as_ref()) {
                 return Ok(Some((key.to_vec(), value)));
             }
@@ -270,10 +268,8 @@ impl<'a> GateChange<'a> {
     }
 }
 
-impl Shard {
-    /// The head of a gate. A gate without rows has an empty one.
-    pub(super) fn gate_head(&self, keys: &GateKeys) -> Result<GateHead> {
-        let raw = self.get(&keys.prefix(GateRow::Head))?;
-        Ok(raw.map(|raw| gate::decode(&raw)).transpose()?.unwrap_or_default())
-    }
+/// The head of a gate. A gate without rows has an empty one.
+pub(super) fn gate_head(table: &Table, keys: &GateKeys) -> Result<GateHead> {
+    let raw = table.row(&keys.prefix(GateRow::Head))?;
+    Ok(raw.map(|raw| gate::decode(&raw)).transpose()?.unwrap_or_default())
 }

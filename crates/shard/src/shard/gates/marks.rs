@@ -8,12 +8,9 @@ use everspan_types::{
 };
 
 use super::Gates;
-use crate::{
-    rows::{
-        gate::{self, LimitMarks},
-        keys,
-    },
-    shard::Shard,
+use crate::rows::{
+    gate::{self, LimitMarks},
+    keys,
 };
 
 /// The namespace in the key of its marks.
@@ -38,32 +35,26 @@ impl Gates {
             batch.put(gate::marks_key(namespace), gate::encode(&marks));
         }
     }
-}
 
-impl Shard {
     /// The concurrency limits of a namespace. They are unknown if the shard has seen newer ones than the node has.
     #[must_use]
-    pub fn concurrency_limits(&self, namespace: NamespaceId) -> KnownLimits {
+    pub fn limits(&self, namespace: NamespaceId) -> KnownLimits {
         let known = self.concurrency.of(namespace);
         let revision = match &known {
             KnownLimits::Some(limits) => limits.revision,
             KnownLimits::None | KnownLimits::Unknown => 0,
         };
-        if revision < self.gates.marks_of(namespace).revision {
-            KnownLimits::Unknown
-        } else {
-            known
-        }
+        if revision < self.marks_of(namespace).revision { KnownLimits::Unknown } else { known }
     }
 
     /// Records the revisions that the node has, and removes the marks of namespaces that are gone.
     pub(super) fn update_marks(&mut self, batch: &mut Batch) {
         for limits in self.concurrency.all() {
-            let old = self.gates.marks_of(limits.namespace);
+            let old = self.marks_of(limits.namespace);
             let marks = LimitMarks { revision: old.revision.max(limits.revision), ..old };
-            self.gates.set_marks(limits.namespace, marks, batch);
+            self.set_marks(limits.namespace, marks, batch);
         }
-        self.gates.marks.retain(|namespace, _| {
+        self.marks.retain(|namespace, _| {
             let is_gone = matches!(self.concurrency.of(*namespace),
                 KnownLimits::Some(limits) if *limits == ConcurrencyLimits::purged(*namespace));
             if is_gone {

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use everspan_storage::Batch;
+use everspan_storage::{Batch, Table};
 use everspan_types::{NamespaceId, Result, Slots};
 
-use super::marks::namespace_of;
-use crate::{
-    rows::gate::{self, GateHead, GateRow, LimitId, LimitMarks, LimitSums},
-    shard::Shard,
+use super::{Gates, marks::namespace_of};
+use crate::rows::{
+    ReadRows,
+    gate::{self, GateHead, GateRow, LimitId, LimitMarks, LimitSums},
 };
 
 /// Rows read at a time.
@@ -46,22 +46,23 @@ impl MovingGates {
     }
 }
 
-impl Shard {
+impl Gates {
     /// Adds rows of the gates in `slots` to `rows`, until `size` reaches `size_max`. Returns true if all of them fit.
-    pub(crate) fn take_gate_rows(
+    pub(crate) fn take_rows(
         &self,
+        table: &Table,
         slots: Slots,
         rows: &mut Batch,
         (mut size, size_max): (usize, usize),
     ) -> Result<bool> {
-        for (limit, kind) in self.gates.sums.keys().flat_map(|id| ORDER.map(|kind| (*id, kind))) {
+        for (limit, kind) in self.sums.keys().flat_map(|id| ORDER.map(|kind| (*id, kind))) {
             let end = kind.of_slot(limit, slots.end);
             let mut next = Some(Bytes::from(kind.of_slot(limit, slots.start)));
             while let Some(start) = next {
                 if size >= size_max {
                     return Ok(false);
                 }
-                let part = self.scan_part(&start, &end, PAGE)?;
+                let part = table.rows_part(&start, &end, PAGE)?;
                 for (key, value) in part.rows {
                     size += key.len() + value.len();
                     rows.put(key, value);
@@ -73,41 +74,41 @@ impl Shard {
     }
 
     /// Counts gates as gone, and adds the shard's marks to the rows of their letter.
-    pub(crate) fn record_gates_given(
+    pub(crate) fn record_given(
         &mut self,
         moving: &MovingGates,
         rows: &mut Batch,
         batch: &mut Batch,
     ) {
         self.count_moved(moving, batch, |sums, head| sums.replace(head, &GateHead::default()));
-        for (namespace, marks) in &self.gates.marks {
+        for (namespace, marks) in &self.marks {
             rows.put(gate::marks_key(*namespace), gate::encode(marks));
         }
     }
 
     /// Counts the gates in a letter's rows, and replaces the sender's marks in them with what holds for the runs of
     /// both shards.
-    pub(crate) fn record_gates_taken(&mut self, moving: &MovingGates, rows: &mut Batch) {
+    pub(crate) fn record_taken(&mut self, moving: &MovingGates, rows: &mut Batch) {
         rows.ops.retain(|(key, _)| !key.starts_with(gate::MARKS));
         self.count_moved(moving, rows, |sums, head| sums.replace(&GateHead::default(), head));
         let theirs =
             |namespace: &NamespaceId| moving.marks.get(namespace).copied().unwrap_or_default();
         let namespaces: BTreeSet<_> =
-            self.gates.marks.keys().chain(moving.marks.keys()).copied().collect();
+            self.marks.keys().chain(moving.marks.keys()).copied().collect();
         for namespace in namespaces {
-            let (own, theirs) = (self.gates.marks_of(namespace), theirs(&namespace));
+            let (own, theirs) = (self.marks_of(namespace), theirs(&namespace));
             let (revision, counted) =
                 (own.revision.max(theirs.revision), own.counted.min(theirs.counted));
-            self.gates.set_marks(namespace, LimitMarks { revision, counted }, rows);
-            self.gates.has_work = true;
+            self.set_marks(namespace, LimitMarks { revision, counted }, rows);
+            self.has_work = true;
         }
-        self.gates.reviews.retain(|namespace, review| review.number <= theirs(namespace).counted);
+        self.reviews.retain(|namespace, review| review.number <= theirs(namespace).counted);
     }
 
     /// Has the gates swept after slots have arrived. Their last shard may not have seen a change of a limit.
-    pub(crate) fn sweep_arrived_gates(&mut self, batch: &mut Batch) {
-        for limit in self.gates.sums.keys().copied().collect::<Vec<_>>() {
-            self.gates.sweep_again(limit, batch);
+    pub(crate) fn sweep_arrived(&mut self, batch: &mut Batch) {
+        for limit in self.sums.keys().copied().collect::<Vec<_>>() {
+            self.sweep_again(limit, batch);
         }
     }
 
@@ -118,8 +119,7 @@ impl Shard {
         count: impl Fn(&mut LimitSums, &GateHead),
     ) {
         for (limit, heads) in &moving.heads {
-            self.gates
-                .change_sums(*limit, batch, |sums| heads.iter().for_each(|head| count(sums, head)));
+            self.change_sums(*limit, batch, |sums| heads.iter().for_each(|head| count(sums, head)));
         }
     }
 }

@@ -3,15 +3,15 @@
 use std::cmp::Reverse;
 
 use everspan_execution::gate::GateId;
-use everspan_types::{NamespaceId, Result, RunId, concurrency::GateName};
+use everspan_storage::Table;
+use everspan_types::{NamespaceId, Result, RunId, Slots, concurrency::GateName};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    rows::{
-        gate::{self, GateHead, GateKeys, GateMember, GateRow, GateWaiter},
-        keys,
-    },
-    shard::Shard,
+use super::{Gates, change::gate_head};
+use crate::rows::{
+    ReadRows,
+    gate::{self, GateHead, GateKeys, GateMember, GateRow, GateWaiter},
+    keys,
 };
 
 /// Most holders, waiters or gates in a report.
@@ -102,19 +102,16 @@ impl BusiestGates {
     }
 }
 
-impl Shard {
-    /// The holders and waiters of a gate. None if the shard does not own its slot.
-    ///
-    /// # Errors
-    /// If rows cannot be read.
-    pub fn gate_report(&self, query: &GateQuery) -> Result<Option<GateReport>> {
+impl GateReport {
+    /// None if the gate is not in `slots`.
+    pub(super) fn read(table: &Table, slots: Slots, query: &GateQuery) -> Result<Option<Self>> {
         let keys = query.keys();
-        if !self.slots.slot_record.slots.has(keys.slot) {
+        if !slots.has(keys.slot) {
             return Ok(None);
         }
-        let (head, rows) = (self.gate_head(&keys)?, query.rows.min(ROWS_MAX) as usize);
+        let (head, rows) = (gate_head(table, &keys)?, query.rows.min(ROWS_MAX) as usize);
         let prefix = keys.prefix(GateRow::Holder);
-        let holders = self.scan(&prefix, &keys::past(&prefix), rows)?;
+        let holders = table.rows_under(&prefix, rows)?;
         let mut report = GateReport {
             holder_count: head.holders,
             waiter_count: head.waiters(),
@@ -122,7 +119,7 @@ impl Shard {
             ..GateReport::default()
         };
         let (mut wanted, mut position) = (query.position_of.as_ref(), 0);
-        self.visit_waiters(&keys, &head, |waiter| {
+        visit_waiters(table, &keys, &head, |waiter| {
             position += 1;
             let owner = &waiter.owner;
             if wanted
@@ -137,41 +134,43 @@ impl Shard {
         })?;
         Ok(Some(report))
     }
+}
 
-    /// Passes a gate's waiters to `visit` in the order of service, until it returns false.
-    fn visit_waiters(
-        &self,
-        keys: &GateKeys,
-        head: &GateHead,
-        mut visit: impl FnMut(GateMember) -> bool,
-    ) -> Result<()> {
-        for line in &head.lines {
-            let end = keys::past(&keys.line(line.front.priority));
-            let mut next = Some(bytes::Bytes::from(keys.waiter(&line.front)));
-            while let Some(start) = next {
-                let part = self.scan_part(&start, &end, PAGE)?;
-                for (_, raw) in &part.rows {
-                    if !visit(gate::decode::<GateWaiter>(raw)?.member) {
-                        return Ok(());
-                    }
+/// Passes a gate's waiters to `visit` in the order of service, until it returns false.
+fn visit_waiters(
+    table: &Table,
+    keys: &GateKeys,
+    head: &GateHead,
+    mut visit: impl FnMut(GateMember) -> bool,
+) -> Result<()> {
+    for line in &head.lines {
+        let end = keys::past(&keys.line(line.front.priority));
+        let mut next = Some(bytes::Bytes::from(keys.waiter(&line.front)));
+        while let Some(start) = next {
+            let part = table.rows_part(&start, &end, PAGE)?;
+            for (_, raw) in &part.rows {
+                if !visit(gate::decode::<GateWaiter>(raw)?.member) {
+                    return Ok(());
                 }
-                next = part.next;
             }
+            next = part.next;
         }
-        Ok(())
     }
+    Ok(())
+}
 
+impl Gates {
     /// The sums and the busiest gates of a limit on this shard.
     ///
     /// # Errors
     /// If rows cannot be read.
-    pub fn busiest_gates(&self, query: BusiestQuery) -> Result<BusiestGates> {
+    pub fn busiest(&self, table: &Table, query: BusiestQuery) -> Result<BusiestGates> {
         let limit = (query.namespace, query.limit);
-        let sums = self.gates.sums.get(&limit).copied().unwrap_or_default();
+        let sums = self.sums.get(&limit).copied().unwrap_or_default();
         let (heads, compared) =
             (GateRow::Head.of_limit(limit), if query.rows == 0 { 0 } else { COMPARED_MAX });
         let mut gates = Vec::new();
-        for (key, raw) in self.scan(&heads, &keys::past(&heads), compared)? {
+        for (key, raw) in table.rows_under(&heads, compared)? {
             let (key, head): (_, GateHead) =
                 (GateKeys::of_head(&key)?.gate.key, gate::decode(&raw)?);
             gates.push(GateLoad { key, holder_count: head.holders, waiter_count: head.waiters() });
@@ -189,6 +188,6 @@ impl Shard {
     /// The gates count all of the shard's runs for a namespace's limits up to this number.
     #[must_use]
     pub fn counted_limits(&self, namespace: NamespaceId) -> u64 {
-        self.gates.marks_of(namespace).counted
+        self.marks_of(namespace).counted
     }
 }

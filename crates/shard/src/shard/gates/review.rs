@@ -12,8 +12,12 @@ use everspan_types::{
 use everspan_visibility::{Cursor, Query};
 use tracing::error;
 
-use super::GateStep;
-use crate::{outcome::Outcome, rows::gate::LimitMarks, shard::Shard};
+use super::Gates;
+use crate::{
+    outcome::Outcome,
+    rows::gate::LimitMarks,
+    shard::{Shard, scans::ScanStep},
+};
 
 /// Runs read in one step. Calls wait meanwhile.
 const RUNS_AT_ONCE: usize = 64;
@@ -44,91 +48,81 @@ fn needs_review(stored: &State, limits: &KnownLimits, now: Time) -> bool {
     may_be_beginning || stored.is_ready_to_begin() || stored.lacks_permits(limits, now)
 }
 
-impl Shard {
+impl Gates {
     /// The limits of the namespaces whose runs need a review. Forgets the reviews of others.
     pub(super) fn due_reviews(&mut self) -> Vec<Arc<ConcurrencyLimits>> {
         let mut due = self.concurrency.all();
         due.retain(|limits| {
-            let marks = self.gates.marks_of(limits.namespace);
+            let marks = self.marks_of(limits.namespace);
             // Also for a removed limit: the gates of its waiters may be lost.
             limits.revision >= marks.revision && limits.last_number > marks.counted
         });
-        self.gates.reviews.retain(|id, _| due.iter().any(|limits| limits.namespace == *id));
+        self.reviews.retain(|id, _| due.iter().any(|limits| limits.namespace == *id));
         due
     }
 
     /// Has all runs of a namespace reviewed once more, as soon as the node knows its limits.
     pub(crate) fn review_again(&mut self, namespace: NamespaceId, batch: &mut Batch) {
-        let marks = LimitMarks { counted: 0, ..self.gates.marks_of(namespace) };
-        self.gates.set_marks(namespace, marks, batch);
-        self.gates.reviews.remove(&namespace);
-        self.gates.has_work = true;
+        let marks = LimitMarks { counted: 0, ..self.marks_of(namespace) };
+        self.set_marks(namespace, marks, batch);
+        self.reviews.remove(&namespace);
+        self.has_work = true;
     }
+}
 
-    /// Does the next step of a namespace's review.
-    pub(super) fn continue_review(
-        &mut self,
-        now: Time,
-        limits: &ConcurrencyLimits,
-    ) -> Result<GateStep> {
-        let (namespace, mut outcome) = (limits.namespace, Outcome::default());
-        let begin = RunReview { number: limits.last_number, stage: ReviewStage::Reading(None) };
-        let review = self.gates.reviews.get(&namespace).copied().unwrap_or(begin);
-        let stage = match review.stage {
-            ReviewStage::Reading(after) => self.review_runs(now, namespace, after, &mut outcome)?,
-            ReviewStage::ReachingRuns(sent) | ReviewStage::ReachingGates(sent)
-                if self.has_letters_up_to(sent)? =>
-            {
-                return Ok(GateStep { outcome, has_advanced: false });
-            }
-            ReviewStage::ReachingRuns(_) => ReviewStage::ReachingGates(self.sent()),
-            ReviewStage::ReachingGates(_) => {
-                self.gates.reviews.remove(&namespace);
-                let marks = LimitMarks { counted: review.number, ..self.gates.marks_of(namespace) };
-                self.gates.set_marks(namespace, marks, &mut outcome.batch);
-                return Ok(GateStep { outcome, has_advanced: true });
-            }
-        };
-        self.gates.reviews.insert(namespace, RunReview { stage, ..review });
-        Ok(GateStep { outcome, has_advanced: true })
-    }
-
-    /// Posts a message to those of the next open runs that lack a permit. A message reaches a run exactly once, even if
-    /// the run is loaded or its slot moves.
-    fn review_runs(
-        &mut self,
-        now: Time,
-        namespace: NamespaceId,
-        after: Option<Cursor>,
-        out: &mut Outcome,
-    ) -> Result<ReviewStage> {
-        let page = self.list(namespace, &Query::everything(), after.as_ref(), RUNS_AT_ONCE)?;
-        // Lists have the open runs first.
-        let open = page.records.iter().take_while(|record| record.close_time.is_none());
-        let (limits, mut due) = (self.concurrency_limits(namespace), Vec::new());
-        for record in open.clone() {
-            match self.load_any(record.run_id) {
-                Ok(run)
-                    if run.as_ref().is_some_and(|run| needs_review(&run.state, &limits, now)) =>
-                {
-                    due.push(Message::review_permits(
-                        namespace,
-                        &record.workflow_id,
-                        record.run_id,
-                    ));
-                }
-                Ok(_) => {}
-                // Such a run starts no task either. It must not keep the whole limit from granting.
-                Err(error @ Error::Internal(_)) => {
-                    error!(run_id = %record.run_id, %error, "a run cannot be counted for a new concurrency limit");
-                }
-                Err(error) => return Err(error),
-            }
+/// Does the next step of a namespace's review.
+pub(super) fn step(shard: &mut Shard, now: Time, limits: &ConcurrencyLimits) -> Result<ScanStep> {
+    let (namespace, mut outcome) = (limits.namespace, Outcome::default());
+    let begin = RunReview { number: limits.last_number, stage: ReviewStage::Reading(None) };
+    let review = shard.gates.reviews.get(&namespace).copied().unwrap_or(begin);
+    let stage = match review.stage {
+        ReviewStage::Reading(after) => review_runs(shard, now, namespace, after, &mut outcome)?,
+        ReviewStage::ReachingRuns(sent) | ReviewStage::ReachingGates(sent)
+            if shard.has_letters_up_to(sent)? =>
+        {
+            return Ok(ScanStep { outcome: Some(outcome), has_advanced: false });
         }
-        due.iter().for_each(|message| self.post(message, out));
-        Ok(match page.next.filter(|_| open.count() == page.records.len()) {
-            Some(next) => ReviewStage::Reading(Some(next)),
-            None => ReviewStage::ReachingRuns(self.sent()),
-        })
+        ReviewStage::ReachingRuns(_) => ReviewStage::ReachingGates(shard.sent()),
+        ReviewStage::ReachingGates(_) => {
+            shard.gates.reviews.remove(&namespace);
+            let marks = LimitMarks { counted: review.number, ..shard.gates.marks_of(namespace) };
+            shard.gates.set_marks(namespace, marks, &mut outcome.batch);
+            return Ok(ScanStep::write(outcome));
+        }
+    };
+    shard.gates.reviews.insert(namespace, RunReview { stage, ..review });
+    Ok(ScanStep::write(outcome))
+}
+
+/// Posts a message to those of the next open runs that lack a permit. A message reaches a run exactly once, even if
+/// the run is loaded or its slot moves.
+fn review_runs(
+    shard: &mut Shard,
+    now: Time,
+    namespace: NamespaceId,
+    after: Option<Cursor>,
+    out: &mut Outcome,
+) -> Result<ReviewStage> {
+    let page = shard.list(namespace, &Query::everything(), after.as_ref(), RUNS_AT_ONCE)?;
+    // Lists have the open runs first.
+    let open = page.records.iter().take_while(|record| record.close_time.is_none());
+    let (limits, mut due) = (shard.gates.limits(namespace), Vec::new());
+    for record in open.clone() {
+        match shard.load_any(record.run_id) {
+            Ok(run) if run.as_ref().is_some_and(|run| needs_review(&run.state, &limits, now)) => {
+                due.push(Message::review_permits(namespace, &record.workflow_id, record.run_id));
+            }
+            Ok(_) => {}
+            // Such a run starts no task either. It must not keep the whole limit from granting.
+            Err(error @ Error::Internal(_)) => {
+                error!(run_id = %record.run_id, %error, "a run cannot be counted for a new concurrency limit");
+            }
+            Err(error) => return Err(error),
+        }
     }
+    due.iter().for_each(|message| shard.post(message, out));
+    Ok(match page.next.filter(|_| open.count() == page.records.len()) {
+        Some(next) => ReviewStage::Reading(Some(next)),
+        None => ReviewStage::ReachingRuns(shard.sent()),
+    })
 }

@@ -10,7 +10,7 @@ use everspan_types::{Limits, Priority, ShardId, TaskRef};
 use uuid::Uuid;
 
 use super::*;
-use crate::slots::ShardMap;
+use crate::{shard::Shard, slots::ShardMap};
 
 const LATER: Time = Time::from_millis(3_600_000);
 
@@ -52,8 +52,15 @@ fn write(shard: &mut Shard, mut rows: Batch, is_added: bool) {
 }
 
 fn change(shard: &mut Shard, rows: Batch, is_added: bool) {
-    shard.count_task_rows(&rows, is_added);
+    shard.backlog.count_task_rows(&rows, is_added);
     write(shard, rows, is_added);
+}
+
+fn long_waits(
+    shard: &mut Shard,
+    at: Time,
+) -> Result<Option<(Vec<WaitingRuns>, BTreeSet<NamespaceId>)>> {
+    shard.backlog.sums().long_waits(&shard.table, at, None, shard.limits.unpolled_task_wait_max)
 }
 
 fn in_steps<T>(mut step: impl FnMut() -> Result<Option<T>>) -> T {
@@ -87,12 +94,12 @@ fn changes_count_once_on_both_sides_of_a_count_in_progress() {
 fn a_quiet_shard_reads_no_row() {
     let mut shard = shard();
     change(&mut shard, rows(1, 0..3_000, 100), true);
-    let before = in_steps(|| shard.long_waits(LATER, None));
+    let before = in_steps(|| long_waits(&mut shard, LATER));
     assert_eq!(before.0.iter().map(|waiting| waiting.runs).collect::<Vec<_>>(), [30; 100]);
     // A shard that looked would miss them.
     write(&mut shard, rows(1, 0..3_000, 100), false);
     let later = LATER + Duration::from_secs(3_600);
-    assert_eq!(shard.long_waits(later, None), Ok(Some(before)));
+    assert_eq!(long_waits(&mut shard, later), Ok(Some(before)));
     assert_eq!(tasks(&mut shard, later), [30; 100]);
 }
 
@@ -102,7 +109,7 @@ fn a_report_ends_although_all_queues_keep_changing() {
     let (waiting, _) = in_steps(|| {
         change(&mut shard, rows(1, next..next + 100, 100), true);
         next += 100;
-        shard.long_waits(LATER, None)
+        long_waits(&mut shard, LATER)
     });
     assert_eq!(waiting.len(), 100);
 }
@@ -122,13 +129,13 @@ fn a_task_that_never_had_a_row_is_not_subtracted() {
     };
     let [stored, eager, speculative] = [1, 2, 3].map(|n| RunId(Uuid::from_u128(n)));
     let mut batch = Batch::default();
-    shard.put_task((stored, "w"), &task, &mut batch);
-    shard.put_task((eager, "w"), &task, &mut batch);
-    shard.delete_task_if_stored(eager, &task, &mut batch);
-    shard.delete_task_if_stored(speculative, &task, &mut batch);
+    shard.backlog.put_task((stored, "w"), &task, &mut batch);
+    shard.backlog.put_task((eager, "w"), &task, &mut batch);
+    shard.backlog.delete_task_if_stored(&shard.table, eager, &task, &mut batch);
+    shard.backlog.delete_task_if_stored(&shard.table, speculative, &task, &mut batch);
     write(&mut shard, batch, true);
     assert_eq!(tasks(&mut shard, LATER), [1]);
-    shard.delete_task(stored, &task, &mut Batch::default());
+    shard.backlog.delete_task(stored, &task, &mut Batch::default());
     assert_eq!(tasks(&mut shard, LATER), [0]);
 }
 
@@ -159,7 +166,7 @@ fn crowded_namespaces_hide_nothing_of_another_and_are_named_as_cut() {
         assert_eq!(others.is_some(), is_cut);
         assert_eq!(own.map(|queue| queue.tasks).sum::<u64>() + others.unwrap_or(&0), all as u64);
     }
-    let (waiting, cut) = in_steps(|| shard.long_waits(LATER, None));
+    let (waiting, cut) = in_steps(|| long_waits(&mut shard, LATER));
     assert_eq!(waiting.iter().filter(|runs| runs.queue.namespace == namespace(2)).count(), 3);
     assert_eq!(cut, BTreeSet::from([namespace(1), namespace(3)]));
 

@@ -1,0 +1,128 @@
+//! Drives the resumable scans of [`crate::shard::scans`], and handles other inputs between their steps.
+
+use std::time::Duration;
+
+use everspan_types::{NamespaceId, Result, Time};
+use tracing::warn;
+
+use crate::{
+    replica::{
+        Replica,
+        message::{Action, Answer, Driver, ReplicaContext, SelfMessage},
+    },
+    shard::{
+        Shard,
+        scans::{
+            BackgroundScan::{self, Counting, Gates},
+            ScanPace,
+        },
+    },
+};
+
+/// Delay while a scan's rows must wait for a checkpoint or for the log. A full table would refuse calls.
+const BUSY_DELAY: Duration = Duration::from_millis(20);
+
+impl<D: Driver> Replica<D> {
+    /// Schedules the next step, unless one is scheduled or nothing is left to do.
+    pub(super) fn resume_scan(&mut self, scan: BackgroundScan) {
+        match scan {
+            Counting if self.shard.has_counted_all() => {}
+            Counting => self.schedule_scan(scan, ScanPace::COUNTING.next),
+            Gates => self.schedule_scan(scan, ScanPace::GATES.next),
+        }
+    }
+
+    fn schedule_scan(&mut self, scan: BackgroundScan, delay: Duration) {
+        let is_idle = scan == Gates && !self.shard.gates.has_work();
+        if !is_idle && !self.scheduled_scans.contains(&scan) {
+            self.scheduled_scans.push(scan);
+            self.act(Action::After(delay, SelfMessage::StepScan(scan)));
+        }
+    }
+
+    /// Does the next step, and schedules the one after it.
+    pub(super) fn step_scan(&mut self, at: &ReplicaContext<'_, D>, scan: BackgroundScan) {
+        self.scheduled_scans.retain(|other| *other != scan);
+        let sends_messages = scan == Gates;
+        if !self.is_active_leader() || (sends_messages && self.shard.is_halted()) {
+            // The next leader, or the thaw, continues.
+            return;
+        }
+        let is_full = self.shard.table.memory_bytes() > self.options.table_bytes_max / 2;
+        if is_full || (sends_messages && (at.is_congested || at.stalled.is_some())) {
+            return self.schedule_scan(scan, BUSY_DELAY);
+        }
+        let (pace, step) = match scan {
+            Counting => (ScanPace::COUNTING, self.shard.continue_counting()),
+            Gates => (ScanPace::GATES, self.shard.continue_gates(at.now)),
+        };
+        let has_advanced = step.transpose().map(|step| -> Result<bool> {
+            let step = step?;
+            if let Some(outcome) = step.outcome {
+                self.submit(at, outcome);
+            }
+            Ok(step.has_advanced)
+        });
+        match (scan, &has_advanced) {
+            (Counting, Some(Err(error))) => {
+                warn!(shard = %self.shard.id, %error, "executions cannot be counted for their namespaces now");
+            }
+            (Gates, Some(Err(error))) => {
+                warn!(shard = %self.shard.id, %error, "a change of concurrency limits cannot be applied now");
+                at.driver.suspect(error);
+            }
+            _ => {}
+        }
+        if scan == Counting {
+            self.report_usage();
+        }
+        if let Some(has_advanced) = has_advanced {
+            self.schedule_scan(scan, pace.delay(&has_advanced));
+        }
+    }
+
+    /// Reports changed sums to the node.
+    pub(super) fn report_usage(&mut self) {
+        let changes = self.shard.usage.take_unreported();
+        self.actions.extend(changes.map(|(namespace, change)| Action::Usage(namespace, change)));
+    }
+
+    pub(super) fn list_backlogs(
+        &mut self,
+        at: &ReplicaContext<'_, D>,
+        of: Option<NamespaceId>,
+        requested_at: Time,
+        caller: D::Caller,
+    ) {
+        let step = |shard: &mut Shard| Ok(shard.backlogs(requested_at, of)?.map(Answer::Backlogs));
+        self.scan_for(at, caller, step, |caller| SelfMessage::Backlogs(of, requested_at, caller));
+    }
+
+    pub(super) fn report_stuck(
+        &mut self,
+        at: &ReplicaContext<'_, D>,
+        of: Option<NamespaceId>,
+        requested_at: Time,
+        caller: D::Caller,
+    ) {
+        let step = |shard: &mut Shard| Ok(shard.stuck(requested_at, of)?.map(Answer::Stuck));
+        self.scan_for(at, caller, step, |caller| SelfMessage::Stuck(of, requested_at, caller));
+    }
+
+    /// Does one step for a caller. It answers without the log, so the question does not wake a sleeping shard.
+    fn scan_for(
+        &mut self,
+        at: &ReplicaContext<'_, D>,
+        caller: D::Caller,
+        step: impl FnOnce(&mut Shard) -> Result<Option<Answer>>,
+        resume: impl FnOnce(D::Caller) -> SelfMessage<D::Caller>,
+    ) {
+        if at.driver.is_gone(&caller) {
+            return;
+        }
+        match self.readable(at).and_then(|()| step(&mut self.shard)).transpose() {
+            None => self.act(Action::SendToSelf(resume(caller))),
+            Some(answer) => self.act(Action::Answer(caller, answer)),
+        }
+    }
+}
