@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pathlib
+import ssl
 import subprocess
 from collections.abc import Sequence
 
@@ -65,3 +66,9 @@ def node_files(directory: pathlib.Path, authority: Authority | None = None) -> p
     ):
         (directory / name).write_bytes(source.read_bytes())
     return directory
+
+
+def presented(address: str) -> str:
+    """The certificate that a port shows now."""
+    host, port = address.rsplit(":", 1)
+    return ssl.get_server_certificate((host, int(port)), timeout=20)

@@ -16,10 +16,14 @@ import signal
 import socket
 import subprocess
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
+from typing import Any, Self
 
 import grpc
 import pytest
+import requests
 from temporalio.api.enums.v1 import IndexedValueType
 from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest
 from temporalio.api.operatorservice.v1.service_pb2_grpc import OperatorServiceStub
@@ -101,6 +105,21 @@ def binary() -> pathlib.Path:
     return path
 
 
+def run_everspan(
+    *words: object, environment: dict[str, str] | None = None, timeout: float = 60, **options: Any
+) -> subprocess.CompletedProcess[str]:
+    """Runs a command of the binary to its end. The options are those of `subprocess.run`."""
+    line = [str(word) for word in (binary(), *words)]
+    env = {**os.environ, **(environment or {})}
+    return subprocess.run(line, env=env, capture_output=True, text=True, timeout=timeout, **options)
+
+
+def admin_key_setting(directory: pathlib.Path, key: str) -> dict[str, str]:
+    """Writes an admin key to a file, and returns the variable that names the file."""
+    (directory / "admin.key").write_text(key)
+    return {"EVERSPAN_AUTH_ADMIN_KEY_FILE": str(directory / "admin.key")}
+
+
 @functools.cache
 def program(name: str) -> pathlib.Path:
     """A program that few tests need. `cargo xtask test` leaves it to them if it selects tests."""
@@ -119,6 +138,10 @@ class Server:
     address: str
     http: str | None = None
 
+    def metrics(self, timeout: float = 10) -> str:
+        """The text of `/metrics`."""
+        return requests.get(f"http://{self.http}/metrics", timeout=timeout).text
+
 
 @dataclass
 class Process(Server):
@@ -133,6 +156,25 @@ class Process(Server):
     # The binary of another release, instead of the tested one.
     release: pathlib.Path | None = None
     _child: subprocess.Popen[bytes] | None = None
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Stops it, unless the test has ended it. A server that has crashed fails the test."""
+        if self._child is not None:
+            self.stop()
+
+    @contextmanager
+    def killed_afterwards(self) -> Iterator[None]:
+        """Runs it for the block, without a clean stop at the end."""
+        try:
+            self.start()
+            yield
+        finally:
+            if self._child is not None:
+                self.kill9()
 
     def command(self) -> list[str]:
         """What is run."""
@@ -250,3 +292,9 @@ def process(
         arguments=attributes + (arguments or []),
         log=directory / "server.log",
     )
+
+
+def is_open(port: int) -> bool:
+    """Whether somebody listens."""
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0

@@ -20,8 +20,9 @@ from temporalio.api.workflowservice.v1 import (
 from temporalio.client import Client, WorkflowHandle
 from temporalio.common import RetryPolicy, VersioningBehavior, WorkerDeploymentVersion
 from temporalio.service import RPCError, RPCStatusCode
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker, WorkerDeploymentConfig
+from temporalio.worker import WorkerDeploymentConfig
 
+from helpers import working
 from polling import eventually
 
 PATIENCE = 60.0
@@ -103,12 +104,11 @@ class Rollout:
     async def workers(self, build: str) -> AsyncIterator[None]:
         """Workers of a version."""
         version = WorkerDeploymentVersion(self.deployment, build)
-        async with Worker(
+        async with working(
             self.client,
-            task_queue=self.deployment,
-            workflows=[Order, Account],
-            activities=[Packing(build).pack],
-            workflow_runner=UnsandboxedWorkflowRunner(),
+            self.deployment,
+            [Order, Account],
+            [Packing(build).pack],
             deployment_config=WorkerDeploymentConfig(version=version, use_worker_versioning=True),
         ):
             yield

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import pathlib
 import re
 import subprocess
@@ -11,7 +10,6 @@ from typing import Any
 
 import duckdb
 import grpc
-import requests
 from temporalio.api.operatorservice.v1 import DeleteNamespaceRequest
 from temporalio.api.operatorservice.v1.service_pb2_grpc import OperatorServiceStub
 
@@ -56,14 +54,8 @@ class ArchiveSite:
 
     def run(self, *words: object, code: int = 0) -> str:
         """All that a command prints. Only the environment names the namespace."""
-        done = subprocess.run(
-            [harness.binary(), *map(str, words), "--address", self.node.address],
-            env=os.environ | {"TEMPORAL_NAMESPACE": "shop"},
-            input="",
-            capture_output=True,
-            text=True,
-            timeout=PATIENCE,
-        )
+        line, shop = [*words, "--address", self.node.address], {"TEMPORAL_NAMESPACE": "shop"}
+        done = harness.run_everspan(*line, environment=shop, input="", timeout=PATIENCE)
         assert done.returncode == code, done
         return done.stderr + done.stdout
 
@@ -114,15 +106,14 @@ class ArchiveSite:
 
     def gauge(self, name: str, namespace: Namespace) -> float:
         """A namespace's series of a metric."""
-        page = requests.get(f"http://{self.node.http}/metrics", timeout=PATIENCE).text
+        page = self.node.metrics(timeout=PATIENCE)
         found = re.search(rf'^{name}{{namespace="{namespace.name}"}} (\S+)$', page, re.MULTILINE)
         return float(found[1]) if found else -1
 
     def sql(self, shop: Namespace, *words: str) -> subprocess.CompletedProcess[str]:
         """Runs `everspan sql`."""
         node = ["--address", self.node.address, "--namespace", shop.name, "--output", "json"]
-        command = [str(harness.binary()), "sql", *node, *words]
-        return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
+        return harness.run_everspan("sql", *node, *words, timeout=PATIENCE)
 
     def rows(self, shop: Namespace, *words: str) -> list[tuple[Any, ...]]:
         """The result of a statement."""

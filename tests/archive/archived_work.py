@@ -19,10 +19,10 @@ from temporalio.common import (
     TypedSearchAttributes,
 )
 from temporalio.exceptions import ApplicationError
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 import harness
 from archives import Clock, Namespace, settings
+from helpers import working
 from polling import becomes
 
 ORDERS = 6
@@ -92,13 +92,7 @@ async def purchase_all(address: str) -> None:
                 search_attributes=TypedSearchAttributes(attributes),
             )
 
-    async with Worker(
-        client,
-        task_queue="shop",
-        workflows=[Purchase, Shipment],
-        activities=[charge],
-        workflow_runner=UnsandboxedWorkflowRunner(),
-    ):
+    async with working(client, "shop", [Purchase, Shipment], [charge]):
         await asyncio.gather(*map(purchase, range(1, ORDERS + 1)))
 
 

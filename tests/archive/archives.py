@@ -11,7 +11,6 @@ import uuid
 from typing import Any
 
 import grpc
-import requests
 from temporalio.api.common.v1 import Payload, WorkflowExecution
 from temporalio.api.enums.v1 import ArchivalState, BatchOperationState, CommandType, EventType
 from temporalio.api.export.v1 import WorkflowExecutions
@@ -45,7 +44,7 @@ def settings(*stores: object, interval_ms: int = 100) -> dict[str, str]:
 
 def series(node: harness.Process, name: str) -> float:
     """A series of a node's metrics, with its labels. 0 if it is absent."""
-    lines = requests.get(f"http://{node.http}/metrics", timeout=PATIENCE).text.splitlines()
+    lines = node.metrics(timeout=PATIENCE).splitlines()
     return next((float(line.split()[1]) for line in lines if line.startswith(f"{name} ")), 0)
 
 
@@ -164,8 +163,7 @@ class Namespace:
     def command(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Runs `everspan archive`."""
         node = ["--address", self.addresses[self._node], "--namespace", self.name]
-        command = [str(harness.binary()), "archive", *node, *arguments]
-        return subprocess.run(command, input="", capture_output=True, text=True, timeout=PATIENCE)
+        return harness.run_everspan("archive", *node, *arguments, input="", timeout=PATIENCE)
 
     def status(self) -> dict[str, Any]:
         """What `everspan archive status` prints."""

@@ -34,8 +34,7 @@ def test_pending_rows_survive_a_split_and_a_failover(tmp_path: pathlib.Path) -> 
     """The store is away meanwhile, so all of them have to move."""
     clock, store = Clock(tmp_path), tmp_path / "store"
     cluster = nodes.cluster(tmp_path, environment=clock.environment | settings(store) | NO_GRACE)
-    try:
-        cluster.start()
+    with cluster:
         shop = Namespace([node.address for node in cluster.nodes]).register()
         erased, runs = shop.closed(16), shop.closed(8)
         shop.await_archived(24)
@@ -60,16 +59,12 @@ def test_pending_rows_survive_a_split_and_a_failover(tmp_path: pathlib.Path) -> 
         wanted = sorted(run.run_id for run in runs)
         assert shop.archived() == wanted
         becomes(lambda: run_ids_in(objects_in(store)), wanted)
-    finally:
-        cluster.stop()
 
 
 def test_each_node_reads_and_a_deletion_survives_a_failover(tmp_path: pathlib.Path) -> None:
     """The writer runs the job too. It dies while the job is in the archive."""
     clock, store = Clock(tmp_path), tmp_path / "store"
-    cluster = nodes.cluster(tmp_path, environment=clock.environment | settings(store))
-    try:
-        cluster.start()
+    with nodes.cluster(tmp_path, environment=clock.environment | settings(store)) as cluster:
         shop = Namespace([node.address for node in cluster.nodes]).register()
         [kept] = shop.closed(1)
         history = shop.history(kept)
@@ -93,16 +88,12 @@ def test_each_node_reads_and_a_deletion_survives_a_failover(tmp_path: pathlib.Pa
         becomes(lambda: shop.progress(job), (True, 13, 13, 0))
         shop.await_archived(1)
         assert shop.archived() == [kept.run_id]
-    finally:
-        cluster.stop()
 
 
 def test_each_node_erases(tmp_path: pathlib.Path) -> None:
     """When the command ends, the bytes are gone. Other runs come back through a new writer."""
     store = tmp_path / "store"
-    cluster = nodes.cluster(tmp_path, environment=settings(store))
-    try:
-        cluster.start()
+    with nodes.cluster(tmp_path, environment=settings(store)) as cluster:
         shop = Namespace([node.address for node in cluster.nodes]).register()
         kept, *runs = shop.closed(4)
         shop.await_archived(4)
@@ -121,8 +112,6 @@ def test_each_node_erases(tmp_path: pathlib.Path) -> None:
         shop.await_archived(1)
         assert shop.command("undelete", "-y").returncode == 0
         assert shop.archived() == sorted(run.run_id for run in runs)
-    finally:
-        cluster.stop()
 
 
 def test_a_promoted_standby_continues_the_archive(tmp_path: pathlib.Path) -> None:
@@ -197,8 +186,7 @@ def test_a_bucket_that_loses_replies(
     """A node dies after its root is written and before it learns so. No run is there twice."""
     bucket, node = store_proxy.bucket, harness.process(tmp_path, tmp_path / "data")
     node.environment = bucket.environment | settings(bucket.url) | NO_GRACE
-    node.start()
-    try:
+    with node.killed_afterwards():
         shop = Namespace([node.address]).register(f"{bucket.url}/teams/shop")
         runs = [shop.echo()]
         shop.await_archived(1)
@@ -216,8 +204,6 @@ def test_a_bucket_that_loses_replies(
         wanted = sorted(run.run_id for run in runs)
         assert shop.archived() == wanted
         becomes(lambda: run_ids_in(histories_of(bucket)), wanted)
-    finally:
-        node.kill9()
 
 
 def test_a_restored_copy_leaves_the_archive_alone(tmp_path: pathlib.Path) -> None:
@@ -263,8 +249,7 @@ def test_a_take_over_has_its_result_before_the_next_interval(tmp_path: pathlib.P
     """So has a new archive. Each take-over gets the result of its own try."""
     node, store = harness.process(tmp_path), tmp_path / "store"
     node.environment = settings(store, interval_ms=3_600_000)
-    node.start()
-    try:
+    with node:
         for _ in range(2):
             shop = Namespace([node.address]).register()
             becomes(lambda: shop.status()["contents"] is not None, True)
@@ -280,8 +265,6 @@ def test_a_take_over_has_its_result_before_the_next_interval(tmp_path: pathlib.P
         done = shop.command("take-over", "--json")
         assert done.returncode == 0, done.stderr
         assert json.loads(done.stdout)["problem"] == ""
-    finally:
-        node.stop()
 
 
 def test_commands_need_roles(tmp_path: pathlib.Path) -> None:
@@ -293,8 +276,7 @@ def test_commands_need_roles(tmp_path: pathlib.Path) -> None:
 
     def run(key: str, *words: str) -> subprocess.CompletedProcess[str]:
         flags = ["--address", node.address, "--tls=false", "--api-key", key, "--json"]
-        command = [harness.binary(), *words, *flags]
-        return subprocess.run(command, capture_output=True, text=True, timeout=nodes.PATIENCE)
+        return harness.run_everspan(*words, *flags)
 
     def passed(role: str, namespace: str) -> list[bool]:
         made = run(ADMIN_KEY, "keys", "create", "--role", role, "--namespace", namespace)
@@ -308,10 +290,7 @@ def test_commands_need_roles(tmp_path: pathlib.Path) -> None:
             for d in done
         ]
 
-    node.start()
-    try:
+    with node:
         assert passed("write", "default") == [True] + [False] * 5
         assert passed("admin", "default") == [True, True, False, False, False, True]
         assert passed("admin", "other") == [False] * 6
-    finally:
-        node.stop()

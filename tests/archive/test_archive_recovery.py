@@ -7,7 +7,6 @@ import json
 import os
 import pathlib
 import shutil
-import subprocess
 from collections.abc import Iterator
 
 import duckdb
@@ -164,8 +163,7 @@ def test_an_import_brings_no_erased_run_back(site: ArchiveSite) -> None:
     site.run("workflow", "erase", "-w", erased.workflow_id, "-r", erased.run_id, "-y")
     for run, is_refused in [(erased, True), (kept, False)]:
         file = site.directory / f"{run.run_id}.json"
-        command = [harness.binary(), "import", file, "-n", "shop", "--to", site.node.address]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+        done = harness.run_everspan("import", file, "-n", "shop", "--to", site.node.address)
         assert (done.returncode != 0) == is_refused, done
         assert ("was erased" in done.stdout + done.stderr) == is_refused, done
 

@@ -236,8 +236,8 @@ def test_a_deletion_by_filter_reaches_the_archive(site: ArchiveSite) -> None:
 
     def delete(namespace: Namespace, *words: str) -> subprocess.CompletedProcess[str]:
         flags = ["--address", site.node.address, "-n", namespace.name]
-        command = [harness.binary(), "workflow", "delete", *flags, *words]
-        return subprocess.run(command, input="n", capture_output=True, text=True, timeout=PATIENCE)
+        command = ["workflow", "delete", *flags, *words]
+        return harness.run_everspan(*command, input="n", timeout=PATIENCE)
 
     asked = delete(shop, "-q", query)
     assert asked.returncode == 1 and "Delete 2 runs" in asked.stderr

@@ -353,8 +353,7 @@ def test_extreme_times_and_a_soft_deletion(tmp_path: pathlib.Path) -> None:
     node, clock = harness.process(tmp_path, tmp_path / "data"), Clock(tmp_path)
     (tmp_path / "store").mkdir()
     node.environment = clock.environment | settings(tmp_path / "store", interval_ms=50)
-    node.start()
-    try:
+    with node:
         shop = Namespace([node.address]).register()
         own = Api(node.address, shop.name)
         own.call("AddSearchAttributes", search_attributes={"Due": "INDEXED_VALUE_TYPE_DATETIME"})
@@ -381,8 +380,6 @@ def test_extreme_times_and_a_soft_deletion(tmp_path: pathlib.Path) -> None:
         assert dues(shop.call(ARCHIVED).executions) == dues(listed)
         assert len(shop.call(ARCHIVED, query="Due > '9999-12-31T23:59:59Z'").executions) == 1
         assert all(len(shop.history(info.execution)) == 3 for info in listed)
-    finally:
-        node.stop()
 
 
 def test_roles_hold_in_the_archive(old: ArchivedShop, tmp_path: pathlib.Path) -> None:

@@ -35,9 +35,8 @@ START = "/temporal.api.workflowservice.v1.WorkflowService/StartWorkflowExecution
 def node(tmp_path: pathlib.Path) -> Iterator[harness.Process]:
     own = harness.process(tmp_path, tmp_path / "data")
     own.environment["EVERSPAN_NODE_MEMORY_BYTES"] = str(BUDGET)
-    own.start()
-    yield own
-    own.kill9()
+    with own.killed_afterwards():
+        yield own
 
 
 def peak(node: harness.Process) -> int:

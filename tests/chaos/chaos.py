@@ -15,7 +15,6 @@ import json
 import os
 import pathlib
 import random
-import subprocess
 import sys
 import tempfile
 import time
@@ -155,8 +154,7 @@ async def run(plan: Plan, directory: pathlib.Path) -> Report:
 def broken_promises(cluster: Cluster, notes: pathlib.Path) -> list[str]:
     """What the server's own checker finds, which compares the notes with all histories."""
     address = ["--address", cluster.running[0].address]
-    command = [str(harness.binary()), "check-acknowledged", *address, str(notes)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=900, check=False)
+    done = harness.run_everspan("check-acknowledged", *address, str(notes), timeout=900)
     print(done.stdout)
     return (done.stdout + done.stderr).splitlines() if done.returncode else []
 

@@ -16,9 +16,6 @@ import nexusrpc
 import nexusrpc.handler
 from steady import Driver
 from temporalio import activity, nexus, workflow
-from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
-from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
-from temporalio.api.workflowservice.v1 import StartWorkflowExecutionRequest
 from temporalio.client import (
     Client,
     WorkflowHandle,
@@ -30,6 +27,8 @@ from temporalio.exceptions import ApplicationError, FailureError, WorkflowAlread
 from temporalio.runtime import LoggingConfig, Runtime, TelemetryConfig
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+
+from rpcs import create_worker_endpoint, start_request
 
 # What a call may fail with while nodes are down; whether it took effect is unknown then.
 UNKNOWN = (RPCError, WorkflowUpdateRPCTimeoutOrCancelledError, TimeoutError, asyncio.TimeoutError)
@@ -213,11 +212,7 @@ class Work:
             Runtime(telemetry=TelemetryConfig(logging=quiet)), error_if_already_set=False
         )
         self.clients = [await Client.connect(address) for address in self.addresses]
-        target = EndpointTarget.Worker(namespace="default", task_queue=self.queue)
-        spec = EndpointSpec(name=ENDPOINT, target=EndpointTarget(worker=target))
-        await self.clients[0].operator_service.create_nexus_endpoint(
-            CreateNexusEndpointRequest(spec=spec)
-        )
+        await create_worker_endpoint(self.clients[0], ENDPOINT, self.queue)
         for client in self.clients:
             worker = Worker(
                 client,
@@ -371,10 +366,7 @@ class Work:
         client = self.clients[n]
         while not self.stopping.is_set():
             name = f"probe-{uuid.uuid4()}"
-            request = StartWorkflowExecutionRequest(
-                namespace="default", workflow_id=name, request_id=name
-            )
-            request.workflow_type.name, request.task_queue.name = "Probe", "nobody"
+            request = start_request(name, "Probe", "nobody", request_id=name)
             began = time.monotonic()
             self.told.calls += 1
             try:

@@ -10,9 +10,10 @@ from typing import Any, AsyncIterator
 from temporalio import workflow
 from temporalio.client import Client
 from temporalio.common import VersioningBehavior, WorkerDeploymentVersion
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker, WorkerDeploymentConfig
+from temporalio.worker import WorkerDeploymentConfig
 
 from command import Cli
+from helpers import working
 from polling import until
 from work import status
 
@@ -45,11 +46,10 @@ def metadata_command(cli: Cli) -> str:
 @asynccontextmanager
 async def version(client: Client, name: str, build: str) -> AsyncIterator[None]:
     """Workers of a version of the deployment `name`, on the queue of the same name."""
-    async with Worker(
+    async with working(
         client,
-        task_queue=name,
-        workflows=[CliOrder],
-        workflow_runner=UnsandboxedWorkflowRunner(),
+        name,
+        [CliOrder],
         deployment_config=WorkerDeploymentConfig(
             version=WorkerDeploymentVersion(name, build), use_worker_versioning=True
         ),

@@ -11,7 +11,7 @@ import pytest
 
 from certificates import Authority
 from command import Cli
-from harness import binary, free_port, process
+from harness import admin_key_setting, binary, free_port, process, run_everspan
 from polling import until
 
 pytestmark = pytest.mark.everspan
@@ -50,7 +50,6 @@ def test_certificates_and_api_keys(
     """The subject of a certificate, or a key, says what the command may do."""
     authority = Authority(tmp_path / "authority")
     certificate, key = authority.issue("server")
-    (tmp_path / "admin.key").write_text(ADMIN_KEY)
     server = process(tmp_path, arguments=["--namespace", "payments"])
     server.environment = {
         "EVERSPAN_TLS_CERTIFICATE": str(certificate),
@@ -58,11 +57,10 @@ def test_certificates_and_api_keys(
         "EVERSPAN_TLS_CLIENT_AUTHORITY": str(authority.certificate),
         "EVERSPAN_TLS_CLIENT_CERTIFICATE_REQUIRED": "false",
         "EVERSPAN_AUTH_CERTIFICATES": "/O=Acme/CN=till -> payments:write",
-        "EVERSPAN_AUTH_ADMIN_KEY_FILE": str(tmp_path / "admin.key"),
+        **admin_key_setting(tmp_path, ADMIN_KEY),
     }
     server.tls = grpc.ssl_channel_credentials(authority.certificate.read_bytes())
-    server.start()
-    try:
+    with server:
         cli = Cli(temporal if program == "temporal" else binary(), server.address, tmp_path)
         trust = ["--tls-ca-path", str(authority.certificate)]
         till = authority.issue("/O=Acme/CN=till")
@@ -74,10 +72,8 @@ def test_certificates_and_api_keys(
         cli.run(*start, "--namespace", "default", *trust, "--api-key", ADMIN_KEY)
         assert "no credentials" in cli.run(*start, *trust, code=1)
         create = ["keys", "create", "--role", "read", "--namespace", "payments"]
-        command = [binary(), *create, "--address", server.address, *trust, "--api-key", ADMIN_KEY]
-        made = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
+        command = [*create, "--address", server.address, *trust, "--api-key", ADMIN_KEY]
+        made = run_everspan(*command, check=True)
         reads = [*trust, "--api-key", made.stdout.strip()]
         assert "Any" in cli.run("workflow", "list", "--namespace", "payments", *reads)
         assert "needs the role write" in cli.run(*start, "--namespace", "payments", *reads, code=1)
-    finally:
-        server.stop()

@@ -20,7 +20,7 @@ from temporalio.common import Priority
 from temporalio.service import RPCError
 
 from concurrency_limits import Limits, Refused
-from harness import Process, binary, process
+from harness import Process, admin_key_setting, process, run_everspan
 
 pytestmark = pytest.mark.everspan
 
@@ -31,23 +31,20 @@ HOSTILE = "a\x1b[31m\nb"
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     directory = tmp_path_factory.mktemp("concurrency")
-    (directory / "admin.key").write_text(ADMIN_KEY)
     flags = ["--namespace=other", "--search-attribute=Customer=Keyword"]
     flags.append("--search-attribute=Account=Int")
     own = process(directory, directory / "data", [*flags, "--search-attribute=Note=Text"])
     own.environment = {
-        "EVERSPAN_AUTH_ADMIN_KEY_FILE": str(directory / "admin.key"),
+        **admin_key_setting(directory, ADMIN_KEY),
         "EVERSPAN_AUDIT_FILE": str(directory / "audit.log"),
         "EVERSPAN_CONCURRENCY_LIMITS_CREATE": DECLARED,
     }
-    own.start()
-    yield own
-    own.stop()
+    with own:
+        yield own
 
 
 def run(node: Process, *words: str, key: str = ADMIN_KEY) -> subprocess.CompletedProcess[str]:
-    command = [binary(), *words, "--address", node.address, "--tls=false", "--api-key", key]
-    return subprocess.run(command, capture_output=True, text=True, timeout=60)
+    return run_everspan(*words, "--address", node.address, "--tls=false", "--api-key", key)
 
 
 def limits(node: Process, *words: str) -> str:

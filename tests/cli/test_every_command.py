@@ -146,8 +146,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
         "EVERSPAN_ARCHIVE_INTERVAL_MS": "200",
         "EVERSPAN_CLUSTER_NAME": "east",
     }
-    node.start()
-    try:
+    with node.killed_afterwards():
         shop = {"namespace": "shop", "workflowExecutionRetentionPeriod": "86400s"}
         shop |= {f"{p}ArchivalState": "ARCHIVAL_STATE_ENABLED" for p in ("history", "visibility")}
         url = f"http://{node.http}/api/v1/namespaces"
@@ -158,8 +157,6 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
             run(node, f"workflow terminate -w {id}").check_returncode()
         until(lambda: state(node) == (5, 0, 2, 0), lambda: str(state(node)))
         yield node
-    finally:
-        node.kill9()
 
 
 def test_every_command_is_classified() -> None:

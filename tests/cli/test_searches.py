@@ -42,11 +42,10 @@ def own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[harness.Process]:
     """A server whose clock the tests move."""
     flags = [f"--search-attribute={name}={kind}" for name, kind in ATTRIBUTES.items()]
     made = harness.process(tmp_path_factory.mktemp("searches"), None, [*flags, "--time-skipping"])
-    made.start()
-    with grpc.insecure_channel(made.address) as channel:
-        Clock(channel).LockTimeSkipping(LockTimeSkippingRequest(), timeout=30)
-    yield made
-    made.stop()
+    with made:
+        with grpc.insecure_channel(made.address) as channel:
+            Clock(channel).LockTimeSkipping(LockTimeSkippingRequest(), timeout=30)
+        yield made
 
 
 async def start(client: Client, queue: str, name: str, kind: str = "Any", **values: Any) -> None:

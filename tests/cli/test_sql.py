@@ -41,7 +41,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
 from archives import Clock, settings
-from harness import Process, binary, process
+from harness import Process, admin_key_setting, binary, process
 from polling import becomes
 
 pytestmark = pytest.mark.everspan
@@ -140,12 +140,11 @@ async def fill(client: Client) -> None:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     directory = tmp_path_factory.mktemp("sql")
-    (directory / "admin.key").write_text(ADMIN_KEY)
     (store := directory / "store").mkdir()
     names = ["default", "kept", "crowd"]
     flags = [f"--namespace={name}" for name in names] + ["--search-attribute=CustomerId=Keyword"]
     server = process(directory, arguments=flags)
-    clock, keys = Clock(directory), {"EVERSPAN_AUTH_ADMIN_KEY_FILE": str(directory / "admin.key")}
+    clock, keys = Clock(directory), admin_key_setting(directory, ADMIN_KEY)
     server.environment = settings(store) | clock.environment | keys
     server.start()
     own = Cluster(server, clock)

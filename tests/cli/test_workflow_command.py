@@ -6,7 +6,6 @@ import asyncio
 import json
 import pathlib
 import re
-import subprocess
 from datetime import timedelta
 from typing import Any
 
@@ -18,7 +17,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner, Worker
 
 from command import Cli
-from harness import binary
+from harness import binary, run_everspan
 from polling import until
 from work import CliTalk, started, status, working
 
@@ -294,8 +293,7 @@ async def test_a_reset_warns_of_repeated_steps(own: Cli, name: str) -> None:
 
     def warnings(point: str) -> str:
         words = ["workflow", "reset", "-w", name, "-r", run_id, "--reason", "r", "-t", point]
-        line = [binary(), *words, "--address", own.address]
-        return subprocess.run(line, capture_output=True, text=True, timeout=60, check=True).stderr
+        return run_everspan(*words, "--address", own.address, check=True).stderr
 
     run_id = (await client.get_workflow_handle(name).describe()).run_id
     assert "may repeat 2 activities or children" in warnings("FirstWorkflowTask")

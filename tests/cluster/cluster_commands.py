@@ -2,25 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 
-import harness
-from nodes import PATIENCE
-
-
-def run_everspan(
-    *arguments: object, environment: dict[str, str] | None = None, timeout: float = PATIENCE
-) -> subprocess.CompletedProcess[str]:
-    """Runs any command to its end."""
-    return subprocess.run(
-        [str(harness.binary()), *map(str, arguments)],
-        env={**os.environ, **(environment or {})},
-        capture_output=True,
-        text=True,
-        timeout=timeout,
-        check=False,
-    )
+from harness import run_everspan
 
 
 def everspan(address: str, *arguments: str) -> subprocess.CompletedProcess[str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import pathlib
 from collections.abc import Iterator
 
 import pytest
@@ -22,7 +21,7 @@ def own_processes() -> None:
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """The module's cluster."""
-    own = make(pathlib.Path(tmp_path_factory.mktemp("cluster")))
+    own = make(tmp_path_factory.mktemp("cluster"))
     own.start()
     yield own
     for node in own.nodes:

@@ -82,7 +82,7 @@ class Node(harness.Process):
 
     def metric(self, name: str) -> float:
         """A metric without labels."""
-        for line in requests.get(f"http://{self.http}/metrics", timeout=10).text.splitlines():
+        for line in self.metrics().splitlines():
             if line.startswith(f"{name} "):
                 return float(line.split()[1])
         return 0.0
@@ -104,6 +104,17 @@ class Cluster:
     network: Network
     shards: int = 4
 
+    def __enter__(self) -> Cluster:
+        try:
+            self.start()
+        except BaseException:
+            self.stop()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
     def add(self) -> Node:
         """One more node, that joins the others: started, and taken in when it serves."""
         environment = self.nodes[0].environment
@@ -123,10 +134,7 @@ class Cluster:
     ) -> subprocess.CompletedProcess:
         """What `everspan cluster` says, asked of a node."""
         address = (node or self.running[0]).address
-        command = [str(harness.binary()), "cluster", "--address", address, *arguments]
-        return subprocess.run(
-            command, capture_output=True, text=True, timeout=patience, check=False
-        )
+        return harness.run_everspan("cluster", "--address", address, *arguments, timeout=patience)
 
     def look(self, node: Node | None = None) -> dict[str, Any]:
         """The cluster, as a node tells of it."""

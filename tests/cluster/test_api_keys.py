@@ -12,7 +12,7 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 from test_upgrade import again
 
-from harness import binary
+from harness import admin_key_setting, run_everspan
 from nodes import PATIENCE, Cluster, Node
 from nodes import cluster as make
 from polling import eventually, until
@@ -28,17 +28,15 @@ WITHOUT = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "5"}
 def guarded(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
     """The environment of nodes that look at their callers. Commands have the admin key."""
     monkeypatch.setenv("TEMPORAL_API_KEY", ADMIN_KEY)
-    (tmp_path / "admin.key").write_text(ADMIN_KEY)
     return {
-        "EVERSPAN_AUTH_ADMIN_KEY_FILE": str(tmp_path / "admin.key"),
+        **admin_key_setting(tmp_path, ADMIN_KEY),
         "EVERSPAN_AUTH_OPEN_METRICS": "true",
     }
 
 
 def keys(node: Node, *words: str) -> subprocess.CompletedProcess[str]:
     """What `everspan keys` says."""
-    command = [binary(), "keys", "--address", node.address, *words]
-    return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    return run_everspan("keys", "--address", node.address, *words, timeout=PATIENCE)
 
 
 def create(node: Node, *words: str) -> str:
@@ -84,8 +82,7 @@ async def test_all_nodes_know_them(tmp_path: pathlib.Path, guarded: dict[str, st
         make(tmp_path / "old", environment=guarded),
         make(tmp_path / "new", environment=guarded),
     )
-    old.start()
-    try:
+    with old:
         kept, gone = create(old.nodes[0]), create(old.nodes[1])
         for key in (kept, gone):
             await until_all(old, key, True)
@@ -101,10 +98,7 @@ async def test_all_nodes_know_them(tmp_path: pathlib.Path, guarded: dict[str, st
         assert done.returncode == 0, done.stderr
         # What happens after it is not in it.
         later = create(old.nodes[0])
-    finally:
-        old.stop()
-    new.start()
-    try:
+    with new:
         own = create(new.nodes[0])
         done = new.command("restore", "--from", backup)
         assert done.returncode == 0, done.stderr
@@ -114,17 +108,13 @@ async def test_all_nodes_know_them(tmp_path: pathlib.Path, guarded: dict[str, st
             assert not await counts(node, gone) and not await counts(node, later)
         listed = keys(new.nodes[1], "list").stdout
         assert kept.split("_")[1] in listed and listed.count(" default ") == 2, listed
-    finally:
-        new.stop()
 
 
 async def test_they_come_with_the_last_node(
     tmp_path: pathlib.Path, guarded: dict[str, str]
 ) -> None:
     """While a node is of a release without API keys, the cluster issues none and says why."""
-    cluster = make(tmp_path, environment=guarded | WITHOUT)
-    cluster.start()
-    try:
+    with make(tmp_path, environment=guarded | WITHOUT) as cluster:
         for node in cluster.nodes:
             refused = keys(cluster.others(node)[0], "create", "--role", "read", "--all-namespaces")
             assert refused.returncode == 1
@@ -136,5 +126,3 @@ async def test_they_come_with_the_last_node(
 
         await asyncio.to_thread(until, is_new, lambda: str(cluster.look()))
         await until_all(cluster, create(cluster.nodes[0]), True)
-    finally:
-        cluster.stop()

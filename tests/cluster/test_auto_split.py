@@ -65,8 +65,7 @@ async def test_shards_follow_the_cores_unless_the_setting_is_off(tmp_path: pathl
     """Three cores get six shards, and a fourth node two more. A kill in a split loses nothing."""
     environment = {**EAGER, "EVERSPAN_SHARDS_BYTES_MIN": "1024"}
     cluster = make(tmp_path, environment={**environment, "EVERSPAN_SHARDS_AUTO_SPLIT": "false"})
-    try:
-        cluster.start()
+    with cluster:
         load = Load([await Client.connect(cluster.nodes[0].address)])
         async with load.running():
             await reach(cluster, lambda seen: seen["automatic_splits"]["next"])
@@ -107,8 +106,6 @@ async def test_shards_follow_the_cores_unless_the_setting_is_off(tmp_path: pathl
         count = await load.clients[0].count_workflows(f"TaskQueue = '{load.queue}'")
         assert count.count == len(load.started)
         await load.finish(load.clients[0])
-    finally:
-        cluster.stop()
 
 
 async def test_a_large_shard_splits_but_no_merge_is_undone(tmp_path: pathlib.Path) -> None:
@@ -127,8 +124,7 @@ async def test_a_large_shard_splits_but_no_merge_is_undone(tmp_path: pathlib.Pat
     def is_held(seen: dict[str, Any]) -> bool:
         return "stays whole" in seen["automatic_splits"]["obstacle"]
 
-    try:
-        cluster.start()
+    with cluster:
         await start(range(100), 3_600)
         seen = await reach(cluster, rests_with(2))
         assert all(50_000 < shard["history_bytes"] < 300_000 for shard in seen["shards"])
@@ -152,5 +148,3 @@ async def test_a_large_shard_splits_but_no_merge_is_undone(tmp_path: pathlib.Pat
         assert (await client.count_workflows()).count == 101
         # The first of them may still relieve the shard of a tenth.
         assert started(cluster) <= 3
-    finally:
-        cluster.stop()

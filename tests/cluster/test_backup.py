@@ -18,10 +18,11 @@ from temporalio.api.workflowservice.v1 import (
     RespondWorkflowTaskCompletedRequest,
 )
 from temporalio.client import Client, WorkflowExecutionStatus
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+from temporalio.worker import Worker
 
 import harness
 from cluster_commands import everspan, works
+from helpers import working
 from nodes import PATIENCE
 from nodes import cluster as make
 from polling import until
@@ -81,8 +82,7 @@ class Player:
 
 def worker(client: Client, queue: str) -> Worker:
     """Plays."""
-    runner = UnsandboxedWorkflowRunner()
-    return Worker(client, task_queue=queue, workflows=[Player, Echo], workflow_runner=runner)
+    return working(client, queue, [Player, Echo])
 
 
 async def test_a_cluster_goes_on_elsewhere(tmp_path: pathlib.Path) -> None:
@@ -120,9 +120,7 @@ async def test_a_cluster_goes_on_elsewhere(tmp_path: pathlib.Path) -> None:
     finally:
         old.stop()
 
-    new = make(tmp_path / "new")
-    new.start()
-    try:
+    with make(tmp_path / "new") as new:
         address = new.nodes[2].address
         said = await asyncio.to_thread(works, address, "restore", "--from", str(backup))
         assert said.startswith("restored: ") and "everspan cluster promote" in said
@@ -146,8 +144,6 @@ async def test_a_cluster_goes_on_elsewhere(tmp_path: pathlib.Path) -> None:
         assert said.startswith("had already been restored here: ")
         load.started = sorted(listed)
         await load.finish(client)
-    finally:
-        new.stop()
 
 
 async def leave_large_row(client: Client) -> None:

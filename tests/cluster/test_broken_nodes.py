@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import pathlib
 import uuid
 from collections.abc import AsyncIterator, Iterator
 
 import grpc
 import pytest
-import requests
 from breaking import break_node, call
 from temporalio.client import Client
 from temporalio.service import RPCError
@@ -26,13 +24,12 @@ pytestmark = pytest.mark.everspan
 @pytest.fixture(scope="module")
 def breakable(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A cluster whose nodes were started for this."""
-    directory = pathlib.Path(tmp_path_factory.mktemp("breakable"))
+    directory = tmp_path_factory.mktemp("breakable")
     own = make(directory)
     for node in own.nodes:
         node.arguments = ["--chaos", str(directory / f"node-{node.number}.acknowledged")]
-    own.start()
-    yield own
-    own.stop()
+    with own:
+        yield own
 
 
 def sees(cluster: Cluster, node: Node, other: Node) -> bool:
@@ -62,7 +59,7 @@ def test_a_node_that_was_not_started_for_it_cannot_be_broken(server: harness.Ser
         with pytest.raises(grpc.RpcError) as refused:
             call(server, method, request)
         assert refused.value.code() == grpc.StatusCode.FAILED_PRECONDITION
-    metrics = requests.get(f"http://{server.http}/metrics", timeout=10).text
+    metrics = server.metrics()
     assert "everspan_breakable" not in metrics
 
 

@@ -58,9 +58,7 @@ async def signal(handle: WorkflowHandle) -> None:
 async def test_two_busy_shards_do_not_stay_on_one_node(tmp_path: pathlib.Path) -> None:
     """Of three nodes with four shards, one leads two. Those have all the work; so it gives one of
     them for a quiet one, and no call fails."""
-    cluster = make(tmp_path)
-    cluster.start()
-    try:
+    with make(tmp_path) as cluster:
         await asyncio.to_thread(cluster.await_settled, {1: 4, 2: 4, 3: 4})
         client = await Client.connect(cluster.nodes[0].address)
 
@@ -103,5 +101,3 @@ async def test_two_busy_shards_do_not_stay_on_one_node(tmp_path: pathlib.Path) -
                 task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.gather(*tasks)
-    finally:
-        cluster.stop()

@@ -16,10 +16,11 @@ from temporalio.api.workflowservice.v1 import (
 )
 from temporalio.client import Client
 from temporalio.common import RetryPolicy
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCStatusCode
 from temporalio.worker import Worker
 
 from nodes import cluster as make
+from rpcs import raises_status
 
 pytestmark = pytest.mark.everspan
 
@@ -36,9 +37,7 @@ async def second_time(number: int) -> int:
 
 async def test_they_survive_leaders_and_slots(tmp_path: pathlib.Path) -> None:
     """Each is done, and its client is told, whatever happens to its shard."""
-    cluster = make(tmp_path)
-    cluster.start()
-    try:
+    with make(tmp_path) as cluster:
         client = await Client.connect(cluster.nodes[0].address)
         soon = RetryPolicy(initial_interval=timedelta(milliseconds=100))
         for number in range(COUNT):
@@ -68,15 +67,11 @@ async def test_they_survive_leaders_and_slots(tmp_path: pathlib.Path) -> None:
             assert info.sdk_name == "temporal-python" and info.sdk_version
         count = await client.count_activities("ExecutionStatus = 'Completed'")
         assert count.count == COUNT
-    finally:
-        cluster.stop()
 
 
 async def test_they_wait_for_the_last_node(tmp_path: pathlib.Path) -> None:
     """While a node is of a release that does not know them, none begins."""
-    cluster = make(tmp_path, environment={"EVERSPAN_CLUSTER_PROTOCOL_MAX": "3"})
-    cluster.start()
-    try:
+    with make(tmp_path, environment={"EVERSPAN_CLUSTER_PROTOCOL_MAX": "3"}) as cluster:
         client = await Client.connect(cluster.nodes[0].address)
         described = await client.workflow_service.describe_namespace(
             DescribeNamespaceRequest(namespace="default")
@@ -89,8 +84,5 @@ async def test_they_wait_for_the_last_node(tmp_path: pathlib.Path) -> None:
             task_queue=TaskQueue(name="q"),
         )
         request.start_to_close_timeout.FromSeconds(60)
-        with pytest.raises(RPCError) as refused:
+        with raises_status(RPCStatusCode.UNAVAILABLE):
             await client.workflow_service.start_activity_execution(request)
-        assert refused.value.status == RPCStatusCode.UNAVAILABLE
-    finally:
-        cluster.stop()

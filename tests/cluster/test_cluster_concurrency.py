@@ -9,14 +9,14 @@ import pathlib
 from datetime import datetime, timedelta, timezone
 
 import pytest
-import requests
 from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.common import Priority, RetryPolicy
 from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
 from temporalio.worker import Worker
 
-from cluster_commands import run_everspan, works
+from cluster_commands import works
+from harness import run_everspan
 from nodes import PATIENCE, Cluster
 from nodes import cluster as make
 from polling import until
@@ -99,7 +99,7 @@ def set_limit(cluster: Cluster, places: int, *scope: str) -> None:
 def permits(cluster: Cluster, state: str) -> float:
     """The holders or the waiters at all gates."""
     name = f'everspan_concurrency_permits{{namespace="default",state="{state}"}} '
-    pages = [requests.get(f"http://{n.http}/metrics", timeout=10).text for n in cluster.running]
+    pages = [n.metrics() for n in cluster.running]
     lines = [line for page in pages for line in page.splitlines() if line.startswith(name)]
     return sum(float(line.removeprefix(name)) for line in lines)
 
@@ -123,9 +123,7 @@ async def test_limits_hold_through_a_kill_a_split_and_a_restore(tmp_path: pathli
     for name in ("old", "new"):
         (tmp_path / name).mkdir()
     ids = [(customer, f"{customer}-{n}") for n in range(ORDERS) for customer in CUSTOMERS]
-    old = make(tmp_path / "old")
-    old.start()
-    try:
+    with make(tmp_path / "old") as old:
         victim = old.leader_of_most()
         survivor = old.others(victim)[0]
         client = await Client.connect(survivor.address)
@@ -154,12 +152,8 @@ async def test_limits_hold_through_a_kill_a_split_and_a_restore(tmp_path: pathli
             copy = asyncio.to_thread(works, survivor.address, "backup", "--to", str(backup))
             await asyncio.gather(copy, steps.do(10))
             assert permits(old, "waiting") > 0, "the backup was to have waiters"
-    finally:
-        old.stop()
 
-    new = make(tmp_path / "new")
-    new.start()
-    try:
+    with make(tmp_path / "new") as new:
         works(new.nodes[0].address, "restore", "--from", str(backup))
         client = await Client.connect(new.nodes[1].address)
         steps.allowed = 1_000_000
@@ -177,7 +171,5 @@ async def test_limits_hold_through_a_kill_a_split_and_a_restore(tmp_path: pathli
             return permits(new, "holding") + permits(new, "waiting")
 
         until(lambda: left() == 0, lambda: f"{left()} permits are left")
-    finally:
-        new.stop()
     for node in old.nodes + new.nodes:
         assert not [m for m in node.messages() if "panic" in m], node.tail()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import pathlib
-import subprocess
 import time
 import uuid
 from datetime import timedelta
@@ -16,10 +15,11 @@ from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 
-from harness import binary
+from harness import run_everspan
 from nodes import Cluster, Node
 from nodes import cluster as make
 from polling import eventually
+from rpcs import start_request
 from timing import sized
 
 pytestmark = pytest.mark.everspan
@@ -30,8 +30,7 @@ OLD = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "6"}
 
 def limits(node: Node, *words: str, code: int = 0) -> Any:
     """What `everspan limits` says."""
-    command = [binary(), "limits", *words, "--json", "--address", node.address]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = run_everspan("limits", *words, "--json", "--address", node.address)
     assert done.returncode == code, f"{words}: {done.stdout}{done.stderr}"
     return json.loads(done.stdout) if code == 0 else done.stderr
 
@@ -47,14 +46,8 @@ def has(node: Node) -> tuple[int, int]:
     return found["open"], found["stored_bytes"]
 
 
-def start_request() -> api.StartWorkflowExecutionRequest:
-    return api.StartWorkflowExecutionRequest(
-        namespace="default",
-        workflow_id=str(uuid.uuid4()),
-        request_id=str(uuid.uuid4()),
-        workflow_type={"name": "Any"},
-        task_queue={"name": "nobody"},
-    )
+def any_start() -> api.StartWorkflowExecutionRequest:
+    return start_request(str(uuid.uuid4()), "Any", "nobody")
 
 
 async def starts(clients: list[Client], patience: float = 30) -> list[str]:
@@ -139,9 +132,7 @@ async def test_a_limit_is_the_clusters(cluster: Cluster) -> None:
 
 async def test_a_limit_holds_while_leaders_change(tmp_path: pathlib.Path) -> None:
     """Between two leaders of a shard, no node has its executions in its own sums."""
-    cluster = make(tmp_path)
-    cluster.start()
-    try:
+    with make(tmp_path) as cluster:
         [client, *_] = await connect(cluster)
         for n in range(40):
             await client.start_workflow("Any", id=f"w{n}", task_queue="nobody")
@@ -157,7 +148,7 @@ async def test_a_limit_holds_while_leaders_change(tmp_path: pathlib.Path) -> Non
             while True:
                 try:
                     await client.workflow_service.start_workflow_execution(
-                        start_request(), timeout=timedelta(seconds=0.2)
+                        any_start(), timeout=timedelta(seconds=0.2)
                     )
                     statuses.append(RPCStatusCode.OK)
                 except RPCError as error:
@@ -175,8 +166,6 @@ async def test_a_limit_holds_while_leaders_change(tmp_path: pathlib.Path) -> Non
                 caller.cancel()
         assert RPCStatusCode.RESOURCE_EXHAUSTED in statuses
         assert statuses.count(RPCStatusCode.OK) == 0
-    finally:
-        cluster.stop()
 
 
 async def test_starts_are_counted_together(cluster: Cluster) -> None:
@@ -194,7 +183,7 @@ async def test_starts_are_counted_together(cluster: Cluster) -> None:
         nonlocal accepted, denied
         while accepted < 6 * rate:
             try:
-                await client.workflow_service.start_workflow_execution(start_request())
+                await client.workflow_service.start_workflow_execution(any_start())
                 accepted += 1
             except RPCError as error:
                 assert "may start 10 executions a second" in error.message, error
@@ -213,9 +202,7 @@ async def test_starts_are_counted_together(cluster: Cluster) -> None:
 
 async def test_shards_that_split_and_merge_lose_no_count(tmp_path: pathlib.Path) -> None:
     """Executions are counted where they are."""
-    cluster = make(tmp_path)
-    cluster.start()
-    try:
+    with make(tmp_path) as cluster:
         [client, *_] = await connect(cluster)
         for n in range(40):
             await client.start_workflow("Any", id=f"w{n}", task_queue="nobody")
@@ -227,15 +214,11 @@ async def test_shards_that_split_and_merge_lose_no_count(tmp_path: pathlib.Path)
             await eventually(
                 lambda: {has(node) for node in cluster.nodes} == {before}, f"{before}", 60
             )
-    finally:
-        cluster.stop()
 
 
 async def test_executions_of_an_older_release_are_counted(tmp_path: pathlib.Path) -> None:
     """Once all nodes are of this one. Until then, nobody sets a limit that some would not know."""
-    cluster = make(tmp_path, environment=OLD)
-    cluster.start()
-    try:
+    with make(tmp_path, environment=OLD) as cluster:
         [client, *_] = await connect(cluster)
         for n in range(20):
             await client.start_workflow("Any", id=f"w{n}", task_queue="nobody")
@@ -251,5 +234,3 @@ async def test_executions_of_an_older_release_are_counted(tmp_path: pathlib.Path
         await await_sums(cluster, 20)
         limit(cluster.nodes[1], "--open", "20")
         assert await starts(await connect(cluster)) == []
-    finally:
-        cluster.stop()

@@ -14,8 +14,6 @@ import pytest
 import requests
 from temporalio import nexus, workflow
 from temporalio.api.enums.v1 import WorkerStatus
-from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
-from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
 from temporalio.api.worker.v1 import WorkerHeartbeat
 from temporalio.api.workflowservice.v1 import (
     CountWorkersRequest,
@@ -23,10 +21,11 @@ from temporalio.api.workflowservice.v1 import (
     RecordWorkerHeartbeatRequest,
 )
 from temporalio.client import Client
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
+from helpers import working
 from nodes import cluster as make
 from polling import eventually
+from rpcs import create_worker_endpoint
 
 pytestmark = pytest.mark.everspan
 
@@ -75,24 +74,13 @@ class Caller:
 
 async def test_operations_outlive_a_node(tmp_path: pathlib.Path) -> None:
     """The node that leads the most is killed: each order is made, and its caller hears of it."""
-    cluster = make(tmp_path)
-    cluster.start()
-    try:
+    with make(tmp_path) as cluster:
         gone = cluster.leader_of_most()
         first, second = cluster.others(gone)
         client, clerks = [await Client.connect(node.address) for node in (first, second)]
-        worker = EndpointTarget.Worker(namespace="default", task_queue="shop")
-        spec = EndpointSpec(name="shop", target=EndpointTarget(worker=worker))
-        await client.operator_service.create_nexus_endpoint(CreateNexusEndpointRequest(spec=spec))
-        runner = UnsandboxedWorkflowRunner()
-        callers = Worker(client, task_queue="callers", workflows=[Caller], workflow_runner=runner)
-        shop = Worker(
-            clerks,
-            task_queue="shop",
-            workflows=[Order],
-            nexus_service_handlers=[Clerk()],
-            workflow_runner=runner,
-        )
+        await create_worker_endpoint(client, "shop", "shop")
+        callers = working(client, "callers", [Caller])
+        shop = working(clerks, "shop", [Order], nexus_service_handlers=[Clerk()])
         async with callers, shop:
             handles = [
                 await client.start_workflow(Caller.run, id=f"caller-{n}", task_queue="callers")
@@ -106,25 +94,14 @@ async def test_operations_outlive_a_node(tmp_path: pathlib.Path) -> None:
             [run.id async for run in client.list_workflows("WorkflowType = 'Order'")]
         )
         assert orders == {f"order-{order}": 1 for caller in expected for order in caller}
-    finally:
-        cluster.stop()
 
 
 async def test_calls_from_outside_by_any_node(tmp_path: pathlib.Path) -> None:
     """The worker polls one node, and the calls come by HTTP to each."""
-    cluster = make(tmp_path)
-    cluster.start()
-    try:
+    with make(tmp_path) as cluster:
         client = await Client.connect(cluster.nodes[0].address)
         path = "namespaces/default/task-queues/shop/nexus-services/Shop/order"
-        runner = UnsandboxedWorkflowRunner()
-        shop = Worker(
-            client,
-            task_queue="shop",
-            workflows=[Order],
-            nexus_service_handlers=[Clerk()],
-            workflow_runner=runner,
-        )
+        shop = working(client, "shop", [Order], nexus_service_handlers=[Clerk()])
         async with shop:
             for node in cluster.nodes:
                 for n in range(CALLS):
@@ -135,15 +112,11 @@ async def test_calls_from_outside_by_any_node(tmp_path: pathlib.Path) -> None:
                     assert told.status_code == 201, told.text
                     handle = client.get_workflow_handle(f"order-{order}")
                     assert await handle.result() == order
-    finally:
-        cluster.stop()
 
 
 async def test_any_node_knows_all_workers(tmp_path: pathlib.Path) -> None:
     """A heartbeat that one node took is heard by all, and so is a worker's last."""
-    cluster = make(tmp_path)
-    cluster.start()
-    try:
+    with make(tmp_path) as cluster:
         clients = [await Client.connect(node.address) for node in cluster.nodes]
         keys = [str(uuid.uuid4()) for _ in clients]
 
@@ -172,5 +145,3 @@ async def test_any_node_knows_all_workers(tmp_path: pathlib.Path) -> None:
             return [each.count for each in counts] == [len(keys) - 1] * len(clients)
 
         await eventually(all_heard_of_its_end, "all nodes know that one has gone")
-    finally:
-        cluster.stop()

@@ -30,9 +30,7 @@ PATIENCE = 30.0
 
 async def test_no_second_is_lost_or_doubled(tmp_path: pathlib.Path) -> None:
     """A leader is killed, shards split and merge: each second has its workflow, once."""
-    cluster = make(tmp_path)
-    cluster.start()
-    try:
+    with make(tmp_path) as cluster:
         client = await Client.connect(cluster.nodes[0].address)
         for n in range(SCHEDULES):
             action = ScheduleActionStartWorkflow("Nobody", id=f"wf-{n}", task_queue="nobody")
@@ -66,8 +64,6 @@ async def test_no_second_is_lost_or_doubled(tmp_path: pathlib.Path) -> None:
             counts = [(await handle.describe()).info.num_actions for handle in handles]
         for found in times.values():
             assert found == [found[0] + n * SECOND for n in range(len(found))]
-    finally:
-        cluster.stop()
 
 
 async def started(client: Client) -> dict[str, list[datetime]]:

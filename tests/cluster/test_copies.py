@@ -31,10 +31,8 @@ PAYLOAD = os.urandom(4_000)
 
 @pytest.fixture
 def forgetful(tmp_path: pathlib.Path) -> Iterator[Cluster]:
-    own = make(tmp_path, environment=FORGETFUL)
-    own.start()
-    yield own
-    own.stop()
+    with make(tmp_path, environment=FORGETFUL) as own:
+        yield own
 
 
 def times(node: Node, message: str) -> int:

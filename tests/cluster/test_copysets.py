@@ -20,9 +20,7 @@ async def test_a_cluster_survives_the_loss_of_a_node_in_each_copyset(
     tmp_path: pathlib.Path,
 ) -> None:
     """Five nodes spread their replicas freely. With a sixth they form two copysets, under load."""
-    cluster = make(tmp_path, count=5, environment={"EVERSPAN_THREADS_CORES": "1"})
-    try:
-        cluster.start()
+    with make(tmp_path, count=5, environment={"EVERSPAN_THREADS_CORES": "1"}) as cluster:
         load = Load([await Client.connect(node.address) for node in cluster.nodes])
         sets: dict[int, list[int]] = {}
 
@@ -54,5 +52,3 @@ async def test_a_cluster_survives_the_loss_of_a_node_in_each_copyset(
             cluster.nodes[nodes[0] - 1].kill9()
         await asyncio.to_thread(cluster.await_leaders)
         await load.finish(await Client.connect(cluster.running[0].address))
-    finally:
-        cluster.stop()

@@ -50,9 +50,7 @@ async def register(at: Node, name: str) -> None:
 
 
 async def test_damaged_rows_are_answered_by_others_and_copied(tmp_path: pathlib.Path) -> None:
-    cluster = make(tmp_path, environment={"EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "200"})
-    cluster.start()
-    try:
+    with make(tmp_path, environment={"EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "200"}) as cluster:
         node, other, _ = cluster.nodes
         client = await Client.connect(other.address)
         ids = [f"rotten-{uuid.uuid4()}" for _ in range(40)]
@@ -84,16 +82,12 @@ async def test_damaged_rows_are_answered_by_others_and_copied(tmp_path: pathlib.
         found = {w.id async for w in client.list_workflows("WorkflowType = 'Kept'")}
         assert found == set(ids)
         assert node.metric("everspan_damaged_rows_total") == met
-    finally:
-        cluster.stop()
 
 
 async def test_the_cluster_s_own_rows_are_copied_anew(tmp_path: pathlib.Path) -> None:
     """A node whose rows about nodes and namespaces are damaged starts all the same, and copies them
     from the others, also after a restart of the whole cluster."""
-    cluster = make(tmp_path, environment={"EVERSPAN_CLUSTER_STOP_WAIT_MS_MAX": "0"})
-    cluster.start()
-    try:
+    with make(tmp_path, environment={"EVERSPAN_CLUSTER_STOP_WAIT_MS_MAX": "0"}) as cluster:
         node, *others = cluster.nodes
 
         await register(others[0], "rotten-one")
@@ -116,8 +110,6 @@ async def test_the_cluster_s_own_rows_are_copied_anew(tmp_path: pathlib.Path) ->
             found = await client.workflow_service.describe_namespace(request)
             assert found.namespace_info.name == name
         assert node.messages().count(HEALED) == 2
-    finally:
-        cluster.stop()
 
 
 async def test_a_node_copies_the_cluster_s_rows_though_it_knows_no_leader(
@@ -125,9 +117,7 @@ async def test_a_node_copies_the_cluster_s_rows_though_it_knows_no_leader(
 ) -> None:
     """Its configuration names the founder alone, while a node leads that came later: only the rows
     that it copies tell of that one."""
-    cluster = make(tmp_path, count=1)
-    cluster.start()
-    try:
+    with make(tmp_path, count=1) as cluster:
         founder = cluster.nodes[0]
         cluster.add()
         cluster.add()
@@ -150,14 +140,10 @@ async def test_a_node_copies_the_cluster_s_rows_though_it_knows_no_leader(
         client = await Client.connect(node.address)
         request = DescribeNamespaceRequest(namespace="came-later")
         await client.workflow_service.describe_namespace(request)
-    finally:
-        cluster.stop()
 
 
 async def test_verify_finds_a_replica_that_lacks_rows(tmp_path: pathlib.Path) -> None:
-    cluster = make(tmp_path)
-    cluster.start()
-    try:
+    with make(tmp_path) as cluster:
         node = cluster.nodes[2]
         client = await Client.connect(cluster.nodes[0].address)
         await client.start_workflow("Kept", id="forgotten", task_queue="nobody")
@@ -172,5 +158,3 @@ async def test_verify_finds_a_replica_that_lacks_rows(tmp_path: pathlib.Path) ->
         assert done.returncode == 1 and "replicas of 1 shards differ" in done.stderr, done.stderr
         lines = [line for line in done.stdout.splitlines() if "OTHERS ON" in line]
         assert len(lines) == 1 and ", the same on 1,2, OTHERS ON 3" in lines[0], done.stdout
-    finally:
-        cluster.stop()

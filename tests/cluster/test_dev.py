@@ -10,6 +10,7 @@ import subprocess
 import pytest
 
 import harness
+from harness import is_open
 from polling import until
 
 pytestmark = pytest.mark.everspan
@@ -26,12 +27,6 @@ def first_port() -> int:
         except OSError:
             continue
         return port
-
-
-def is_open(port: int) -> bool:
-    """Whether somebody listens."""
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGKILL])
@@ -76,11 +71,8 @@ def test_it_allows_drills(tmp_path: pathlib.Path, environment: dict[str, str]) -
         printed.append(done.stdout + done.stderr)
         return expected in printed[-1]
 
-    dev.start()
-    try:
+    with dev:
         until(is_expected, lambda: printed[-1])
-    finally:
-        dev.stop()
 
 
 def test_ports_must_be_known(tmp_path: pathlib.Path) -> None:

@@ -7,7 +7,6 @@ import contextlib
 import json
 import pathlib
 import signal
-import subprocess
 import time
 import uuid
 from datetime import timedelta
@@ -16,10 +15,10 @@ import pytest
 from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.service import RPCError
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 from test_dev import first_port, is_open
 
 import harness
+from helpers import working
 from polling import until
 
 pytestmark = pytest.mark.everspan
@@ -85,13 +84,7 @@ async def test_it_breaks_and_reports(tmp_path: pathlib.Path) -> None:
     )
     await asyncio.to_thread(dev.start)
     client = await Client.connect(dev.address)
-    worker = Worker(
-        client,
-        task_queue="orders",
-        workflows=[Order],
-        activities=[charge],
-        workflow_runner=UnsandboxedWorkflowRunner(),
-    )
+    worker = working(client, "orders", [Order], [charge])
     async with worker:
         ordering = asyncio.create_task(order(client))
         deadline = time.monotonic() + 120
@@ -132,8 +125,8 @@ def test_a_broken_promise_names_the_workflow(
     }
     notes = tmp_path / "notes"
     notes.write_text(json.dumps(told) + "\n")
-    command = [str(harness.binary()), "check-acknowledged", "--address", server.address, str(notes)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=90, check=False)
+    command = ["check-acknowledged", "--address", server.address, str(notes)]
+    done = harness.run_everspan(*command, timeout=90)
     assert done.returncode == 1, done
     assert "order-17: the acknowledged run is in no history" in done.stderr
 

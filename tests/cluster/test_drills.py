@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import pathlib
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -26,14 +25,13 @@ pytestmark = pytest.mark.everspan
 @pytest.fixture(scope="module")
 def willing(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A cluster that may have drills, except for its last node."""
-    own = make(pathlib.Path(tmp_path_factory.mktemp("drills")))
+    own = make(tmp_path_factory.mktemp("drills"))
     for node in own.nodes[:2]:
         node.environment = {"EVERSPAN_DRILLS_ENABLED": "true"}
     for node, zone in zip(own.nodes, "abc", strict=True):
         node.environment = node.environment | {"EVERSPAN_CLUSTER_ZONE": zone}
-    own.start()
-    yield own
-    own.stop()
+    with own:
+        yield own
 
 
 def begin(cluster: Cluster, *arguments: str) -> subprocess.Popen[str]:

@@ -34,8 +34,7 @@ async def test_it_ends_and_begins_anew(tmp_path: pathlib.Path) -> None:
     cluster = make(tmp_path)
     broken, *others = cluster.nodes
     broken.environment = preloaded(tmp_path, "FAILING_SYNCS", flag)
-    cluster.start()
-    try:
+    with cluster:
         load = Load([await Client.connect(node.address) for node in others])
         async with load.running():
             await asyncio.to_thread(cluster.await_settled, {1: 4, 2: 4, 3: 4})
@@ -60,8 +59,6 @@ async def test_it_ends_and_begins_anew(tmp_path: pathlib.Path) -> None:
         others[0].kill9()
         await asyncio.to_thread(cluster.await_leaders)
         await load.finish(await Client.connect(broken.address))
-    finally:
-        cluster.stop()
 
 
 async def test_a_disk_that_does_not_answer_holds_nobody_up(tmp_path: pathlib.Path) -> None:
@@ -70,8 +67,7 @@ async def test_a_disk_that_does_not_answer_holds_nobody_up(tmp_path: pathlib.Pat
     cluster = make(tmp_path)
     stuck = cluster.nodes[0]
     stuck.environment = preloaded(tmp_path, "HANGING_SYNCS", flag)
-    cluster.start()
-    try:
+    with cluster:
         load = Load([await Client.connect(node.address) for node in cluster.nodes])
         async with load.running():
             await asyncio.to_thread(cluster.await_settled, {1: 4, 2: 4, 3: 4})
@@ -84,5 +80,3 @@ async def test_a_disk_that_does_not_answer_holds_nobody_up(tmp_path: pathlib.Pat
             await asyncio.to_thread(cluster.await_settled, {1: 4, 2: 4, 3: 4})
         assert load.slowest < 10
         await load.finish(load.clients[0])
-    finally:
-        cluster.stop()

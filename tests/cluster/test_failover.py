@@ -18,17 +18,17 @@ from temporalio.api.workflowservice.v1 import (
     DescribeTaskQueueRequest,
     DescribeWorkflowExecutionRequest,
     GetWorkflowExecutionHistoryRequest,
-    RegisterNamespaceRequest,
-    StartWorkflowExecutionRequest,
     UpdateWorkflowExecutionRequest,
 )
 from temporalio.client import Client
 from temporalio.common import RetryPolicy
-from temporalio.service import RPCError, RPCStatusCode
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+from temporalio.service import RPCStatusCode
+from temporalio.worker import Worker
 
 import harness
+from helpers import working
 from nodes import Cluster, Node
+from rpcs import raises_status, register_namespace, start_request
 from timing import sized
 
 pytestmark = pytest.mark.everspan
@@ -82,14 +82,7 @@ class Steps:
 
 
 def worker(client: Client, queue: str) -> Worker:
-    return Worker(
-        client,
-        task_queue=queue,
-        workflows=[Steps],
-        activities=[add_one],
-        workflow_runner=UnsandboxedWorkflowRunner(),
-        max_cached_workflows=50,
-    )
+    return working(client, queue, [Steps], [add_one], max_cached_workflows=50)
 
 
 def fresh(name: str) -> str:
@@ -155,10 +148,7 @@ async def test_no_call_fails_where_a_leader_dies(cluster: Cluster) -> None:
         await asyncio.wait_for(asyncio.gather(*(describe() for _ in range(20))), 30)
 
         async def start() -> str:
-            request = StartWorkflowExecutionRequest(
-                namespace="default", workflow_id=fresh("many"), request_id=fresh("r")
-            )
-            request.workflow_type.name, request.task_queue.name = "Steps", queue
+            request = start_request(fresh("many"), "Steps", queue, request_id=fresh("r"))
             # No retry of the SDK's.
             await client.workflow_service.start_workflow_execution(request, retry=False)
             return request.workflow_id
@@ -221,18 +211,14 @@ async def test_a_minority_refuses_at_once(cluster: Cluster) -> None:
     handle = await client.start_workflow(Steps.run, 0, id=fresh("w"), task_queue=fresh("q"))
     for node in others:
         node.kill9()
-    request = StartWorkflowExecutionRequest(
-        namespace="default", workflow_id=fresh("refused"), request_id=fresh("r")
-    )
-    request.workflow_type.name, request.task_queue.name = "Steps", "queue"
+    request = start_request(fresh("refused"), "Steps", "queue", request_id=fresh("r"))
     described = DescribeWorkflowExecutionRequest(
         namespace="default", execution=WorkflowExecution(workflow_id=handle.id)
     )
 
     async def refused(call: Callable[[], Awaitable[object]]) -> None:
-        with pytest.raises(RPCError) as caught:
+        with raises_status(RPCStatusCode.UNAVAILABLE) as caught:
             await asyncio.wait_for(call(), 30)
-        assert caught.value.status == RPCStatusCode.UNAVAILABLE, caught.value
         assert "has no quorum: 1 of its 3 replicas" in str(caught.value)
 
     service = client.workflow_service
@@ -248,9 +234,8 @@ async def test_a_minority_refuses_at_once(cluster: Cluster) -> None:
 
     await refused(lambda: read(lambda: service.describe_workflow_execution(described, retry=False)))
     namespace = DescribeNamespaceRequest(namespace="default")
-    with pytest.raises(RPCError, match="does not reach most") as caught:
+    with raises_status(RPCStatusCode.UNAVAILABLE, match="does not reach most"):
         await read(lambda: service.describe_namespace(namespace, retry=False))
-    assert caught.value.status == RPCStatusCode.UNAVAILABLE
     others[0].start()
     description = await handle.describe()
     assert description.status is not None
@@ -264,9 +249,7 @@ async def test_every_node_shows_what_was_acknowledged(cluster: Cluster) -> None:
     for n, client in enumerate(clients):
         other = clients[(n + 1) % 3]
         name = fresh("namespace")
-        request = RegisterNamespaceRequest(namespace=name)
-        request.workflow_execution_retention_period.FromTimedelta(timedelta(days=1))
-        await client.workflow_service.register_namespace(request)
+        await register_namespace(client, name)
         asked = DescribeNamespaceRequest(namespace=name)
         found = await other.workflow_service.describe_namespace(asked, retry=False)
         assert found.namespace_info.name == name

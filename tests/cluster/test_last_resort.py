@@ -27,16 +27,13 @@ KEYS = [f"customer-{n}" for n in range(16)]
 
 def recover(node: Node, *arguments: str) -> subprocess.CompletedProcess:
     """The command, for a node that is stopped."""
-    command = [str(harness.binary()), "recover", "--config", str(node.config), *arguments]
-    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    return harness.run_everspan("recover", "--config", str(node.config), *arguments)
 
 
 async def test_one_of_three_goes_on(tmp_path: pathlib.Path) -> None:
     """Two of three nodes burn down. After the command the third serves what it has, and takes two
     new nodes in, so that all is there thrice again."""
-    cluster = make(tmp_path, environment=ENVIRONMENT)
-    cluster.start()
-    try:
+    with make(tmp_path, environment=ENVIRONMENT) as cluster:
         one, two, three = cluster.nodes
         load = Load([await Client.connect(node.address) for node in cluster.nodes])
         async with load.running():
@@ -83,16 +80,12 @@ async def test_one_of_three_goes_on(tmp_path: pathlib.Path) -> None:
         client = await Client.connect(cluster.nodes[1].address)
         await asyncio.to_thread(cluster.nodes[1].await_serving)
         assert (await client.count_workflows(query)).count == len(load.started)
-    finally:
-        cluster.stop()
 
 
 async def test_a_shard_without_any_replica_begins_anew(tmp_path: pathlib.Path) -> None:
     """Three of four nodes burn down, and with them all that one shard had. It begins anew when an
     operator says so, and the cluster is whole again, also after the loss of another node."""
-    cluster = make(tmp_path, count=4, environment=ENVIRONMENT)
-    cluster.start()
-    try:
+    with make(tmp_path, count=4, environment=ENVIRONMENT) as cluster:
         *lost, left = cluster.nodes
         load = Load([await Client.connect(node.address) for node in cluster.nodes])
         async with load.running():
@@ -170,5 +163,3 @@ async def test_a_shard_without_any_replica_begins_anew(tmp_path: pathlib.Path) -
         left.spawn()
         await asyncio.to_thread(left.await_serving)
         await asyncio.to_thread(cluster.await_settled, {4: 4, 5: 4, 6: 4})
-    finally:
-        cluster.stop()

@@ -18,9 +18,7 @@ pytestmark = pytest.mark.everspan
 
 @pytest.mark.parametrize("how", ["garbage", "gone"])
 async def test_lost_database(how: str, tmp_path: pathlib.Path) -> None:
-    cluster = make(tmp_path, environment={"EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "200"})
-    cluster.start()
-    try:
+    with make(tmp_path, environment={"EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "200"}) as cluster:
         node, other, third = cluster.nodes
         client = await Client.connect(other.address)
         ids = [f"kept-{uuid.uuid4()}" for _ in range(40)]
@@ -51,5 +49,3 @@ async def test_lost_database(how: str, tmp_path: pathlib.Path) -> None:
             assert len(history.events) == 2
         found = {w.id async for w in client.list_workflows("WorkflowType = 'Kept'")}
         assert found == set(ids)
-    finally:
-        cluster.stop()

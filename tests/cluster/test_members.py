@@ -25,9 +25,7 @@ ENVIRONMENT = {"EVERSPAN_CLUSTER_REPLACE_AFTER_MS": "3000"}
 async def test_nodes_come_and_go(tmp_path: pathlib.Path) -> None:
     """Under load, a fourth node joins and gets its part; a founder is drained and removed; another
     dies, and what it had is rebuilt. No acknowledged start is lost, and none fails."""
-    cluster = make(tmp_path, environment=ENVIRONMENT)
-    cluster.start()
-    try:
+    with make(tmp_path, environment=ENVIRONMENT) as cluster:
         third = cluster.nodes[2]
         load = Load([await Client.connect(node.address) for node in cluster.nodes[1:3]])
         async with load.running():
@@ -58,30 +56,22 @@ async def test_nodes_come_and_go(tmp_path: pathlib.Path) -> None:
         first.spawn()
         await asyncio.to_thread(until, lambda: not first.running, first.tail)
         assert "this node has not joined yet, or was removed" in first.log.read_text()
-    finally:
-        cluster.stop()
 
 
 async def test_a_lost_node_can_be_removed_once_it_is_drained(tmp_path: pathlib.Path) -> None:
     """`drain` ends when `remove-node` takes the node."""
-    cluster = make(tmp_path, count=4, environment=ENVIRONMENT)
-    cluster.start()
-    try:
+    with make(tmp_path, count=4, environment=ENVIRONMENT) as cluster:
         await asyncio.to_thread(cluster.await_settled, {n: 3 for n in range(1, 5)})
         cluster.nodes[3].kill9()
         for command in ("drain", "remove-node"):
             done = await asyncio.to_thread(cluster.command, command, "4")
             assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
-    finally:
-        cluster.stop()
 
 
 async def test_shards_can_have_five_replicas(tmp_path: pathlib.Path) -> None:
     """Then the cluster goes on without any two nodes."""
     environment = {"EVERSPAN_CLUSTER_REPLICAS": "5"}
-    cluster = make(tmp_path, count=5, environment=environment)
-    cluster.start()
-    try:
+    with make(tmp_path, count=5, environment=environment) as cluster:
         await asyncio.to_thread(cluster.await_settled, {n: 4 for n in range(1, 6)})
         for node in cluster.nodes[:2]:
             node.kill9()
@@ -89,15 +79,11 @@ async def test_shards_can_have_five_replicas(tmp_path: pathlib.Path) -> None:
         client = await Client.connect(cluster.nodes[4].address)
         for n in range(20):
             await client.start_workflow("Any", id=f"survivor-{n}", task_queue="nobody")
-    finally:
-        cluster.stop()
 
 
 async def test_a_cluster_outlives_its_founders(tmp_path: pathlib.Path) -> None:
     """Its only founder is replaced; another node joins by way of the one that came after it."""
-    cluster = make(tmp_path, count=1, environment=ENVIRONMENT)
-    cluster.start()
-    try:
+    with make(tmp_path, count=1, environment=ENVIRONMENT) as cluster:
         second = cluster.add()
         for command in ("drain", "remove-node"):
             done = cluster.command(command, "1", node=second)
@@ -115,15 +101,11 @@ async def test_a_cluster_outlives_its_founders(tmp_path: pathlib.Path) -> None:
         third.await_serving()
         there = [n["id"] for n in cluster.look(third)["nodes"] if n["is_there"]]
         assert there == [2, 3]
-    finally:
-        cluster.stop()
 
 
 async def test_what_cannot_be_is_refused(tmp_path: pathlib.Path) -> None:
     """The admin service says why."""
-    cluster = make(tmp_path)
-    cluster.start()
-    try:
+    with make(tmp_path) as cluster:
 
         def refused(*arguments: str) -> str:
             done = cluster.command(*arguments)
@@ -148,16 +130,12 @@ async def test_what_cannot_be_is_refused(tmp_path: pathlib.Path) -> None:
         await asyncio.to_thread(cluster.await_leaders)
         text = cluster.command("nodes").stdout + cluster.command("shards").stdout
         assert "PLACED ON" in text and "ADDRESS" in text
-    finally:
-        cluster.stop()
 
 
 async def test_add_node_writes_a_configuration_and_tells_how_far_the_node_is(
     tmp_path: pathlib.Path,
 ) -> None:
-    cluster = make(tmp_path, environment=ENVIRONMENT)
-    cluster.start()
-    try:
+    with make(tmp_path, environment=ENVIRONMENT) as cluster:
         address = f"127.0.0.1:{harness.free_port()}"
         node = make_node(tmp_path, 4, address, cluster.founders, ENVIRONMENT, None, Loopback())
         node.environment = {
@@ -180,15 +158,11 @@ async def test_add_node_writes_a_configuration_and_tells_how_far_the_node_is(
         assert done.returncode == 0, done.stderr
         assert "waiting for node 4" in done.stdout
         assert re.fullmatch("node 4 has [23] replicas", done.stdout.splitlines()[-1]), done.stdout
-    finally:
-        cluster.stop()
 
 
 async def test_a_node_joins_while_a_newcomer_leads(tmp_path: pathlib.Path) -> None:
     """It knows the founders from its configuration, and none of them leads the meta group."""
-    cluster = make(tmp_path, environment=ENVIRONMENT)
-    cluster.start()
-    try:
+    with make(tmp_path, environment=ENVIRONMENT) as cluster:
         founders, gone = cluster.nodes[:2], cluster.nodes[2]
         newcomer = await asyncio.to_thread(cluster.add)
         for command in ("drain", "remove-node"):
@@ -209,5 +183,3 @@ async def test_a_node_joins_while_a_newcomer_leads(tmp_path: pathlib.Path) -> No
 
         await asyncio.to_thread(until, newcomer_leads, "a founder leads")
         await asyncio.to_thread(cluster.add)
-    finally:
-        cluster.stop()

@@ -46,8 +46,7 @@ async def test_pages_are_in_order_and_complete(tmp_path: pathlib.Path, has_old_n
     elif has_old_node:
         first = cluster.nodes[0]
         first.environment = first.environment | {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "11"}
-    try:
-        cluster.start()
+    with cluster:
         if not has_old_node:
             until(lambda: protocol(cluster)[0] >= 12, lambda: str(protocol(cluster)))
         clients = [await Client.connect(node.address) for node in cluster.nodes]
@@ -67,5 +66,3 @@ async def test_pages_are_in_order_and_complete(tmp_path: pathlib.Path, has_old_n
         left = [c for c, node in zip(clients, cluster.nodes, strict=True) if node is not lost]
         lost.kill9()
         assert await asyncio.wait_for(listed(left, 7), 60) == ids
-    finally:
-        cluster.stop()

@@ -8,11 +8,12 @@ import pathlib
 
 import pytest
 from temporalio.client import Client
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCStatusCode
 from test_upgrade import again, protocol
 
 from nodes import cluster as make
 from polling import until
+from rpcs import raises_status
 
 pytestmark = pytest.mark.everspan
 
@@ -26,8 +27,7 @@ async def test_now_works_at_once_and_groups_wait_for_the_last_node(tmp_path: pat
     if RELEASED:
         old.release = pathlib.Path(RELEASED)
     old.environment = old.environment | {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "12"}
-    try:
-        cluster.start()
+    with cluster:
         await asyncio.to_thread(cluster.await_settled, dict.fromkeys([1, 2, 3], cluster.shards))
         client = await Client.connect(cluster.nodes[0].address)
         for n in range(12):
@@ -35,9 +35,8 @@ async def test_now_works_at_once_and_groups_wait_for_the_last_node(tmp_path: pat
         recent = "StartTime > NOW() - '1h'"
         assert len([run async for run in client.list_workflows(recent, page_size=5)]) == 12
         assert (await client.count_workflows(f"{recent} GROUP BY ExecutionStatus")).count == 12
-        with pytest.raises(RPCError, match="until all nodes run this release") as refused:
+        with raises_status(RPCStatusCode.UNIMPLEMENTED, match="until all nodes run this release"):
             await client.count_workflows("GROUP BY WorkflowType")
-        assert refused.value.status == RPCStatusCode.UNIMPLEMENTED
 
         old.release = None
         newest = old.environment | {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "0"}
@@ -46,5 +45,3 @@ async def test_now_works_at_once_and_groups_wait_for_the_last_node(tmp_path: pat
         for query in ("GROUP BY WorkflowType", f"{recent} GROUP BY WorkflowType"):
             groups = (await client.count_workflows(query)).groups
             assert {g.group_values[0]: g.count for g in groups} == {"Type0": 6, "Type1": 6}
-    finally:
-        cluster.stop()

@@ -23,8 +23,7 @@ async def test_they_serve_over_tls_and_through_restarts(tmp_path: pathlib.Path) 
     environment = {"EVERSPAN_THREADS_CORES": "1", "EVERSPAN_CLUSTER_TLS": str(tls)}
     cluster = make(tmp_path, environment=environment)
     one, two, three = cluster.nodes
-    try:
-        cluster.start()
+    with cluster:
         load = Load([await Client.connect(one.address)])
 
         def await_more() -> None:
@@ -39,5 +38,3 @@ async def test_they_serve_over_tls_and_through_restarts(tmp_path: pathlib.Path) 
         answer = await asyncio.to_thread(requests.get, url, timeout=60)
         assert answer.json() == {"count": str(len(load.started))}
         await load.finish(await Client.connect(two.address))
-    finally:
-        cluster.stop()

@@ -25,8 +25,7 @@ def test_open_nodes_say_so(tmp_path: pathlib.Path) -> None:
     one, two, three = cluster.nodes
     one.environment = everywhere(one)
     two.environment = everywhere(two) | {"EVERSPAN_AUTH_WARN_IF_OPEN": "false"}
-    cluster.start()
-    try:
+    with cluster:
         warning = "other machines can do anything on the port for gRPC: it asks for no credentials"
         assert [warning in node.messages() for node in cluster.nodes] == [True, False, False]
 
@@ -37,5 +36,3 @@ def test_open_nodes_say_so(tmp_path: pathlib.Path) -> None:
         told = "other machines can do anything on nodes 1, which ask for no credentials"
         assert told in status()
         assert [node["is_open"] for node in cluster.look()["nodes"]] == [True, False, False]
-    finally:
-        cluster.stop()

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import pathlib
 import uuid
 from collections import Counter
 from collections.abc import Iterator
 from datetime import timedelta
 
 import pytest
-import requests
 from temporalio import activity, workflow
 from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflowservice.v1 import (
@@ -35,10 +33,8 @@ BUSY = 2
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A cluster that divides queues at once."""
     environment = {"EVERSPAN_QUEUES_PARTITION_TASKS_PER_SECOND": str(BUSY)}
-    own = make(pathlib.Path(tmp_path_factory.mktemp("cluster")), environment=environment)
-    own.start()
-    yield own
-    own.stop()
+    with make(tmp_path_factory.mktemp("cluster"), environment=environment) as own:
+        yield own
 
 
 ran: list[tuple[str, int, int]] = []
@@ -95,7 +91,7 @@ async def is_beside_leaders(cluster: Cluster, client: Client, queue: str) -> boo
 
 def lent(nodes: list[Node]) -> float:
     """Polls that went from one partition to another."""
-    pages = [requests.get(f"http://{node.http}/metrics", timeout=10).text for node in nodes]
+    pages = [node.metrics() for node in nodes]
     lines = [line for page in pages for line in page.splitlines()]
     return sum(float(x.split()[1]) for x in lines if x.startswith("everspan_polls_lent_total{"))
 

@@ -51,12 +51,9 @@ def mixed(request: pytest.FixtureRequest, tmp_path: pathlib.Path) -> Iterator[Cl
     own = make(tmp_path, environment=environment)
     for number in request.param:
         own.nodes[number - 1].release = pathlib.Path(RELEASED)
-    try:
-        own.start()
+    with own:
         yield own
         assert_same_rows(own)
-    finally:
-        own.stop()
 
 
 async def test_an_upgrade_can_be_undone_until_its_last_node(tmp_path: pathlib.Path) -> None:
@@ -65,8 +62,7 @@ async def test_an_upgrade_can_be_undone_until_its_last_node(tmp_path: pathlib.Pa
     first, second, third = cluster.nodes
     for node in cluster.nodes:
         node.release = released
-    try:
-        cluster.start()
+    with cluster:
         spoken, _ = protocol(cluster)
         load = Load([])
         there_and_back = [(first, None), (second, None), (first, released), (second, released)]
@@ -81,8 +77,6 @@ async def test_an_upgrade_can_be_undone_until_its_last_node(tmp_path: pathlib.Pa
         assert len(load.started) >= 28
         await load.finish(load.clients[0])
         assert_same_rows(cluster)
-    finally:
-        cluster.stop()
 
 
 async def test_no_pause_is_needed_between_two_nodes(tmp_path: pathlib.Path) -> None:
@@ -91,16 +85,13 @@ async def test_no_pause_is_needed_between_two_nodes(tmp_path: pathlib.Path) -> N
     first, second, third = cluster.nodes
     for node in cluster.nodes:
         node.release = released
-    try:
-        cluster.start()
+    with cluster:
         await asyncio.to_thread(cluster.await_settled, dict.fromkeys([1, 2, 3], cluster.shards))
         await roll(cluster, [(third, None), (second, None), (third, released), (second, released)])
         await asyncio.to_thread(cluster.await_settled, dict.fromkeys([1, 2, 3], cluster.shards))
         await roll(cluster, [(first, None)])
         assert_same_rows(cluster)
         await asyncio.to_thread(stop_together, cluster)
-    finally:
-        cluster.stop()
 
 
 async def test_a_single_node_counts_what_the_release_changed(tmp_path: pathlib.Path) -> None:
@@ -108,8 +99,7 @@ async def test_a_single_node_counts_what_the_release_changed(tmp_path: pathlib.P
     own = harness.process(tmp_path, tmp_path / "data")
     for turn, release in enumerate([None, pathlib.Path(RELEASED), None, None], start=1):
         own.release = release
-        own.start()
-        try:
+        with own.killed_afterwards():
             client = await Client.connect(own.address)
             for n in range(8):
                 handle = await client.start_workflow("Any", id=f"{turn}-{n}", task_queue="nobody")
@@ -120,8 +110,6 @@ async def test_a_single_node_counts_what_the_release_changed(tmp_path: pathlib.P
             assert by_status == {"Running": 5 * turn, "Terminated": 3 * turn}
             early = "StartTime < '2200-01-01T00:00:00Z'"
             assert (await client.count_workflows(early)).count == 8 * turn
-        finally:
-            own.kill9()
 
 
 async def test_each_node_serves_a_busy_queue(mixed: Cluster) -> None:

@@ -21,9 +21,7 @@ STEPS = 3
 async def test_workflows_on_sled_outlive_a_failover(tmp_path: pathlib.Path) -> None:
     """The leader of most shards dies in their middle, and copies rows when it is back. Then all
     nodes die, and answer from what they stored."""
-    cluster = make(tmp_path, environment=FORGETFUL | {"EVERSPAN_STORAGE_ENGINE": "sled"})
-    try:
-        cluster.start()
+    with make(tmp_path, environment=FORGETFUL | {"EVERSPAN_STORAGE_ENGINE": "sled"}) as cluster:
         victim = cluster.leader_of_most()
         others, queue = cluster.others(victim), fresh("queue")
         client = await connect(others[0])
@@ -56,5 +54,3 @@ async def test_workflows_on_sled_outlive_a_failover(tmp_path: pathlib.Path) -> N
         for node in cluster.nodes:
             assert any(said.startswith("the rows are in sled") for said in node.messages())
             assert not (node.data / "store" / "rows.db").exists()
-    finally:
-        cluster.stop()

@@ -13,7 +13,7 @@ import pytest
 import requests
 from guarded import ADMIN_KEY
 
-from harness import process
+from harness import admin_key_setting, process
 from newer_api import Api, kind_of
 from nodes import PATIENCE
 from nodes import cluster as make
@@ -31,9 +31,8 @@ IDS = [f"order-{n}" for n in range(8)]
 def environment(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
     """The settings of nodes that authenticate their callers."""
     monkeypatch.setenv("TEMPORAL_API_KEY", ADMIN_KEY)
-    (tmp_path / "admin.key").write_text(ADMIN_KEY)
     return {
-        "EVERSPAN_AUTH_ADMIN_KEY_FILE": str(tmp_path / "admin.key"),
+        **admin_key_setting(tmp_path, ADMIN_KEY),
         "EVERSPAN_AUTH_OPEN_METRICS": "true",
     }
 
@@ -117,9 +116,7 @@ def test_nexus_across_a_soft_deletion(server) -> None:
 
 
 async def test_the_page_and_a_restart(tmp_path: pathlib.Path) -> None:
-    server = process(tmp_path, tmp_path / "data")
-    server.start()
-    try:
+    with process(tmp_path, tmp_path / "data") as server:
         api, browser = Api(server.address), requests.Session()
         settings = f"http://{server.http}/ui/default/settings"
 
@@ -146,16 +143,12 @@ async def test_the_page_and_a_restart(tmp_path: pathlib.Path) -> None:
         assert scheduled.event_time.ToMilliseconds() / 1_000 > restored_at - 0.01
         await restored(api)
         assert "with 1 execution" in browser.get(settings, timeout=20).text
-    finally:
-        server.stop()
 
 
 async def test_nothing_runs_or_is_lost_through_a_failover(
     tmp_path: pathlib.Path, environment: dict[str, str]
 ) -> None:
-    cluster = make(tmp_path, environment=environment)
-    cluster.start()
-    try:
+    with make(tmp_path, environment=environment) as cluster:
         lost = cluster.leader_of_most()
         address = cluster.others(lost)[0].address
         api, other = Api(address, "shop", ADMIN_KEY), Api(address, "default", ADMIN_KEY)
@@ -226,8 +219,6 @@ async def test_nothing_runs_or_is_lost_through_a_failover(
         for name in IDS:
             [signal] = api.events(f"batched-{name}")[2:]
             assert signal.principal.name == "admin-key" and stood_still(signal.event_time)
-    finally:
-        cluster.stop()
 
 
 async def test_beside_an_older_node(tmp_path: pathlib.Path, environment: dict[str, str]) -> None:
@@ -236,8 +227,7 @@ async def test_beside_an_older_node(tmp_path: pathlib.Path, environment: dict[st
     cluster.nodes[2].environment = cluster.nodes[2].environment | {
         "EVERSPAN_CLUSTER_PROTOCOL_MAX": "12"
     }
-    cluster.start()
-    try:
+    with cluster:
         api = Api(cluster.nodes[0].address, key=ADMIN_KEY)
         assert api.refusal("SoftDeleteNamespace").startswith("UNIMPLEMENTED")
         capabilities = api.call("DescribeNamespace").namespace_info.capabilities
@@ -264,5 +254,3 @@ async def test_beside_an_older_node(tmp_path: pathlib.Path, environment: dict[st
         assert not names & {"TemporalPriorityKey", "TemporalFairnessKey"}
         eager = api.start_activity("eager", request_eager_execution=True)
         assert not eager.HasField("eager_activity_task")
-    finally:
-        cluster.stop()

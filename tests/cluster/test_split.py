@@ -73,9 +73,7 @@ def run(cluster: Cluster, *arguments: str) -> str:
 async def test_shards_split_and_merge_under_load(tmp_path: pathlib.Path) -> None:
     """`split` doubles the shards, `merge` undoes that; no start fails or waits for long, lists are
     complete all the while, and what was begun before ends as it should."""
-    cluster = make(tmp_path)
-    cluster.start()
-    try:
+    with make(tmp_path) as cluster:
         clients = [await Client.connect(node.address) for node in cluster.nodes]
         load = Load(clients)
         query = f"TaskQueue = '{load.queue}'"
@@ -127,16 +125,12 @@ async def test_shards_split_and_merge_under_load(tmp_path: pathlib.Path) -> None
         # Each workflow has several rows.
         assert sum(shard["rows"] for shard in compared) > 5 * len(load.started)
         assert holders(cluster) == found
-    finally:
-        cluster.stop()
 
 
 async def test_workflows_talk_while_slots_go_back_and_forth(tmp_path: pathlib.Path) -> None:
     """What one workflow says to another arrives once and in order, and holds up no merge, though
     what a shard says to its own slots goes by way of the one that had them at first."""
-    cluster = make(tmp_path)
-    cluster.start()
-    try:
+    with make(tmp_path) as cluster:
         client = await Client.connect(cluster.nodes[0].address)
         names = [[f"{uuid.uuid4()}-{side}" for side in "ab"] for _ in range(PAIRS)]
         async with Worker(client, task_queue="talk", workflows=[Talk]):
@@ -158,15 +152,11 @@ async def test_workflows_talk_while_slots_go_back_and_forth(tmp_path: pathlib.Pa
             heard = [[await handle.result() for handle in pair] for pair in pairs]
         assert all(abs(first - second) == 1 for first, second in heard), heard
         assert min(map(min, heard)) > 10, heard
-    finally:
-        cluster.stop()
 
 
 async def test_what_cannot_split_is_refused(tmp_path: pathlib.Path) -> None:
     """The admin service says why."""
-    cluster = make(tmp_path)
-    cluster.start()
-    try:
+    with make(tmp_path) as cluster:
         done = cluster.command("verify", "--shard", "77")
         assert done.returncode == 1 and "there is no shard 77" in done.stderr
         for command in ("split", "merge"):
@@ -181,5 +171,3 @@ async def test_what_cannot_split_is_refused(tmp_path: pathlib.Path) -> None:
         run(cluster, "split")
         assert sorted(holders(cluster)) == [1, 2]
         assert "8192-16383" in cluster.command("shards").stdout
-    finally:
-        cluster.stop()

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import pathlib
-import ssl
 
 import pytest
 from temporalio.client import Client
 
-from certificates import node_files
+from certificates import node_files, presented
 from nodes import cluster as make
 from polling import until
 from starts import Load
@@ -75,19 +74,11 @@ async def test_a_certificate_that_cannot_be_read_is_said(tmp_path: pathlib.Path)
         cluster.stop()
 
 
-def presented(address: str) -> str:
-    """The certificate that a port shows now."""
-    host, port = address.rsplit(":", 1)
-    return ssl.get_server_certificate((host, int(port)), timeout=20)
-
-
 async def test_nodes_take_new_certificates_without_a_restart(tmp_path: pathlib.Path) -> None:
     """Nodes get certificates of a new authority, and trust the old one, too. A node that
     restarts with only the new ones comes in."""
     own = node_files(tmp_path / "own")
-    cluster = make(tmp_path, environment={"EVERSPAN_CLUSTER_TLS": str(own)})
-    cluster.start()
-    try:
+    with make(tmp_path, environment={"EVERSPAN_CLUSTER_TLS": str(own)}) as cluster:
         ports = list(cluster.founders.values())
         before = {presented(port) for port in ports}
         old = (own / "ca.crt").read_text()
@@ -109,5 +100,3 @@ async def test_nodes_take_new_certificates_without_a_restart(tmp_path: pathlib.P
         last.environment = {"EVERSPAN_CLUSTER_TLS": str(new)}
         await asyncio.to_thread(cluster.start)
         await asyncio.to_thread(cluster.await_settled, {1: 4, 2: 4, 3: 4})
-    finally:
-        cluster.stop()

@@ -52,9 +52,7 @@ async def skip_a_year(node: Node) -> None:
 async def test_a_new_protocol_comes_node_by_node(tmp_path: pathlib.Path) -> None:
     """It is spoken once the last node does, and by nobody without it after that. No call fails
     meanwhile."""
-    cluster = make(tmp_path, environment=OLD)
-    cluster.start()
-    try:
+    with make(tmp_path, environment=OLD) as cluster:
         assert protocol(cluster) == (2, [2, 2, 2])
         with pytest.raises(RPCError, match="all nodes are of this release"):
             await skip_a_year(cluster.nodes[0])
@@ -80,5 +78,3 @@ async def test_a_new_protocol_comes_node_by_node(tmp_path: pathlib.Path) -> None
         assert f"the cluster speaks protocol {newest}, but" in last.log.read_text()
         last.environment = {}
         cluster.start()
-    finally:
-        cluster.stop()

@@ -7,13 +7,14 @@ import pathlib
 
 import pytest
 from temporalio.client import Client
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCStatusCode
 from test_upgrade import again, protocol
 
 from nodes import Cluster, Node
 from nodes import cluster as make
 from polling import until
 from rollout import Rollout, roll_out
+from rpcs import raises_status
 
 pytestmark = pytest.mark.everspan
 
@@ -29,16 +30,13 @@ async def connect_beside(cluster: Cluster, node: Node) -> Client:
 
 async def test_versions_come_with_the_last_node(tmp_path: pathlib.Path) -> None:
     """Until then their workers share all tasks. From then on each has its own, and none is lost."""
-    cluster = make(tmp_path, environment=WITHOUT)
-    cluster.start()
-    try:
+    with make(tmp_path, environment=WITHOUT) as cluster:
         rollout = Rollout(await Client.connect(cluster.nodes[0].address))
         async with rollout.workers("1"):
             for node in cluster.nodes:
                 rollout.client = await connect_beside(cluster, node)
-                with pytest.raises(RPCError) as unknown:
+                with raises_status(RPCStatusCode.UNIMPLEMENTED):
                     await rollout.ramp("1", 50)
-                assert unknown.value.status == RPCStatusCode.UNIMPLEMENTED
                 await rollout.orders(5)
                 upgrade = asyncio.create_task(asyncio.to_thread(again, cluster, node, {}))
                 while not upgrade.done():
@@ -59,15 +57,11 @@ async def test_versions_come_with_the_last_node(tmp_path: pathlib.Path) -> None:
                 assert await rollout.builds(rollout.handles) == {"1": started}
                 await rollout.set_current("2")
                 assert await rollout.builds(await rollout.orders(5)) == {"2": 5}
-    finally:
-        cluster.stop()
 
 
 async def test_a_rollout_goes_on_beside_an_older_release(tmp_path: pathlib.Path) -> None:
     """Nodes are replaced right after the new version became current, and go on from there."""
-    cluster = make(tmp_path, environment=WITH)
-    cluster.start()
-    try:
+    with make(tmp_path, environment=WITH) as cluster:
         last = cluster.nodes[-1]
         client = await Client.connect(last.address)
 
@@ -79,5 +73,3 @@ async def test_a_rollout_goes_on_beside_an_older_release(tmp_path: pathlib.Path)
         await roll_out(client, midway)
         await asyncio.to_thread(again, cluster, last, {})
         until(lambda: protocol(cluster)[0] > 4, lambda: str(protocol(cluster)))
-    finally:
-        cluster.stop()

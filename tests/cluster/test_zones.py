@@ -18,8 +18,7 @@ async def test_no_zone_has_two_replicas_of_a_shard(tmp_path: pathlib.Path) -> No
     cluster = make(tmp_path)
     for node, zone in zip(cluster.nodes, ("a", "a", "b"), strict=True):
         node.environment = {"EVERSPAN_CLUSTER_ZONE": zone}
-    cluster.start()
-    try:
+    with cluster:
         fourth = await asyncio.to_thread(cluster.add)
         await asyncio.to_thread(fourth.stop)
         fourth.environment = {"EVERSPAN_CLUSTER_ZONE": "c"}
@@ -40,5 +39,3 @@ async def test_no_zone_has_two_replicas_of_a_shard(tmp_path: pathlib.Path) -> No
         done = await asyncio.to_thread(cluster.command, "rebalance")
         assert done.returncode == 0 and "replicas and leaders are spread" in done.stdout
         await asyncio.to_thread(cluster.await_settled, {3: 4, 4: 4})
-    finally:
-        cluster.stop()

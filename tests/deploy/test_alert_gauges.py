@@ -18,7 +18,6 @@ from typing import Any
 
 import grpc
 import pytest
-import requests
 from temporalio.api.enums.v1 import CommandType
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
@@ -29,6 +28,7 @@ from certificates import node_files
 from nodes import PATIENCE, Cluster, Node
 from nodes import cluster as make
 from polling import becomes, until
+from rpcs import start_request
 from sites import Sites
 
 pytestmark = pytest.mark.everspan
@@ -51,7 +51,7 @@ def gauges_of_alerts() -> list[str]:
 
 def samples(nodes: list[Node], name: str) -> list[tuple[Labels, float]]:
     """The series of a metric on some nodes."""
-    pages = (requests.get(f"http://{node.http}/metrics", timeout=PATIENCE).text for node in nodes)
+    pages = (node.metrics(timeout=PATIENCE) for node in nodes)
     found = re.findall(rf"^{name}(?:\{{(.*)\}})? (\S+)$", "".join(pages), re.MULTILINE)
     return [(dict(re.findall(r'(\w+)="([^"]*)"', labels)), float(n)) for labels, n in found]
 
@@ -63,10 +63,7 @@ def series(nodes: list[Node], name: str, *labels: str) -> list[tuple[Any, ...]]:
 
 def start(service: WorkflowServiceStub, namespace: str, queue: str) -> str:
     """Starts a workflow; its ID."""
-    request = api.StartWorkflowExecutionRequest(
-        namespace=namespace, workflow_id=str(uuid.uuid4()), request_id=str(uuid.uuid4())
-    )
-    request.workflow_type.name, request.task_queue.name = "Order", queue
+    request = start_request(str(uuid.uuid4()), "Order", queue, namespace=namespace)
     service.StartWorkflowExecution(request, timeout=PATIENCE)
     return request.workflow_id
 
@@ -224,12 +221,9 @@ def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdleCluster]:
     site = IdleCluster(
         make(directory, environment=environment), directory, environment, clock, time.time()
     )
-    try:
-        site.cluster.start()
+    with site.cluster:
         site.fill()
         yield site
-    finally:
-        site.cluster.stop()
 
 
 @pytest.fixture(scope="module", params=[silence, split, failover, restart, restore])
@@ -501,8 +495,7 @@ def test_brokers_report_until_all_nodes_are_upgraded(tmp_path: pathlib.Path) -> 
     older = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "8", "EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0"}
     cluster = make(tmp_path, environment=older)
     queues = [f"queue-{n}" for n in range(9)]
-    try:
-        cluster.start()
+    with cluster:
         # Queues change their node until all nodes see each other. Then, as in the last release,
         # their gauges lack until the next task or poll.
         becomes(lambda: all(sees_all(node) for node in cluster.nodes), True)
@@ -512,5 +505,3 @@ def test_brokers_report_until_all_nodes_are_upgraded(tmp_path: pathlib.Path) -> 
         wanted = [(queue, 1) for queue in queues]
         becomes(lambda: series(cluster.nodes, "everspan_task_backlog", "queue"), wanted)
         becomes(lambda: series(cluster.nodes, "everspan_stuck_executions"), [(len(queues),)])
-    finally:
-        cluster.stop()

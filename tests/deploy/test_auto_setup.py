@@ -117,8 +117,7 @@ async def test_the_variables_of_auto_setup_apply_or_are_named(tmp_path: pathlib.
         ES_SEEDS="elasticsearch",
         EVERSPAN_LIMITS_MEMO_BYTES_MAX="4096",
     )
-    own.start()
-    try:
+    with own:
         assert own.is_healthy()
         client = await Client.connect(own.address, namespace="shop")
         assert await namespaces(client) == {"shop": (7 * 24, 7)}
@@ -129,8 +128,6 @@ async def test_the_variables_of_auto_setup_apply_or_are_named(tmp_path: pathlib.
             await client.start_workflow("Any", "x" * 6_400_000, id="larger", task_queue="nobody")
         with pytest.raises(RPCError, match="256/255"):
             await client.start_workflow("Any", id="x" * 256, task_queue="nobody")
-    finally:
-        own.stop()
     assert not own.is_healthy()
     assert SECRET not in own.log.read_text()
     lines = [json.loads(line) for line in own.log.read_text().splitlines()]
@@ -151,12 +148,9 @@ async def test_the_variables_of_auto_setup_apply_or_are_named(tmp_path: pathlib.
     own = container(tmp_path, **dict(re.findall(r"^ +([A-Z_]+): (\S+)$", compose, re.M)))
     own.environment["EVERSPAN_NAMESPACES_CREATE"] = "shop,default"
     own.environment["DYNAMIC_CONFIG_FILE_PATH"] = "config/dynamicconfig/docker.yaml"
-    own.start()
-    try:
+    with own:
         client = await Client.connect(own.address)
         assert await namespaces(client) == {"shop": (7 * 24, 7), "default": (72, 0)}
-    finally:
-        own.stop()
 
 
 def test_the_health_check_with_tls(tmp_path: pathlib.Path) -> None:
@@ -171,11 +165,8 @@ def test_the_health_check_with_tls(tmp_path: pathlib.Path) -> None:
     own.tls = grpc.ssl_channel_credentials(
         authority.certificate.read_bytes(), shown[1].read_bytes(), shown[0].read_bytes()
     )
-    own.start()
-    try:
+    with own:
         assert own.is_healthy() and own.is_healthy(without="EVERSPAN_TLS_")
-    finally:
-        own.stop()
     assert not own.is_healthy()
 
 
@@ -184,8 +175,7 @@ def test_left_overs_and_a_soft_deletion_do_not_end_the_start(tmp_path: pathlib.P
     own.config = tmp_path / "own.toml"
     own.config.write_text('[namespaces]\ncreate = ["paused", "shop"]\n')
     paused, shop = "paused", "shop"
-    own.start()
-    try:
+    with own:
         api = Api(own.address, paused)
         listed = api.call("ListNamespaces").namespaces
         assert {one.namespace_info.name for one in listed} == {paused, shop}
@@ -201,8 +191,6 @@ def test_left_overs_and_a_soft_deletion_do_not_end_the_start(tmp_path: pathlib.P
         api.call("RestoreNamespace")
         own.restart()
         assert "Customer" in Api(own.address, paused).call("ListSearchAttributes").custom_attributes
-    finally:
-        own.stop()
 
 
 @pytest.mark.parametrize(
@@ -235,8 +223,7 @@ def test_mistakes_end_the_start(
 def test_no_call_and_no_form_deletes_a_protected_namespace(tmp_path: pathlib.Path) -> None:
     dynamic = 'worker.protectedNamespaces:\n  - value: ["later", "default"]\n'
     own = container(tmp_path, dynamic, EVERSPAN_NAMESPACES_CREATE="default,other")
-    own.start()
-    try:
+    with own.killed_afterwards():
         api, browser = Api(own.address), requests.Session()
         before = api.call("DescribeNamespace").namespace_info
         reason = "default is protected from deletion"
@@ -249,5 +236,3 @@ def test_no_call_and_no_form_deletes_a_protected_namespace(tmp_path: pathlib.Pat
             api.call(rpc, namespace="other")
         api.refusal("UpdateNamespace", update_info={"state": "NAMESPACE_STATE_DELETED"})
         assert api.call("DescribeNamespace").namespace_info == before
-    finally:
-        own.kill9()

@@ -14,14 +14,20 @@ from typing import Any
 
 import grpc
 import pytest
-from temporalio.api.common.v1 import Payload, Payloads, WorkflowExecution, WorkflowType
-from temporalio.api.taskqueue.v1 import TaskQueue
+from temporalio.api.common.v1 import Payload, Payloads, WorkflowExecution
 from temporalio.api.workflowservice import v1 as api
 
 import harness
+from rpcs import start_request
 
 # Long enough for a debug build on a busy machine.
 PATIENCE = 60.0
+# Small files, so that all that writes meets the end of the disk within seconds.
+SMALL = {
+    "EVERSPAN_STORAGE_LOG_FILE_BYTES": str(1 << 20),
+    "EVERSPAN_STORAGE_LOG_PURGE_BYTES": str(2 << 20),
+    "EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "200",
+}
 # What the process says when it ends because of a bug, and must not say about a disk.
 PANICS = ("panicked", "a bug or a broken disk", "RUST_BACKTRACE")
 
@@ -93,12 +99,11 @@ class Client:
         workflow_id = f"disk-{self.number}"
         # Does not compress.
         data = os.urandom(self.size)
-        request = api.StartWorkflowExecutionRequest(
-            namespace="default",
-            workflow_id=workflow_id,
+        request = start_request(
+            workflow_id,
+            "disk",
+            "disk",
             request_id=workflow_id,
-            workflow_type=WorkflowType(name="disk"),
-            task_queue=TaskQueue(name="disk"),
             input=Payloads(payloads=[Payload(metadata={"encoding": b"binary/plain"}, data=data)]),
         )
         self.call("StartWorkflowExecution", request, api.StartWorkflowExecutionResponse, timeout)

@@ -14,15 +14,14 @@ from datetime import timedelta
 
 import pytest
 from temporalio import activity, workflow
-from temporalio.api.common.v1 import WorkflowExecution
-from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest
 from temporalio.client import Client
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 from test_upgrade import again, protocol
 
 import harness
+from helpers import working
 from nodes import cluster as make
 from polling import until
+from rpcs import reset_request
 
 pytestmark = pytest.mark.everspan
 
@@ -94,14 +93,7 @@ async def send(address: str, workflow_id: str, name: str, count: int = STEPS) ->
 async def finish(address: str, workflow_id: str) -> list[str]:
     """The result, from a worker that reads the whole history for each task."""
     client = await Client.connect(address)
-    async with Worker(
-        client,
-        task_queue="shouts",
-        workflows=[Shouts],
-        activities=[shout],
-        workflow_runner=UnsandboxedWorkflowRunner(),
-        max_cached_workflows=0,
-    ):
+    async with working(client, "shouts", [Shouts], [shout], max_cached_workflows=0):
         return await asyncio.wait_for(client.get_workflow_handle(workflow_id).result(), 60)
 
 
@@ -145,13 +137,7 @@ async def test_histories_survive_a_kill_a_reset_and_a_restore(
     client = await Client.connect(first.address)
     events = (await client.get_workflow_handle("one").fetch_history()).events
     ends = [e.event_id for e in events if e.HasField("workflow_task_completed_event_attributes")]
-    reset = ResetWorkflowExecutionRequest(
-        namespace="default",
-        workflow_execution=WorkflowExecution(workflow_id="one"),
-        workflow_task_finish_event_id=ends[3],
-        request_id="reset",
-        reason="test",
-    )
+    reset = reset_request("one", ends[3], request_id="reset", reason="test")
     await client.workflow_service.reset_workflow_execution(reset)
     assert await finish(first.address, "one") == results
     history = await checked_history(first.address, "one")
@@ -204,8 +190,7 @@ async def test_a_cluster_compresses_once_all_nodes_can_read_it(tmp_path: pathlib
     cluster = make(tmp_path, environment=BEFORE_COMPRESSION)
     last = cluster.nodes[-1]
     address, ids = last.address, [f"w{n}" for n in range(6)]
-    try:
-        cluster.start()
+    with cluster:
         for node in cluster.nodes[:2]:
             await asyncio.to_thread(again, cluster, node, {})
         for workflow_id in ids:
@@ -221,5 +206,3 @@ async def test_a_cluster_compresses_once_all_nodes_can_read_it(tmp_path: pathlib
         assert [await checked_history(address, workflow_id) for workflow_id in ids] == histories
         last.stop()
         assert not is_plain(last.data, "cherry")
-    finally:
-        cluster.stop()

@@ -15,6 +15,7 @@ import pytest
 import harness
 from disks import (
     PATIENCE,
+    SMALL,
     Client,
     fill,
     metric,
@@ -31,12 +32,6 @@ pytestmark = pytest.mark.skipif(
 )
 
 MEBIBYTES = 48
-# Small files, so that all that writes meets the end of the disk within seconds.
-SMALL = {
-    "EVERSPAN_STORAGE_LOG_FILE_BYTES": str(1 << 20),
-    "EVERSPAN_STORAGE_LOG_PURGE_BYTES": str(2 << 20),
-    "EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "200",
-}
 
 
 @pytest.fixture
@@ -52,10 +47,8 @@ def disk(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[pa
 def server(tmp_path: pathlib.Path, disk: pathlib.Path) -> Iterator[harness.Process]:
     """A server on that disk; its log is elsewhere."""
     own = harness.process(tmp_path, disk / "data")
-    own.start()
-    yield own
-    if own.running:
-        own.kill9()
+    with own.killed_afterwards():
+        yield own
 
 
 def test_full_disk(server: harness.Process, disk: pathlib.Path) -> None:
@@ -162,8 +155,7 @@ def test_a_file_that_may_not_grow(tmp_path: pathlib.Path, monkeypatch: pytest.Mo
     """A limit on the size of files (`ulimit -f`): writes fail, but not for want of room."""
     monkeypatch.setenv("EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS", "3600000")
     own = harness.process(tmp_path, tmp_path / "data")
-    try:
-        own.start()
+    with own.killed_afterwards():
         assert own._child is not None
         client = Client(own.address, size=100_000)
         client.start()
@@ -180,6 +172,3 @@ def test_a_file_that_may_not_grow(tmp_path: pathlib.Path, monkeypatch: pytest.Mo
         client = restarted(client, own)
         client.check()
         no_panic(own.tail(1000))
-    finally:
-        if own.running:
-            own.kill9()

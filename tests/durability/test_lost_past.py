@@ -10,7 +10,6 @@ import contextlib
 import os
 import pathlib
 import shutil
-import subprocess
 from dataclasses import dataclass
 from typing import AsyncIterator, Awaitable, Callable
 
@@ -171,8 +170,7 @@ class Story:
 
 
 def everspan(*arguments: object) -> None:
-    command = [str(word) for word in (harness.binary(), *arguments)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    done = harness.run_everspan(*arguments, timeout=120)
     assert done.returncode == 0, done.stderr
 
 

@@ -36,9 +36,7 @@ def test_large_payloads_do_not_stop_small_calls(
 ) -> None:
     monkeypatch.setenv("EVERSPAN_STORAGE_TABLE_BYTES_MAX", str(TABLE_BYTES))
     monkeypatch.setenv("EVERSPAN_STORAGE_CHECKPOINT_BYTES", str(TABLE_BYTES // 8))
-    server = harness.process(tmp_path, tmp_path / "data", ["--shards=1"])
-    server.start()
-    try:
+    with harness.process(tmp_path, tmp_path / "data", ["--shards=1"]) as server:
         small = Client(server.address, size=100)
         large = [Client(server.address, size=PAYLOAD_BYTES) for _ in range(SENDERS)]
         for n, client in enumerate(large, 1):
@@ -54,5 +52,3 @@ def test_large_payloads_do_not_stop_small_calls(
         server.start()
         for client in [small, *large]:
             client.check()
-    finally:
-        server.stop()

@@ -180,11 +180,8 @@ def test_power_cut(number: int, image: pathlib.Path, tmp_path: pathlib.Path) -> 
         node.start()
         acknowledged = cut(image, copy, [node], random.Random(SEED + number))
     with mounted(copy, tmp_path / "disk"):
-        node.start()
-        try:
+        with node.killed_afterwards():
             check(node.address, acknowledged)
-        finally:
-            node.kill9()
 
 
 @pytest.mark.parametrize("number", range(CUTS))
@@ -202,11 +199,8 @@ def test_power_cut_of_the_first_start(
         run("cp", "--sparse=always", str(image), str(copy))
         node.kill9()
     with mounted(copy, tmp_path / "disk"):
-        node.start()
-        try:
+        with node.killed_afterwards():
             check(node.address, {})
-        finally:
-            node.kill9()
 
 
 @pytest.mark.parametrize("number", range((CUTS + 2) // 3))
@@ -220,11 +214,8 @@ def test_power_cut_of_all_nodes(number: int, image: pathlib.Path, tmp_path: path
         cluster.start()
         acknowledged = cut(image, copy, list(cluster.nodes), random.Random(SEED + number))
     with mounted(copy, tmp_path / "disk"):
-        cluster.start()
-        try:
+        with cluster:
             check(cluster.nodes[0].address, acknowledged)
-        finally:
-            cluster.stop()
 
 
 @pytest.mark.parametrize("number", range((CUTS + 2) // 3))
@@ -289,9 +280,6 @@ def test_power_cut_of_a_backup_and_a_restore(
         restoring.communicate()
     with mounted(copy, disk):
         # It serves nobody until it has all: only its process is waited for.
-        other.start()
-        try:
+        with other.killed_afterwards():
             run(*restore)
             check(other.address, acknowledged)
-        finally:
-            other.kill9()

@@ -52,8 +52,7 @@ async def test_released(commit: str, engine: str, tmp_path: pathlib.Path) -> Non
     wants_sqlite = rows.exists() or engine == "sqlite"
     own = harness.process(tmp_path, tmp_path / "data")
     own.environment = {"EVERSPAN_STORAGE_ENGINE": engine}
-    own.start()
-    try:
+    with own.killed_afterwards():
         assert await look(await Client.connect(own.address)) == wanted
         own.restart()
         client = await Client.connect(own.address)
@@ -62,8 +61,6 @@ async def test_released(commit: str, engine: str, tmp_path: pathlib.Path) -> Non
         assert not list((tmp_path / "data").glob("store.*")), "nothing is left of the move"
         await asyncio.wait_for(go_on(client), 60)
         await assert_counts(client)
-    finally:
-        own.kill9()
 
 
 @pytest.mark.parametrize("commit", WITH_BACKUP)
@@ -72,13 +69,10 @@ async def test_released_backup(commit: str, shards: str, tmp_path: pathlib.Path)
     wanted = unpack(commit, tmp_path)
     own = harness.process(tmp_path, tmp_path / "restored")
     own.environment = {"EVERSPAN_SHARDS_COUNT": shards}
-    own.start()
-    try:
+    with own.killed_afterwards():
         command = [harness.binary(), "cluster", "--address", own.address, "restore"]
         subprocess.run([*command, "--from", tmp_path / "backup"], check=True, timeout=60)
         client = await Client.connect(own.address)
         assert await look(client) == wanted
         await asyncio.wait_for(go_on(client), 60)
         await assert_counts(client)
-    finally:
-        own.kill9()

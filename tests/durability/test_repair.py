@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import pytest
 
 import harness
-from disks import PATIENCE, Client, fill, mounted, no_panic, restarted
+from disks import PATIENCE, SMALL, Client, fill, mounted, no_panic, restarted
 from timing import sized
 
 pytestmark = pytest.mark.skipif(
@@ -23,11 +23,6 @@ pytestmark = pytest.mark.skipif(
 MEBIBYTES = 64
 WORKFLOWS = 300
 PAGE = 8192
-SMALL = {
-    "EVERSPAN_STORAGE_LOG_FILE_BYTES": str(1 << 20),
-    "EVERSPAN_STORAGE_LOG_PURGE_BYTES": str(2 << 20),
-    "EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "200",
-}
 # Free bytes, as parts of what the database has. A repair needs as many, and some more.
 PARTS = os.environ.get("EVERSPAN_FREE", sized("0.5,1.6", "0.5,1.05,1.6"))
 FREE = [float(part) for part in PARTS.split(",")]
@@ -90,8 +85,7 @@ def test_repair_with_little_room(damaged: Damaged, tmp_path: pathlib.Path, part:
         os.truncate(ballast, ballast.stat().st_size - int(part * damaged.database_bytes))
         server = harness.process(tmp_path, data)
         server.environment = SMALL
-        server.start()
-        try:
+        with server.killed_afterwards():
             client = Client(server.address)
             client.acknowledged = dict(damaged.acknowledged)
             client.number = len(client.acknowledged)
@@ -110,6 +104,3 @@ def test_repair_with_little_room(damaged: Damaged, tmp_path: pathlib.Path, part:
             client.check()
             client.start()
             no_panic(server.tail(1000))
-        finally:
-            if server.running:
-                server.kill9()

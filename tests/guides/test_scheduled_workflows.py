@@ -4,14 +4,13 @@ middle."""
 from __future__ import annotations
 
 from datetime import datetime, timedelta, timezone
-from typing import Any, Callable
+from typing import Any
 
 import pytest
 from temporalio.client import (
     Schedule,
     ScheduleActionStartWorkflow,
     ScheduleBackfill,
-    ScheduleDescription,
     ScheduleHandle,
     ScheduleIntervalSpec,
     ScheduleOverlapPolicy,
@@ -24,6 +23,7 @@ from temporalio.client import (
 from temporalio.service import RPCError, RPCStatusCode
 
 import flows
+from helpers import described
 from node import Node, always_killed
 from polling import eventually
 
@@ -44,18 +44,6 @@ async def create(
     state = ScheduleState(note="Here's a note on my Schedule.")
     schedule = Schedule(action, spec, SchedulePolicy(overlap=overlap), state)
     return await node.client.create_schedule(node.name, schedule, **options)
-
-
-async def described(
-    handle: ScheduleHandle, reached: Callable[[ScheduleDescription], bool], what: str
-) -> ScheduleDescription:
-    """Waits until a schedule is as `reached` wants it."""
-
-    async def look() -> ScheduleDescription | None:
-        description = await handle.describe()
-        return description if reached(description) else None
-
-    return await eventually(look, what)
 
 
 @always_killed

@@ -33,11 +33,7 @@ def test_typescript_features(server) -> None:
 @pytest.mark.everspan
 def test_java_skips_time(tmp_path: pathlib.Path) -> None:
     """io.temporal:temporal-testing is given a server that skips from the start."""
-    server = harness.process(tmp_path, arguments=["--time-skipping"])
-    server.start()
-    try:
+    with harness.process(tmp_path, arguments=["--time-skipping"]) as server:
         goals = ["compile", "exec:java"]
         said = run_maven(HERE / "java", "java", goals, EVERSPAN_ADDRESS=server.address)
-    finally:
-        server.stop()
     assert "A year and a day passed." in said

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
 import pathlib
-import subprocess
 from dataclasses import dataclass
 from typing import Any, Iterator
 
@@ -15,7 +13,7 @@ from temporalio.client import Client
 from temporalio.service import TLSConfig
 
 from certificates import Authority
-from harness import Process, binary, process
+from harness import Process, admin_key_setting, process, run_everspan
 from helpers import kinds
 
 pytestmark = pytest.mark.everspan
@@ -45,9 +43,7 @@ class Side:
         """A new API key for the namespace `default`."""
         words = ["keys", "create", "--role", role, "--namespace", "default"]
         address = ["--address", self.server.address, "--api-key", ADMIN_KEY]
-        done = subprocess.run(
-            [binary(), *words, *address, *self.flags()], capture_output=True, text=True, timeout=60
-        )
+        done = run_everspan(*words, *address, *self.flags())
         assert done.returncode == 0, done.stderr
         return done.stdout.strip()
 
@@ -68,13 +64,12 @@ def side(directory: pathlib.Path) -> Side:
     authority = Authority(directory / "authority")
     certificate, key = authority.issue("server")
     shown = authority.issue("mover")
-    (directory / "admin.key").write_text(ADMIN_KEY)
     server = process(directory)
     server.environment = {
         "EVERSPAN_TLS_CERTIFICATE": str(certificate),
         "EVERSPAN_TLS_KEY": str(key),
         "EVERSPAN_TLS_CLIENT_AUTHORITY": str(authority.certificate),
-        "EVERSPAN_AUTH_ADMIN_KEY_FILE": str(directory / "admin.key"),
+        **admin_key_setting(directory, ADMIN_KEY),
     }
     server.tls = grpc.ssl_channel_credentials(
         authority.certificate.read_bytes(), shown[1].read_bytes(), shown[0].read_bytes()
@@ -100,13 +95,9 @@ def sides(tmp_path: pathlib.Path) -> Iterator[tuple[Side, Side]]:
 def move(old: Side, new: Side, keys: tuple[str, str], *flags: str) -> tuple[Any, str]:
     """The report of `everspan import`, and its errors."""
     addresses = ["--from", old.server.address, "--to", new.server.address]
-    done = subprocess.run(
-        [binary(), "import", *addresses, "--namespace", "default", "--json", *flags],
-        env={**os.environ, "EVERSPAN_FROM_API_KEY": keys[0], "EVERSPAN_TO_API_KEY": keys[1]},
-        capture_output=True,
-        text=True,
-        timeout=120,
-    )
+    words = ["import", *addresses, "--namespace", "default", "--json", *flags]
+    variables = {"EVERSPAN_FROM_API_KEY": keys[0], "EVERSPAN_TO_API_KEY": keys[1]}
+    done = run_everspan(*words, environment=variables, timeout=120)
     return json.loads(done.stdout or "null"), done.stderr
 
 

@@ -9,7 +9,6 @@ import uuid
 from typing import Any
 
 import pytest
-from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest
 from temporalio.client import Client
 from test_files import bring, everspan, namespace
 from test_moving import workers
@@ -18,6 +17,7 @@ from helpers import await_event, events
 from movable import QUEUE, Chain, Waits
 from pair import Pair
 from polling import eventually
+from rpcs import reset_request
 
 MODES = pytest.mark.parametrize("flags", [[], ["--begin"]], ids=["copy", "begin"])
 # The first event that a run of `signaled` has for a signal.
@@ -79,12 +79,7 @@ async def test_a_chain_with_a_reset_is_the_same_in_any_order(
         await eventually(has_continued, "the second run")
         await await_event(latest, "WORKFLOW_TASK_COMPLETED")
     await client.workflow_service.reset_workflow_execution(
-        ResetWorkflowExecutionRequest(
-            namespace=client.namespace,
-            workflow_execution={"workflow_id": "order"},
-            workflow_task_finish_event_id=4,
-            request_id=str(uuid.uuid4()),
-        )
+        reset_request("order", 4, namespace=client.namespace)
     )
     expected = await runs(client)
     assert [status for status, _, _ in expected] == ["CONTINUED_AS_NEW", "RUNNING", "TERMINATED"]

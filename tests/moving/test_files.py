@@ -4,31 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import pathlib
-import subprocess
 import uuid
 
 import pytest
 from temporalio.api.workflowservice.v1 import (
     DeleteWorkflowExecutionRequest,
-    RegisterNamespaceRequest,
 )
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHistory
 from temporalio.service import RPCError
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 from test_moving import clients, workers
 
-from harness import Server, binary
+from harness import Server, run_everspan
 from helpers import await_event, events
 from movable import QUEUE, WORKFLOWS, Acts, Waits
 from pair import Pair
 from polling import eventually
+from rpcs import register_namespace
 
 
 def everspan(*arguments: str | pathlib.Path, fails: bool = False) -> str:
     """Runs a command, and returns what it prints."""
-    done = subprocess.run(
-        [str(binary()), *map(str, arguments)], capture_output=True, text=True, timeout=60
-    )
+    done = run_everspan(*arguments)
     assert done.returncode == int(fails), done.stderr
     return done.stdout + done.stderr
 
@@ -42,11 +39,7 @@ def bring(to: Client, *arguments: str | pathlib.Path, fails: bool = False) -> st
 async def namespace(server: Server) -> Client:
     """The client of a new namespace."""
     client = await Client.connect(server.address, namespace=f"files-{uuid.uuid4()}")
-    await client.workflow_service.register_namespace(
-        RegisterNamespaceRequest(
-            namespace=client.namespace, workflow_execution_retention_period={"seconds": 86400}
-        )
-    )
+    await register_namespace(client, client.namespace)
     return client
 
 

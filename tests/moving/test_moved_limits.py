@@ -11,11 +11,11 @@ from temporalio.api.enums.v1 import IndexedValueType
 from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.client import Client, WorkflowHandle
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 from test_files import bring, everspan
 from test_moved_schedules import Move, moving
 
 from concurrency_limits import Limits
+from helpers import working
 from pair import Pair
 from permit_holders import CUSTOMER, Gate, Holder, begins, of_customer, order
 from polling import eventually
@@ -54,8 +54,7 @@ async def move(pair: Pair, name: str) -> AsyncIterator[Move]:
         for client in old, made.new:
             request = AddSearchAttributesRequest(namespace=name, search_attributes=keyword)
             await client.operator_service.add_search_attributes(request)
-        runner = UnsandboxedWorkflowRunner()
-        async with Worker(old, task_queue=QUEUE, workflows=[Holder], workflow_runner=runner):
+        async with working(old, QUEUE, [Holder]):
             holders = {key: await start(old, key, key) for key in "ab"}
             await begins(holders["a"])
             await order(holders["a"], "become", "c")

@@ -11,9 +11,7 @@ from datetime import datetime, timedelta, timezone
 from typing import Any
 
 import pytest
-from google.protobuf.duration_pb2 import Duration
 from temporalio import workflow
-from temporalio.api.workflowservice.v1 import RegisterNamespaceRequest
 from temporalio.client import (
     Client,
     Schedule,
@@ -36,6 +34,7 @@ from harness import Server
 from pair import COMMAND_MAX, Pair
 from polling import eventually
 from relay import Answered, Unauthorized, relay
+from rpcs import register_namespace
 from temporal_server import TemporalServer
 from timing import long_case
 
@@ -177,10 +176,7 @@ async def moving(pair: Pair, namespace: str) -> AsyncIterator[Move]:
     clients = []
     for server in (pair.old, pair.new):
         default = await Client.connect(server.address)
-        request = RegisterNamespaceRequest(
-            namespace=namespace, workflow_execution_retention_period=Duration(seconds=86_400)
-        )
-        await default.workflow_service.register_namespace(request)
+        await register_namespace(default, namespace)
         clients.append(await connect(server.address, namespace))
     try:
         yield Move(pair, namespace, *clients)

@@ -9,7 +9,7 @@ from typing import Any, AsyncIterator
 
 import pytest
 from temporalio.api.history.v1 import HistoryEvent
-from temporalio.api.workflowservice.v1 import PauseActivityRequest, ResetWorkflowExecutionRequest
+from temporalio.api.workflowservice.v1 import PauseActivityRequest
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHandle, WorkflowUpdateStage
 from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSearchAttributes
 from temporalio.service import RPCError, RPCStatusCode
@@ -18,6 +18,7 @@ from helpers import PATIENCE, await_event, events, kind, kinds, working
 from movable import ACTIVITIES, QUEUE, WORKFLOWS, Acts, Chain, Parent, Sleeps, Waits
 from pair import Pair
 from polling import eventually
+from rpcs import reset_request
 
 WORD = SearchAttributeKey.for_keyword("EverspanKeyword")
 
@@ -250,13 +251,7 @@ async def test_a_reset_run_moves(pair: Pair, name: str) -> None:
         completed = [
             e.event_id for e in await events(handle) if kind(e) == "WORKFLOW_TASK_COMPLETED"
         ]
-        request = ResetWorkflowExecutionRequest(
-            namespace="default",
-            reason="test",
-            request_id=name,
-            workflow_task_finish_event_id=completed[0],
-        )
-        request.workflow_execution.workflow_id = name
+        request = reset_request(name, completed[0], reason="test", request_id=name)
         await old.workflow_service.reset_workflow_execution(request)
         again = old.get_workflow_handle(name)
         await eventually(lambda: again.query(Waits.words), "the signal again")

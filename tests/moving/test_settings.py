@@ -12,7 +12,7 @@ from temporalio.api.operatorservice.v1 import (
     ListNexusEndpointsRequest,
     ListSearchAttributesRequest,
 )
-from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest, RegisterNamespaceRequest
+from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
 from temporalio.client import (
     Client,
     Schedule,
@@ -30,6 +30,7 @@ from movable import Waits
 from pair import Pair
 from polling import eventually
 from relay import Unauthorized, relay
+from rpcs import register_namespace
 
 KEYWORD = IndexedValueType.INDEXED_VALUE_TYPE_KEYWORD
 
@@ -51,11 +52,7 @@ async def connect(address: str, namespace: str) -> Client:
 async def test_a_namespace_comes_over_whole(pair: Pair, name: str) -> None:
     default = await Client.connect(pair.old.address)
     retention = Duration(seconds=3 * 86_400)
-    await default.workflow_service.register_namespace(
-        RegisterNamespaceRequest(
-            namespace=name, description="orders", workflow_execution_retention_period=retention
-        )
-    )
+    await register_namespace(default, name, retention.seconds, description="orders")
     old = await connect(pair.old.address, name)
     await old.operator_service.add_search_attributes(
         AddSearchAttributesRequest(namespace=name, search_attributes={"Color": KEYWORD})
@@ -145,9 +142,9 @@ async def test_a_service_that_shows_nothing_beyond_the_namespace(pair: Pair, nam
 
 async def test_another_retention_here_is_named(pair: Pair, name: str) -> None:
     for server, days in (pair.old, 30), (pair.new, 1):
-        request = RegisterNamespaceRequest(namespace=name)
-        request.workflow_execution_retention_period.FromSeconds(days * 86_400)
-        await (await Client.connect(server.address)).workflow_service.register_namespace(request)
+        await register_namespace(
+            await Client.connect(server.address), name, retention_seconds=days * 86_400
+        )
         await connect(server.address, name)
     for flags in ["--plan"], []:
         [line] = pair.run("--namespace", name, *flags)["differing_settings"]

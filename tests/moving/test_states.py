@@ -7,11 +7,9 @@ import signal
 from datetime import timedelta
 
 import pytest
-import requests
 from temporalio.api.workflowservice.v1 import (
     DescribeWorkflowExecutionResponse,
     PauseWorkflowExecutionRequest,
-    ResetWorkflowExecutionRequest,
     UnpauseWorkflowExecutionRequest,
 )
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHandle
@@ -27,6 +25,7 @@ from movable import QUEUE, Breeds, Broken, Busy, Waits
 from pair import Pair
 from polling import eventually
 from relay import Answered, relay
+from rpcs import reset_request
 
 
 async def test_workers_may_go_on(pair: Pair, name: str) -> None:
@@ -90,10 +89,7 @@ async def test_a_child_that_gets_another_run_between_two_commands(
     await eventually(lambda: is_there(new, child), "a copy", timeout=60)
     moving.kill()
     await moving.wait()
-    reset = ResetWorkflowExecutionRequest(
-        namespace="default", workflow_task_finish_event_id=4, request_id=name
-    )
-    reset.workflow_execution.workflow_id = child
+    reset = reset_request(child, 4, request_id=name)
     run_id = (await old.workflow_service.reset_workflow_execution(reset)).run_id
     with relay(pair.old.address, answered) as address:
         assert Pair(Server(address), pair.new).run(*only(name))["runs"] == 2
@@ -141,7 +137,7 @@ def descriptions(pair: Pair) -> float:
     """How often the old server has described a workflow. Only an Everspan tells."""
     if not pair.old.http:
         pytest.skip("the metrics of the old server are not known")
-    metrics = requests.get(f"http://{pair.old.http}/metrics", timeout=10).text.splitlines()
+    metrics = pair.old.metrics().splitlines()
     begin = 'everspan_rpc_requests_total{method="DescribeWorkflowExecution"'
     return sum(float(line.split()[-1]) for line in metrics if line.startswith(begin))
 

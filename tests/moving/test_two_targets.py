@@ -22,12 +22,8 @@ IS_HERE = b"\x08\x01"
 @pytest.fixture
 def rehearsal(pair: Pair, tmp_path: pathlib.Path) -> Iterator[Pair]:
     """The old server, and a third one."""
-    third = process(tmp_path)
-    third.start()
-    try:
+    with process(tmp_path) as third:
         yield Pair(pair.old, third)
-    finally:
-        third.stop()
 
 
 def at_first_copy(kill: Callable[[], None]) -> Answered:

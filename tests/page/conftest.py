@@ -25,10 +25,8 @@ def browser() -> Iterator[Browser]:
 def shown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     """A server whose page is looked at."""
     arguments = ["--namespace", "empty"]
-    own = process(tmp_path_factory.mktemp("page"), arguments=arguments)
-    own.start()
-    yield own
-    own.stop()
+    with process(tmp_path_factory.mktemp("page"), arguments=arguments) as own:
+        yield own
 
 
 @pytest.fixture(scope="module")

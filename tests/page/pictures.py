@@ -139,9 +139,7 @@ async def take(http: str, directory: Path) -> None:
 async def main(directory: Path) -> None:
     logging.disable(logging.WARNING)
     with tempfile.TemporaryDirectory() as logs:
-        server = process(Path(logs))
-        server.start()
-        try:
+        with process(Path(logs)) as server:
             client = await Client.connect(server.address, identity="worker-3@shop")
             async with Worker(
                 client,
@@ -152,8 +150,6 @@ async def main(directory: Path) -> None:
             ):
                 await stage(client)
                 await take(server.http or "", directory)
-        finally:
-            server.stop()
 
 
 if __name__ == "__main__":

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import re
-import subprocess
 from pathlib import Path
 from typing import Iterator
 
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from harness import Process, binary, process
+from harness import Process, process, run_everspan
 from nodes import Cluster
 from nodes import cluster as make
 from polling import until
@@ -26,9 +25,8 @@ PATIENCE = 90_000
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three nodes."""
     own = make(tmp_path_factory.mktemp("three"), environment={"EVERSPAN_DRILLS_ENABLED": "true"})
-    own.start()
-    yield own
-    own.stop()
+    with own:
+        yield own
 
 
 @pytest.fixture
@@ -51,8 +49,7 @@ def saved(tab: Page, to: Path) -> Path:
         press(tab, "Save a backup")
     assert download.value.suggested_filename.endswith(".backup")
     download.value.save_as(to)
-    command = [str(binary()), "cluster", "restore", "--check", "--from", str(to)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = run_everspan("cluster", "restore", "--check", "--from", str(to))
     assert done.returncode == 0, done.stderr
     return to
 
@@ -74,8 +71,8 @@ def test_a_single_node(shown: Process, shop: Shop, tab: Page, tmp_path: Path) ->
     backup = saved(tab, tmp_path / "one.backup")
     new = process(tmp_path, arguments=["--namespace", "default"])
     new.start()
-    command = [str(binary()), "cluster", "restore", "--from", str(backup), "--address", new.address]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    command = ["cluster", "restore", "--from", str(backup), "--address", new.address]
+    done = run_everspan(*command, timeout=120)
     assert done.returncode == 0, done.stderr
     tab.goto(f"http://{new.http}/ui/default/workflows")
     expect(tab.get_by_role("link", name="kept-in-the-backup")).to_be_visible(timeout=30_000)

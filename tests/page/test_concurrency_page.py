@@ -26,9 +26,8 @@ def shown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     """A server on which a task without a worker counts as stuck at once."""
     own = process(tmp_path_factory.mktemp("concurrency"))
     own.environment = {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0"}
-    own.start()
-    yield own
-    own.stop()
+    with own:
+        yield own
 
 
 def test_a_limit_on_workflows(shown: Process, shop: Shop, tab: Page) -> None:

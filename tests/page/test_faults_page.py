@@ -18,10 +18,8 @@ def shown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     """A server that injects faults into one of its namespaces."""
     rule = "namespace=default: lost-answer, repeated-message"
     arguments = ["--namespace", "empty", "--faults", rule, "--faults-seed", "7"]
-    own = process(tmp_path_factory.mktemp("faults"), arguments=arguments)
-    own.start()
-    yield own
-    own.stop()
+    with process(tmp_path_factory.mktemp("faults"), arguments=arguments) as own:
+        yield own
 
 
 def test_the_banner_and_the_marks(shown: Process, shop: Shop, tab: Page) -> None:

@@ -14,7 +14,7 @@ import pytest
 import requests
 from playwright.sync_api import Browser, Page, expect
 
-from harness import Process, process
+from harness import Process, admin_key_setting, process
 from orders import QUEUE
 from shop import Shop
 from tabs import field
@@ -363,9 +363,8 @@ def test_a_telephone_shows_it_all(
 def test_readers_sign_in(tmp_path: Path, browser: Browser) -> None:
     """With a key, in a cookie that scripts cannot read; they see and do what its role allows."""
     key = "an-admin-key-of-the-tests-0123456789"
-    (tmp_path / "admin.key").write_text(key)
     server = process(tmp_path)
-    server.environment = {"EVERSPAN_AUTH_ADMIN_KEY_FILE": str(tmp_path / "admin.key")}
+    server.environment = admin_key_setting(tmp_path, key)
     server.start()
     context = browser.new_context(base_url=f"http://{server.http}")
     tab = context.new_page()

@@ -8,7 +8,7 @@ from pathlib import Path
 import requests
 from playwright.sync_api import Browser, Page, expect
 
-from harness import Process, process
+from harness import Process, admin_key_setting, process
 from tabs import choose, field, press
 
 HOSTILE = "<script>alert(1)</script>"
@@ -130,9 +130,8 @@ def test_rules(shown: Process, tab: Page) -> None:
 def test_keys_and_what_they_allow(tmp_path: Path, browser: Browser) -> None:
     """A key is shown once. Its holder sees what its role allows, and nothing after its end."""
     admin = "an-admin-key-of-the-tests-0123456789"
-    (tmp_path / "admin.key").write_text(admin)
     server = process(tmp_path)
-    server.environment = {"EVERSPAN_AUTH_ADMIN_KEY_FILE": str(tmp_path / "admin.key")}
+    server.environment = admin_key_setting(tmp_path, admin)
     server.start()
 
     def enter(key: str) -> Page:

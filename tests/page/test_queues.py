@@ -10,7 +10,7 @@ import requests
 from playwright.sync_api import Browser, Page, expect
 from test_page import HOSTILE, PHONE, field, new
 
-from harness import Process, process
+from harness import Process, admin_key_setting, process
 from orders import QUEUE
 from shop import Shop
 
@@ -22,9 +22,8 @@ def shown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     """A server on which a task without a worker counts as stuck at once."""
     own = process(tmp_path_factory.mktemp("queues"), arguments=["--namespace", "empty"])
     own.environment = {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0"}
-    own.start()
-    yield own
-    own.stop()
+    with own:
+        yield own
 
 
 def waits(shop: Shop, queue: str) -> str:
@@ -154,9 +153,8 @@ def test_many_reasons_leave_the_search_on_the_first_screen(
 def test_a_worker_sees_no_queues(tmp_path: Path) -> None:
     """The list needs the role that the other pages of a namespace need."""
     key = "an-admin-key-of-the-tests-0123456789"
-    (tmp_path / "admin.key").write_text(key)
     server = process(tmp_path)
-    server.environment = {"EVERSPAN_AUTH_ADMIN_KEY_FILE": str(tmp_path / "admin.key")}
+    server.environment = admin_key_setting(tmp_path, key)
     server.start()
     url = f"http://{server.http}{QUEUES}"
     admin = {"authorization": f"Bearer {key}"}

@@ -26,7 +26,7 @@ from temporalio.common import VersioningBehavior, WorkerDeploymentVersion
 from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker, WorkerDeploymentConfig
 
-from harness import Process, process
+from harness import Process, admin_key_setting, process
 from polling import until
 from shop import Shop
 from steps import QUEUE, RAN, REPAIRED, Step, Steps, act
@@ -496,11 +496,9 @@ def test_a_group_with_one_cause(shown: Process, shop: Shop, tab: Page) -> None:
 def test_a_reader_cannot_retry(tmp_path: Path) -> None:
     """The role `read` sees causes, but no button, and its forms change nothing."""
     admin = "an-admin-key-of-the-tests-0123456789"
-    (tmp_path / "admin.key").write_text(admin)
     server = process(tmp_path)
-    server.environment = {"EVERSPAN_AUTH_ADMIN_KEY_FILE": str(tmp_path / "admin.key")}
-    server.start()
-    try:
+    server.environment = admin_key_setting(tmp_path, admin)
+    with server:
         root = f"http://{server.http}/ui/default"
 
         def enter(key: str) -> requests.Session:
@@ -533,5 +531,3 @@ def test_a_reader_cannot_retry(tmp_path: Path) -> None:
         assert reader.post(f"{root}/retry", group).status_code == 403
         assert "needs the role write" in reader.post(f"{page}/reset", single).text
         assert "Retried 1 of 1" in writer.post(f"{root}/retry", group).text
-    finally:
-        server.stop()

@@ -16,7 +16,7 @@ from issuer import CLIENT, LIFETIME, SECRET, Issuer
 from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from builds import build_npm
-from harness import Process, free_port, process
+from harness import Process, admin_key_setting, free_port, is_open, process
 from polling import until
 
 HERE = Path(__file__).parent
@@ -53,9 +53,8 @@ def guarded(issuer: Issuer, tmp_path_factory: pytest.TempPathFactory) -> Iterato
         "EVERSPAN_AUDIT_FILE": str(directory / "audit.log"),
         "EVERSPAN_AUTH_JWT_AUDIENCES": f"{CLIENT},temporal",
     }
-    own.start()
-    yield own
-    own.stop()
+    with own:
+        yield own
 
 
 @pytest.fixture
@@ -260,13 +259,12 @@ def test_a_provider_that_is_away(tmp_path: Path, browser: Browser) -> None:
     held.bind(("127.0.0.1", 0))
     address = f"http://127.0.0.1:{held.getsockname()[1]}"
     key = "an-admin-key-of-the-tests-0123456789"
-    (tmp_path / "admin.key").write_text(key)
     server = process(tmp_path)
     server.environment = {
         "EVERSPAN_OPENID_ISSUER": address,
         "EVERSPAN_OPENID_CLIENT_ID": CLIENT,
         "EVERSPAN_AUTH_JWT_KEYS": f"{address}/keys",
-        "EVERSPAN_AUTH_ADMIN_KEY_FILE": str(tmp_path / "admin.key"),
+        **admin_key_setting(tmp_path, key),
     }
     server.start()
     context = browser.new_context(base_url=f"http://{server.http}")
@@ -362,9 +360,3 @@ def test_a_certified_provider(tmp_path: Path, browser: Browser) -> None:
     finally:
         provider.terminate()
         provider.wait(20)
-
-
-def is_open(port: int) -> bool:
-    """Whether somebody listens there."""
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0

@@ -40,12 +40,10 @@ def three(provider: Issuer, tmp_path_factory: pytest.TempPathFactory) -> Iterato
     """Nodes that trust it, and know that all of them are of this release."""
     directory = tmp_path_factory.mktemp("three")
     environment = provider.environment(directory) | {"EVERSPAN_AUTH_OPEN_METRICS": "true"}
-    own = cluster(directory, environment=environment)
-    own.start()
-    for node in own.nodes:
-        until(lambda n=node: "all nodes speak this protocol now" in n.messages(), node.tail)
-    yield own
-    own.stop()
+    with cluster(directory, environment=environment) as own:
+        for node in own.nodes:
+            until(lambda n=node: "all nodes speak this protocol now" in n.messages(), node.tail)
+        yield own
 
 
 @pytest.fixture(scope="module")

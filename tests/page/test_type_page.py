@@ -40,9 +40,8 @@ def shown(tmp_path_factory: pytest.TempPathFactory, clock: Clock) -> Iterator[Pr
     (directory / "store").mkdir()
     own = process(directory)
     own.environment = settings(directory / "store") | clock.environment
-    own.start()
-    yield own
-    own.stop()
+    with own:
+        yield own
 
 
 @pytest.fixture(scope="module")

@@ -13,13 +13,12 @@ import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
 
-import requests
 from temporalio.client import Client
 from temporalio.exceptions import WorkflowAlreadyStartedError
 from temporalio.service import RPCError
 
 import harness
-from cluster_commands import run_everspan
+from harness import run_everspan
 from nodes import PATIENCE
 from polling import until
 
@@ -38,12 +37,8 @@ def single(directory: pathlib.Path, environment: dict[str, str]) -> Iterator[har
     directory.mkdir(exist_ok=True)
     node = harness.process(directory, directory / "data")
     node.environment = environment
-    try:
-        node.start()
+    with node.killed_afterwards():
         yield node
-    finally:
-        if node.running:
-            node.kill9()
 
 
 def status(node: harness.Process) -> dict[str, Any]:
@@ -85,7 +80,7 @@ async def await_shipped(node: harness.Process) -> dict[str, Any]:
 
 def metric(node: harness.Process, name: str) -> float:
     """The sum of the series of everspan_backup_NAME, which must exist."""
-    text = requests.get(f"http://{node.http}/metrics", timeout=PATIENCE).text
+    text = node.metrics(timeout=PATIENCE)
     values = re.findall(rf"^everspan_backup_{re.escape(name)}(?:{{.*}})? (\S+)$", text, re.M)
     assert values, name
     return sum(map(float, values))

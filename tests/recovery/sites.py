@@ -25,7 +25,7 @@ with workflow.unsafe.imports_passed_through():
 
     import harness
     import nodes
-    from cluster_commands import run_everspan
+    from harness import run_everspan
 
 QUEUE = "sites"
 

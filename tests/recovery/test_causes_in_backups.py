@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import pathlib
-import subprocess
 import time
 from collections.abc import AsyncIterator
 from datetime import timedelta
@@ -13,9 +12,10 @@ from datetime import timedelta
 import pytest
 from temporalio import activity, workflow
 from temporalio.client import Client
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 import harness
+from cluster_commands import works
+from helpers import working
 from nodes import PATIENCE
 from nodes import cluster as make
 
@@ -82,11 +82,7 @@ async def slow_link(target: str, delay: list[float]) -> AsyncIterator[str]:
 
 async def everspan(address: str, *arguments: str) -> None:
     """Runs an `everspan cluster` command that must succeed."""
-    command = [str(harness.binary()), "cluster", "--address", address, *arguments]
-    done = await asyncio.to_thread(
-        subprocess.run, command, capture_output=True, text=True, timeout=PATIENCE, check=False
-    )
-    assert done.returncode == 0, done.stderr
+    await asyncio.to_thread(works, address, *arguments)
 
 
 async def count(client: Client, workflow_id: str, attributes: str) -> int:
@@ -119,14 +115,7 @@ async def test_no_backup_has_a_completion_without_its_signal(tmp_path: pathlib.P
                 await client.start_workflow(
                     Sender.run, f"inbox-{n}", id=f"sender-{n}", task_queue="senders"
                 )
-            runner = UnsandboxedWorkflowRunner()
-            async with Worker(
-                client,
-                task_queue="senders",
-                workflows=[Sender],
-                activities=[send],
-                workflow_runner=runner,
-            ):
+            async with working(client, "senders", [Sender], [send]):
                 async with asyncio.timeout(PATIENCE):
                     while min(sent) < 2:
                         await asyncio.sleep(0.05)
@@ -137,14 +126,10 @@ async def test_no_backup_has_a_completion_without_its_signal(tmp_path: pathlib.P
             old.stop()
 
     (tmp_path / "new").mkdir()
-    new = harness.process(tmp_path / "new")
-    try:
-        new.start()
+    with harness.process(tmp_path / "new") as new:
         await everspan(new.address, "restore", "--from", backup)
         client = await Client.connect(new.address)
         for n in range(SENDERS):
             completed = await count(client, f"sender-{n}", "activity_task_completed")
             signalled = await count(client, f"inbox-{n}", "workflow_execution_signaled")
             assert 1 <= completed <= signalled, f"sender {n}"
-    finally:
-        new.stop()

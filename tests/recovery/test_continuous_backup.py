@@ -21,7 +21,7 @@ from continuous import (
 )
 
 import stores
-from cluster_commands import run_everspan
+from harness import run_everspan
 from nodes import cluster as make
 from polling import until
 

@@ -31,13 +31,15 @@ from temporalio.client import (
     ScheduleSpec,
 )
 from temporalio.service import RPCError, RPCStatusCode
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+from temporalio.worker import Worker
 
 import harness
 from cluster_commands import everspan, works
+from helpers import working
 from nodes import PATIENCE
 from polling import eventually
 from rpc_table import ROWS
+from rpcs import raises_status
 from sites import Sites
 
 pytestmark = pytest.mark.everspan
@@ -60,8 +62,7 @@ class Nap:
 
 def worker(client: Client) -> Worker:
     """Runs naps."""
-    runner = UnsandboxedWorkflowRunner()
-    return Worker(client, task_queue="naps", workflows=[Nap], workflow_runner=runner)
+    return working(client, "naps", [Nap])
 
 
 async def everything(client: Client) -> dict[str, object]:
@@ -113,7 +114,7 @@ def role(node: harness.Process) -> tuple[str, int, int]:
     """The role by the gauge, the status of /primaryz, and the primary's gRPC health."""
     assert requests.get(f"http://{node.http}/readyz", timeout=10).status_code == 200
     assert harness.health(node.address, timeout=10) == SERVING
-    lines = requests.get(f"http://{node.http}/metrics", timeout=10).text.splitlines()
+    lines = node.metrics().splitlines()
     (gauge,) = [x for x in lines if x.startswith("everspan_cluster_role{") and x.endswith(" 1")]
     primaryz = requests.get(f"http://{node.http}/primaryz", timeout=10)
     assert primaryz.text == gauge.split('"')[1] + "\n"
@@ -140,9 +141,8 @@ async def assert_refuses_changes(node: harness.Process, client: Client) -> None:
         client.get_schedule_handle("often").trigger(),
         client.workflow_service.register_namespace(register),
     ):
-        with pytest.raises(RPCError, match="everspan cluster thaw") as refusal:
+        with raises_status(RPCStatusCode.FAILED_PRECONDITION, match="everspan cluster thaw"):
             await call
-        assert refusal.value.status == RPCStatusCode.FAILED_PRECONDITION
     polls = {f"Poll{kind}TaskQueue" for kind in ("Workflow", "Activity", "Nexus")}
     changes = {row.name for row in ROWS if not row.reads}
     in_memory = {"RecordWorkerHeartbeat", "ShutdownWorker"}

@@ -26,9 +26,9 @@ from restorable import QUEUE, Chatter, Listener
 from temporalio.api.batch.v1 import BatchOperationTermination
 from temporalio.api.workflowservice.v1 import StartBatchOperationRequest
 from temporalio.client import Client, Schedule, ScheduleActionStartWorkflow, ScheduleSpec
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 import harness
+from helpers import working
 from polling import until
 from timing import sized
 
@@ -61,9 +61,7 @@ class Timeline:
 
 
 def everspan(*words: object, code: int = 0, zone: str = "UTC") -> subprocess.CompletedProcess[str]:
-    command = [str(harness.binary()), *map(str, words)]
-    environment = {**os.environ, "TZ": zone}
-    ran = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=120)
+    ran = harness.run_everspan(*words, environment={"TZ": zone}, timeout=120)
     assert ran.returncode == code, ran.stdout + ran.stderr
     return ran
 
@@ -101,10 +99,7 @@ async def ship(client: Client, timeline: Timeline, name: str) -> None:
 
 async def chat(client: Client, name: str) -> None:
     """Makes all shards send messages."""
-    runner = UnsandboxedWorkflowRunner()
-    async with Worker(
-        client, task_queue=QUEUE, workflows=[Chatter, Listener], workflow_runner=runner
-    ):
+    async with working(client, QUEUE, [Chatter, Listener]):
         for n in range(3):
             chatter = await client.start_workflow(Chatter.run, id=f"{name}-{n}", task_queue=QUEUE)
             while (await chatter.describe()).history_length < 10:
@@ -155,11 +150,8 @@ def timeline(tmp_path_factory: pytest.TempPathFactory) -> Timeline:
     everspan("backup", "new-key", made.key)
     server = harness.process(home, home / "data")
     server.environment = {"EVERSPAN_SHARDS_COUNT": "4"}
-    server.start()
-    try:
+    with server.killed_afterwards():
         asyncio.run(asyncio.wait_for(work(server, made), 3 * PATIENCE))
-    finally:
-        server.kill9()
     return made
 
 
@@ -167,9 +159,8 @@ def timeline(tmp_path_factory: pytest.TempPathFactory) -> Timeline:
 def new(tmp_path: pathlib.Path) -> Iterator[harness.Process]:
     server = harness.process(tmp_path, tmp_path / "data")
     server.environment = {"EVERSPAN_SHARDS_COUNT": "2"}
-    server.start()
-    yield server
-    server.kill9()
+    with server.killed_afterwards():
+        yield server
 
 
 @pytest.fixture
@@ -185,8 +176,7 @@ async def test_a_moment_before_a_wrong_batch_has_the_workflows(
     assert ran.stdout.startswith("restored: ") and " UTC, moment " in ran.stdout
     client = await Client.connect(new.address)
     assert (await count(client, "Running"), await count(client, "Terminated")) == (ORDERS, 0)
-    runner = UnsandboxedWorkflowRunner()
-    async with Worker(client, task_queue="orders", workflows=[Listener], workflow_runner=runner):
+    async with working(client, "orders", [Listener]):
         order = client.get_workflow_handle("order-3")
         await order.signal(Listener.hear, "end")
         assert await order.result() == ["end"]
@@ -341,8 +331,7 @@ async def test_a_gap_is_listed_and_a_time_in_it_gets_a_warning(tmp_path: pathlib
     store.mkdir()
     everspan("backup", "new-key", timeline.key)
     server.environment = {**timeline.settings(), "EVERSPAN_BACKUP_LOG_BYTES_MAX": "65536"}
-    server.start()
-    try:
+    with server.killed_afterwards():
         client = await Client.connect(server.address)
         await ship(client, timeline, "first")
         store.rename(tmp_path / "away")
@@ -355,8 +344,6 @@ async def test_a_gap_is_listed_and_a_time_in_it_gets_a_warning(tmp_path: pathlib
         (tmp_path / "away").rename(store)
         server.start()
         await ship(client, timeline, "second")
-    finally:
-        server.kill9()
     listing = result("backup", "list", *timeline.flags())
     assert [gap["reason"] for gap in listing["gaps"]] == ["new bases were needed"]
     ran = everspan("cluster", "restore", "--check", *timeline.flags(), "--at", during)

@@ -19,7 +19,7 @@ import pytest
 from google.protobuf.duration_pb2 import Duration
 from guarded import ADMIN_KEY
 from restorable import QUEUE, WORKFLOWS, Caller, Chatter, Listener, Order, Sleeper, stalls
-from temporalio.api import batch, common, enums, nexus, operatorservice, taskqueue, workflowservice
+from temporalio.api import batch, common, enums, operatorservice, taskqueue, workflowservice
 from temporalio.client import (
     Client,
     Schedule,
@@ -36,14 +36,16 @@ from temporalio.common import (
     TypedSearchAttributes,
 )
 from temporalio.service import RPCError
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+from temporalio.worker import Worker
 
 from concurrency_limits import Limits
 from harness import Process, binary, process
+from helpers import working
 from newer_api import Api
 from permit_holders import CUSTOMER, Gate, Holder, begins, of_customer
 from polling import eventually
 from relay import relay
+from rpcs import create_worker_endpoint, register_namespace, reset_request, start_request
 
 pytestmark = pytest.mark.everspan
 
@@ -115,12 +117,8 @@ class Restorer:
 
     async def namespace(self, name: str) -> Client:
         client = await self.client(name)
-        await client.workflow_service.register_namespace(
-            api.RegisterNamespaceRequest(
-                namespace=name,
-                description="of a shop",
-                workflow_execution_retention_period=Duration(seconds=5 * 86_400),
-            )
+        await register_namespace(
+            client, name, retention_seconds=5 * 86_400, description="of a shop"
         )
         return client
 
@@ -137,19 +135,12 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Restorer]:
         "EVERSPAN_BACKUP_TO": str(directory / "store"),
         "EVERSPAN_BACKUP_INTERVAL_MS": "200",
     }
-    server.start()
-    yield Restorer(server, directory)
-    server.kill9()
+    with server.killed_afterwards():
+        yield Restorer(server, directory)
 
 
 def worker(client: Client) -> Worker:
-    return Worker(
-        client,
-        task_queue=QUEUE,
-        workflows=WORKFLOWS,
-        activities=[stalls],
-        workflow_runner=UnsandboxedWorkflowRunner(),
-    )
+    return working(client, QUEUE, WORKFLOWS, [stalls])
 
 
 async def count(client: Client, query: str = "") -> int:
@@ -219,12 +210,7 @@ async def test_workflows_come_back_after_a_wrong_batch(site: Restorer) -> None:
 
         await busy_order(orders, "reset")
         await orders.workflow_service.reset_workflow_execution(
-            api.ResetWorkflowExecutionRequest(
-                namespace="orders",
-                workflow_execution=common.v1.WorkflowExecution(workflow_id="reset"),
-                workflow_task_finish_event_id=4,
-                request_id="reset",
-            )
+            reset_request("reset", 4, namespace="orders", request_id="reset")
         )
         drawn_after_reset = await eventually(
             lambda: orders.get_workflow_handle("reset").query(Order.numbers)
@@ -456,8 +442,7 @@ async def test_limits_hold_wherever_a_restore_is_interrupted(site: Restorer) -> 
         options = {"task_queue": QUEUE, "search_attributes": of_customer(key)}
         return await client.start_workflow(Holder.run, id=name, **options)
 
-    runner = UnsandboxedWorkflowRunner()
-    async with Worker(client, task_queue=QUEUE, workflows=[Holder], workflow_runner=runner):
+    async with working(client, QUEUE, [Holder]):
         await begins(holder := await start("holder", "first"))
         await holder.signal(Holder.order, ["become", "second"])
         await has(client, 1, f"{CUSTOMER.name} = 'second'")
@@ -488,11 +473,7 @@ async def test_limits_hold_wherever_a_restore_is_interrupted(site: Restorer) -> 
 
 async def test_what_stays_behind_is_named(site: Restorer) -> None:
     client = await site.namespace("linked")
-    target = nexus.v1.EndpointTarget.Worker(namespace="linked", task_queue="nobody")
-    spec = nexus.v1.EndpointSpec(name="billing", target=nexus.v1.EndpointTarget(worker=target))
-    await client.operator_service.create_nexus_endpoint(
-        operatorservice.v1.CreateNexusEndpointRequest(spec=spec)
-    )
+    await create_worker_endpoint(client, "billing", "nobody", namespace="linked")
     queue = taskqueue.v1.TaskQueue(name="nobody")
     await client.workflow_service.start_activity_execution(
         api.StartActivityExecutionRequest(
@@ -554,8 +535,7 @@ async def test_nothing_begins_until_all_open_workflows_are_copied(
         "EVERSPAN_LIMITS_HISTORY_BYTES_MAX": str(1 << 20),
         "EVERSPAN_LIMITS_HISTORY_BYTES_WARN": str(1 << 20),
     }
-    strict.server.start()
-    try:
+    with strict.server.killed_afterwards():
         report = await strict.restore(backup, "long", code=1)
         assert (report["stage"], report["begun_workflows"]) == ("copying", 0)
         (item,) = report["left_out"]
@@ -565,8 +545,6 @@ async def test_nothing_begins_until_all_open_workflows_are_copied(
         strict.server.environment = {}
         strict.server.restart()
         assert (await strict.restore(backup, "long"))["begun_workflows"] == 2
-    finally:
-        strict.server.kill9()
 
 
 async def test_mistakes_change_nothing(site: Restorer) -> None:
@@ -603,12 +581,8 @@ async def test_mistakes_change_nothing(site: Restorer) -> None:
 
 async def test_a_closed_run_remembers_the_request_that_started_it(site: Restorer) -> None:
     client = await site.namespace("repeated")
-    request = api.StartWorkflowExecutionRequest(
-        namespace="repeated",
-        workflow_id="once",
-        workflow_type=common.v1.WorkflowType(name="Once"),
-        task_queue=taskqueue.v1.TaskQueue(name="nobody"),
-        request_id="the-request",
+    request = start_request(
+        "once", "Once", "nobody", namespace="repeated", request_id="the-request"
     )
     await client.workflow_service.start_workflow_execution(request)
     await client.get_workflow_handle("once").terminate()

@@ -20,7 +20,7 @@ import harness
 import nodes
 import stores
 from archives import Clock, Namespace, series, settings
-from cluster_commands import run_everspan
+from harness import run_everspan
 from polling import becomes, eventually, until
 from sites import (
     Site,

@@ -12,10 +12,11 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.unknown_fields import UnknownFieldSet
 from temporalio import workflow
 from temporalio.client import Client, WorkflowExecutionStatus
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+from temporalio.worker import Worker
 
 import harness
 from cluster_commands import works
+from helpers import working
 from nodes import PATIENCE
 from nodes import cluster as make
 from polling import eventually
@@ -71,8 +72,7 @@ class Peer:
 
 def worker(client: Client) -> Worker:
     """Runs both."""
-    runner = UnsandboxedWorkflowRunner()
-    return Worker(client, task_queue="peers", workflows=[Peer, Repeat], workflow_runner=runner)
+    return working(client, "peers", [Peer, Repeat])
 
 
 async def allow(client: Client, count: int) -> None:
@@ -94,11 +94,8 @@ def backup(tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
             await allow(client, ROUNDS - 4)
             await asyncio.to_thread(works, node.address, "backup", "--to", f"{directory}/backup")
 
-    node.start()
-    try:
+    with node.killed_afterwards():
         asyncio.run(take())
-    finally:
-        node.kill9()
     return directory / "backup"
 
 
@@ -141,8 +138,7 @@ async def test_into_a_cluster_that_then_splits_and_merges(
     """A frozen one refuses that, and stays frozen when it loses the leader of its meta group."""
     cluster = make(tmp_path, nodes, environment={"EVERSPAN_SHARDS_COUNT": str(count)})
     cluster.shards = count
-    cluster.start()
-    try:
+    with cluster:
         flags = ["--frozen"] if is_frozen else []
         works(cluster.nodes[0].address, "restore", "--from", str(backup), *flags)
         seen = cluster.look()
@@ -164,8 +160,6 @@ async def test_into_a_cluster_that_then_splits_and_merges(
             await asyncio.to_thread(works, address, "split", "--shard", "1")
             await asyncio.to_thread(works, address, "merge", "--shard", "3")
         await assert_all_end(client)
-    finally:
-        cluster.stop()
 
 
 def moves(node: harness.Process) -> bytes:
@@ -181,17 +175,13 @@ async def test_a_split_goes_on_after_the_thaw(tmp_path: pathlib.Path) -> None:
     """A moment has a split that has begun. It is restored, frozen, into a single node."""
     store, names = tmp_path / "store", sorted(f"idle-{n}" for n in range(100))
     store.mkdir()
-    cluster = make(tmp_path, 3, environment=continuous.settings(store, interval_ms=50))
-    cluster.start()
-    try:
+    with make(tmp_path, 3, environment=continuous.settings(store, interval_ms=50)) as cluster:
         node = cluster.nodes[0]
         client = await Client.connect(node.address)
         await asyncio.gather(*(client.start_workflow("I", id=n, task_queue="q") for n in names))
         before = (await continuous.await_shipped(node))["manifest"]
         await asyncio.to_thread(works, node.address, "split")
         after = (await continuous.await_shipped(node))["manifest"]
-    finally:
-        cluster.stop()
 
     for number in sorted(range(before + 1, after), key=lambda n: abs(2 * n - before - after)):
         with continuous.single(tmp_path / f"at-{number}", {"EVERSPAN_SHARDS_COUNT": "2"}) as new:

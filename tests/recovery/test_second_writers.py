@@ -8,7 +8,7 @@ import signal
 
 import pytest
 
-from cluster_commands import run_everspan
+from harness import run_everspan
 from polling import until
 from sites import Sites, await_listed, begin, is_primary, listed, newest, primary_with_standbys
 

@@ -17,7 +17,6 @@ from typing import Any
 
 import account_worker
 import pytest
-import requests
 from continuous import await_shipped
 from temporalio.api.workflowservice.v1 import ResetStickyTaskQueueRequest
 from temporalio.client import Client, WorkflowHandle
@@ -104,7 +103,7 @@ async def deposit(account: WorkflowHandle, amount: int) -> None:
 
 def evictions(site: Site) -> int:
     running = [member for member in site.members if member.running]
-    text = "".join(requests.get(f"http://{m.http}/metrics", timeout=PATIENCE).text for m in running)
+    text = "".join(m.metrics(timeout=PATIENCE) for m in running)
     return sum(map(int, re.findall(r"^everspan_eviction_tasks_total (\d+)$", text, re.M)))
 
 

@@ -15,21 +15,21 @@ from datetime import timedelta
 
 import grpc
 import pytest
-import requests
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.enums.v1 import HistoryEventFilterType
 from temporalio.api.workflowservice.v1 import (
     DeleteWorkflowExecutionRequest,
     GetWorkflowExecutionHistoryRequest,
-    RegisterNamespaceRequest,
     SignalWorkflowExecutionRequest,
 )
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 from temporalio.client import Client, WorkflowExecutionStatus
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+from temporalio.worker import Worker
 
 import stores
+from helpers import working
 from polling import eventually, until
+from rpcs import register_namespace
 from sites import (
     QUEUE,
     Collector,
@@ -49,13 +49,7 @@ pytestmark = pytest.mark.everspan
 
 
 def worker(client: Client) -> Worker:
-    return Worker(
-        client,
-        task_queue=QUEUE,
-        workflows=[Collector, Doubler],
-        activities=[double],
-        workflow_runner=UnsandboxedWorkflowRunner(),
-    )
+    return working(client, QUEUE, [Collector, Doubler], [double])
 
 
 def refusal(site: Site, workflow_id: str) -> grpc.RpcError:
@@ -72,7 +66,7 @@ def refusal(site: Site, workflow_id: str) -> grpc.RpcError:
 
 
 def lag(site: Site) -> float:
-    lines = requests.get(f"http://{site.members[0].http}/metrics", timeout=10).text.splitlines()
+    lines = site.members[0].metrics().splitlines()
     return next(float(x.split()[1]) for x in lines if x.startswith("everspan_standby_lag_seconds "))
 
 
@@ -426,9 +420,7 @@ async def test_a_used_cluster_does_not_become_a_standby(sites: Sites, what: str)
     if what == "workflows":
         await begin(used, "mine")
     else:
-        request = RegisterNamespaceRequest(namespace="mine")
-        request.workflow_execution_retention_period.FromTimedelta(timedelta(days=1))
-        await (await Client.connect(used.address)).workflow_service.register_namespace(request)
+        await register_namespace(await Client.connect(used.address), "mine")
     used.kill()
     member = used.members[0]
     member.environment["EVERSPAN_STANDBY_OF"] = str(sites.store)

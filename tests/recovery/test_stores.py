@@ -71,11 +71,8 @@ def test_an_encrypted_backup_in_a_bucket(tmp_path: pathlib.Path, store_proxy: st
         "EVERSPAN_LOG_LEVEL": "debug",
     }
     store_proxy.lose_replies(times=4, only="PUT .*/manifests/")
-    server.start()
-    try:
+    with server:
         await_moment(bucket.url, **variables)
-    finally:
-        server.stop()
     assert store_proxy.faults > 0
     store_proxy.heal()
     log = server.log.read_text()
@@ -104,11 +101,8 @@ def test_a_store_without_conditions_takes_a_backup(
         "EVERSPAN_BACKUP_TO": rclone_bucket.url,
         "EVERSPAN_BACKUP_INTERVAL_MS": "200",
     }
-    server.start()
-    try:
+    with server:
         await_moment(rclone_bucket.url, **rclone_bucket.environment)
-    finally:
-        server.stop()
 
 
 def test_a_wrong_secret_and_a_missing_store_are_named(

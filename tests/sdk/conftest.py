@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pathlib
 import uuid
-from typing import Iterator
+from typing import AsyncIterator, Iterator
 
 import pytest
 import pytest_asyncio
 from temporalio.client import Client
+from temporalio.testing import WorkflowEnvironment
 
-from harness import Process, process
+from harness import Process, binary, process
 from outside import Answer, Outside
 
 
@@ -42,7 +43,14 @@ def cluster(tmp_path: pathlib.Path, outside: Outside) -> Iterator[Process]:
         "EVERSPAN_NEXUS_ALLOWED_ADDRESSES": outside.url,
         "EVERSPAN_NEXUS_PUBLIC_URL": f"http://{own.http}",
     }
-    own.start()
-    yield own
-    if own.running:
-        own.stop()
+    with own:
+        yield own
+
+
+@pytest_asyncio.fixture
+async def env() -> AsyncIterator[WorkflowEnvironment]:
+    """Skipped time, as a user of the SDK sets it up, with another binary."""
+    async with await WorkflowEnvironment.start_time_skipping(
+        test_server_existing_path=str(binary())
+    ) as environment:
+        yield environment

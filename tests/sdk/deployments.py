@@ -6,7 +6,6 @@ from contextlib import asynccontextmanager
 from datetime import timedelta
 from typing import Any, AsyncIterator, Awaitable
 
-import pytest
 from temporalio import activity, workflow
 from temporalio.api.deployment.v1 import WorkerDeploymentVersion as VersionName
 from temporalio.api.enums.v1 import EventType
@@ -21,6 +20,7 @@ from temporalio.worker import WorkerDeploymentConfig
 
 from helpers import events, working
 from polling import eventually
+from rpcs import raises_status
 
 PINNED = VersioningBehavior.PINNED
 AUTO_UPGRADE = VersioningBehavior.AUTO_UPGRADE
@@ -173,9 +173,8 @@ class Shop:
 
 async def refused(call: Awaitable[Any], status: RPCStatusCode, words: str) -> None:
     """A call fails with these words, among others."""
-    with pytest.raises(RPCError, match=words) as raised:
+    with raises_status(status, match=words):
         await call
-    assert raised.value.status == status
 
 
 async def versioning(handle: WorkflowHandle) -> Any:

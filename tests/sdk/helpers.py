@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
-from typing import Any, AsyncIterator, Callable, Sequence
+from typing import Any, Callable, Sequence
 
 from temporalio.api.common.v1 import Payloads, WorkflowExecution
 from temporalio.api.enums.v1 import EventType
 from temporalio.api.history.v1 import HistoryEvent
-from temporalio.client import Client, WorkflowHandle
+from temporalio.client import Client, ScheduleDescription, ScheduleHandle, WorkflowHandle
 from temporalio.converter import DataConverter
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
@@ -18,20 +17,16 @@ from polling import eventually
 PATIENCE = 30.0
 
 
-@asynccontextmanager
-async def working(
+def working(
     client: Client,
     queue: str,
     workflows: Sequence[type] = (),
     activities: Sequence[Callable[..., Any]] = (),
     **options: Any,
-) -> AsyncIterator[Worker]:
-    """A worker for the block, without the sandbox (the modules are small and clean)."""
+) -> Worker:
+    """A worker without the sandbox (the modules are small and clean)."""
     options.setdefault("workflow_runner", UnsandboxedWorkflowRunner())
-    async with Worker(
-        client, task_queue=queue, workflows=workflows, activities=activities, **options
-    ) as worker:
-        yield worker
+    return Worker(client, task_queue=queue, workflows=workflows, activities=activities, **options)
 
 
 async def payloads(*values: Any) -> Payloads:
@@ -68,3 +63,15 @@ def execution(handle: WorkflowHandle) -> WorkflowExecution:
     return WorkflowExecution(
         workflow_id=handle.id, run_id=handle.run_id or handle.result_run_id or ""
     )
+
+
+async def described(
+    handle: ScheduleHandle, reached: Callable[[ScheduleDescription], bool], what: str
+) -> ScheduleDescription:
+    """Waits until a schedule is as `reached` wants it."""
+
+    async def look() -> ScheduleDescription | None:
+        description = await handle.describe()
+        return description if reached(description) else None
+
+    return await eventually(look, what)

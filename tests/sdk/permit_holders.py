@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
-import uuid
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Awaitable, Callable
 
 from temporalio import activity, workflow
 from temporalio.api.enums.v1 import ResetReapplyExcludeType
-from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest
 from temporalio.client import Client, WorkflowHandle
 from temporalio.common import (
     Priority,
@@ -25,6 +23,7 @@ from temporalio.exceptions import ApplicationError
 from concurrency_limits import Limits
 from helpers import PATIENCE, events, kind, kinds
 from polling import eventually
+from rpcs import reset_request
 
 CUSTOMER = SearchAttributeKey.for_keyword("EverspanKeyword")
 HOUR = timedelta(hours=1)
@@ -130,11 +129,10 @@ async def attempt(name: str, number: int = 1) -> bytes:
 async def reset(client: Client, handle: WorkflowHandle) -> str:
     """Resets a workflow to its first task, without its signals. Returns the new run's ID."""
     first = next(e for e in await events(handle) if kind(e) == "WORKFLOW_TASK_COMPLETED")
-    request = ResetWorkflowExecutionRequest(
+    request = reset_request(
+        handle.id,
+        first.event_id,
         namespace=client.namespace,
-        workflow_execution={"workflow_id": handle.id},
-        workflow_task_finish_event_id=first.event_id,
-        request_id=str(uuid.uuid4()),
         reset_reapply_exclude_types=[ResetReapplyExcludeType.RESET_REAPPLY_EXCLUDE_TYPE_SIGNAL],
     )
     return (await client.workflow_service.reset_workflow_execution(request)).run_id

@@ -15,6 +15,7 @@ from temporalio.workflow import ActivityCancellationType
 from activities import TOKENS, CancelActivity, activity_error, start, worker
 from helpers import await_event, events, kind
 from polling import eventually
+from rpcs import raises_status
 
 
 async def test_asynchronous_completion_by_token(client: Client, name: str) -> None:
@@ -26,9 +27,8 @@ async def test_asynchronous_completion_by_token(client: Client, name: str) -> No
         await by_token.heartbeat("nearly")
         await by_token.complete("by token")
         assert await handle.result() == "by token"
-        with pytest.raises(RPCError) as caught:
+        with raises_status(RPCStatusCode.NOT_FOUND):
             await by_token.complete("again")
-        assert caught.value.status == RPCStatusCode.NOT_FOUND
 
 
 async def test_asynchronous_completion_by_id(client: Client, name: str) -> None:
@@ -99,9 +99,8 @@ async def test_unknown_activity_by_id(client: Client, name: str) -> None:
         wrong = client.get_async_activity_handle(
             workflow_id=name, run_id=None, activity_id="another"
         )
-        with pytest.raises(RPCError) as caught:
+        with raises_status(RPCStatusCode.NOT_FOUND):
             await wrong.complete("x")
-        assert caught.value.status == RPCStatusCode.NOT_FOUND
         await handle.terminate()
 
 

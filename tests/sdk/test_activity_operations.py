@@ -7,7 +7,6 @@ import threading
 from datetime import timedelta
 from typing import Any
 
-import pytest
 from google.protobuf.field_mask_pb2 import FieldMask
 from temporalio import activity, workflow
 from temporalio.api.activity.v1 import ActivityOptions
@@ -24,11 +23,12 @@ from temporalio.api.workflowservice.v1 import (
 from temporalio.client import Client, WorkflowHandle
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCStatusCode
 
 from harness import Process
 from helpers import execution, working
 from polling import eventually
+from rpcs import raises_status
 
 PAUSED = PendingActivityState.PENDING_ACTIVITY_STATE_PAUSED
 PAUSE_REQUESTED = PendingActivityState.PENDING_ACTIVITY_STATE_PAUSE_REQUESTED
@@ -211,9 +211,8 @@ async def test_unknown_activities_are_not_found(client: Client, name: str) -> No
         handle = await start(client, name, 1, queue="nobody-" + name)
         await eventually(lambda: pending(handle), "the activity")
         for which in ({"id": "no"}, {"type": "no"}):
-            with pytest.raises(RPCError) as caught:
+            with raises_status(RPCStatusCode.NOT_FOUND):
                 await pause(client, handle, **which)
-            assert caught.value.status == RPCStatusCode.NOT_FOUND
         await handle.terminate()
 
 

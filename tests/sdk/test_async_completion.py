@@ -15,11 +15,12 @@ from temporalio.client import (
     WorkflowFailureError,
 )
 from temporalio.exceptions import ActivityError, ApplicationError, CancelledError
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCStatusCode
 
 from harness import Process
 from helpers import await_event, working
 from polling import eventually
+from rpcs import raises_status
 
 TOKENS: dict[str, bytes] = {}
 
@@ -99,9 +100,8 @@ async def outside(client: Client, name: str, form: str) -> AsyncActivityHandle:
 
 
 async def refused(call: Any) -> None:
-    with pytest.raises(RPCError) as caught:
+    with raises_status(RPCStatusCode.NOT_FOUND):
         await call
-    assert caught.value.status == RPCStatusCode.NOT_FOUND
 
 
 @pytest.mark.parametrize("form", ["token", "id"])

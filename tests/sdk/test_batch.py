@@ -6,7 +6,6 @@ import asyncio
 from datetime import timedelta
 from typing import Any, AsyncIterator
 
-import pytest
 from google.protobuf.empty_pb2 import Empty
 from google.protobuf.field_mask_pb2 import FieldMask
 from temporalio import activity, workflow
@@ -40,10 +39,11 @@ from temporalio.api.workflowservice.v1 import (
 )
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHandle
 from temporalio.common import RetryPolicy
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCStatusCode
 
 from helpers import await_event, execution, kinds, working
 from polling import eventually
+from rpcs import raises_status
 
 RUNNING = BatchOperationState.BATCH_OPERATION_STATE_RUNNING
 COMPLETED = BatchOperationState.BATCH_OPERATION_STATE_COMPLETED
@@ -263,9 +263,8 @@ async def test_a_list_of_executions(client: Client, name: str) -> None:
     assert list(job.executions) == targets
     signalled = BatchOperationType.BATCH_OPERATION_TYPE_SIGNAL_WORKFLOW
     assert (job.operation_type, job.identity, job.reason) == (signalled, "tester", "tested")
-    with pytest.raises(RPCError) as taken:
+    with raises_status(RPCStatusCode.ALREADY_EXISTS):
         await start(client, name, "named", **fields)
-    assert taken.value.status == RPCStatusCode.ALREADY_EXISTS
     await asyncio.gather(*(run.terminate() for run in runs))
 
 
@@ -289,12 +288,10 @@ async def test_stop_and_list(client: Client, name: str) -> None:
         return (await described(client, job_id)).complete_operation_count == signalled
 
     await eventually(all_counted, "what was done is counted")
-    with pytest.raises(RPCError) as gone:
+    with raises_status(RPCStatusCode.NOT_FOUND):
         await stop(client, job_id)
-    assert gone.value.status == RPCStatusCode.NOT_FOUND
-    with pytest.raises(RPCError) as bad:
+    with raises_status(RPCStatusCode.INVALID_ARGUMENT):
         await start(client, name, "bad", termination_operation={}, visibility_query="No = 1")
-    assert bad.value.status == RPCStatusCode.INVALID_ARGUMENT
 
     async def listed(size: int) -> AsyncIterator[Any]:
         token = b""
@@ -323,9 +320,8 @@ async def test_so_many_at_once(durable_server) -> None:
     await started(client, "run", 3)
     fields = {"signal_operation": SIGNAL, "max_operations_per_second": 0.01}
     jobs = [await start(client, "run", str(number), **fields) for number in range(5)]
-    with pytest.raises(RPCError) as full:
+    with raises_status(RPCStatusCode.RESOURCE_EXHAUSTED):
         await start(client, "run", "more", **fields)
-    assert full.value.status == RPCStatusCode.RESOURCE_EXHAUSTED
     await stop(client, jobs[0])
     await start(client, "run", "more", **fields)
 

@@ -27,6 +27,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from helpers import kind, working
 from polling import eventually
+from rpcs import raises_status
 
 CLOSE = HistoryEventFilterType.HISTORY_EVENT_FILTER_TYPE_CLOSE_EVENT
 FOLLOWS = {"supported-features": "another,follows-next-run-id"}
@@ -172,9 +173,8 @@ async def test_a_chain_named_by_its_first_run(client: Client, name: str) -> None
             of_another = request(
                 namespace="default", workflow_execution=run, first_execution_run_id=name
             )
-            with pytest.raises(RPCError) as refused:
+            with raises_status(RPCStatusCode.NOT_FOUND):
                 await ask(of_another)
-            assert refused.value.status == RPCStatusCode.NOT_FOUND
             assert (await latest(id))[1] == WorkflowExecutionStatus.RUNNING
 
             await ask(

@@ -23,10 +23,11 @@ from temporalio.api.workflowservice.v1 import (
     RespondWorkflowTaskCompletedRequest,
 )
 from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCStatusCode
 
 from harness import Process, process
 from helpers import events, kind, kinds, working
+from rpcs import raises_status
 
 MARKER = CommandType.COMMAND_TYPE_RECORD_MARKER
 COMPLETE = CommandType.COMMAND_TYPE_COMPLETE_WORKFLOW_EXECUTION
@@ -83,9 +84,8 @@ async def test_pages_are_one_answer(client: Client, name: str) -> None:
 async def test_lost_pages_are_sent_again(client: Client, name: str) -> None:
     handle, task = await started(client, name)
     await answer(client, task, 0, marker("0"), more=True)
-    with pytest.raises(RPCError) as lost:
+    with raises_status(RPCStatusCode.ABORTED) as lost:
         await answer(client, task, 2, last(), more=False)
-    assert lost.value.status == RPCStatusCode.ABORTED
     detail = WorkflowTaskCompletionBufferLostFailure()
     assert any(any_.Unpack(detail) for any_ in lost.value.grpc_status.details)
     # The task is still this worker's.
@@ -98,9 +98,8 @@ async def test_lost_pages_are_sent_again(client: Client, name: str) -> None:
 async def test_pages_of_a_task_that_is_over_are_refused(client: Client, name: str) -> None:
     handle, task = await started(client, name)
     await handle.terminate()
-    with pytest.raises(RPCError) as refused:
+    with raises_status(RPCStatusCode.NOT_FOUND):
         await answer(client, task, 0, marker("0"), more=True)
-    assert refused.value.status == RPCStatusCode.NOT_FOUND
 
 
 async def test_an_answer_has_a_limit(tmp_path: Any) -> None:
@@ -118,9 +117,8 @@ async def test_an_answer_has_a_limit(tmp_path: Any) -> None:
         assert info.limits.workflow_task_completion_size_limit_error == 1 << 20
         handle, task = await started(client, "too-large")
         await answer(client, task, 0, marker("0", 700_000), more=True)
-        with pytest.raises(RPCError) as refused:
+        with raises_status(RPCStatusCode.INVALID_ARGUMENT):
             await answer(client, task, 1, marker("1", 700_000), more=True)
-        assert refused.value.status == RPCStatusCode.INVALID_ARGUMENT
         with pytest.raises(WorkflowFailureError):
             await handle.result()
         failed = next(e for e in await events(handle) if kind(e) == "WORKFLOW_TASK_FAILED")

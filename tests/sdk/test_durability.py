@@ -14,9 +14,7 @@ from temporalio import activity, workflow
 from temporalio.api.enums.v1 import NamespaceState
 from temporalio.api.workflowservice.v1 import (
     DescribeNamespaceRequest,
-    RegisterNamespaceRequest,
     SignalWorkflowExecutionRequest,
-    StartWorkflowExecutionRequest,
 )
 from temporalio.client import Client, WorkflowExecutionStatus
 from temporalio.common import RetryPolicy
@@ -25,6 +23,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from helpers import events, execution, kind, working
 from polling import eventually
+from rpcs import register_namespace, start_request
 from timing import sized
 
 # Says what is drawn, so that a failure can be had again: EVERSPAN_SEED=n.
@@ -121,11 +120,9 @@ async def drive(client: Client, queue: str, number: int, stop: asyncio.Event) ->
     while not stop.is_set():
         workflow_id = f"{queue}-{number}-{len(started)}"
         # The same request ID on every try: a start or signal is taken once.
-        start = StartWorkflowExecutionRequest(
-            namespace="default", workflow_id=workflow_id, request_id=workflow_id, identity="drive"
+        start = start_request(
+            workflow_id, "Journey", queue, request_id=workflow_id, identity="drive"
         )
-        start.workflow_type.name = "Journey"
-        start.task_queue.name = queue
         service = client.workflow_service
         await until_acknowledged(
             lambda: service.start_workflow_execution(start, timeout=timedelta(seconds=5))
@@ -262,11 +259,7 @@ async def test_timer_that_fell_due_while_down(durable_server, name: str) -> None
 async def test_clean_stop_and_start(durable_server, name: str) -> None:
     """SIGTERM, start: runs, closed histories, namespaces and the list are as before."""
     client = await Client.connect(durable_server.address)
-    await client.workflow_service.register_namespace(
-        RegisterNamespaceRequest(
-            namespace="kept", workflow_execution_retention_period={"seconds": 24 * 3600}
-        )
-    )
+    await register_namespace(client, "kept")
     async with working(client, name, [Sleeper]):
         closed = await client.start_workflow(
             Sleeper.run, 0.01, id=f"{name}-closed", task_queue=name

@@ -6,7 +6,6 @@ from datetime import timedelta
 
 import pytest
 from temporalio import activity, workflow
-from temporalio.api.common.v1 import WorkflowType
 from temporalio.api.enums.v1 import TaskQueueType
 from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflowservice.v1 import (
@@ -22,6 +21,7 @@ from temporalio.common import Priority
 
 from harness import Process
 from helpers import events, kinds, working
+from rpcs import start_request
 
 
 @activity.defn
@@ -77,12 +77,11 @@ async def answer(
 
 
 def eager_start(name: str) -> StartWorkflowExecutionRequest:
-    return StartWorkflowExecutionRequest(
-        namespace="default",
-        workflow_id=name,
+    return start_request(
+        name,
+        "Any",
+        name,
         request_id=name,
-        workflow_type=WorkflowType(name="Any"),
-        task_queue=TaskQueue(name=name),
         request_eager_execution=True,
         workflow_task_timeout=timedelta(seconds=60),
     )

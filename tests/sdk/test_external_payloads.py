@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from temporalio.api.common.v1 import Payload, WorkflowType
-from temporalio.api.taskqueue.v1 import TaskQueue
+from temporalio.api.common.v1 import Payload
 from temporalio.api.workflowservice.v1 import (
     SignalWorkflowExecutionRequest,
-    StartWorkflowExecutionRequest,
 )
 from temporalio.client import Client
 
 from helpers import execution
+from rpcs import start_request
 
 
 def elsewhere(*sizes: int) -> Payload:
@@ -20,13 +19,7 @@ def elsewhere(*sizes: int) -> Payload:
 
 
 async def test_payloads_elsewhere_are_counted(client: Client, name: str) -> None:
-    start = StartWorkflowExecutionRequest(
-        namespace="default",
-        workflow_id=name,
-        workflow_type=WorkflowType(name="Stored"),
-        task_queue=TaskQueue(name=name),
-        request_id=name,
-    )
+    start = start_request(name, "Stored", name, request_id=name)
     start.input.payloads.append(elsewhere(1_000, 24))
     await client.workflow_service.start_workflow_execution(start)
     handle = client.get_workflow_handle(name)

@@ -38,10 +38,8 @@ STARTS: Counter[str] = Counter()
 
 @pytest.fixture(scope="module")
 def faulty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
-    own = process(tmp_path_factory.mktemp("reports"), arguments=["--faults", "none"])
-    own.start()
-    yield own
-    own.stop()
+    with process(tmp_path_factory.mktemp("reports"), arguments=["--faults", "none"]) as own:
+        yield own
 
 
 @pytest_asyncio.fixture

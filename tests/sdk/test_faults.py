@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import pathlib
 import re
-import subprocess
 import time
 import urllib.error
 import urllib.request
@@ -48,10 +47,8 @@ EFFECTS: Counter[tuple[str, str]] = Counter()
 @pytest.fixture(scope="module")
 def faulty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     """A server that injects what a test asks for."""
-    own = process(tmp_path_factory.mktemp("faults"), arguments=["--faults", "none"])
-    own.start()
-    yield own
-    own.stop()
+    with process(tmp_path_factory.mktemp("faults"), arguments=["--faults", "none"]) as own:
+        yield own
 
 
 @pytest_asyncio.fixture
@@ -539,8 +536,7 @@ def test_a_test_sets_rules_and_removes_them(faulty: Process) -> None:
 
 def status(server: Process) -> str:
     """What `everspan cluster status` says."""
-    command = [str(harness.binary()), "cluster", "--address", server.address, "status"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = harness.run_everspan("cluster", "--address", server.address, "status")
     return done.stdout + done.stderr
 
 
@@ -558,18 +554,13 @@ def test_a_server_says_what_it_injects(faulty: Process) -> None:
 
 def test_no_other_server_can_inject(tmp_path: pathlib.Path) -> None:
     """Neither `everspan dev` without the flag, nor `everspan server` with any file."""
-    own = process(tmp_path)
-    own.start()
-    try:
+    with process(tmp_path) as own:
         with pytest.raises(urllib.error.HTTPError) as refused:
             call(own, "PUT", {"faults": "all"})
         assert refused.value.code == 404
         assert "injected_faults" not in metrics(own) and "fault" not in status(own)
-    finally:
-        own.stop()
     config = tmp_path / "everspan.toml"
     for text in ('[faults]\nrules = "all"\n', 'faults = "all"\n', '[node]\nfaults = "all"\n'):
         config.write_text(text)
-        command = [str(harness.binary()), "server", "--config", str(config)]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        done = harness.run_everspan("server", "--config", str(config))
         assert done.returncode == 1 and "faults" in done.stderr, done

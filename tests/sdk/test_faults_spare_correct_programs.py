@@ -26,12 +26,11 @@ from correct_programs import (
     outcome,
 )
 from faulty_server import report
-from temporalio.api.nexus.v1 import EndpointSpec
-from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
 from temporalio.client import Client
 
 from harness import process
 from helpers import working
+from rpcs import create_worker_endpoint
 
 pytestmark = pytest.mark.everspan
 
@@ -89,9 +88,7 @@ async def test_correct_programs_end_as_without_faults(tmp_path: pathlib.Path) ->
         }
         async with AsyncExitStack() as workers:
             for queue in RULES:
-                target = {"worker": {"namespace": "default", "task_queue": queue}}
-                endpoint = CreateNexusEndpointRequest(spec=EndpointSpec(name=queue, target=target))
-                await client.operator_service.create_nexus_endpoint(endpoint)
+                await create_worker_endpoint(client, queue, queue)
                 worker = working(client, queue, [Interpreter, Unhurried], [act], **options)
                 await workers.enter_async_context(worker)
             chosen = seeds(os.environ.get("EVERSPAN_FAULT_SEEDS", SEEDS))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import pathlib
-import subprocess
 import time
 import uuid
 from collections.abc import Callable, Iterator
@@ -13,7 +12,6 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-import requests
 from temporalio import workflow
 from temporalio.api.enums.v1 import ResourceExhaustedCause, ResourceExhaustedScope
 from temporalio.api.errordetails.v1 import ResourceExhaustedFailure
@@ -31,9 +29,10 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
-from harness import Process, binary, process
+from harness import Process, process, run_everspan
 from helpers import working
 from polling import eventually
+from rpcs import raises_status
 
 pytestmark = pytest.mark.everspan
 
@@ -43,17 +42,13 @@ ONE, OTHER = "payments", "orders"
 @pytest.fixture
 def own(tmp_path: pathlib.Path) -> Iterator[Process]:
     """A server with two tenants."""
-    server = process(tmp_path, tmp_path / "data", [f"--namespace={n}" for n in (ONE, OTHER)])
-    server.start()
-    yield server
-    if server.running:
-        server.stop()
+    with process(tmp_path, tmp_path / "data", [f"--namespace={n}" for n in (ONE, OTHER)]) as server:
+        yield server
 
 
 def run(server: Process, *words: str, code: int = 0) -> str:
     """What `everspan limits` says."""
-    command = [binary(), "limits", *words, "--address", server.address]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = run_everspan("limits", *words, "--address", server.address)
     assert done.returncode == code, f"{words}: {done.stdout}{done.stderr}"
     return done.stdout if code == 0 else done.stderr
 
@@ -93,9 +88,8 @@ async def begin(client: Client, **fields: Any) -> str:
 
 async def refused(call: Any, *words: str) -> ResourceExhaustedFailure:
     """The details of the refusal of a call, whose message has these words."""
-    with pytest.raises(RPCError) as error:
+    with raises_status(RPCStatusCode.RESOURCE_EXHAUSTED) as error:
         await call
-    assert error.value.status == RPCStatusCode.RESOURCE_EXHAUSTED, error.value
     assert all(word in error.value.message for word in words), error.value.message
     failure = ResourceExhaustedFailure()
     assert error.value.grpc_status.details[0].Unpack(failure)
@@ -105,7 +99,7 @@ async def refused(call: Any, *words: str) -> ResourceExhaustedFailure:
 
 def samples(server: Process, metric: str) -> dict[str, float]:
     """The samples of a metric, by their labels."""
-    page = requests.get(f"http://{server.http}/metrics", timeout=10).text
+    page = server.metrics()
     lines = [line for line in page.splitlines() if line.startswith(metric + "{")]
     pairs = [line.removeprefix(metric).rsplit(" ", 1) for line in lines]
     return {labels: float(value) for labels, value in pairs}

@@ -26,7 +26,6 @@ from temporalio.api.workflow.v1 import OnConflictOptions
 from temporalio.api.workflowservice.v1 import (
     DescribeActivityExecutionRequest,
     RequestCancelWorkflowExecutionRequest,
-    ResetWorkflowExecutionRequest,
     SignalWithStartWorkflowExecutionRequest,
     SignalWorkflowExecutionRequest,
     StartActivityExecutionRequest,
@@ -37,6 +36,7 @@ from temporalio.api.workflowservice.v1 import (
 from temporalio.client import Client, WorkflowHandle
 
 from helpers import events, kind, payloads, working
+from rpcs import reset_request, start_request
 
 ACCEPTED = UpdateWorkflowExecutionLifecycleStage.UPDATE_WORKFLOW_EXECUTION_LIFECYCLE_STAGE_ACCEPTED
 
@@ -151,13 +151,7 @@ async def test_events_of_calls(client: Client, name: str) -> None:
 async def test_a_start_that_attaches_links_alone(client: Client, name: str) -> None:
     """Its callback is left out, but not the link that it has with it."""
     caller = link("caller")
-    request = StartWorkflowExecutionRequest(
-        namespace="default",
-        workflow_id=name,
-        workflow_type=WorkflowType(name="Order"),
-        task_queue=TaskQueue(name=name),
-        request_id="first",
-    )
+    request = start_request(name, "Order", name, request_id="first")
     await client.workflow_service.start_workflow_execution(request)
     request.request_id = "second"
     request.workflow_id_conflict_policy = (
@@ -190,14 +184,7 @@ async def test_updates(client: Client, name: str) -> None:
         assert await links(handle, accepted) == [[first, second], [third]]
 
         # The run that a reset begins admits them again.
-        reset = await client.workflow_service.reset_workflow_execution(
-            ResetWorkflowExecutionRequest(
-                namespace="default",
-                workflow_execution=WorkflowExecution(workflow_id=name),
-                workflow_task_finish_event_id=4,
-                request_id=str(uuid.uuid4()),
-            )
-        )
+        reset = await client.workflow_service.reset_workflow_execution(reset_request(name, 4))
         handle = client.get_workflow_handle(name, run_id=reset.run_id)
         admitted = await links(handle, "WORKFLOW_EXECUTION_UPDATE_ADMITTED")
         assert admitted == [[first, second], [third]]

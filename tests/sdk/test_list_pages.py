@@ -52,9 +52,8 @@ def own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[harness.Process]:
     """A server that no other test waits for."""
     server = harness.process(tmp_path_factory.mktemp("pages"))
     server.environment = {"EVERSPAN_SHARDS_COUNT": "2"}
-    server.start()
-    yield server
-    server.stop()
+    with server:
+        yield server
 
 
 @dataclass

@@ -6,7 +6,6 @@ import asyncio
 import re
 from datetime import timedelta
 
-import requests
 from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.service import RPCError
@@ -31,7 +30,7 @@ class One:
 
 def read(server) -> dict[str, float]:
     """Every sample of the page, by its name and labels."""
-    page = requests.get(f"http://{server.http}/metrics", timeout=10).text
+    page = server.metrics()
     samples = re.findall(r"^([a-z_]+(?:\{[^}]*\})?) (\S+)$", page, re.MULTILINE)
     return {name: float(value) for name, value in samples}
 

@@ -8,7 +8,6 @@ from datetime import timedelta
 
 import pytest
 import pytest_asyncio
-from google.protobuf.duration_pb2 import Duration
 from temporalio import workflow
 from temporalio.api.enums.v1 import NamespaceState, ReplicationState
 from temporalio.api.errordetails.v1 import NamespaceNotFoundFailure
@@ -17,7 +16,6 @@ from temporalio.api.workflowservice.v1 import (
     DeprecateNamespaceRequest,
     DescribeNamespaceRequest,
     ListNamespacesRequest,
-    RegisterNamespaceRequest,
     UpdateNamespaceRequest,
 )
 from temporalio.client import (
@@ -32,6 +30,7 @@ from temporalio.worker import Worker
 
 from helpers import working
 from polling import eventually
+from rpcs import raises_status, register_namespace
 
 DAY = 24 * 3600
 
@@ -47,14 +46,13 @@ class Echo:
 async def namespace(client: Client) -> str:
     """A namespace of the test's own."""
     made = f"made-{uuid.uuid4().hex[:10]}"
-    await client.workflow_service.register_namespace(
-        RegisterNamespaceRequest(
-            namespace=made,
-            description="made by a test",
-            owner_email="owner@example.com",
-            workflow_execution_retention_period=Duration(seconds=3 * DAY),
-            data={"key": "value"},
-        )
+    await register_namespace(
+        client,
+        made,
+        retention_seconds=3 * DAY,
+        description="made by a test",
+        owner_email="owner@example.com",
+        data={"key": "value"},
     )
     return made
 
@@ -102,14 +100,8 @@ async def test_default_is_there(client: Client) -> None:
 
 async def test_registered_twice(client: Client, namespace: str) -> None:
     """ALREADY_EXISTS."""
-    with pytest.raises(RPCError) as caught:
-        await client.workflow_service.register_namespace(
-            RegisterNamespaceRequest(
-                namespace=namespace,
-                workflow_execution_retention_period=Duration(seconds=DAY),
-            )
-        )
-    assert caught.value.status == RPCStatusCode.ALREADY_EXISTS
+    with raises_status(RPCStatusCode.ALREADY_EXISTS):
+        await register_namespace(client, namespace, retention_seconds=DAY)
 
 
 @pytest.mark.parametrize(
@@ -120,14 +112,8 @@ async def test_register_refused(client: Client, name: str, retention: int) -> No
     """No name, or a retention that is too short."""
     if name:
         name = f"{name}-{uuid.uuid4().hex[:10]}"
-    with pytest.raises(RPCError) as caught:
-        await client.workflow_service.register_namespace(
-            RegisterNamespaceRequest(
-                namespace=name,
-                workflow_execution_retention_period=Duration(seconds=retention),
-            )
-        )
-    assert caught.value.status == RPCStatusCode.INVALID_ARGUMENT
+    with raises_status(RPCStatusCode.INVALID_ARGUMENT):
+        await register_namespace(client, name, retention_seconds=retention)
 
 
 async def test_list(client: Client, namespace: str) -> None:
@@ -240,9 +226,8 @@ async def test_namespaces_are_apart(client: Client, server, namespace: str, name
 async def test_unknown_namespace(client: Client, server, name: str) -> None:
     """NOT_FOUND with the details that SDKs look for, on every kind of call."""
     unknown = await Client.connect(server.address, namespace="nobody-made-this", lazy=True)
-    with pytest.raises(RPCError) as caught:
+    with raises_status(RPCStatusCode.NOT_FOUND) as caught:
         await describe(client, "nobody-made-this")
-    assert caught.value.status == RPCStatusCode.NOT_FOUND
     assert caught.value.message == "Namespace nobody-made-this is not found."
     for call in (
         lambda: unknown.start_workflow(Echo.run, "x", id=name, task_queue=name),
@@ -250,9 +235,8 @@ async def test_unknown_namespace(client: Client, server, name: str) -> None:
         lambda: unknown.get_workflow_handle(name).signal("s"),
         lambda: unknown.count_workflows(""),
     ):
-        with pytest.raises(RPCError) as caught:
+        with raises_status(RPCStatusCode.NOT_FOUND) as caught:
             await call()
-        assert caught.value.status == RPCStatusCode.NOT_FOUND
         assert caught.value.message == "Namespace nobody-made-this is not found."
         detail = NamespaceNotFoundFailure()
         assert caught.value.grpc_status.details[0].Unpack(detail)

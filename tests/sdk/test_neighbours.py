@@ -8,12 +8,11 @@ from collections.abc import Iterator
 from datetime import timedelta
 
 import pytest
-import requests
 from temporalio import workflow
 from temporalio.client import Client
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from harness import Process, process
+from helpers import working
 
 pytestmark = pytest.mark.everspan
 
@@ -50,14 +49,13 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     directory = tmp_path_factory.mktemp("neighbours")
     own = process(directory, directory / "data", ["--namespace=noisy", "--namespace=quiet"])
     own.environment = {"EVERSPAN_LIMITS_CALLS_WITHOUT_TURN": "1"}
-    own.start()
-    yield own
-    own.stop()
+    with own:
+        yield own
 
 
 def waited(node: Process) -> int:
     """How many calls had to wait for their turn."""
-    lines = requests.get(f"http://{node.http}/metrics", timeout=10).text.splitlines()
+    lines = node.metrics().splitlines()
     [line] = [line for line in lines if line.startswith("everspan_turn_wait_seconds_count")]
     return int(line.split()[1])
 
@@ -84,8 +82,7 @@ async def test_a_flood_waits_only_beside_a_neighbour(node: Process) -> None:
 
 async def test_waiting_calls_do_not_hold_up_the_calls_that_end_them(node: Process) -> None:
     noisy, quiet = await clients(node)
-    runner = UnsandboxedWorkflowRunner()
-    async with Worker(noisy, task_queue="gate", workflows=[Gate], workflow_runner=runner):
+    async with working(noisy, "gate", [Gate]):
         await start(quiet)
         gate = await noisy.start_workflow(Gate.run, id="gate", task_queue="gate")
         waits = [gate.execute_update(Gate.enter) for _ in range(8)]

@@ -33,7 +33,6 @@ from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflowservice.v1 import (
     DeleteWorkflowExecutionRequest,
     PollNexusTaskQueueRequest,
-    RegisterNamespaceRequest,
     ResetWorkflowExecutionRequest,
     RespondNexusTaskCompletedRequest,
     RespondNexusTaskFailedRequest,
@@ -52,9 +51,11 @@ from temporalio.exceptions import (
     TimeoutError,
 )
 from temporalio.service import RPCError, RPCStatusCode
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+from temporalio.worker import Worker
 
+from helpers import working
 from polling import eventually
+from rpcs import raises_status, register_namespace
 
 
 @nexusrpc.service
@@ -176,18 +177,11 @@ class Place:
         return (await self.client.operator_service.create_nexus_endpoint(request)).endpoint
 
     def customers(self) -> Worker:
-        runner = UnsandboxedWorkflowRunner()
-        return Worker(
-            self.client, task_queue=self.name, workflows=[Customer, Doubter], workflow_runner=runner
-        )
+        return working(self.client, self.name, [Customer, Doubter])
 
     def bank(self, client: Client | None = None) -> Worker:
-        return Worker(
-            client or self.client,
-            task_queue=self.queue,
-            workflows=[Transfer],
-            nexus_service_handlers=[self.handler],
-            workflow_runner=UnsandboxedWorkflowRunner(),
+        return working(
+            client or self.client, self.queue, [Transfer], nexus_service_handlers=[self.handler]
         )
 
     async def call(self, operation: str, what: str, how: str = "") -> WorkflowHandle[Customer, str]:
@@ -419,10 +413,7 @@ async def test_a_run_of_a_cron_schedule_completes_it(place: Place) -> None:
 
 async def test_workers_of_another_namespace(client: Client, server: Any, name: str) -> None:
     other = f"bank-{uuid.uuid4().hex[:10]}"
-    keep = timedelta(days=1)
-    request = RegisterNamespaceRequest(namespace=other)
-    request.workflow_execution_retention_period.FromTimedelta(keep)
-    await client.workflow_service.register_namespace(request)
+    await register_namespace(client, other)
     place = Place(client, name)
     endpoint = await place.create(namespace=other)
     bank = await Client.connect(server.address, namespace=other)
@@ -434,9 +425,8 @@ async def test_workers_of_another_namespace(client: Client, server: Any, name: s
 
     # It is needed for as long as the endpoint leads there.
     delete = DeleteNamespaceRequest(namespace=other)
-    with pytest.raises(RPCError, match="target of a Nexus endpoint") as refused:
+    with raises_status(RPCStatusCode.FAILED_PRECONDITION, match="target of a Nexus endpoint"):
         await client.operator_service.delete_namespace(delete)
-    assert refused.value.status == RPCStatusCode.FAILED_PRECONDITION
     gone = DeleteNexusEndpointRequest(id=endpoint.id, version=endpoint.version)
     await client.operator_service.delete_nexus_endpoint(gone)
     await client.operator_service.delete_namespace(delete)
@@ -468,9 +458,8 @@ async def test_an_endpoint_s_life(client: Client, name: str) -> None:
     assert endpoint.version == 1 and not endpoint.HasField("last_modified_time")
 
     async def refused(call: Callable[[Any], Any], request: Any, status: RPCStatusCode) -> str:
-        with pytest.raises(RPCError) as error:
+        with raises_status(status) as error:
             await call(request)
-        assert error.value.status == status, error.value
         return error.value.message
 
     again = CreateNexusEndpointRequest(spec=place.target())
@@ -550,6 +539,5 @@ async def test_an_older_worker_s_answers(place: Place) -> None:
     start = StartOperationResponse()
     start.sync_success.payload.CopyFrom(Payload(data=b"1"))
     done.response.start_operation.CopyFrom(start)
-    with pytest.raises(RPCError) as gone:
+    with raises_status(RPCStatusCode.NOT_FOUND):
         await service.respond_nexus_task_completed(done)
-    assert gone.value.status == RPCStatusCode.NOT_FOUND

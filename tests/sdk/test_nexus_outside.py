@@ -14,15 +14,13 @@ import nexusrpc.handler
 import pytest
 import pytest_asyncio
 from temporalio import nexus, workflow
-from temporalio.api.common.v1 import Callback, WorkflowExecution, WorkflowType
+from temporalio.api.common.v1 import Callback, WorkflowExecution
 from temporalio.api.enums.v1 import CallbackState, UpdateWorkflowExecutionLifecycleStage
 from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
 from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
-from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.update.v1 import Input, Meta, Request, WaitPolicy
 from temporalio.api.workflow.v1 import CallbackInfo
 from temporalio.api.workflowservice.v1 import (
-    StartWorkflowExecutionRequest,
     UpdateWorkflowExecutionRequest,
 )
 from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
@@ -34,6 +32,7 @@ from helpers import payloads, working
 from outside import Answer, Outside, complete, post
 from outside import Request as Asked
 from polling import eventually
+from rpcs import create_worker_endpoint, start_request
 
 pytestmark = pytest.mark.everspan
 
@@ -97,13 +96,11 @@ async def client(cluster: Process) -> Client:
 async def start(client: Client, queue: str, end: str, url: str) -> WorkflowHandle[Any, Any]:
     """Starts an order whose end an address is told of."""
     callback = Callback(nexus=Callback.Nexus(url=url, header={"X-Mine": "yes"}))
-    request = StartWorkflowExecutionRequest(
-        namespace="default",
-        workflow_id=f"order-{uuid.uuid4()}",
-        workflow_type=WorkflowType(name="Order"),
-        task_queue=TaskQueue(name=queue),
+    request = start_request(
+        f"order-{uuid.uuid4()}",
+        "Order",
+        queue,
         input=await payloads(end),
-        request_id=str(uuid.uuid4()),
         completion_callbacks=[callback],
     )
     started = await client.workflow_service.start_workflow_execution(request)
@@ -372,11 +369,7 @@ async def test_calls_from_outside(
     client: Client, cluster: Process, outside: Outside, name: str
 ) -> None:
     queue = f"{name}/outside"
-    worker = EndpointTarget.Worker(namespace="default", task_queue=queue)
-    spec = EndpointSpec(name=f"desk-{uuid.uuid4().hex[:8]}", target=EndpointTarget(worker=worker))
-    created = await client.operator_service.create_nexus_endpoint(
-        CreateNexusEndpointRequest(spec=spec)
-    )
+    created = await create_worker_endpoint(client, f"desk-{uuid.uuid4().hex[:8]}", queue)
     by_endpoint = f"http://{cluster.http}{created.endpoint.url_prefix}/Desk"
     quoted = urllib.parse.quote(queue, safe="")
     by_queue = f"http://{cluster.http}/namespaces/default/task-queues/{quoted}/nexus-services/Desk"

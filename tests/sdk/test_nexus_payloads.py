@@ -10,12 +10,9 @@ from temporalio.api.command.v1 import Command, ScheduleNexusOperationCommandAttr
 from temporalio.api.common.v1 import WorkflowExecution, WorkflowType
 from temporalio.api.enums.v1 import CommandType
 from temporalio.api.nexus.v1 import (
-    EndpointSpec,
-    EndpointTarget,
     Response,
     StartOperationResponse,
 )
-from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
 from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflowservice.v1 import (
     GetWorkflowExecutionHistoryRequest,
@@ -28,15 +25,15 @@ from temporalio.api.workflowservice.v1 import (
 )
 from temporalio.client import Client
 
+from rpcs import create_worker_endpoint
+
 NULL = {"encoding": b"binary/null"}
 POLL = timedelta(seconds=20)
 
 
 async def create_endpoint(client: Client, queue: str) -> str:
     name = f"shop-{uuid.uuid4().hex[:8]}"
-    worker = EndpointTarget.Worker(namespace="default", task_queue=queue)
-    spec = EndpointSpec(name=name, target=EndpointTarget(worker=worker))
-    await client.operator_service.create_nexus_endpoint(CreateNexusEndpointRequest(spec=spec))
+    await create_worker_endpoint(client, name, queue)
     return name
 
 

@@ -11,18 +11,17 @@ import nexusrpc
 import pytest
 import pytest_asyncio
 from temporalio import workflow
-from temporalio.api.common.v1 import Callback, WorkflowType
+from temporalio.api.common.v1 import Callback
 from temporalio.api.enums.v1 import CallbackState, PendingNexusOperationState
 from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
 from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
-from temporalio.api.taskqueue.v1 import TaskQueue
-from temporalio.api.workflowservice.v1 import StartWorkflowExecutionRequest
 from temporalio.client import Client, WorkflowHandle
 
 from harness import Process, free_port, process
 from helpers import working
 from outside import Answer, Outside
 from polling import eventually
+from rpcs import start_request
 
 pytestmark = pytest.mark.everspan
 
@@ -91,10 +90,8 @@ def cluster(tmp_path: pathlib.Path) -> Iterator[Process]:
     """A server that may call this machine."""
     own = process(tmp_path, tmp_path / "data")
     own.environment = {"EVERSPAN_NEXUS_ALLOWED_ADDRESSES": "http://127.0.0.1:*"}
-    own.start()
-    yield own
-    if own.running:
-        own.stop()
+    with own:
+        yield own
 
 
 @pytest_asyncio.fixture
@@ -104,12 +101,10 @@ async def client(cluster: Process) -> Client:
 
 async def order(client: Client, queue: str, url: str, count: int) -> WorkflowHandle[Any, Any]:
     """Starts an order whose end an address is told of several times."""
-    request = StartWorkflowExecutionRequest(
-        namespace="default",
-        workflow_id=f"order-{uuid.uuid4()}",
-        workflow_type=WorkflowType(name="Order"),
-        task_queue=TaskQueue(name=queue),
-        request_id=str(uuid.uuid4()),
+    request = start_request(
+        f"order-{uuid.uuid4()}",
+        "Order",
+        queue,
         completion_callbacks=[
             Callback(nexus=Callback.Nexus(url=f"{url}/{n}")) for n in range(count)
         ],

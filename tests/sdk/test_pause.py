@@ -6,7 +6,6 @@ import asyncio
 from datetime import timedelta
 from typing import Any
 
-import pytest
 from google.protobuf.field_mask_pb2 import FieldMask
 from temporalio import activity, workflow
 from temporalio.api.common.v1 import Priority
@@ -22,11 +21,12 @@ from temporalio.api.workflowservice.v1 import (
     UpdateWorkflowExecutionOptionsRequest,
 )
 from temporalio.client import Client, WorkflowHandle
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCStatusCode
 
 from harness import Process
 from helpers import await_event, execution, kinds, working
 from polling import eventually
+from rpcs import raises_status
 
 RUNNING = 1  # WORKFLOW_EXECUTION_STATUS_RUNNING
 PAUSED = 8  # WORKFLOW_EXECUTION_STATUS_PAUSED
@@ -153,14 +153,12 @@ async def _is(answer: Any, wanted: Any) -> bool:
 
 async def test_pausing_twice_and_unpausing_what_runs(client: Client, name: str) -> None:
     handle = await client.start_workflow(Stepper.run, id=name, task_queue=name)
-    with pytest.raises(RPCError) as caught:
+    with raises_status(RPCStatusCode.FAILED_PRECONDITION):
         await unpause(client, handle)
-    assert caught.value.status == RPCStatusCode.FAILED_PRECONDITION
     await pause(client, handle, request_id="one")
     await pause(client, handle, request_id="one")
-    with pytest.raises(RPCError) as caught:
+    with raises_status(RPCStatusCode.FAILED_PRECONDITION):
         await pause(client, handle, request_id="two")
-    assert caught.value.status == RPCStatusCode.FAILED_PRECONDITION
     await handle.terminate()
     assert (await kinds(handle)).count("WORKFLOW_EXECUTION_PAUSED") == 1
 

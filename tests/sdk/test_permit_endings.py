@@ -43,10 +43,8 @@ SHORT = 1.5
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     """A server of its own, since limits apply to a whole namespace."""
-    own = process(tmp_path_factory.mktemp("endings"))
-    own.start()
-    yield own
-    own.stop()
+    with process(tmp_path_factory.mktemp("endings")) as own:
+        yield own
 
 
 @dataclass

@@ -47,6 +47,7 @@ from permit_holders import (
     waiters_of,
 )
 from polling import eventually
+from rpcs import reset_request
 
 pytestmark = pytest.mark.everspan
 
@@ -56,11 +57,9 @@ BY_CUSTOMER = {"by_attribute": "EverspanKeyword"}
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     """A server on which each customer has one place."""
-    own = process(tmp_path_factory.mktemp("permits"))
-    own.start()
-    Limits(own.http, "default").set(1, **BY_CUSTOMER)
-    yield own
-    own.stop()
+    with process(tmp_path_factory.mktemp("permits")) as own:
+        Limits(own.http, "default").set(1, **BY_CUSTOMER)
+        yield own
 
 
 @dataclass
@@ -346,12 +345,7 @@ async def test_a_reset_keeps_the_key_of_the_first_task(customer: Customer) -> No
     await await_event(holder, "WORKFLOW_TASK_COMPLETED", tasks + 1)
     waiter = await customer.start("waiter")
     await customer.has("holder", "waiter")
-    request = api.ResetWorkflowExecutionRequest(
-        namespace="default",
-        workflow_execution={"workflow_id": holder.id},
-        workflow_task_finish_event_id=(await events(holder))[-1].event_id,
-        request_id=customer.key,
-    )
+    request = reset_request(holder.id, (await events(holder))[-1].event_id, request_id=customer.key)
     reply = await customer.client.workflow_service.reset_workflow_execution(request)
     assert await holder.query(Holder.pending) == 0
     gate = Gate(customer.limits, customer.key, BY_CUSTOMER)

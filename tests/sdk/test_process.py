@@ -58,8 +58,7 @@ async def test_flags(tmp_path: pathlib.Path) -> None:
     own = harness.process(
         tmp_path, arguments=["--namespace", "first", "--namespace", "second", "--log-format=json"]
     )
-    own.start()
-    try:
+    with own:
         client = await Client.connect(own.address)
         for namespace in ("default", "first", "second"):
             found = await client.workflow_service.describe_namespace(
@@ -69,8 +68,6 @@ async def test_flags(tmp_path: pathlib.Path) -> None:
         said = own.tail()
         assert own.address in said, said
         assert own.http is not None and own.http in said, said
-    finally:
-        own.stop()
 
 
 def test_address_and_shards(tmp_path: pathlib.Path) -> None:
@@ -79,8 +76,7 @@ def test_address_and_shards(tmp_path: pathlib.Path) -> None:
     assert own.http is not None
     own.address = own.address.replace("127.0.0.1", "127.0.0.2")
     own.http = own.http.replace("127.0.0.1", "127.0.0.2")
-    own.start()
-    try:
+    with own:
         # It answers a moment before it says so.
         deadline = time.monotonic() + 10
         while own.http not in own.tail() and time.monotonic() < deadline:
@@ -88,8 +84,6 @@ def test_address_and_shards(tmp_path: pathlib.Path) -> None:
         assert own.http in own.tail(), own.tail()
         with pytest.raises(OSError):
             socket.create_connection(("127.0.0.1", int(own.address.rsplit(":", 1)[1])), 2)
-    finally:
-        own.stop()
     code, said = dev(tmp_path / "data", "--shards", "5")
     assert code == 1
     assert "3 shards, not 5" in said, said
@@ -141,9 +135,7 @@ def test_interrupt_ends_it_cleanly(tmp_path: pathlib.Path) -> None:
 
 def test_loopback_only(tmp_path: pathlib.Path) -> None:
     """Nothing listens on other addresses of the machine unless asked."""
-    own = harness.process(tmp_path)
-    own.start()
-    try:
+    with harness.process(tmp_path) as own:
         others = {
             info[4][0]
             for info in socket.getaddrinfo(socket.gethostname(), None, socket.AF_INET)
@@ -155,8 +147,6 @@ def test_loopback_only(tmp_path: pathlib.Path) -> None:
                 with pytest.raises(OSError), socket.socket() as probe:
                     probe.settimeout(2)
                     probe.connect((address, int(port.rsplit(":", 1)[1])))
-    finally:
-        own.stop()
 
 
 def test_second_process_is_refused(durable_server) -> None:

@@ -15,9 +15,10 @@ from temporalio.client import (
     WorkflowQueryRejectedError,
 )
 from temporalio.common import QueryRejectCondition
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCStatusCode
 
 from helpers import await_event, execution, kinds, working
+from rpcs import raises_status
 
 
 @workflow.defn
@@ -157,9 +158,8 @@ async def test_rejected_without_a_worker(client: Client, name: str) -> None:
 
 async def test_unknown_workflow(client: Client, name: str) -> None:
     """A query to a workflow that never was."""
-    with pytest.raises(RPCError) as caught:
+    with raises_status(RPCStatusCode.NOT_FOUND):
         await client.get_workflow_handle(name).query("current")
-    assert caught.value.status == RPCStatusCode.NOT_FOUND
 
 
 @workflow.defn

@@ -20,8 +20,6 @@ from temporalio.api.command.v1 import message_pb2 as command
 from temporalio.api.common.v1 import WorkflowExecution, WorkflowType
 from temporalio.api.enums.v1 import command_type_pb2 as command_type
 from temporalio.api.enums.v1 import workflow_pb2 as policies
-from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
-from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
 from temporalio.api.schedule.v1 import message_pb2 as schedule
 from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflow.v1 import NewWorkflowExecutionInfo
@@ -30,6 +28,7 @@ from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 
 from polling import eventually
+from rpcs import create_worker_endpoint
 
 # How often each call is tried, and how much may happen before it comes again.
 TRIES = 6
@@ -299,10 +298,7 @@ def endpoint_of(s: Subject) -> str:
 
 async def create_endpoint(s: Subject) -> None:
     """An endpoint without workers."""
-    worker = EndpointTarget.Worker(namespace="default", task_queue=s.name)
-    spec = EndpointSpec(name=endpoint_of(s), target=EndpointTarget(worker=worker))
-    request = CreateNexusEndpointRequest(spec=spec)
-    await s.client.operator_service.create_nexus_endpoint(request)
+    await create_worker_endpoint(s.client, endpoint_of(s), s.name)
 
 
 async def start_operation(s: Subject) -> None:

@@ -18,10 +18,11 @@ from temporalio.api.workflowservice.v1 import (
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHandle
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCStatusCode
 
 from helpers import events, working
 from polling import eventually
+from rpcs import raises_status, reset_request
 
 
 @workflow.defn
@@ -66,21 +67,18 @@ async def delete(client: Client, workflow_id: str, run_id: str = "") -> None:
 async def assert_gone(client: Client, handle: WorkflowHandle) -> None:
     """Nothing tells of the run any more."""
     for run_id in (None, handle.first_execution_run_id):
-        with pytest.raises(RPCError) as missing:
+        with raises_status(RPCStatusCode.NOT_FOUND):
             await client.get_workflow_handle(handle.id, run_id=run_id).describe()
-        assert missing.value.status == RPCStatusCode.NOT_FOUND
-        with pytest.raises(RPCError) as missing:
+        with raises_status(RPCStatusCode.NOT_FOUND):
             await events(client.get_workflow_handle(handle.id, run_id=run_id))
-        assert missing.value.status == RPCStatusCode.NOT_FOUND
 
     async def is_unlisted() -> bool:
         query = f"WorkflowId = '{handle.id}'"
         return [w async for w in client.list_workflows(query)] == []
 
     await eventually(is_unlisted, "the run is listed no more")
-    with pytest.raises(RPCError) as missing:
+    with raises_status(RPCStatusCode.NOT_FOUND):
         await delete(client, handle.id)
-    assert missing.value.status == RPCStatusCode.NOT_FOUND
 
 
 async def test_an_open_run_is_deleted(client: Client, name: str) -> None:
@@ -276,10 +274,10 @@ async def test_an_activity_has_its_time_whole_after_a_reset(client: Client, name
         point = await eventually(second, "the second task")
         assert await first.result() == "TimeoutError"
         reset = await client.workflow_service.reset_workflow_execution(
-            ResetWorkflowExecutionRequest(
+            reset_request(
+                name,
+                point,
                 namespace=client.namespace,
-                workflow_execution=WorkflowExecution(workflow_id=name),
-                workflow_task_finish_event_id=point,
                 reason="there is a worker now",
                 request_id="reset",
             )
@@ -304,9 +302,8 @@ async def test_a_reset_with_a_condition_spares_a_later_run(client: Client, name:
         ),
         request_id=f"everspan-if-latest:{first.result_run_id}:a",
     )
-    with pytest.raises(RPCError, match="another run") as refused:
+    with raises_status(RPCStatusCode.FAILED_PRECONDITION, match="another run"):
         await client.workflow_service.reset_workflow_execution(request)
-    assert refused.value.status == RPCStatusCode.FAILED_PRECONDITION
     assert (await later.describe()).run_id == later.result_run_id
     request.request_id = f"everspan-if-latest:{later.result_run_id}:a"
     begun = [await client.workflow_service.reset_workflow_execution(request) for _ in range(2)]

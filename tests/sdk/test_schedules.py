@@ -21,7 +21,6 @@ from temporalio.client import (
     ScheduleAlreadyRunningError,
     ScheduleBackfill,
     ScheduleCalendarSpec,
-    ScheduleDescription,
     ScheduleHandle,
     ScheduleIntervalSpec,
     ScheduleOverlapPolicy,
@@ -39,11 +38,12 @@ from temporalio.common import (
     TypedSearchAttributes,
 )
 from temporalio.exceptions import ApplicationError
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCStatusCode
 
 from harness import Process
-from helpers import working
+from helpers import described, working
 from polling import eventually
+from rpcs import raises_status
 
 SECOND = timedelta(seconds=1)
 HOUR = timedelta(hours=1)
@@ -95,16 +95,6 @@ def schedule(
 def every(interval: timedelta, **options: Any) -> ScheduleSpec:
     """A spec of one interval."""
     return ScheduleSpec(intervals=[ScheduleIntervalSpec(every=interval)], **options)
-
-
-async def described(handle: ScheduleHandle, reached: Any, what: str) -> ScheduleDescription:
-    """Waits until a schedule's description is as `reached` wants it."""
-
-    async def look() -> ScheduleDescription | None:
-        description = await handle.describe()
-        return description if reached(description) else None
-
-    return await eventually(look, what)
 
 
 async def statuses(client: Client, handle: ScheduleHandle) -> list[WorkflowExecutionStatus]:
@@ -196,9 +186,8 @@ async def test_create_describe_delete(client: Client, name: str) -> None:
     assert len(shown.info.next_action_times) == 7 and shown.info.num_actions == 0
     await handle.delete()
     for gone in (handle.describe(), handle.delete(), handle.pause(), handle.trigger()):
-        with pytest.raises(RPCError) as error:
+        with raises_status(RPCStatusCode.NOT_FOUND):
             await gone
-        assert error.value.status == RPCStatusCode.NOT_FOUND
 
 
 async def test_a_description_has_what_was_asked_for_before(client: Client, name: str) -> None:
@@ -252,7 +241,7 @@ async def test_update_pause_unpause(client: Client, name: str) -> None:
     assert shown.schedule.spec.intervals == [ScheduleIntervalSpec(every=2 * HOUR)]
     assert shown.typed_search_attributes[KEYWORD] == "red"
     assert shown.info.last_updated_at is not None
-    with pytest.raises(RPCError) as error:
+    with raises_status(RPCStatusCode.FAILED_PRECONDITION):
         await client.workflow_service.update_schedule(
             UpdateScheduleRequest(
                 namespace="default",
@@ -262,7 +251,6 @@ async def test_update_pause_unpause(client: Client, name: str) -> None:
                 request_id="stale",
             )
         )
-    assert error.value.status == RPCStatusCode.FAILED_PRECONDITION
     await handle.pause(note="not now")
     state = (await handle.describe()).schedule.state
     assert state.paused and state.note == "not now"
@@ -308,9 +296,8 @@ async def test_lists_and_counts(client: Client, name: str) -> None:
     assert entry.typed_search_attributes[KEYWORD] == "blue"
     request = CountSchedulesRequest(namespace="default", query=mine)
     assert (await client.workflow_service.count_schedules(request)).count == 3
-    with pytest.raises(RPCError) as error:
+    with raises_status(RPCStatusCode.INVALID_ARGUMENT):
         await ids("WorkflowType = 'Counter'")
-    assert error.value.status == RPCStatusCode.INVALID_ARGUMENT
     system = "WorkflowId STARTS_WITH 'temporal-sys-scheduler'"
     assert [w async for w in client.list_workflows(system)] == []
     for n in range(3):
@@ -495,12 +482,10 @@ async def test_bad_ones_are_refused(client: Client, name: str) -> None:
         (ScheduleSpec(time_zone_name="Middle/Earth"), "unknown time zone Middle/Earth"),
     ]
     for spec, reason in bad:
-        with pytest.raises(RPCError, match=reason) as error:
+        with raises_status(RPCStatusCode.INVALID_ARGUMENT, match=reason):
             await client.create_schedule(name, schedule(name, spec=spec))
-        assert error.value.status == RPCStatusCode.INVALID_ARGUMENT
-    with pytest.raises(RPCError, match="ScheduleId is not set") as error:
+    with raises_status(RPCStatusCode.INVALID_ARGUMENT, match="ScheduleId is not set"):
         await client.create_schedule("", schedule(name))
-    assert error.value.status == RPCStatusCode.INVALID_ARGUMENT
 
 
 async def test_a_blank_workflow_id_is_filled_in(client: Client, name: str) -> None:

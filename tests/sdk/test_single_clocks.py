@@ -24,6 +24,7 @@ from temporalio.testing import TimeSkippingConfig as Config
 
 from harness import Process, binary
 from helpers import await_event, events, execution, kind, kinds, working
+from rpcs import raises_status
 
 YEAR = timedelta(days=365)
 HOUR = timedelta(hours=1)
@@ -302,9 +303,8 @@ async def test_what_makes_no_sense_is_refused(client: Client, name: str) -> None
         (TimeSkippingConfig(enabled=True, max_session_skip_count=-1), "", "negative"),
         (TimeSkippingConfig(enabled=True), ".enabled", "doesn't support partial update"),
     ]:
-        with pytest.raises(RPCError, match=words) as refused:
+        with raises_status(RPCStatusCode.INVALID_ARGUMENT, match=words):
             await update(client, handle, config, path)
-        assert refused.value.status == RPCStatusCode.INVALID_ARGUMENT
     with pytest.raises(RPCError, match="fast_forward_id must be set"):
         await poll(client, handle, " ")
     assert await TimeSkipper(client).get_time_skipping_info(handle) is None

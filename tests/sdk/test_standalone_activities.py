@@ -44,11 +44,12 @@ from temporalio.exceptions import (
     TimeoutError,
     TimeoutType,
 )
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCStatusCode
 
 from harness import Process
 from helpers import working
 from polling import eventually
+from rpcs import raises_status
 
 TOKENS: dict[str, bytes] = {}
 SECOND = timedelta(seconds=1)
@@ -196,9 +197,8 @@ async def test_terminate(client: Client, name: str) -> None:
     await handle.terminate(reason="enough")
     error = await cause(handle)
     assert isinstance(error, TerminatedError) and error.message == "enough"
-    with pytest.raises(RPCError) as late:
+    with raises_status(RPCStatusCode.FAILED_PRECONDITION):
         await handle.terminate()
-    assert late.value.status == RPCStatusCode.FAILED_PRECONDITION
 
 
 async def test_ids(client: Client, name: str) -> None:

@@ -15,9 +15,7 @@ from temporalio.api.activity.v1 import CallbackInfo
 from temporalio.api.common.v1 import ActivityType, Callback, Link, OnConflictOptions
 from temporalio.api.enums.v1 import ActivityIdConflictPolicy, CallbackState, EventType
 from temporalio.api.enums.v1 import NexusOperationIdConflictPolicy as OperationPolicy
-from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
 from temporalio.api.nexusoperation.v1 import OnConflictOptions as OnOperationConflict
-from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
 from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflowservice.v1 import (
     DescribeActivityExecutionRequest,
@@ -34,6 +32,7 @@ from harness import Process
 from helpers import events, payloads, working
 from outside import Answer, Outside
 from polling import eventually
+from rpcs import create_worker_endpoint, raises_status
 
 pytestmark = pytest.mark.everspan
 
@@ -159,12 +158,10 @@ async def test_what_no_callback_may_be(client: Client, outside: Outside, name: s
         "cannot attach more than 32 callbacks": [told(outside.url)] * 33,
         "unsupported callback variant": [internal],
     }.items():
-        with pytest.raises(RPCError, match=given) as refused:
+        with raises_status(RPCStatusCode.INVALID_ARGUMENT, match=given):
             await start(client, name, "tea", completion_callbacks=why)
-        assert refused.value.status == RPCStatusCode.INVALID_ARGUMENT
-        with pytest.raises(RPCError, match=given) as refused:
+        with raises_status(RPCStatusCode.INVALID_ARGUMENT, match=given):
             await start_operation(client, "none", name, completion_callbacks=why)
-        assert refused.value.status == RPCStatusCode.INVALID_ARGUMENT
     with pytest.raises(RPCError, match="requires attach_request_id"):
         options = OnConflictOptions(attach_completion_callbacks=True)
         given = [told(outside.url)]
@@ -240,9 +237,7 @@ class Customer:
 async def create_endpoint(client: Client, name: str) -> str:
     """An endpoint whose workers are on the test's queue."""
     endpoint = f"store-{uuid.uuid4().hex[:10]}"
-    worker = EndpointTarget.Worker(namespace="default", task_queue=name)
-    spec = EndpointSpec(name=endpoint, target=EndpointTarget(worker=worker))
-    await client.operator_service.create_nexus_endpoint(CreateNexusEndpointRequest(spec=spec))
+    await create_worker_endpoint(client, endpoint, name)
     return endpoint
 
 

@@ -14,9 +14,7 @@ import pytest_asyncio
 from temporalio import nexus, workflow
 from temporalio.api.common.v1 import Link
 from temporalio.api.enums.v1 import NexusOperationWaitStage as Stage
-from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
 from temporalio.api.nexusoperation.v1 import OnConflictOptions
-from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
 from temporalio.api.workflowservice.v1 import (
     DeleteNexusOperationExecutionRequest,
     DescribeNamespaceRequest,
@@ -45,10 +43,12 @@ from temporalio.exceptions import (
     TimeoutType,
 )
 from temporalio.service import RPCError, RPCStatusCode
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+from temporalio.worker import Worker
 
 from harness import Process
+from helpers import working
 from polling import eventually
+from rpcs import create_worker_endpoint, raises_status
 
 T = TypeVar("T")
 SECOND = timedelta(seconds=1)
@@ -122,18 +122,13 @@ class Place:
         self.handler = ShopHandler()
 
     async def create(self) -> None:
-        worker = EndpointTarget.Worker(namespace=self.client.namespace, task_queue=self.name)
-        spec = EndpointSpec(name=self.endpoint, target=EndpointTarget(worker=worker))
-        request = CreateNexusEndpointRequest(spec=spec)
-        await self.client.operator_service.create_nexus_endpoint(request)
+        await create_worker_endpoint(
+            self.client, self.endpoint, self.name, namespace=self.client.namespace
+        )
 
     def shop(self, client: Client | None = None) -> Worker:
-        return Worker(
-            client or self.client,
-            task_queue=self.name,
-            workflows=[Delivery],
-            nexus_service_handlers=[self.handler],
-            workflow_runner=UnsandboxedWorkflowRunner(),
+        return working(
+            client or self.client, self.name, [Delivery], nexus_service_handlers=[self.handler]
         )
 
     async def start(
@@ -279,9 +274,8 @@ async def test_cancel(place: Place) -> None:
         cancellation = described.cancellation_info
         assert cancellation and cancellation.reason == "not needed"
         assert cancellation.state == NexusOperationCancellationState.SUCCEEDED
-    with pytest.raises(RPCError) as late:
+    with raises_status(RPCStatusCode.FAILED_PRECONDITION):
         await handle.cancel()
-    assert late.value.status == RPCStatusCode.FAILED_PRECONDITION
 
 
 async def test_terminate(place: Place) -> None:
@@ -435,14 +429,12 @@ async def test_refused(place: Place) -> None:
         ({"nexus_header": {"Request-Timeout": "1s"}}, "nexus_header contains a disallowed key"),
         ({"id_reuse_policy": 9}, "unsupported id_reuse_policy"),
     ]:
-        with pytest.raises(RPCError) as refused:
+        with raises_status(RPCStatusCode.INVALID_ARGUMENT) as refused:
             await start(place.request(**fields))
-        assert refused.value.status == RPCStatusCode.INVALID_ARGUMENT
         assert message in refused.value.message
     place.endpoint = "nowhere"
-    with pytest.raises(RPCError) as missing:
+    with raises_status(RPCStatusCode.NOT_FOUND):
         await start(place.request())
-    assert missing.value.status == RPCStatusCode.NOT_FOUND
 
 
 async def test_the_namespace_says_so(client: Client) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import pathlib
-import subprocess
 from datetime import timedelta
 from typing import Any, Iterator
 
@@ -62,16 +61,13 @@ def impatient(tmp_path: pathlib.Path) -> Iterator[harness.Process]:
     """A server on which a task without a worker counts as stuck at once."""
     own = harness.process(tmp_path, tmp_path / "data")
     own.environment = {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0"}
-    own.start()
-    yield own
-    if own.running:
-        own.stop()
+    with own:
+        yield own
 
 
 def stuck(server: harness.Process) -> dict[str, Any]:
     """The groups that the command prints, by their subject."""
-    command = [str(harness.binary()), "stuck", "--json", "--address", server.address]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=30)
+    done = harness.run_everspan("stuck", "--json", "--address", server.address, timeout=30)
     assert done.returncode in (0, 3), done.stderr
     groups = json.loads(done.stdout)["groups"]
     assert done.returncode == (3 if groups else 0)
@@ -136,7 +132,7 @@ async def test_the_causes_are_told_and_lead_to_the_executions(
             assert {run.id async for run in client.list_workflows(query)} == ids, query
 
         def measured() -> set[str]:
-            page = requests.get(f"http://{impatient.http}/metrics", timeout=10).text
+            page = impatient.metrics()
             return {line for line in page.splitlines() if line.startswith("everspan_stuck_")}
 
         labels = 'everspan_stuck_executions{cause="%s",namespace="default"} %d'
@@ -157,9 +153,7 @@ async def test_the_causes_are_told_and_lead_to_the_executions(
 
 async def test_the_filter_finds_all_of_a_long_backlog(tmp_path: pathlib.Path, name: str) -> None:
     """So many that the shard reads the runs, not the backlog."""
-    own = harness.process(tmp_path, arguments=["--shards", "1"])
-    own.start()
-    try:
+    with harness.process(tmp_path, arguments=["--shards", "1"]) as own:
         client = await Client.connect(own.address)
         ids = [f"{name}-{number}" for number in range(1_100)]
         await asyncio.gather(*(client.start_workflow("Order", id=i, task_queue=name) for i in ids))
@@ -174,8 +168,6 @@ async def test_the_filter_finds_all_of_a_long_backlog(tmp_path: pathlib.Path, na
             "ReserveStock", id="alone", task_queue=name, start_to_close_timeout=TIMEOUT
         )
         assert [one.activity_id async for one in client.list_activities(query)] == ["alone"]
-    finally:
-        own.stop()
 
 
 @workflow.defn
@@ -195,8 +187,8 @@ async def test_totals_count_executions(impatient: harness.Process) -> None:
     client = await Client.connect(impatient.address)
 
     def printed(*flags: str) -> str:
-        line = [str(harness.binary()), "stuck", "--address", impatient.address, *flags]
-        return subprocess.run(line, capture_output=True, text=True, timeout=30).stdout
+        words = ["stuck", "--address", impatient.address, *flags]
+        return harness.run_everspan(*words, timeout=30).stdout
 
     def fetched(path: str) -> str:
         return requests.get(f"http://{impatient.http}/{path}", timeout=30).text

@@ -19,8 +19,6 @@ from typing import Any
 
 import pytest
 import requests
-from temporalio.api.nexus.v1 import EndpointSpec
-from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
 from temporalio.api.workflowservice import v1 as api
 from temporalio.client import (
     Client,
@@ -35,6 +33,7 @@ import harness
 import nodes
 import stuck_states
 from polling import eventually
+from rpcs import create_worker_endpoint, register_namespace
 
 pytestmark = pytest.mark.everspan
 
@@ -194,13 +193,8 @@ async def stage(address: str, mortal: subprocess.Popen[bytes]) -> None:
 
         await eventually(has_attempt, f"attempt {attempt} of {workflow_id}", timeout=PATIENCE)
 
-    other = api.RegisterNamespaceRequest(namespace="other")
-    other.workflow_execution_retention_period.FromSeconds(86_400)
-    await service.register_namespace(other)
-    endpoint = EndpointSpec(
-        name="bank", target={"worker": {"namespace": "default", "task_queue": "shop"}}
-    )
-    await client.operator_service.create_nexus_endpoint(CreateNexusEndpointRequest(spec=endpoint))
+    await register_namespace(client, "other")
+    await create_worker_endpoint(client, "bank", "shop")
     await client.start_workflow("One", VIDEO, id="takes-the-slot", task_queue="shop")
     await client.start_workflow("One", {"type": "hang"}, id="orphan", task_queue="mortal")
     await reaches("takes-the-slot", 1)

@@ -21,10 +21,11 @@ from temporalio.api.workflowservice.v1 import (
 from temporalio.client import Client, WorkflowFailureError
 from temporalio.common import WorkflowIDReusePolicy
 from temporalio.exceptions import NexusOperationError
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCStatusCode
 
 from harness import process
 from helpers import await_event, events, kind, kinds, working
+from rpcs import raises_status
 
 pytestmark = pytest.mark.everspan
 
@@ -145,9 +146,8 @@ async def test_what_the_server_does_not_have(client: Client, name: str) -> None:
     ):
         queue = f"{name}-{number}"
         handle = await client.start_workflow("Any", id=queue, task_queue=queue)
-        with pytest.raises(RPCError, match=why) as refused:
+        with raises_status(RPCStatusCode.INVALID_ARGUMENT, match=why):
             await schedule(client, queue, **fields)
-        assert refused.value.status == RPCStatusCode.INVALID_ARGUMENT
         assert "WORKFLOW_TASK_FAILED" in await kinds(handle)
         await handle.terminate()
 
@@ -186,9 +186,7 @@ async def test_requests_in_json(client: Client, name: str) -> None:
 
 async def test_a_crash_repeats_no_signal(tmp_path: pathlib.Path, name: str) -> None:
     """What the server was about to do when it was killed is done once."""
-    own = process(tmp_path, tmp_path / "data")
-    own.start()
-    try:
+    with process(tmp_path, tmp_path / "data") as own:
         client = await Client.connect(own.address)
         items = [f"item-{number}" for number in range(20)]
         async with working(client, name, WORKFLOWS):
@@ -204,6 +202,3 @@ async def test_a_crash_repeats_no_signal(tmp_path: pathlib.Path, name: str) -> N
             [run_id] = await shopper.result()
             basket = client.get_workflow_handle(f"{name}-basket", run_id=run_id)
             assert await basket.result() == items
-    finally:
-        if own.running:
-            own.stop()

@@ -488,9 +488,7 @@ def test_limits_of_a_namespace(
     monkeypatch.setenv("EVERSPAN_LIMITS_REQUESTS_PER_SECOND_MAX", "20")
     monkeypatch.setenv("EVERSPAN_LIMITS_VISIBILITY_REQUESTS_PER_SECOND_MAX", "3")
     monkeypatch.setenv("EVERSPAN_LIMITS_LONG_POLLS_MAX", "2")
-    own = process(tmp_path)
-    own.start()
-    try:
+    with process(tmp_path) as own:
         stub = raw(own.address)
 
         def refusals(call: Any, count: int) -> list[ResourceExhaustedFailure]:
@@ -534,8 +532,6 @@ def test_limits_of_a_namespace(
         describes = api.DescribeTaskQueueRequest(namespace="default", task_queue=queue_of(name))
         refused = refusals(lambda: stub.DescribeTaskQueue(describes, timeout=20), 200)
         assert refused
-    finally:
-        own.stop()
 
 
 async def test_partitions(client: Client, name: str) -> None:

@@ -30,10 +30,7 @@ def run(
     *words: str, address: str, answer: str = "", timeout: float = 60
 ) -> subprocess.CompletedProcess[str]:
     """Runs a command against a server."""
-    command = [str(harness.binary()), *words, "--address", address]
-    return subprocess.run(
-        command, input=answer, capture_output=True, text=True, timeout=timeout, check=False
-    )
+    return harness.run_everspan(*words, "--address", address, input=answer, timeout=timeout)
 
 
 def test_health_tells_when_a_server_takes_calls() -> None:

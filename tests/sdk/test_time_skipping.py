@@ -10,12 +10,12 @@ import asyncio
 import pathlib
 import subprocess
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from datetime import datetime, timedelta, timezone
+from typing import Any
 
 import grpc
 import pytest
-import pytest_asyncio
 import test_list_pages as lists
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.empty_pb2 import Empty
@@ -43,9 +43,10 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError, TimeoutError, TimeoutType
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.testing import WorkflowEnvironment
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+from temporalio.worker import Worker
 
 import harness
+from helpers import working
 from polling import eventually
 
 pytestmark = pytest.mark.everspan
@@ -56,18 +57,8 @@ YEAR = timedelta(days=365)
 MOMENT = 20.0
 
 
-@pytest_asyncio.fixture
-async def env() -> AsyncIterator[WorkflowEnvironment]:
-    """What a user of the SDK writes, with another binary."""
-    async with await WorkflowEnvironment.start_time_skipping(
-        test_server_existing_path=str(harness.binary())
-    ) as environment:
-        yield environment
-
-
-def worker(client: Client, queue: str, *workflows: type, **more: object) -> Worker:
-    plain = UnsandboxedWorkflowRunner()
-    return Worker(client, task_queue=queue, workflows=workflows, workflow_runner=plain, **more)
+def worker(client: Client, queue: str, *workflows: type, **more: Any) -> Worker:
+    return working(client, queue, workflows, **more)
 
 
 @workflow.defn
@@ -224,12 +215,7 @@ async def test_retries_and_waits_for_a_worker_take_no_time(
         passed = await env.get_current_time() - before
         assert 7 * HOUR <= passed < 7 * HOUR + timedelta(seconds=60)
     # Nobody polls for this one.
-    async with Worker(
-        env.client,
-        task_queue=name,
-        workflows=[Acts],
-        workflow_runner=UnsandboxedWorkflowRunner(),
-    ):
+    async with working(env.client, name, [Acts]):
         options = {"schedule_to_start_timeout": 86_400.0, "start_to_close_timeout": 60.0}
         with pytest.raises(WorkflowFailureError) as failure:
             await env.client.execute_workflow(

@@ -7,7 +7,6 @@ import time
 from datetime import timedelta
 from typing import Any, Sequence
 
-import pytest
 from temporalio import activity, workflow
 from temporalio.api.workflowservice.v1 import SignalWorkflowExecutionRequest
 from temporalio.client import Client
@@ -15,6 +14,7 @@ from temporalio.common import RawValue
 from temporalio.service import RPCError, RPCStatusCode
 
 from helpers import await_event, events, execution, kind, kinds, working
+from rpcs import raises_status
 
 
 @workflow.defn
@@ -230,9 +230,8 @@ async def test_signal_to_a_closed_run(client: Client, name: str) -> None:
         handle = await client.start_workflow(Sleeps.run, [1], id=name, task_queue=name)
         await handle.result()
     before = await kinds(handle)
-    with pytest.raises(RPCError) as caught:
+    with raises_status(RPCStatusCode.NOT_FOUND) as caught:
         await handle.signal("late")
-    assert caught.value.status == RPCStatusCode.NOT_FOUND
     assert caught.value.message == "workflow execution already completed"
     assert await kinds(handle) == before
 

@@ -13,15 +13,14 @@ import grpc
 import pytest
 import requests
 from guarded import parts
-from temporalio.api.common.v1 import WorkflowExecution, WorkflowType
-from temporalio.api.taskqueue.v1 import TaskQueue
+from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import (
     DescribeWorkflowExecutionRequest,
-    StartWorkflowExecutionRequest,
 )
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 
 from harness import Process, process
+from rpcs import start_request
 
 pytestmark = pytest.mark.everspan
 
@@ -104,13 +103,7 @@ def started(directory: pathlib.Path, address: str, one_in: int, **variables: str
 
 def start(stub: WorkflowServiceStub, name: str, *metadata: tuple[str, str]) -> None:
     """Starts a workflow that nobody runs."""
-    request = StartWorkflowExecutionRequest(
-        namespace="default",
-        workflow_id=name,
-        request_id=name,
-        workflow_type=WorkflowType(name="Any"),
-        task_queue=TaskQueue(name="nobody"),
-    )
+    request = start_request(name, "Any", "nobody", request_id=name)
     stub.StartWorkflowExecution(request, timeout=30, metadata=metadata)
 
 

@@ -26,6 +26,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from helpers import await_event, events, execution, kind, kinds, working
 from polling import eventually
+from rpcs import raises_status
 
 
 @activity.defn
@@ -202,9 +203,8 @@ async def test_same_id(client: Client, name: str) -> None:
         await handle.signal(Desk.finish)
         assert await handle.result() == 1
         assert await handle.execute_update(Desk.add, 5, id="one") == 1
-        with pytest.raises(RPCError) as error:
+        with raises_status(RPCStatusCode.NOT_FOUND) as error:
             await handle.execute_update(Desk.add, 5, id="two")
-        assert error.value.status == RPCStatusCode.NOT_FOUND
         assert error.value.message == "workflow execution already completed"
 
 

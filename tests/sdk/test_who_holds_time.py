@@ -14,7 +14,6 @@ from typing import Any
 
 import grpc
 import pytest
-import pytest_asyncio
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.empty_pb2 import Empty
 from temporalio import activity, workflow
@@ -38,7 +37,6 @@ from temporalio.service import RPCError
 from temporalio.testing import WorkflowEnvironment
 from temporalio.worker import WorkerDeploymentConfig
 
-import harness
 from deployments import PINNED, Shop
 from helpers import await_event, working
 from polling import eventually
@@ -50,14 +48,6 @@ HOUR = timedelta(hours=1)
 DAY = timedelta(days=1)
 # What takes longer was not skipped.
 MOMENT = 20.0
-
-
-@pytest_asyncio.fixture
-async def env() -> AsyncIterator[WorkflowEnvironment]:
-    async with await WorkflowEnvironment.start_time_skipping(
-        test_server_existing_path=str(harness.binary())
-    ) as environment:
-        yield environment
 
 
 @workflow.defn

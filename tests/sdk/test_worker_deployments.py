@@ -142,9 +142,7 @@ async def test_workers_of_a_version_may_come_late(shop: Shop) -> None:
 
 async def test_workers_may_come_after_a_restart(tmp_path: Any) -> None:
     """Nobody asks for the workflow meanwhile, so that it is not in memory."""
-    server = process(tmp_path, tmp_path / "data")
-    server.start()
-    try:
+    with process(tmp_path, tmp_path / "data") as server:
         shop = Shop(await Client.connect(server.address), "late")
         async with shop.workers("1"), shop.workers("2"):
             await shop.current("1")
@@ -171,8 +169,6 @@ async def test_workers_may_come_after_a_restart(tmp_path: Any) -> None:
 
                 await eventually(is_over, "the workflow is over")
                 assert await handle.result() == ["1"]
-    finally:
-        server.stop()
 
 
 async def test_a_run_says_which_version_has_it(shop: Shop) -> None:
@@ -455,8 +451,7 @@ async def test_a_task_queue_is_described_by_version(shop: Shop) -> None:
 async def test_a_version_drains_until_its_last_pinned_run_is_over(tmp_path: Any) -> None:
     server = process(tmp_path)
     server.environment["EVERSPAN_QUEUES_DRAINAGE_INTERVAL_MS"] = "200"
-    server.start()
-    try:
+    with server:
         shop = Shop(await Client.connect(server.address), "drained")
         async with shop.workers("1"), shop.workers("2"):
             await shop.current("1")
@@ -483,8 +478,6 @@ async def test_a_version_drains_until_its_last_pinned_run_is_over(tmp_path: Any)
         await refused(handle.query("steps"), RPCStatusCode.FAILED_PRECONDITION, words)
         await shop.delete_version("1")
         assert (await handle.describe()).status == WorkflowExecutionStatus.COMPLETED
-    finally:
-        server.stop()
 
 
 async def test_earlier_forms_of_versioning_are_switched_off(shop: Shop) -> None:

@@ -27,6 +27,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from helpers import execution, working
 from polling import eventually
+from rpcs import raises_status
 
 
 @workflow.defn
@@ -214,13 +215,11 @@ async def test_a_rule_is_triggered_by_hand(client: Client, name: str, rules: Any
     assert (await paused(other)).pause_info.rule.rule_id == name
     assert not await trigger(other, id=name), "it is paused already"
     for wrong in [{}, {"id": f"{name}-9"}, {"spec": request("", "ActivityColor = 'red'").spec}]:
-        with pytest.raises(RPCError) as refused:
+        with raises_status(RPCStatusCode.INVALID_ARGUMENT):
             await trigger(other, **wrong)
-        assert refused.value.status == RPCStatusCode.INVALID_ARGUMENT
     await one.terminate()
-    with pytest.raises(RPCError) as closed:
+    with raises_status(RPCStatusCode.NOT_FOUND):
         await trigger(one, id=name)
-    assert closed.value.status == RPCStatusCode.NOT_FOUND
 
 
 async def test_a_new_rule_is_applied_to_open_workflows(
@@ -267,9 +266,7 @@ async def test_rules_that_make_no_sense_are_refused(client: Client, name: str, r
         (unknown, RPCStatusCode.INVALID_ARGUMENT),
         (no_action, RPCStatusCode.INVALID_ARGUMENT),
     ]:
-        with pytest.raises(RPCError) as refused:
+        with raises_status(status):
             await client.workflow_service.create_workflow_rule(wrong)
-        assert refused.value.status == status
-    with pytest.raises(RPCError) as missing:
+    with raises_status(RPCStatusCode.INVALID_ARGUMENT):
         await remove(client, f"{name}-5")
-    assert missing.value.status == RPCStatusCode.INVALID_ARGUMENT

@@ -26,6 +26,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from helpers import await_event, events, execution, kind, kinds, working
 from polling import eventually
+from rpcs import raises_status
 
 HERE = pathlib.Path(__file__).parent
 TIMEOUT = timedelta(seconds=20)
@@ -283,9 +284,8 @@ async def test_stale_token(client: Client, name: str) -> None:
         if not stale:
             await client.workflow_service.respond_workflow_task_completed(request)
             continue
-        with pytest.raises(RPCError) as caught:
+        with raises_status(RPCStatusCode.NOT_FOUND):
             await client.workflow_service.respond_workflow_task_completed(request)
-        assert caught.value.status == RPCStatusCode.NOT_FOUND
     await handle.terminate()
 
 

@@ -13,7 +13,6 @@ from temporalio.api.workflowservice.v1 import (
     DescribeWorkflowExecutionRequest,
     GetWorkflowExecutionHistoryRequest,
     GetWorkflowExecutionHistoryReverseRequest,
-    StartWorkflowExecutionRequest,
 )
 from temporalio.client import (
     Client,
@@ -37,11 +36,12 @@ from temporalio.exceptions import (
     TimeoutType,
     WorkflowAlreadyStartedError,
 )
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RPCStatusCode
 from temporalio.worker import Worker
 
 from helpers import await_event, events, execution, kind, kinds, working
 from polling import eventually
+from rpcs import raises_status, start_request
 
 KEYWORD = SearchAttributeKey.for_keyword("EverspanKeyword")
 NUMBER = SearchAttributeKey.for_int("EverspanInt")
@@ -184,9 +184,8 @@ async def test_cancel_and_terminate_when_closed(client: Client, name: str) -> No
         await handle.result()
     before = await kinds(handle)
     await handle.cancel()
-    with pytest.raises(RPCError) as caught:
+    with raises_status(RPCStatusCode.NOT_FOUND) as caught:
         await handle.terminate()
-    assert caught.value.status == RPCStatusCode.NOT_FOUND
     assert caught.value.message == "workflow execution already completed"
     assert await kinds(handle) == before
 
@@ -324,19 +323,14 @@ async def test_id_conflict_has_details(client: Client, name: str) -> None:
 
 async def test_start_request_id_is_taken_once(client: Client, name: str) -> None:
     """The same start request gives the same run, however often it is sent."""
-    request = StartWorkflowExecutionRequest(
-        namespace="default", workflow_id=name, request_id=f"request-{name}", identity="raw"
-    )
-    request.workflow_type.name = "Waits"
-    request.task_queue.name = name
+    request = start_request(name, "Waits", name, request_id=f"request-{name}", identity="raw")
     answers = await asyncio.gather(
         *(client.workflow_service.start_workflow_execution(request) for _ in range(5))
     )
     assert len({answer.run_id for answer in answers}) == 1
     request.request_id = f"another-{name}"
-    with pytest.raises(RPCError) as caught:
+    with raises_status(RPCStatusCode.ALREADY_EXISTS):
         await client.workflow_service.start_workflow_execution(request)
-    assert caught.value.status == RPCStatusCode.ALREADY_EXISTS
     await client.get_workflow_handle(name).terminate()
 
 
@@ -344,9 +338,8 @@ async def test_unknown_workflow(client: Client, name: str) -> None:
     """Calls about a workflow that never was are NOT_FOUND with the server's words."""
     handle = client.get_workflow_handle(name)
     for call in (handle.describe, handle.cancel, handle.terminate, handle.fetch_history):
-        with pytest.raises(RPCError) as caught:
+        with raises_status(RPCStatusCode.NOT_FOUND) as caught:
             await call()
-        assert caught.value.status == RPCStatusCode.NOT_FOUND
         assert caught.value.message == f"workflow not found for ID: {name}"
 
 
@@ -378,7 +371,7 @@ async def test_memo_search_attributes_and_metadata(client: Client, name: str) ->
 async def test_unknown_search_attribute_is_refused(client: Client, name: str) -> None:
     """A start with a search attribute that nobody registered is INVALID_ARGUMENT."""
     unknown = SearchAttributeKey.for_keyword("NobodyRegisteredMe")
-    with pytest.raises(RPCError) as caught:
+    with raises_status(RPCStatusCode.INVALID_ARGUMENT) as caught:
         await client.start_workflow(
             Echo.run,
             "x",
@@ -386,7 +379,6 @@ async def test_unknown_search_attribute_is_refused(client: Client, name: str) ->
             task_queue=name,
             search_attributes=TypedSearchAttributes([SearchAttributePair(unknown, "x")]),
         )
-    assert caught.value.status == RPCStatusCode.INVALID_ARGUMENT
     assert "NobodyRegisteredMe" in caught.value.message
 
 

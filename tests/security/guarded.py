@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pathlib
-import subprocess
 from dataclasses import dataclass
 from typing import Any, Iterator
 
@@ -12,7 +11,7 @@ from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto
 from identity import Provider
 from temporalio.client import Client
 
-from harness import Process, binary
+from harness import Process, run_everspan
 
 ADMIN_KEY = "an-admin-key-of-the-tests-0123456789"
 REFLECTION = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
@@ -33,11 +32,8 @@ class Guarded:
 
     def run(self, *words: str, key: str = ADMIN_KEY, code: int = 0) -> str:
         """What a command of everspan prints."""
-        done = subprocess.run(
-            [binary(), *words, "--address", self.server.address, "--tls=false", "--api-key", key],
-            capture_output=True,
-            text=True,
-            timeout=60,
+        done = run_everspan(
+            *words, "--address", self.server.address, "--tls=false", "--api-key", key
         )
         assert done.returncode == code, f"{words}: {done.stdout}{done.stderr}"
         return done.stdout if code == 0 else done.stderr

@@ -21,11 +21,12 @@ from temporalio.api.operatorservice.v1 import service_pb2 as operator_service
 from temporalio.api.workflowservice.v1 import service_pb2 as api_service
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode, TLSConfig
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from certificates import Authority
 from harness import ROOT, process
+from helpers import working
 from polling import until
+from rpcs import raises_status
 
 pytestmark = pytest.mark.everspan
 
@@ -173,14 +174,10 @@ async def test_clients_and_workers_work_with_their_own_roles(guarded: Guarded) -
     worker = await guarded.connect(key)
     client = await guarded.connect(guarded.provider.token("payments:write"))
     queue = f"q-{uuid.uuid4().hex}"
-    runner = UnsandboxedWorkflowRunner()
-    async with Worker(
-        worker, task_queue=queue, workflows=[Payment], activities=[pay], workflow_runner=runner
-    ):
+    async with working(worker, queue, [Payment], [pay]):
         assert await client.execute_workflow(Payment.run, id=queue, task_queue=queue) == "paid"
-    with pytest.raises(RPCError) as refused:
+    with raises_status(RPCStatusCode.PERMISSION_DENIED) as refused:
         await worker.start_workflow(Payment.run, id=f"{queue}-2", task_queue=queue)
-    assert refused.value.status == RPCStatusCode.PERMISSION_DENIED
     assert "needs the role write in the namespace payments" in str(refused.value)
     elsewhere = await guarded.connect(guarded.provider.token("payments:write"), "orders")
     with pytest.raises(RPCError, match="in the namespace orders"):
@@ -396,16 +393,13 @@ async def test_certificates_alone(tmp_path: pathlib.Path) -> None:
         client = await Client.connect(server.address, namespace=namespace, tls=config)
         await client.start_workflow("Any", id=uuid.uuid4().hex, task_queue="nobody")
 
-    server.start()
-    try:
+    with server:
         await start(till, "payments")
         await start(ops, "payments")
         await start(ops, "default")
         for shown, namespace in ((till, "default"), (authority.issue("other"), "payments")):
             with pytest.raises(RPCError, match="needs the role write in the namespace"):
                 await start(shown, namespace)
-    finally:
-        server.stop()
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,6 @@ import pathlib
 from typing import Any
 
 import pytest
-import requests
 from identity import Provider
 from temporalio.client import Client
 from temporalio.service import RPCError
@@ -80,7 +79,7 @@ async def test_calls_go_on_while_the_disk_hangs(tmp_path: pathlib.Path) -> None:
     server.start()
 
     def missing() -> float:
-        text = requests.get(f"http://{server.http}/metrics", timeout=20).text
+        text = server.metrics(timeout=20)
         [line] = [n for n in text.splitlines() if n.startswith("everspan_audit_lines_missing")]
         return float(line.split()[1])
 
@@ -118,8 +117,7 @@ async def test_a_moved_file_gives_way_to_a_new_one(tmp_path: pathlib.Path) -> No
     log, moved = tmp_path / "audit.log", tmp_path / "audit.log-20261221"
     server = process(tmp_path)
     server.environment = {"EVERSPAN_AUDIT_FILE": str(log)}
-    server.start()
-    try:
+    with server:
         client = await Client.connect(server.address)
         await client.start_workflow("Any", id="before", task_queue="nobody")
         await asyncio.to_thread(until, lambda: "before" in log.read_text(), log.read_text)
@@ -128,5 +126,3 @@ async def test_a_moved_file_gives_way_to_a_new_one(tmp_path: pathlib.Path) -> No
         await asyncio.to_thread(until, log.exists, moved.read_text)
         await asyncio.to_thread(until, lambda: "after" in log.read_text(), log.read_text)
         assert "after" not in moved.read_text()
-    finally:
-        server.stop()

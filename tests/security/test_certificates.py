@@ -18,7 +18,7 @@ import pytest
 from guarded import ADMIN_KEY
 
 from certificates import Authority, openssl
-from harness import Process, binary, process
+from harness import Process, admin_key_setting, binary, process
 from polling import until
 
 pytestmark = pytest.mark.everspan
@@ -73,9 +73,8 @@ def server(tmp_path: pathlib.Path, authority: Authority) -> Iterator[Process]:
     own = with_tls(
         tmp_path, authority, authority.issue("server"), EVERSPAN_TLS_CLIENT_AUTHORITY=known
     )
-    own.start()
-    yield own
-    own.stop()
+    with own:
+        yield own
 
 
 def of_version_1(authority: Authority) -> Shown:
@@ -181,14 +180,11 @@ def test_a_self_signed_server_is_its_own_authority(
     )
     server = with_tls(tmp_path, authority, (certificate, key))
     server.tls = grpc.ssl_channel_credentials(certificate.read_bytes())
-    server.start()
-    try:
+    with server:
         done = everspan(server, "--tls-ca-path", certificate)
         assert done.returncode == 0, done.stderr
         done = everspan(server, "--tls-ca-path", authority.certificate)
         assert "is not trusted itself" in done.stderr, done.stderr
-    finally:
-        server.stop()
 
 
 def test_a_key_that_cannot_be_used_is_named(tmp_path: pathlib.Path, authority: Authority) -> None:
@@ -219,12 +215,8 @@ def test_an_api_key_is_sent_over_tls(tmp_path: pathlib.Path, authority: Authorit
     listener.close()
     assert heard[0].startswith(b"\x16\x03"), "the beginning of TLS"
 
-    (tmp_path / "admin.key").write_text(ADMIN_KEY)
     plain = process(tmp_path)
-    plain.environment = {"EVERSPAN_AUTH_ADMIN_KEY_FILE": str(tmp_path / "admin.key")}
-    plain.start()
-    try:
+    plain.environment = admin_key_setting(tmp_path, ADMIN_KEY)
+    with plain:
         done = everspan(plain, TEMPORAL_API_KEY=ADMIN_KEY)
         assert done.returncode == 0, done.stderr
-    finally:
-        plain.stop()

@@ -19,7 +19,7 @@ import pytest
 from temporalio.client import Client
 from temporalio.service import TLSConfig
 
-from certificates import Authority
+from certificates import Authority, presented
 from harness import Process, binary, free_port, process
 from polling import until
 
@@ -55,10 +55,8 @@ def authority(tmp_path: pathlib.Path) -> Authority:
 @pytest.fixture
 def server(tmp_path: pathlib.Path, authority: Authority) -> Iterator[Process]:
     """A server that takes clients without certificates."""
-    own = serving(tmp_path, authority, asks_clients=False)
-    own.start()
-    yield own
-    own.stop()
+    with serving(tmp_path, authority, asks_clients=False) as own:
+        yield own
 
 
 def tls(authority: Authority, shown: tuple[pathlib.Path, pathlib.Path] | None = None) -> TLSConfig:
@@ -106,12 +104,6 @@ async def test_clients_use_tls_on_both_ports(
         urllib.request.urlopen(f"http://{server.http}/readyz", timeout=20)
 
 
-def presented(address: str) -> str:
-    """The certificate that a port shows now."""
-    host, port = address.rsplit(":", 1)
-    return ssl.get_server_certificate((host, int(port)), timeout=20)
-
-
 async def test_new_files_are_taken_without_a_restart(
     server: Process, authority: Authority, tmp_path: pathlib.Path
 ) -> None:
@@ -139,9 +131,7 @@ async def test_clients_show_certificates_of_their_authority(
     tmp_path: pathlib.Path, authority: Authority
 ) -> None:
     """With tls.client_authority, only those come in who have one."""
-    server = serving(tmp_path, authority, asks_clients=True)
-    server.start()
-    try:
+    with serving(tmp_path, authority, asks_clients=True) as server:
         assert server.http is not None
         own, expired = authority.issue("worker"), authority.issue("worker", days=-1)
         foreign = Authority(tmp_path / "other").issue("worker")
@@ -154,8 +144,6 @@ async def test_clients_show_certificates_of_their_authority(
         for shown in (None, foreign, expired):
             with pytest.raises((urllib.error.URLError, ConnectionError, ssl.SSLError)):
                 get(server.http, authority, shown).read()
-    finally:
-        server.stop()
 
 
 @pytest.mark.parametrize(

@@ -30,11 +30,8 @@ def serving(directory: pathlib.Path, **settings: str) -> Iterator[Process]:
     """A server with these settings."""
     server = process(directory)
     server.environment = {f"EVERSPAN_{name.upper()}": value for name, value in settings.items()}
-    server.start()
-    try:
+    with server:
         yield server
-    finally:
-        server.stop()
 
 
 def refusal(server: Process, signer: Provider, issuer: str) -> str:

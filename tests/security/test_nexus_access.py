@@ -18,17 +18,17 @@ from guarded import ADMIN_KEY, Guarded, metadata
 from temporalio import workflow
 from temporalio.api.command.v1 import Command
 from temporalio.api.enums.v1 import CommandType, EventType
-from temporalio.api.nexus.v1 import EndpointSpec, EndpointTarget
-from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
 from temporalio.api.workflowservice.v1 import (
     PollWorkflowTaskQueueRequest,
     RespondWorkflowTaskCompletedRequest,
 )
 from temporalio.client import Client
 from temporalio.service import RPCError
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+from temporalio.worker import Worker
 
+from helpers import working
 from polling import until
+from rpcs import create_worker_endpoint
 
 pytestmark = pytest.mark.everspan
 
@@ -63,20 +63,17 @@ class Customer:
 async def shop(guarded: Guarded, queue: str) -> AsyncIterator[tuple[str, str]]:
     """The shop with its workers, who may only work; the name of its endpoint, and the ID."""
     admin = await guarded.connect(ADMIN_KEY)
-    worker = EndpointTarget.Worker(namespace="orders", task_queue=queue)
-    spec = EndpointSpec(name=f"shop-{queue}", target=EndpointTarget(worker=worker))
-    request = CreateNexusEndpointRequest(spec=spec)
-    created = await admin.operator_service.create_nexus_endpoint(request)
+    name = f"shop-{queue}"
+    created = await create_worker_endpoint(admin, name, queue, namespace="orders")
     key = guarded.create_key("worker", "--namespace", "orders")
     client = await guarded.connect(key, "orders")
     async with Worker(client, task_queue=queue, nexus_service_handlers=[ShopHandler()]):
-        yield spec.name, created.endpoint.id
+        yield name, created.endpoint.id
 
 
 def customers(client: Client, queue: str) -> Worker:
     """Workers of those who buy."""
-    runner = UnsandboxedWorkflowRunner()
-    return Worker(client, task_queue=queue, workflows=[Customer], workflow_runner=runner)
+    return working(client, queue, [Customer])
 
 
 def lines(guarded: Guarded, rpc: str) -> list[dict[str, Any]]:

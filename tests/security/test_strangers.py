@@ -10,10 +10,9 @@ from itertools import count, islice
 from typing import Iterator
 
 import pytest
-import requests
 from guarded import ADMIN_KEY
 
-from harness import Process, health, process
+from harness import Process, admin_key_setting, health, process
 from http2 import (
     CONTINUATION,
     DATA,
@@ -45,10 +44,9 @@ COST_MAX = 150 << 20
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     """A server that looks at its callers."""
     directory = tmp_path_factory.mktemp("strangers")
-    (directory / "admin.key").write_text(ADMIN_KEY)
     own = process(directory)
     own.environment = {
-        "EVERSPAN_AUTH_ADMIN_KEY_FILE": str(directory / "admin.key"),
+        **admin_key_setting(directory, ADMIN_KEY),
         "EVERSPAN_AUTH_OPEN_METRICS": "true",
         # No other thread begins calls while this one reads a connection.
         "EVERSPAN_THREADS_GRPC": "1",
@@ -61,7 +59,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
 
 def memory(server: Process) -> float:
     """Bytes that the server has."""
-    text = requests.get(f"http://{server.http}/metrics", timeout=60).text
+    text = server.metrics(timeout=60)
     [line] = [n for n in text.splitlines() if n.startswith("process_resident_memory_bytes ")]
     return float(line.split()[1])
 

@@ -7,7 +7,7 @@ from typing import Iterator
 import pytest
 from guarded import ADMIN_KEY
 
-from harness import process
+from harness import admin_key_setting, process
 from tenant import World
 from things import populate
 
@@ -15,10 +15,9 @@ from things import populate
 @pytest.fixture(scope="module")
 def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     directory = tmp_path_factory.mktemp("tenants")
-    (directory / "admin.key").write_text(ADMIN_KEY)
     server = process(directory, directory / "data")
     server.environment = {
-        "EVERSPAN_AUTH_ADMIN_KEY_FILE": str(directory / "admin.key"),
+        **admin_key_setting(directory, ADMIN_KEY),
         # All runs are neighbours.
         "EVERSPAN_SHARDS_COUNT": "1",
         "EVERSPAN_LIMITS_BATCH_OPERATIONS_MAX": "1000",

@@ -19,7 +19,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from guarded import ADMIN_KEY, metadata
 from temporalio.api.update.v1 import Acceptance, Request, Response
 
-from harness import Process, binary
+from harness import Process, run_everspan
 from surface import RPCS, request_of
 
 # A debug build on a busy machine.
@@ -233,9 +233,7 @@ class World:
 
     def run(self, *words: Any) -> subprocess.CompletedProcess[str]:
         """A command of everspan."""
-        return subprocess.run(
-            [binary(), *map(str, words)], capture_output=True, text=True, timeout=60
-        )
+        return run_everspan(*words)
 
     def node(self, key: str = ADMIN_KEY) -> list[str]:
         """The flags by which a command reaches the server."""

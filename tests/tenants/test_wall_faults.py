@@ -18,7 +18,7 @@ from temporalio.api.workflowservice.v1 import (
 from temporalio.client import Client
 from temporalio.service import RPCError
 
-from harness import binary, process
+from harness import admin_key_setting, binary, process
 
 pytestmark = pytest.mark.everspan
 
@@ -26,11 +26,10 @@ NOT_DETERMINISTIC = WorkflowTaskFailedCause.WORKFLOW_TASK_FAILED_CAUSE_NON_DETER
 
 
 async def test_faults_stay_in_their_namespace(tmp_path: pathlib.Path) -> None:
-    (tmp_path / "admin.key").write_text(ADMIN_KEY)
     rules = ["--faults=unavailable", "--faults=namespace=a, queue=secret: unavailable"]
     flags = ["--namespace=a", "--namespace=b", "--faults-fail-fast", *rules]
     server = process(tmp_path, arguments=flags)
-    server.environment = {"EVERSPAN_AUTH_ADMIN_KEY_FILE": str(tmp_path / "admin.key")}
+    server.environment = admin_key_setting(tmp_path, ADMIN_KEY)
     server.start()
 
     def key_of(namespace: str) -> str:

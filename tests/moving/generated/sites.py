@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 
-from google.protobuf.duration_pb2 import Duration
-from temporalio.api.workflowservice.v1 import RegisterNamespaceRequest
 from temporalio.bridge.proto.workflow_activation import WorkflowActivation
 from temporalio.bridge.proto.workflow_completion import WorkflowActivationCompletion
 from temporalio.client import Client, WorkflowExecutionDescription, WorkflowExecutionStatus
@@ -22,6 +20,7 @@ from temporalio.worker import (
 from generated.interpreter import Action, Interpreter, Ledger
 from generated.program import is_far
 from polling import eventually
+from rpcs import register_namespace
 
 QUEUE = "generated"
 # Temporal's scheduler repeats a lost activity of its own after 65 seconds.
@@ -85,11 +84,7 @@ class Application:
     async def register(self) -> None:
         """Makes the namespaces, and waits until the server uses them."""
         for client in self.clients:
-            request = RegisterNamespaceRequest(
-                namespace=client.namespace,
-                workflow_execution_retention_period=Duration(seconds=86_400),
-            )
-            await client.workflow_service.register_namespace(request)
+            await register_namespace(client, client.namespace)
 
         await await_all("the namespaces", self.unknown_namespaces)
 
