@@ -103,7 +103,6 @@ pub(crate) enum LogCall {
         group: u64,
         index: u64,
     },
-    SetKeeping(bool),
     KeptBytes(oneshot::Sender<usize>),
     Extents {
         kept: Vec<(u64, u64)>,
@@ -243,11 +242,6 @@ impl Handle {
     /// Allows the log to drop entries whose rows are in the store.
     pub fn compact(&self, group: u64, index: u64) {
         let _ = self.tx.send(LogCall::Compact { group, index });
-    }
-
-    /// See [`crate::RaftNode::set_keeping`].
-    pub fn set_keeping(&self, is_on: bool) {
-        let _ = self.tx.send(LogCall::SetKeeping(is_on));
     }
 
     /// See [`crate::RaftNode::kept_bytes`]. 0 if the log's thread has ended.

@@ -273,7 +273,6 @@ impl<F: FileSystem> LogDriver<F> {
                         warn!(group, index, %error, "the log cannot be compacted");
                     }
                 }
-                LogCall::SetKeeping(is_on) => self.node.set_keeping(is_on),
                 LogCall::KeptBytes(done) => drop(done.send(self.node.kept_bytes())),
                 LogCall::Extents { kept, done } => {
                     kept.into_iter().for_each(|(group, index)| self.node.keep_from(group, index));

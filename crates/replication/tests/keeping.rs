@@ -30,7 +30,6 @@ fn nothing_is_kept_without_a_backup_or_of_the_meta_group() {
     for (bytes_max, group) in [(0, 1), (1 << 20, 0)] {
         let disk = Disk::new();
         let mut node = open(&disk, bytes_max, &[(group, 0)]);
-        node.set_keeping(true);
         fill(&mut node, group);
         assert_eq!(node.memory_bytes(), 0);
         assert_eq!(node.read_entries(group, (3, 11), 1), Err(MissingEntries::Gone { first: 11 }));
@@ -64,8 +63,6 @@ fn entries_stay_across_a_restart_until_they_are_freed() {
 
     node.keep_from(1, 9);
     assert_eq!(firsts(&node), [8], "an idle shard has no further checkpoint");
-    node.set_keeping(false);
-    assert_eq!((node.memory_bytes(), node.kept_bytes()), (0, 0));
 }
 
 #[test]

@@ -20,7 +20,7 @@ const READ_ENTRIES_MAX: usize = 16_384;
 /// What the groups of a node keep.
 #[derive(Debug)]
 pub(crate) struct KeptEntries {
-    is_on: bool,
+    /// 0 without a backup.
     bytes_max: usize,
     /// The first entry that each group keeps. A group without one keeps all.
     from: BTreeMap<u64, u64>,
@@ -32,12 +32,12 @@ pub(crate) struct KeptEntries {
 impl KeptEntries {
     pub(crate) fn new(bytes_max: usize) -> Self {
         let (from, bytes) = (BTreeMap::new(), BTreeMap::new());
-        Self { is_on: bytes_max > 0, bytes_max, from, bytes, total_bytes: 0 }
+        Self { bytes_max, from, bytes, total_bytes: 0 }
     }
 
     /// The highest index up to which a group may be compacted.
     pub(super) fn limit(&self, group: u64) -> u64 {
-        if !self.is_on || group == 0 {
+        if self.bytes_max == 0 || group == 0 {
             return u64::MAX;
         }
         self.from.get(&group).map_or(0, |from| from.saturating_sub(1))
@@ -115,22 +115,9 @@ fn fingerprint(log: &Log, index: u64) -> Option<u64> {
 }
 
 impl<F: FileSystem> RaftNode<F> {
-    /// Switches keeping on or off. It is on at the start, unless [`crate::Config::kept_bytes_max`] is 0. Once it is
-    /// switched on, each group keeps all of its entries until [`RaftNode::keep_from`].
-    pub fn set_keeping(&mut self, is_on: bool) {
-        let is_on = is_on && self.kept.bytes_max > 0;
-        if std::mem::replace(&mut self.kept.is_on, is_on) == is_on {
-            return;
-        }
-        self.kept.from.clear();
-        for group in self.groups.keys().copied().collect::<Vec<_>>() {
-            self.compact_unneeded(group, self.kept.limit(group));
-        }
-    }
-
     /// Makes a group keep the entry at `index` and all later ones, and frees the earlier ones.
     pub fn keep_from(&mut self, group: u64, index: u64) {
-        if self.kept.is_on && self.kept.from.insert(group, index) != Some(index) {
+        if self.kept.bytes_max > 0 && self.kept.from.insert(group, index) != Some(index) {
             self.compact_within_limit(group);
         }
     }

@@ -11,12 +11,6 @@ use crate::{
 const SENT_BYTES_MAX: usize = 1 << 20;
 
 impl Shards {
-    /// Switches on or off whether this node's log keeps entries for the backup. It is on from the start if the node has
-    /// a store. Once it is switched on, the log keeps all entries until a survey frees some.
-    pub fn keep_entries(&self, is_on: bool) {
-        self.log().set_keeping(is_on);
-    }
-
     /// Bytes of entries that this node's log has for the backup alone.
     pub async fn kept_log_bytes(&self) -> u64 {
         self.log().kept_bytes().await as u64
