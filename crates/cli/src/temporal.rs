@@ -10,7 +10,7 @@ use everspan_proto::workflowservice::{
 };
 use everspan_types::duration;
 use serde_json::json;
-use tonic::{Code, Status};
+use tonic::Code;
 use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
@@ -312,8 +312,9 @@ async fn health(args: &ClientArgs) -> Result<(), String> {
     let request = HealthCheckRequest { service: SERVICE.into() };
     let address = args.node.address();
     let answer = client.check(request).await;
-    let answer = answer
-        .map_err(|status| format!("no health check at {address}: {}", user_message(&status)))?;
+    let answer = answer.map_err(|status| {
+        format!("no health check at {address}: {}", connect::message_of(&status))
+    })?;
     let status = answer.into_inner().status();
     if status != ServingStatus::Serving {
         return Err(format!("the server at {address} takes no calls: {}", status.as_str_name()));
@@ -338,7 +339,7 @@ async fn set_current_version(
         Err(status) if status.code() == Code::NotFound && version.allow_no_pollers => {
             Default::default()
         }
-        Err(status) => return Err(user_message(&status)),
+        Err(status) => return Err(connect::message_of(&status)),
     };
     if !version.yes {
         if args.output != Output::Text {
@@ -369,19 +370,11 @@ async fn set_current_version(
     client
         .set_worker_deployment_current_version(request)
         .await
-        .map_err(|status| user_message(&status))?;
+        .map_err(|status| connect::message_of(&status))?;
     if args.output == Output::Text {
         say("Successfully set the current worker deployment version\n");
     }
     Ok(())
-}
-
-/// Converts a server's error to a message for the user.
-fn user_message(status: &Status) -> String {
-    match status.message() {
-        "" => status.code().description().to_owned(),
-        _ => connect::message_of(status),
-    }
 }
 
 #[cfg(test)]

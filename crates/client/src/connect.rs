@@ -334,6 +334,7 @@ pub fn user_message(status: Status) -> String {
 pub fn message_of(status: &Status) -> String {
     match connection_failure(status) {
         Some(failure) => format!("{failure}; if the node uses TLS, add --tls"),
+        None if status.message().is_empty() => status.code().description().to_owned(),
         None => status.message().to_owned(),
     }
 }

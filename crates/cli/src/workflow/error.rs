@@ -18,7 +18,7 @@ pub(crate) enum WorkflowError {
     Input(String),
     #[error("{0}")]
     Connect(String),
-    #[error("{}", status_message(.0))]
+    #[error("{}", connect::message_of(.0))]
     Call(Status),
     /// The server answered, but not with what the user hoped for.
     #[error("{0}")]
@@ -34,11 +34,4 @@ pub(crate) enum WorkflowError {
     Json(#[from] serde_json::Error),
     #[error("cannot start the runtime: {0}")]
     Runtime(io::Error),
-}
-
-fn status_message(status: &Status) -> String {
-    match status.message() {
-        "" => status.code().description().to_owned(),
-        _ => connect::message_of(status),
-    }
 }
