@@ -29,8 +29,32 @@ pub(crate) enum YamlError {
 
 type Parsed<T = Value> = Result<T, YamlError>;
 
-/// The entries of a file that is a map. A value that is well-formed but refused leaves the others readable.
+/// The entries of a file that is a map. An error within one value leaves the others readable.
 pub(crate) fn entries(text: &str) -> Parsed<Vec<(String, Parsed)>> {
+    match well_formed_entries(text) {
+        Err(error @ YamlError::Syntax(_)) => separate_entries(text, error).ok_or(error),
+        parsed => parsed,
+    }
+}
+
+/// Reads a malformed file key by key. Release 0.4 starts with tabs for indentation, and with errors under ignored keys.
+fn separate_entries(text: &str, error: YamlError) -> Option<Vec<(String, Parsed)>> {
+    let lines = text.lines().map(|line| (line.len() - line.trim_start().len(), line.trim()));
+    let is_empty = |line: &str| matches!(line, "" | "---" | "...") || line.starts_with('#');
+    let lines: Vec<_> = lines.filter(|(_, line)| !is_empty(line)).collect();
+    let (left, mut all) = (lines.first()?.0, Vec::new());
+    for entry in lines.chunk_by(|_, next| next.0 > left || next.1.starts_with(['-', ']', '}'])) {
+        let (key, _) =
+            entry[0].1.split_once(':').filter(|(key, _)| !key.starts_with(['-', '[', '{']))?;
+        let text: String =
+            entry.iter().map(|(indent, line)| " ".repeat(*indent) + line + "\n").collect();
+        let value = well_formed_entries(&text).ok().and_then(|mut one| one.pop()?.1.ok());
+        all.push((key.trim_matches([' ', '"', '\'']).to_owned(), value.ok_or(error)));
+    }
+    Some(all)
+}
+
+fn well_formed_entries(text: &str) -> Parsed<Vec<(String, Parsed)>> {
     let (tree, mut all) = (YamlTree::parse(text)?, Vec::new());
     for &document in &tree.documents {
         let is_empty = matches!(tree.nodes[document].event.scalar(), Some(("~", _)));
@@ -176,6 +200,13 @@ mod tests {
             assert_eq!(read(text), Err(YamlError::Syntax(2)), "{text}");
         }
         assert_eq!(read("a:\n  - *b"), Err(YamlError::UnknownAnchor(2)));
+    }
+
+    #[test]
+    fn what_release_0_4_read_stays_readable() {
+        let all = entries("a: b: 'c\n'd':\n\t- value: 1\n").unwrap_or_default();
+        let d = ("d".to_owned(), Ok(json!([{"value": 1}])));
+        assert_eq!(all, [("a".to_owned(), Err(YamlError::Syntax(1))), d]);
     }
 
     #[test]
