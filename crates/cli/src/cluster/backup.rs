@@ -58,6 +58,12 @@ fn user_message(status: &Status) -> String {
 /// # Errors
 /// The message for the user. The incomplete backup is deleted.
 pub(crate) async fn backup(client: Client, to: &Path, is_json: bool) -> Result<Manifest, String> {
+    if to.to_string_lossy().contains("://") {
+        return Err(
+            "--to takes a directory, not a URL. To back up to a store, set backup.to".into()
+        );
+    }
+    let broken = |e| format!("no backup was written, so repeat the command: {}", user_message(&e));
     let cannot = |e: std::io::Error| format!("cannot write the backup: {e}");
     let mut client = client.max_decoding_message_size(PART_BYTES_MAX);
     let mut writer = BackupWriter::new(to).map_err(cannot)?;
@@ -66,7 +72,7 @@ pub(crate) async fn backup(client: Client, to: &Path, is_json: bool) -> Result<M
     let mut shards: BTreeMap<u32, bool> = BTreeMap::new();
     let parts = client.backup(BackupRequest {}).await;
     let mut parts = parts.map_err(|e| user_message(&e))?.into_inner();
-    while let Some(part) = parts.message().await.map_err(|e| user_message(&e))? {
+    while let Some(part) = parts.message().await.map_err(broken)? {
         if let Some(info) = part.info {
             return writer.finish(info).map_err(cannot);
         }
@@ -75,8 +81,8 @@ pub(crate) async fn backup(client: Client, to: &Path, is_json: bool) -> Result<M
             shards.insert(part.shard, part.is_copied);
         }
         progress.print(|| {
-            let (copied, all) = (shards.values().filter(|is| **is).count(), shards.len());
-            format!("{copied} of {all} shards copied, {}", megabytes(writer.bytes()))
+            let copied = shards.values().filter(|is| **is).count();
+            format!("shards copied: {copied}, {}", megabytes(writer.bytes()))
         });
     }
     Err("the node ended before the backup was complete".into())
