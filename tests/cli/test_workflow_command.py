@@ -296,8 +296,9 @@ async def test_a_reset_warns_of_repeated_steps(own: Cli, name: str) -> None:
         return run_everspan(*words, "--address", own.address, check=True).stderr
 
     run_id = (await client.get_workflow_handle(name).describe()).run_id
-    assert "may repeat 2 activities or children" in warnings("FirstWorkflowTask")
-    assert "may repeat" not in warnings("LastWorkflowTask")
+    first, second = warnings("FirstWorkflowTask"), warnings("LastWorkflowTask")
+    assert "may repeat 2 activities or children" in first and "later runs" not in first
+    assert "may repeat" not in second and "later runs" in second
 
 
 async def test_batch_jobs(own: Cli, cli: Cli, name: str) -> None:

@@ -136,8 +136,12 @@ pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<(
         fields.push(("Run ID", reply.run_id.clone()));
     } else {
         let is_open = session::is_open(latest.status());
+        let has_later_run = latest.execution.as_ref().is_some_and(|run| run.run_id != base.run_id);
         let terminated = latest.execution.filter(|_| is_open).unwrap_or_default();
         let was_open = terminated.run_id == base.run_id;
+        if has_later_run {
+            printer::warn("the steps of this workflow's later runs may run again, too");
+        }
         // The reset has succeeded, so an error here must not fail the command.
         if reset_warnings::print_for_run(session, &base, was_open, event_id).await.is_err() {
             reset_warnings::print_repeated("any activity or child", event_id);
