@@ -143,7 +143,7 @@ settings! {
         data_dir: PathBuf = PathBuf::from("everspan-data");
         /// How long a stopping node waits for calls in progress, in milliseconds.
         shutdown_timeout_ms: Duration = Duration::from_secs(10), in 0..=HOUR_MS;
-        /// The memory that the node stays within, in bytes; 134217728 or more. 0: three quarters of the limit of its
+        /// The node's budget of memory, in bytes; 134217728 or more. 0: three quarters of the limit of its
         /// container (cgroup), or of the machine. When memory runs short, the node evicts runs and queues, then
         /// slows down the clients with the most traffic, then refuses new work. See docs/operations/memory.md.
         memory_bytes: usize = 0, in 0..=16_384 * GIB;

@@ -80,7 +80,7 @@ storage:
   size: 20Gi
 
 # There is no limit for the processor: a node starts a thread for each core that it may use.
-# It stays within three quarters of the limit of memory.
+# Its budget is three quarters of the limit of memory.
 resources:
   requests:
     cpu: "1"

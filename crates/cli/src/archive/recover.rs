@@ -13,7 +13,7 @@ use crate::{
     namespace::parse as not_blank,
 };
 
-const NAMESAKE: &str = "A deleted namespace of the same name has an archive of its own: `everspan archive attach \
+const NAMESAKE: &str = "If you deleted a namespace of this name, it has its own archive: `everspan archive attach \
     STORE` lists it, and gives it to a namespace without archival";
 
 #[derive(Debug, Args)]
