@@ -221,9 +221,13 @@ def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdleCluster]:
     site = IdleCluster(
         make(directory, environment=environment), directory, environment, clock, time.time()
     )
-    with site.cluster:
+    try:
+        site.cluster.start()
         site.fill()
         yield site
+    finally:
+        # A restore replaces the cluster.
+        site.cluster.stop()
 
 
 @pytest.fixture(scope="module", params=[silence, split, failover, restart, restore])
