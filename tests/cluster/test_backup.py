@@ -182,7 +182,9 @@ async def test_a_single_node(tmp_path: pathlib.Path) -> None:
         done = everspan(node.address, "backup", "--to", str(backup))
         assert done.returncode == 1 and "exists" in done.stderr
         done = everspan(node.address, "backup", "--to", backup.as_uri())
-        assert done.returncode == 1 and "not a URL" in done.stderr
+        assert done.returncode == 2 and "not a URL" in done.stderr
+        done = harness.run_everspan("export", "--address", node.address, backup.as_uri())
+        assert done.returncode == 2 and "not a URL" in done.stderr
         done = everspan(node.address, "restore", "--from", str(backup))
         assert done.returncode == 1 and "into a new cluster only" in done.stderr
 

@@ -14,6 +14,7 @@ mod error;
 mod import;
 mod keys;
 mod limits;
+mod local_path;
 mod matching_runs;
 mod namespace;
 #[cfg(test)]

@@ -86,7 +86,7 @@ pub(crate) enum ClusterCommand {
     /// Write a backup of the whole cluster at one moment, while it serves
     Backup {
         /// Directory to create for the backup
-        #[arg(long, value_name = "DIR")]
+        #[arg(long, value_name = "DIR", value_parser = crate::local_path::parser())]
         to: PathBuf,
     },
     /// Fill a new cluster, or a new single node, from a backup or a moment of a continuous one

@@ -58,11 +58,6 @@ fn user_message(status: &Status) -> String {
 /// # Errors
 /// The message for the user. The incomplete backup is deleted.
 pub(crate) async fn backup(client: Client, to: &Path, is_json: bool) -> Result<Manifest, String> {
-    if to.to_string_lossy().contains("://") {
-        return Err(
-            "--to takes a directory, not a URL. To back up to a store, set backup.to".into()
-        );
-    }
     let broken = |e| format!("no backup was written, so repeat the command: {}", user_message(&e));
     let cannot = |e: std::io::Error| format!("cannot write the backup: {e}");
     let mut client = client.max_decoding_message_size(PART_BYTES_MAX);

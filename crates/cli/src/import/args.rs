@@ -189,7 +189,7 @@ pub(super) enum Mode {
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
     /// File for the history of one workflow, or directory for several
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = crate::local_path::parser())]
     pub(crate) to: PathBuf,
     /// Which server to ask.
     #[command(flatten)]
