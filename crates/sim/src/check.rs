@@ -22,27 +22,57 @@ use everspan_types::Error;
 use crate::{
     histories::{Histories, Run, SCHEDULER, closes_activity, closing, time},
     record::{CallRecord, Observations, calls::AcknowledgedCall},
+    violation::{Check, Violation},
 };
 
 /// Returns all violations.
-pub(crate) fn check(record: &Observations, histories: &Histories) -> Vec<String> {
-    let mut wrong = Vec::new();
-    promises(record, histories, &mut wrong);
+pub(crate) fn check(record: &Observations, histories: &Histories) -> Vec<Violation> {
+    let mut found = Vec::new();
     let ops: BTreeMap<&str, &CallRecord> =
         record.ops.iter().map(|op| (op.name.as_str(), op)).collect();
     for run in histories.runs.values() {
-        let mut report = |what: String| wrong.push(format!("run {}: {what}", run.id));
-        shape(run, &mut report);
-        workflow_tasks(run, &mut report);
-        activities(run, &mut report);
-        timers(run, record, &mut report);
-        causes(run, &ops, &mut report);
-        for event in &run.events {
-            if !record.is_as_seen(&run.id, event) {
-                report(format!("event {} is not what was shown before", event.event_id));
-            }
+        let mut report = |check: Check, what: String| {
+            found.push(Violation { check, what: format!("run {}: {what}", run.id) });
+        };
+        shape(run, &mut |what| report(Check::HistoryShape, what));
+        workflow_tasks(run, &mut |what| report(Check::WorkflowTaskOrder, what));
+        activities(run, &mut |what| report(Check::ActivityOrder, what));
+        timers(run, record, &mut |what| report(Check::Timers, what));
+        causes(run, &ops, &mut |what| report(Check::Causes, what));
+        folded(run, &mut |what| report(Check::Fold, what));
+    }
+    for (check, audit) in AUDITS {
+        let mut wrong = Vec::new();
+        audit(record, histories, &mut wrong);
+        found.extend(check.violations(wrong));
+    }
+    found
+}
+
+/// Adds the texts of one check's violations.
+type Audit = fn(&Observations, &Histories, &mut Vec<String>);
+
+/// The checks that span runs.
+const AUDITS: &[(Check, Audit)] = &[
+    (Check::Acknowledged, promises),
+    (Check::ShownEvents, shown_events),
+    (Check::Messages, messages::check),
+    (Check::Linearizability, order::check),
+    (Check::NodeRetries, repetitions::check),
+    (Check::Schedules, schedules::check),
+    (Check::Matching, tasks::check),
+    (Check::Versions, versions::check),
+    (Check::Tenants, |record, _, wrong| stranger::check(record, wrong)),
+    (Check::OneOpenRun, one_open_run),
+    (Check::RequestIds, |_, histories, wrong| once(histories, wrong)),
+];
+
+/// Each event that a node showed is in the final history.
+fn shown_events(record: &Observations, histories: &Histories, wrong: &mut Vec<String>) {
+    for run in histories.runs.values() {
+        for event in run.events.iter().filter(|event| !record.is_as_seen(&run.id, event)) {
+            wrong.push(format!("event {} of run {} is not what was shown", event.event_id, run.id));
         }
-        folded(run, &mut report);
     }
     for (run, event) in record.seen.keys() {
         let is_there = histories
@@ -53,16 +83,6 @@ pub(crate) fn check(record: &Observations, histories: &Histories) -> Vec<String>
             wrong.push(format!("event {event} of run {run} was shown and is gone"));
         }
     }
-    messages::check(record, histories, &mut wrong);
-    order::check(record, histories, &mut wrong);
-    repetitions::check(record, histories, &mut wrong);
-    schedules::check(record, histories, &mut wrong);
-    tasks::check(record, histories, &mut wrong);
-    versions::check(record, histories, &mut wrong);
-    stranger::check(record, &mut wrong);
-    one_open_run(record, histories, &mut wrong);
-    once(histories, &mut wrong);
-    wrong
 }
 
 /// True if the run may have been deleted.

@@ -41,10 +41,12 @@ mod setup;
 mod store;
 mod trace;
 mod versions;
+mod violation;
 mod worker;
 mod workload;
 mod world;
 
 pub use scale::{ScaleError, ScaleReport, measure_scale, traffic::Traffic};
 pub use setup::{MUTATIONS, Mutation};
+pub use violation::{CHECKS, Check, Violation};
 pub use world::{Counts, Report, run};

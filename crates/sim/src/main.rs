@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::Parser;
-use everspan_sim::{Counts, MUTATIONS, Mutation, Report, ScaleReport, measure_scale, run};
+use everspan_sim::{CHECKS, Counts, MUTATIONS, Mutation, Report, ScaleReport, measure_scale, run};
 
 /// Simulates a cluster for each seed, and checks the outcome
 #[derive(Debug, Parser)]
@@ -40,9 +40,10 @@ struct Arguments {
 }
 
 fn mutation(name: &str) -> Result<Mutation, String> {
-    let names = || MUTATIONS.map(|m| format!("{m:?}")).join(", ");
+    let names = || MUTATIONS.iter().map(|m| format!("{m:?}")).collect::<Vec<_>>().join(", ");
     MUTATIONS
-        .into_iter()
+        .iter()
+        .copied()
         .find(|m| format!("{m:?}") == name)
         .ok_or_else(|| format!("none of {}", names()))
 }
@@ -55,8 +56,10 @@ fn print_report(report: &Report, arguments: &Arguments) {
         return;
     }
     println!("seed {} fails:", report.seed);
-    for what in report.violations.iter().take(10) {
-        println!("    {what}");
+    for check in CHECKS {
+        for violation in report.violations.iter().filter(|v| v.check == *check).take(3) {
+            println!("    {violation}");
+        }
     }
     let mutation = arguments.mutation.map_or_else(String::new, |m| format!(" --mutation {m:?}"));
     println!("    replay: cargo run -p everspan-sim -- --seed {}{mutation} --trace", report.seed);

@@ -42,6 +42,7 @@ use crate::{
     message::{Attempt, PollId},
     payload,
     sched::{Scheduler, SimEvent},
+    violation::{Check, Violation},
 };
 
 /// Who makes a call.
@@ -201,7 +202,7 @@ pub(crate) struct Observations {
     /// Nodes that refused calls for a shard because they reached too few of its replicas.
     pub(crate) refused: Vec<(u64, ShardId)>,
     /// Violations found so far.
-    pub(crate) violations: Vec<String>,
+    pub(crate) violations: Vec<Violation>,
     /// Lost packets, of a hundred.
     pub(crate) loss: u32,
     /// Largest difference between the nodes' clocks.
@@ -227,8 +228,8 @@ impl Observations {
         Self { loss, skew, ..Self::default() }
     }
 
-    pub(crate) fn fail(&mut self, what: impl Into<String>) {
-        self.violations.push(what.into());
+    pub(crate) fn fail(&mut self, check: Check, what: impl Into<String>) {
+        self.violations.push(Violation { check, what: what.into() });
     }
 
     /// Records that all clocks jumped ahead.
@@ -382,7 +383,10 @@ impl Observations {
             let new = SeenEvent { hash: hash(event), first: self.now, node_time };
             let seen = *self.seen.entry((run.to_owned(), event.event_id)).or_insert(new);
             if seen.hash != new.hash {
-                self.fail(format!("event {} of run {run} was shown in two ways", event.event_id));
+                self.fail(
+                    Check::ShownEvents,
+                    format!("event {} of run {run} was shown in two ways", event.event_id),
+                );
             }
         }
     }
@@ -460,7 +464,7 @@ impl Observations {
                 sched.log(|| format!("a Nexus request to {}", poll.poller));
                 // Each attempt is a task of its own, unless the answer to its poll was lost.
                 if !self.nexus_tokens.insert(task.task_token.to_vec()) {
-                    self.fail("a Nexus request was handed out twice");
+                    self.fail(Check::TaskOnce, "a Nexus request was handed out twice");
                 }
             }
             Some(StartedTask::Activity(task)) => {
@@ -492,10 +496,16 @@ impl Observations {
         let mut ids = events.iter().map(|e| e.event_id);
         if let Some(first) = ids.next() {
             if first != 1 && first != task.previous_started_event_id + 1 {
-                self.fail(format!("a task of run {run} has a history from event {first}"));
+                self.fail(
+                    Check::TaskContent,
+                    format!("a task of run {run} has a history from event {first}"),
+                );
             }
             if ids.zip(first + 1..).any(|(id, expected)| id != expected) {
-                self.fail(format!("a task of run {run} has a history with a gap"));
+                self.fail(
+                    Check::TaskContent,
+                    format!("a task of run {run} has a history with a gap"),
+                );
             }
         }
         if task.query.is_some() {
@@ -503,10 +513,13 @@ impl Observations {
         }
         let last = events.last().map(|e| e.event_id);
         if task.next_page_token.is_empty() && last != Some(task.started_event_id) {
-            self.fail(format!(
-                "task {} of run {run} has a history up to event {last:?}",
-                task.started_event_id
-            ));
+            self.fail(
+                Check::TaskContent,
+                format!(
+                    "task {} of run {run} has a history up to event {last:?}",
+                    task.started_event_id
+                ),
+            );
         }
         // Each start has another token. A task that leaves no events is distinguished from the next by its
         // time.
@@ -517,19 +530,22 @@ impl Observations {
             task.attempt,
             scheduled,
         )) {
-            self.fail(format!(
-                "workflow task {} of run {run} was handed out twice",
-                task.started_event_id
-            ));
+            self.fail(
+                Check::TaskOnce,
+                format!(
+                    "workflow task {} of run {run} was handed out twice",
+                    task.started_event_id
+                ),
+            );
         }
     }
 
     fn activity_task(&mut self, task: &api::PollActivityTaskQueueResponse) {
         let Ok(token) = TaskToken::from_bytes(&task.task_token) else {
-            return self.fail("an activity's token does not decode");
+            return self.fail(Check::TaskContent, "an activity's token does not decode");
         };
         let TaskRef::Activity { scheduled_event_id, .. } = token.task else {
-            return self.fail("an activity's token is not an activity's");
+            return self.fail(Check::TaskContent, "an activity's token is not an activity's");
         };
         let key = (token.run_id.to_string(), scheduled_event_id);
         let workflow_id =
@@ -541,7 +557,10 @@ impl Observations {
         let (id, attempt) = (&task.activity_id, task.attempt);
         let most = task.retry_policy.as_ref().map_or(0, |p| p.maximum_attempts);
         if most > 0 && attempt > most {
-            self.fail(format!("activity {id} of run {}: attempt {attempt} of {most}", key.0));
+            self.fail(
+                Check::TaskOnce,
+                format!("activity {id} of run {}: attempt {attempt} of {most}", key.0),
+            );
         }
         let beat = payload::number(task.heartbeat_details.as_ref());
         let beats = self.beats.get(&key).copied().unwrap_or_default();
@@ -549,17 +568,17 @@ impl Observations {
         let later = (key.clone(), attempt + 1)..=(key.clone(), i32::MAX);
         let is_late = self.attempts.range(later).next().is_some();
         if beat < beats.acknowledged && !beats.is_confused && !is_late {
-            self.fail(format!(
+            self.fail(Check::Heartbeats, format!(
                 "activity {id} of run {}: attempt {attempt} is told of heartbeat {beat}, but {} \
                  was acknowledged",
                 key.0, beats.acknowledged
             ));
         }
         if !self.attempts.insert((key.clone(), attempt)) {
-            self.fail(format!(
-                "attempt {attempt} of activity {id} of run {} was handed out twice",
-                key.0
-            ));
+            self.fail(
+                Check::TaskOnce,
+                format!("attempt {attempt} of activity {id} of run {} was handed out twice", key.0),
+            );
         }
     }
 }

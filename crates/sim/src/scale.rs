@@ -235,7 +235,11 @@ impl CountedCluster {
         }
         self.world.handle(event);
         node.into_iter().for_each(|node| self.deliver_beats(node));
-        self.world.record.violations.pop().map_or(Ok(true), |what| Err(ScaleError::Violation(what)))
+        self.world
+            .record
+            .violations
+            .pop()
+            .map_or(Ok(true), |what| Err(ScaleError::Violation(what.to_string())))
     }
 
     /// The simulated network does not carry the beats of sleeping shards.

@@ -37,6 +37,7 @@ use crate::{
     rng::Rng,
     sched::{BEGIN, BackupEvent, NodeEvent, Scheduler, SimEvent},
     setup::{Mutation, Setup},
+    violation::{Check, Violation},
     worker::Workers,
 };
 
@@ -56,8 +57,8 @@ const SILENCE_MAX: Duration = Duration::from_millis(1_500);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     pub seed: u64,
-    /// Descriptions of the violations; empty if the seed passed.
-    pub violations: Vec<String>,
+    /// Empty if the seed passed.
+    pub violations: Vec<Violation>,
     /// A hash of the trace. It is the same each time the seed runs.
     pub digest: u64,
     /// The trace, line by line, if it was requested.
@@ -69,7 +70,8 @@ pub struct Report {
 impl Report {
     fn failed(seed: u64, what: String) -> Self {
         let counts = Counts::default();
-        Self { seed, violations: vec![what], digest: 0, lines: Vec::new(), counts }
+        let violations = vec![Violation { check: Check::NodeFailures, what }];
+        Self { seed, violations, digest: 0, lines: Vec::new(), counts }
     }
 }
 
@@ -213,20 +215,27 @@ impl Simulation {
         self.sched.after(self.setup.turmoil, SimEvent::Settle(0));
         let end = BEGIN + self.setup.turmoil + SETTLE_MAX + Duration::from_secs(60);
         let mut events = 0;
-        while !self.is_over && self.record.violations.is_empty() {
+        while !self.is_over && !self.has_failed() {
             let Some(event) = self.sched.pop(end) else { break };
             events += 1;
             if events > EVENTS_MAX * u64::from(self.setup.nodes) {
-                self.record.fail(format!("it runs in circles: {event:?}"));
+                return self.record.fail(Check::Progress, format!("it runs in circles: {event:?}"));
             }
             self.handle(event);
             if !self.record.refused.is_empty() {
                 self.check_refusals();
             }
         }
-        if self.record.violations.is_empty() {
+        if !self.has_failed() {
             self.audit();
         }
+    }
+
+    /// True after any violation or, with a planted bug, once all its checks have found it.
+    fn has_failed(&self) -> bool {
+        let found = &self.record.violations;
+        let sought = self.setup.mutation.map_or(&[][..], Mutation::checks);
+        !found.is_empty() && sought.iter().all(|check| found.iter().any(|v| v.check == *check))
     }
 
     /// A machine, and the context for its parts.
@@ -251,7 +260,7 @@ impl Simulation {
                 cx.sched.log(|| format!("node {node} does not start: {error}"));
                 self.lose_power(node);
             }
-            Err(error) => cx.record.fail(error),
+            Err(error) => cx.record.fail(Check::NodeFailures, error),
         }
     }
 
@@ -351,7 +360,9 @@ impl Simulation {
             Ok(true) => {}
             Ok(false) if machine.dies_on_error => self.power_off(node),
             Ok(false) => {}
-            Err(panic) => cx.record.fail(format!("node {node} panics: {panic}")),
+            Err(panic) => {
+                cx.record.fail(Check::NodeFailures, format!("node {node} panics: {panic}"))
+            }
         }
     }
 
@@ -420,7 +431,7 @@ impl Simulation {
                     .map(|(row, _)| row.0.escape_ascii().to_string())
                     .or((known.len() != found.len()).then(|| "one more".to_owned()))
                 {
-                    self.record.fail(format!(
+                    self.record.fail(Check::EqualReplicas, format!(
                         "shard {shard} is not the same on nodes {other} and {} at entry {}: {row}",
                         machine.id,
                         table.applied()
@@ -482,7 +493,12 @@ impl Simulation {
         if self.is_calm {
             return;
         }
-        let kind = self.sched.rng.weighted(FAULTS, |f| f.weight);
+        let is_chosen = |name| self.setup.faults.is_none_or(|names| names.contains(&name));
+        let chosen: Vec<_> = FAULTS.iter().filter(|fault| is_chosen(fault.name)).collect();
+        if chosen.is_empty() {
+            return;
+        }
+        let kind = self.sched.rng.weighted(&chosen, |f| f.weight);
         let node = self.pick_node();
         self.sched.log(|| format!("fault: {}, {node}", kind.name));
         (kind.strike)(self, node);
@@ -502,7 +518,7 @@ impl Simulation {
     fn report(mut self) -> Report {
         let mut violations = std::mem::take(&mut self.record.violations);
         violations.dedup();
-        for what in &mut violations {
+        for Violation { what, .. } in &mut violations {
             *what = self.sched.trace.clean(what);
         }
         for what in &violations {

@@ -7,7 +7,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use everspan_sim::{Mutation, Report, run};
+use everspan_sim::{CHECKS, MUTATIONS, Mutation, Report, run};
 
 /// The second size under `cargo xtask test --long`, and otherwise the first.
 fn size(short: u64, long: u64) -> u64 {
@@ -15,7 +15,7 @@ fn size(short: u64, long: u64) -> u64 {
 }
 
 /// Runs `count` seeds on all cores, until one fails. Returns the number of seeds, and the first failure.
-fn search(count: u64, mutation: Option<Mutation>) -> (u64, Option<Report>) {
+fn search(count: u64) -> (u64, Option<Report>) {
     let (next, done, stop) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(u64::MAX));
     let work = || {
         loop {
@@ -23,7 +23,7 @@ fn search(count: u64, mutation: Option<Mutation>) -> (u64, Option<Report>) {
             if n >= count || n > stop.load(Ordering::Relaxed) {
                 return None;
             }
-            let report = run(n, mutation, false);
+            let report = run(n, None, false);
             done.fetch_add(1, Ordering::Relaxed);
             if !report.violations.is_empty() {
                 stop.fetch_min(n, Ordering::Relaxed);
@@ -42,7 +42,7 @@ fn search(count: u64, mutation: Option<Mutation>) -> (u64, Option<Report>) {
 #[test]
 fn seeds_pass() {
     let seeds = size(300, 3_000);
-    let (done, failed) = search(seeds, None);
+    let (done, failed) = search(seeds);
     if let Some(report) = failed {
         panic!(
             "seed {} fails: {:#?}\nreplay: cargo run -p everspan-sim -- --seed {} --trace",
@@ -63,59 +63,31 @@ fn a_seed_replays_exactly() {
     }
 }
 
-/// Searches the rare bugs only in a long run.
-fn find_all(mutations: &[(Mutation, u64)]) {
-    for (mutation, seeds) in mutations.iter().filter(|(_, seeds)| *seeds <= size(1_000, u64::MAX)) {
-        let (done, found) = search(*seeds, Some(*mutation));
-        let found = found.unwrap_or_else(|| panic!("{mutation:?} is not found in {done} seeds"));
-        println!("{mutation:?}: seed {}: {}", found.seed, found.violations[0]);
-    }
+/// Seeds within which a planted bug must be found. Every change of the code changes all seeds, so a bug's
+/// provocation should work in one seed of ten or more.
+const PROVOKED_SEEDS_MAX: u64 = 200;
+
+/// True if each of the bug's checks finds it.
+fn is_found(mutation: Mutation) -> bool {
+    let mut blind = mutation.checks().to_vec();
+    let last = (0..PROVOKED_SEEDS_MAX).find(|seed| {
+        let found = run(*seed, Some(mutation), false).violations;
+        blind.retain(|check| found.iter().all(|violation| violation.check != *check));
+        blind.is_empty()
+    });
+    println!("{mutation:?}: last seed {last:?}, missed by {blind:?}");
+    last.is_some()
 }
 
 #[test]
-fn bugs_that_were_put_in_are_found() {
-    // Highest number of seeds for each bug, some twenty times what it usually takes: every change of the
-    // code changes all seeds. `AnyTerm`, `ForgetAbsence` and `ForgetAdopted` would take too many.
-    find_all(&[
-        (Mutation::EffectsBeforeCommit, 1_000),
-        (Mutation::ReadsBeforeCommit, 10_000),
-        (Mutation::ForgetDedupe, 1_000),
-        (Mutation::SkipFsync, 1_000),
-        (Mutation::SkipFlush, 1_000),
-        (Mutation::SkipChecksums, 10_000),
-        (Mutation::EarlyTimers, 1_000),
-        (Mutation::KeepStaged, 5_000),
-        (Mutation::ForgetWakes, 1_000),
-        (Mutation::KeepWakes, 20_000),
-        (Mutation::ForgetOffers, 20_000),
-        (Mutation::KeepRuns, 20_000),
-        (Mutation::ForgetStarts, 1_000),
-        (Mutation::ForgetTimers, 2_000),
-        (Mutation::KeepUsage, 2_000),
-        (Mutation::ForgetWorkflowIds, 1_000),
-        (Mutation::LeaveEarly, 1_000),
-        (Mutation::IgnoreCuts, 20_000),
-        (Mutation::ForgetMessages, 20_000),
-        (Mutation::StaleReads, 20_000),
-        (Mutation::ForgetReceipts, 20_000),
-        (Mutation::RepeatPatches, 2_000),
-        (Mutation::ForgetWants, 10_000),
-        (Mutation::MixVersions, 2_000),
-        (Mutation::ForgetShows, 500),
-        (Mutation::CountHeldTasks, 1_000),
-        (Mutation::CountAllMoves, 1_000),
-        (Mutation::FindByRunId, 200),
-        (Mutation::RepeatOnLatestRun, 1_000),
-        (Mutation::AnyTermination, 2_000),
-        (Mutation::TrustCaches, 2_000),
-        (Mutation::ReplyWhileHeld, 1_000),
-        (Mutation::ReleaseWithoutLease, 2_000),
-        (Mutation::TrustBrokenHolds, 1_000),
-        (Mutation::EarlyBases, 1_000),
-        (Mutation::SkipEntries, 1_000),
-        (Mutation::IgnoreChangedLimits, 200),
-        (Mutation::ForgetGates, 2_000),
-        (Mutation::IgnoreClaims, 2_000),
-        (Mutation::IgnoreReleases, 200),
-    ]);
+fn each_planted_bug_is_found_by_its_checks() {
+    let missed: Vec<_> = MUTATIONS.iter().filter(|mutation| !is_found(**mutation)).collect();
+    assert!(missed.is_empty(), "not found: {missed:?}");
+}
+
+#[test]
+fn each_check_has_a_planted_bug() {
+    let is_tested = |check| MUTATIONS.iter().any(|mutation| mutation.checks().contains(check));
+    let untested: Vec<_> = CHECKS.iter().filter(|check| !is_tested(*check)).collect();
+    assert!(untested.is_empty(), "add rows to setup/mutations.rs for {untested:?}");
 }

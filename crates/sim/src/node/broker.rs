@@ -22,6 +22,7 @@ use crate::{
     message::QuestionId,
     sched::{BEGIN, NodeEvent},
     setup::{Mutation, Setup},
+    violation::Check,
 };
 
 /// Highest rate of a queue, in tasks a second: far above what a seed makes.
@@ -163,9 +164,10 @@ impl BrokerShell {
             && f64::from(rate) <= cx.setup.partitions.tasks_per_second
         {
             let name = &queue.name;
-            cx.record.fail(format!(
-                "{name} is to have {partitions} partitions for {rate} tasks a second"
-            ));
+            cx.record.fail(
+                Check::Partitions,
+                format!("{name} is to have {partitions} partitions for {rate} tasks a second"),
+            );
         }
     }
 

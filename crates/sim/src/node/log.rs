@@ -8,6 +8,7 @@ use super::{LogMessage, MailboxMessage, Mailboxes, NodeContext, NodeProcess, met
 use crate::{
     message::PeerMessage,
     sched::{Addr, NodeEvent, SimEvent},
+    violation::Check,
 };
 
 /// Pause before a failed log write is retried, as in the log's thread.
@@ -26,7 +27,8 @@ impl NodeProcess {
                         // Other errors are harmless: the group is not open yet, or the answer is late.
                         if let Err(error @ LogError::Corrupt(_)) = self.log.receive(group, message)
                         {
-                            cx.record.fail(format!("a replica is broken: {error}"));
+                            cx.record
+                                .fail(Check::NodeFailures, format!("a replica is broken: {error}"));
                         }
                     }
                 }

@@ -25,6 +25,7 @@ use crate::{
     sched::{Addr, NodeEvent},
     setup::{Mutation, NAMESPACE},
     store::SimStore,
+    violation::Check,
 };
 
 /// Number of the meta group. Shards are numbered from 1.
@@ -155,7 +156,9 @@ impl MetaShell {
                 }
                 MetaAction::After(wait, own) => cx.after(wait, NodeEvent::Meta(own)),
                 // The server would panic here.
-                MetaAction::Fail(reason) => cx.record.fail(format!("node {me} panics: {reason}")),
+                MetaAction::Fail(reason) => {
+                    cx.record.fail(Check::NodeFailures, format!("node {me} panics: {reason}"))
+                }
             }
         }
     }
@@ -198,7 +201,10 @@ impl MetaShell {
         let shown = self.known.snapshot();
         if let Some(name) = cx.record.changes.missing(number, &shown) {
             let me = cx.at.node;
-            cx.record.fail(format!("node {me} does not show {name}, which it acknowledged"));
+            cx.record.fail(
+                Check::MetaChanges,
+                format!("node {me} does not show {name}, which it acknowledged"),
+            );
         }
     }
 

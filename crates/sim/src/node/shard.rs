@@ -25,6 +25,7 @@ use crate::{
     rng::Rng,
     sched::{Addr, BackupEvent, NodeEvent, SimEvent},
     setup::Mutation,
+    violation::Check,
 };
 
 /// Page size for rows in bytes, small so that copies take many pages.
@@ -223,7 +224,7 @@ impl ShardShell {
                 {
                     let faults =
                         cx.record.places.record_commit(cx.sched.now, self.id, *index, &batch);
-                    faults.into_iter().for_each(|fault| cx.record.fail(fault));
+                    faults.into_iter().for_each(|fault| cx.record.fail(Check::Concurrency, fault));
                 }
             }
             for event in events.iter().filter(|_| cx.setup.has_backup()) {
@@ -338,7 +339,7 @@ impl ShardShell {
         for reason in player.suspicions.take() {
             // A deposed leader that does not know it yet may miss slots that moved away.
             if cx.record.terms.get(&self.id) == self.replica.term().as_ref() {
-                cx.record.fail(format!("shard {}: {reason}", self.id));
+                cx.record.fail(Check::NodeFailures, format!("shard {}: {reason}", self.id));
             }
         }
         let (id, shard, me) = (self.id, self.replica.shard.id, cx.at.node);
@@ -429,7 +430,9 @@ impl ShardShell {
                     cx.sched.after(wait, SimEvent::PowerOff(at));
                 }
                 // The server would panic here.
-                Action::Fail(reason) => cx.record.fail(format!("node {me} panics: {reason}")),
+                Action::Fail(reason) => {
+                    cx.record.fail(Check::NodeFailures, format!("node {me} panics: {reason}"))
+                }
             }
         }
     }

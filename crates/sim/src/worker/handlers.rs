@@ -21,6 +21,7 @@ use crate::{
     commands::{failure, nexus::called},
     payload,
     setup::QUEUE,
+    violation::Check,
     workload::queue,
 };
 
@@ -47,7 +48,7 @@ impl Workers {
         task: &api::PollNexusTaskQueueResponse,
     ) {
         let Ok(caller) = NexusToken::from_bytes(&task.task_token) else {
-            return cx.record.fail("a Nexus request's token does not decode");
+            return cx.record.fail(Check::TaskContent, "a Nexus request's token does not decode");
         };
         if cx.is_lazy() {
             return;
@@ -77,7 +78,7 @@ impl Workers {
                     answered(token, name, done)
                 });
             }
-            None => cx.record.fail("a Nexus request asks for nothing"),
+            None => cx.record.fail(Check::TaskContent, "a Nexus request asks for nothing"),
         }
     }
 

@@ -11,7 +11,10 @@ use everspan_types::{
 };
 
 use super::Simulation;
-use crate::setup::{FAIRNESS_KEYS, NAMESPACE, QUEUE, SETTLED, WORKFLOW_TYPE};
+use crate::{
+    setup::{FAIRNESS_KEYS, NAMESPACE, QUEUE, SETTLED, WORKFLOW_TYPE},
+    violation::Check,
+};
 
 /// Time after a change of the limits in which all shards learn of it.
 const NOTICED_AFTER: Duration = Duration::from_secs(10);
@@ -141,9 +144,11 @@ impl Simulation {
             ));
         }
         if let Some(leaked) = at_gates.difference(&of_runs).next() {
-            self.record.fail(format!("a gate has a permit that no run has: {leaked:?}"));
+            self.record
+                .fail(Check::Permits, format!("a gate has a permit that no run has: {leaked:?}"));
         } else if let Some(lost) = of_runs.difference(&at_gates).next() {
-            self.record.fail(format!("a run has a permit that its gate lacks: {lost:?}"));
+            self.record
+                .fail(Check::Permits, format!("a run has a permit that its gate lacks: {lost:?}"));
         }
     }
 }

@@ -18,6 +18,7 @@ use crate::{
     node::MailboxMessage,
     record::entries::empty_shard,
     sched::{Addr, BackupEvent, SimEvent},
+    violation::Check,
 };
 
 /// Time for all shards to answer a step.
@@ -78,7 +79,10 @@ impl Simulation {
             BackupEvent::Answer { .. } | BackupEvent::Timeout(_) => {}
             BackupEvent::Ship(cut) => {
                 if let Err(error) = self.ship(&cut) {
-                    self.record.fail(format!("the backup of the cut {cut:?} is wrong: {error}"));
+                    self.record.fail(
+                        Check::Restores,
+                        format!("the backup of the cut {cut:?} is wrong: {error}"),
+                    );
                 }
                 self.next_round();
             }
@@ -108,7 +112,8 @@ impl Simulation {
                 let last = visible.get(&led.shard.0).copied().unwrap_or(0);
                 let missed = self.record.ledger.range(led.shard.0, led.changed_at, last).next();
                 if let Some((index, _)) = missed {
-                    self.record.fail(format!("a survey misses entry {index}: {led:?}"));
+                    self.record
+                        .fail(Check::Surveys, format!("a survey misses entry {index}: {led:?}"));
                 }
             }
             self.finish_bases(&survey);
@@ -192,7 +197,10 @@ impl Simulation {
                         .log(|| format!("a cut by holding: {:?}, {:?}", cut.held, cut.number));
                     self.backup.cuts += 1;
                     if let Err(error) = self.check_cut(&cut) {
-                        self.record.fail(format!("the cut {:?} is wrong: {error}", cut.held));
+                        self.record.fail(
+                            Check::HeldCuts,
+                            format!("the cut {:?} is wrong: {error}", cut.held),
+                        );
                     } else if cut.number.is_none() {
                         let wait = self.sched.rng.millis(1, 600);
                         let ship = BackupEvent::Ship(cut.held);

@@ -17,6 +17,7 @@ use crate::{
     },
     sched::SimEvent,
     setup::{NAMESPACE, SETTLED},
+    violation::Check,
     workload::{CLOSER, TERMINATOR, UNPAUSE, UNPAUSE_ACTIVITIES},
 };
 
@@ -94,20 +95,26 @@ impl Simulation {
                 if let Some(state) = self.state_of(shard, run) {
                     let (task, wake_at) = (&state.info.workflow_task, state.info.wake_at);
                     let (activities, timers) = (&state.activities, &state.timers);
-                    self.record.fail(format!(
-                        "run {run} on shard {shard} makes no progress: its wake-up is at \
+                    self.record.fail(
+                        Check::Progress,
+                        format!(
+                            "run {run} on shard {shard} makes no progress: its wake-up is at \
                          {wake_at:?}; {task:?}, {activities:?}, {timers:?}"
-                    ));
+                        ),
+                    );
                 }
             }
-            if self.record.violations.is_empty() {
+            if !self.has_failed() {
                 let (calls, proposals, messages) =
                     (self.has_waiting_calls(), self.has_proposals(), self.has_messages());
-                self.record.fail(format!(
-                    "the nodes do not come to rest: calls {calls}, proposals {proposals}, \
+                self.record.fail(
+                    Check::Progress,
+                    format!(
+                        "the nodes do not come to rest: calls {calls}, proposals {proposals}, \
                      messages {messages}, all in its place {}",
-                    self.driver.is_quiet
-                ));
+                        self.driver.is_quiet
+                    ),
+                );
             }
             return;
         }
@@ -237,7 +244,7 @@ impl Simulation {
                 self.handle(event);
             }
         }
-        if !self.record.violations.is_empty() {
+        if self.has_failed() {
             return;
         }
         for ((shard, old), (_, new)) in before.iter().zip(self.rows()) {
@@ -246,29 +253,35 @@ impl Simulation {
                 old.iter().find(|row| !is_same(row)).or(new.iter().find(|r| !old.contains(r)));
             if let Some((key, _)) = differ {
                 let (key, old, new) = (key.escape_ascii(), old.len(), new.len());
-                self.record.fail(format!(
-                    "a crash and a restart changed {old} rows of shard {shard} to {new}: {key}"
-                ));
+                self.record.fail(
+                    Check::Restarts,
+                    format!(
+                        "a crash and a restart changed {old} rows of shard {shard} to {new}: {key}"
+                    ),
+                );
             }
         }
         if !self.meta_rests() {
-            return self.record.fail("the meta group does not come up at the end");
+            return self.record.fail(Check::Progress, "the meta group does not come up at the end");
         }
         if self.meta_rows() != meta_before {
-            self.record.fail("a crash and a restart changed the meta group's rows");
+            self.record
+                .fail(Check::Restarts, "a crash and a restart changed the meta group's rows");
         }
         let shown: Vec<_> = self.machines.iter().map(|m| (m.id, m.versions.snapshot())).collect();
-        self.record.violations.extend(self.record.changes.faults(&shown));
+        let faults = self.record.changes.faults(&shown);
+        self.record.violations.extend(Check::MetaChanges.violations(faults));
         let mut histories = Histories { skew: self.setup.skew, ..Histories::default() };
         let deletes = self.record.ops.iter().filter(|op| op.kind.name == "delete");
         histories.deleted = deletes.map(|op| op.request.workflow_id.clone()).collect();
         let Some(runs) = self.listed("") else {
-            return self.record.fail("the node does not come up at the end");
+            return self.record.fail(Check::Progress, "the node does not come up at the end");
         };
         for (workflow_id, run) in runs {
             let shard = self.owner(&workflow_id).unwrap_or_default();
             let Some(state) = self.state_of(shard, run) else {
-                self.record.fail(format!("run {run} is listed and cannot be read"));
+                self.record
+                    .fail(Check::NodeFailures, format!("run {run} is listed and cannot be read"));
                 continue;
             };
             let Some(shell) = self.leader(shard) else { continue };
@@ -277,32 +290,44 @@ impl Simulation {
                     let id = run.to_string();
                     histories.runs.insert(id.clone(), Run::new(id, workflow_id, events, state));
                 }
-                Err(error) => self.record.fail(format!("history of run {run}: {error}")),
+                Err(error) => {
+                    self.record.fail(Check::NodeFailures, format!("history of run {run}: {error}"))
+                }
             }
         }
         for (shard, rows) in self.rows() {
             for (key, row) in rows {
                 // The wake-up of a closed run may stay: it deletes the run later.
                 match key.first() {
-                    Some(b'q') => self
-                        .record
-                        .fail(format!("shard {shard} has a task of a closed run left: {row:?}")),
+                    Some(b'q') => self.record.fail(
+                        Check::Leftovers,
+                        format!("shard {shard} has a task of a closed run left: {row:?}"),
+                    ),
                     Some(b'r' | b'h') if !self.has_run(shard, &key) => {
-                        self.record.fail(format!("shard {shard} has rows of a run that left it"));
+                        self.record.fail(
+                            Check::Leftovers,
+                            format!("shard {shard} has rows of a run that left it"),
+                        );
                     }
                     Some(b'g') => {
                         let key = key.escape_ascii();
-                        self.record.fail(format!("shard {shard} has a row of a gate left: {key}"));
+                        self.record.fail(
+                            Check::Permits,
+                            format!("shard {shard} has a row of a gate left: {key}"),
+                        );
                     }
                     Some(b'o') => {
-                        self.record.fail(format!("shard {shard} has a message left to deliver"));
+                        self.record.fail(
+                            Check::Leftovers,
+                            format!("shard {shard} has a message left to deliver"),
+                        );
                     }
                     _ => {}
                 }
             }
         }
         self.record.cuts.read_messages(&self.record.ledger);
-        self.record.violations.extend(self.record.cuts.faults());
+        self.record.violations.extend(Check::CutMessages.violations(self.record.cuts.faults()));
         let wrong = check::check(&self.record, &histories);
         self.record.violations.extend(wrong);
         if !self.record.violations.is_empty() {

@@ -9,7 +9,7 @@ use everspan_shard::{
 use everspan_storage::Batch;
 
 use super::Simulation;
-use crate::message::ShardCaller;
+use crate::{message::ShardCaller, violation::Check};
 
 /// First bytes of the keys of runs, histories and messages.
 const RUN_ROWS: &[u8] = b"rho";
@@ -63,7 +63,10 @@ impl Simulation {
             let changes = later.filter(|(_, data)| Batch::decode(data).is_ok_and(changes_run));
             let first = changes.map(|(index, _)| index).min();
             if let Some(index) = first {
-                self.record.fail(format!("entry {index} changes a run of frozen shard {shard}"));
+                self.record.fail(
+                    Check::Frozen,
+                    format!("entry {index} changes a run of frozen shard {shard}"),
+                );
             }
         }
     }

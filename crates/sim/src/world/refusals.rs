@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use everspan_peers::Nodes;
 
 use super::Simulation;
+use crate::violation::Check;
 
 impl Simulation {
     /// A node may refuse calls only if the voters that it sees are no quorum.
@@ -22,9 +23,12 @@ impl Simulation {
             let view = up.post.nodes.view();
             if leader.voters.is_subset(&known) && leader.votes.has_quorum(|voter| view.has(voter)) {
                 let voters = &leader.voters;
-                self.record.fail(format!(
-                    "node {node} refuses calls for shard {shard}, and sees most of {voters:?}"
-                ));
+                self.record.fail(
+                    Check::Refusals,
+                    format!(
+                        "node {node} refuses calls for shard {shard}, and sees most of {voters:?}"
+                    ),
+                );
             }
         }
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use everspan_types::{NamespaceId, Usage};
 
 use super::Simulation;
-use crate::node::shard::ShardShell;
+use crate::{node::shard::ShardShell, violation::Check};
 
 impl Simulation {
     /// True if all shards have counted the usage of their namespaces.
@@ -52,6 +52,6 @@ impl Simulation {
                 }
             }
         }
-        faults.into_iter().for_each(|fault| self.record.fail(fault));
+        faults.into_iter().for_each(|fault| self.record.fail(Check::Usage, fault));
     }
 }

@@ -1,0 +1,131 @@
+//! The planted bugs. Each row names the checks that must find its bug, and the parameters that provoke it.
+
+use super::Setup;
+use crate::violation::Check;
+
+macro_rules! mutations {
+    ($($(#[$doc:meta])* $name:ident: [$($check:ident),+], $provoke:expr;)*) => {
+        /// A planted bug, to test that the checker finds it.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Mutation {
+            $($(#[$doc])* $name,)*
+        }
+
+        /// All planted bugs.
+        pub const MUTATIONS: &[Mutation] = &[$(Mutation::$name),*];
+
+        impl Mutation {
+            /// The checks that must find the bug. Its seeds go on after violations of other checks.
+            #[must_use]
+            pub fn checks(self) -> &'static [Check] {
+                match self {
+                    $(Self::$name => &[$(Check::$check),+],)*
+                }
+            }
+
+            pub(super) fn provocation(self) -> fn(&mut Setup) -> &mut Setup {
+                match self {
+                    $(Self::$name => $provoke,)*
+                }
+            }
+        }
+    };
+}
+
+mutations! {
+    // Replies and histories.
+    /// Effects happen before their changes are committed.
+    EffectsBeforeCommit: [ShownEvents, Acknowledged], |s| s.refusals();
+    /// Reads and refusals are answered before the state that they saw is committed.
+    ReadsBeforeCommit: [ShownEvents], |s| s.refusals().one_id();
+    /// The server ignores a signal's request ID.
+    ForgetDedupe: [RequestIds], |s| s.repeats();
+    /// Runs wake up slightly too early.
+    EarlyTimers: [Timers], |s| s.seconds(20);
+    /// A worker gets an activity before its start is recorded.
+    ForgetStarts: [TaskOnce], |s| s.crashes();
+    /// A deposed leader answers reads.
+    StaleReads: [Linearizability], |s| s.isolation();
+    /// A new leader treats workflow IDs as unused if it has not seen them itself.
+    ForgetWorkflowIds: [OneOpenRun], |s| s.crashes();
+    /// A schedule applies a repeated patch twice.
+    RepeatPatches: [Schedules], |s| s.schedules().repeats();
+    /// Workers get tasks of other worker versions.
+    MixVersions: [Versions], |s| s.versions();
+    /// A call finds a loaded run by its run ID alone.
+    FindByRunId: [Tenants], |s| s.seconds(10);
+    /// A call that a node repeats goes to the latest run, although an earlier one handled it.
+    RepeatOnLatestRun: [NodeRetries], |s| s.lost_answers().one_id();
+    /// A termination that a node retries mistakes another caller's termination for its own.
+    AnyTermination: [Acknowledged], |s| s.lost_answers().one_id();
+    /// A worker's answer to a query without history counts, although the run has changed since.
+    TrustCaches: [Acknowledged], |s| s.one_id();
+
+    // Concurrency limits.
+    /// A shard's leader does not notice that concurrency limits have changed.
+    IgnoreChangedLimits: [Concurrency], |s| s.concurrency();
+    /// Gates lose their holders and waiters when their slots move.
+    ForgetGates: [Permits], |s| s.concurrency().moving_slots();
+    /// A new concurrency limit does not count what runs already.
+    IgnoreClaims: [Concurrency], |s| s.concurrency();
+    /// Gates lose some releases.
+    IgnoreReleases: [Permits], |s| s.concurrency();
+
+    // Queues.
+    /// Brokers are not notified that a shard has a new leader.
+    ForgetOffers: [Matching], |s| s.crashes();
+    /// When slots move, the tasks of their runs are not offered again.
+    ForgetAdopted: [Matching], |s| s.moving_slots();
+    /// A node that others could not reach is not notified of that afterwards.
+    ForgetAbsence: [Matching], |s| s.isolation();
+    /// Partitions of a queue do not learn which others have tasks but no polls.
+    ForgetWants: [Matching], |s| s.partitions(0.3);
+    /// Tasks that wait for a queue's rate limit count as load.
+    CountHeldTasks: [Partitions], |s| s.partitions(1.0).with(|s| s.queue_rate = Some(1.0));
+
+    // Backups.
+    /// Shards do not propagate a backup's cut.
+    IgnoreCuts: [CutMessages], |s| s.faults(500, &["a backup"]);
+    /// A shard that is held for a cut still replies.
+    ReplyWhileHeld: [HeldCuts], |s| s.backup();
+    /// A deposed leader confirms that it held its shard.
+    ReleaseWithoutLease: [HeldCuts], |s| s.backup().isolation();
+    /// A cut counts although a shard went on before all were held.
+    TrustBrokenHolds: [HeldCuts], |s| s.backup();
+    /// A base counts at a cut that is older than some of its rows.
+    EarlyBases: [Restores], |s| s.backup().seconds(30);
+    /// A segment lacks the first entry of its range.
+    SkipEntries: [Restores], |s| s.backup();
+
+    // The cluster.
+    /// The log's fsync does nothing.
+    SkipFsync: [Restarts], |s| s.seconds(5);
+    /// The store's flush does nothing, but the log is truncated anyway.
+    SkipFlush: [NodeFailures], |s| s.crashes();
+    /// Damaged rows count as missing.
+    SkipChecksums: [NodeFailures], |s| s.cluster().faults(500, &["rows are damaged"]);
+    /// Changes that were refused stay in the shard's table.
+    KeepStaged: [Restarts], |s| s.refusals();
+    /// Wake-ups keep the times that refused changes gave them.
+    KeepWakes: [Progress], |s| s.refusals();
+    /// Loaded runs are kept when their term ends.
+    KeepRuns: [Fold], |s| s.refusals();
+    /// The log accepts proposals from any term.
+    AnyTerm: [Fold], |s| s.refusals();
+    /// Some wake-ups are lost.
+    ForgetWakes: [Progress], |s| s.seconds(20);
+    /// A new leader does not load due timers.
+    ForgetTimers: [Progress], |s| s.crashes();
+    /// A new leader forgets messages to other shards that its predecessor did not deliver.
+    ForgetMessages: [Progress], |s| s.refusals();
+    /// A shard that sent messages is not notified that they may be lost.
+    ForgetReceipts: [Progress], |s| s.refusals();
+    /// A replica is removed before the shard has moved.
+    LeaveEarly: [Progress], |s| s.moving_replicas();
+    /// A shard that moves several times needs a quorum of all nodes that ever had it.
+    CountAllMoves: [Refusals], |s| s.moving_replicas();
+    /// A node still counts the usage of namespaces on shards that it no longer leads.
+    KeepUsage: [Usage], |s| s.cluster().faults(2_000, &["leaders move"]);
+    /// A node sometimes misses a change of the meta group's state.
+    ForgetShows: [MetaChanges], |s| s.seconds(20);
+}

@@ -1,0 +1,111 @@
+//! Changes of a seed's parameters that make planted bugs show within few seeds.
+
+use std::time::Duration;
+
+use everspan_broker::PartitionLimits;
+
+use super::Setup;
+
+impl Setup {
+    /// Where every provocation begins: one node, busy clients, a short time and no faults.
+    pub(super) fn plain(&mut self) -> &mut Self {
+        (self.nodes, self.skew, self.shards, self.spare_shards) = (1, Duration::ZERO, 2, 0);
+        (self.drives, self.moves_slots, self.meddles) = (false, false, false);
+        (self.link_loss, self.answer_loss, self.loss, self.duplication) = (0, 0, 0, 0);
+        (self.hiccup_every, self.kept_bytes_max, self.table_bytes_max) = (0, 0, 64 << 20);
+        (self.keepers, self.versions, self.queue_rate) = (0, 0, None);
+        (self.clients, self.think_ms, self.workflow_ids, self.workers) = (3, 300, 4, 2);
+        self.faults = Some(&[]);
+        self.seconds(10)
+    }
+
+    pub(super) fn with(&mut self, change: fn(&mut Self)) -> &mut Self {
+        change(self);
+        self
+    }
+
+    pub(super) fn seconds(&mut self, turmoil: u64) -> &mut Self {
+        self.turmoil = Duration::from_secs(turmoil);
+        self
+    }
+
+    /// Only these rows of `FAULTS` strike.
+    pub(super) fn faults(&mut self, every_ms: u64, names: &'static [&'static str]) -> &mut Self {
+        (self.fault_every_ms, self.faults) = (every_ms, Some(names));
+        self
+    }
+
+    pub(super) fn crashes(&mut self) -> &mut Self {
+        self.seconds(20).faults(6_000, &["crash", "crash while the log is written"])
+    }
+
+    /// Leaders often lose changes that they have proposed.
+    pub(super) fn refusals(&mut self) -> &mut Self {
+        self.log_delay_us = 50_000;
+        self.faults(500, &["a proposal finds no room"])
+    }
+
+    pub(super) fn cluster(&mut self) -> &mut Self {
+        self.nodes = 3;
+        self
+    }
+
+    /// Leaders are deposed without knowing it.
+    pub(super) fn isolation(&mut self) -> &mut Self {
+        self.cluster().seconds(20).faults(8_000, &["a node is cut off"])
+    }
+
+    pub(super) fn moving_replicas(&mut self) -> &mut Self {
+        (self.nodes, self.drives, self.replace_after) = (5, true, Duration::from_secs(1));
+        (self.clients, self.think_ms) = (1, 1_000);
+        self.seconds(40).faults(2_000, &["replicas move", "crash", "a node is cut off"])
+    }
+
+    pub(super) fn moving_slots(&mut self) -> &mut Self {
+        (self.moves_slots, self.spare_shards) = (true, 1);
+        self.faults(2_000, &["slots move"])
+    }
+
+    /// Clients and workers repeat their calls.
+    pub(super) fn repeats(&mut self) -> &mut Self {
+        (self.loss, self.duplication) = (5, 30);
+        self
+    }
+
+    /// Nodes repeat their calls.
+    pub(super) fn lost_answers(&mut self) -> &mut Self {
+        self.answer_loss = 50;
+        self.cluster().seconds(30)
+    }
+
+    /// Runs of one ID follow each other quickly.
+    pub(super) fn one_id(&mut self) -> &mut Self {
+        (self.clients, self.workflow_ids, self.think_ms) = (4, 1, 100);
+        self
+    }
+
+    pub(super) fn schedules(&mut self) -> &mut Self {
+        (self.keepers, self.clients) = (2, 1);
+        self
+    }
+
+    pub(super) fn versions(&mut self) -> &mut Self {
+        (self.versions, self.workers) = (2, 3);
+        self.faults(2_000, &["versions change"])
+    }
+
+    pub(super) fn partitions(&mut self, tasks_per_second: f64) -> &mut Self {
+        self.partitions = PartitionLimits { max: 8, tasks_per_second };
+        self.seconds(30)
+    }
+
+    pub(super) fn backup(&mut self) -> &mut Self {
+        (self.kept_bytes_max, self.cut_every_ms) = (usize::MAX, 300);
+        self
+    }
+
+    pub(super) fn concurrency(&mut self) -> &mut Self {
+        (self.has_concurrency_limits, self.workflow_ids) = (true, 5);
+        self.seconds(30)
+    }
+}

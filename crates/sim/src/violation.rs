@@ -1,0 +1,120 @@
+//! The checks, and what they report. Each check needs a planted bug in `setup/mutations.rs`.
+
+use std::fmt;
+
+macro_rules! checks {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// A promise that the simulator checks.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Check {
+            $($(#[$doc])* $name,)*
+        }
+
+        /// All checks.
+        pub const CHECKS: &[Check] = &[$(Check::$name),*];
+    };
+}
+
+checks! {
+    // Replies and histories.
+    /// Each acknowledged call left its trace in a history.
+    Acknowledged,
+    /// Each event that left a node is in the final history, byte for byte.
+    ShownEvents,
+    /// Event IDs have no gaps, and a run starts and closes once.
+    HistoryShape,
+    /// Workflow tasks follow each other in a history.
+    WorkflowTaskOrder,
+    /// An activity starts and closes at most once in a history.
+    ActivityOrder,
+    /// Timers fire once, and never early.
+    Timers,
+    /// An event that a call causes names a call to its workflow.
+    Causes,
+    /// The events of a run fold to its stored state.
+    Fold,
+    /// A message between executions takes effect once.
+    Messages,
+    /// Replies and lists agree with one order of all writes.
+    Linearizability,
+    /// A call that a node repeats takes effect once.
+    NodeRetries,
+    /// A schedule takes each action once, within its policies.
+    Schedules,
+    /// Tasks go to the right worker versions.
+    Versions,
+    /// Tenants do not reach each other.
+    Tenants,
+    /// A workflow ID has one open run.
+    OneOpenRun,
+    /// One request ID has one effect.
+    RequestIds,
+    /// No task is handed out twice, or beyond its attempts.
+    TaskOnce,
+    /// A task has a valid token and a complete history.
+    TaskContent,
+    /// The next attempt receives the acknowledged heartbeats.
+    Heartbeats,
+
+    // Concurrency limits.
+    /// Nothing starts beyond a concurrency limit.
+    Concurrency,
+    /// Gates have exactly the permits of the runs.
+    Permits,
+
+    // Queues.
+    /// A task and a poll do not both wait.
+    Matching,
+    /// A rate limit causes no partitioning.
+    Partitions,
+
+    // Backups.
+    /// A one-time backup's cut loses and doubles no message.
+    CutMessages,
+    /// A cut by holding has the causes of its changes.
+    HeldCuts,
+    /// A survey misses no visible change.
+    Surveys,
+    /// A moment restores its cut.
+    Restores,
+    /// A frozen shard changes only its bookkeeping.
+    Frozen,
+
+    // The cluster.
+    /// No node panics, reports an internal error, or fails to start.
+    NodeFailures,
+    /// After the faults, every run ends and the nodes come to rest.
+    Progress,
+    /// Replicas that applied the same entries have the same rows.
+    EqualReplicas,
+    /// The last crash changes no row.
+    Restarts,
+    /// No row outlives its purpose.
+    Leftovers,
+    /// The meta group keeps its changes, and all nodes show them.
+    MetaChanges,
+    /// The sums of namespaces are exact.
+    Usage,
+    /// Calls are refused only without a quorum.
+    Refusals,
+}
+
+impl Check {
+    /// A violation of this check for each text.
+    pub(crate) fn violations(self, texts: Vec<String>) -> impl Iterator<Item = Violation> {
+        texts.into_iter().map(move |what| Violation { check: self, what })
+    }
+}
+
+/// A broken promise.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    pub check: Check,
+    pub what: String,
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: {}", self.check, self.what)
+    }
+}
