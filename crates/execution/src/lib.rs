@@ -26,7 +26,8 @@
 //! data       state: what is stored    message: what executions send each other
 //! ```
 //!
-//! `describe`, `stuck` and `in_flight` only read the state. A `schedule` has no history, and a transaction of its own.
+//! `describe`, `stuck`, `in_flight` and `invariants` only read the state. A `schedule` has no history, and a
+//! transaction of its own.
 //!
 //! Architecture invariant: the history is the truth. Only [`fold`] changes the state that events describe.
 //! Other state (attempts, heartbeats, task stamps) changes elsewhere; see the documentation of
@@ -52,6 +53,7 @@ pub mod fold;
 pub mod gate;
 pub mod import;
 mod in_flight;
+pub mod invariants;
 pub mod message;
 pub mod nexus;
 mod outcome;

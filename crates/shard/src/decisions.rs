@@ -9,6 +9,7 @@ mod delete;
 mod eviction;
 mod history_poll;
 mod import;
+mod invariants;
 mod multi_operation;
 mod nexus_operation;
 mod nexus_task;

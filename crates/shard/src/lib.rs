@@ -112,6 +112,7 @@ pub use shard::{
         Gates,
         reports::{BusiestGates, BusiestQuery, GateLoad, GateQuery, GateReport},
     },
+    invariants::InvariantAlarm,
     outbox::{Delivery, Outbox, Receipt},
     overlaps::{FactIndex, RunOverlap, RunOverlaps},
     queue_sums::{BacklogSurvey, QueueBacklog, TASKS_READ, WaitingRuns},

@@ -89,6 +89,18 @@ pub(crate) fn met_damage() {
     }
 }
 
+static BROKEN_INVARIANTS: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
+    let help = "Changes that were refused because they would break an invariant";
+    register_int_counter!("everspan_broken_invariants_total", help).ok()
+});
+
+/// Counts a change that would break an invariant.
+pub(crate) fn broke_invariant() {
+    if let Some(counter) = BROKEN_INVARIANTS.as_ref() {
+        counter.inc();
+    }
+}
+
 static SIZE_WARNINGS: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
     let help = "Warnings about large histories, events and memos";
     register_int_counter_vec!("everspan_size_warnings_total", help, &["kind"]).ok()
@@ -121,6 +133,7 @@ pub(crate) fn register() {
         LazyLock::force(gauge);
     }
     LazyLock::force(&DAMAGED_ROWS);
+    LazyLock::force(&BROKEN_INVARIANTS);
     LazyLock::force(&EVICTION_TASKS);
     LazyLock::force(&TURN_WAIT_SECONDS);
     if let Some(counter) = SIZE_WARNINGS.as_ref() {

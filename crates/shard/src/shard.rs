@@ -8,6 +8,7 @@ mod events;
 pub(crate) mod filling;
 pub(crate) mod freezing;
 pub(crate) mod gates;
+pub(crate) mod invariants;
 mod list_sums;
 mod lists;
 pub(crate) mod outbox;
@@ -54,6 +55,7 @@ use crate::{
         filling::FillProgress,
         freezing::{Freezing, KnownRole},
         gates::Gates,
+        invariants::InvariantAlarm,
         outbox::Mail,
         protocol::SpokenProtocol,
         retention::Retention,
@@ -105,6 +107,7 @@ pub struct Shard {
     /// Messages to other shards.
     pub(crate) mail: Mail,
     pub wakes: Wakes,
+    pub alarm: InvariantAlarm,
     pub(crate) open_runs: OpenRuns,
     pub(crate) protocol: SpokenProtocol,
     compression: CompressionPermit,
@@ -147,6 +150,7 @@ impl Shard {
             slots: OwnSlots::founded(slots),
             mail: Mail::default(),
             wakes: Wakes::default(),
+            alarm: InvariantAlarm::default(),
             open_runs: OpenRuns::default(),
             protocol: SpokenProtocol::default(),
             compression: CompressionPermit::default(),
@@ -299,6 +303,7 @@ impl Shard {
     /// [`Wakes::load`] once the shard leads again.
     pub fn forget_proposed(&mut self) {
         self.table.discard_staged();
+        self.alarm.ends_term = false;
         self.wakes.clear();
         self.gates.clear();
         self.lists = DerivedRows::default();

@@ -81,6 +81,8 @@ checks! {
     Frozen,
 
     // The cluster.
+    /// No change breaks an invariant that the server checks itself.
+    ChangeInvariants,
     /// No node panics, reports an internal error, or fails to start.
     NodeFailures,
     /// After the faults, every run ends and the nodes come to rest.

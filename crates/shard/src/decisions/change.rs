@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use everspan_execution::{self as execution, TaskChange, Transaction, Transition};
+use everspan_execution::{
+    self as execution, TaskChange, Transaction, Transition, invariants::HistoryEnd,
+};
 use everspan_proto::history::HistoryEvent;
 use everspan_storage::Batch;
 use everspan_types::{Offer, Result, Time, Usage};
@@ -43,9 +45,11 @@ impl Run {
         let namespace = self.state.info.namespace;
         let concurrency = shard.gates.limits(namespace);
         let ctx = shard.ctx(now, namespace, &concurrency);
+        let before = HistoryEnd::of(&self.state);
         let mut tx = Transaction::new(&mut self.state, ctx).with_first_event(started);
         let value = decide(&mut tx)?;
         let mut transition = tx.finish();
+        self.check_change(shard, (before, &transition), out)?;
         let next = transition.next.take();
         self.record(shard, &transition, out);
         if let Some(next) = next {

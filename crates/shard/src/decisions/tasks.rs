@@ -116,7 +116,9 @@ impl Run {
                     tx.leave_sticky_queue(*stamp);
                     Ok(())
                 });
-                debug_assert!(moved.is_ok(), "moving a task cannot fail");
+                if let Err(error) = moved {
+                    tracing::warn!(run_id = %self.id(), %error, "a task stays in its sticky queue");
+                }
             }
             TaskRef::Query { query_id } => self.offer_query_normally(shard, *query_id, &mut out),
             TaskRef::Activity { .. } | TaskRef::Nexus { .. } => {}

@@ -289,7 +289,9 @@ impl Run {
                 });
                 Ok(())
             });
-            debug_assert!(forgotten.is_ok(), "forgetting cannot fail");
+            if let Err(error) = forgotten {
+                tracing::warn!(run_id = %self.id(), %error, "old updates cannot be dropped now");
+            }
         }
     }
 }

@@ -38,7 +38,11 @@ impl Run {
                 tx.wake();
                 Ok(())
             });
-            debug_assert!(woken.is_ok(), "waking cannot fail");
+            if woken.is_err() {
+                // The wake-up row stays and fires again.
+                out = Outcome::default();
+                shard.wakes.wake_later(self.id(), now);
+            }
             self.after_workflow_task_change();
         } else if !self.state.is_running() && (is_woken || self.wakes_too_late(shard)) {
             self.wake_closed(shard, now, &mut out);

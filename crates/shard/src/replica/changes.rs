@@ -49,6 +49,10 @@ impl<D: Driver> Replica<D> {
     /// Like [`Replica::submit`], but also changes a frozen shard.
     pub(super) fn propose(&mut self, at: &ReplicaContext<'_, D>, mut outcome: Outcome) {
         let Some(term) = self.term() else { return };
+        if std::mem::take(&mut self.shard.alarm.ends_term) {
+            // The log refuses this proposal and all later ones, and the next leader starts from the committed rows.
+            self.log(LogAction::GiveUp);
+        }
         let has_rows = !outcome.batch.is_empty();
         if at.driver.has(ReplicaBug::EffectsBeforeCommit)
             || (!has_rows && at.driver.has(ReplicaBug::ReadsBeforeCommit))

@@ -232,6 +232,9 @@ impl<D: Driver> Replica<D> {
         run: &mut Run,
         input: RunInput,
     ) -> Option<Outcome> {
+        if at.driver.has(ReplicaBug::MiscountBuffer) && run.state.buffered.is_empty() {
+            run.state.info.buffered_bytes += 1;
+        }
         let now = at.now;
         Some(match input {
             RunInput::Call(id, request) => return self.decide_call(at, run, id, request),

@@ -178,9 +178,8 @@ impl<D: Driver> Replica<D> {
         if self.shard.is_filling() || outcome.batch.ops.iter().all(|(key, _)| is_allowed(key)) {
             return;
         }
-        let error = Error::internal(format!("a decision changes frozen shard {}", self.shard.id));
-        error!(shard = %self.shard.id, "a decision would change a frozen shard; it is dropped");
-        at.driver.suspect(&error);
+        let subject = format!("shard {}", self.shard.id);
+        let error = self.shard.alarm.raise(&subject, "a frozen shard changes only its own rows");
         let effects = std::mem::take(outcome).effects.into_iter();
         outcome.effects.extend(effects.filter_map(|effect| match effect {
             Effect::Reply(id, _) => Some(Effect::Reply(id, Err(error.clone()))),

@@ -308,6 +308,10 @@ pub(crate) fn timer(at: Time, run: RunId) -> Vec<u8> {
     key
 }
 
+pub(crate) fn is_timer(key: &[u8]) -> bool {
+    key.first() == Some(&b't')
+}
+
 /// The first possible wake-up key at `at`.
 pub(crate) fn timers_from(at: Time) -> Vec<u8> {
     let mut key = vec![b't'];

@@ -87,6 +87,7 @@ impl Driver for SimReplicaDriver {
             ReplicaBug::KeepStaged => Mutation::KeepStaged,
             ReplicaBug::KeepWakes => Mutation::KeepWakes,
             ReplicaBug::KeepRuns => Mutation::KeepRuns,
+            ReplicaBug::MiscountBuffer => Mutation::MiscountBuffer,
             ReplicaBug::ForgetStart => Mutation::ForgetStarts,
             ReplicaBug::ForgetMessages => Mutation::ForgetMessages,
             ReplicaBug::ForgetReceipts => Mutation::ForgetReceipts,
@@ -107,8 +108,11 @@ impl Driver for SimReplicaDriver {
             ReplicaBug::IgnoreClaims => Mutation::IgnoreClaims,
             ReplicaBug::IgnoreReleases => Mutation::IgnoreReleases,
         };
-        // One start or release in five is enough for the checker to notice.
-        let is_rare = matches!(bug, ReplicaBug::ForgetStart | ReplicaBug::IgnoreReleases);
+        // One case in five is enough for the checker to notice.
+        let is_rare = matches!(
+            bug,
+            ReplicaBug::MiscountBuffer | ReplicaBug::ForgetStart | ReplicaBug::IgnoreReleases
+        );
         let is_now = !is_rare || self.dice.borrow_mut().chance(20);
         self.mutation == Some(mutation) && is_now
     }
@@ -336,6 +340,9 @@ impl ShardShell {
         player: &SimReplicaDriver,
         actions: Vec<Action<ShardCaller>>,
     ) {
+        if let Some(broken) = self.replica.shard.alarm.take() {
+            cx.record.fail(Check::ChangeInvariants, broken);
+        }
         for reason in player.suspicions.take() {
             // A deposed leader that does not know it yet may miss slots that moved away.
             if cx.record.terms.get(&self.id) == self.replica.term().as_ref() {

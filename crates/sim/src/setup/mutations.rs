@@ -98,6 +98,8 @@ mutations! {
     SkipEntries: [Restores], |s| s.backup();
 
     // The cluster.
+    /// A run counts the bytes of an event that it does not buffer.
+    MiscountBuffer: [ChangeInvariants], |s| s;
     /// The log's fsync does nothing.
     SkipFsync: [Restarts], |s| s.seconds(5);
     /// The store's flush does nothing, but the log is truncated anyway.

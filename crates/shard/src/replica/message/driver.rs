@@ -75,6 +75,8 @@ pub enum ReplicaBug {
     KeepWakes,
     /// Runs stay loaded after the term in which they were loaded.
     KeepRuns,
+    /// A run counts the bytes of an event that it does not buffer.
+    MiscountBuffer,
     /// The worker gets a task before its start is recorded.
     ForgetStart,
     /// After a restart, the shard forgets its undelivered messages to other shards.
