@@ -10,6 +10,7 @@ pub mod duration;
 mod envelope;
 pub mod golden;
 mod id;
+pub mod incarnation;
 mod needs;
 mod per_namespace;
 mod rate;

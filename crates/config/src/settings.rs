@@ -495,6 +495,9 @@ settings! {
         /// Time between two scrubs, in milliseconds; 0: none. A scrub removes deleted data from the log
         /// and the database, and reads the whole database twice.
         scrub_interval_ms: Duration = Duration::from_secs(12 * 3_600), in 0..=720 * HOUR_MS;
+        /// Time between two patrols, in milliseconds; 0: none. A patrol slowly reads all rows of the node,
+        /// so that damage is found while other replicas can still repair it.
+        patrol_interval_ms: Duration = Duration::from_secs(24 * 3_600), in 0..=720 * HOUR_MS;
     }
 
     /// Namespaces that the node registers and protects.

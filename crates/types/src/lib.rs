@@ -29,8 +29,8 @@ pub const TRACE_TARGET: &str = "everspan_trace";
 pub use error::{Error, Result};
 pub use everspan_base::{
     AllowedRate, Backoff, EnvelopeError, NamespaceId, OWN_NAMESPACE, PerNamespace, RateLimiter,
-    RunId, SLOTS, ShardId, Time, checksum, decode, duration, encode, golden, slot, splitmix, text,
-    wire,
+    RunId, SLOTS, ShardId, Time, checksum, decode, duration, encode, golden, incarnation, slot,
+    splitmix, text, wire,
 };
 pub use fair::FairShare;
 pub use limits::{LimitKind, Limits};
