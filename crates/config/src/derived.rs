@@ -56,6 +56,7 @@ impl Config {
             history_bytes_warn: from.history_bytes_warn,
             history_events_max: from.history_events_max,
             history_bytes_max: from.history_bytes_max,
+            state_bytes_max: from.state_bytes_max,
             time_skips_default: from.time_skips_default,
             suggest_continue_as_new_events: from.suggest_continue_as_new_events,
             suggest_continue_as_new_bytes: from.suggest_continue_as_new_bytes,

@@ -43,6 +43,7 @@ const NUMBERS: &[(&str, &str)] = &[
     ("limit.memosize.error", "LIMITS_MEMO_BYTES_MAX"),
     ("limit.memosize.warn", "LIMITS_MEMO_BYTES_WARN"),
     ("limit.mutablestateactivityfailuresize.error", "LIMITS_ACTIVITY_FAILURE_BYTES_MAX"),
+    ("limit.mutablestatesize.error", "LIMITS_STATE_BYTES_MAX"),
     ("limit.numpendingactivities.error", "LIMITS_PENDING_ACTIVITIES_MAX"),
     ("limit.numpendingcancelrequests.error", "LIMITS_PENDING_EXTERNAL_CANCELS_MAX"),
     ("limit.numpendingchildexecutions.error", "LIMITS_PENDING_CHILDREN_MAX"),

@@ -560,6 +560,9 @@ settings! {
         history_events_max: i64 = Limits::default().history_events_max, in 16..=100_000_000;
         /// Most bytes of a run's history; at this size the server terminates it.
         history_bytes_max: i64 = Limits::default().history_bytes_max, in KIB..=64 * GIB;
+        /// Largest state of a run, in bytes: its memo and pending work, with heartbeat details and last failures. The
+        /// server terminates a run that grows beyond it. A run that is larger already goes on.
+        state_bytes_max: usize = Limits::default().state_bytes_max, in KIB..=64 * GIB;
         /// How often a workflow may skip time, where the caller says nothing of it.
         time_skips_default: i64 = Limits::default().time_skips_default, in 1..=1_000_000;
         /// Event count from which the server suggests continue-as-new to workers.

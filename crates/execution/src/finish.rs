@@ -1,5 +1,5 @@
 //! Finishes changes and closes runs. [`Transaction::finish`] is the last step of each change: it applies the limits
-//! on history, skips time, and notifies other executions if the run closed.
+//! on sizes, skips time, and notifies other executions if the run closed.
 
 mod close;
 mod notify;
@@ -13,7 +13,7 @@ use crate::transaction::{Transaction, Transition};
 
 impl Transaction<'_> {
     /// Ends the change: writes buffered events unless a workflow task blocks them, applies the limits on
-    /// history, and encodes the events.
+    /// sizes, and encodes the events.
     #[must_use]
     pub fn finish(mut self) -> Transition {
         if self.is_soft {
@@ -34,6 +34,7 @@ impl Transaction<'_> {
             // The event that closes the activity also closes the execution. It belongs into the history.
             self.flush_buffer();
         }
+        let mut exceeded_limit = None;
         if self.state.is_running() {
             self.settle_speculative_workflow_task();
             self.limit_buffer();
@@ -41,7 +42,7 @@ impl Transaction<'_> {
                 self.flush_buffer();
             }
             self.cancel_waiter();
-            self.limit_history();
+            exceeded_limit = self.limit_sizes();
             self.skip_time();
         }
         if !self.state.is_running() {
@@ -80,6 +81,7 @@ impl Transaction<'_> {
             history,
             tasks: self.tasks,
             closed: self.was_running && !self.state.is_running(),
+            exceeded_limit,
             messages: self.messages,
             next: self.next,
             is_soft: false,

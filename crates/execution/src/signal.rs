@@ -123,7 +123,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Records a signal. False if the run has it already.
+    /// Records a signal. False if the run has it already, or has no room for it.
     fn accept_signal(&mut self, signal: Signal) -> Result<bool> {
         // Check this first: the signal may have ended the workflow, and the answer may have been lost.
         if !signal.request_id.is_empty() && self.state.signal_requests.contains(&signal.request_id)
@@ -145,6 +145,9 @@ impl Transaction<'_> {
         if is_closing && signal.sender.is_none() {
             // Callers must not keep a workflow from closing forever.
             return Err(workflow_closing());
+        }
+        if !self.reserve_signal(signal.input.as_ref().map_or(0, prost::Message::encoded_len)) {
+            return Ok(false);
         }
         self.take_signal(signal);
         Ok(true)

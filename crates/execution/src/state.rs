@@ -174,6 +174,19 @@ impl State {
         is_open && self.mode().rules().advances
     }
 
+    /// Approximate size of the memo and the pending work. Buffered events and updates have limits of their own.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        prost::Message::encoded_len(&self.info.memo)
+            + self.activities.bytes()
+            + self.children.bytes()
+            + self.external_signals.bytes()
+            + self.external_cancels.bytes()
+            + self.nexus.bytes()
+            + self.callbacks.bytes()
+            + self.deliveries.bytes()
+    }
+
     /// True if the run is open and paused.
     #[must_use]
     pub fn is_paused(&self) -> bool {

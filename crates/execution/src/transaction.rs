@@ -2,6 +2,7 @@
 //! messages. Its result is a [`Transition`]. The features decide what to write.
 
 mod nexus;
+mod sizes;
 mod start_stamp;
 mod tasks;
 mod write;
@@ -18,6 +19,7 @@ pub use self::{
 };
 pub(crate) use self::{
     nexus::{delivery_task, nexus_task, url_of},
+    sizes::SizeCheck,
     start_stamp::{start_stamp, started_elsewhere, took_offer},
     tasks::is_same_poll,
     write::is_close,
@@ -60,6 +62,8 @@ pub struct Transition {
     pub tasks: Vec<TaskChange>,
     /// Whether this change closed the run.
     pub closed: bool,
+    /// The reason, if this change terminated the run for its size.
+    pub exceeded_limit: Option<&'static str>,
     /// Messages to other executions, in order.
     pub messages: Vec<Message>,
     /// The run that follows this one.
@@ -96,6 +100,7 @@ pub struct Transaction<'a> {
     /// See [`Transition::had_speculative_task`].
     pub(crate) had_speculative_task: bool,
     pub(crate) was_running: bool,
+    size_check: SizeCheck,
     /// See [`Transaction::review_permits`].
     pub(crate) permit_check: PermitCheck,
 }
@@ -108,6 +113,7 @@ impl<'a> Transaction<'a> {
     pub fn new(state: &'a mut State, ctx: Ctx<'a>) -> Self {
         let ctx = Ctx { now: state.clock(ctx.now), ..ctx };
         let was_running = state.is_running();
+        let size_check = SizeCheck::Due(state.bytes());
         let first_event_id = state.info.next_event_id;
         let task = state.info.workflow_task.as_ref();
         let speculative_stamp = task.filter(|t| t.is_speculative).map(|t| t.stamp);
@@ -125,6 +131,7 @@ impl<'a> Transaction<'a> {
             speculative_stamp,
             had_speculative_task: speculative_stamp.is_some(),
             was_running,
+            size_check,
             permit_check: PermitCheck::Touched,
         }
     }

@@ -42,6 +42,8 @@ pub struct Outcome {
     pub effects: Vec<Effect>,
     /// Runs that this change started. They are loaded as they are.
     pub runs: Vec<Run>,
+    /// The reason, if the decision terminated its run for its size. Its caller must not get a success then.
+    pub exceeded_limit: Option<&'static str>,
 }
 
 impl Outcome {

@@ -118,7 +118,10 @@ impl Run {
             + updates.len()
             + self.state.permits.len();
         let events = self.recent_events.bytes() + self.largest_events_bytes;
-        RUN_BYTES + entries * ENTRY_BYTES + events + self.pages.as_ref().map_or(0, Pages::bytes)
+        RUN_BYTES
+            + self.state.bytes().max(entries * ENTRY_BYTES)
+            + events
+            + self.pages.as_ref().map_or(0, Pages::bytes)
     }
 
     /// True if the run can leave memory without losing anything.

@@ -23,6 +23,8 @@ pub struct Limits {
     pub history_events_max: i64,
     /// Most bytes of a run's history; at this size the server terminates it.
     pub history_bytes_max: i64,
+    /// Largest state of a run, in bytes. The server terminates a run that grows beyond it.
+    pub state_bytes_max: usize,
     /// Most time skips of a workflow, if the caller sets no limit.
     pub time_skips_default: i64,
     /// Event count from which workers are told to continue as new.
@@ -111,6 +113,7 @@ impl Default for Limits {
             history_bytes_warn: 10 << 20,
             history_events_max: 51_200,
             history_bytes_max: 50 << 20,
+            state_bytes_max: 8 << 20,
             time_skips_default: 200,
             suggest_continue_as_new_events: 4_096,
             suggest_continue_as_new_bytes: 4 << 20,

@@ -165,18 +165,12 @@ impl Transaction<'_> {
         self.state.info.first_task_at = None;
     }
 
-    /// Terminates a run whose history exceeds the limits.
-    pub(super) fn limit_history(&mut self) {
-        let (info, limits) = (&self.state.info, self.ctx.limits);
-        let reason = if info.next_event_id - 1 > limits.history_events_max {
-            "Workflow history count exceeds limit."
-        } else if info.history_bytes > limits.history_bytes_max {
-            "Workflow history size exceeds limit."
-        } else {
-            return;
-        };
+    /// Terminates a run that is too large, and returns the reason.
+    pub(super) fn limit_sizes(&mut self) -> Option<&'static str> {
+        let reason = self.exceeded_limit(0, 0).filter(|_| self.state.is_running())?;
         self.abandon_workflow_task();
         self.write_terminated(reason, None, SERVER_IDENTITY);
+        Some(reason)
     }
 
     /// Terminates the run because a reset replaces it. `to` is set if the reset point is in this run, and not

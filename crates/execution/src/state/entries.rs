@@ -1,9 +1,10 @@
-//! The entry types in the maps of a state, and their deadlines.
+//! The entry types in the maps of a state, with their deadlines and sizes.
 
-use everspan_types::Time;
+use everspan_types::{Time, encode};
+use prost::Message;
 
 use super::{
-    Activity, AttachedRequest, BufferedEvent, Child, ExternalRequest, Streak, UserTimer,
+    Activity, AttachedRequest, BufferedEvent, Child, ExternalRequest, Streak, UserTimer, VERSION,
     callback::{CompletionCallback, Delivery},
     nexus::{Operation, Phase},
     permits::Permits,
@@ -12,12 +13,12 @@ use super::{
     update::UpdateRecord,
 };
 
+/// Approximate size of the times and counters in an activity's row.
+const ACTIVITY_BYTES: usize = 256;
+
 impl Entry for () {}
 impl Entry for AttachedRequest {}
 impl Entry for BufferedEvent {}
-impl Entry for Child {}
-impl Entry for ExternalRequest {}
-impl Entry for CompletionCallback {}
 impl Entry for StandaloneActivity {}
 impl Entry for Streak {}
 
@@ -40,6 +41,17 @@ impl Entry for UserTimer {
 }
 
 impl Entry for Activity {
+    /// Encodes nothing, since that would copy the heartbeat details.
+    fn bytes(&self) -> usize {
+        let names =
+            [&self.activity_id, &self.activity_type, &self.task_queue, &self.last_worker_identity];
+        let names = names.into_iter().chain(&self.retry.non_retryable_error_types);
+        ACTIVITY_BYTES
+            + names.map(String::len).sum::<usize>()
+            + self.heartbeat_details.as_ref().map_or(0, Message::encoded_len)
+            + self.last_failure.as_ref().map_or(0, Message::encoded_len)
+    }
+
     /// For an activity of a workflow, whose timeouts exclude pauses.
     fn deadline(&self) -> Option<Time> {
         self.timeouts(false).map(|(at, _)| at).chain(self.backoff_end()).min()
@@ -47,17 +59,43 @@ impl Entry for Activity {
 }
 
 impl Entry for Operation {
+    fn bytes(&self) -> usize {
+        encode(VERSION, self).len()
+    }
+
     fn deadline(&self) -> Option<Time> {
         self.deadlines().min()
     }
 }
 
 impl Entry for Delivery {
+    fn bytes(&self) -> usize {
+        encode(VERSION, self).len()
+    }
+
     /// Uses the node's clock.
     fn deadline(&self) -> Option<Time> {
         match self.request.phase {
             Phase::Taken { until, .. } | Phase::BackingOff { until } => Some(until),
             _ => None,
         }
+    }
+}
+
+impl Entry for Child {
+    fn bytes(&self) -> usize {
+        encode(VERSION, self).len()
+    }
+}
+
+impl Entry for ExternalRequest {
+    fn bytes(&self) -> usize {
+        encode(VERSION, self).len()
+    }
+}
+
+impl Entry for CompletionCallback {
+    fn bytes(&self) -> usize {
+        encode(VERSION, self).len()
     }
 }

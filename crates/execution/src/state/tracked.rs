@@ -70,6 +70,11 @@ pub trait Entry: Clone + Serialize {
     fn is_unfinished(&self) -> bool {
         false
     }
+
+    /// What the entry adds to [`State::bytes`](super::State::bytes).
+    fn bytes(&self) -> usize {
+        0
+    }
 }
 
 /// An ordered map that knows its touched keys.
@@ -91,6 +96,8 @@ struct EntryIndex<K, V> {
     deadlines: Deadlines<K>,
     /// Keys of the entries that were unfinished at the last write.
     unfinished: BTreeSet<K>,
+    /// Sum of the sizes of the untouched entries.
+    bytes: usize,
     /// The entries that changed since the savepoint, as they were then.
     saved: BTreeMap<K, SavedEntry<V>>,
 }
@@ -113,6 +120,7 @@ impl<K, V> Default for EntryIndex<K, V> {
             touched: BTreeMap::new(),
             deadlines: Deadlines::default(),
             unfinished: BTreeSet::new(),
+            bytes: 0,
             saved: BTreeMap::new(),
         }
     }
@@ -144,7 +152,9 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
         }
         if !was_touched {
             // All untouched entries have rows.
-            index.touched.insert(key.clone(), self.entries.contains_key(key));
+            let entry = self.entries.get(key).map(Box::as_ref);
+            index.touched.insert(key.clone(), entry.is_some());
+            index.bytes -= entry.map_or(0, Entry::bytes);
         }
     }
 
@@ -179,6 +189,7 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
     pub fn load(&mut self, key: K, value: V) {
         let index = self.index.get_or_insert_default();
         index.deadlines.set(&key, value.deadline());
+        index.bytes += value.bytes();
         if value.is_unfinished() {
             index.unfinished.insert(key.clone());
         }
@@ -253,6 +264,12 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
         candidates.filter_map(|key| self.get(key)).filter(|entry| entry.is_unfinished())
     }
 
+    /// Sum of the sizes of all entries. It visits only the changed ones.
+    pub fn bytes(&self) -> usize {
+        let Some(index) = &self.index else { return 0 };
+        index.bytes + self.changed().map(Entry::bytes).sum::<usize>()
+    }
+
     /// The earliest deadline of all entries.
     pub fn first_deadline(&self) -> Option<Time> {
         let index = self.index.as_ref()?;
@@ -287,6 +304,7 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
         for (k, has_row) in std::mem::take(&mut index.touched) {
             let entry = self.entries.get(&k).map(Box::as_ref);
             index.deadlines.set(&k, entry.and_then(Entry::deadline));
+            index.bytes += entry.map_or(0, Entry::bytes);
             if entry.is_some_and(Entry::is_unfinished) {
                 index.unfinished.insert(k.clone());
             } else {
@@ -323,6 +341,7 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
         for (key, SavedEntry { value, was_touched }) in std::mem::take(&mut index.saved) {
             if !was_touched {
                 index.touched.remove(&key);
+                index.bytes += value.as_deref().map_or(0, Entry::bytes);
             }
             match value {
                 Some(value) => drop(self.entries.insert(key, value)),

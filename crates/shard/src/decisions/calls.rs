@@ -1,6 +1,6 @@
 //! Dispatches a call on a run to the method named after the RPC. The RPC must match the run's kind.
 
-use everspan_types::{Result, Time, rpc::RpcSubject};
+use everspan_types::{Error, Result, Time, rpc::RpcSubject};
 
 use crate::{
     call::{Call, CallId, Reply, standalone::kind_of},
@@ -55,6 +55,7 @@ impl Run {
         let mut out = Outcome::default();
         let reply = self.dispatch(CallCx { shard, now, id, deadline, out: &mut out }, call);
         if let Some(reply) = reply.transpose() {
+            let reply = out.exceeded_limit.map_or(reply, |reason| Err(Error::invalid(reason)));
             out.effects.push(Effect::Reply(id, reply));
         }
         out

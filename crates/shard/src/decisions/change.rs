@@ -50,6 +50,7 @@ impl Run {
         let value = decide(&mut tx)?;
         let mut transition = tx.finish();
         self.check_change(shard, (before, &transition), out)?;
+        out.exceeded_limit = out.exceeded_limit.or(transition.exceeded_limit);
         let next = transition.next.take();
         self.record(shard, &transition, out);
         if let Some(next) = next {

@@ -195,6 +195,11 @@ impl Run {
             _ => Ok(()),
         });
         let answer = match taken {
+            Ok(())
+                if out.exceeded_limit.is_some() && matches!(message.body, Body::Signal { .. }) =>
+            {
+                message.not_found()
+            }
             Ok(()) => message.done(),
             Err(Error::InvalidArgument(_)) => message.too_many_signals(),
             // An unreadable row is not a missing one.

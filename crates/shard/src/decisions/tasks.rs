@@ -1,7 +1,7 @@
 //! Hands the tasks of a run to workers.
 
 use everspan_proto::history::HistoryEvent;
-use everspan_types::{Poller, Result, StartedTask, TaskRef, Time};
+use everspan_types::{Error, Poller, Result, StartedTask, TaskRef, Time};
 
 use crate::{
     call::CallId,
@@ -66,6 +66,7 @@ impl Run {
                 self.start_nexus_task(taking, *scheduled_event_id, *stamp)
             }
         };
+        let started = out.exceeded_limit.map_or(started, |reason| Err(Error::not_found(reason)));
         out.effects.push(Effect::Task(id, started));
         out
     }

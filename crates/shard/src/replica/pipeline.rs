@@ -61,7 +61,7 @@ impl<R> Default for Pipeline<R> {
 impl<R> Pipeline<R> {
     /// Submits an outcome: stages its rows in `table` and holds its effects until their commit.
     pub(crate) fn submit(&mut self, table: &mut Table, outcome: Outcome) -> Submitted {
-        let Outcome { mut batch, effects, runs } = outcome;
+        let Outcome { mut batch, effects, runs, .. } = outcome;
         debug_assert!(runs.is_empty(), "runs that began are loaded by the shell");
         if batch.ops.is_empty() {
             return match self.commits.back_mut() {
