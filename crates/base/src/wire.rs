@@ -135,6 +135,8 @@ pub const ERASURES: u8 = 14;
 pub const INCARNATIONS: u8 = 14;
 /// First protocol in which workers are made to drop runs that they cached before the cluster went back in time.
 pub const CACHE_EVICTIONS: u8 = 14;
+/// First protocol in which runs have rows for their commands to other namespaces.
+pub const CROSS_NAMESPACE_COMMANDS: u8 = 14;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 

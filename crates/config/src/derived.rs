@@ -93,6 +93,7 @@ impl Config {
             batches_max: from.batch_operations_max,
             batch_executions_per_second_max: from.batch_executions_per_second_max,
             batch_executions_at_once_max: from.batch_executions_at_once_max,
+            cross_namespace_commands: self.namespaces.cross_commands,
         }
     }
 }

@@ -58,6 +58,10 @@ const NUMBERS: &[(&str, &str)] = &[
     ("worker.batcherrps", "LIMITS_BATCH_EXECUTIONS_PER_SECOND_MAX"),
 ];
 
+/// Switches with the same meaning in both servers. If two map to one here, neither may be off.
+const SWITCHES: &[(&str, &str)] =
+    &[("system.enablecrossnamespacecommands", "NAMESPACES_CROSS_COMMANDS")];
+
 /// Times with the same meaning in both servers. Here they are in milliseconds.
 const TIMES: &[(&str, &str)] = &[
     ("history.defaultworkflowtasktimeout", "LIMITS_WORKFLOW_TASK_TIMEOUT_MS_DEFAULT"),
@@ -222,7 +226,7 @@ pub(crate) const INTERNAL_KEY: &str = "it concerns internals of the Temporal ser
 
 /// True if a key becomes a setting of this server.
 pub(crate) fn has_setting(key: &str) -> bool {
-    let named = NUMBERS.iter().chain(TIMES).map(|(name, _)| *name);
+    let named = NUMBERS.iter().chain(TIMES).chain(SWITCHES).map(|(name, _)| *name);
     let mut all = named
         .chain(ALLOWED_ADDRESSES)
         .chain(CALLBACK_URL)
@@ -323,6 +327,10 @@ impl TranslatedSettings {
             self.set(name, fraction.map_or_else(|| text(value), |rate| rate.ceil().to_string()));
         } else if let Some(name) = named(TIMES) {
             self.set_time(name, duration::flag(&text(value)).map_err(|e| e.to_string())?);
+        } else if let Some(name) = named(SWITCHES) {
+            let before = self.settings.get(&format!("EVERSPAN_{name}"));
+            let is_on = is_true(value) && before.is_none_or(|before| before == "true");
+            self.set(name, is_on.to_string());
         } else if ALWAYS_ON.contains(&known) {
             return if is_true(value) { Ok(()) } else { Err("this is always on".into()) };
         } else if let Some(why) = named(DIFFERENT) {
@@ -394,14 +402,14 @@ mod tests {
     #[test]
     fn settings_that_are_named_exist() {
         let reference = crate::reference();
-        for (_, name) in NUMBERS.iter().chain(TIMES) {
+        for (_, name) in NUMBERS.iter().chain(TIMES).chain(SWITCHES) {
             assert!(reference.contains(&format!("# EVERSPAN_{name}\n")), "{name}");
         }
     }
 
     #[test]
     fn a_key_has_one_meaning() {
-        let known = [NUMBERS, TIMES, DIFFERENT].concat();
+        let known = [NUMBERS, TIMES, SWITCHES, DIFFERENT].concat();
         let known = known.iter().map(|(key, _)| *key).chain(ALWAYS_ON.iter().copied());
         let mut seen = std::collections::BTreeSet::new();
         for key in known {

@@ -510,6 +510,9 @@ settings! {
         retention: TextDuration = TextDuration::days(1);
         /// Namespaces that nobody can delete or soft-delete. Set the same on all nodes, and on a standby.
         protected: Vec<NamespaceName> = Vec::new();
+        /// Whether workflows may signal, cancel and start workflows of other namespaces. Their worker needs the role
+        /// `write` there. Set the same on all nodes.
+        cross_commands: bool = false;
     }
 
     /// Search attributes that the node adds to the namespaces above when it starts.

@@ -40,8 +40,8 @@ impl Transaction<'_> {
             EventType::ChildWorkflowExecutionStarted,
             Attributes::ChildWorkflowExecutionStartedEventAttributes(
                 ChildWorkflowExecutionStartedEventAttributes {
-                    namespace: self.state.info.namespace_name.clone(),
-                    namespace_id: self.state.info.namespace.to_string(),
+                    namespace: self.state.namespace_of(initiated_event_id).1.to_owned(),
+                    namespace_id: self.state.namespace_of(initiated_event_id).0.to_string(),
                     initiated_event_id,
                     workflow_execution: Some(execution(&child.workflow_id, run_id)),
                     workflow_type: Some(WorkflowType { name: child.workflow_type }),
@@ -76,8 +76,8 @@ impl Transaction<'_> {
             EventType::StartChildWorkflowExecutionFailed,
             Attributes::StartChildWorkflowExecutionFailedEventAttributes(
                 StartChildWorkflowExecutionFailedEventAttributes {
-                    namespace: self.state.info.namespace_name.clone(),
-                    namespace_id: self.state.info.namespace.to_string(),
+                    namespace: self.state.namespace_of(initiated_event_id).1.to_owned(),
+                    namespace_id: self.state.namespace_of(initiated_event_id).0.to_string(),
                     workflow_id: child.workflow_id,
                     workflow_type: Some(WorkflowType { name: child.workflow_type }),
                     cause: cause as i32,
@@ -106,8 +106,8 @@ impl Transaction<'_> {
         if !self.state.is_running() {
             return;
         }
-        let namespace = self.state.info.namespace_name.clone();
-        let namespace_id = self.state.info.namespace.to_string();
+        let namespace = self.state.namespace_of(initiated_event_id).1.to_owned();
+        let namespace_id = self.state.namespace_of(initiated_event_id).0.to_string();
         let workflow_execution = Some(execution(&child.workflow_id, run_id));
         let workflow_type = Some(WorkflowType { name: child.workflow_type.clone() });
         let started_event_id = child.started_event_id;

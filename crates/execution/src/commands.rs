@@ -30,6 +30,7 @@ use everspan_proto::{
     sdk::UserMetadata,
     taskqueue::TaskQueue,
 };
+use everspan_types::NamespaceId;
 use prost::Message;
 
 pub(crate) use self::update_messages::is_rejection;
@@ -37,6 +38,8 @@ pub(crate) use self::update_messages::is_rejection;
 use self::update_messages::{Messages, take_messages};
 use crate::{
     convert::{camel, is_internal_queue},
+    endpoints::EndpointQuery,
+    state::ForeignNamespace,
     transaction::Transaction,
 };
 
@@ -295,13 +298,32 @@ fn check_count(count: usize, limit: usize, cause: Cause, of: &str) -> Result<(),
     Err(CommandError::task(cause, reason))
 }
 
-/// Commands must stay within their namespace, the default of the Temporal server.
-fn check_namespace(tx: &Transaction<'_>, name: &str, cause: Cause) -> Result<(), CommandError> {
+/// Records the namespace that a command names, for the event that it writes next. The gateway has checked that the
+/// worker may use it.
+fn address_namespace(
+    tx: &mut Transaction<'_>,
+    name: &str,
+    cause: Cause,
+) -> Result<NamespaceId, CommandError> {
     if name.is_empty() || name == tx.state.info.namespace_name {
-        return Ok(());
+        return Ok(tx.state.info.namespace);
     }
-    Err(CommandError::task(cause, "cross namespace commands are not allowed"))
+    if let Some(reason) = name.strip_prefix(REFUSED_NAMESPACE) {
+        return Err(CommandError::task(cause, reason));
+    }
+    let found = tx.ctx.endpoints.find(EndpointQuery::Namespace(name));
+    let found = found.filter(|_| tx.ctx.limits.cross_namespace_commands);
+    let id = found.ok_or_else(|| CommandError::task(cause, CROSS_NAMESPACE_OFF))?.namespace;
+    let event_id = tx.state.info.next_event_id;
+    tx.state.foreign.insert(event_id, ForeignNamespace { id, name: name.to_owned() });
+    Ok(id)
 }
+
+/// Why a command to another namespace fails by default. As in the Temporal server.
+pub const CROSS_NAMESPACE_OFF: &str = "cross namespace commands are not allowed";
+
+/// The gateway replaces a namespace that a command may not name with this text and the reason.
+pub const REFUSED_NAMESPACE: &str = "\0refused: ";
 
 /// The gateway stores its reason for refusing a part of a command under this name. For an unknown search
 /// attribute it is in the metadata. For a Nexus operation that the worker may not start it is in the header,

@@ -34,6 +34,8 @@ pub enum EndpointQuery<'a> {
     /// The endpoint for callbacks to the outside. None while a node runs a release that distinguishes targets
     /// only by host.
     Callbacks,
+    /// The namespace with this name, as the destination of a command. None while a node cannot read such runs.
+    Namespace(&'a str),
 }
 
 type Lookup = dyn Fn(EndpointQuery<'_>) -> Option<Endpoint> + Send + Sync;

@@ -116,10 +116,11 @@ impl Transaction<'_> {
 
     /// The receiver of a message, if this run is open and still waits for the answer.
     fn awaited(&self, sent: Option<&ExternalRequest>) -> Option<ExternalTarget> {
-        let (sent, info) = (sent.filter(|_| self.state.is_running())?, &self.state.info);
+        let sent = sent.filter(|_| self.state.is_running())?;
+        let (id, name) = self.state.namespace_of(sent.initiated_event_id);
         Some(ExternalTarget {
-            namespace: info.namespace_name.clone(),
-            namespace_id: info.namespace.to_string(),
+            namespace: name.to_owned(),
+            namespace_id: id.to_string(),
             workflow_execution: Some(WorkflowExecution {
                 workflow_id: sent.workflow_id.clone(),
                 run_id: sent.run_id.clone(),

@@ -125,6 +125,7 @@ impl ResetState {
         info.parent.clone_from(&of_base.parent);
         info.scheduled_by.clone_from(&of_base.scheduled_by);
         info.history_bytes = history_bytes;
+        state.inherit_foreign(base);
         state.begin_again(now);
         let mut task = None;
         let mut started: Vec<(i64, i64, String)> = Vec::new();

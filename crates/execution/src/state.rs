@@ -10,6 +10,7 @@ mod deadlines;
 mod entries;
 mod external_payloads;
 pub mod failing;
+mod foreign;
 pub mod import;
 mod info;
 pub mod nexus;
@@ -38,6 +39,7 @@ pub use self::{
     activities::Activities,
     activity::{Activity, ActivityStarted},
     external_payloads::ExternalPayloads,
+    foreign::ForeignNamespace,
     info::{AttachedRequest, Info, Parent, ResetPoint, ResetTo, Root},
     rows::Row,
     streak::Streak,
@@ -83,6 +85,8 @@ pub struct State {
     pub external_signals: Tracked<i64, ExternalRequest>,
     /// Cancel requests to other workflows without an answer yet, by `initiated_event_id`.
     pub external_cancels: Tracked<i64, ExternalRequest>,
+    /// Where children, signals and cancel requests went that left the namespace, by `initiated_event_id`.
+    pub foreign: Tracked<i64, ForeignNamespace>,
     /// Open Nexus operations by `scheduled_event_id`.
     pub nexus: Tracked<i64, Operation>,
     /// Callbacks for the close of the execution, in order of registration.

@@ -175,10 +175,10 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Builds a message to the latest run of a workflow in the same namespace.
+    /// Builds a message to the latest run of a workflow in the namespace that the event addressed.
     pub(crate) fn message(&self, workflow_id: &str, event_id: i64, body: Body) -> Message {
         Message {
-            namespace: self.state.info.namespace,
+            namespace: self.state.namespace_of(event_id).0,
             workflow_id: workflow_id.to_owned(),
             run_id: None,
             sender: self.as_sender(event_id),

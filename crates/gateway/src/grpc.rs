@@ -7,6 +7,7 @@ mod batches;
 mod callers;
 mod close_event;
 mod compute;
+mod cross_namespace;
 mod deployments;
 mod eager;
 mod erasure;

@@ -99,6 +99,8 @@ pub struct Limits {
     pub batch_executions_per_second_max: usize,
     /// Executions that one batch operation handles at once.
     pub batch_executions_at_once_max: usize,
+    /// True if workflows may signal, cancel and start workflows of other namespaces.
+    pub cross_namespace_commands: bool,
 }
 
 impl Default for Limits {
@@ -157,6 +159,7 @@ impl Default for Limits {
             batches_max: 5,
             batch_executions_per_second_max: 50,
             batch_executions_at_once_max: 5,
+            cross_namespace_commands: false,
         }
     }
 }

@@ -11,10 +11,10 @@ use everspan_proto::{
     sdk::UserMetadata,
     workflowservice::StartWorkflowExecutionRequest,
 };
-use everspan_types::{Error, QueueKey, TaskKind, merge_priority};
+use everspan_types::{Error, NamespaceId, QueueKey, TaskKind, merge_priority};
 
 use super::{
-    CommandContext, CommandEffects, CommandError, check_count, check_memo, check_namespace,
+    CommandContext, CommandEffects, CommandError, address_namespace, check_count, check_memo,
     check_search_attributes, check_size, queue_name, shown_queue,
 };
 use crate::{
@@ -41,7 +41,7 @@ pub(super) fn apply(
     done: &mut CommandEffects,
 ) -> Result<(), CommandError> {
     let summary = by.summary.cloned();
-    check_namespace(tx, &a.namespace, CAUSE)?;
+    let namespace_id = address_namespace(tx, &a.namespace, CAUSE)?;
     let request = request(tx, a, summary.clone())?;
     let policy = match a.parent_close_policy() {
         ParentClosePolicy::Unspecified => ParentClosePolicy::Terminate,
@@ -53,7 +53,7 @@ pub(super) fn apply(
         Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(Box::new(
             StartChildWorkflowExecutionInitiatedEventAttributes {
                 namespace: request.namespace.clone(),
-                namespace_id: tx.state.info.namespace.to_string(),
+                namespace_id: namespace_id.to_string(),
                 workflow_id: request.workflow_id.clone(),
                 workflow_type: request.workflow_type.clone(),
                 task_queue: request.task_queue.clone(),
@@ -80,7 +80,7 @@ pub(super) fn apply(
         summary,
     );
     let queue = request.task_queue.as_ref().map_or("", |queue| queue.name.as_str());
-    if check_override(tx, a, queue).is_err() {
+    if check_override(tx, a, namespace_id, queue).is_err() {
         tx.refuse_child(id, FailedCause::InvalidVersioningOverride);
         done.needs_workflow_task = true;
         return Ok(());
@@ -92,6 +92,7 @@ pub(super) fn apply(
     });
     let (inherited, given) = match &a.versioning_override {
         Some(given) => (InheritedVersion::default(), Some(normal_override(given))),
+        None if tx.state.is_foreign(id) => (InheritedVersion::default(), None),
         None => tx.inherited_by_child(queue),
     };
     let request = Box::new(StartWorkflowExecutionRequest {
@@ -116,10 +117,10 @@ pub(super) fn apply(
 fn check_override(
     tx: &Transaction<'_>,
     a: &StartChildWorkflowExecutionCommandAttributes,
+    namespace: NamespaceId,
     queue: &str,
 ) -> Result<(), Error> {
     let Some(given) = &a.versioning_override else { return Ok(()) };
-    let namespace = tx.state.info.namespace;
     let key = QueueKey { namespace, kind: TaskKind::Workflow, name: queue.to_owned() };
     versioning::check(given, queue, |version| tx.ctx.routing.has(&key, version))
 }
@@ -133,7 +134,7 @@ fn request(
     let info = &tx.state.info;
     let limit = tx.ctx.limits.id_length_max;
     let bad = |reason: String| Err(CommandError::task(CAUSE, reason));
-    let namespace = &info.namespace_name;
+    let (namespace_id, namespace) = tx.state.namespace_of(info.next_event_id);
     let (id, kind) = (&a.workflow_id, a.workflow_type.clone().unwrap_or_default().name);
     let named = format!("WorkflowId={id} WorkflowType={kind} Namespace={namespace}");
     if id.is_empty() {
@@ -191,7 +192,7 @@ fn request(
             return bad(format!("invalid TaskQueue on {COMMAND}: {e}. {named} TaskQueue={shown}"));
         }
     };
-    match check_override(tx, a, &queue) {
+    match check_override(tx, a, namespace_id, &queue) {
         // The workflow learns later that a version is missing, since that may change.
         Ok(()) | Err(Error::FailedPrecondition(_)) => {}
         Err(e) => return bad(format!("{e} on {COMMAND}. {named}")),
@@ -219,7 +220,7 @@ fn request(
         other => other,
     };
     let mut request = StartWorkflowExecutionRequest {
-        namespace: namespace.clone(),
+        namespace: namespace.to_owned(),
         workflow_id: id.clone(),
         workflow_type: a.workflow_type.clone(),
         task_queue: Some(normal_queue(&queue)),

@@ -16,7 +16,7 @@ use everspan_proto::{
 use everspan_types::RunId;
 
 use super::{
-    CommandContext, CommandEffects, CommandError, TargetError, check_count, check_namespace,
+    CommandContext, CommandEffects, CommandError, TargetError, address_namespace, check_count,
     check_target,
 };
 use crate::{
@@ -35,7 +35,7 @@ pub(super) fn apply(
     _: &mut CommandEffects,
 ) -> Result<(), CommandError> {
     let summary = by.summary.cloned();
-    check_namespace(tx, &a.namespace, CAUSE)?;
+    let namespace_id = address_namespace(tx, &a.namespace, CAUSE)?;
     let execution =
         WorkflowExecution { workflow_id: a.workflow_id.clone(), run_id: a.run_id.clone() };
     let (id, run_id, namespace) = (&a.workflow_id, &a.run_id, &a.namespace);
@@ -52,7 +52,8 @@ pub(super) fn apply(
              Namespace={namespace}"
         ),
     })?;
-    let is_same_task = |id: i64| id > by.completed_event_id;
+    let is_same_task =
+        |id: i64| id > by.completed_event_id && tx.state.namespace_of(id).0 == namespace_id;
     if tx
         .state
         .children
@@ -80,7 +81,7 @@ pub(super) fn apply(
             RequestCancelExternalWorkflowExecutionInitiatedEventAttributes {
                 workflow_task_completed_event_id: by.completed_event_id,
                 namespace: a.namespace.clone(),
-                namespace_id: tx.state.info.namespace.to_string(),
+                namespace_id: namespace_id.to_string(),
                 workflow_execution: Some(execution.clone()),
                 control: a.control.clone(),
                 child_workflow_only: a.child_workflow_only,
@@ -90,7 +91,7 @@ pub(super) fn apply(
         summary,
     );
     let info = &tx.state.info;
-    if execution.workflow_id == info.workflow_id {
+    if execution.workflow_id == info.workflow_id && namespace_id == info.namespace {
         // A workflow cannot cancel itself this way. As in the Temporal server.
         let failed = FailedCause::ExternalWorkflowExecutionNotFound as i32;
         let mut answer = tx.message(&execution.workflow_id, id, Body::CancelAnswer { failed });

@@ -13,7 +13,7 @@ use everspan_proto::{
 use everspan_types::RunId;
 
 use super::{
-    CommandContext, CommandEffects, CommandError, TargetError, check_count, check_namespace,
+    CommandContext, CommandEffects, CommandError, TargetError, address_namespace, check_count,
     check_size, check_target,
 };
 use crate::{
@@ -35,7 +35,7 @@ pub(super) fn apply(
     let Some(execution) = &a.execution else {
         return Err(CommandError::task(CAUSE, format!("Execution is not set on {COMMAND}.")));
     };
-    check_namespace(tx, &a.namespace, CAUSE)?;
+    let namespace_id = address_namespace(tx, &a.namespace, CAUSE)?;
     let (id, run_id, namespace) = (&execution.workflow_id, &execution.run_id, &a.namespace);
     let signal = &a.signal_name;
     check_target(tx, execution, CAUSE, |bad| match bad {
@@ -79,7 +79,7 @@ pub(super) fn apply(
             SignalExternalWorkflowExecutionInitiatedEventAttributes {
                 workflow_task_completed_event_id: by.completed_event_id,
                 namespace: a.namespace.clone(),
-                namespace_id: tx.state.info.namespace.to_string(),
+                namespace_id: namespace_id.to_string(),
                 workflow_execution: Some(execution.clone()),
                 signal_name: a.signal_name.clone(),
                 input: a.input.clone(),
@@ -91,7 +91,7 @@ pub(super) fn apply(
         summary,
     );
     let info = &tx.state.info;
-    if execution.workflow_id == info.workflow_id {
+    if execution.workflow_id == info.workflow_id && namespace_id == info.namespace {
         // A workflow cannot signal itself this way. As in the Temporal server.
         let failed = FailedCause::ExternalWorkflowExecutionNotFound as i32;
         let mut answer = tx.message(&execution.workflow_id, id, Body::SignalAnswer { failed });

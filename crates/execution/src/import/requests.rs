@@ -84,7 +84,7 @@ impl Transaction<'_> {
         let Some(to) = to else { return };
         let mut message = self.message(&to.workflow_id, event_id, body);
         message.run_id = to.run_id.parse().ok().map(RunId);
-        if to.workflow_id == self.state.info.workflow_id {
+        if to.workflow_id == self.state.info.workflow_id && !self.state.is_foreign(event_id) {
             // As for the command: a workflow does not find itself.
             self.messages.extend(message.not_found());
         } else {
@@ -101,6 +101,7 @@ impl Transaction<'_> {
         let queue = a.task_queue.as_ref().map_or("", |queue| queue.name.as_str());
         let (inherited, given) = match &a.versioning_override {
             Some(given) => (InheritedVersion::default(), Some(normal_override(given))),
+            None if self.state.is_foreign(id) => (InheritedVersion::default(), None),
             None => self.inherited_by_child(queue),
         };
         let info = &self.state.info;
@@ -109,7 +110,7 @@ impl Transaction<'_> {
             run_id: info.run_id.to_string(),
         });
         let request = Box::new(StartWorkflowExecutionRequest {
-            namespace: info.namespace_name.clone(),
+            namespace: self.state.namespace_of(id).1.to_owned(),
             workflow_id: a.workflow_id.clone(),
             workflow_type: a.workflow_type.clone(),
             task_queue: a.task_queue.clone(),

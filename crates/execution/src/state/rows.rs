@@ -55,6 +55,8 @@ const NEXUS_CONTEXT: u8 = 30;
 const ACTIVITY_WORKERS: u8 = 31;
 /// Since protocol 14: see [`everspan_types::wire::CACHE_EVICTIONS`]. The shard reads and writes it.
 const CLEAN_CACHES: u8 = 32;
+/// Since protocol 14: see [`everspan_types::wire::CROSS_NAMESPACE_COMMANDS`]. No such command passes before.
+const FOREIGN: u8 = 40;
 
 /// A row of a run: its key within the run, and its new value, or none to delete it.
 pub type Row = (Vec<u8>, Option<Vec<u8>>);
@@ -94,6 +96,7 @@ impl State {
         self.children.take_changed(CHILD, event, &mut rows);
         self.external_signals.take_changed(EXTERNAL_SIGNAL, event, &mut rows);
         self.external_cancels.take_changed(EXTERNAL_CANCEL, event, &mut rows);
+        self.foreign.take_changed(FOREIGN, event, &mut rows);
         self.nexus.take_changed(NEXUS, event, &mut rows);
         self.callbacks.take_changed(CALLBACK, |k| k.to_be_bytes(), &mut rows);
         self.deliveries.take_changed(DELIVERY, |k| k.to_be_bytes(), &mut rows);
@@ -242,6 +245,7 @@ impl State {
                 EXTERNAL_CANCEL => {
                     state.external_cancels.load(event()?, decode(VERSION, value)?);
                 }
+                FOREIGN => state.foreign.load(event()?, decode(VERSION, value)?),
                 TIMER => state.timers.load(text()?, decode(VERSION, value)?),
                 SIGNAL_REQUEST => state.signal_requests.load(text()?, decode(VERSION, value)?),
                 ATTACHED_REQUEST => state.attached_requests.load(text()?, decode(VERSION, value)?),

@@ -19,13 +19,12 @@ use everspan_proto::{
 use everspan_rpcs::CallerIdentity;
 use everspan_shard::call::ShardCall;
 use everspan_types::{
-    Error, NamespaceId, QueryToken, QueueKey, Result, TaskKind, TaskToken,
-    rpc::{Needs, Request},
+    Error, NamespaceId, QueryToken, QueueKey, Result, TaskKind, TaskToken, rpc::Request,
     wire::COMPLETION_PAGES,
 };
 use tonic::Code;
 
-use super::{CallContext, Frontend};
+use super::{CallContext, Frontend, cross_namespace::CommandTarget};
 use crate::{audit::CallSubject, call_tracking, validate};
 
 /// Failure message for an oversized result, as in the Temporal server.
@@ -147,21 +146,14 @@ impl Frontend {
         let own = token.and_then(|token| snapshot.by_id.get(&token.namespace));
         let mut denied = None;
         for command in commands {
-            // The run refuses a different namespace. Only a worker that may see it learns that it is missing.
-            #[allow(deprecated)]
-            let named = match &command.attributes {
-                Some(Attributes::StartChildWorkflowExecutionCommandAttributes(a)) => &a.namespace,
-                Some(Attributes::SignalExternalWorkflowExecutionCommandAttributes(a)) => {
-                    &a.namespace
+            let foreign = match self.check_target(who, own.map(|own| own.name.as_str()), command)? {
+                CommandTarget::Own | CommandTarget::Refused => None,
+                CommandTarget::Foreign(namespace) => Some(namespace),
+                CommandTarget::Denied(error) => {
+                    denied = Some(error);
+                    None
                 }
-                Some(Attributes::RequestCancelExternalWorkflowExecutionCommandAttributes(a)) => {
-                    &a.namespace
-                }
-                _ => "",
             };
-            if !named.is_empty() && who.may(Needs::ReadOrWorker, Some(named)) {
-                snapshot.namespace(named)?;
-            }
             if let Some(Attributes::ScheduleNexusOperationCommandAttributes(a)) =
                 &mut command.attributes
                 && let Some(own) = own
@@ -201,9 +193,9 @@ impl Frontend {
                 }
                 _ => None,
             };
-            if let (Some(attributes), Some(own)) = (attributes, own) {
+            if let (Some(attributes), Some(target)) = (attributes, foreign.as_ref().or(own)) {
                 // Pass the error on, because it fails the task and not the call.
-                let checked = validate::search_attributes(attributes, own);
+                let checked = validate::search_attributes(attributes, target);
                 for payload in attributes.indexed_fields.values_mut() {
                     payload.metadata.remove(REFUSED);
                     if let Err(error) = &checked {

@@ -574,6 +574,11 @@ fn endpoint(meta: &MetaHandle, peers: &Peers, wanted: EndpointQuery<'_>) -> Opti
         EndpointQuery::Name(name) => snapshot.endpoint_named(name),
         EndpointQuery::Id(id) => id.parse().ok().and_then(|id| snapshot.endpoints.get(&id)),
         EndpointQuery::Callbacks => None,
+        EndpointQuery::Namespace(name) => {
+            let is_known = peers.is_alone() || peers.protocol() >= wire::CROSS_NAMESPACE_COMMANDS;
+            let found = snapshot.namespace(name).ok().filter(|_| is_known)?;
+            return Some(Endpoint::new("", found.id, ""));
+        }
     }?;
     let spec = &found.spec;
     Some(Endpoint {
