@@ -48,12 +48,14 @@ fn golden_broker_questions() {
         deployment_options: None,
         sdk: Sdk::default(),
         principal: None,
+        control_queue: String::new(),
         is_sticky: false,
     };
     let sdk = Sdk { name: "temporal-go".into(), version: "1.39.0".into() };
     let polled = Poller { sdk, ..poller.clone() };
     let principal = Some(everspan_types::Principal::new("jwt", "alice").into());
     let authenticated = Poller { principal, ..polled.clone() };
+    let controlled = Poller { control_queue: "control".into(), ..authenticated.clone() };
     let sticky = Poller { is_sticky: true, ..poller.clone() };
     let wait = u64::try_from(Duration::from_secs(60).as_nanos()).unwrap_or(0);
     let leaders = ShardLeaders { me: 2, nodes: vec![1, 2, 3, 1] };
@@ -85,6 +87,7 @@ fn golden_broker_questions() {
         ])
         .and([BrokerQuestion::plan(queue(), &Division::beside(&leaders, 2), 9)])
         .and([BrokerQuestion::poll(partition(), authenticated, wait, true)])
+        .and([BrokerQuestion::poll(partition(), controlled, wait, true)])
         .check(env!("CARGO_MANIFEST_DIR"), "broker-questions");
 }
 

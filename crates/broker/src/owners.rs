@@ -256,6 +256,11 @@ impl<N: Nodes> Owners<N> {
                 let question = BrokerQuestion::Poll { partition, poller, wait, is_forwarded };
                 return self.receive(now, question);
             }
+            BrokerQuestion::PollControlled { partition, poller, wait, is_forwarded } => {
+                let poller = (*poller).into();
+                let question = BrokerQuestion::Poll { partition, poller, wait, is_forwarded };
+                return self.receive(now, question);
+            }
             BrokerQuestion::Describe { partition } => return IncomingQuestion::Describe(partition),
             BrokerQuestion::Polled { namespace } => return IncomingQuestion::Polled(namespace),
             BrokerQuestion::Offers { offers, is_forwarded } => {

@@ -1,6 +1,8 @@
 //! Questions between nodes about task queues. Each variant documents its answer.
 
-use everspan_types::{NamespaceId, Offer, Poller, Principal, QueueKey, Sdk, ShardId, StartedTask};
+use everspan_types::{
+    ControlledPoller, NamespaceId, Offer, Poller, Principal, QueueKey, Sdk, ShardId, StartedTask,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -101,6 +103,13 @@ pub enum BrokerQuestion {
         /// True if another node forwarded the poll.
         is_forwarded: bool,
     },
+    /// Like `PollAs`, for a worker that takes commands. Since [`everspan_types::wire::WORKER_COMMANDS`].
+    PollControlled {
+        partition: PartitionKey,
+        poller: Box<ControlledPoller>,
+        wait: u64,
+        is_forwarded: bool,
+    },
 }
 
 impl BrokerQuestion {
@@ -113,10 +122,14 @@ impl BrokerQuestion {
         }
     }
 
-    /// The question for a poll: `PollAs` if it has a principal, `PollSticky`, `PollBy` if the SDK is known, or else
-    /// `Poll`. Polls of sticky queues are for workflow tasks, whose SDK is not recorded.
+    /// The oldest question that carries all that is known of a poll. Polls of sticky queues are for workflow tasks,
+    /// whose SDK is not recorded.
     #[must_use]
     pub fn poll(partition: PartitionKey, poller: Poller, wait: u64, is_forwarded: bool) -> Self {
+        if !poller.control_queue.is_empty() {
+            let poller = Box::new(poller.into());
+            return Self::PollControlled { partition, poller, wait, is_forwarded };
+        }
         if let Some(principal) = poller.principal.as_deref().cloned().map(Box::new) {
             let (sdk, is_sticky) = (poller.sdk.clone(), poller.is_sticky);
             return Self::PollAs {

@@ -94,6 +94,7 @@ impl Config {
             batch_executions_per_second_max: from.batch_executions_per_second_max,
             batch_executions_at_once_max: from.batch_executions_at_once_max,
             cross_namespace_commands: self.namespaces.cross_commands,
+            worker_commands: self.queues.worker_commands,
         }
     }
 }

@@ -59,8 +59,11 @@ const NUMBERS: &[(&str, &str)] = &[
 ];
 
 /// Switches with the same meaning in both servers. If two map to one here, neither may be off.
-const SWITCHES: &[(&str, &str)] =
-    &[("system.enablecrossnamespacecommands", "NAMESPACES_CROSS_COMMANDS")];
+const SWITCHES: &[(&str, &str)] = &[
+    ("frontend.workercommandsenabled", "QUEUES_WORKER_COMMANDS"),
+    ("system.enablecancelactivityworkercommand", "QUEUES_WORKER_COMMANDS"),
+    ("system.enablecrossnamespacecommands", "NAMESPACES_CROSS_COMMANDS"),
+];
 
 /// Times with the same meaning in both servers. Here they are in milliseconds.
 const TIMES: &[(&str, &str)] = &[

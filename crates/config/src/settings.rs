@@ -468,6 +468,9 @@ settings! {
         /// How often a version of workers that gets no new runs is checked for open ones that are pinned to
         /// it, in milliseconds. It drains for so long at least.
         drainage_interval_ms: Duration = Duration::from_secs(180), in 100..=24 * HOUR_MS;
+        /// Whether the server tells workers to cancel activities that are no longer wanted, so that those without
+        /// heartbeats stop too. Workers learn of it when they start. Set the same on all nodes.
+        worker_commands: bool = false;
     }
 
     /// The database, the log, and the memory that they use.

@@ -4,6 +4,7 @@ mod options;
 mod standalone;
 mod standalone_status;
 mod timeouts;
+mod worker_commands;
 
 use everspan_proto::{
     common::{Payloads, WorkerVersionStamp},
@@ -112,6 +113,7 @@ impl Transaction<'_> {
         activity.last_worker_identity.clone_from(&poller.identity);
         self.record_attempt();
         self.record_sdk(&poller.sdk);
+        self.record_control_queue(id, poller);
         self.record_worker();
     }
 
@@ -178,6 +180,7 @@ impl Transaction<'_> {
         }
         let id = self.reported(which, !by_id)?.scheduled_event_id;
         self.record_worker();
+        self.state.control_queues.remove(&id);
         self.withdraw_activity(id);
         let now = self.ctx.now;
         if let Some(activity) = self.state.activities.get_mut(&id)
@@ -223,6 +226,7 @@ impl Transaction<'_> {
     ) -> Result<()> {
         let id = self.reported(which, true)?.scheduled_event_id;
         self.record_worker();
+        self.state.control_queues.remove(&id);
         let now = self.ctx.now;
         if let Some(activity) = self.state.activities.get_mut(&id) {
             let has_details = last_heartbeat_details.is_some();

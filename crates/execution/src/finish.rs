@@ -60,6 +60,7 @@ impl Transaction<'_> {
             }
         }
         self.settle_permits();
+        let cancel_commands = self.take_cancel_commands();
         let long = self.ctx.limits.unpolled_task_wait_max;
         let long_attempt_at = self.state.report_problems(self.ctx.now, long);
         let long_attempt_at = long_attempt_at.filter(|_| self.state.is_running());
@@ -83,6 +84,7 @@ impl Transaction<'_> {
             closed: self.was_running && !self.state.is_running(),
             exceeded_limit,
             messages: self.messages,
+            cancel_commands,
             next: self.next,
             is_soft: false,
             updates: self.updates,

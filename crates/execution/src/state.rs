@@ -6,6 +6,7 @@
 mod activities;
 mod activity;
 pub mod callback;
+mod control_queue;
 mod deadlines;
 mod entries;
 mod external_payloads;
@@ -38,6 +39,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     activities::Activities,
     activity::{Activity, ActivityStarted},
+    control_queue::ControlQueue,
     external_payloads::ExternalPayloads,
     foreign::ForeignNamespace,
     info::{AttachedRequest, Info, Parent, ResetPoint, ResetTo, Root},
@@ -71,6 +73,8 @@ pub struct State {
     /// The head record.
     pub info: Info,
     pub activities: Activities,
+    /// By `scheduled_event_id`, until the worker has replied or was told to stop.
+    pub control_queues: Tracked<i64, ControlQueue>,
     /// Running user timers by timer ID.
     pub timers: Tracked<String, UserTimer>,
     /// IDs of completed requests: a signal's own ID, or the key from [`crate::requests::RequestKind::key`].

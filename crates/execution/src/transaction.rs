@@ -11,7 +11,9 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_proto::{failure::Failure, history::HistoryEvent};
-use everspan_types::{Error, Limits, Principal, Routing, Time, concurrency::KnownLimits};
+use everspan_types::{
+    CancelCommand, Error, Limits, Principal, Routing, Time, concurrency::KnownLimits,
+};
 
 pub use self::{
     nexus::{callback_id, callback_of, waiting_deliveries},
@@ -66,6 +68,7 @@ pub struct Transition {
     pub exceeded_limit: Option<&'static str>,
     /// Messages to other executions, in order.
     pub messages: Vec<Message>,
+    pub cancel_commands: Vec<CancelCommand>,
     /// The run that follows this one.
     pub next: Option<Box<NextRun>>,
     /// True if only in-memory state changed. Nothing is stored then, and tasks are offered without a row.

@@ -721,6 +721,26 @@ fn golden_standalone_operation_rows() {
     });
 }
 
+#[test]
+fn golden_command_rows() {
+    use everspan_execution::state::{ControlQueue, ForeignNamespace};
+    let mut sample = State { info: info(), ..State::default() };
+    sample.foreign.insert(
+        5,
+        ForeignNamespace { id: NamespaceId(Uuid::from_u128(9)), name: "billing".into() },
+    );
+    sample.control_queues.insert(6, ControlQueue { name: "control".into(), attempt: 2, stamp: 7 });
+    let rows: Rows = sample.take_changed_rows().into_iter().map(|(k, v)| (k, v.unwrap())).collect();
+    let kind = RecordKind {
+        manifest_dir: env!("CARGO_MANIFEST_DIR"),
+        name: "command-rows",
+        version: VERSION,
+    };
+    kind.check(&sample.stored(), &rows, |rows| {
+        State::from_rows(rows.iter().map(|(key, value)| (&key[..], &value[..])))
+    });
+}
+
 /// A token that clients hold.
 #[test]
 fn golden_seen_activity() {

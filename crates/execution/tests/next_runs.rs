@@ -158,6 +158,8 @@ const STATE: &[(Fates, &[&str])] = &[
             "standalone_operation",
             "external_payloads",
             "import",
+            "foreign",
+            "control_queues",
             "streaks",
         ],
     ),
@@ -278,7 +280,7 @@ fn state(first: &State, last: &State, next: &State) -> Vec<Part> {
         info, activities, timers, signal_requests, attached_requests, buffered, children, external_signals,
         external_cancels, nexus, callbacks, deliveries, updates, schedule, standalone_activity,
         worker_sdk, activity_workers, nexus_contexts, standalone_operation, versioning, external_payloads, time_skipping, import,
-        registry, streaks, permits,
+        registry, foreign, control_queues, streaks, permits,
     }: first, last, next)
 }
 

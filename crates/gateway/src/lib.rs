@@ -54,6 +54,7 @@ mod stuck;
 mod testing;
 mod unsent;
 mod validate;
+mod worker_commands;
 mod workers;
 mod write_buffer;
 
@@ -70,3 +71,4 @@ pub use nexus_calls::{Calls, GatewayTaskSource};
 pub use observer::{AnsweredCall, CallObserver};
 pub use options::Options;
 pub use spans::CallSpans;
+pub use worker_commands::WorkerCommands;

@@ -465,6 +465,10 @@ fn golden_shard_questions() {
         ])
         .and(archive::calls().map(|call| ShardQuestion::Archive { shard, call }))
         .and([ShardQuestion::Follow { shard, follower: 0, step: crate::FollowStep::Rewind }])
+        .and([ShardQuestion::start(
+            offers().remove(0),
+            Poller { control_queue: "control".into(), ..Poller::default() },
+        )])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 

@@ -2,7 +2,7 @@
 
 use everspan_execution::schedule::ScheduleSnapshot;
 use everspan_storage::Batch;
-use everspan_types::{Error, Offer, Result, ShardId, StartedTask};
+use everspan_types::{CancelCommand, Error, Offer, Result, ShardId, StartedTask};
 
 use crate::{
     call::{CallId, Reply, Request, import::ImportProgress},
@@ -23,6 +23,8 @@ pub enum Effect {
     ScheduleImported(CallId, Result<Option<Box<ScheduleSnapshot>>>),
     /// Offer a task to its queue's broker.
     Offer(Offer),
+    /// Tell a worker to cancel an attempt.
+    CancelAttempt(CancelCommand),
     /// Deliver the messages to this shard, up to this sequence.
     Deliver(ShardId, u64),
     /// Runs arrived with their slots: offer their tasks, and wake them.

@@ -42,7 +42,10 @@ pub use priority::{
     lane, merge_priority, weight_thousandths,
 };
 pub use slots::{Renewal, SlotMap, SlotMove, SlotMoveError, Slots};
-pub use task::{Offer, Poller, QueueKey, RESERVED_QUEUE, Sdk, StartedTask, TaskKind, TaskRef};
+pub use task::{
+    CancelCommand, ControlledPoller, Offer, Poller, QueueKey, RESERVED_QUEUE, Sdk, StartedTask,
+    TaskKind, TaskRef,
+};
 pub use token::{CallbackToken, NexusToken, QueryToken, TaskToken};
 pub use usage::Usage;
 pub use version::{QueueRoute, Ramp, Routing, UNVERSIONED, Version, VersionTarget, plain_queue};

@@ -101,6 +101,8 @@ pub struct Limits {
     pub batch_executions_at_once_max: usize,
     /// True if workflows may signal, cancel and start workflows of other namespaces.
     pub cross_namespace_commands: bool,
+    /// True if the server tells workers to stop attempts that are no longer wanted.
+    pub worker_commands: bool,
 }
 
 impl Default for Limits {
@@ -160,6 +162,7 @@ impl Default for Limits {
             batch_executions_per_second_max: 50,
             batch_executions_at_once_max: 5,
             cross_namespace_commands: false,
+            worker_commands: false,
         }
     }
 }

@@ -130,6 +130,47 @@ pub struct Poller {
     /// The authenticated worker, if it is to be recorded. Nodes send it separately, too.
     #[serde(skip)]
     pub principal: Option<Arc<Principal>>,
+    /// The Nexus queue on which the worker takes commands; empty for none. Nodes send it separately, too.
+    #[serde(skip)]
+    pub control_queue: String,
+}
+
+/// A [`Poller`] with a control queue, on its way to another node. Since [`wire::WORKER_COMMANDS`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ControlledPoller {
+    poller: Poller,
+    sdk: Sdk,
+    is_sticky: bool,
+    principal: Option<Principal>,
+    control_queue: String,
+}
+
+impl From<Poller> for ControlledPoller {
+    fn from(poller: Poller) -> Self {
+        Self {
+            sdk: poller.sdk.clone(),
+            is_sticky: poller.is_sticky,
+            principal: poller.principal.as_deref().cloned(),
+            control_queue: poller.control_queue.clone(),
+            poller,
+        }
+    }
+}
+
+impl From<ControlledPoller> for Poller {
+    fn from(sent: ControlledPoller) -> Self {
+        let ControlledPoller { poller, sdk, is_sticky, principal, control_queue } = sent;
+        Self { sdk, is_sticky, principal: principal.map(Arc::new), control_queue, ..poller }
+    }
+}
+
+/// A command to a worker to cancel an attempt of an activity.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CancelCommand {
+    /// The worker's control queue.
+    pub queue: QueueKey,
+    /// The very bytes that the worker got with the attempt.
+    pub task_token: bytes::Bytes,
 }
 
 /// A task recorded as started, as the worker receives it.

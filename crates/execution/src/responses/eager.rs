@@ -23,6 +23,7 @@ impl Transaction<'_> {
             let stamp = activity.stamp;
             let poller = Poller {
                 identity: by.identity.clone(),
+                control_queue: by.worker_control_task_queue.clone(),
                 request_id: eager_request_id(self.state, id),
                 queue: self.state.version().map(|version| version.queue("")).unwrap_or_default(),
                 #[allow(deprecated)]

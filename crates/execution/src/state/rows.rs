@@ -3,7 +3,7 @@
 use everspan_proto::history::HistoryEvent;
 use everspan_types::{
     EnvelopeError, decode, encode,
-    wire::{ATTACHED_REQUESTS, PRINCIPALS, PROTOCOL, VERDICTS},
+    wire::{ATTACHED_REQUESTS, PRINCIPALS, PROTOCOL, VERDICTS, WORKER_COMMANDS},
 };
 
 use super::{
@@ -57,6 +57,8 @@ const ACTIVITY_WORKERS: u8 = 31;
 const CLEAN_CACHES: u8 = 32;
 /// Since protocol 14: see [`everspan_types::wire::CROSS_NAMESPACE_COMMANDS`]. No such command passes before.
 const FOREIGN: u8 = 40;
+/// Since protocol 14: see [`WORKER_COMMANDS`].
+const CONTROL_QUEUE: u8 = 41;
 
 /// A row of a run: its key within the run, and its new value, or none to delete it.
 pub type Row = (Vec<u8>, Option<Vec<u8>>);
@@ -101,6 +103,9 @@ impl State {
         self.callbacks.take_changed(CALLBACK, |k| k.to_be_bytes(), &mut rows);
         self.deliveries.take_changed(DELIVERY, |k| k.to_be_bytes(), &mut rows);
         self.updates.take_changed(UPDATE, |k| k.as_bytes().to_vec(), &mut rows);
+        if protocol >= WORKER_COMMANDS {
+            self.control_queues.take_changed(CONTROL_QUEUE, event, &mut rows);
+        }
         if protocol >= VERDICTS {
             self.streaks.take_changed(STREAK, event, &mut rows);
         }
@@ -245,6 +250,7 @@ impl State {
                 EXTERNAL_CANCEL => {
                     state.external_cancels.load(event()?, decode(VERSION, value)?);
                 }
+                CONTROL_QUEUE => state.control_queues.load(event()?, decode(VERSION, value)?),
                 FOREIGN => state.foreign.load(event()?, decode(VERSION, value)?),
                 TIMER => state.timers.load(text()?, decode(VERSION, value)?),
                 SIGNAL_REQUEST => state.signal_requests.load(text()?, decode(VERSION, value)?),

@@ -79,6 +79,7 @@ impl Frontend {
                 self.has_batches_of(ExecutionType::NexusOperation);
             capabilities.workflow_task_completion_pagination = self.takes_pages();
             capabilities.workflow_update_callbacks = self.has_outbound();
+            capabilities.worker_commands = self.sends_worker_commands();
         }
     }
 

@@ -11,7 +11,7 @@ use everspan_proto::{
 };
 use everspan_types::{
     Error, PolledWorkflowTask, Poller, QueueKey, Result, Sdk, StartedTask, TaskKind, Version,
-    wire::{QUEUE_LISTS, VERSIONS, WORKER_SDKS},
+    wire::{QUEUE_LISTS, VERSIONS, WORKER_COMMANDS, WORKER_SDKS},
 };
 use uuid::Uuid;
 
@@ -45,6 +45,20 @@ fn stamp(c: Option<&WorkerVersionCapabilities>) -> Option<WorkerVersionStamp> {
 }
 
 impl Frontend {
+    /// True if workers get commands.
+    pub(super) fn sends_worker_commands(&self) -> bool {
+        let peers = self.peers();
+        self.limits().worker_commands && (peers.is_alone() || peers.protocol() >= WORKER_COMMANDS)
+    }
+
+    /// Checks the control queue that a worker names. Empty if workers get no commands.
+    pub(super) fn control_queue(&self, name: String) -> Result<String> {
+        if name.is_empty() || !self.sends_worker_commands() {
+            return Ok(String::new());
+        }
+        validate::task_queue(Some(&TaskQueue { name, ..TaskQueue::default() }), true, self.limits())
+    }
+
     pub(super) async fn poll(
         &self,
         cx: &CallContext,
@@ -131,6 +145,7 @@ impl Frontend {
             deployment_options: r.deployment_options,
             tasks_per_second_max: r.task_queue_metadata.and_then(|m| m.max_tasks_per_second),
             sdk: if knows_sdks { cx.client.sdk() } else { Sdk::default() },
+            control_queue: self.control_queue(r.worker_control_task_queue)?,
             ..Poller::default()
         };
         let queue = r.task_queue.as_ref();

@@ -100,6 +100,7 @@ impl Frontend {
                 r.namespace
             )));
         }
+        r.worker_control_task_queue = self.control_queue(r.worker_control_task_queue)?;
         let token = task_token(&r.task_token);
         let denied = self.check_commands(&cx.who, token.as_ref().ok(), &mut r.commands)?;
         let owner = token.and_then(|token| {

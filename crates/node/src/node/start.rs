@@ -364,7 +364,14 @@ impl StartContext<'_> {
         // In a cluster, the protocol version determines whether all nodes maintain the sums. That never changes
         // back.
         let eras = if config.cluster.is_set() { Eras::default() } else { self.data.eras() };
+        let worker_commands = everspan_gateway::WorkerCommands {
+            node: peers.me(),
+            calls: self.calls.clone(),
+            meta: meta.clone(),
+            brokers: brokers.clone(),
+        };
         let options = everspan_shard::ShardOptions {
+            worker_commands: worker_commands.start(&self.threads.calls),
             retention: Retention::new(move |id| namespaces.snapshot().kept_for(id)),
             endpoints: Endpoints::new(move |wanted| endpoint(&endpoints, &others, wanted)),
             routing: versions::routing(meta.clone(), peers.clone()),

@@ -10,10 +10,10 @@ use everspan_clock::{counted, now};
 use everspan_memory::{Account, Pool, budget};
 use everspan_replication::Handle;
 use everspan_storage::{Checkpoint, Fetch, Page};
-use everspan_types::{NamespaceId, Result, ShardId};
+use everspan_types::{CancelCommand, NamespaceId, Result, ShardId};
 use foldhash::HashMap;
 use futures::future::LocalBoxFuture;
-use tokio::task::JoinHandle;
+use tokio::{sync::mpsc::Sender, task::JoinHandle};
 
 use crate::{
     actors::{
@@ -68,6 +68,7 @@ pub(crate) struct Parts {
     pub(crate) options: ReplicaOptions,
     pub(crate) log: Handle,
     pub(crate) brokers: Brokers,
+    pub(crate) worker_commands: Sender<CancelCommand>,
     pub(crate) routes: Routes,
     pub(crate) cluster: Box<dyn ClusterAccess>,
     /// The node's sums of namespace usage.
@@ -84,6 +85,7 @@ pub(crate) struct Host {
     pub(super) replica: Replica<Server>,
     log: Handle,
     brokers: Brokers,
+    worker_commands: Sender<CancelCommand>,
     routes: Routes,
     cluster: Box<dyn ClusterAccess>,
     tally: Tally,
@@ -144,6 +146,7 @@ impl Host {
             options,
             log,
             brokers,
+            worker_commands,
             routes,
             cluster,
             tally,
@@ -156,6 +159,7 @@ impl Host {
             replica: Replica::new(shard, options, counted()),
             log,
             brokers,
+            worker_commands,
             routes,
             cluster,
             tally,
@@ -235,6 +239,7 @@ impl Host {
                 Action::Answer(caller, answer) => caller.answer(answer),
                 Action::Log(action) => self.log.act(u64::from(self.id().0), action),
                 Action::Offer(offers) => self.brokers.offer(offers),
+                Action::CancelAttempt(command) => drop(self.worker_commands.try_send(command)),
                 Action::Refresh { .. } => self.brokers.refresh(self.id()),
                 Action::Deliver { to, delivery, term } => {
                     let Some(own) = self.own.clone() else { continue };

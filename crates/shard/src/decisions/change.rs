@@ -13,7 +13,7 @@ use everspan_visibility as visibility;
 
 use crate::{
     decisions::{offers::Offers, warnings},
-    outcome::Outcome,
+    outcome::{Effect, Outcome},
     rows::{history, keys, list_record},
     run::Run,
     shard::Shard,
@@ -103,6 +103,7 @@ impl Run {
         for message in &t.messages {
             shard.post(message, out);
         }
+        out.effects.extend(t.cancel_commands.iter().cloned().map(Effect::CancelAttempt));
         self.record_wake(shard, t.next_worker_check, &mut out.batch);
         let has_other_waits = self.state.permits.touched().next().is_some()
             && self.record.as_ref().is_some_and(|r| list_record::has_other_waits(r, &self.state));

@@ -12,7 +12,7 @@ use everspan_proto::{
         unpause_activity_request as unpause, update_activity_options_request as options,
     },
 };
-use everspan_types::{Error, Result, TaskRef, TaskToken, merge_priority};
+use everspan_types::{Error, Result, merge_priority};
 
 use crate::{
     call::Reply,
@@ -159,17 +159,8 @@ impl Run {
         let started = activity.started.unwrap_or_default();
         let is_standalone = self.state.is_standalone();
         let scheduled_time = if is_standalone { info.start_time } else { activity.scheduled_time };
-        let token = TaskToken {
-            namespace: info.namespace,
-            workflow_id: info.workflow_id.clone(),
-            run_id: info.run_id,
-            task: TaskRef::Activity {
-                scheduled_event_id: activity.scheduled_event_id,
-                stamp: started.stamp,
-            },
-            attempt: activity.attempt,
-            started_event_id: 0,
-        };
+        let token =
+            self.state.activity_token(activity.scheduled_event_id, activity.attempt, started.stamp);
         Ok(api::PollActivityTaskQueueResponse {
             task_token: token.to_bytes(),
             workflow_type: (!is_standalone)

@@ -39,6 +39,9 @@ impl Shards {
                 let principal = Some(principal.into());
                 self.start_for(offer, Poller { sdk, principal, ..poller }).await
             }
+            ShardQuestion::StartControlled { offer, poller } => {
+                self.start_for(offer, (*poller).into()).await
+            }
             ShardQuestion::Taken { poll } => {
                 wire::to_bytes(&Ok::<_, Error>(self.locally_started_task(&poll)))
             }

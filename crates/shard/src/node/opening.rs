@@ -64,6 +64,8 @@ pub struct ShardOptions {
     /// Decides whether clients may start executions.
     pub admission: Admission,
     pub tally: Tally,
+    /// Takes the commands for workers.
+    pub worker_commands: tokio::sync::mpsc::Sender<everspan_types::CancelCommand>,
     /// See [`Shard::with_list_eras`].
     pub list_eras: ListEras,
     /// See [`Shard::with_recovery`].
@@ -210,6 +212,7 @@ impl Shards {
         let (log, brokers, tasks) = (log.clone(), brokers.clone(), tasks.clone());
         let (tally, turns) = (options.tally.clone(), self.turns().clone());
         let (routes, checkpoints) = (self.routes().clone(), self.checkpoints().clone());
+        let worker_commands = options.worker_commands.clone();
         let load = self.meters().lock().entry(shard.id).or_default().clone();
         let replica_options = ReplicaOptions {
             me: routes.peers().me(),
@@ -227,6 +230,7 @@ impl Shards {
                 options: replica_options,
                 log,
                 brokers,
+                worker_commands,
                 routes,
                 cluster: Box::new(tasks),
                 tally,

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use everspan_broker::BacklogRequest;
 use everspan_execution::import::ImportedRun;
 use everspan_types::{
-    Error, NamespaceId, Offer, Poller, Principal, QueueKey, Result, Sdk, ShardId, Time, wire,
+    ControlledPoller, Error, NamespaceId, Offer, Poller, Principal, QueueKey, Result, Sdk, ShardId,
+    Time, wire,
 };
 use everspan_visibility as visibility;
 use serde::{Deserialize, Serialize};
@@ -261,6 +262,11 @@ pub(crate) enum ShardQuestion {
         sdk: Sdk,
         principal: Box<Principal>,
     },
+    /// Like `StartAs`, for a worker that takes commands. Since [`wire::WORKER_COMMANDS`].
+    StartControlled {
+        offer: Offer,
+        poller: Box<ControlledPoller>,
+    },
 }
 
 impl ShardQuestion {
@@ -281,6 +287,9 @@ impl ShardQuestion {
 
     /// Starts a task for a poll.
     pub(crate) fn start(offer: Offer, poller: Poller) -> Self {
+        if !poller.control_queue.is_empty() {
+            return Self::StartControlled { offer, poller: Box::new(poller.into()) };
+        }
         let sdk = poller.sdk.clone();
         if let Some(principal) = poller.principal.as_deref().cloned().map(Box::new) {
             return Self::StartAs { offer, poller, sdk, principal };
@@ -309,6 +318,9 @@ impl ShardQuestion {
             ShardQuestion::StartAs { offer, poller, sdk, principal } => {
                 let poller = Poller { sdk, principal: Some(principal.into()), ..poller };
                 (offer.shard, ShardRequest::Start { offer, poller })
+            }
+            ShardQuestion::StartControlled { offer, poller } => {
+                (offer.shard, ShardRequest::Start { offer, poller: (*poller).into() })
             }
             ShardQuestion::Start { offer, poller } => {
                 (offer.shard, ShardRequest::Start { offer, poller })

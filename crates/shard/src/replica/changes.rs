@@ -253,6 +253,7 @@ impl<D: Driver> Replica<D> {
                     self.answer(id, Ok(Answer::Started(task)));
                 }
                 Effect::Offer(offer) => offers.push(offer),
+                Effect::CancelAttempt(command) => self.act(Action::CancelAttempt(command)),
                 Effect::Deliver(to, sequence) => {
                     self.outbox.committed(to, sequence);
                     lanes.insert(to);

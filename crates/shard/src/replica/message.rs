@@ -9,7 +9,8 @@ use everspan_execution::{message::Message, schedule::ScheduleStep};
 use everspan_replication::{LogAction, LogEvent};
 use everspan_storage::{Checkpoint, Fetch, Page};
 use everspan_types::{
-    Error, NamespaceId, Offer, Poller, Result, RunId, ShardId, Slots, TaskRef, Time, Usage,
+    CancelCommand, Error, NamespaceId, Offer, Poller, Result, RunId, ShardId, Slots, TaskRef, Time,
+    Usage,
 };
 use uuid::Uuid;
 
@@ -223,6 +224,8 @@ pub enum Action<C> {
     Log(LogAction),
     /// Offer tasks to the brokers.
     Offer(Vec<Offer>),
+    /// Tell a worker to cancel an attempt. The command may be lost.
+    CancelAttempt(CancelCommand),
     /// Make the brokers read this shard's tasks again: it became leader, or took over runs.
     Refresh {
         /// True if runs arrived with their slots.

@@ -354,6 +354,8 @@ impl ShardShell {
             match action {
                 Action::Answer(waiter, answer) => self.answer(post, cx, waiter, answer),
                 Action::Log(action) => self.send_to_log(post, cx, action),
+                // Simulated workers have no control queues.
+                Action::CancelAttempt(_) => {}
                 Action::Offer(offers) => {
                     for offer in offers {
                         post.send_to_broker(cx, post.owners.offer(offer));
