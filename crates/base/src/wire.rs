@@ -156,6 +156,32 @@ pub fn from_bytes<T: DeserializeOwned>(raw: &[u8]) -> Result<T, EnvelopeError> {
     decode(FORM, raw)
 }
 
+/// Reads a field through which a type contains itself. Every such field needs this, because bincode recurses until the
+/// stack overflows.
+///
+/// # Errors
+/// If the field is within `DEPTH_MAX` others.
+pub fn nested<
+    'de,
+    const DEPTH_MAX: u16,
+    T: serde::Deserialize<'de>,
+    D: serde::Deserializer<'de>,
+>(
+    from: D,
+) -> Result<T, D::Error> {
+    thread_local! {
+        static DEPTH: std::cell::Cell<u16> = const { std::cell::Cell::new(0) };
+    }
+    let depth = DEPTH.get();
+    if depth >= DEPTH_MAX {
+        return Err(serde::de::Error::custom("nested too deeply"));
+    }
+    DEPTH.set(depth + 1);
+    let value = T::deserialize(from);
+    DEPTH.set(depth);
+    value
+}
+
 /// Serde functions for a message, also in a box.
 pub mod message {
     use prost::Message;

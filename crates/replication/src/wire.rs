@@ -147,6 +147,18 @@ mod tests {
 
     use super::*;
 
+    /// RUSTSEC-2024-0437: later versions of the parser recurse for each unknown group.
+    #[test]
+    fn nested_groups_are_an_error() {
+        let groups = [0xa3, 0x06].repeat(1_000_000);
+        let mut out = BytesMut::new();
+        out.put_u8(MESSAGE);
+        out.put_u64_le(1);
+        out.put_u32_le(groups.len().try_into().unwrap());
+        out.put_slice(&groups);
+        assert!(read(out.freeze()).is_err());
+    }
+
     #[test]
     fn what_is_said_is_heard() {
         let mut message = Message { from: 1, to: 2, term: 3, ..Message::default() };

@@ -108,7 +108,7 @@ pub enum Error {
     /// The code of the first error that is not [`Error::OperationAborted`], with
     /// `MultiOperationExecutionFailure`. It has one entry for each operation, `None` for a successful one.
     #[error("Update-with-Start could not be executed.")]
-    MultiOperation(Box<[Option<Error>; 2]>),
+    MultiOperation(#[serde(deserialize_with = "wire::nested::<4, _, _>")] Box<[Option<Error>; 2]>),
     /// ABORTED with `MultiOperationExecutionAborted`: another operation of the same call failed.
     #[error("Operation was aborted.")]
     OperationAborted,

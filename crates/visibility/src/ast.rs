@@ -5,7 +5,7 @@ use std::{fmt, ops::Range};
 use crate::keyword::{Class, classify};
 
 /// Deepest tree. Recursion over the tree must not overflow the stack.
-const DEPTH_MAX: u16 = 1000;
+pub(crate) const DEPTH_MAX: u16 = 1000;
 /// Levels of the tree above a filter.
 const ROOT_DEPTH: u16 = 2;
 

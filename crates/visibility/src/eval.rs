@@ -9,14 +9,15 @@
 
 use std::{borrow::Cow, cmp::Ordering, collections::BTreeSet, fmt};
 
+use everspan_types::wire::nested;
 use serde::{Deserialize, Serialize};
 
-use crate::{Record, Value, attribute::Field};
+use crate::{Record, Value, ast::DEPTH_MAX, attribute::Field};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Expr {
-    And(Vec<Expr>),
-    Or(Vec<Expr>),
+    And(#[serde(deserialize_with = "nested::<DEPTH_MAX, _, _>")] Vec<Expr>),
+    Or(#[serde(deserialize_with = "nested::<DEPTH_MAX, _, _>")] Vec<Expr>),
     Test(Test),
 }
 
@@ -61,7 +62,7 @@ pub(crate) enum Constant {
     /// A status, and its text in the filter.
     Status(i32, String),
     /// Exists only during parsing.
-    Tuple(Vec<Constant>),
+    Tuple(#[serde(deserialize_with = "nested::<DEPTH_MAX, _, _>")] Vec<Constant>),
 }
 
 impl fmt::Display for Constant {
@@ -283,4 +284,26 @@ fn has_words(text: &str, wanted: &str) -> bool {
     wanted.split(' ').map(words).any(|phrase| {
         !phrase.is_empty() && there.windows(phrase.len()).any(|w| w == phrase.as_slice())
     })
+}
+
+#[cfg(test)]
+mod nesting_tests {
+    use everspan_types::{Error, wire};
+
+    use super::*;
+
+    #[test]
+    fn a_deeply_nested_message_of_a_peer_is_an_error() {
+        // Each pair reads as the variant `And` with one operand.
+        let raw = wire::to_bytes(&vec![(0_u8, 1_u8); 1_000_000]);
+        let refused = wire::from_bytes::<(u64, Expr)>(&raw).unwrap_err();
+        assert!(refused.to_string().contains("nested too deeply"), "{refused}");
+        let deepest = (1..DEPTH_MAX).fold(Expr::Or(Vec::new()), |inner, _| Expr::And(vec![inner]));
+        assert!(wire::from_bytes::<Expr>(&wire::to_bytes(&deepest)).is_ok());
+
+        let wrap = |inner, _| Error::MultiOperation(Box::new([Some(inner), None]));
+        let error = |depth| wire::to_bytes(&(0..depth).fold(Error::invalid("x"), wrap));
+        assert!(wire::from_bytes::<Error>(&error(1)).is_ok());
+        assert!(wire::from_bytes::<Error>(&error(5)).is_err());
+    }
 }
