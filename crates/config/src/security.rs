@@ -113,7 +113,7 @@ impl Config {
     pub fn open_ports(&self) -> Vec<OpenPort<'_>> {
         let Self { grpc, http, cluster, .. } = self;
         let (has_authentication, has_tls) =
-            (self.has_authentication(), cluster.tls.path().is_some());
+            (self.has_authentication(), cluster.tls.path().is_some() && !cluster.tls_optional);
         let ports = [
             ("gRPC", &grpc.address, has_authentication),
             ("HTTP", &http.address, has_authentication),

@@ -308,6 +308,9 @@ settings! {
         /// nodes or on none. The certificate must name the host or address at which the other nodes reach
         /// this one, and must be valid for servers and for clients.
         tls: OptionalPath = OptionalPath::default();
+        /// Whether a node with cluster.tls also talks to nodes without it. Set this only while you switch TLS on or
+        /// off, one node at a time: meanwhile, anyone who reaches cluster.address can do anything.
+        tls_optional: bool = false;
         /// Name of what can fail as a whole, such as the node's rack or building. If there are enough zones,
         /// the cluster places each replica of a shard in a zone of its own.
         zone: Zone = Zone::default();

@@ -85,6 +85,7 @@ pub struct Tls {
     side: TlsSide,
     loaded: Arc<ArcSwap<TlsCredentials>>,
     grpc: Arc<ServerConfig>,
+    is_optional: bool,
 }
 
 impl fmt::Debug for Tls {
@@ -106,7 +107,19 @@ impl Tls {
         let loaded = Arc::new(ArcSwap::from_pointee(TlsCredentials::new(&files, &files.read()?)?));
         let mut grpc = server_config(CurrentCredentials { loaded: loaded.clone(), http: None })?;
         grpc.alpn_protocols = vec![HTTP2.to_vec()];
-        Ok(Self { files: Arc::new(files), side, loaded, grpc: Arc::new(grpc) })
+        Ok(Self { files: Arc::new(files), side, loaded, grpc: Arc::new(grpc), is_optional: false })
+    }
+
+    /// Sets [`Self::is_optional`].
+    #[must_use]
+    pub fn optional(self, is_optional: bool) -> Self {
+        Self { is_optional, ..self }
+    }
+
+    /// True if connections between nodes may do without TLS where the other side has none.
+    #[must_use]
+    pub fn is_optional(&self) -> bool {
+        self.is_optional
     }
 
     /// The configuration of an HTTP server, which performs the handshakes itself. It asks clients for a

@@ -81,6 +81,7 @@ pub(crate) fn options(
     };
     let tls = cluster.tls.path().map(TlsFiles::in_directory);
     let tls = tls.map(|files| Tls::read(files, TlsSide::Nodes)).transpose();
+    let tls = tls.map_err(|e| format!("cluster.tls: {e}"))?;
     Ok(PeerOptions {
         me: cluster.node_id,
         address: cluster.own_address(),
@@ -95,7 +96,7 @@ pub(crate) fn options(
         founded: data.cluster_id(),
         is_old,
         is_open: !config.open_ports().is_empty(),
-        tls: tls.map_err(|e| format!("cluster.tls: {e}"))?,
+        tls: tls.map(|tls| tls.optional(cluster.tls_optional)),
         cuts: faults::switches().map(|switches| switches.cuts.clone()),
         line_runtimes: None,
     })

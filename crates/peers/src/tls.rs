@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use everspan_listen::{HANDSHAKE_MAX, Handshakes, Stream, Tls};
+use everspan_listen::{HANDSHAKE_MAX, Handshakes, Stream, Tls, TlsFailure, TlsFailureKind};
 use futures::{Stream as Incoming, StreamExt};
 use http::Uri;
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
@@ -17,6 +17,8 @@ use crate::cuts::{CutSwitch, NodeStream};
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 /// Most handshakes with other nodes at once.
 const HANDSHAKES_MAX: usize = 256;
+/// The first byte of a TLS handshake. Neither HTTP/2 nor a line begins with it.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 /// Makes the handshakes of accepted connections, if they use TLS, and waits for their first byte. Leaves out
 /// connections that do not get that far.
@@ -47,13 +49,31 @@ async fn begin(
     cuts: Option<CutSwitch>,
 ) -> io::Result<NodeStream> {
     let stream = match tls {
-        Some(tls) => Stream::secure(tls.accept(stream).await?),
-        None => Stream::Plain(stream),
+        Some(tls) if !tls.is_optional() || begins_with_tls(&stream).await? => {
+            Stream::secure(tls.accept(stream).await?)
+        }
+        _ => Stream::Plain(stream),
     };
     // The other end identifies itself later.
     let mut stream = NodeStream::new(stream, cuts.as_ref(), 0);
     timeout(HANDSHAKE_MAX, stream.read_ahead()).await??;
     Ok(stream)
+}
+
+async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
+    let mut first = [0];
+    timeout(HANDSHAKE_MAX, stream.peek(&mut first)).await??;
+    Ok(first == [TLS_HANDSHAKE])
+}
+
+/// True if a handshake failed because the other node has no TLS. A wrong certificate is no reason to do without.
+fn lacks_tls(error: &io::Error) -> bool {
+    match TlsFailure::of(error) {
+        Some(failure) => failure.kind == TlsFailureKind::NoTls,
+        None => {
+            matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
+        }
+    }
 }
 
 /// Opens connections to a node.
@@ -78,17 +98,26 @@ impl Dialer {
         if let Some(cuts) = &self.cuts {
             cuts.connected(self.node).await;
         }
+        let stream = self.connect().await?;
+        let host = self.uri.host().unwrap_or_default();
+        let stream = match &self.tls {
+            Some(tls) => match tls.connect(host, stream).await {
+                Ok(secure) => Stream::secure(secure),
+                Err(error) if tls.is_optional() && lacks_tls(&error) => {
+                    Stream::Plain(self.connect().await?)
+                }
+                Err(error) => return Err(error),
+            },
+            None => Stream::Plain(stream),
+        };
+        Ok(NodeStream::new(stream, self.cuts.as_ref(), self.node))
+    }
+
+    async fn connect(&self) -> io::Result<TcpStream> {
         // Unlike a plain connect, this tries a name's other addresses while the first does not answer.
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(TIMEOUT));
-        let stream =
-            connector.oneshot(self.uri.clone()).await.map_err(io::Error::other)?.into_inner();
-        let host = self.uri.host().unwrap_or_default();
-        let stream = match &self.tls {
-            Some(tls) => Stream::secure(tls.connect(host, stream).await?),
-            None => Stream::Plain(stream),
-        };
-        Ok(NodeStream::new(stream, self.cuts.as_ref(), self.node))
+        Ok(connector.oneshot(self.uri.clone()).await.map_err(io::Error::other)?.into_inner())
     }
 }
