@@ -96,7 +96,9 @@ impl Placement {
                 }
                 is_quiet &= round.is_quiet;
             } else {
-                (memory, timer) = (DriverMemory::default(), SplitTimer::default());
+                let nodes = self.meta.snapshot().states(&self.founders).into_keys();
+                memory.follow(Instant::now(), nodes, &self.peers.view());
+                timer = SplitTimer::default();
             }
             quiet_rounds = if is_quiet { quiet_rounds + 1 } else { 0 };
             tokio::select! {

@@ -124,6 +124,19 @@ impl DriverMemory {
         Decision { updates, actions, is_quiet, is_settled }
     }
 
+    /// Forgets all but the absences of `nodes`, in a round in which another node leads. Every node times them, so a new
+    /// leader does not restart the wait before a node is replaced.
+    pub(crate) fn follow(
+        &mut self,
+        now: Instant,
+        nodes: impl IntoIterator<Item = u64>,
+        view: &View,
+    ) {
+        let since = |node| (node, self.away.get(&node).copied().unwrap_or(now));
+        let away = nodes.into_iter().filter(|node| !view.has(*node)).map(since).collect();
+        *self = Self { away, ..Self::default() };
+    }
+
     /// Records an attempt to transfer a shard's leadership to a node.
     pub(crate) fn record_transfer_attempt(&mut self, now: Instant, shard: ShardId, to: u64) {
         self.tried.insert((shard, to), now);
@@ -326,6 +339,19 @@ mod tests {
         let mut memory = DriverMemory::default();
         older.decide(&mut memory, at(0));
         assert_eq!(older.decide(&mut memory, at(600)).updates, []);
+    }
+
+    #[test]
+    fn a_new_leader_continues_the_wait_for_an_absent_node() {
+        let (mut memory, began) = (DriverMemory::default(), Instant::now());
+        let at = |seconds| began + Duration::from_secs(seconds);
+        let scene = Scene::new(&[1, 2]);
+        memory.follow(at(0), 1..=3, &scene.there);
+        memory.follow(at(50), 1..=3, &View::of(1..=3));
+        memory.follow(at(100), 1..=3, &scene.there);
+        assert_eq!(scene.decide(&mut memory, at(650)).updates, []);
+        memory.follow(at(660), 1..=3, &scene.there);
+        assert_eq!(scene.decide(&mut memory, at(700)).updates, [MetaUpdate::Lost([3].into())]);
     }
 
     #[test]
