@@ -1,5 +1,7 @@
 //! The gRPC health service, which reports whether the node takes calls.
 
+use std::time::Duration;
+
 use everspan_meta::MetaHandle;
 use futures::{StreamExt, stream, stream::BoxStream};
 use tonic::{Request, Response, Status};
@@ -13,17 +15,20 @@ use tonic_health::{
 
 use crate::{metrics, stop::StopSignal};
 
-/// The name that is SERVING only while the cluster takes changes.
+/// The name that is SERVING only while the cluster takes changes, and this node reaches its majority.
 pub(crate) const PRIMARY: &str = "everspan.Primary";
+/// Interval between checks without a majority. New voters may restore it, and nothing announces them.
+const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the status of [`PRIMARY`] and the role's gauge. Never returns.
 pub(crate) async fn report_role(reporter: HealthReporter, meta: MetaHandle) {
     let mut reported = None;
     loop {
         // Subscribe before reading, so that no change is missed.
-        let changed = meta.changed();
+        let (changed, view_changed) = (meta.changed(), meta.view_changed());
+        let has_majority = meta.reaches_majority().await;
         let mode = meta.snapshot().mode();
-        let state = (mode, meta.invites_clients());
+        let state = (mode, has_majority && meta.invites_clients());
         if reported.replace(state) != Some(state) {
             metrics::record_mode(mode);
             let status = match state.1 {
@@ -32,7 +37,11 @@ pub(crate) async fn report_role(reporter: HealthReporter, meta: MetaHandle) {
             };
             reporter.set_service_status(PRIMARY, status).await;
         }
-        changed.await;
+        tokio::select! {
+            () = changed => {}
+            () = view_changed => {}
+            () = tokio::time::sleep(MAJORITY_CHECK_INTERVAL), if !has_majority => {}
+        }
     }
 }
 

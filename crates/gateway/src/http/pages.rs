@@ -26,7 +26,9 @@ pub(super) enum HealthCheck {
     Liveness,
     /// Whether the node has caught up, and does not stop.
     Readiness,
-    /// Whether the node is ready, and its cluster takes changes.
+    /// Whether the node is ready, and reaches a majority.
+    Quorum,
+    /// The same, and whether its cluster takes changes.
     Primary,
 }
 
@@ -34,7 +36,7 @@ impl HealthCheck {
     /// The check with this path, if there is one.
     pub(super) fn at(path: &str) -> Option<Self> {
         let path = path.strip_suffix('/').unwrap_or(path);
-        [Self::Liveness, Self::Readiness, Self::Primary]
+        [Self::Liveness, Self::Readiness, Self::Quorum, Self::Primary]
             .into_iter()
             .find(|check| check.path() == path)
     }
@@ -43,6 +45,7 @@ impl HealthCheck {
         match self {
             Self::Liveness => "/healthz",
             Self::Readiness => "/readyz",
+            Self::Quorum => "/quorumz",
             Self::Primary => "/primaryz",
         }
     }
@@ -56,14 +59,32 @@ impl Readiness {
     pub(super) fn set(&self, is_ready: bool) {
         self.0.store(is_ready, Ordering::Release);
     }
+
+    /// Why balancers should send no clients here.
+    async fn obstacle(&self, frontend: &Frontend) -> Option<&'static str> {
+        if !self.0.load(Ordering::Acquire) {
+            return Some(UNREADY);
+        }
+        (!frontend.meta().reaches_majority().await).then_some("no majority\n")
+    }
 }
 
 /// Adds the health checks.
 pub(super) fn add_health(app: &mut web::ServiceConfig, readiness: &Readiness) {
     page(app, HealthCheck::Liveness.path(), || async { HttpResponse::Ok().body(ALIVE) });
+    let of_quorum = readiness.clone();
+    page(app, HealthCheck::Quorum.path(), move |frontend: web::Data<Frontend>| {
+        let readiness = of_quorum.clone();
+        async move {
+            match readiness.obstacle(&frontend).await {
+                None => HttpResponse::Ok().body("ready\n"),
+                Some(obstacle) => HttpResponse::ServiceUnavailable().body(obstacle),
+            }
+        }
+    });
     let of_primary = readiness.clone();
     page(app, HealthCheck::Primary.path(), move |frontend: web::Data<Frontend>| {
-        let is_ready = of_primary.0.load(Ordering::Acquire);
+        let readiness = of_primary.clone();
         let mode = frontend.mode();
         let is_primary = mode.takes_changes() && frontend.meta().invites_clients();
         let name = match mode.takes_changes() && !is_primary {
@@ -71,10 +92,10 @@ pub(super) fn add_health(app: &mut web::ServiceConfig, readiness: &Readiness) {
             false => format!("{}\n", mode.name()),
         };
         async move {
-            match (is_ready, is_primary) {
-                (true, true) => HttpResponse::Ok().body(name),
-                (true, false) => HttpResponse::ServiceUnavailable().body(name),
-                (false, _) => HttpResponse::ServiceUnavailable().body(UNREADY),
+            match (readiness.obstacle(&frontend).await, is_primary) {
+                (None, true) => HttpResponse::Ok().body(name),
+                (None, false) => HttpResponse::ServiceUnavailable().body(name),
+                (Some(obstacle), _) => HttpResponse::ServiceUnavailable().body(obstacle),
             }
         }
     });

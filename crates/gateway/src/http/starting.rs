@@ -117,7 +117,7 @@ async fn answer_once(stream: TcpStream, tls: Option<TlsAcceptor>) -> io::Result<
 fn answer(request: &Request<Incoming>) -> Response<String> {
     let (status, text) = match HealthCheck::at(request.uri().path()) {
         Some(HealthCheck::Liveness) => (StatusCode::OK, ALIVE),
-        Some(HealthCheck::Readiness | HealthCheck::Primary) => {
+        Some(HealthCheck::Readiness | HealthCheck::Quorum | HealthCheck::Primary) => {
             (StatusCode::SERVICE_UNAVAILABLE, UNREADY)
         }
         None => (StatusCode::SERVICE_UNAVAILABLE, "the node is starting\n"),

@@ -14,6 +14,25 @@ use crate::{
 };
 
 impl MetaHandle {
+    /// True if most voters of the group take work, as this node sees them. An election does not change that.
+    pub async fn reaches_majority(&self) -> bool {
+        let view = self.peers.view();
+        let is_there = |node: u64| node == self.peers.me() || view.has(node);
+        let are_all_there = (self.snapshot().members.iter())
+            .all(|(node, member)| member.state == MemberState::Removed || is_there(*node));
+        self.peers.is_alone() || are_all_there || self.votes().await.has_quorum(is_there)
+    }
+
+    /// Waits until a node comes or goes after this call, even if the future is awaited later.
+    pub fn view_changed(&self) -> impl Future<Output = ()> + use<> {
+        let mut views = self.peers.watch();
+        async move {
+            if views.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
     /// Sets the state of a node. `founding` lists the nodes that founded the cluster.
     ///
     /// # Errors
