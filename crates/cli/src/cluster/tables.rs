@@ -1,6 +1,6 @@
 //! The tables of `everspan cluster status`, `nodes` and `shards`.
 
-use everspan_admin_api::{AutomaticSplits, Cluster, Shard};
+use everspan_admin_api::{AutomaticSplits, Cluster, Node, Shard};
 
 use everspan_client::output::{cells, table};
 
@@ -11,7 +11,8 @@ pub(super) fn list(nodes: &[u64]) -> String {
 
 pub(super) fn status(cluster: &Cluster) -> String {
     let count = |what: &dyn Fn(&Shard) -> bool| cluster.shards.iter().filter(|s| what(s)).count();
-    let members = || cluster.nodes.iter().filter(|n| n.state != "removed");
+    let has_left = |n: &Node| n.state == "removed" || !n.is_there && state(cluster, n) == "drained";
+    let members = || cluster.nodes.iter().filter(|n| !has_left(n));
     let there = members().filter(|n| n.is_there).count();
     let led = count(&|s| s.leader != 0);
     let moving = count(&|s| s.leader != 0 && !s.is_settled);
@@ -114,6 +115,20 @@ fn or_dash<T>(figure: Option<T>, shown: impl FnOnce(T) -> String) -> String {
     figure.map_or_else(|| "-".to_owned(), shown)
 }
 
+/// True if a node has a vote in any group, or should get one.
+pub(super) fn is_needed(cluster: &Cluster, node: &Node) -> bool {
+    node.is_meta_voter || cluster.shards.iter().any(|shard| super::needs(shard, node.id))
+}
+
+/// What the operator has set, unless the facts say more.
+fn state<'a>(cluster: &Cluster, node: &'a Node) -> &'a str {
+    match node.state.as_str() {
+        "up" if !node.is_there => "down",
+        "draining" if !is_needed(cluster, node) => "drained",
+        set => set,
+    }
+}
+
 pub(super) fn nodes(cluster: &Cluster) -> String {
     let mut rows = vec![cells([
         "NODE",
@@ -135,7 +150,7 @@ pub(super) fn nodes(cluster: &Cluster) -> String {
             &n.id.to_string(),
             &n.address,
             if n.zone.is_empty() { "-" } else { &n.zone },
-            &n.state,
+            state(cluster, n),
             if n.is_there { "yes" } else { "no" },
             &n.replicas.to_string(),
             &n.leads.to_string(),
@@ -199,8 +214,6 @@ pub(super) fn shards(cluster: &Cluster) -> String {
 
 #[cfg(test)]
 mod tests {
-    use everspan_admin_api::Node;
-
     use super::*;
 
     #[test]

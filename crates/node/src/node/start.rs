@@ -241,7 +241,12 @@ impl StartContext<'_> {
         let network = self.connect(&log, is_old).await?;
         let peers = connected.get_or_init(|| network.peers.clone());
         if self.config.cluster.is_set() {
-            cluster::enter(peers, self.data, self.config).await.map_err(Error::State)?;
+            let (address, tls) = (&self.config.grpc.address, self.ports.tls.as_ref());
+            tokio::select! {
+                biased;
+                entered = cluster::enter(peers, self.data, self.config) => entered.map_err(Error::State)?,
+                never = everspan_gateway::refuse_while_forming(address, tls) => match never {},
+            }
         }
         let _ = self.parts.log.set(log.handle());
         Ok((log, network))
