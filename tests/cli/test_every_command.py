@@ -82,7 +82,8 @@ DESTROYS_NO_WORK = {
     "": "completions config dev export import man server sql stuck test-server",
     "archive": "abandon status take-over undelete",
     "backup": "list new-key status take-over verify",
-    "cluster": "add-node backup drain drill merge nodes rebalance remove-node restore shards split "
+    "cluster": "add-node backup drain drill merge nodes rebalance remove-node restore set-nodes "
+    "shards split "
     "status switch-over thaw transfer-leader unshipped verify",
     "keys": "create list revoke",
     "limits": "clear list set",

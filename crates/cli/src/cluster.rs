@@ -3,7 +3,9 @@
 mod args;
 mod backup;
 mod drill;
+mod membership;
 mod namespace_restore;
+mod set_nodes;
 mod slot_progress;
 mod standby;
 mod tables;
@@ -46,6 +48,9 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<(), String> {
 async fn command(args: &ClusterArgs) -> Result<(), String> {
     if let ClusterCommand::Restore(restore) = &args.command {
         return backup::restore(&args.node, restore, args.json).await;
+    }
+    if let ClusterCommand::SetNodes(flags) = &args.command {
+        return set_nodes::run(args, flags).await;
     }
     let is_long = matches!(
         args.command,
@@ -129,8 +134,8 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
             let manifest = backup::backup(client, to, args.json).await?;
             show(args, &manifest.info, || backup::described(to, &manifest))
         }
-        // It connects by itself, above.
-        ClusterCommand::Restore(_) => Ok(()),
+        // They connect by themselves, above.
+        ClusterCommand::Restore(_) | ClusterCommand::SetNodes(_) => Ok(()),
         ClusterCommand::Thaw => {
             let thawed = client.thaw(everspan_admin_api::ThawRequest {}).await;
             let thawed = thawed.map_err(|status| match status.code() {

@@ -41,6 +41,8 @@ pub(crate) enum ClusterCommand {
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
     },
+    /// Have exactly these nodes: check that they suffice, cancel their drains, drain all others, and wait
+    SetNodes(super::set_nodes::SetNodesArgs),
     /// Move all replicas off a node, and wait until it has none
     Drain {
         /// Number of the node

@@ -1,0 +1,100 @@
+//! `everspan cluster set-nodes`. It uses only calls that earlier releases have, because it runs before their upgrade.
+
+use std::{collections::BTreeSet, io::ErrorKind, path::PathBuf};
+
+use clap::Args;
+use everspan_admin_api::{Cluster, DrainNodeRequest};
+use everspan_client::connect::Client;
+
+use super::{
+    ClusterArgs, POLL_INTERVAL, POLLS_MAX, ProgressLog, changed, fetch_cluster,
+    membership::{MembershipPlan, plan},
+    tables::list,
+    user_message,
+};
+
+/// Flags of `everspan cluster set-nodes`.
+#[derive(Debug, Args)]
+pub(crate) struct SetNodesArgs {
+    /// Numbers of all nodes that the cluster is to have, including those that have yet to join
+    #[arg(value_name = "NODE,…", value_delimiter = ',', required = true)]
+    nodes: Vec<u64>,
+    /// File with the list so far, if it exists. Unless one of its nodes leaves, a cluster that is down is no error
+    #[arg(long, value_name = "FILE")]
+    previous: Option<PathBuf>,
+}
+
+impl SetNodesArgs {
+    /// True if the caller is known to stop no node. Its rollout may be what repairs the cluster.
+    fn keeps_previous(&self) -> Result<bool, String> {
+        let Some(path) = &self.previous else { return Ok(false) };
+        let stays =
+            |node: &str| node.trim().parse().is_ok_and(|node: u64| self.nodes.contains(&node));
+        match std::fs::read_to_string(path) {
+            Ok(text) => Ok(text.split(',').all(stays)),
+            Err(e) if e.kind() == ErrorKind::NotFound => Ok(true),
+            Err(e) => Err(format!("{}: {e}", path.display())),
+        }
+    }
+}
+
+pub(super) async fn run(args: &ClusterArgs, flags: &SetNodesArgs) -> Result<(), String> {
+    let wanted: BTreeSet<u64> = flags.nodes.iter().copied().collect();
+    let mut progress = ProgressLog::of(args);
+    let (mut client, cluster) = match connect(args).await {
+        Err(reason) if flags.keeps_previous()? => {
+            progress.say(format!("no node leaves, and nothing was changed: {reason}\n"));
+            return Ok(());
+        }
+        connected => connected?,
+    };
+    let mut next = plan(&cluster, &wanted).map_err(|e| format!("{e}; nothing was changed"))?;
+    let mut failures = 0;
+    while next != MembershipPlan::default() {
+        if !next.awaited.is_empty() {
+            let leaving = list(&next.awaited);
+            progress.say(format!("nodes {leaving} still have replicas or votes\n"));
+        }
+        match step(&mut client, &next, &wanted).await {
+            Ok(after) => (next, failures) = (after, 0),
+            Err(_) if failures < POLLS_MAX => failures += 1,
+            Err(reason) => {
+                return Err(format!(
+                    "{reason}. Repeat the command to go on, or name the former nodes to go back"
+                ));
+            }
+        }
+        if next != MembershipPlan::default() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+    progress.say(format!("only nodes {} have to run\n", list(&flags.nodes)));
+    changed(args, &mut client).await
+}
+
+async fn connect(args: &ClusterArgs) -> Result<(Client, Cluster), String> {
+    let mut client = args.node.connect(false).await.map_err(|e| e.to_string())?;
+    let cluster = fetch_led(&mut client).await?;
+    Ok((client, cluster))
+}
+
+/// A node that reaches no leader may have missed changes.
+async fn fetch_led(client: &mut Client) -> Result<Cluster, String> {
+    let cluster = fetch_cluster(client).await?;
+    let is_led = cluster.nodes.iter().any(|node| node.id == cluster.meta_leader && node.is_there);
+    is_led.then_some(cluster).ok_or_else(|| "the meta group has no leader".into())
+}
+
+/// Applies a plan, and returns what is left to do.
+async fn step(
+    client: &mut Client,
+    next: &MembershipPlan,
+    wanted: &BTreeSet<u64>,
+) -> Result<MembershipPlan, String> {
+    for (nodes, undo) in [(&next.undrain, true), (&next.drain, false)] {
+        for &node in nodes {
+            client.drain_node(DrainNodeRequest { node, undo }).await.map_err(user_message)?;
+        }
+    }
+    plan(&fetch_led(client).await?, wanted)
+}
