@@ -87,21 +87,23 @@ fn room(data: &DataDir) -> u64 {
 }
 
 impl Node {
-    /// Returns the reason once this node must restart to be useful to its cluster: a sync failed, so the
-    /// state of its disk is unknown, or its clock is wrong. Never returns on a single node, which continues
-    /// as well as it can.
+    /// Returns the reason once this node must restart to be useful: a sync failed, so the state of its disk is unknown,
+    /// other nodes cannot reach it, or its clock is wrong.
     pub(crate) async fn is_unfit(&self) -> String {
-        if self.peers.is_alone() {
-            return std::future::pending().await;
-        }
         let log = self.log.handle();
-        let disk_failed = async {
-            while !log.has_failed() && !self.database.has_failed() {
+        let failed = async {
+            loop {
+                if log.has_failed() || self.database.has_failed() {
+                    return "this node's disk failed";
+                }
+                if self.listening.as_ref().is_some_and(PeerListener::has_ended) {
+                    return "the listener for peers ended";
+                }
                 tokio::time::sleep(DISK_CHECK_INTERVAL).await;
             }
         };
         tokio::select! {
-            () = disk_failed => "this node's disk failed".into(),
+            reason = failed => reason.into(),
             reason = cluster::clock_found_wrong(self.peers.clone(), self.nodes_up) => reason,
         }
     }

@@ -151,7 +151,7 @@ fn serve_boxed(
                 () = input.ends() => info!("standard input ended: stopping"),
                 stopped_by = drills::stop_ordered() => drill = Some(stopped_by),
                 reason = node.is_unfit() => {
-                    error!(reason, "the process ends so that it is restarted; other nodes lead its shards");
+                    error!(reason, "the process ends so that it is restarted");
                     data.discard();
                     std::process::exit(1);
                 }

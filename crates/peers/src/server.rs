@@ -89,6 +89,12 @@ impl PeerListener {
         self.address
     }
 
+    /// True if it failed, so that other nodes no longer reach this one.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.serving.is_finished()
+    }
+
     /// Waits until all questions of other nodes are answered, for at most `at_most`. Call it once everything
     /// that the answers wait for has ended.
     pub async fn settle(&self, at_most: Duration) {
