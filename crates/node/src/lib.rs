@@ -17,6 +17,7 @@ mod cluster;
 mod compression;
 mod concurrency;
 pub mod data_dir;
+mod declared;
 mod founders;
 mod logs;
 pub mod memory;

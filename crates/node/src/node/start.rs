@@ -17,7 +17,7 @@ use everspan_gateway::{
     Backend, Calls, ExtraServices, Frontend, Gateway, GatewayTaskSource, MetaQueueConfigs,
 };
 use everspan_jobs::{JobContext, Jobs};
-use everspan_meta::{AttributeTypes, GROUP as META_GROUP, MemberState, MetaHandle};
+use everspan_meta::{GROUP as META_GROUP, MemberState, MetaHandle};
 use everspan_outbound::{HttpClient, Policy};
 use everspan_peers::{LineRuntimes, PeerListener, Peers};
 use everspan_placement::{Placement, SplitPolicy, update_routes, update_slots};
@@ -42,7 +42,7 @@ use crate::{
     cluster::{self, NodeServices},
     data_dir::Eras,
     memory::MemoryPlan,
-    node_usage, rules, time_skipping, traces, versions,
+    node_usage, rules, traces, versions,
 };
 use everspan_admin::AdminService;
 use everspan_admin::drills::DrillMember;
@@ -133,14 +133,7 @@ impl Node {
             is_recovered: data.pending_recovery().is_some(),
             peers: network.peers.clone(),
         };
-        // A cluster that takes no changes has the namespaces of its backup. Its role may reach this node late.
-        let takes_changes = || meta.snapshot().mode().takes_changes();
-        if takes_changes()
-            && let Err(error) = start.create_namespaces(&meta).await
-            && (meta.catch_up().await.is_err() || takes_changes())
-        {
-            return Err(error);
-        }
+        crate::declared::apply(&meta, config).await.map_err(state)?;
         standby::check_ownership(&start.threads.grpc, &meta, &backup, facts).await?;
         crate::concurrency::recount_after_recovery(&meta, data);
         let joined = JoinedCluster { network, log, database, meta, nodes_up };
@@ -297,40 +290,6 @@ impl StartContext<'_> {
         let zone = config.cluster.zone.as_str();
         meta.joined(data.identity().node_id, &address, zone).await.map_err(state)?;
         Ok(nodes_up)
-    }
-
-    /// Creates the namespaces, search attributes and concurrency limits of the configuration. Existing ones need no
-    /// leader.
-    async fn create_namespaces(&self, meta: &MetaHandle) -> Result<(), Error> {
-        let Config { namespaces, search_attributes, .. } = self.config;
-        for name in &namespaces.create {
-            let ensure = async || meta.ensure(name.as_str(), namespaces.retention.get()).await;
-            meta.retry_until_answered(ensure).await.map_err(state)?;
-            if everspan_clock::skipping::can_skip() {
-                time_skipping::keep_runs(meta, name.as_str()).await.map_err(state)?;
-            }
-        }
-        let attributes = search_attributes.create.iter().map(|a| (a.name.clone(), a.kind as i32));
-        let attributes: AttributeTypes = attributes.collect();
-        let has_all = |name: &str| {
-            let namespace = meta.snapshot().namespace(name);
-            namespace
-                .is_ok_and(|n| attributes.iter().all(|(a, kind)| n.attributes.get(a) == Some(kind)))
-        };
-        let mut complete = Vec::new();
-        for name in namespaces.create.iter().map(|name| name.as_str()) {
-            if !attributes.is_empty() && !has_all(name) {
-                let add = async || meta.add_attributes(name, &attributes).await;
-                // The node's own copy of the state may be too old to show the soft deletion.
-                let added = meta.retry_until_answered(add).await;
-                if crate::suspensions::skips_declared(&added) {
-                    continue;
-                }
-                added.map_err(state)?;
-            }
-            complete.push(name.to_owned());
-        }
-        crate::concurrency::create_declared(meta, self.config, complete).await.map_err(state)
     }
 
     /// Opens the brokers and this node's replicas of the shards.
