@@ -10,7 +10,7 @@ use everspan_admin::{
 use everspan_client::output::println;
 use everspan_config::{AutoSetup, Config, IgnoredSetting, environment};
 use everspan_dev::{StartDevArgs, chaos::AckLogWriter};
-use everspan_node::{Daemon, DataDir, init_process, privacy, serve};
+use everspan_node::{Daemon, DataDir, init_process, privacy, serve, with_stored_founding};
 use tracing::{info, warn};
 
 use crate::error::CommandError;
@@ -84,6 +84,7 @@ pub(crate) fn run(args: &ServerArgs) -> Result<(), CommandError> {
     } else if config.drills.enabled {
         drills::allow();
     }
+    let config = with_stored_founding(config);
     let data = DataDir::open(&config.node.data_dir, config.chosen_shards())?;
     // Only servers for tests inject faults.
     serve(&config, data, Some(Daemon { stop_at_eof: args.stop_at_eof }), None, |_, _| {
@@ -112,7 +113,7 @@ fn check_health(config: &Config) -> Result<(), CommandError> {
 }
 
 pub(crate) fn recover(args: &RecoverArgs) -> Result<(), CommandError> {
-    let config = Config::load(Some(&args.config), environment())?;
+    let config = with_stored_founding(Config::load(Some(&args.config), environment())?);
     privacy::keep_private();
     let done = everspan_node::recover(&config, &args.left, args.accept_loss);
     println(&done?);

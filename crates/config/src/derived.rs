@@ -2,7 +2,7 @@
 
 use everspan_types::{Limits, wire::PROTOCOL};
 
-use super::{Cluster, Config};
+use super::{Cluster, ClusterNode, Config, HostPort};
 
 impl Cluster {
     /// True if the node belongs to a cluster, or may.
@@ -17,6 +17,21 @@ impl Cluster {
         let mut ids: Vec<u64> = self.nodes.iter().map(|node| node.id).collect();
         ids.sort_unstable();
         ids
+    }
+
+    /// Replaces the founders. The former ones become seeds. A founder whose address no setting has gets an empty one.
+    pub fn set_founders(&mut self, founders: &[u64]) {
+        let address = self.own_address();
+        self.advertised_address = HostPort::parse(&address).unwrap_or_default();
+        let mut known = vec![ClusterNode { id: self.node_id, address }];
+        known.append(&mut self.nodes);
+        known.append(&mut self.seeds);
+        for &id in founders {
+            let found = known.iter().find(|node| node.id == id).cloned();
+            self.nodes.push(found.unwrap_or(ClusterNode { id, address: String::new() }));
+        }
+        known.retain(|node| node.id != self.node_id && !founders.contains(&node.id));
+        self.seeds = known;
     }
 
     /// Address of this node for other nodes.

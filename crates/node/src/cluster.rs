@@ -74,9 +74,9 @@ pub(crate) fn options(
 ) -> Result<PeerOptions, String> {
     let cluster = &config.cluster;
     let (name, ids) = (cluster.name.as_str(), cluster.node_ids());
-    let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
     let known = |nodes: &[ClusterNode]| {
-        let others = nodes.iter().filter(|node| node.id != cluster.node_id);
+        let others =
+            nodes.iter().filter(|node| node.id != cluster.node_id && !node.address.is_empty());
         others.map(|node| (node.id, node.address.clone())).collect()
     };
     let tls = cluster.tls.path().map(TlsFiles::in_directory);
@@ -88,11 +88,7 @@ pub(crate) fn options(
         others: known(&cluster.nodes),
         seeds: known(&cluster.seeds),
         speaks: cluster.speaks(),
-        cluster: format!(
-            "{name} with {} shards on nodes {}",
-            data.identity().shards,
-            ids.join(",")
-        ),
+        cluster: crate::founding::describe(name, data.identity().shards, &ids),
         founded: data.cluster_id(),
         is_old,
         is_open: !config.open_ports().is_empty(),

@@ -182,6 +182,13 @@ impl DataDir {
         write_identity(&self.path, &self.identity).map_err(|e| self.cannot("write to it", &e))
     }
 
+    /// Replaces the values of the cluster's founding, for the next process that opens the directory.
+    pub(crate) fn store_founding(&self, shards: u32, nodes: Vec<u64>) -> Result<(), Error> {
+        let membership = self.identity.membership.clone().map(|own| Membership { nodes, ..own });
+        let identity = Identity { shards, membership, ..self.identity.clone() };
+        write_identity(&self.path, &identity).map_err(|e| self.cannot("write to it", &e))
+    }
+
     fn cannot(&self, action: &str, e: &io::Error) -> Error {
         Error::Io { dir: self.path.clone(), action: action.into(), reason: e.to_string() }
     }
@@ -298,6 +305,11 @@ impl Drop for DataDir {
         // Closing the file is not enough if a process that is just being spawned has a copy of it.
         let _ = self.lock.unlock();
     }
+}
+
+/// The identity of a directory that is not open yet, if it has a readable one.
+pub(crate) fn stored_identity(path: &Path) -> Option<Identity> {
+    read_identity(path, &fs::read(path.join(IDENTITY)).ok()?, None).ok()
 }
 
 /// True if the directory has no files of others. A killed first start leaves its lock file and an unfinished

@@ -19,6 +19,7 @@ mod concurrency;
 pub mod data_dir;
 mod declared;
 mod founders;
+mod founding;
 mod logs;
 pub mod memory;
 mod node;
@@ -37,6 +38,7 @@ mod traces;
 mod versions;
 
 pub use data_dir::DataDir;
+pub use founding::with_stored_founding;
 pub use memory::memory_budget;
 pub use node::{Node, machine_cores};
 pub use recover::{RecoverError, recover};

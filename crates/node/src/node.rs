@@ -43,6 +43,9 @@ pub enum Error {
     /// The log, the store or a shard does not open or close.
     #[error("{0}")]
     State(String),
+    /// The data directory has the cluster's values now, and the next start uses them.
+    #[error("the cluster was founded with other values")]
+    OtherFounding,
 }
 
 /// A running node.

@@ -21,7 +21,7 @@ pub enum ServeError {
     Node(#[from] node::Error),
     #[error("the node cannot start with the data directory {}: {reason}", dir.display())]
     State { dir: PathBuf, reason: String },
-    /// The node does not start again after a drill.
+    /// The node does not start again in the same process.
     #[error("{0}")]
     Restart(String),
     #[error("traces.otlp_url: {0}")]
@@ -123,7 +123,10 @@ fn serve_boxed(
                 Signals::outlive_hangups().map_err(ServeError::Signals)?;
             }
             let node = tokio::select! {
-                started = Node::start_once_there_is_room(config, &data, faults) => started.map_err(|e| unusable(e, &data))?,
+                started = Node::start_once_there_is_room(config, &data, faults) => match started {
+                    Err(node::Error::OtherFounding) => return Err(ServeError::Restart(stop_drill::start_again())),
+                    started => started.map_err(|e| unusable(e, &data))?,
+                },
                 () = signals.first() => return Ok(()),
                 () = input.ends() => return Ok(()),
             };

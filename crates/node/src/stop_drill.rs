@@ -35,16 +35,16 @@ pub(crate) async fn wait_for_end(config: &Config, data: &DataDir, drill: &Drill)
         }
     };
     let _ = timeout(drill.lasts(), ended).await;
+    info!("the drill is over: the node starts again");
 }
 
 /// Starts this program again, in the place of this process. Returns only if that fails: why.
 pub(crate) fn start_again() -> String {
-    info!("the drill is over: the node starts again");
     traces::end();
     let failed = match std::env::current_exe() {
         // The new program has the process's ID, standard input and output. Everything else is closed.
         Ok(binary) => Command::new(binary).args(std::env::args_os().skip(1)).exec(),
         Err(error) => error,
     };
-    format!("the node cannot start again after the drill: {failed}")
+    format!("the node cannot start again: {failed}")
 }

@@ -142,7 +142,7 @@ impl Handler {
         let (caller, wire) = (Introduction::of(request.metadata()), cuts::wire_of(request));
         async move {
             wire.arrival(caller.node).await;
-            check(&self.peers, &caller).map_err(Status::failed_precondition)?;
+            check(&self.peers, &caller).map_err(|reason| self.peers.refusal(reason))?;
             Ok(caller.node)
         }
     }

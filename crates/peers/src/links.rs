@@ -44,6 +44,7 @@ use crate::{
     view::{PeerStatus, PeerTable, View},
 };
 
+mod founding;
 mod greeting;
 pub(crate) mod presence;
 mod streams;

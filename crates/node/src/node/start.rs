@@ -238,6 +238,9 @@ impl StartContext<'_> {
             tokio::select! {
                 biased;
                 entered = cluster::enter(peers, self.data, self.config) => entered.map_err(Error::State)?,
+                adopted = crate::founding::adopt(peers, self.data, self.config.cluster.name.as_str()) => {
+                    return Err(adopted.map_or_else(state, |()| Error::OtherFounding));
+                }
                 never = everspan_gateway::refuse_while_forming(address, tls) => match never {},
             }
         }
@@ -477,7 +480,12 @@ impl StartContext<'_> {
         let admin = AdminService {
             standby: standby::start(&self.threads.grpc, self.config, &placement, &backup),
             name: if cluster.is_set() { cluster.name.as_str().to_owned() } else { String::new() },
-            founders: cluster.nodes.iter().map(ToString::to_string).collect(),
+            founders: cluster
+                .nodes
+                .iter()
+                .filter(|node| !node.address.is_empty())
+                .map(ToString::to_string)
+                .collect(),
             placement,
             frontend: frontend.clone(),
             limits: limits.clone(),
