@@ -63,6 +63,7 @@ pub struct Node {
     placement: Placement,
     scrub: crate::scrub::ScrubThread,
     log: Runner,
+    log_dir: std::path::PathBuf,
     database: Arc<dyn Store>,
     threads: NodeThreads,
     shutdown_timeout: Duration,
@@ -204,7 +205,13 @@ impl Node {
         let listening = stopped.await?;
         drop(self.scrub);
         shards.stop().await;
+        let closed = log.handle();
         log.stop();
+        if !closed.has_failed()
+            && let Err(error) = everspan_replication::record_end(&self.log_dir)
+        {
+            tracing::info!(%error, "the end of the log cannot be recorded");
+        }
         if let Some(listening) = listening {
             listening.stop();
         }

@@ -31,7 +31,7 @@ use std::{
 
 use raft_engine::env::{FileSystem, Handle, Permission};
 
-use crate::{Error, Result};
+use crate::{Error, Result, closed};
 
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 /// Version and alignment that follow the magic in our files.
@@ -78,7 +78,7 @@ pub(crate) fn inspect<F: FileSystem>(dir: &Path, fs: &Arc<F>) -> Result<()> {
         // One sync covers several writes to these files.
         write_back(&path, fs, &data, 0..walk(&data, *last as u32).end).map_err(io)?;
     }
-    let Some(last) = append.last() else { return Ok(()) };
+    let Some(last) = append.last() else { return closed::check(dir, (0, 0)) };
     let path = dir.join(format!("{last:016}.raftlog"));
     let io = |e: std::io::Error| Error::Io(format!("{}: {e}", path.display()));
     let data = read(&path, fs).map_err(io)?;
@@ -90,7 +90,21 @@ pub(crate) fn inspect<F: FileSystem>(dir: &Path, fs: &Arc<F>) -> Result<()> {
             path.display()
         ))
     })?;
+    closed::check(dir, (*last, latest.end))?;
     write_back(&path, fs, &data, latest).map_err(io)
+}
+
+/// Records where a stopped log ends, so that it does not open with less. All its writes must have been synced.
+///
+/// # Errors
+/// If the log cannot be read, or the record cannot be written.
+pub fn record_end(dir: &Path) -> std::io::Result<()> {
+    let number = |entry: fs::DirEntry| -> Option<u64> {
+        entry.file_name().to_str()?.strip_suffix(".raftlog")?.parse().ok()
+    };
+    let Some(last) = fs::read_dir(dir)?.flatten().filter_map(number).max() else { return Ok(()) };
+    let data = fs::read(dir.join(format!("{last:016}.raftlog")))?;
+    closed::record(dir, (last, walk(&data, last as u32).end))
 }
 
 /// Rewrites part of a file with its own content, and syncs it.

@@ -37,6 +37,7 @@
 
 mod action;
 mod beat;
+mod closed;
 mod error;
 mod event;
 pub mod faulty;
@@ -62,6 +63,7 @@ pub use error::{Error, Result};
 pub use event::LogEvent;
 pub use group::RowsAt;
 pub use handle::{Handle, QUEUED_BYTES_MAX, Sink};
+pub use inspect::record_end;
 pub use members::{GroupStatus, Members, Trace, Votes};
 pub use node::{
     Config, RaftNode, WAITING_BYTES_MAX,

@@ -166,6 +166,7 @@ impl Node {
             placement,
             log,
             database,
+            log_dir: data.log_path(),
             threads: start.threads,
             shutdown_timeout: config.node.shutdown_timeout_ms,
             stop_wait_max: config.cluster.stop_wait_ms_max,
