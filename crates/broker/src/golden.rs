@@ -49,6 +49,7 @@ fn golden_broker_questions() {
         sdk: Sdk::default(),
         principal: None,
         control_queue: String::new(),
+        is_remote: false,
         is_sticky: false,
     };
     let sdk = Sdk { name: "temporal-go".into(), version: "1.39.0".into() };

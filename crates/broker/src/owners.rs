@@ -231,6 +231,7 @@ impl<N: Nodes> Owners<N> {
             BrokerQuestion::Poll { partition, poller, wait, is_forwarded } => {
                 let owner = self.elsewhere(&partition).filter(|_| !is_forwarded);
                 let wait = Duration::from_nanos(wait);
+                let poller = Poller { is_remote: true, ..poller };
                 return IncomingQuestion::Poll { owner, partition, poller, wait };
             }
             BrokerQuestion::PollBy { partition, poller, sdk, wait, is_forwarded } => {

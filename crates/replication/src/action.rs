@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{Handle, Members};
+use crate::{EntryNote, Handle, Members, handle::LogCall};
 
 /// A request of a shard's replica to its Raft group. The results come as [`crate::LogEvent`]s.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +32,8 @@ pub enum LogAction {
     Fetching(u64),
     /// Sets the wanted members of the group.
     SetMembers(Members),
+    /// Attaches a note to the next proposal, which has this number.
+    Annotate { seq: u64, note: EntryNote },
 }
 
 impl Handle {
@@ -39,6 +41,9 @@ impl Handle {
     pub fn act(&self, group: u64, action: LogAction) {
         match action {
             LogAction::Propose { term, seq, data } => self.propose_in(group, term, seq, data),
+            LogAction::Annotate { seq, note } => {
+                drop(self.tx.send(LogCall::Annotate { group, seq, note }))
+            }
             LogAction::Confirm { term, token } => self.confirm(group, term, token),
             LogAction::Compact(index) => self.compact(group, index),
             LogAction::Transfer(to) => self.transfer(group, to),

@@ -6,7 +6,7 @@ use std::{
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
         mpsc,
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -93,6 +93,15 @@ pub(crate) enum LogCall {
         term: Option<u64>,
         seq: u64,
         data: Bytes,
+    },
+    Annotate {
+        group: u64,
+        seq: u64,
+        note: crate::EntryNote,
+    },
+    FindNote {
+        key: Bytes,
+        done: oneshot::Sender<Option<(Duration, Bytes)>>,
     },
     Dropped {
         group: u64,
@@ -242,6 +251,22 @@ impl Handle {
     /// Allows the log to drop entries whose rows are in the store.
     pub fn compact(&self, group: u64, index: u64) {
         let _ = self.tx.send(LogCall::Compact { group, index });
+    }
+
+    /// See [`crate::RaftNode::find_note`]. It waits while the disk does.
+    pub async fn find_note(&self, key: Bytes) -> Option<(Duration, Bytes)> {
+        let (done, answer) = oneshot::channel();
+        let _ = self.tx.send(LogCall::FindNote { key, done });
+        answer.await.ok().flatten()
+    }
+
+    /// In a cluster, for how long the current disk operation has run.
+    #[must_use]
+    pub fn disk_wait(&self) -> Duration {
+        match self.shared.at_disk.load(Ordering::SeqCst) {
+            0 => Duration::ZERO,
+            since => Duration::from_millis(moment().saturating_sub(since)),
+        }
     }
 
     /// See [`crate::RaftNode::kept_bytes`]. 0 if the log's thread has ended.

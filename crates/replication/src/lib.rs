@@ -50,6 +50,7 @@ mod log;
 mod members;
 mod metrics;
 mod node;
+mod notes;
 mod outbox;
 mod pace;
 mod runner;
@@ -66,12 +67,13 @@ pub use handle::{Handle, QUEUED_BYTES_MAX, Sink};
 pub use inspect::record_end;
 pub use members::{GroupStatus, Members, Trace, Votes};
 pub use node::{
-    Config, RaftNode, WAITING_BYTES_MAX,
+    Config, RaftNode, TICK, WAITING_BYTES_MAX,
     keeping::{EntryRange, LogExtent, MissingEntries},
     poll::BeforeWrite,
     recover::OrphanedGroup,
 };
+pub use notes::EntryNote;
 pub use outbox::Outgoing;
 pub use raft::eraftpb::Message;
-pub use runner::{Runner, TICK};
+pub use runner::Runner;
 pub use wire::{beat_len, message_len};

@@ -13,6 +13,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     path::PathBuf,
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -37,8 +38,11 @@ use crate::{
     inspect::inspect,
     log::PROPOSAL_OVERHEAD,
     metrics,
+    notes::{EntryNote, EntryNotes},
 };
 
+/// Interval of the Raft clock in a cluster: one [`RaftNode::tick`].
+pub const TICK: Duration = Duration::from_millis(100);
 /// Default limit for proposals that wait while the log cannot be written, in bytes.
 pub const WAITING_BYTES_MAX: usize = 64 << 20;
 
@@ -102,6 +106,7 @@ pub(crate) struct Proposal {
     pub(crate) group: u64,
     pub(crate) seq: u64,
     pub(crate) data: Bytes,
+    pub(crate) context: Bytes,
 }
 
 /// The Raft groups of one node. It writes only in [`RaftNode::poll`], [`RaftNode::purge`] and a few calls
@@ -113,6 +118,7 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     pub(crate) file_bytes: u64,
     pub(crate) lag_bytes_max: usize,
     pub(crate) kept: KeptEntries,
+    pub(crate) notes: EntryNotes,
     /// Bytes of entries in memory at the last [`RaftNode::measure`].
     pub(crate) measured_bytes: usize,
     pub(crate) groups: BTreeMap<u64, RaftGroup>,
@@ -215,6 +221,7 @@ impl<F: FileSystem> RaftNode<F> {
             file_bytes: config.file_bytes,
             lag_bytes_max: config.lag_bytes_max,
             kept: KeptEntries::new(config.kept_bytes_max),
+            notes: EntryNotes::default(),
             measured_bytes: 0,
             groups: BTreeMap::new(),
             awake: BTreeSet::new(),
@@ -310,8 +317,9 @@ impl<F: FileSystem> RaftNode<F> {
         if found.is_fenced {
             return Err(Error::Refused("an earlier proposal was refused".into()));
         }
+        let context = self.notes.context(group, seq);
         if self.unwritten.is_empty() {
-            return self.append(Proposal { group, seq, data });
+            return self.append(Proposal { group, seq, data, context });
         }
         let size = data.len() + PROPOSAL_OVERHEAD;
         if self.waiting_bytes + size > self.waiting_bytes_max {
@@ -320,7 +328,7 @@ impl<F: FileSystem> RaftNode<F> {
             return Err(Error::Refused(format!("the log cannot be written: {reason}")));
         }
         self.waiting_bytes += size;
-        self.waiting.push_back(PendingInput::Proposal(Proposal { group, seq, data }));
+        self.waiting.push_back(PendingInput::Proposal(Proposal { group, seq, data, context }));
         Ok(())
     }
 
@@ -336,9 +344,22 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
+    /// Attaches a note to the group's next proposal, if that has the number `seq`.
+    pub fn annotate(&mut self, group: u64, seq: u64, note: EntryNote) {
+        self.notes.annotate(group, seq, note);
+    }
+
+    /// The age and the value of the latest note with this key that a leader sent here. Its entry may be uncommitted.
+    #[must_use]
+    pub fn find_note(&self, key: &[u8]) -> Option<(Duration, Bytes)> {
+        let (tick, value) = self.notes.get(key)?;
+        let age = TICK * u32::try_from(self.ticks - tick).ok()?;
+        Some((age, Bytes::copy_from_slice(value)))
+    }
+
     /// Appends a proposal to its group's log, in memory.
     pub(crate) fn append(&mut self, proposal: Proposal) -> Result<()> {
-        let Proposal { group, seq, data } = proposal;
+        let Proposal { group, data, context, .. } = proposal;
         self.keep_awake(group);
         let Some(opened) = self.groups.get_mut(&group) else { return Ok(()) };
         if opened.raw.raft.state != StateRole::Leader {
@@ -346,8 +367,7 @@ impl<F: FileSystem> RaftNode<F> {
             self.fence(group);
             return Err(Error::Refused("this replica does not lead".into()));
         }
-        let entry =
-            Entry { data, context: Bytes::copy_from_slice(&seq.to_le_bytes()), ..Entry::default() };
+        let entry = Entry { data, context, ..Entry::default() };
         let mut message = Message { from: self.id, ..Message::default() };
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(vec![entry].into());

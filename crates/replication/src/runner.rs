@@ -16,7 +16,7 @@ use tokio::{runtime, sync::mpsc, task::yield_now, time::timeout};
 use tracing::{debug, error, info, warn};
 
 use crate::{
-    Error, Handle, LogEvent, RaftNode, Result,
+    Error, Handle, LogEvent, RaftNode, Result, TICK,
     handle::{LogCall, LogStatus, moment},
     log::PROPOSAL_OVERHEAD,
     metrics,
@@ -30,8 +30,6 @@ use crate::{
 const RETRY: Duration = Duration::from_millis(500);
 /// Interval between purges of old files when little is written.
 const PURGE_EVERY: Duration = Duration::from_secs(10);
-/// Interval of the Raft clock in a cluster: one [`RaftNode::tick`].
-pub const TICK: Duration = Duration::from_millis(100);
 /// Interval between measurements of the entries in memory, in a cluster.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// Most messages and bytes handled before the next write, so that a flood cannot starve the disk.
@@ -232,6 +230,8 @@ impl<F: FileSystem> LogDriver<F> {
                     self.proposals += 1;
                     self.propose(group, term, seq, data);
                 }
+                LogCall::Annotate { group, seq, note } => self.node.annotate(group, seq, note),
+                LogCall::FindNote { key, done } => drop(done.send(self.node.find_note(&key))),
                 LogCall::Received(batch) => {
                     bytes += batch.len();
                     self.receive(batch);

@@ -1,6 +1,7 @@
 //! The outcome of a shard's decision: rows to replicate, and effects that follow their commit.
 
 use everspan_execution::schedule::ScheduleSnapshot;
+use everspan_replication::EntryNote;
 use everspan_storage::Batch;
 use everspan_types::{CancelCommand, Error, Offer, Result, ShardId, StartedTask};
 
@@ -46,6 +47,8 @@ pub struct Outcome {
     pub runs: Vec<Run>,
     /// The reason, if the decision terminated its run for its size. Its caller must not get a success then.
     pub exceeded_limit: Option<&'static str>,
+    /// Travels with the rows to the followers.
+    pub note: Option<EntryNote>,
 }
 
 impl Outcome {

@@ -130,6 +130,9 @@ pub struct Poller {
     /// The authenticated worker, if it is to be recorded. Nodes send it separately, too.
     #[serde(skip)]
     pub principal: Option<Arc<Principal>>,
+    /// True on the broker's node if the poll came from another node. It is never sent.
+    #[serde(skip)]
+    pub is_remote: bool,
     /// The Nexus queue on which the worker takes commands; empty for none. Nodes send it separately, too.
     #[serde(skip)]
     pub control_queue: String,

@@ -298,7 +298,7 @@ fn report_committed(
         let leads = leads && group.raw.raft.state == StateRole::Leader;
         let is_own = leads && entry.term == term;
         let is_proposal = entry.entry_type == EntryType::EntryNormal;
-        let seq: Option<[u8; 8]> = entry.context.as_ref().try_into().ok();
+        let seq: Option<[u8; 8]> = entry.context.first_chunk().copied();
         reported.push((
             id,
             LogEvent::Committed {

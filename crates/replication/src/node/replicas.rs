@@ -56,6 +56,9 @@ impl<F: FileSystem> RaftNode<F> {
             // The entries do not follow the local ones, or the rows being fetched would be older than them.
             return Ok(());
         }
+        for entry in message.entries.iter() {
+            self.notes.record(self.ticks, &entry.context);
+        }
         if self.unwritten.is_empty() {
             if kind == MessageType::MsgSnapshot {
                 return self.receive_snapshot(group, message);

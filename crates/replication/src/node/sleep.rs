@@ -206,6 +206,7 @@ impl<F: FileSystem> RaftNode<F> {
             return;
         }
         self.ticks += 1;
+        self.notes.tick(self.ticks);
         let mut silent = Vec::new();
         for neighbour in self.neighbours.values_mut() {
             neighbour.silence += 1;

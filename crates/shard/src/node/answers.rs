@@ -18,10 +18,17 @@ use crate::{
     shard::{queue_sums::BacklogSurvey, stuck::StuckFacts},
 };
 
+/// Longest wait for the log's thread, whose disk may hang. The requesting node waits a little longer.
+const NOTE_WAIT: Duration = Duration::from_millis(800);
+
 impl Shards {
-    /// The task that a poll through another node's broker took from a shard led here.
-    pub(crate) fn locally_started_task(&self, poll: &str) -> Option<(Duration, Offer)> {
-        self.taken_tasks().lock().get(now(), poll)
+    /// The task that a poll through another node's broker took from a shard with a replica here, and how long ago.
+    pub(crate) async fn locally_started_task(&self, poll: &str) -> Option<(Duration, Offer)> {
+        let note = self.log().find_note(Bytes::copy_from_slice(poll.as_bytes()));
+        let note = tokio::time::timeout(NOTE_WAIT, note).await.ok().flatten();
+        let followed = note.and_then(|(age, offer)| Some((age, wire::from_bytes(&offer).ok()?)));
+        let led = self.taken_tasks().lock().get(now(), poll);
+        led.into_iter().chain(followed).min_by_key(|(age, _)| *age)
     }
 
     /// Answers a request from another node.
@@ -43,7 +50,7 @@ impl Shards {
                 self.start_for(offer, (*poller).into()).await
             }
             ShardQuestion::Taken { poll } => {
-                wire::to_bytes(&Ok::<_, Error>(self.locally_started_task(&poll)))
+                wire::to_bytes(&Ok::<_, Error>(self.locally_started_task(&poll).await))
             }
             ShardQuestion::Standings => {
                 wire::to_bytes(&Ok::<_, Error>(self.local_statuses().await))

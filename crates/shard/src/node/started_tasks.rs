@@ -1,6 +1,6 @@
 //! Remembers tasks that were started for polls through brokers on other nodes. If such a broker's node fails,
 //! its reply is lost. The node with the poll then looks the task up here and starts it again, which returns
-//! the same task.
+//! the same task. If the broker is on the leader's own node, followers remember the start: see `Replica::start_note`.
 
 use std::{collections::VecDeque, time::Duration};
 

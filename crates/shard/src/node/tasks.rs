@@ -11,7 +11,7 @@ use bytes::Bytes;
 use everspan_broker::{BacklogCounts, BacklogPage, BacklogRequest, StartError, TaskSource};
 use everspan_storage::Page;
 use everspan_types::{Error, Offer, Poller, QueueKey, Result, ShardId, StartedTask, wire};
-use futures::future::{LocalBoxFuture, join_all};
+use futures::future::{LocalBoxFuture, join, join_all};
 use serde::de::DeserializeOwned;
 
 use crate::{
@@ -99,8 +99,9 @@ impl Shards {
             // The shard ID appears only in errors.
             routes.request::<Option<(Duration, Offer)>>(node, ShardId(0), &question, TAKEN_WAIT)
         });
-        let found = join_all(requests).await.into_iter().filter_map(|answer| answer.ok().flatten());
-        let newest = found.chain(self.locally_started_task(poll)).min_by_key(|(age, _)| *age);
+        let (answers, local) = join(join_all(requests), self.locally_started_task(poll)).await;
+        let found = answers.into_iter().filter_map(|answer| answer.ok().flatten());
+        let newest = found.chain(local).min_by_key(|(age, _)| *age);
         newest.map(|(_, offer)| offer)
     }
 

@@ -2,7 +2,8 @@
 
 use everspan_broker::StartError;
 use everspan_memory::{Fill, Pool};
-use everspan_types::{Error, Offer, Poller, Result, RunId, TaskRef};
+use everspan_replication::EntryNote;
+use everspan_types::{Error, Offer, Poller, Result, RunId, TaskRef, wire};
 use tracing::error;
 
 use crate::{
@@ -142,10 +143,19 @@ impl<D: Driver> Replica<D> {
         match self.task_of(at, &offer) {
             Ok(run) => {
                 let id = self.admit(caller);
-                self.send_to_run(run, RunInput::Start { id, task: offer.task, poller });
+                let note = self.start_note(&offer, &poller);
+                self.send_to_run(run, RunInput::Start { id, task: offer.task, poller, note });
             }
             Err(error) => self.act(Action::Answer(caller, Ok(Answer::Started(Err(error))))),
         }
+    }
+
+    /// If the broker is on this node and the poll is not, no survivor would know which task the poll took.
+    fn start_note(&self, offer: &Offer, poller: &Poller) -> Option<EntryNote> {
+        if !poller.is_remote || self.shard.protocol.get() < wire::START_NOTES {
+            return None;
+        }
+        EntryNote::new(poller.request_id.as_bytes(), &wire::to_bytes(offer))
     }
 
     /// Loads the run of a task, unless it is loaded.

@@ -83,10 +83,16 @@ impl<D: Driver> Replica<D> {
         self.report_usage();
         // A sum that could not be read is counted again.
         self.resume_scan(BackgroundScan::Counting);
+        let note = outcome.note.take();
         match self.pipeline.submit(&mut self.shard.table, outcome) {
             Submitted::Perform(effects) => self.perform_leading(at, effects),
             Submitted::Waits => {}
-            Submitted::Propose { seq, data } => self.log(LogAction::Propose { term, seq, data }),
+            Submitted::Propose { seq, data } => {
+                if let Some(note) = note {
+                    self.log(LogAction::Annotate { seq, note });
+                }
+                self.log(LogAction::Propose { term, seq, data });
+            }
         }
         let delta = self.shard.open_runs() - open_runs;
         if delta != 0 {

@@ -238,7 +238,7 @@ impl<D: Driver> Replica<D> {
         let now = at.now;
         Some(match input {
             RunInput::Call(id, request) => return self.decide_call(at, run, id, request),
-            RunInput::Start { id, task, poller } if has_large_tasks(run) => {
+            RunInput::Start { id, task, poller, note } if has_large_tasks(run) => {
                 if at.driver.defers_large_tasks() {
                     // The broker offers the task again.
                     let short = Error::unavailable("the node is short of memory");
@@ -247,10 +247,10 @@ impl<D: Driver> Replica<D> {
                 }
                 let outcome = run.start_task(&mut self.shard, now, id, &task, &poller);
                 self.count_tasks(at, &outcome);
-                outcome
+                Outcome { note, ..outcome }
             }
-            RunInput::Start { id, task, poller } => {
-                run.start_task(&mut self.shard, now, id, &task, &poller)
+            RunInput::Start { id, task, poller, note } => {
+                Outcome { note, ..run.start_task(&mut self.shard, now, id, &task, &poller) }
             }
             RunInput::StickyUnavailable(_) | RunInput::OfferSoft if self.shard.is_frozen() => {
                 return None;

@@ -164,6 +164,8 @@ pub enum RunInput {
         task: TaskRef,
         /// The worker that gets the task.
         poller: Poller,
+        /// Lets the poll's node find the task if this node dies.
+        note: Option<everspan_replication::EntryNote>,
     },
     /// A step of the run's import.
     Import(CallId, Box<ImportCall>),

@@ -65,6 +65,7 @@ impl NodeProcess {
                     Err(error) => refuse(&mut self.post, seq, error.to_string()),
                 }
             }
+            LogAction::Annotate { seq, note } => self.log.annotate(group, seq, note),
             LogAction::Confirm { term, token } => {
                 if self.log.leads_in(group, term) {
                     self.log.confirm(group, token);

@@ -485,7 +485,10 @@ impl ShardShell {
         }
         if !matches!(
             action,
-            LogAction::Propose { .. } | LogAction::Confirm { .. } | LogAction::Compact(_)
+            LogAction::Propose { .. }
+                | LogAction::Annotate { .. }
+                | LogAction::Confirm { .. }
+                | LogAction::Compact(_)
         ) {
             let (id, node) = (self.id, cx.at.node);
             cx.sched.log(|| format!("shard {id} on node {node}: {action:?}"));

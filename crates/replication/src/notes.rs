@@ -1,0 +1,112 @@
+//! Notes: a few bytes that travel with an entry, and that followers remember for some seconds. Pure.
+//!
+//! A follower knows a note as soon as it receives the entry. So if a leader dies, some survivor knows the note of each
+//! entry that was or will be committed, even before the election.
+//!
+//! ```text
+//! an entry's context:  number of the proposal (8 bytes)  [ length of the key (1 byte)  key  value ]
+//! ```
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use foldhash::HashMap;
+
+/// Ticks for which a follower remembers a note at least. Nodes detect a failed node sooner.
+const GENERATION_TICKS: usize = 150;
+/// Bytes of notes after which a generation ends early.
+const GENERATION_BYTES_MAX: usize = 4 << 20;
+const SEQ_BYTES: usize = 8;
+
+/// A value that the followers of a group can look up by its key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EntryNote(Box<[u8]>);
+
+impl EntryNote {
+    /// `None` if the key has more than 255 bytes.
+    #[must_use]
+    pub fn new(key: &[u8], value: &[u8]) -> Option<Self> {
+        Some(Self([&[u8::try_from(key.len()).ok()?][..], key, value].concat().into()))
+    }
+}
+
+/// Values by their keys, each with the tick at which it arrived.
+type Generation = HashMap<Box<[u8]>, (usize, Box<[u8]>)>;
+
+/// The notes of all groups of a node.
+#[derive(Debug, Default)]
+pub(crate) struct EntryNotes {
+    /// The note for the next proposal of each group, with that proposal's number.
+    next: BTreeMap<u64, (u64, EntryNote)>,
+    young: Generation,
+    young_bytes: usize,
+    old: Generation,
+}
+
+impl EntryNotes {
+    pub(crate) fn annotate(&mut self, group: u64, seq: u64, note: EntryNote) {
+        self.next.insert(group, (seq, note));
+    }
+
+    /// The context of a proposal's entry.
+    pub(crate) fn context(&mut self, group: u64, seq: u64) -> Bytes {
+        match self.next.remove(&group) {
+            Some((of, note)) if of == seq => [&seq.to_le_bytes()[..], &note.0[..]].concat().into(),
+            _ => Bytes::copy_from_slice(&seq.to_le_bytes()),
+        }
+    }
+
+    /// Remembers the note in the context of a received entry, if it has one.
+    pub(crate) fn record(&mut self, tick: usize, context: &[u8]) {
+        let Some([length, rest @ ..]) = context.get(SEQ_BYTES..) else { return };
+        let Some((key, value)) = rest.split_at_checked(usize::from(*length)) else { return };
+        if self.young_bytes >= GENERATION_BYTES_MAX {
+            self.drop_old();
+        }
+        self.young_bytes += context.len();
+        self.young.insert(key.into(), (tick, value.into()));
+    }
+
+    pub(crate) fn tick(&mut self, tick: usize) {
+        if tick.is_multiple_of(GENERATION_TICKS) {
+            self.drop_old();
+        }
+    }
+
+    fn drop_old(&mut self) {
+        (self.old, self.young_bytes) = (std::mem::take(&mut self.young), 0);
+    }
+
+    /// The latest value of a key, and the tick at which it arrived.
+    pub(crate) fn get(&self, key: &[u8]) -> Option<(usize, &[u8])> {
+        self.young.get(key).or_else(|| self.old.get(key)).map(|(tick, value)| (*tick, &value[..]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    const CONTEXT: &[u8] = b"\x07\0\0\0\0\0\0\0\x04polltask";
+
+    #[test]
+    fn a_note_has_these_bytes_and_goes_with_its_proposal_alone() {
+        let (mut notes, note) = (EntryNotes::default(), EntryNote::new(b"poll", b"task").unwrap());
+        notes.annotate(1, 7, note.clone());
+        assert_eq!(notes.context(2, 7).len(), SEQ_BYTES);
+        assert_eq!(notes.context(1, 7), CONTEXT);
+        notes.annotate(1, 8, note);
+        assert_eq!(notes.context(1, 9).len(), SEQ_BYTES, "its proposal was dropped");
+    }
+
+    #[test]
+    fn a_follower_remembers_a_note_for_a_whole_generation() {
+        let mut notes = EntryNotes::default();
+        (0..=CONTEXT.len()).for_each(|length| notes.record(3, &CONTEXT[..length]));
+        notes.tick(GENERATION_TICKS);
+        assert_eq!(notes.get(b"poll"), Some((3, &b"task"[..])));
+        notes.tick(2 * GENERATION_TICKS);
+        assert_eq!(notes.get(b"poll"), None);
+    }
+}
