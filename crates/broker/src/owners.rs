@@ -86,10 +86,11 @@ fn hash(queue: &QueueKey) -> u32 {
     hasher.finalize()
 }
 
-/// Nodes that are reachable again. Each must reread the backlogs of its queues, which other nodes owned
+/// Nodes that are reachable or fit again. Each must reread the backlogs of its queues, which other nodes owned
 /// meanwhile. A node that was only slow to answer does not know that others took over.
 pub fn came_back(before: &View, view: &View, me: u64) -> Vec<u64> {
-    view.nodes().filter(|node| *node != me && !before.has(*node)).collect()
+    let is_back = |node: u64| !before.has(node) || before.is_slow(node) && !view.is_slow(node);
+    view.nodes().filter(|node| *node != me && is_back(*node)).collect()
 }
 
 impl<N: Nodes> Owners<N> {
@@ -107,7 +108,7 @@ impl<N: Nodes> Owners<N> {
             return None;
         }
         let view = self.nodes.view();
-        let home = self.plans.home(partition).filter(|home| view.has(*home));
+        let home = self.plans.home(partition).filter(|home| view.is_fit(*home));
         let owner = home.or_else(|| view.owner_of_part(hash(&partition.queue), partition.number));
         owner.filter(|owner| *owner != self.nodes.me())
     }
@@ -382,6 +383,7 @@ mod tests {
     fn who_is_back_is_told_and_nobody_else() {
         let (all, without) = (View::of([1, 2, 3]), View::of([1, 3]));
         assert_eq!(came_back(&without, &all, 1), [2]);
+        assert_eq!(came_back(&all.clone().with_slow([2]), &all, 1), [2]);
         assert!(came_back(&all, &without, 1).is_empty());
         assert_eq!(came_back(&View::of([]), &all, 1), [2, 3], "not this node itself");
     }

@@ -336,6 +336,9 @@ settings! {
         /// How long a shard must be idle, in milliseconds, before it sleeps. The replicas of a sleeping shard
         /// send nothing, and the next call wakes it. 0: shards never sleep.
         sleep_after_ms: Duration = Duration::from_secs(2), in 0..=HOUR_MS;
+        /// Delay of this node's disk, processor or network, in milliseconds, from which it gives up its leaders and
+        /// task queues, if other nodes are five times as fast. 0: it never does.
+        slow_delay_ms: Duration = Duration::from_millis(100), in 0..=HOUR_MS;
     }
 
     /// Continuous backup to a bucket or a directory. Set the same on all nodes. docs/operations/backup.md has examples.

@@ -20,6 +20,7 @@ pub mod data_dir;
 mod declared;
 mod founders;
 mod founding;
+mod health;
 mod logs;
 pub mod memory;
 mod node;

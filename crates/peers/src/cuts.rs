@@ -25,6 +25,9 @@ use tonic::{Request, transport::server::Connected};
 
 use crate::metrics;
 
+/// First byte of a connection that a relay opens for another node. The relay's number follows, in 8 bytes.
+pub(crate) const RELAYED: u8 = b'r';
+
 /// The nodes from which a node is cut off.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
@@ -136,7 +139,13 @@ impl NodeStream {
 
     /// Waits for the first byte, and keeps it for the first read.
     pub(crate) async fn read_ahead(&mut self) -> io::Result<()> {
-        self.ahead = Some(self.stream.read_u8().await?);
+        let mut first = self.stream.read_u8().await?;
+        if first == RELAYED {
+            let relay = self.stream.read_u64().await?;
+            self.wire.iter().for_each(|wire| wire.node.store(relay, Relaxed));
+            first = self.stream.read_u8().await?;
+        }
+        self.ahead = Some(first);
         Ok(())
     }
 
@@ -170,8 +179,9 @@ impl CallWire {
     /// Records which node a call is from, and waits while this node is cut off from there.
     pub(crate) async fn arrival(&self, node: u64) {
         if let Some(wire) = &self.0 {
-            wire.node.store(node, Relaxed);
-            wire.switch.connected(node).await;
+            // A relayed connection crosses the link to its relay.
+            let known = wire.node.compare_exchange(0, node, Relaxed, Relaxed).err();
+            wire.switch.connected(known.unwrap_or(node)).await;
         }
     }
 }

@@ -70,11 +70,21 @@ impl MovingLines {
     }
 }
 
+/// What a member opens a line for.
+enum LineUse {
+    Own { node: u64, kind: LineKind },
+    Relay { to: u64 },
+}
+
 impl Handler {
     /// Serves a line until it ends.
     pub(crate) async fn serve_line(self, stream: NodeStream) -> io::Error {
         let (line, node, kind) = match timeout(HANDSHAKE_MAX, self.open(stream)).await {
-            Ok(Ok(opened)) => opened,
+            Ok(Ok((line, LineUse::Own { node, kind }))) => (line, node, kind),
+            Ok(Ok((line, LineUse::Relay { to }))) => {
+                let ended = self.peers.relay(line, to).await.err();
+                return ended.unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into());
+            }
             Ok(Err(error)) => return error,
             Err(late) => return late.into(),
         };
@@ -110,18 +120,21 @@ impl Handler {
         }
     }
 
-    /// Waits until a member opens the line. Returns the line, the member, and what the line is for.
-    async fn open(&self, stream: NodeStream) -> io::Result<(PeerLine, u64, LineKind)> {
+    /// Waits until a member opens the line. A line for a relay has yet to get its verdict.
+    async fn open(&self, stream: NodeStream) -> io::Result<(PeerLine, LineUse)> {
         let wire = stream.wire();
         let mut line = PeerLine::greet(stream).await?;
         loop {
-            let Opening { by, kind } = line.receive().await?;
+            let Opening { by, kind, relay_to } = line.receive().await?;
             wire.arrival(by.node).await;
             let kind = LineKind::try_from(kind).map_err(|_| "unknown kind of line".to_owned());
             let admitted = self.peers.check_member(&by).and(kind);
+            if admitted.is_ok() && relay_to != 0 {
+                return Ok((line, LineUse::Relay { to: relay_to }));
+            }
             line.send(&Verdict { refusal: admitted.clone().err() }).await?;
             if let Ok(kind) = admitted {
-                return Ok((line, by.node, kind));
+                return Ok((line, LineUse::Own { node: by.node, kind }));
             }
         }
     }

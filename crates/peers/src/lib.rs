@@ -5,6 +5,7 @@
 //! - [`View`] lists the reachable nodes.
 //! - [`Nodes`] is the interface to the cluster's nodes, which the server and the simulator implement.
 //! - [`SearchLimit`] limits the search for a leader.
+//! - [`HealthMonitor`] decides whether this node is slow, and [`RouteTrial`] whether a link needs a relay.
 //! - [`CutSwitch`] injects network partitions.
 //!
 //! What may not: the content of messages, which the crates above encode.
@@ -36,12 +37,14 @@ mod admission;
 mod cuts;
 mod error;
 mod handler;
+mod health;
 mod line;
 mod links;
 mod messages;
 mod metrics;
 mod nodes;
 mod questions;
+mod route;
 mod search_limit;
 mod server;
 mod tls;
@@ -55,10 +58,12 @@ mod stubs {
 pub use cuts::{Cut, CutSwitch};
 pub use error::{AnswerError, PeersError};
 pub use handler::{RawAnswer, Service};
+pub use health::{DelaySample, DelayWindow, HealthMonitor, PeerHealth};
 pub use links::{LineRuntimes, PeerOptions, Peers, presence::Presence};
-pub use messages::{MemoryUsage, NodeUsage, StopStage, Topic};
+pub use messages::{Health, MemoryUsage, NodeUsage, SlowCause, StopStage, Topic};
 pub use nodes::{FixedNodes, Nodes, PlantedBug};
 pub use questions::PeerRequestError;
+pub use route::{RouteChoice, RouteTrial};
 pub use search_limit::SearchLimit;
 pub use server::PeerListener;
 pub use view::{PeerStatus, View};

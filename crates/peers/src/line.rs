@@ -107,13 +107,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PeerLine<S> {
 }
 
 impl PeerLine {
+    /// The bare connection. Bytes that were read ahead are lost.
+    pub(crate) fn into_stream(self) -> NodeStream {
+        self.reader.into_inner().unsplit(self.writer.into_inner())
+    }
+
     /// Lets this thread's runtime watch a line that has just been opened.
     ///
     /// # Errors
     /// If the process has too many open files.
     pub(crate) fn on_current_runtime(mut self) -> io::Result<Self> {
         let unread = self.reader.read_buffer_mut().split();
-        let mut stream = self.reader.into_inner().unsplit(self.writer.into_inner());
+        let mut stream = self.into_stream();
         stream
             .move_to_current_runtime()
             .inspect_err(|error| warn!(%error, "a connection between nodes cannot be kept"))?;
@@ -216,7 +221,7 @@ mod tests {
         let (mut line, mut far) = greeted().await;
         let (cluster, founded) = ("c".into(), "f".into());
         let by = Introduction { node: 2, cluster, founded, protocol: 7, speaks: 8 };
-        line.send(&Opening { by, kind: LineKind::Questions.into() }).await.unwrap();
+        line.send(&Opening { by, kind: LineKind::Questions.into(), relay_to: 0 }).await.unwrap();
         let mut received = [0; 20];
         far.read_exact(&mut received).await.unwrap();
         assert_eq!(

@@ -20,7 +20,7 @@ use everspan_memory::budget;
 use parking_lot::{Mutex, RwLock};
 use tokio::{
     runtime::Handle,
-    sync::{mpsc, watch},
+    sync::{Notify, mpsc, watch},
     task::AbortHandle,
 };
 use tonic::{
@@ -47,6 +47,7 @@ use crate::{
 mod founding;
 mod greeting;
 pub(crate) mod presence;
+mod relay;
 mod streams;
 
 use streams::{LogQueue, StreamDialer};
@@ -139,7 +140,7 @@ struct CallHeader {
 
 struct Link {
     address: String,
-    tasks: [AbortHandle; 3],
+    tasks: [AbortHandle; 4],
     /// For the meta group. Heartbeats have a connection of their own.
     meta: GrpcConnection,
     /// Sends questions for shards and brokers.
@@ -321,7 +322,7 @@ impl Peers {
         let uri = format!("http://{address}").parse();
         let uri =
             uri.map_err(|source| PeersError::Address { address: address.to_owned(), source })?;
-        let dialer = Dialer { node, uri, tls, cuts };
+        let dialer = Dialer { node, uri, route: watch::Sender::default(), tls, cuts };
         let (heartbeats, meta) = (GrpcConnection::new(dialer.clone()), GrpcConnection::new(dialer));
         let stream = |grpc: &GrpcConnection| StreamDialer::new(self.clone(), grpc.clone());
         let (log, batches) = mpsc::unbounded_channel();
@@ -330,10 +331,17 @@ impl Peers {
         // The node may have rested at another address.
         self.inner.watch.lock().wake(now(), node);
         let feeding = stream(&heartbeats).feed(LogQueue::new(batches, queued.clone()));
-        let greeting = self.clone().greet(node, heartbeats, meta.clone());
+        let trouble = Arc::new(Notify::new());
+        let routing = self.clone().keep_route([heartbeats.clone(), meta.clone()], trouble.clone());
+        let greeting = self.clone().greet(node, heartbeats, meta.clone(), trouble);
         let sender = QuestionSender::default();
         let conversing = stream(&meta).converse(sender.clone());
-        let tasks = [runtime.spawn(feeding), runtime.spawn(greeting), runtime.spawn(conversing)];
+        let tasks = [
+            runtime.spawn(feeding),
+            runtime.spawn(greeting),
+            runtime.spawn(conversing),
+            runtime.spawn(routing),
+        ];
         let tasks = tasks.map(|task| task.abort_handle());
         let address = address.to_owned();
         links.insert(node, Link { address, tasks, meta, sender, log, queued });

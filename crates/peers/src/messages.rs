@@ -1,5 +1,7 @@
 //! The messages between nodes.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 /// Header with the name of the cluster that a call is for.
@@ -87,6 +89,9 @@ pub(crate) struct Opening {
     pub(crate) by: Introduction,
     #[prost(enumeration = "LineKind", tag = "2")]
     pub(crate) kind: i32,
+    /// If not 0, the line only relays a connection to this node. Since [`everspan_base::wire::RELAYS`].
+    #[prost(uint64, tag = "3")]
+    pub(crate) relay_to: u64,
 }
 
 /// What a line carries.
@@ -156,6 +161,60 @@ pub(crate) struct Hello {
     /// In a request: nodes that the sender watches, and that are late. Earlier releases ignore it.
     #[prost(uint64, repeated, tag = "20")]
     pub(crate) late: Vec<u64>,
+    /// Since [`everspan_base::wire::SLOW_NODES`].
+    #[prost(message, optional, tag = "30")]
+    pub(crate) health: Option<Health>,
+    /// Nodes that it reaches only through a relay.
+    #[prost(uint64, repeated, tag = "31")]
+    pub(crate) relayed: Vec<u64>,
+}
+
+/// How fast a node finds itself.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Health {
+    #[prost(uint32, tag = "1")]
+    pub(crate) delay_ms: u32,
+    /// A [`SlowCause`], if the node is slow.
+    #[prost(int32, optional, tag = "2")]
+    pub(crate) cause: Option<i32>,
+    /// True if its disk seems slow. Its peers then measure theirs, even if they are idle.
+    #[prost(bool, tag = "3")]
+    pub doubts_disk: bool,
+}
+
+impl Health {
+    /// The typical delay of its disk, processor or network, whichever is longest.
+    #[must_use]
+    pub fn delay(&self) -> Duration {
+        Duration::from_millis(self.delay_ms.into())
+    }
+
+    /// Why the node gives up its leaders and brokers, if it does.
+    #[must_use]
+    pub fn slow(&self) -> Option<SlowCause> {
+        self.cause.map(|cause| SlowCause::try_from(cause).unwrap_or_default())
+    }
+}
+
+/// What makes a node slow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum SlowCause {
+    Disk = 0,
+    Processor = 1,
+    Network = 2,
+}
+
+impl SlowCause {
+    /// Its name in logs, metrics and statuses.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Disk => "disk",
+            Self::Processor => "processor",
+            Self::Network => "network",
+        }
+    }
 }
 
 /// A node's stage of shutdown. Earlier releases always report that they stay.

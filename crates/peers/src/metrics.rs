@@ -2,9 +2,12 @@
 
 use std::sync::LazyLock;
 
-use prometheus::{IntCounter, register_int_counter, register_int_counter_vec};
+use prometheus::{
+    IntCounter, IntGauge, IntGaugeVec, register_int_counter, register_int_counter_vec,
+    register_int_gauge, register_int_gauge_vec,
+};
 
-use crate::messages::Topic;
+use crate::messages::{SlowCause, Topic};
 
 struct Counters {
     heartbeats: IntCounter,
@@ -30,6 +33,39 @@ static COUNTERS: LazyLock<Option<Counters>> = LazyLock::new(|| {
     })
 });
 
+static SLOW: LazyLock<Option<IntGaugeVec>> = LazyLock::new(|| {
+    let help = "1 while the node is so slow that it gives up its leaders and brokers";
+    register_int_gauge_vec!("everspan_node_slow", help, &["cause"]).ok()
+});
+
+static RELAYED: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
+    let help = "Nodes that this node reaches only through a third one";
+    register_int_gauge!("everspan_relayed_links", help).ok()
+});
+
+/// Counts a relayed link until it is dropped.
+pub(crate) struct RelayGauge(());
+
+impl RelayGauge {
+    pub(crate) fn raise() -> Self {
+        RELAYED.iter().for_each(IntGauge::inc);
+        Self(())
+    }
+}
+
+impl Drop for RelayGauge {
+    fn drop(&mut self) {
+        RELAYED.iter().for_each(IntGauge::dec);
+    }
+}
+
+pub(crate) fn set_slow(slow: Option<SlowCause>) {
+    let Some(gauges) = SLOW.as_ref() else { return };
+    for cause in [SlowCause::Disk, SlowCause::Processor, SlowCause::Network] {
+        gauges.with_label_values(&[cause.name()]).set(i64::from(slow == Some(cause)));
+    }
+}
+
 fn label(topic: Topic) -> &'static str {
     match topic {
         Topic::Shards => "shards",
@@ -45,6 +81,8 @@ fn label(topic: Topic) -> &'static str {
 /// Registers all metrics, so they are visible from the start.
 pub(crate) fn register() {
     LazyLock::force(&COUNTERS);
+    LazyLock::force(&RELAYED);
+    set_slow(None);
 }
 
 pub(crate) fn count_heartbeat() {

@@ -1,17 +1,21 @@
 //! Establishes connections between nodes. With TLS, both sides present a certificate from the same authority.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use everspan_listen::{HANDSHAKE_MAX, Handshakes, Stream, Tls, TlsFailure, TlsFailureKind};
 use futures::{Stream as Incoming, StreamExt};
 use http::Uri;
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{net::TcpStream, sync::watch, time::timeout};
 use tonic::transport::{Channel, Endpoint};
 use tower::{ServiceExt, service_fn};
 use tracing::debug;
 
-use crate::cuts::{CutSwitch, NodeStream};
+use crate::{
+    cuts::{CutSwitch, NodeStream},
+    line::PeerLine,
+    messages::{Opening, Verdict},
+};
 
 /// Longest time to connect, and to answer a heartbeat.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
@@ -83,6 +87,14 @@ pub(crate) struct Dialer {
     pub(crate) uri: Uri,
     pub(crate) tls: Option<Tls>,
     pub(crate) cuts: Option<CutSwitch>,
+    /// The relay for new connections, if they need one. Clones share it.
+    pub(crate) route: watch::Sender<Option<Arc<Relay>>>,
+}
+
+/// A third node that passes connections on: see `links/relay.rs`.
+pub(crate) struct Relay {
+    pub(crate) via: Dialer,
+    pub(crate) opening: Opening,
 }
 
 impl Dialer {
@@ -94,7 +106,27 @@ impl Dialer {
         }))
     }
 
+    /// A dialer for the same node whose route never changes.
+    pub(crate) fn with_route(&self, relay: Option<Arc<Relay>>) -> Self {
+        Self { route: watch::Sender::new(relay), ..self.clone() }
+    }
+
+    pub(crate) fn is_relayed(&self) -> bool {
+        self.route.borrow().is_some()
+    }
+
     pub(crate) async fn dial(&self) -> io::Result<NodeStream> {
+        let relay = self.route.borrow().clone();
+        let Some(relay) = relay else { return self.dial_directly().await };
+        let mut line = PeerLine::greet(relay.via.dial_directly().await?).await?;
+        line.send(&relay.opening).await?;
+        match line.receive::<Verdict>().await?.refusal {
+            Some(reason) => Err(io::Error::other(reason)),
+            None => Ok(line.into_stream()),
+        }
+    }
+
+    async fn dial_directly(&self) -> io::Result<NodeStream> {
         if let Some(cuts) = &self.cuts {
             cuts.connected(self.node).await;
         }

@@ -8,7 +8,10 @@ use std::{
 use everspan_base::{Time, splitmix};
 
 use self::rest::Attention;
-use crate::messages::NodeUsage;
+use crate::{
+    health::{DelayWindow, PeerHealth},
+    messages::{Health, NodeUsage, SlowCause},
+};
 
 mod rest;
 
@@ -21,13 +24,41 @@ const FAILURES_MAX: u32 = 2;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct View {
     alive: BTreeSet<u64>,
+    /// Those that should have no leaders and brokers. Never all of them.
+    slow: BTreeSet<u64>,
 }
 
 impl View {
     /// A view of these nodes.
     #[must_use]
     pub fn of(alive: impl IntoIterator<Item = u64>) -> Self {
-        Self { alive: alive.into_iter().collect() }
+        Self { alive: alive.into_iter().collect(), slow: BTreeSet::new() }
+    }
+
+    /// The same view, in which these nodes are slow. If all are, none counts as slow.
+    #[must_use]
+    pub fn with_slow(mut self, slow: impl IntoIterator<Item = u64>) -> Self {
+        self.slow = slow.into_iter().filter(|node| self.has(*node)).collect();
+        if self.slow == self.alive {
+            self.slow.clear();
+        }
+        self
+    }
+
+    /// True if the view has a node, but others should lead its shards and own its task queues.
+    #[must_use]
+    pub fn is_slow(&self, node: u64) -> bool {
+        self.slow.contains(&node)
+    }
+
+    /// True if the view has a node, and it is not slow.
+    #[must_use]
+    pub fn is_fit(&self, node: u64) -> bool {
+        self.has(node) && !self.is_slow(node)
+    }
+
+    fn fit(&self) -> impl Iterator<Item = u64> {
+        self.nodes().filter(|node| !self.is_slow(*node))
     }
 
     /// True if the view has a node.
@@ -46,7 +77,7 @@ impl View {
     /// about to stop.
     #[must_use]
     pub fn owner(&self, hash: u32) -> Option<u64> {
-        self.alive.iter().copied().max_by_key(|node| weight(hash, *node))
+        self.fit().max_by_key(|node| weight(hash, *node))
     }
 
     /// The owner of part `number` of a hash. The hash's owner has part 0. The other nodes follow in the order
@@ -56,7 +87,7 @@ impl View {
         if number == 0 || self.alive.len() < 2 {
             return self.owner(hash);
         }
-        let mut nodes: Vec<u64> = self.alive.iter().copied().collect();
+        let mut nodes: Vec<u64> = self.fit().collect();
         nodes.sort_unstable_by_key(|node| std::cmp::Reverse(weight(hash, *node)));
         nodes.get(number as usize % nodes.len()).copied()
     }
@@ -93,6 +124,10 @@ pub struct PeerStatus {
     pub is_breakable: bool,
     /// Missing if the node runs an earlier release, or has just started.
     pub usage: Option<NodeUsage>,
+    /// Missing like the usage.
+    pub health: Option<Health>,
+    /// Nodes that it reaches only through a relay.
+    pub relayed: Vec<u64>,
 }
 
 /// The last known state of another node.
@@ -103,9 +138,15 @@ struct Peer {
     is_open: bool,
     status: PeerStatus,
     attention: Attention,
+    /// Of the heartbeats since it last rested.
+    round_trips: DelayWindow,
 }
 
 impl Peer {
+    fn is_slow(&self) -> bool {
+        self.status.health.is_some_and(|health| health.slow().is_some())
+    }
+
     fn is_reachable(&self, now: Time) -> bool {
         self.failures < FAILURES_MAX && self.replied_within(now, SILENCE_MAX)
     }
@@ -122,6 +163,7 @@ pub(crate) struct PeerTable {
     me: u64,
     /// True if this node takes new work: it has started, and is not about to stop.
     am_open: bool,
+    health: Option<Health>,
     peers: BTreeMap<u64, Peer>,
     /// Watched nodes that are late.
     late: BTreeSet<u64>,
@@ -133,7 +175,7 @@ pub(crate) struct PeerTable {
 impl PeerTable {
     pub(crate) fn new(me: u64, peers: impl IntoIterator<Item = u64>) -> Self {
         let peers = peers.into_iter().map(|node| (node, Peer::default())).collect();
-        Self { me, am_open: false, peers, late: BTreeSet::new(), news: 0, wakes: 0 }
+        Self { me, am_open: false, health: None, peers, late: BTreeSet::new(), news: 0, wakes: 0 }
     }
 
     /// Adds a node.
@@ -154,8 +196,44 @@ impl PeerTable {
     pub(crate) fn record_reply(&mut self, now: Time, node: u64, is_open: bool, status: PeerStatus) {
         if let Some(peer) = self.peers.get_mut(&node) {
             let attention = Attention::Awake;
-            *peer = Peer { replied_at: Some(now), failures: 0, is_open, status, attention };
+            let round_trips = std::mem::take(&mut peer.round_trips);
+            *peer = Peer {
+                replied_at: Some(now),
+                failures: 0,
+                is_open,
+                status,
+                attention,
+                round_trips,
+            };
         }
+    }
+
+    pub(crate) fn record_round_trip(&mut self, now: Time, node: u64, trip: Duration) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.round_trips.record(now, trip);
+        }
+    }
+
+    pub(crate) fn health(&self) -> Option<Health> {
+        self.health
+    }
+
+    /// Sets this node's health. Returns why it was slow before, if it was.
+    pub(crate) fn set_health(&mut self, now: Time, health: Health) -> Option<SlowCause> {
+        let before = self.health.replace(health).and_then(|health| health.slow());
+        if before != health.slow() {
+            self.news += 1;
+            self.wake_all(now);
+        }
+        before
+    }
+
+    pub(crate) fn watched_health(&self, now: Time) -> Vec<PeerHealth> {
+        let there = self.watched(now).filter(|(_, peer)| peer.is_open && peer.is_reachable(now));
+        let health = |(_, peer): (u64, &Peer)| {
+            Some(PeerHealth { health: peer.status.health?, round_trip: peer.round_trips.typical() })
+        };
+        there.filter_map(health).collect()
     }
 
     /// What the reachable nodes report about themselves.
@@ -186,7 +264,9 @@ impl PeerTable {
         let is_alive = |peer: &Peer| peer.is_open && peer.is_reachable(now);
         let others = self.peers.iter().filter(|(_, peer)| is_alive(peer)).map(|(node, _)| *node);
         let me = self.am_open.then_some(self.me);
-        View { alive: others.chain(me).collect() }
+        let slow = self.peers.iter().filter(|(_, peer)| peer.is_slow()).map(|(node, _)| *node);
+        let slow_me = self.health.and_then(|health| health.slow()).map(|_| self.me);
+        View::of(others.chain(me)).with_slow(slow.chain(slow_me))
     }
 }
 
@@ -216,6 +296,14 @@ mod tests {
         watch.record_reply(T0 + SILENCE_MAX, 2, false, PeerStatus::default());
         watch.open(false);
         assert_eq!(watch.view(T0 + SILENCE_MAX), View::default());
+    }
+
+    #[test]
+    fn a_slow_node_owns_nothing_unless_it_is_the_last() {
+        let (slow, without) = (View::of([1, 2, 3]).with_slow([2]), View::of([1, 3]));
+        assert!((0..99).all(|n| slow.owner_of_part(n, n % 4) == without.owner_of_part(n, n % 4)));
+        assert!(slow.has(2));
+        assert_eq!(View::of([2]).with_slow([2]).owner(7), Some(2));
     }
 
     #[test]

@@ -144,6 +144,15 @@ async fn idle_nodes_talk_to_few_others_and_still_notice_changes() {
 
     // Nobody watches this link, so a question finds that it is broken.
     nodes[0].cuts.set(Cut { from: [7].into(), to: [7].into() });
-    assert!(one.request(7, Topic::Shards, text, LONG).await.is_err());
-    until(NOTICED_MAX, "a node drops the one that it cannot reach", || !one.view().has(7)).await;
+    assert!(one.request(7, Topic::Shards, text.clone(), LONG).await.is_err());
+    until(LONG, "a third node relays", || one.relayed() == [7] && one.view().has(7)).await;
+    let relayed = async {
+        while one.request(7, Topic::Shards, text.clone(), LONG).await != Ok(text.clone())
+            || nodes[6].batches.try_recv().is_err()
+        {
+            one.send(7, text.clone());
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(LONG, relayed).await.unwrap();
 }

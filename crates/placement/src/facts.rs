@@ -17,6 +17,8 @@ pub struct NodeFacts {
     pub is_full: bool,
     /// True if the node has been unreachable for so long that its replicas move to other nodes.
     pub is_lost: bool,
+    /// True if the node should lead nothing. Its replicas stay.
+    pub is_slow: bool,
     /// Nodes in the same zone may fail together. Empty if unknown.
     pub zone: String,
     /// The number of the node's copyset: see [`crate::copysets()`].
@@ -26,6 +28,10 @@ pub struct NodeFacts {
 impl NodeFacts {
     pub(crate) fn may_have_more(&self) -> bool {
         self.state == MemberState::Up && self.is_reachable && self.can_take
+    }
+
+    pub(crate) fn may_lead(&self) -> bool {
+        self.may_have_more() && !self.is_slow
     }
 
     pub(crate) fn is_to_be_left(&self) -> bool {

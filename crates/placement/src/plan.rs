@@ -42,7 +42,7 @@ pub fn plan(
     if !actions.is_empty() {
         return actions;
     }
-    level(&moves.counts.into_keys().collect(), shards, tried)
+    level(&moves.counts.into_keys().filter(|node| nodes[node].may_lead()).collect(), shards, tried)
 }
 
 /// Replaces the replicas that must go, and brings each shard to `count` replicas.
@@ -117,7 +117,7 @@ fn lead(
     shards: &BTreeMap<ShardId, ShardFacts>,
     tried: &BTreeSet<(ShardId, u64)>,
 ) -> Vec<PlacementAction> {
-    let may = |node: &u64| nodes.get(node).is_some_and(|facts| facts.may_have_more());
+    let may = |node: &u64| nodes.get(node).is_some_and(NodeFacts::may_lead);
     let mut counts: BTreeMap<u64, usize> =
         nodes.keys().filter(|node| may(node)).map(|node| (*node, 0)).collect();
     for shard in shards.values() {

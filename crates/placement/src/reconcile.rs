@@ -158,7 +158,19 @@ impl DriverMemory {
             let can_take = all.is_some_and(|all| all.iter().all(|s| s.can_write));
             let is_full = all.is_some_and(|all| all.iter().any(|s| !s.can_write));
             let zone = snapshot.members.get(&node).map(|m| m.zone.clone()).unwrap_or_default();
-            (node, NodeFacts { state, is_reachable, can_take, is_full, is_lost, zone, copyset: 0 })
+            (
+                node,
+                NodeFacts {
+                    state,
+                    is_reachable,
+                    can_take,
+                    is_full,
+                    is_lost,
+                    is_slow: view.is_slow(node),
+                    zone,
+                    copyset: 0,
+                },
+            )
         };
         snapshot.states(cluster.founders).into_iter().map(facts).collect()
     }

@@ -140,7 +140,7 @@ impl Node {
 
         let limits = Arc::new(config.limits());
         let (brokers, placement) = start.open_shards(&joined, &limits).await?;
-        start.follow_cluster(&brokers, &placement).await?;
+        start.follow_cluster(&brokers, &placement, joined.log.handle()).await?;
         standby::take_first_role(config, &placement).await?;
         let drills = DrillMember::new(placement.clone(), joined.log.handle());
         let _ = start.parts.drills.set(drills.clone());
@@ -399,11 +399,18 @@ impl StartContext<'_> {
 
     /// Makes the node follow the cluster's decisions from here on. In a cluster, waits until the local shards
     /// have leaders, because earlier calls would wait for elections.
-    async fn follow_cluster(&self, brokers: &Brokers, placement: &Placement) -> Result<(), Error> {
+    async fn follow_cluster(
+        &self,
+        brokers: &Brokers,
+        placement: &Placement,
+        log: everspan_replication::Handle,
+    ) -> Result<(), Error> {
         let (brokers, placement) = (brokers.clone(), placement.clone());
         let Placement { meta, shards, peers, .. } = placement.clone();
         let is_cluster = self.config.cluster.is_set();
         let dir = self.data.path().to_owned();
+        let slow_delay = self.config.cluster.slow_delay_ms;
+        let health = crate::health::follow(peers.clone(), log, self.data.log_path(), slow_delay);
         let following = async move {
             tokio::spawn(node_usage::follow(peers.clone(), dir));
             tokio::spawn(versions::follow(meta.clone(), shards.clone()));
@@ -414,6 +421,8 @@ impl StartContext<'_> {
             }
             tokio::spawn(placement.run());
             tokio::spawn(shards.clone().lead_elsewhere_while_rows_fail());
+            tokio::spawn(shards.clone().lead_elsewhere_while_slow(META_GROUP));
+            tokio::spawn(health);
             tokio::spawn(brokers.clone().follow_nodes());
             tokio::spawn(shards.clone().follow_nodes());
             tokio::spawn(shards.clone().follow_usage());

@@ -1,19 +1,31 @@
 //! The heartbeats, in which nodes report their state several times a second, and the protocol that all of
 //! them speak.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use everspan_base::wire::{PROTOCOL_OLDEST, RESTING_PEERS};
 use everspan_listen::TlsFailure;
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 use tonic::Code;
 use tracing::{info, warn};
 
 use super::{GrpcConnection, Peers, TIMEOUT, now, wall};
-use crate::{messages::Hello, metrics, view::PeerStatus};
+use crate::{
+    health::PeerHealth,
+    messages::{Health, Hello},
+    metrics,
+    route::LATE_BY,
+    view::PeerStatus,
+};
 
 /// Interval between heartbeats.
-const HELLO_EVERY: Duration = Duration::from_millis(200);
+pub(super) const HELLO_EVERY: Duration = Duration::from_millis(200);
 /// How often a node checks whether an answer is late.
 const REVIEW_EVERY: Duration = Duration::from_millis(100);
 /// The release of this node.
@@ -46,6 +58,7 @@ impl Peers {
     }
 
     pub(crate) fn hello(&self) -> Hello {
+        let (health, relayed) = (self.health(), self.relayed());
         Hello {
             node: self.inner.me,
             address: self.inner.address.clone(),
@@ -63,12 +76,15 @@ impl Peers {
             stop: (*self.inner.stop.lock()).into(),
             misses_caller: false,
             late: Vec::new(),
+            health,
+            relayed,
         }
     }
 
     /// What this node reports about itself.
     #[must_use]
     pub fn status(&self) -> PeerStatus {
+        let (health, relayed) = (self.health(), self.relayed());
         PeerStatus {
             founded: self.founded(),
             is_old: self.inner.is_old,
@@ -77,13 +93,34 @@ impl Peers {
             is_open: self.inner.is_open_to_all,
             is_breakable: self.inner.cuts.is_some(),
             usage: *self.inner.usage.lock(),
+            health,
+            relayed,
             ..PeerStatus::default()
         }
     }
 
+    fn health(&self) -> Option<Health> {
+        self.inner.watch.lock().health()
+    }
+
+    /// Sets how fast this node finds itself, and reports that to others.
+    pub fn set_health(&self, health: Health) {
+        let before = self.inner.watch.lock().set_health(now(), health);
+        if before != health.slow() {
+            metrics::set_slow(health.slow());
+            self.update_table(|_| {});
+        }
+    }
+
+    /// The peers with which this node compares itself: those whose reports are fresh.
+    #[must_use]
+    pub fn watched_health(&self) -> Vec<PeerHealth> {
+        self.inner.watch.lock().watched_health(now())
+    }
+
     /// Wakes the peers about which the heartbeat of `node` has news.
     pub(crate) fn record_news(&self, node: u64, hello: &Hello) {
-        if hello.is_closed {
+        if hello.is_closed || hello.health.is_some_and(|health| health.slow().is_some()) {
             self.update_table(|table| table.wake(now(), node));
         }
         hello.late.iter().for_each(|late| self.suspect(*late));
@@ -118,11 +155,18 @@ impl Peers {
         }
     }
 
-    /// Sends heartbeats to a node, and never returns.
-    pub(super) async fn greet(self, node: u64, heartbeats: GrpcConnection, meta: GrpcConnection) {
+    /// Sends heartbeats to a node, and never returns. Signals `trouble` if one is lost or unusually late.
+    pub(super) async fn greet(
+        self,
+        node: u64,
+        heartbeats: GrpcConnection,
+        meta: GrpcConnection,
+        trouble: Arc<Notify>,
+    ) {
+        let mut last_trip = TIMEOUT;
         let mut refused = String::new();
         loop {
-            let sent_at = wall();
+            let (sent_at, began) = (wall(), now());
             let (late, news) = self.inner.watch.lock().news();
             let (mut client, hello) = (heartbeats.client(), Hello { late, ..self.hello() });
             metrics::count_heartbeat();
@@ -131,6 +175,18 @@ impl Peers {
                 never = self.review() => never,
             };
             drop(client);
+            let trip = now().since(began);
+            let is_troubled = match &answer {
+                Ok(Ok(_)) => trip >= std::mem::replace(&mut last_trip, trip) + LATE_BY,
+                // A relay must not get around a node's refusal.
+                Ok(Err(status)) => {
+                    TlsFailure::of(status).is_none() && status.code() != Code::FailedPrecondition
+                }
+                Err(_) => true,
+            };
+            if is_troubled {
+                trouble.notify_waiters();
+            }
             match answer {
                 Ok(Ok(hello)) => {
                     let hello = hello.into_inner();
@@ -165,9 +221,12 @@ impl Peers {
                             is_open,
                             is_breakable,
                             usage,
+                            health: hello.health,
+                            relayed: hello.relayed,
                         };
                         self.update_table(|watch| {
-                            watch.record_reply(now(), node, !is_closed, peer_status)
+                            watch.record_reply(now(), node, !is_closed, peer_status);
+                            watch.record_round_trip(now(), node, trip);
                         });
                     } else {
                         warn!(node, found = hello.node, "another node answers at a node's address");

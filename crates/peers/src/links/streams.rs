@@ -19,7 +19,7 @@ use futures::{
 };
 use prost::Message;
 use tokio::{
-    sync::mpsc,
+    sync::{mpsc, watch},
     time::{sleep, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
@@ -30,6 +30,7 @@ use crate::{
     line::PeerLine,
     messages::{Envelope, Frames, LineKind, Opening, Verdict},
     questions::{FrameAssembler, FrameSender, QuestionSender},
+    tls::Relay,
 };
 
 /// Delay before a broken stream is opened again.
@@ -63,7 +64,11 @@ impl StreamDialer {
     }
 
     fn peer(&self) -> LinePeer {
-        LinePeer { peers: self.peers.clone(), node: self.grpc.dialer.node }
+        LinePeer {
+            peers: self.peers.clone(),
+            node: self.grpc.dialer.node,
+            route: self.grpc.dialer.route.subscribe(),
+        }
     }
 
     /// Opens a line. Returns `None` if one of the two nodes has no lines.
@@ -82,7 +87,8 @@ impl StreamDialer {
                     }
                 },
             };
-            line.send(&Opening { by: self.peers.introduction(), kind: kind.into() }).await?;
+            line.send(&Opening { by: self.peers.introduction(), kind: kind.into(), relay_to: 0 })
+                .await?;
             let Some(reason) = line.receive::<Verdict>().await?.refusal else {
                 return Ok(Some(line));
             };
@@ -104,9 +110,10 @@ impl StreamDialer {
     /// Keeps the stream for questions open.
     pub(super) async fn converse(mut self, sender: QuestionSender) {
         loop {
+            let peer = self.peer();
             let reason = match self.line(LineKind::Questions).await {
                 Ok(Some(line)) => {
-                    let conversing = converse_on(line, sender.clone(), self.peer());
+                    let conversing = converse_on(line, sender.clone(), peer);
                     match self.run(LineKind::Questions, conversing).await {
                         None => return sender.close("this node has stopped"),
                         Some(LineEnd::Broken(error)) => error.to_string(),
@@ -149,9 +156,10 @@ impl StreamDialer {
     /// Keeps the stream for the log open, and sends its messages.
     pub(super) async fn feed(mut self, mut queue: LogQueue) {
         loop {
+            let peer = self.peer();
             match self.line(LineKind::Log).await {
                 Ok(Some(line)) => {
-                    let sending = queue.send_on(line, self.peer());
+                    let sending = queue.send_on(line, peer);
                     let Some((rest, end)) = self.run(LineKind::Log, sending).await else {
                         return;
                     };
@@ -201,6 +209,8 @@ enum LineEnd {
 struct LinePeer {
     peers: Peers,
     node: u64,
+    /// As of before the line was dialed.
+    route: watch::Receiver<Option<Arc<Relay>>>,
 }
 
 impl LinePeer {
@@ -210,6 +220,7 @@ impl LinePeer {
         line: impl Future<Output = io::Error>,
         is_unused: impl Fn() -> bool,
     ) -> LineEnd {
+        let mut route = self.route.clone();
         let unused = async {
             loop {
                 sleep(UNUSED_MAX).await;
@@ -221,6 +232,7 @@ impl LinePeer {
         tokio::select! {
             error = line => LineEnd::Broken(error),
             () = unused => LineEnd::Unused,
+            _ = route.changed() => LineEnd::Broken(io::Error::other("the route has changed")),
         }
     }
 }

@@ -10,13 +10,13 @@
 //! ```
 //!
 //! No node relies on another's word: a report only makes it send heartbeats of its own. So does a broken line. A
-//! peer never rests while it is unreachable, starts or stops, or while this node starts or stops.
+//! peer never rests while it is unreachable or slow, starts or stops, or while this node starts or stops.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use everspan_base::Time;
 
-use super::{Peer, PeerTable};
+use super::{DelayWindow, Peer, PeerTable};
 
 /// Nodes that each node watches. With three nodes, all watch each other.
 const WATCHED: usize = 2;
@@ -42,13 +42,13 @@ impl Peer {
     }
 
     fn is_well(&self, now: Time) -> bool {
-        self.is_open && !self.status.is_stranger && !self.is_late(now)
+        self.is_open && !self.status.is_stranger && !self.is_late(now) && !self.is_slow()
     }
 }
 
 impl PeerTable {
     /// The next nodes on the ring, up to the last of the [`WATCHED`] that are well.
-    fn watched(&self, now: Time) -> impl Iterator<Item = (u64, &Peer)> {
+    pub(super) fn watched(&self, now: Time) -> impl Iterator<Item = (u64, &Peer)> {
         let ring = self.peers.range(self.me..).chain(self.peers.range(..self.me));
         let mut well = 0;
         ring.map(|(node, peer)| (*node, peer)).take_while(move |(_, peer)| {
@@ -103,6 +103,7 @@ impl PeerTable {
         let Some(peer) = resting else { return };
         peer.replied_at = Some(now);
         peer.attention = Attention::Woken;
+        peer.round_trips = DelayWindow::default();
         self.wakes += 1;
     }
 

@@ -1,8 +1,9 @@
 //! Transfers the leadership of shards to other nodes. This happens when this node stops, must give up a
-//! shard, receives a transfer request, or cannot read its rows.
+//! shard, receives a transfer request, is slow, or cannot read its rows.
 
 use std::time::Duration;
 
+use everspan_peers::View;
 use everspan_types::{Error, Result, ShardId};
 use tracing::info;
 
@@ -39,8 +40,9 @@ impl Shards {
             // While all replicas of a shard move, no wanted node has a vote.
             let wanted = routes.wanted(shard);
             let place = |node: &u64| wanted.iter().position(|n| n == node).unwrap_or(usize::MAX);
-            let successor =
-                successors.min_by_key(|node| (!status.caught_up.contains(node), place(node)));
+            let successor = successors.min_by_key(|node| {
+                (!status.caught_up.contains(node), view.is_slow(*node), place(node))
+            });
             let Some((to, addr)) = successor.zip(self.addr(shard)) else { continue };
             ends.push((shard, send_request(&addr, ShardRequest::HandOver { to })));
         }
@@ -107,8 +109,29 @@ impl Shards {
         }
     }
 
+    /// Hands over all shards while this node is slow, also those whose elections it wins meanwhile. So does the
+    /// log's group `meta`. Never returns.
+    pub async fn lead_elsewhere_while_slow(self, meta: u64) {
+        let peers = self.routes().peers();
+        let mut views = peers.watch();
+        while views.wait_for(|view| view.is_slow(peers.me())).await.is_ok() {
+            self.log().resign(meta);
+            // Two slow nodes must not pass a shard back and forth.
+            self.hand_over_among(|_| true, View::is_fit).await;
+            tokio::time::sleep(SUCCESSOR_CHECK_INTERVAL).await;
+        }
+    }
+
     /// Hands over those of `shards` that this node leads, where others can lead.
     pub(crate) async fn lead_elsewhere(&self, shards: impl Fn(ShardId) -> bool) {
+        self.hand_over_among(shards, View::has).await;
+    }
+
+    async fn hand_over_among(
+        &self,
+        shards: impl Fn(ShardId) -> bool,
+        may_lead: fn(&View, u64) -> bool,
+    ) {
         let me = self.routes().peers().me();
         let local = self.local_statuses().await.into_iter();
         let led: Vec<_> = local.filter(|s| s.leader == me && shards(s.shard)).collect();
@@ -116,14 +139,17 @@ impl Shards {
             return;
         }
         let view = self.routes().peers().view();
-        let others = self.statuses(view.nodes().filter(|node| *node != me)).await;
+        let others =
+            self.statuses(view.nodes().filter(|node| *node != me && may_lead(&view, *node))).await;
         let can_lead = |node: &u64, shard| {
             let all = others.get(node);
             all.is_some_and(|all| all.iter().any(|s| s.shard == shard && s.can_lead()))
         };
         let handed = led.into_iter().map(|status| async move {
-            let mut successors = status.voters.intersection(&status.caught_up);
-            let successor = successors.find(|node| can_lead(node, status.shard)).copied();
+            let successors = status.voters.intersection(&status.caught_up).copied();
+            // The hash spreads the shards over the successors.
+            let successor = View::of(successors.filter(|node| can_lead(node, status.shard)))
+                .owner(status.shard.0);
             if let Some((to, addr)) = successor.zip(self.addr(status.shard)) {
                 let _ = send_request(&addr, ShardRequest::HandOver { to }).await;
             }

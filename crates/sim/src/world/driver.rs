@@ -118,6 +118,7 @@ impl Simulation {
                 can_take: is_reachable && can_write(&self.machines, node),
                 is_full: is_reachable && !can_write(&self.machines, node),
                 is_lost: !is_reachable && now.since(since) >= replace_after,
+                is_slow: false,
                 // Odd nodes are in one zone, even nodes in the other.
                 zone: if self.setup.has_zones { (node % 2).to_string() } else { String::new() },
                 copyset: 0,

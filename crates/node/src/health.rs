@@ -1,0 +1,85 @@
+//! Measures the delays of this node's disk and processor. [`HealthMonitor`] decides whether they make it slow.
+
+use std::{io::Write, path::PathBuf, time::Duration};
+
+use everspan_admin::faults;
+use everspan_peers::{DelaySample, HealthMonitor, Peers, SlowCause};
+use everspan_replication::Handle;
+use everspan_types::{Time, wire::SLOW_NODES};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep},
+};
+use tracing::{info, warn};
+
+/// Interval between samples. It is no multiple of the 100 ms in which Linux throttles containers.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(210);
+
+/// Times a small write beside the log. The log's own writes depend on the load, so nodes cannot compare them.
+struct DiskProbe {
+    dir: PathBuf,
+    running: Option<(Instant, oneshot::Receiver<Duration>)>,
+}
+
+impl DiskProbe {
+    fn start(&mut self) {
+        if self.running.is_some() {
+            return;
+        }
+        let (dir, (done, took)) = (self.dir.clone(), oneshot::channel());
+        let probe = move || {
+            let began = Instant::now();
+            // The log itself reports a full or failing disk.
+            let _ = tempfile::tempfile_in(dir)
+                .and_then(|mut file| file.write_all(&[1]).and_then(|()| file.sync_data()));
+            if let Some(switches) = faults::switches() {
+                std::thread::sleep(switches.disk.sync_delay());
+            }
+            let _ = done.send(began.elapsed());
+        };
+        // Not on the runtime's pool, whose shutdown would wait for a hanging disk.
+        if std::thread::Builder::new().name("disk-probe".into()).spawn(probe).is_ok() {
+            self.running = Some((Instant::now(), took));
+        }
+    }
+
+    /// How long the probe took, or has taken so far; zero without one.
+    fn take_delay(&mut self) -> Duration {
+        let Some((began, took)) = &mut self.running else { return Duration::ZERO };
+        let Ok(took) = took.try_recv() else { return began.elapsed() };
+        self.running = None;
+        took
+    }
+}
+
+/// Keeps the health that this node reports up to date, and never returns. `dir` has the log.
+pub(crate) async fn follow(peers: Peers, log: Handle, dir: PathBuf, threshold: Duration) {
+    let (mut monitor, mut probe) =
+        (HealthMonitor::new(threshold), DiskProbe { dir, running: None });
+    let (began, mut slow) = (Instant::now(), None);
+    loop {
+        let due = Instant::now() + SAMPLE_INTERVAL;
+        sleep(SAMPLE_INTERVAL).await;
+        if peers.protocol() < SLOW_NODES {
+            continue;
+        }
+        let sample = DelaySample { disk: probe.take_delay(), processor: due.elapsed() };
+        let others = peers.watched_health();
+        let health = monitor.review(Time::ZERO + began.elapsed(), sample, &others);
+        peers.set_health(health);
+        match (std::mem::replace(&mut slow, health.slow()), health.slow()) {
+            (None, Some(cause)) => warn!(cause = cause.name(), delay = ?health.delay(),
+                "this node is slow, and gives up its leaders and brokers"),
+            (Some(_), None) => info!("this node is no longer slow"),
+            _ => {}
+        }
+        // Healthy disks get no probes.
+        if health.doubts_disk
+            || slow == Some(SlowCause::Disk)
+            || monitor.doubts(log.disk_wait())
+            || others.iter().any(|other| other.health.doubts_disk)
+        {
+            probe.start();
+        }
+    }
+}

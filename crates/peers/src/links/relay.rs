@@ -1,0 +1,140 @@
+//! Relays: if the link between two nodes is down or lossy, their connections go through a third node.
+//!
+//! ```text
+//! node 1                         node 3                          node 2
+//!   Opening { relay_to: 2 } ───▶   RELAYED, 3 ─────────────────▶
+//!                           ◀───   Verdict
+//!   any connection ◀─────────────▶ copies bytes ◀──────────────▶ as if accepted from node 1
+//! ```
+//!
+//! So heartbeats, logs and questions work as before, and no leader moves. Each hop has its own TLS. A relay only uses
+//! direct links, so no loop can form.
+
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use everspan_base::wire::RELAYS;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split},
+    sync::Notify,
+    time::{sleep, timeout},
+};
+use tracing::{info, warn};
+
+use super::{GrpcConnection, Peers, TIMEOUT, greeting::HELLO_EVERY};
+use crate::{
+    cuts::{NodeStream, RELAYED},
+    line::PeerLine,
+    messages::{Opening, Verdict},
+    metrics::RelayGauge,
+    route::{RouteChoice, RouteTrial},
+    tls::{Dialer, Relay},
+};
+
+/// Pause between two trials of a link.
+const TRIAL_PAUSE: Duration = Duration::from_secs(1);
+/// Silence after which a relay ends a connection. All connections have more frequent keepalives.
+const IDLE_MAX: Duration = Duration::from_secs(5);
+const COPY_BYTES: usize = 32 << 10;
+
+impl Peers {
+    /// The nodes that this one reaches only through a relay.
+    #[must_use]
+    pub fn relayed(&self) -> Vec<u64> {
+        let links = self.inner.links.read();
+        links
+            .iter()
+            .filter(|(_, link)| link.meta.dialer.is_relayed())
+            .map(|(node, _)| *node)
+            .collect()
+    }
+
+    /// Tries another relay for a link whenever its heartbeats have `trouble`. Never returns.
+    pub(super) async fn keep_route(self, connections: [GrpcConnection; 2], trouble: Arc<Notify>) {
+        let node = connections[0].dialer.node;
+        for turn in 0_usize.. {
+            trouble.notified().await;
+            let others = self.statuses().into_keys().filter(|other| *other != node);
+            let mut others: Vec<Dialer> =
+                others.filter_map(|other| self.direct_dialer(other)).collect();
+            if self.protocol() >= RELAYS && !others.is_empty() {
+                let via = others.swap_remove(turn % others.len());
+                let opening = Opening { by: self.introduction(), kind: 0, relay_to: node };
+                self.try_relay(&connections, Arc::new(Relay { via, opening })).await;
+            }
+            sleep(TRIAL_PAUSE).await;
+        }
+    }
+
+    /// A dialer for the direct link to a node, if that works.
+    fn direct_dialer(&self, node: u64) -> Option<Dialer> {
+        let dialer = self.link(node, |link| link.meta.dialer.clone()).ok()?;
+        (self.is_reachable(node) && !dialer.is_relayed()).then(|| dialer.with_route(None))
+    }
+
+    /// Uses a relay for as long as it is the better route.
+    async fn try_relay(&self, connections: &[GrpcConnection; 2], relay: Arc<Relay>) {
+        let dialer = &connections[0].dialer;
+        let (node, via) = (dialer.node, relay.via.node);
+        let [direct, relayed] =
+            [None, Some(relay.clone())].map(|route| GrpcConnection::new(dialer.with_route(route)));
+        let switch = |route| {
+            dialer.route.send_replace(route);
+            connections.iter().for_each(GrpcConnection::close);
+        };
+        let (mut trial, mut gauge) = (RouteTrial::default(), None);
+        loop {
+            let trips = tokio::join!(self.round_trip(&direct), self.round_trip(&relayed));
+            match trial.record(trips.0, trips.1) {
+                RouteChoice::Direct => break,
+                RouteChoice::Relay if gauge.is_none() => {
+                    warn!(node, via, "the link to a node is down or lossy: a third node relays");
+                    gauge = Some(RelayGauge::raise());
+                    switch(Some(relay.clone()));
+                }
+                RouteChoice::Relay | RouteChoice::Undecided => {}
+            }
+            sleep(HELLO_EVERY).await;
+        }
+        if gauge.is_some() {
+            info!(node, via, "the link to a node is no longer relayed");
+            switch(None);
+        }
+    }
+
+    async fn round_trip(&self, connection: &GrpcConnection) -> Option<Duration> {
+        let (began, mut client) = (Instant::now(), connection.client());
+        let request = self.head(self.hello());
+        let hello = timeout(TIMEOUT, client.hello(request)).await.ok()?.ok()?;
+        (hello.get_ref().node == connection.dialer.node).then(|| began.elapsed())
+    }
+
+    /// Relays a member's line to another node, until either end closes it.
+    pub(crate) async fn relay(&self, mut line: PeerLine, to: u64) -> io::Result<()> {
+        let Some(dialer) = self.direct_dialer(to) else {
+            let refusal = Some(format!("node {} does not reach node {to} either", self.me()));
+            return line.send(&Verdict { refusal }).await;
+        };
+        let mut far: NodeStream = timeout(TIMEOUT, dialer.dial()).await??;
+        far.write_all(&[&[RELAYED][..], &self.me().to_be_bytes()[..]].concat()).await?;
+        line.send(&Verdict { refusal: None }).await?;
+        let (near, far) = (split(line.into_stream()), split(far));
+        tokio::select! {
+            ended = copy(near.0, far.1) => ended,
+            ended = copy(far.0, near.1) => ended,
+        }
+    }
+}
+
+async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+    let mut buffer = Vec::with_capacity(COPY_BYTES);
+    while timeout(IDLE_MAX, from.read_buf(&mut buffer)).await?? > 0 {
+        timeout(IDLE_MAX, to.write_all(&buffer)).await??;
+        timeout(IDLE_MAX, to.flush()).await??;
+        buffer.clear();
+    }
+    Ok(())
+}
