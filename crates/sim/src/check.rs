@@ -7,7 +7,6 @@ mod order;
 mod repetitions;
 mod schedules;
 mod stranger;
-mod tasks;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,7 +59,6 @@ const AUDITS: &[(Check, Audit)] = &[
     (Check::Linearizability, order::check),
     (Check::NodeRetries, repetitions::check),
     (Check::Schedules, schedules::check),
-    (Check::Matching, tasks::check),
     (Check::Versions, versions::check),
     (Check::Tenants, |record, _, wrong| stranger::check(record, wrong)),
     (Check::OneOpenRun, one_open_run),

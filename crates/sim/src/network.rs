@@ -43,6 +43,12 @@ impl Network {
         !self.is_cut(one, other, now) && !self.is_cut(other, one, now)
     }
 
+    /// True if no link loses or delays messages.
+    pub(crate) fn is_healthy(&self, now: Time) -> bool {
+        let mut ends = self.cuts.values().chain(self.slow.values().map(|(until, _)| until));
+        self.loss == 0 && ends.all(|until| *until <= now)
+    }
+
     /// Removes all faults.
     pub(crate) fn repair(&mut self) {
         *self = Self::default();

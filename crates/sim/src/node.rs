@@ -12,6 +12,7 @@ mod questions;
 mod refusals;
 pub(crate) mod shard;
 mod snapshot;
+mod tampering;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -43,8 +44,6 @@ use crate::{
 const LOG_TICK: Duration = Duration::from_millis(100);
 /// Interval at which unneeded log files are deleted.
 const PURGE_EVERY: Duration = Duration::from_secs(2);
-/// Longer than any seed lasts, because the checks read closed runs.
-pub(crate) const RETENTION: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Access to the simulation for the parts of a node.
 pub(crate) struct NodeContext<'a> {

@@ -4,7 +4,9 @@
 mod backups;
 pub(crate) mod calls;
 mod changes;
+pub(crate) mod compatibility;
 pub(crate) mod entries;
+mod mirrors;
 pub(crate) mod places;
 pub(crate) mod tasks;
 
@@ -35,8 +37,9 @@ use self::{
     calls::CallKind,
     changes::Changes,
     entries::Ledger,
+    mirrors::Mirrors,
     places::PlaceLedger,
-    tasks::{DeliveredTask, LongPoll, MATCHED_AFTER},
+    tasks::{DeliveredTask, LongPoll, MATCHED_AFTER, TaskWaits},
 };
 use crate::{
     message::{Attempt, PollId},
@@ -164,6 +167,11 @@ pub(crate) struct Observations {
     /// Replicas, by node and shard, that copied newer rows from another replica. Until they reach this log
     /// entry they cannot be compared. None if the entry is not known yet.
     pub(crate) copied: BTreeMap<(u64, u32), Option<u64>>,
+    /// The last entry that a copy of rows may have replaced, by node and shard.
+    pub(crate) copied_up_to: BTreeMap<(u64, u32), u64>,
+    pub(crate) mirrors: Mirrors,
+    /// Nodes that still run the previous release.
+    pub(crate) old_nodes: BTreeSet<u64>,
     /// The latest term in which each shard had a leader.
     pub(crate) terms: BTreeMap<u32, u64>,
     pub(crate) cuts: BackupCuts,
@@ -184,11 +192,10 @@ pub(crate) struct Observations {
     pub(crate) reset_activities: BTreeSet<String>,
     /// Workflows that a client may have reset. The first event of their history names another run.
     pub(crate) reset_runs: BTreeSet<String>,
-    /// End of the faults by the nodes' clocks. None if nodes stay slow afterwards.
-    pub(crate) calm_since: Option<Time>,
     /// Waiting polls: queue, begin, and worker version.
     polls: BTreeMap<PollId, (QueueKey, Time, Option<Version>)>,
     pub(crate) long_polls: Vec<LongPoll>,
+    pub(crate) task_waits: TaskWaits,
     /// Tasks that workers received, recorded only if workers have versions.
     pub(crate) handed_out: Vec<DeliveredTask>,
     pub(crate) has_versions: bool,
@@ -441,8 +448,7 @@ impl Observations {
                 self.record_version(version, task);
             }
             if sched.now.since(since) > MATCHED_AFTER {
-                let (from, until) = (self.clock(since), self.clock(sched.now));
-                self.long_polls.push(LongPoll { queue, from, until });
+                self.long_polls.push(LongPoll { queue, from: since, until: sched.now });
             }
         }
         match &task {

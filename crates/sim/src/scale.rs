@@ -21,7 +21,7 @@ use crate::{
     message::PollId,
     rng::Rng,
     sched::{Scheduler, SimEvent},
-    setup::Setup,
+    setup::{FOREVER, Setup},
     world::Simulation,
 };
 
@@ -155,6 +155,8 @@ fn setup(nodes: u32) -> Setup {
         versions: 0,
         partitions: PartitionLimits { max: 8, tasks_per_second: 2_000.0 },
         queue_rate: None,
+        retention: FOREVER,
+        upgrade: None,
         kept_bytes_max: 0,
         ..Setup::draw(&mut Rng::new(0), None)
     }

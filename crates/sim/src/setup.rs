@@ -22,6 +22,8 @@ pub(crate) const WORKFLOW_TYPE: &str = "simulated";
 pub(crate) const FAIRNESS_KEYS: [&str; 2] = ["even", "odd"];
 /// Time after the faults in which everything finishes that needs no caller.
 pub(crate) const SETTLED: Duration = Duration::from_secs(60);
+/// A retention that is longer than any seed.
+pub(crate) const FOREVER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// The parameters of one seed.
 #[derive(Debug)]
@@ -49,6 +51,10 @@ pub(crate) struct Setup {
     pub(crate) has_zones: bool,
     /// How long the placement driver waits before it replaces a missing node.
     pub(crate) replace_after: Duration,
+    /// How long closed runs are kept.
+    pub(crate) retention: Duration,
+    /// If the nodes begin with the previous protocol: the time until the last one is upgraded.
+    pub(crate) upgrade: Option<Duration>,
     /// Whether slots move between shards.
     pub(crate) moves_slots: bool,
     pub(crate) limits: Arc<Limits>,
@@ -181,6 +187,8 @@ impl Setup {
             spare_shards: rng.below(3) as u32,
             moves_slots: rng.chance(50),
             drives: nodes > 1 && rng.chance(50),
+            retention: FOREVER,
+            upgrade: rng.chance(20).then(|| rng.millis(5_000, 40_000)),
             has_zones: rng.chance(30),
             replace_after: rng.millis(1_000, 20_000),
             versions: if rng.chance(15) { 1 + rng.below(2) } else { 0 },

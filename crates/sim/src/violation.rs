@@ -75,6 +75,8 @@ checks! {
     HeldCuts,
     /// A survey misses no visible change.
     Surveys,
+    /// A log drops entries that the backup needs only for a cause.
+    KeptEntries,
     /// A moment restores its cut.
     Restores,
     /// A frozen shard changes only its bookkeeping.
@@ -83,6 +85,12 @@ checks! {
     // The cluster.
     /// No change breaks an invariant that the server checks itself.
     ChangeInvariants,
+    /// After each entry, the rows of each run agree with each other and with those of its shard.
+    RowInvariants,
+    /// A closed run stays until its retention ends, and no longer.
+    Retention,
+    /// A node of the previous release gets no row and no question that it does not know.
+    Compatibility,
     /// No node panics, reports an internal error, or fails to start.
     NodeFailures,
     /// After the faults, every run ends and the nodes come to rest.

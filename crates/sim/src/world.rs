@@ -9,6 +9,8 @@ mod driver;
 mod ending;
 mod faults;
 mod freezing;
+mod kept_entries;
+mod matching;
 mod members;
 mod polls;
 mod refusals;
@@ -17,18 +19,20 @@ mod slots;
 mod stranger;
 mod successors;
 mod timeline;
+mod upgrades;
 mod usage;
 
 use std::{collections::BTreeMap, panic::catch_unwind, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_peers::View;
+use everspan_shard::FreezeOrder;
 use everspan_types::Error;
 use everspan_visibility::Query;
 
 use self::{
     cuts::CutCoordinator, deployments::Deployments, driver::PlacementDriver, faults::FAULTS,
-    freezing::SimRole, schedules::ScheduleClient,
+    schedules::ScheduleClient,
 };
 use crate::{
     message::{Packet, PeerMessage},
@@ -125,7 +129,7 @@ pub(crate) struct Simulation {
     pub(crate) keepers: Vec<ScheduleClient>,
     pub(crate) deployments: Deployments,
     backup: CutCoordinator,
-    role: SimRole,
+    role: FreezeOrder,
     pub(crate) is_calm: bool,
     /// True at the end, when clients and workers stop.
     pub(crate) is_over: bool,
@@ -167,6 +171,7 @@ impl Simulation {
         sched.network.duplication = setup.link_duplication;
         let workers = Workers::new(&setup, &mut sched);
         let mut record = Observations::new(setup.loss, setup.skew);
+        record.old_nodes.extend(setup.nodes().into_iter().filter(|_| setup.upgrade.is_some()));
         record.has_versions = setup.versions > 0;
         let (polled, is_calm, is_over) = (BTreeMap::new(), false, false);
         let driver = PlacementDriver::new();
@@ -184,7 +189,7 @@ impl Simulation {
             keepers,
             deployments,
             backup: CutCoordinator::default(),
-            role: SimRole::default(),
+            role: FreezeOrder::default(),
             is_calm,
             is_over,
         })
@@ -273,6 +278,7 @@ impl Simulation {
             let until = cx.record.copied.entry((node, id)).or_insert(Some(applied));
             *until = until.map(|until| until.max(applied));
         }
+        cx.record.task_waits.disturb(cx.sched.now);
         machine.power_off(cx.sched);
         let wait = cx.sched.rng.millis(1, 8_000);
         cx.sched.after(wait, SimEvent::Restart(machine.at()));
@@ -318,6 +324,8 @@ impl Simulation {
             SimEvent::Place => {
                 self.activate_limits();
                 self.place();
+                self.upgrade();
+                self.check_matching();
             }
             SimEvent::List => self.list(),
             SimEvent::Compare => self.compare(),

@@ -115,7 +115,11 @@ impl Shard {
         self.freezing.is_torn.then(|| Error::unavailable(what()))
     }
 
-    pub(crate) fn load_freezing(&mut self) -> Result<()> {
+    /// Loads whether the shard is frozen.
+    ///
+    /// # Errors
+    /// If the row cannot be read.
+    pub fn load_freezing(&mut self) -> Result<()> {
         let record = self.get(keys::FREEZING)?.map(|raw| Freezing::from_bytes(&raw)).transpose();
         let damaged = |e| Error::internal(format!("whether the shard is frozen: {e}"));
         self.freezing = record.map_err(damaged)?.unwrap_or_default();

@@ -15,7 +15,7 @@ use everspan_broker::{
     owners::BrokerMessage,
 };
 use everspan_shard::{Routes, message::ShardRequest};
-use everspan_types::{QueueKey, ShardId, Time, wire::PROTOCOL};
+use everspan_types::{QueueKey, ShardId, Time};
 
 use super::{Mailboxes, NodeContext, nodes::SimNodes, questions::Purpose};
 use crate::{
@@ -33,6 +33,7 @@ struct SimBrokerDriver<'a> {
     owners: &'a Owners<SimNodes>,
     routes: &'a Routes<SimNodes>,
     setup: &'a Setup,
+    protocol: u8,
     is_limited: bool,
     now: Time,
 }
@@ -56,7 +57,7 @@ impl Driver for SimBrokerDriver<'_> {
     }
 
     fn leaders(&self) -> Option<ShardLeaders> {
-        self.owners.leaders(PROTOCOL, self.routes.leaders())
+        self.owners.leaders(self.protocol, self.routes.leaders())
     }
 
     /// Memory is short in one of five seconds.
@@ -105,6 +106,7 @@ impl BrokerShell {
             owners: &post.owners,
             routes: &post.routes,
             setup: cx.setup,
+            protocol: post.protocol(cx.setup),
             is_limited: self.is_limited,
             now: cx.now(),
         };

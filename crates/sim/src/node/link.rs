@@ -3,7 +3,9 @@
 use super::NodeContext;
 use crate::{
     message::PeerMessage,
+    record::compatibility::new_question,
     sched::{NodeEvent, SimEvent},
+    violation::Check,
 };
 
 /// Longest time until a node that waits for an answer notices that the connection broke.
@@ -13,6 +15,13 @@ impl NodeContext<'_> {
     /// Sends a message to another node. It may be lost, delayed or duplicated.
     pub(crate) fn send(&mut self, to: u64, wire: PeerMessage) {
         let (from, now) = (self.at.node, self.sched.now);
+        if let PeerMessage::Question(_, question) = &wire
+            && self.record.old_nodes.contains(&to)
+            && let Some(name) = new_question(question)
+        {
+            self.record
+                .fail(Check::Compatibility, format!("node {to} gets the new question {name}"));
+        }
         let network = &self.sched.network;
         let (loss, duplication) = (network.loss, network.duplication);
         let late = network.delay(from, to, now);

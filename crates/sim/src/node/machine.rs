@@ -96,13 +96,17 @@ impl Machine {
             purge_bytes: setup.file_bytes * 2,
             node_id: self.id,
             lag_bytes_max: setup.lag_bytes_max,
-            kept_bytes_max: setup.kept_bytes_max,
+            kept_bytes_max: if cx.mutated(Mutation::KeepNoEntries) {
+                0
+            } else {
+                setup.kept_bytes_max
+            },
             ..Config::new(self.dir.path().join("log"))
         };
         let log = Log::open_with(&config, self.fs.clone());
         let mut log = log.map_err(|e| format!("the log does not open after a crash: {e}"))?;
         log.set_waiting_bytes_max(setup.waiting_bytes_max);
-        let mut post = Mailboxes::new(self.id, setup);
+        let mut post = Mailboxes::new(self.id, setup, self.versions.clone());
         post.routes.set_placed(placing);
         if !post.nodes.is_alone() {
             cx.after(LOG_TICK, NodeEvent::LogTick);

@@ -19,6 +19,7 @@ use super::{
     meta::{META, MetaMessage, MetaStatus},
     nodes::SimNodes,
     questions::Questions,
+    snapshot::SharedSnapshot,
 };
 use crate::{
     message::{QuestionId, ShardCaller},
@@ -66,10 +67,11 @@ pub(crate) struct Mailboxes {
     pub(crate) stalled: Option<String>,
     /// The state of the meta group, as the node knows it.
     pub(crate) meta: MetaStatus,
+    pub(crate) shown: SharedSnapshot,
 }
 
 impl Mailboxes {
-    pub(super) fn new(me: u64, setup: &Setup) -> Self {
+    pub(super) fn new(me: u64, setup: &Setup, shown: SharedSnapshot) -> Self {
         let nodes = SimNodes::new(me, setup);
         Self {
             boxes: BTreeMap::new(),
@@ -81,7 +83,13 @@ impl Mailboxes {
             map: ShardMap::founded(setup.shards),
             stalled: None,
             meta: MetaStatus::default(),
+            shown,
         }
+    }
+
+    /// The protocol that all nodes speak, as far as this one knows.
+    pub(crate) fn protocol(&self, setup: &Setup) -> u8 {
+        self.shown.protocol(setup)()
     }
 
     pub(crate) fn send(&mut self, cx: &mut NodeContext<'_>, to: Addr, message: MailboxMessage) {

@@ -12,8 +12,12 @@ use everspan_shard::{Retention, Shard, message::Input};
 use everspan_storage::{Table, remove_rows};
 use everspan_types::{ShardId, ShardPlacement, Time, founding};
 
-use super::{Machine, NodeContext, NodeProcess, RETENTION, meta::META, shard::ShardShell};
-use crate::{commands::nexus::endpoints, message::ShardCaller, setup::Mutation};
+use super::{Machine, NodeContext, NodeProcess, meta::META, shard::ShardShell};
+use crate::{
+    commands::nexus::endpoints,
+    message::ShardCaller,
+    setup::{FOREVER, Mutation},
+};
 
 /// Time for which a replica is silent before it is removed. It is longer than any message takes, even to a
 /// paused node.
@@ -80,8 +84,14 @@ impl NodeProcess {
         let founders = founding(&cx.setup.nodes(), ShardId(id));
         self.log.add_replica(group, rows, &founders).map_err(unopened)?;
         self.log.allow_holding(group);
+        let retention = match cx.setup.mutation {
+            Some(Mutation::ExpireEarly) => cx.setup.retention / 2,
+            Some(Mutation::NeverExpire) => FOREVER,
+            _ => cx.setup.retention,
+        };
         let shard = Shard::new(ShardId(id), table, cx.setup.limits.clone(), self.post.map.clone())
-            .with_retention(Retention::constant(RETENTION))
+            .with_retention(Retention::constant(retention))
+            .with_protocol(self.post.shown.protocol(cx.setup))
             .with_endpoints(endpoints())
             .with_concurrency(self.concurrency.clone())
             .with_routing(self.routing.clone());

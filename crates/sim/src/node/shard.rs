@@ -6,9 +6,8 @@ use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 use everspan_memory::{Fill, Pool};
 use everspan_replication::{LogAction, LogEvent};
 use everspan_shard::{
-    Execution, Letter, MessageProgress, Replica, ReplicaOptions, Shard,
+    Execution, Letter, Replica, ReplicaOptions, Shard,
     call::Call,
-    cut_of,
     message::{
         Action, Answer, Driver, FromAnswer, Input, ReplicaBug, ReplicaContext, RunInput, RunTimer,
         SelfMessage, ShardRequest,
@@ -203,25 +202,18 @@ impl ShardShell {
     ) {
         if matches!(input, Input::Fetched { page: Ok(_), .. }) && self.replica.is_copying() {
             cx.record.copied.insert((cx.at.node, self.id), None);
+            cx.record
+                .copied_up_to
+                .insert((cx.at.node, self.id), cx.record.mirrors.applied(self.id));
         }
-        let input = match input {
-            Input::LogEvents(events)
-                if events.len() > 1
-                    && events
-                        .iter()
-                        .any(|e| change_of(e).is_some_and(|b| cut_of(&b).is_some())) =>
-            {
-                // If a cut is among the entries, they are applied one by one, to read the messages right
-                // after it.
-                return events
-                    .into_iter()
-                    .for_each(|event| self.handle(post, cx, Input::LogEvents(vec![event])));
-            }
-            input => input,
-        };
         if let Input::LogEvents(events) = &input {
-            for batch in events.iter().filter_map(change_of) {
-                cx.record.cuts.record_sent(self.replica.shard.id, MessageProgress::sent_in(&batch));
+            for event in events {
+                if let LogEvent::Committed { index, .. } = event
+                    && *index > cx.record.mirrors.applied(self.id)
+                    && let Some(batch) = change_of(event)
+                {
+                    cx.record.mirror(cx.setup, cx.sched.now, (self.id, *index), batch);
+                }
             }
             for event in events.iter().filter(|_| cx.setup.has_concurrency_limits) {
                 if let (LogEvent::Committed { index, .. }, Some(batch)) = (event, change_of(event))
@@ -237,37 +229,12 @@ impl ShardShell {
                 }
             }
         }
-        let cut = match &input {
-            Input::LogEvents(events) => match events.as_slice() {
-                [event @ LogEvent::Committed { index, .. }] => {
-                    change_of(event).and_then(|batch| Some((cut_of(&batch)?, *index)))
-                }
-                _ => None,
-            },
-            _ => None,
-        };
         let player = self.player(cx, matches!(input, Input::FromSelf(SelfMessage::Wake)));
         let at = self.moment(post, cx, &player);
         let actions = self.replica.handle(&at, input);
-        if let Some((number, index)) = cut {
-            self.record_cut(cx, number, index);
-        }
         self.act(post, cx, &player, actions);
         if cx.setup.has_backup() && self.replica.term().is_some() {
             cx.record.ledger.record_visible(self.id, self.replica.shard.table.applied());
-        }
-    }
-
-    /// Records the shard's messages as of a backup's cut.
-    fn record_cut(&self, cx: &mut NodeContext<'_>, number: u64, index: u64) {
-        let id = self.replica.shard.id;
-        let node = cx.at.node;
-        cx.sched.log(|| format!("shard {id} on node {node} is cut: {number}"));
-        if cx.setup.has_backup() {
-            // A held shard has not applied the entry yet. The audit reads the messages from the ledger.
-            cx.record.cuts.record_index(id, number, index);
-        } else if !self.replica.is_copying() {
-            cx.record.cuts.record_cut(id, number, MessageProgress::of(&self.replica.shard).ok());
         }
     }
 
@@ -344,8 +311,11 @@ impl ShardShell {
             cx.record.fail(Check::ChangeInvariants, broken);
         }
         for reason in player.suspicions.take() {
-            // A deposed leader that does not know it yet may miss slots that moved away.
-            if cx.record.terms.get(&self.id) == self.replica.term().as_ref() {
+            // A deposed leader that does not know it yet may miss slots that have moved since.
+            let committed = cx.record.mirrors.shard(self.id).map(|shard| shard.slot_record().slots);
+            let is_outdated = cx.record.terms.get(&self.id) != self.replica.term().as_ref()
+                && committed != Some(self.replica.shard.slot_record().slots);
+            if !(is_outdated && reason.contains(" has slots ")) {
                 cx.record.fail(Check::NodeFailures, format!("shard {}: {reason}", self.id));
             }
         }
@@ -472,7 +442,10 @@ impl ShardShell {
         post.answer(cx, question_id, answer.map(|answer| NodeReply::Shard(Box::new(answer))));
     }
 
-    fn send_to_log(&self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, action: LogAction) {
+    fn send_to_log(&self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, mut action: LogAction) {
+        if let LogAction::Propose { data, .. } = &mut action {
+            cx.tamper(self.id, data);
+        }
         if let LogAction::Propose { term, data, .. } = &action
             && cx.setup.has_backup()
         {

@@ -7,10 +7,15 @@ use everspan_shard::message::Input;
 use everspan_types::{
     NamespaceId, QueueKey, Routing,
     concurrency::{ConcurrencyLimits, ConcurrencyLookup, ConcurrencySource, KnownLimits},
+    wire::PROTOCOL,
 };
 use parking_lot::RwLock;
 
 use super::{NodeContext, NodeProcess};
+use crate::{
+    record::compatibility::RELEASED_PROTOCOL,
+    setup::{Mutation, Setup},
+};
 
 /// The meta group's state, as a node shows it, with its last log entry. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -26,6 +31,13 @@ impl SharedSnapshot {
     /// Looks up concurrency limits in the latest state.
     pub(crate) fn concurrency(&self) -> ConcurrencyLookup {
         ConcurrencyLookup::new(Arc::new(self.clone()))
+    }
+
+    /// Looks up the protocol that all nodes speak, as far as the node knows.
+    pub(crate) fn protocol(&self, setup: &Setup) -> impl Fn() -> u8 + Send + Sync + use<> {
+        let begins_old = setup.upgrade.is_some() && setup.mutation != Some(Mutation::SpeakEarly);
+        let (this, first) = (self.clone(), if begins_old { RELEASED_PROTOCOL } else { PROTOCOL });
+        move || this.0.read().1.protocol.max(first)
     }
 
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {

@@ -3,20 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use everspan_shard::{MessageProgress, Shard};
+use everspan_shard::MessageProgress;
 use everspan_types::ShardId;
-
-use super::entries::{Ledger, empty_shard};
 
 /// The backup cuts of all shards, and the messages that they must not tear apart.
 #[derive(Debug, Default)]
 pub(crate) struct BackupCuts {
     /// Number of the latest cut.
     last: u64,
-    /// Messages as of each cut, by shard and number. None if the shard's rows could not be read then.
-    posted: BTreeMap<(ShardId, u64), Option<MessageProgress>>,
-    /// Indices of cuts whose messages are not read yet, by shard and number.
-    indices: BTreeMap<(ShardId, u64), u64>,
+    /// Messages as of each cut, by shard and number.
+    posted: BTreeMap<(ShardId, u64), MessageProgress>,
     /// All messages that were ever sent, by sender, receiver and sequence.
     sent: BTreeSet<(ShardId, ShardId, u64)>,
 }
@@ -37,38 +33,15 @@ impl BackupCuts {
         self.sent.extend(sent.map(|(to, n)| (from, to, n)));
     }
 
-    /// A replica of a shard applied a cut.
-    pub(crate) fn record_cut(
-        &mut self,
-        shard: ShardId,
-        number: u64,
-        posted: Option<MessageProgress>,
-    ) {
+    /// A shard committed a cut.
+    pub(crate) fn record_cut(&mut self, shard: ShardId, number: u64, posted: MessageProgress) {
         self.posted.entry((shard, number)).or_insert(posted);
-    }
-
-    /// A shard's log has the row of a cut at this index.
-    pub(crate) fn record_index(&mut self, shard: ShardId, number: u64, index: u64) {
-        self.indices.entry((shard, number)).or_insert(index);
-    }
-
-    /// Reads the messages at the cuts of which only the index is known.
-    pub(crate) fn read_messages(&mut self, ledger: &Ledger) {
-        let mut replayed: Option<Shard> = None;
-        for ((id, number), index) in std::mem::take(&mut self.indices) {
-            let mut shard = replayed.filter(|shard| shard.id == id).or_else(|| empty_shard(id, 1));
-            let posted = shard.as_mut().and_then(|shard| {
-                ledger.replay(shard, index).and_then(|()| MessageProgress::of(shard)).ok()
-            });
-            self.record_cut(id, number, posted);
-            replayed = shard;
-        }
     }
 
     /// A shard's messages as of a cut. If the shard learned of a later cut first, that one counts.
     fn at(&self, shard: ShardId, number: u64) -> Option<&MessageProgress> {
         let first = self.posted.range((shard, number)..=(shard, u64::MAX)).next();
-        first.and_then(|(_, posted)| posted.as_ref())
+        first.map(|(_, posted)| posted)
     }
 
     /// A message that is lost or doubled if the shards are restored in these states.
@@ -82,7 +55,7 @@ impl BackupCuts {
         let mut faults = Vec::new();
         for number in 1..=self.last {
             for (from, to, n) in &self.sent {
-                // A shard that is cut late, or never, has no messages to compare yet.
+                // A cut that a shard has never committed yields no backup.
                 if let (Some(sender), Some(receiver)) =
                     (self.at(*from, number), self.at(*to, number))
                     && let Some(fault) = sender.fault(*from, receiver, (*to, *n))

@@ -1,8 +1,9 @@
-//! Records polls and the tasks that they received.
+//! Records polls, the tasks that wait for them, and those that they received.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use everspan_types::{QueueKey, QueueRoute, Time, Version};
+use everspan_execution::{PendingTask, State, soft_task, waiting_tasks};
+use everspan_types::{QueueKey, QueueRoute, RunId, Time, Version};
 
 /// Longest time that a task and a poll need to be matched, even if messages are slow.
 pub(crate) const MATCHED_AFTER: Duration = Duration::from_secs(9);
@@ -11,9 +12,56 @@ pub(crate) const MATCHED_AFTER: Duration = Duration::from_secs(9);
 #[derive(Debug)]
 pub(crate) struct LongPoll {
     pub(crate) queue: QueueKey,
-    /// By the nodes' clocks.
+    /// True time.
     pub(crate) from: Time,
     pub(crate) until: Time,
+}
+
+/// How long a task waited for a worker, by the committed entries and in true time.
+#[derive(Debug)]
+pub(crate) struct TaskWait {
+    pub(crate) workflow_id: String,
+    pub(crate) task: PendingTask,
+    pub(crate) from: Time,
+    /// When it started, timed out or was withdrawn.
+    pub(crate) until: Option<Time>,
+}
+
+/// The tasks that wait, and those that have waited long while the cluster was healthy.
+#[derive(Debug, Default)]
+pub(crate) struct TaskWaits {
+    open: BTreeMap<RunId, Vec<TaskWait>>,
+    ended: Vec<TaskWait>,
+    pub(crate) healthy_since: Time,
+}
+
+impl TaskWaits {
+    /// Records a run's committed state, or that the run is gone.
+    pub(super) fn record(&mut self, now: Time, run: RunId, state: Option<&State>) {
+        let mut before = self.open.remove(&run).unwrap_or_default();
+        if let Some(state) = state.filter(|state| state.is_running()) {
+            let soft = soft_task(state);
+            for task in waiting_tasks(state).into_iter().filter(|t| soft.as_ref() != Some(t)) {
+                let known = before.iter().position(|wait| wait.task == task);
+                let from = known.map_or(now, |at| before.remove(at).from);
+                let workflow_id = state.info.workflow_id.clone();
+                let wait = TaskWait { workflow_id, task, from, until: None };
+                self.open.entry(run).or_default().push(wait);
+            }
+        }
+        let long = before.into_iter().filter(|wait| now.since(wait.from) > MATCHED_AFTER);
+        self.ended.extend(long.map(|wait| TaskWait { until: Some(now), ..wait }));
+    }
+
+    /// Records that something may hold up tasks now.
+    pub(crate) fn disturb(&mut self, now: Time) {
+        self.healthy_since = now;
+        self.ended.clear();
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &TaskWait> {
+        self.open.values().flatten().chain(&self.ended)
+    }
 }
 
 /// A task that a worker received.

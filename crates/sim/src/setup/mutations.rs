@@ -84,6 +84,12 @@ mutations! {
     CountHeldTasks: [Partitions], |s| s.partitions(1.0).with(|s| s.queue_rate = Some(1.0));
 
     // Backups.
+    /// A node reports an old entry as its last change.
+    SurveyOldChanges: [Surveys], |s| s.backup();
+    /// Logs are compacted without regard to the backup.
+    KeepNoEntries: [KeptEntries], |s| s.backup().cluster();
+    /// A shard thaws only in its leader's memory.
+    LoseThaws: [Frozen], |s| s.backup().seconds(40);
     /// Shards do not propagate a backup's cut.
     IgnoreCuts: [CutMessages], |s| s.faults(500, &["a backup"]);
     /// A shard that is held for a cut still replies.
@@ -98,6 +104,16 @@ mutations! {
     SkipEntries: [Restores], |s| s.backup();
 
     // The cluster.
+    /// The log lacks the rows of wake-ups.
+    LoseWakeRows: [RowInvariants, EqualReplicas], |s| s.cluster();
+    /// The log lacks the deletions of tasks.
+    KeepTaskRows: [Leftovers, Restarts], |s| s.cluster().seconds(3);
+    /// Closed runs are deleted after half of their retention.
+    ExpireEarly: [Retention], |s| s.short_retention();
+    /// Closed runs are never deleted.
+    NeverExpire: [Retention], |s| s.short_retention().seconds(3);
+    /// Nodes use the newest protocol before all of them speak it.
+    SpeakEarly: [Compatibility], |s| s.old_nodes().concurrency().with(|s| s.meddles = true);
     /// A run counts the bytes of an event that it does not buffer.
     MiscountBuffer: [ChangeInvariants], |s| s;
     /// The log's fsync does nothing.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use everspan_broker::PartitionLimits;
 
-use super::Setup;
+use super::{FOREVER, Setup};
 
 impl Setup {
     /// Where every provocation begins: one node, busy clients, a short time and no faults.
@@ -15,7 +15,7 @@ impl Setup {
         (self.hiccup_every, self.kept_bytes_max, self.table_bytes_max) = (0, 0, 64 << 20);
         (self.keepers, self.versions, self.queue_rate) = (0, 0, None);
         (self.clients, self.think_ms, self.workflow_ids, self.workers) = (3, 300, 4, 2);
-        self.faults = Some(&[]);
+        (self.faults, self.retention, self.upgrade) = (Some(&[]), FOREVER, None);
         self.seconds(10)
     }
 
@@ -97,6 +97,16 @@ impl Setup {
     pub(super) fn partitions(&mut self, tasks_per_second: f64) -> &mut Self {
         self.partitions = PartitionLimits { max: 8, tasks_per_second };
         self.seconds(30)
+    }
+
+    pub(super) fn short_retention(&mut self) -> &mut Self {
+        self.retention = Duration::from_secs(5);
+        self
+    }
+
+    pub(super) fn old_nodes(&mut self) -> &mut Self {
+        self.upgrade = Some(self.turmoil);
+        self.cluster()
     }
 
     pub(super) fn backup(&mut self) -> &mut Self {

@@ -12,12 +12,13 @@ use everspan_storage::Batch;
 use everspan_types::{Error, Result, ShardId, Slots};
 use uuid::Uuid;
 
-use super::{Simulation, timeline::SimTimeline};
+use super::{Simulation, kept_entries::LogStarts, timeline::SimTimeline};
 use crate::{
     message::ShardCaller,
     node::MailboxMessage,
     record::entries::empty_shard,
     sched::{Addr, BackupEvent, SimEvent},
+    setup::Mutation,
     violation::Check,
 };
 
@@ -35,6 +36,7 @@ pub(crate) struct CutCoordinator {
     /// The committed rows of each shard at the last cut.
     pub(super) shards: Vec<Shard>,
     pub(super) timeline: SimTimeline,
+    pub(super) log_starts: LogStarts,
     /// Number of valid cuts.
     pub(super) cuts: u64,
 }
@@ -101,10 +103,19 @@ impl Simulation {
         }
         let (kept, now) = (self.backup.timeline.kept(), self.sched.now);
         let mut reports = BTreeMap::new();
-        for machine in self.machines.iter_mut().filter(|machine| machine.paused_until <= now) {
-            let Some(up) = &mut machine.up else { continue };
+        for node in self.setup.nodes() {
+            let machine = self.at(node).0;
+            let at = machine.at();
+            let Some(up) = machine.up.as_mut().filter(|_| machine.paused_until <= now) else {
+                continue;
+            };
             kept.iter().for_each(|(group, index)| up.log.keep_from(*group, *index));
-            reports.insert(machine.id, NodeLogs::new(machine.id, up.log.extents()));
+            let mut extents = up.log.extents();
+            self.check_kept_entries(at, &extents);
+            if self.setup.mutation == Some(Mutation::SurveyOldChanges) {
+                extents.iter_mut().for_each(|extent| extent.changed_at = extent.first);
+            }
+            reports.insert(node, NodeLogs::new(node, extents));
         }
         if let Ok(survey) = LogSurvey::of((1..=self.setup.all_shards()).map(ShardId), &reports) {
             let visible = self.record.ledger.visible_now();

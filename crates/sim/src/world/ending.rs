@@ -16,7 +16,7 @@ use crate::{
         calls::{CallDraft, CallKind, RetryBudget, new_op},
     },
     sched::SimEvent,
-    setup::{NAMESPACE, SETTLED},
+    setup::{FOREVER, NAMESPACE, SETTLED},
     violation::Check,
     workload::{CLOSER, TERMINATOR, UNPAUSE, UNPAUSE_ACTIVITIES},
 };
@@ -31,10 +31,7 @@ impl Simulation {
             self.sched.log(|| "faults stop".into());
             self.is_calm = true;
             self.record.loss = 0;
-            // If parts of nodes hang for seconds, shards lose their leaders again and again.
-            let is_steady = self.setup.hiccup_every == 0;
-            let now = self.record.clock(self.sched.now);
-            self.record.calm_since = is_steady.then_some(now);
+            self.setup.hiccup_every = 0;
             self.sched.network.repair();
             for node in self.setup.nodes() {
                 self.repair(node);
@@ -57,6 +54,7 @@ impl Simulation {
             self.check_permits(open);
         }
         let is_done = self.settle_limits(settled_for) && is_done;
+        let is_done = self.settle_retention(settled_for) && self.is_upgraded() && is_done;
         let rests = step > 0 && is_done && !self.has_proposals() && !self.has_messages();
         if self.end_schedules(settled_for, rests) && rests {
             self.is_over = true;
@@ -119,6 +117,17 @@ impl Simulation {
             return;
         }
         self.sched.after(SETTLE_STEP, SimEvent::Settle(step + 1));
+    }
+
+    /// True if no closed run is left whose retention ends within the seed.
+    fn settle_retention(&mut self, settled_for: Duration) -> bool {
+        let retention = self.setup.retention;
+        let oldest = self.record.mirrors.oldest_retained().filter(|_| retention < FOREVER);
+        let Some((closed, run)) = oldest else { return true };
+        if self.record.clock(self.sched.now).since(closed + retention).min(settled_for) > SETTLED {
+            self.record.fail(Check::Retention, format!("run {run} outlives its retention"));
+        }
+        false
     }
 
     pub(crate) fn shells(&self) -> impl Iterator<Item = (&Machine, &ShardShell)> {
@@ -316,6 +325,10 @@ impl Simulation {
                             format!("shard {shard} has a row of a gate left: {key}"),
                         );
                     }
+                    Some(b'c' | b't' | b'v' | b'x') if self.setup.retention < FOREVER => {
+                        let what = format!("a row outlives its run: {}", key.escape_ascii());
+                        self.record.fail(Check::Leftovers, what);
+                    }
                     Some(b'o') => {
                         self.record.fail(
                             Check::Leftovers,
@@ -326,7 +339,6 @@ impl Simulation {
                 }
             }
         }
-        self.record.cuts.read_messages(&self.record.ledger);
         self.record.violations.extend(Check::CutMessages.violations(self.record.cuts.faults()));
         let wrong = check::check(&self.record, &histories);
         self.record.violations.extend(wrong);

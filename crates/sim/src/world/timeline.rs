@@ -186,9 +186,7 @@ impl Simulation {
                 }
             }
             let Some(mut range) = found else {
-                if is_gone && self.setup.nodes == 1 && self.setup.kept_bytes_max == usize::MAX {
-                    return Err(wrong(format!("shard {shard} did not keep its log: {after:?}")));
-                }
+                // The surveys check the cause of each dropped entry.
                 if is_gone {
                     self.sched.log(|| format!("the backup of shard {shard} has a gap"));
                     self.backup.timeline.progress.record_gap(shard);

@@ -10,7 +10,7 @@ use everspan_shard::{
     leader_search::{BACKLOG_SEARCH_MAX, LeaderSearch, SEARCH_MAX, SearchStep},
     message::{self, Input, ShardRequest},
 };
-use everspan_types::{Error, ShardId, Slots, Time, wire::PROTOCOL};
+use everspan_types::{Error, ShardId, Slots, Time};
 use everspan_visibility::{Query, merge_pages};
 use uuid::Uuid;
 
@@ -34,7 +34,7 @@ impl Mailboxes {
         mut request: Request,
     ) {
         let id = Uuid::from_u64_pair(cx.sched.rng.next(), cx.sched.rng.next());
-        request.identify(cx.now(), PROTOCOL, || id);
+        request.identify(cx.now(), self.protocol(cx.setup), || id);
         let deadline = cx.sched.now + request.deadline.since(cx.now());
         self.call_owner(cx, attempt, request, SlotSearch::new(deadline));
     }

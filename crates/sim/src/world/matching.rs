@@ -1,0 +1,58 @@
+//! Checks that no task waits beside a poll of its queue while the cluster is healthy.
+
+use everspan_types::QueueKey;
+
+use super::Simulation;
+use crate::{
+    node::Machine,
+    record::tasks::{MATCHED_AFTER, TaskWait},
+    violation::Check,
+};
+
+impl Simulation {
+    /// Compares the long polls that have ended with the tasks that waited meanwhile.
+    pub(super) fn check_matching(&mut self) {
+        if !self.is_healthy() {
+            self.record.task_waits.disturb(self.sched.now);
+        }
+        for poll in std::mem::take(&mut self.record.long_polls) {
+            let waits = &self.record.task_waits;
+            let from = poll.from.max(waits.healthy_since).max(self.record.rerouted_at);
+            let is_beside = |wait: &&TaskWait| {
+                let until = wait.until.map_or(poll.until, |until| until.min(poll.until));
+                until.since(from.max(wait.from)) > MATCHED_AFTER && self.goes_to(wait, &poll.queue)
+            };
+            let found = waits.all().find(is_beside).map(|wait| format!("{wait:?} beside {poll:?}"));
+            if let Some(what) = found {
+                self.record.fail(Check::Matching, what);
+            }
+        }
+    }
+
+    /// True if the task goes to this queue of workers, whether it takes part in a ramp or not.
+    fn goes_to(&self, wait: &TaskWait, polled: &QueueKey) -> bool {
+        let (task, decided) = (&wait.task, self.decided());
+        let queue =
+            QueueKey { namespace: task.namespace, kind: task.kind, name: task.queue.clone() };
+        let Some(route) = decided.route(&queue) else { return queue == *polled };
+        let is_polled = |ramps| match &route.target(&wait.workflow_id, ramps).version {
+            Some(version) => version.queue(&queue.name) == polled.name,
+            None => queue.name == polled.name,
+        };
+        queue.kind == polled.kind && is_polled(false) && is_polled(true)
+    }
+
+    /// True if no fault, rate limit, freeze or move of slots holds up tasks now.
+    fn is_healthy(&self) -> bool {
+        let now = self.sched.now;
+        let works = |m: &Machine| m.up.is_some() && !m.is_broken && m.paused_until <= now;
+        self.setup.hiccup_every == 0
+            && (self.is_calm || self.setup.queue_rate.is_none())
+            && (self.setup.nodes == 1 || self.sched.network.is_healthy(now))
+            && self.machines.iter().all(works)
+            && self.decided().moves.is_empty()
+            && self.leaders().is_some_and(|all| {
+                all.iter().all(|s| !s.replica.shard.is_frozen() && !s.replica.is_damaged())
+            })
+    }
+}
