@@ -58,3 +58,96 @@ impl Shard {
         self.alarm.raise(&subject, invariant)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::Arc, time::Duration};
+
+    use everspan_proto::{common::WorkflowType, taskqueue::TaskQueue, workflowservice as api};
+    use everspan_storage::{MemStore, Table};
+    use everspan_types::{NamespaceId, RunId, ShardId, Slots, Time};
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::{decisions::start::client_start, slots::ShardMap};
+
+    const NOW: Time = Time::from_millis(1_000);
+
+    /// A stored run that times out after ten seconds.
+    fn started() -> (Shard, Run) {
+        let table = Table::open(ShardId(1), Arc::<MemStore>::default()).expect("a table");
+        let mut shard = Shard::new(ShardId(1), table, Arc::default(), ShardMap::founded(1));
+        let request = api::StartWorkflowExecutionRequest {
+            workflow_id: "w".into(),
+            workflow_type: Some(WorkflowType { name: "W".into() }),
+            task_queue: Some(TaskQueue { name: "q".into(), ..TaskQueue::default() }),
+            workflow_run_timeout: Some(prost_types::Duration { seconds: 10, nanos: 0 }),
+            ..Default::default()
+        };
+        let id = Uuid::from_u128(1);
+        let start = client_start(NamespaceId(id), RunId(id), &request, None);
+        let mut out = Outcome::default();
+        let run = shard.begin_for(NOW, start, None, &mut out).expect("a run");
+        shard.count_open_runs(&mut out.batch);
+        shard.table.apply(1, out.batch);
+        (shard, run)
+    }
+
+    fn touch(shard: &mut Shard, run: &mut Run, out: &mut Outcome) -> Result<()> {
+        run.change(shard, NOW, out, |_| Ok(()))
+    }
+
+    #[test]
+    fn a_broken_change_leaves_nothing_and_the_run_goes_on() {
+        let defects: [fn(&mut State); 3] = [
+            |state| state.info.buffered_bytes = 1,
+            |state| state.info.close_time = Some(NOW),
+            |state| state.info.next_event_id = 2,
+        ];
+        for defect in defects {
+            let ((mut shard, mut run), mut out) = (started(), Outcome::default());
+            defect(&mut run.state);
+            assert!(matches!(touch(&mut shard, &mut run, &mut out), Err(Error::Internal(_))));
+            assert!(out.batch.is_empty() && out.effects.is_empty());
+            assert!(shard.alarm.take().is_some() && !shard.alarm.ends_term);
+            assert_eq!(shard.broken_invariants(&run.state), Ok(Vec::new()));
+            assert_eq!(touch(&mut shard, &mut run, &mut out), Ok(()));
+        }
+    }
+
+    #[test]
+    fn a_stored_defect_is_tolerated_but_excuses_no_other() {
+        let ((mut shard, mut run), mut out) = (started(), Outcome::default());
+        run.state.info.buffered_bytes = 1;
+        run.record_rows(&mut shard, &mut out);
+        shard.table.apply(2, out.batch);
+        assert_eq!(touch(&mut shard, &mut run, &mut Outcome::default()), Ok(()));
+        assert_eq!(shard.alarm.take(), None);
+        run.state.info.next_event_id = 2;
+        assert!(touch(&mut shard, &mut run, &mut Outcome::default()).is_err());
+    }
+
+    #[test]
+    fn a_decision_that_is_half_recorded_ends_the_term() {
+        let ((mut shard, mut run), mut out) = (started(), Outcome::default());
+        assert_eq!(touch(&mut shard, &mut run, &mut out), Ok(()));
+        run.state.info.buffered_bytes = 1;
+        assert!(touch(&mut shard, &mut run, &mut out).is_err());
+        assert!(shard.alarm.ends_term);
+    }
+
+    #[test]
+    fn a_refused_wake_up_comes_again() {
+        let (mut shard, mut run) = started();
+        let (due, later) = (NOW + Duration::from_secs(10), NOW + Duration::from_secs(20));
+        assert_eq!(shard.wakes.take_due(&shard.table, due, 9), Ok(vec![run.id()]));
+        shard.slots.slot_record.slots = Slots::default();
+        assert!(run.wake(&mut shard, due).batch.is_empty());
+        assert!(run.state.is_running() && !shard.alarm.ends_term);
+
+        shard.slots.slot_record.slots = Slots::ALL;
+        assert_eq!(shard.wakes.take_due(&shard.table, later, 9), Ok(vec![run.id()]));
+        run.wake(&mut shard, later);
+        assert!(!run.state.is_running());
+    }
+}
