@@ -125,6 +125,12 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has been {{ $labels.role }} for an hour, so nothing in it runs"
 
+      - alert: EverspanBrokenInvariant
+        expr: increase(everspan_broken_invariants_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.instance }} refused a change because of a bug in the server"
+
       - alert: EverspanDamagedRows
         expr: increase(everspan_damaged_rows_total[1h]) > 0
         labels: {severity: warning}
