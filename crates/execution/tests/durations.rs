@@ -300,7 +300,7 @@ fn a_reset_activity_has_its_time_whole() {
 }
 
 #[test]
-fn a_longer_whole_takes_what_was_derived_from_it_along() {
+fn a_longer_whole_lengthens_the_wait_for_a_worker_but_no_attempt() {
     let mut life = Life::new(Durations { whole: 10, queue: 0, attempt: 0, heartbeat: 0, ..LONG });
     let change = |life: &mut Life, whole| {
         let options = ActivityOptions {
@@ -318,9 +318,9 @@ fn a_longer_whole_takes_what_was_derived_from_it_along() {
         let seconds = |d: Option<prost_types::Duration>| d.unwrap_or_default().seconds;
         [seconds(reported.start_to_close_timeout), seconds(reported.schedule_to_start_timeout)]
     };
-    assert_eq!(change(&mut life, 1_000), [1_000, 1_000]);
+    assert_eq!(change(&mut life, 1_000), [10, 1_000]);
     life.wait(Duration::from_secs(999));
     assert_eq!(life.end, None);
     // Without a schedule-to-close timeout, only those of an attempt are left.
-    assert_eq!(change(&mut life, 0), [1_000, 1_000]);
+    assert_eq!(change(&mut life, 0), [10, 1_000]);
 }

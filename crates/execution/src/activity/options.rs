@@ -148,20 +148,16 @@ impl Activity {
         ended + interval
     }
 
-    /// Changes the timeouts of an attempt together with the schedule-to-close timeout if they were equal.
-    /// Such timeouts had no limit of their own, and usually came from the schedule-to-close timeout.
+    /// Changes the schedule-to-start timeout together with an equal schedule-to-close timeout. It is never retried, so
+    /// it would end a waiting activity at the old deadline.
     fn follow_whole(&self, options: &mut ActivityOptions, mask: &BTreeSet<String>) {
         let whole = self.schedule_to_close;
         let wanted = duration(options.schedule_to_close_timeout.as_ref());
-        // Without a schedule-to-close timeout, the activity needs one for the attempt.
         if whole.is_zero() || wanted.is_zero() || wanted == whole {
             return;
         }
         if self.schedule_to_start == whole && !mask.contains("scheduleToStartTimeout") {
             options.schedule_to_start_timeout = None;
-        }
-        if self.start_to_close == whole && !mask.contains("startToCloseTimeout") {
-            options.start_to_close_timeout = None;
         }
     }
 
