@@ -62,8 +62,11 @@ TOKENS = {"taskToken", "nextPageToken", "token"}
 MEASURED = {"currentRetryInterval"}
 # Given as asked for, or measured: the latter have digits below a millisecond.
 PARTLY_MEASURED = {"firstWorkflowTaskBackoff", "initialSkippedDuration"}
-# Answers whose `update_time` the real server leaves out, against the API's comment.
-UNTIMED = {"UpdateWorkflowExecutionOptionsResponse"}
+# Fields that the recorded server leaves out, against the API's comments.
+UNFILLED = {
+    "UpdateWorkflowExecutionOptionsResponse": "update_time",
+    "QueryWorkflowResponse": "link",
+}
 # Sets that travel as lists.
 UNORDERED = {"coreUsedFlags", "langUsedFlags"}
 PAYLOAD_FIELDS = {"metadata", "data", "externalPayloads"}
@@ -94,10 +97,10 @@ class Normaliser:
 
     def message(self, value: message.Message) -> dict[str, Any]:
         """A message as a normalised dict, without fields at their default."""
-        if value.DESCRIPTOR.name in UNTIMED:
+        if field := UNFILLED.get(value.DESCRIPTOR.name):
             kept, value = value, type(value)()
             value.CopyFrom(kept)
-            value.ClearField("update_time")
+            value.ClearField(field)
         times = dict(_timestamps(value, ()))
         return self._walk(MessageToDict(value), (), times)
 

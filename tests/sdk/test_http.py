@@ -101,7 +101,8 @@ async def test_a_workflow_over_http(api: Http, client: Client, name: str) -> Non
             api.post, f"/workflows/{name}/query/seen", {"query": {"queryArgs": ["n="]}}
         )
         assert asked.status_code == 200, asked.text
-        assert asked.json() == {"queryResult": ["n=0"]}
+        assert asked.json()["queryResult"] == ["n=0"]
+        assert asked.json()["link"]["workflow"]["workflowId"] == name
         signalled = await call(api.post, f"/workflows/{name}/signal/word", {"input": ["hi", 5]})
         assert signalled.status_code == 200, signalled.text
         result = await client.get_workflow_handle(name).result()

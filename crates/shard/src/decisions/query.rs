@@ -2,8 +2,9 @@
 //! [`crate::run::query`] has their states.
 
 use bytes::Bytes;
-use everspan_execution::{self as execution, convert};
+use everspan_execution::{self as execution, convert, state::Info};
 use everspan_proto::{
+    common::{Link, link},
     enums::{QueryRejectCondition, QueryResultType, WorkflowExecutionStatus as Status},
     history::History,
     query::{QueryRejected, WorkflowQueryResult},
@@ -46,6 +47,7 @@ impl Run {
         if is_rejected {
             return Ok(Some(Reply::QueryWorkflow(Box::new(api::QueryWorkflowResponse {
                 query_rejected: Some(QueryRejected { status: info.status }),
+                link: Some(workflow_link(info)),
                 ..Default::default()
             }))));
         }
@@ -53,6 +55,7 @@ impl Run {
             // As in the Temporal server, regardless of the reject condition.
             return Ok(Some(Reply::QueryWorkflow(Box::new(api::QueryWorkflowResponse {
                 query_rejected: Some(QueryRejected { status: Status::Paused as i32 }),
+                link: Some(workflow_link(info)),
                 ..Default::default()
             }))));
         }
@@ -304,7 +307,7 @@ impl Run {
             let again = Query { avoids_cache: true, ..Query::new(query.call, query.query) };
             self.add_query(shard, now, again, out);
         } else {
-            out.effects.push(Effect::Reply(query.call, query_reply(&result)));
+            out.effects.push(Effect::Reply(query.call, query_reply(&self.state.info, &result)));
         }
         Ok(Reply::RespondQueryTaskCompleted(Box::default()))
     }
@@ -314,12 +317,24 @@ fn closed_before_first_task() -> Error {
     Error::WorkflowNotReady("Workflow execution closed before WorkflowTaskStarted event".into())
 }
 
+/// A query has no event, so its reply links to the run.
+fn workflow_link(info: &Info) -> Link {
+    let workflow = link::Workflow {
+        namespace: info.namespace_name.clone(),
+        workflow_id: info.workflow_id.clone(),
+        run_id: info.run_id.to_string(),
+        reason: String::new(),
+    };
+    Link { variant: Some(link::Variant::Workflow(workflow)) }
+}
+
 /// The reply to a client, from a worker's query result.
-pub(super) fn query_reply(result: &WorkflowQueryResult) -> Result<Reply> {
+pub(super) fn query_reply(info: &Info, result: &WorkflowQueryResult) -> Result<Reply> {
     match result.result_type() {
         QueryResultType::Answered => {
             Ok(Reply::QueryWorkflow(Box::new(api::QueryWorkflowResponse {
                 query_result: result.answer.clone(),
+                link: Some(workflow_link(info)),
                 ..Default::default()
             })))
         }

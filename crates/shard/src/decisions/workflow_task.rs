@@ -53,7 +53,7 @@ impl Run {
             let Some(query) = query_of(id).and_then(|id| self.queries.open.remove(&id)) else {
                 continue;
             };
-            out.effects.push(Effect::Reply(query.call, query_reply(result)));
+            out.effects.push(Effect::Reply(query.call, query_reply(&self.state.info, result)));
         }
         self.queries.shift(QueryPlace::Attached, QueryPlace::Buffered);
         if self.state.info.workflow_task.is_none() {
