@@ -226,9 +226,13 @@ impl Transaction<'_> {
     ) -> Result<()> {
         let id = self.reported(which, true)?.scheduled_event_id;
         self.record_worker();
+        let names_reporter = self.state.is_standalone() && !identity.is_empty();
         self.state.control_queues.remove(&id);
         let now = self.ctx.now;
         if let Some(activity) = self.state.activities.get_mut(&id) {
+            if names_reporter {
+                identity.clone_into(&mut activity.last_worker_identity);
+            }
             let has_details = last_heartbeat_details.is_some();
             if has_details {
                 activity.heartbeat_details = last_heartbeat_details;

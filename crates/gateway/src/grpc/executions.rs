@@ -175,6 +175,10 @@ impl Frontend {
             Err(missing @ Error::NotFound(_)) => {
                 Box::pin(self.archived_history(&cx, &namespace, &r, missing)).await?
             }
+            // Clients poll until their deadline, so their last call has next to no time.
+            Err(Error::DeadlineExceeded(_)) if waits => {
+                return Err(Error::DeadlineExceeded("context deadline exceeded".into()));
+            }
             response => response?,
         };
         if wants_close && !cx.client.has(FOLLOWS_NEXT_RUN) {

@@ -359,6 +359,7 @@ impl Frontend {
         if r.failure.as_ref().is_some_and(|f| !is_of_application(f)) {
             return Err(Error::invalid("Failure must have ApplicationFailureInfo."));
         }
+        check_retry_delay(r.failure.as_ref())?;
         let failures = self.cut_failure(&mut r.failure, &mut r.last_heartbeat_details);
         let (name, token) = (r.namespace.clone(), r.task_token.clone());
         let call = |task_token| api::RespondActivityTaskFailedRequest { task_token, ..r };
@@ -371,6 +372,7 @@ impl Frontend {
         cx: CallContext,
         mut r: api::RespondActivityTaskFailedByIdRequest,
     ) -> Result<api::RespondActivityTaskFailedByIdResponse> {
+        check_retry_delay(r.failure.as_ref())?;
         let failures = self.cut_failure(&mut r.failure, &mut r.last_heartbeat_details);
         let (name, workflow, activity) =
             (r.namespace.clone(), r.workflow_id.clone(), r.activity_id.clone());
@@ -435,6 +437,22 @@ impl Frontend {
             (r.namespace.clone(), r.workflow_id.clone(), r.activity_id.clone());
         self.by_id(&cx, &name, &workflow, &activity, r).await
     }
+}
+
+/// Refuses a delay that is no valid duration. A negative one is valid, and means at once.
+fn check_retry_delay(failure: Option<&Failure>) -> Result<()> {
+    /// Ten thousand years, the bound of protobuf.
+    const SECONDS_MAX: u64 = 315_576_000_000;
+    if let Some(FailureInfo::ApplicationFailureInfo(info)) =
+        failure.and_then(|f| f.failure_info.as_ref())
+        && let Some(delay) = &info.next_retry_delay
+        && (delay.seconds.unsigned_abs() > SECONDS_MAX
+            || delay.nanos.unsigned_abs() >= 1_000_000_000
+            || delay.seconds.signum() * i64::from(delay.nanos) < 0)
+    {
+        return Err(Error::invalid("NextRetryDelay is not a valid duration."));
+    }
+    Ok(())
 }
 
 fn task_token(raw: &[u8]) -> Result<TaskToken> {

@@ -180,6 +180,9 @@ fn called(
         who.check(Needs::Write, Some(&namespace.name)).map_err(|e| failure_of(&e))?;
         (namespace.clone(), endpoint.spec.queue.clone(), endpoint.spec.name.clone())
     } else {
+        if path.namespace.len() > frontend.limits().id_length_max {
+            return Err(bad("Namespace length exceeds limit."));
+        }
         who.check(Needs::Write, Some(&path.namespace)).map_err(|e| failure_of(&e))?;
         let namespace = snapshot.namespace(&path.namespace).map_err(|e| failure_of(&e))?;
         (namespace, path.task_queue.clone(), String::new())
