@@ -53,6 +53,10 @@ pub const WORKFLOW_ID_PREFIX: &str = "temporal-sys-scheduler:";
 pub const DIVISION: &str = "TemporalScheduler";
 /// Memo field with the list entry of a schedule. As in the Temporal server.
 pub const LIST_INFO: &str = "ScheduleInfo";
+/// An attribute for filters of schedules: the time of the next action.
+pub const NEXT_ACTION_TIME: &str = "ScheduleNextActionTime";
+/// Another one: the number of open workflows.
+pub const RUNNING_WORKFLOW_COUNT: &str = "ScheduleRunningWorkflowCount";
 /// The conflict token of a new schedule.
 pub const FIRST_TOKEN: i64 = 1;
 

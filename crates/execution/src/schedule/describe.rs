@@ -7,13 +7,13 @@ use everspan_proto::{
     schedule::{self as api, ScheduleActionResult, ScheduleInfo, ScheduleListInfo, ScheduleState},
     workflowservice::{DescribeScheduleResponse, ListScheduleMatchingTimesRequest},
 };
-use everspan_types::{Error, NamespaceId, Result, Time};
+use everspan_types::{Error, NamespaceId, Result, Time, encode};
 use prost::Message as _;
 use prost_types::Timestamp;
 
 use super::{LIST_INFO, SHOWN_MAX, transaction::seed};
 use crate::state::{
-    Info, State,
+    Info, State, VERSION,
     schedule::{RecentAction, Schedule},
 };
 
@@ -45,7 +45,10 @@ pub fn describe(state: &State, now: Time) -> Result<DescribeScheduleResponse> {
     fill_defaults(shown.spec.get_or_insert_default());
     Ok(DescribeScheduleResponse {
         schedule: Some(shown),
-        info: Some(described(info, schedule, now)),
+        info: Some(ScheduleInfo {
+            state_size_bytes: schedule.state_bytes(),
+            ..described(info, schedule, now)
+        }),
         memo: Some(info.memo.clone()).filter(|memo| !memo.fields.is_empty()),
         search_attributes: Some(state.shown_attributes())
             .filter(|attributes| !attributes.indexed_fields.is_empty()),
@@ -183,6 +186,25 @@ pub fn matching_times(
 }
 
 impl Schedule {
+    /// The time of the next action. None while the schedule is paused.
+    #[must_use]
+    pub fn next_action_time(&self, info: &Info) -> Option<Time> {
+        let next = (!self.is_paused()).then(|| self.future(info, self.progress.reached, 1))?;
+        next.first().map(Time::from_proto)
+    }
+
+    /// Number of the schedule's workflows that it knows to be open.
+    #[must_use]
+    pub fn running_workflow_count(&self) -> i64 {
+        i64::try_from(self.progress.running.len()).unwrap_or(i64::MAX)
+    }
+
+    fn state_bytes(&self) -> i64 {
+        let bytes =
+            self.definition.encoded_len() + encode(VERSION, &(&self.progress, &self.last)).len();
+        i64::try_from(bytes).unwrap_or(i64::MAX)
+    }
+
     /// The next actions after `from`, at most `max` and at most as many as the schedule may still take.
     fn future(&self, info: &Info, from: Time, max: usize) -> Vec<Timestamp> {
         let p = &self.progress;

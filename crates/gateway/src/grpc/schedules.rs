@@ -5,8 +5,8 @@ use std::sync::Arc;
 use everspan_execution::{
     convert::normal_queue,
     schedule::{
-        DIVISION, LIST_INFO, ScheduleSnapshot, ScheduleStep, WORKFLOW_ID_PREFIX, canonical,
-        renew_listed, start_of,
+        DIVISION, LIST_INFO, NEXT_ACTION_TIME, RUNNING_WORKFLOW_COUNT, ScheduleSnapshot,
+        ScheduleStep, WORKFLOW_ID_PREFIX, canonical, renew_listed, start_of,
     },
 };
 use everspan_meta::Namespace;
@@ -242,13 +242,23 @@ fn check_attributes(attributes: Option<&mut SearchAttributes>, of: &Namespace) -
     attributes.map_or(Ok(()), |attributes| validate::search_attributes(attributes, of))
 }
 
+/// The type of an attribute that only filters of schedules know.
+fn own_attribute(name: &str) -> Option<AttributeType> {
+    match name {
+        "ScheduleId" => Some(AttributeType::Keyword),
+        NEXT_ACTION_TIME => Some(AttributeType::Datetime),
+        RUNNING_WORKFLOW_COUNT => Some(AttributeType::Int),
+        _ => None,
+    }
+}
+
 /// Limits a client's filter to schedules.
 fn schedules(namespace: &Namespace, text: &str, now: Time) -> Result<Query> {
     let custom = |name: &str| {
         if let Some(kind) = namespace.attributes.get(name) {
             return AttributeType::from_name(validate::type_name(*kind)?);
         }
-        (name == "ScheduleId").then_some(AttributeType::Keyword)
+        own_attribute(name)
     };
     let all = format!("TemporalNamespaceDivision = '{DIVISION}' AND ExecutionStatus = 'Running'");
     if text.trim().is_empty() {
@@ -277,9 +287,9 @@ fn entry(found: WorkflowExecutionInfo, namespace: NamespaceId, now: Time) -> Sch
         renew_listed(info, namespace, &id, now);
     }
     let mut attributes = found.search_attributes.unwrap_or_default();
-    attributes
-        .indexed_fields
-        .retain(|name, _| !everspan_visibility::is_system_attribute(name) && name != "ScheduleId");
+    attributes.indexed_fields.retain(|name, _| {
+        !everspan_visibility::is_system_attribute(name) && own_attribute(name).is_none()
+    });
     ScheduleListEntry {
         schedule_id: id,
         memo: Some(memo).filter(|memo| !memo.fields.is_empty()),

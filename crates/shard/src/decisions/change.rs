@@ -8,7 +8,7 @@ use everspan_execution::{
 };
 use everspan_proto::history::HistoryEvent;
 use everspan_storage::Batch;
-use everspan_types::{Offer, Result, Time, Usage};
+use everspan_types::{Offer, Result, Time, Usage, wire::SCHEDULE_FILTERS};
 use everspan_visibility as visibility;
 
 use crate::{
@@ -226,7 +226,10 @@ impl Run {
 
     /// Writes the run's list record.
     pub(crate) fn write_list_record(&mut self, shard: &mut Shard, batch: &mut Batch) {
-        let new = list_record::record(&self.state);
+        let mut new = list_record::record(&self.state);
+        if self.state.schedule.is_some() && shard.protocol.get() >= SCHEDULE_FILTERS {
+            list_record::add_schedule_progress(&mut new, &self.state);
+        }
         shard.lists.record_change(self.record.as_ref(), Some(&new));
         for (key, value) in visibility::change(keys::VISIBILITY, self.record.as_ref(), Some(&new)) {
             batch.set(key, value);

@@ -124,3 +124,16 @@ pub(crate) fn record(state: &State) -> Record {
         search_attributes,
     }
 }
+
+/// Adds the attributes that follow a schedule's progress. They have no index rows, so [`record`] may lack them.
+pub(crate) fn add_schedule_progress(record: &mut Record, state: &State) {
+    let Some(schedule) = &state.schedule else { return };
+    let attributes = &mut record.search_attributes;
+    let count = Value::Int(schedule.running_workflow_count());
+    attributes.entry(schedule::RUNNING_WORKFLOW_COUNT.to_owned()).or_insert(count);
+    if let Some(next) = schedule.next_action_time(&state.info) {
+        attributes
+            .entry(schedule::NEXT_ACTION_TIME.to_owned())
+            .or_insert(Value::Datetime(next.as_nanos().into()));
+    }
+}
