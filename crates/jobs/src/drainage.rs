@@ -36,6 +36,7 @@ impl<R: Rpcs> Drainage<R> {
         loop {
             rounds.wait().await;
             let snapshot = self.meta.snapshot().clone();
+            let mut due = Vec::new();
             for (name, deployment) in &snapshot.deployments {
                 let namespace = snapshot.by_id.get(&name.namespace);
                 let Some(namespace) = namespace.filter(|n| n.check(false).is_ok()) else {
@@ -51,11 +52,14 @@ impl<R: Rpcs> Drainage<R> {
                         continue;
                     }
                     let was_drained = version.drainage.map(|drainage| drainage.is_drained);
-                    let reconciled =
-                        self.reconcile(&namespace.name, name, build_id, was_drained).await;
-                    if let Err(error) = reconciled {
-                        debug!(deployment = name.name, build_id, error, "looked at again later");
-                    }
+                    due.push((namespace.name.as_str(), name, build_id.as_str(), was_drained));
+                }
+            }
+            // Operators wait for the versions that drain. Drained ones pile up, and rarely change.
+            due.sort_by_key(|(.., was_drained)| *was_drained != Some(false));
+            for (namespace, name, build_id, was_drained) in due {
+                if let Err(error) = self.reconcile(namespace, name, build_id, was_drained).await {
+                    debug!(deployment = name.name, build_id, error, "looked at again later");
                 }
             }
         }
