@@ -98,7 +98,8 @@ impl AutoSetup {
         all.ignore_variables();
         all.read_namespace(file.is_some_and(names_namespaces))?;
         all.read_dynamic_file(home)?;
-        let mut config = Config::load(file, all.environment.clone()).map_err(|e| all.explain(e))?;
+        let mut config =
+            Config::load(file, all.environment.clone()).map_err(|e| e.with_origin(&all.origins))?;
         all.check_protection(&config)?;
         if all.get(SKIP_ATTRIBUTES).is_some_and(|skips| skips != "true") {
             let own = &mut config.search_attributes.create;
@@ -272,17 +273,6 @@ impl Translation {
             );
         }
         values.iter().find(is_general).map(|one| one["value"].clone())
-    }
-
-    /// Names what the operator wrote in an error about a translated setting.
-    fn explain(&self, error: Error) -> Error {
-        match error {
-            Error::InEnvironment { variable, message } => match self.origins.get(&variable) {
-                Some(key) => Error::Conflict { key: key.clone(), message },
-                None => Error::InEnvironment { variable, message },
-            },
-            other => other,
-        }
     }
 
     /// Refuses to open a server that the same environment protected.

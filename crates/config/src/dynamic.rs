@@ -69,10 +69,14 @@ const SWITCHES: &[(&str, &str)] = &[
 const TIMES: &[(&str, &str)] = &[
     ("history.defaultworkflowtasktimeout", "LIMITS_WORKFLOW_TASK_TIMEOUT_MS_DEFAULT"),
     ("history.workflowtaskheartbeattimeout", "LIMITS_WORKFLOW_TASK_HEARTBEAT_MS_MAX"),
+    ("matching.longpollexpirationinterval", POLL),
     // One is the shortest time that a version drains, the other the interval between checks.
     ("matching.wv.versiondrainagestatusrefreshinterval", DRAINAGE),
     ("matching.wv.versiondrainagestatusvisibilitygraceperiod", DRAINAGE),
 ];
+const POLL: &str = "QUEUES_POLL_MS_MAX";
+/// Bounds of that setting. The Temporal server has none.
+const POLL_MS: (u128, u128) = (1_000, 3_600_000);
 const DRAINAGE: &str = "QUEUES_DRAINAGE_INTERVAL_MS";
 /// Minimum of this setting. Tests ask for 0.
 const DRAINAGE_MS_MIN: u128 = 100;
@@ -93,7 +97,11 @@ const CALLBACK_URL: [&str; 2] = [
 ];
 const CALLBACK_PATH: &str = "/namespaces/{{.NamespaceName}}/nexus/callback";
 
-const PROTECTED_NAMESPACES: &str = "worker.protectednamespaces";
+/// Lists of names with the same meaning in both servers.
+const LISTS: &[(&str, &str)] = &[
+    ("frontend.httpallowedhosts", "HTTP_ALLOWED_HOSTS"),
+    ("worker.protectednamespaces", "NAMESPACES_PROTECTED"),
+];
 
 /// Features that are always on in this server.
 const ALWAYS_ON: &[&str] = &[
@@ -176,7 +184,6 @@ const INTERNAL: &[&str] = &[
     "history.workflowidreuseminimalinterval",
     "matching.forwarder",
     "matching.gettasks",
-    "matching.longpollexpirationinterval",
     "matching.maxtaskbatch",
     "matching.maxtaskdeletebatch",
     "matching.maxtaskqueueidletime",
@@ -229,11 +236,8 @@ pub(crate) const INTERNAL_KEY: &str = "it concerns internals of the Temporal ser
 
 /// True if a key becomes a setting of this server.
 pub(crate) fn has_setting(key: &str) -> bool {
-    let named = NUMBERS.iter().chain(TIMES).chain(SWITCHES).map(|(name, _)| *name);
-    let mut all = named
-        .chain(ALLOWED_ADDRESSES)
-        .chain(CALLBACK_URL)
-        .chain([MAX_UPDATES_SHARE, PROTECTED_NAMESPACES]);
+    let named = NUMBERS.iter().chain(TIMES).chain(SWITCHES).chain(LISTS).map(|(name, _)| *name);
+    let mut all = named.chain(ALLOWED_ADDRESSES).chain(CALLBACK_URL).chain([MAX_UPDATES_SHARE]);
     all.any(|name| name.eq_ignore_ascii_case(key))
 }
 
@@ -265,7 +269,7 @@ pub struct TranslatedSettings {
     pub settings: BTreeMap<String, String>,
     pub unused: Vec<UnusedKey>,
     /// The key from which each variable comes.
-    pub(crate) origins: BTreeMap<String, String>,
+    pub origins: BTreeMap<String, String>,
     /// Keys without a visible effect.
     pub(crate) internal: Vec<String>,
 }
@@ -321,9 +325,9 @@ impl TranslatedSettings {
             && CALLBACK_URL.contains(&known)
         {
             self.set("NEXUS_PUBLIC_URL", url.to_owned());
-        } else if known == PROTECTED_NAMESPACES {
+        } else if let Some(name) = named(LISTS) {
             let names = value.as_array().ok_or("it must be a list of names")?;
-            self.set("NAMESPACES_PROTECTED", names.iter().map(text).collect::<Vec<_>>().join(","));
+            self.set(name, names.iter().map(text).collect::<Vec<_>>().join(","));
         } else if let Some(name) = named(NUMBERS) {
             // The Temporal server accepts fractional rates.
             let fraction = value.as_f64().filter(|_| value.is_f64());
@@ -350,8 +354,12 @@ impl TranslatedSettings {
     fn set_time(&mut self, name: &str, time: Duration) {
         let before = self.settings.get(&format!("EVERSPAN_{name}"));
         let before = before.and_then(|before| before.parse().ok()).unwrap_or(0);
-        let least = if name == DRAINAGE { DRAINAGE_MS_MIN } else { 0 };
-        self.set(name, time.as_millis().max(before).max(least).to_string());
+        let (least, most) = match name {
+            DRAINAGE => (DRAINAGE_MS_MIN, u128::MAX),
+            POLL => POLL_MS,
+            _ => (0, u128::MAX),
+        };
+        self.set(name, time.as_millis().max(before).clamp(least, most).to_string());
     }
 }
 
@@ -405,14 +413,14 @@ mod tests {
     #[test]
     fn settings_that_are_named_exist() {
         let reference = crate::reference();
-        for (_, name) in NUMBERS.iter().chain(TIMES).chain(SWITCHES) {
+        for (_, name) in NUMBERS.iter().chain(TIMES).chain(SWITCHES).chain(LISTS) {
             assert!(reference.contains(&format!("# EVERSPAN_{name}\n")), "{name}");
         }
     }
 
     #[test]
     fn a_key_has_one_meaning() {
-        let known = [NUMBERS, TIMES, SWITCHES, DIFFERENT].concat();
+        let known = [NUMBERS, TIMES, SWITCHES, LISTS, DIFFERENT].concat();
         let known = known.iter().map(|(key, _)| *key).chain(ALWAYS_ON.iter().copied());
         let mut seen = std::collections::BTreeSet::new();
         for key in known {

@@ -21,6 +21,7 @@ mod value;
 mod yaml;
 
 use std::{
+    collections::BTreeMap,
     ops::Range,
     path::{Path, PathBuf},
 };
@@ -76,6 +77,20 @@ pub enum Error {
         /// The problem.
         message: String,
     },
+}
+
+impl Error {
+    /// Names what the operator wrote, if the error is about a translated setting. `origins` has that by variable.
+    #[must_use]
+    pub fn with_origin(self, origins: &BTreeMap<String, String>) -> Self {
+        match self {
+            Self::InEnvironment { variable, message } => match origins.get(&variable) {
+                Some(key) => Self::Conflict { key: key.clone(), message },
+                None => Self::InEnvironment { variable, message },
+            },
+            other => other,
+        }
+    }
 }
 
 impl Config {

@@ -173,6 +173,9 @@ settings! {
     http: Http {
         /// Address to listen on; see grpc.address.
         address: Address = Address::localhost(7243);
+        /// Hosts that requests may name, such as "temporal.example.com" or "*.example.com:7243". Others get 403, except
+        /// for health checks and metrics. Empty: any host.
+        allowed_hosts: Vec<String> = Vec::new();
         /// How long a connection may be idle, in milliseconds, before the server closes it. A proxy in front must
         /// close idle connections earlier. Otherwise it may send a call on a connection that is just closing.
         idle_ms_max: Duration = Duration::from_secs(120), in 1_000..=HOUR_MS;

@@ -25,9 +25,10 @@ use crate::{
 /// # Errors
 /// As [`dev`].
 pub fn start_dev(args: &StartDevArgs) -> Result<(), DevError> {
-    let StartDev { dev: args, settings, warnings, log_config, web_ui } = args.translate();
+    let StartDev { dev: args, settings, origins, warnings, log_config, web_ui } = args.translate();
+    let config = args.config(environment().chain(settings.clone()));
+    let mut config = config.map_err(|error| error.with_origin(&origins))?;
     if log_config {
-        let mut config = args.config(environment().chain(settings.clone()))?;
         for source in &mut config.auth.jwt_keys {
             *source = source.without_secrets();
         }

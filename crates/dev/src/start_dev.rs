@@ -112,6 +112,8 @@ pub struct StartDev {
     pub(crate) warnings: Vec<String>,
     /// True if the configuration should be printed.
     pub(crate) log_config: bool,
+    /// The dynamic key from which each setting comes.
+    pub(crate) origins: std::collections::BTreeMap<String, String>,
     /// Flags of the Web UI.
     pub(crate) web_ui: WebUiArgs,
 }
@@ -119,7 +121,7 @@ pub struct StartDev {
 impl StartDevArgs {
     /// Converts the flags to those of `everspan dev`, and to settings.
     pub fn translate(&self) -> StartDev {
-        let TranslatedSettings { settings, unused, .. } =
+        let TranslatedSettings { settings, unused, origins, .. } =
             TranslatedSettings::new(&self.dynamic_config_value);
         let mut warnings: Vec<_> =
             unused.iter().map(|key| format!("--dynamic-config-value {key}")).collect();
@@ -163,7 +165,7 @@ impl StartDevArgs {
         };
         let web_ui = self.web_ui.clone();
         let settings = settings.into_iter().chain(codec).collect();
-        StartDev { dev, settings, warnings, log_config: self.log_config, web_ui }
+        StartDev { dev, settings, origins, warnings, log_config: self.log_config, web_ui }
     }
 }
 

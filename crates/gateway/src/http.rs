@@ -10,6 +10,7 @@ mod api;
 mod certificate;
 mod extra;
 mod faults;
+mod hosts;
 mod metadata;
 mod nexus;
 mod openapi;
@@ -91,11 +92,13 @@ pub(crate) fn start(
     let services = web::Data::new(services);
     let others = web::Data::<dyn PageBackend>::from(Arc::new(others) as Arc<dyn PageBackend>);
     let pages = options.pages.clone();
+    let allowed_hosts: Vec<_> =
+        options.allowed_hosts.iter().map(|host| host.to_ascii_lowercase()).collect();
     let limit = web::Data::new(BodyLimit(options.body_bytes_max));
     let places = Permits::of_open_files(HTTP_PART, 4).all();
     let places = (places / options.http_threads.max(1)).max(1);
     let mut server = HttpServer::new(move || {
-        let tls = client_tls.clone();
+        let (tls, allowed) = (client_tls.clone(), allowed_hosts.clone());
         App::new()
             .app_data(api.clone())
             .app_data(frontend.clone())
@@ -124,6 +127,7 @@ pub(crate) fn start(
             .configure(|config| pages.iter().for_each(|pages| pages.add(config)))
             .default_service(web::to(api::serve))
             .wrap_fn(move |request, service| certificate::check(tls.as_ref(), request, service))
+            .wrap_fn(move |request, service| hosts::check(&allowed, request, service))
             .wrap_fn(shedding::close_connections)
             .wrap_fn(unread::keep)
     })

@@ -12,6 +12,8 @@ use crate::{audit::AuditOptions, guard::Access};
 pub struct Options {
     pub grpc: Address,
     pub http: Address,
+    /// Patterns of the hosts that HTTP requests may name. Empty allows all.
+    pub allowed_hosts: Vec<String>,
     /// Certificate for both ports. `None` disables TLS.
     pub tls: Option<Tls>,
     /// How callers authenticate. Without it, every caller may do anything.

@@ -19,6 +19,6 @@ mod target;
 pub use client::{Error, HttpClient};
 pub use document::{DocumentError, get_document, post_form};
 pub use policy::Policy;
-pub use rule::{AddressRule, AddressRuleError};
+pub use rule::{AddressRule, AddressRuleError, is_like};
 pub use service_client::ServiceClient;
 pub use target::{HttpTarget, PolicyError};

@@ -518,6 +518,7 @@ impl StartContext<'_> {
             connection_age_max: grpc.connection_age_ms_max,
             connection_grace: grpc.connection_grace_ms,
             http_idle_max: http.idle_ms_max,
+            allowed_hosts: http.allowed_hosts.clone(),
             message_bytes_max: grpc.message_bytes_max,
             body_bytes_max: http.body_bytes_max,
             pages: http.page.then(|| self.page(peers, has_faults)),
