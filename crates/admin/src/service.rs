@@ -158,7 +158,8 @@ impl AdminService {
             let (first_slot, slots) = (slots.start.into(), slots.len().into());
             return Shard { id: id.0, wanted, first_slot, slots, ..Shard::default() };
         };
-        let voters: Vec<u64> = list(&status.voters);
+        let mut voters: Vec<u64> = list(&status.voters);
+        voters.retain(|voter| !everspan_types::incarnation::is_former(*voter));
         let is_settled = status.is_settled_on(&wanted);
         // Shards report their slots only while slots are moving from or to them.
         let slots = status.slots.or(known.copied()).unwrap_or_default();

@@ -143,6 +143,8 @@ pub enum Change {
     RecountConcurrency(Option<Time>),
     /// See [`Meta::set_claim`].
     SetClaim(Box<(StoreName, Option<StoreClaim>, Option<StoreClaim>)>),
+    /// See [`Meta::reincarnate`].
+    Reincarnate(u64, Uuid, String),
 }
 
 impl Change {
@@ -166,6 +168,7 @@ impl Change {
             self,
             Change::Found(_)
                 | Change::Join(..)
+                | Change::Reincarnate(..)
                 | Change::SetMember(..)
                 | Change::Place(..)
                 | Change::Cut
@@ -207,6 +210,7 @@ impl Change {
             Change::Join(node, dir, address, zone) => {
                 meta.join(node, dir, &address, zone.as_deref())
             }
+            Change::Reincarnate(node, dir, address) => meta.reincarnate(node, dir, &address),
             Change::SetMember(node, state, founding) => meta.set_member(node, state, &founding),
             Change::Place(shard, before, replicas) => meta.place(shard, &before, &replicas),
             Change::MoveSlots(founded, order, nodes) => meta.move_slots(founded, order, &nodes),

@@ -228,6 +228,10 @@ fn golden_meta_questions() {
             None,
             Some(crate::StoreClaim::default()),
         ))))])
+        .and([
+            MetaQuestion::Change(Change::Reincarnate(3, uuid, "10.0.0.3:7253".into())),
+            MetaQuestion::Reincarnate(3, uuid, "10.0.0.3:7253".into()),
+        ])
         .check(env!("CARGO_MANIFEST_DIR"), "meta-questions");
 }
 

@@ -148,6 +148,9 @@ impl MetaGroup {
     fn publish(&self, snapshot: Arc<Snapshot>, applied: u64) {
         if !self.peers.is_alone() {
             self.peers.raise_protocol(snapshot.protocol);
+            if snapshot.protocol >= wire::INCARNATIONS {
+                self.log.set_incarnations(snapshot.returned_ids());
+            }
         }
         let is_founded = !snapshot.cluster_id.is_nil();
         let earlier = self.snapshot.swap(snapshot.clone());

@@ -5,6 +5,7 @@ mod archive;
 mod claim;
 mod cluster;
 mod concurrency;
+mod incarnations;
 mod limits;
 mod registry;
 mod role;
@@ -21,7 +22,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use everspan_peers::{PeerRequestError, Peers, RawAnswer, SearchLimit, Topic};
 use everspan_replication::{Handle, Votes};
-use everspan_storage::Store;
+use everspan_storage::{Page, Store};
 use everspan_types::{Error, Result, ShardId, wire};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -371,6 +372,17 @@ impl MetaHandle {
             .map_err(|e| Error::internal(format!("node {leader} answered with {e}")))?
     }
 
+    /// A page of the rows of this node's replica, as of `index` or later.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if the replica lags, or cannot read them. It then repairs damaged ones.
+    pub async fn local_rows(&self, index: u64, from: Bytes) -> Result<Page> {
+        match self.request(MetaRequest::Rows(index, from)).await? {
+            MetaReply::Rows(page) => Ok(page),
+            other => Err(misfit(&other)),
+        }
+    }
+
     /// Answers a question from another node.
     ///
     /// # Errors
@@ -383,14 +395,9 @@ impl MetaHandle {
                 wire::to_bytes(&self.decide(change).await)
             }
             MetaQuestion::Change(change) => wire::to_bytes(&self.decide_locally(change).await),
-            MetaQuestion::Rows(index, from) => {
-                let page = self.request(MetaRequest::Rows(index, from)).await.and_then(|answer| {
-                    match answer {
-                        MetaReply::Rows(page) => Ok(page),
-                        other => Err(misfit(&other)),
-                    }
-                });
-                wire::to_bytes(&page)
+            MetaQuestion::Rows(index, from) => wire::to_bytes(&self.local_rows(index, from).await),
+            MetaQuestion::Reincarnate(node, dir, address) => {
+                wire::to_bytes(&self.grant_incarnation(node, dir, address).await)
             }
             MetaQuestion::AwaitIndex(index) => {
                 let mut status = self.status.clone();

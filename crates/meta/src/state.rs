@@ -14,6 +14,7 @@ pub(crate) mod copysets;
 pub(crate) mod deployment;
 pub(crate) mod endpoint;
 pub(crate) mod following;
+mod incarnations;
 pub(crate) mod limits;
 pub(crate) mod members;
 pub(crate) mod mode;
@@ -133,6 +134,7 @@ pub struct Snapshot {
     /// None until a role is stored.
     pub(crate) following: Option<FollowedRows>,
     pub(crate) claims: claim::StoreClaims,
+    pub(crate) incarnations: incarnations::Incarnations,
 }
 
 impl Snapshot {
@@ -235,7 +237,7 @@ impl Meta {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the node was removed, or if it joined before with another directory. In that
-    /// case it has lost data that it acknowledged, and that the others rely on.
+    /// case it needs [`Meta::reincarnate`].
     pub fn join(
         &mut self,
         node: u64,
@@ -248,9 +250,7 @@ impl Meta {
             Some(known) if *known == dir => {}
             Some(_) => {
                 return Err(Error::FailedPrecondition(format!(
-                    "node {node} took part in this cluster with another data directory. It cannot return \
-                     without the changes that it acknowledged there. Bring that directory back (not an \
-                     older copy), or add a node with another number and then remove this one"
+                    "node {node} took part in this cluster with another data directory"
                 )));
             }
             None => {

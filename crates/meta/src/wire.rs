@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use crate::change::Change;
 
@@ -14,4 +15,6 @@ pub(crate) enum MetaQuestion {
     AwaitIndex(u64),
     /// Read a page of the replica's rows, as of this index or later, starting at this key.
     Rows(u64, Bytes),
+    /// Decide on [`Change::Reincarnate`], for a node without a replica. The answer is a `Result` with the incarnation.
+    Reincarnate(u64, Uuid, String),
 }

@@ -3,11 +3,10 @@
 //! A node that lost its disk must not return as if it were new: the others may rely on what it acknowledged.
 //! So a node with a new data directory first waits for replies from a majority of nodes.
 //!
-//! - If one of them knows the cluster, the cluster records the new directory before the node takes part. It
-//!   refuses a second directory of the same node.
+//! - If one of them knows the cluster, the cluster records the new directory before the node takes part. A
+//!   second directory of the same node needs a [new incarnation](crate::reincarnation).
 //! - If one of them took part before but does not know the cluster's ID yet, the node waits for it.
-//! - Otherwise the founders create the cluster, once all of them answer. A majority is enough if the others stay
-//!   [silent](crate::founders). All use the same list of voters, so two majorities cannot create two clusters.
+//! - Otherwise the founders create the cluster, once [all of them](crate::founders) answer.
 //!
 //! A node that is not a founder only ever joins.
 
@@ -33,7 +32,7 @@ use futures::{
 };
 use tracing::{info, warn};
 
-use crate::{DataDir, data_dir::Membership, founders::FounderWatch};
+use crate::{DataDir, data_dir::Membership, founders::FounderWatch, reincarnation};
 use everspan_admin::drills::DrillMember;
 use everspan_admin::faults;
 use everspan_config::ClusterNode;
@@ -61,6 +60,12 @@ pub(crate) fn membership(config: &Config) -> Option<Membership> {
         node: cluster.node_id,
         nodes: cluster.node_ids(),
     })
+}
+
+/// True if the settings name a node from which this one could copy.
+pub(crate) fn names_others(config: &Config) -> bool {
+    let cluster = &config.cluster;
+    cluster.nodes.iter().chain(&cluster.seeds).any(|node| node.id != cluster.node_id)
 }
 
 /// Configures the connections to the other nodes.
@@ -151,7 +156,7 @@ fn answer<P: Clone, F: Future<Output = RawAnswer> + Send + 'static>(
 /// Waits until this node may take part in the cluster, and records that in the data directory.
 ///
 /// # Errors
-/// If the node took part with another data directory before, or this one cannot be written.
+/// If the cluster refuses the node, or the directory cannot be written.
 pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Result<(), String> {
     let founders = config.cluster.node_ids();
     let nodes = founders.len();
@@ -159,10 +164,11 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
     let address = config.cluster.own_address();
     let mut checks = 0;
     let began = tokio::time::Instant::now();
+    let mut advised = began;
     let mut watch = FounderWatch::new(&founders);
     while !data.has_joined() {
         let waited = began.elapsed();
-        if founds && (checks % PROBE == PROBE - 1 || watch.are_enough(waited)) {
+        if founds && checks % PROBE == PROBE - 1 {
             watch.probe(&config.cluster.nodes).await;
         }
         let there = peers.statuses();
@@ -176,7 +182,13 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
             check_clock(peers, there.len() + 1).await?;
             match MetaHandle::join(peers, &founded, data.identity().node_id, &address).await {
                 Ok(()) => data.join("").map_err(|e| e.to_string())?,
-                Err(Error::FailedPrecondition(reason)) => return Err(reason),
+                Err(Error::FailedPrecondition(reason)) => {
+                    match reincarnation::reincarnate(peers, data, config, &reason).await? {}
+                }
+                Err(error) if advised.elapsed() >= CHECK_INTERVAL * REMIND / 2 => {
+                    advised = tokio::time::Instant::now();
+                    warn!(%error, advice = reincarnation::ADVICE, "waiting for a majority of nodes with their data");
+                }
                 Err(_) => {}
             }
         }
@@ -189,8 +201,8 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
                     "not creating a cluster: these founders do not accept this node, and may serve one already"
                 );
             }
-            if founds {
-                info!(?there, of = nodes, "waiting for most of the cluster's nodes");
+            if founds && founded.is_empty() {
+                info!(?there, of = nodes, "waiting for all founders of the cluster");
             } else {
                 info!(?there, ?founders, "waiting for the cluster to let this node join");
             }

@@ -6,10 +6,13 @@
 //! everspan.lock   locked while a process uses the directory; holds its process ID and its [`Eras`]
 //! everspan.ephemeral  exists if the directory is removed when that process ends
 //! everspan.rewound    when `everspan recover` last changed each shard
+//! everspan.amnesia    exists while the log must not be used; holds the reason
+//! set-aside/N/    the log and the database that incarnation N replaced
 //! log/            the Raft log of all shards
 //! store/          the database, which receives checkpoints
 //! ```
 
+mod amnesia;
 mod error;
 mod files;
 mod identity;
@@ -149,6 +152,7 @@ impl DataDir {
                     shards: shards.unwrap_or(SHARDS_DEFAULT),
                     created_by: env!("CARGO_PKG_VERSION").into(),
                     membership: None,
+                    incarnation: 0,
                 };
                 write_identity(path, &identity).map_err(failed("write to it"))?;
                 identity

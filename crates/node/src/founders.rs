@@ -1,7 +1,7 @@
-//! Decides whether enough founders are there to create a cluster.
+//! Decides whether the founders create a cluster.
 //!
-//! A founder that listens and does not accept this node may serve the cluster already, with other founders, shards or
-//! certificates. Its refusal may look like any broken connection, so only an address without a listener is silent.
+//! All of them must answer. A silent one may have the only data of a cluster whose other nodes have lost their disks.
+//! One that listens and does not accept this node may serve it already, with other founders, shards or certificates.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -9,9 +9,8 @@ use everspan_config::ClusterNode;
 use futures::future::join_all;
 use tokio::{net::TcpStream, time::timeout};
 
-/// Time after which most founders create the cluster without a silent one. That one may still be reading its data of an
-/// older cluster, which the others have lost.
-const SILENT_MAX: Duration = Duration::from_secs(30);
+/// How long fewer than three founders listen first. Their cluster may have grown, and its other nodes then call them.
+const LISTEN: Duration = Duration::from_millis(1_500);
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 
 /// What a new node has seen of the founders.
@@ -47,8 +46,7 @@ impl FounderWatch {
     }
 
     pub(crate) fn are_enough(&self, waited: Duration) -> bool {
-        let is_majority = self.present.len() * 2 > self.all.len();
-        self.present == self.all || is_majority && waited >= SILENT_MAX && self.refusing.is_empty()
+        self.present == self.all && (self.all.len() >= 3 || waited >= LISTEN)
     }
 }
 
@@ -57,16 +55,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_majority_goes_on_only_without_silent_founders() {
+    fn a_majority_of_empty_disks_never_founds_a_cluster() {
         let mut watch = FounderWatch::new(&[1, 2, 3]);
-        watch.record_answers([2, 4]);
-        assert!(!watch.are_enough(SILENT_MAX));
-        watch.record_answers([2, 3]);
-        assert!(!watch.are_enough(Duration::ZERO) && watch.are_enough(SILENT_MAX));
-        watch.refusing.insert(1);
-        watch.record_answers([2, 3]);
+        watch.record_answers([2, 3, 4]);
         assert!(!watch.are_enough(Duration::MAX));
+        watch.refusing.insert(1);
         watch.record_answers([1, 2, 3]);
         assert!(watch.are_enough(Duration::ZERO) && watch.refusing.is_empty());
+    }
+
+    #[test]
+    fn a_single_founder_listens_first() {
+        let mut watch = FounderWatch::new(&[1]);
+        watch.record_answers([1]);
+        assert!(!watch.are_enough(Duration::ZERO) && watch.are_enough(LISTEN));
     }
 }

@@ -4,6 +4,7 @@
 mod archive;
 mod backup;
 mod database;
+mod log;
 mod ports;
 mod security;
 mod standby;

@@ -11,7 +11,7 @@ use everspan_config::Config;
 
 /// The user reads this before and after the change.
 const WARNING: &str = "\
-The lost nodes must never return: destroy their data directories. Otherwise two halves of one cluster
+The lost nodes must never return with their data: destroy it. Otherwise two halves of one cluster
 would both take calls. The last acknowledged changes before the loss may be gone: starts, signals,
 results of activities. Workers may get tasks again although their results were acknowledged. Stop all
 remaining nodes, and run this command on each of them with the same list. Only then start them again.
@@ -54,7 +54,7 @@ pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<Strin
         return Err(RecoverError::NeverJoined);
     }
     let log = LogConfig {
-        node_id: me,
+        node_id: data.identity().replica_id(),
         file_bytes: config.storage.log_file_bytes,
         purge_bytes: config.storage.log_purge_bytes,
         ..LogConfig::new(data.log_path())
@@ -76,6 +76,7 @@ pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<Strin
         data.record_recovery(found.iter().any(|orphaned| orphaned.group == META_GROUP))?;
         data.record_rewind(&shards, everspan_clock::now())?;
         log.recover(&left, META_GROUP, true)?;
+        data.end_amnesia()?;
     }
     let list =
         |nodes: &BTreeSet<u64>| nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",");

@@ -1,6 +1,6 @@
 //! Keeps a node stopped during a drill, and then restarts it in the same process.
 
-use std::{os::unix::process::CommandExt, process::Command, time::Duration};
+use std::time::Duration;
 
 use everspan_chaos::{Drill, DrillAnswer, DrillQuestion};
 use everspan_peers::{Peers, Topic};
@@ -8,7 +8,7 @@ use everspan_types::wire;
 use tokio::time::{sleep, timeout};
 use tracing::info;
 
-use crate::{DataDir, cluster, traces};
+use crate::{DataDir, cluster, restart};
 use everspan_config::Config;
 
 /// Interval between questions whether the drill is still on.
@@ -40,11 +40,5 @@ pub(crate) async fn wait_for_end(config: &Config, data: &DataDir, drill: &Drill)
 
 /// Starts this program again, in the place of this process. Returns only if that fails: why.
 pub(crate) fn start_again() -> String {
-    traces::end();
-    let failed = match std::env::current_exe() {
-        // The new program has the process's ID, standard input and output. Everything else is closed.
-        Ok(binary) => Command::new(binary).args(std::env::args_os().skip(1)).exec(),
-        Err(error) => error,
-    };
-    format!("the node cannot start again: {failed}")
+    format!("the node cannot start again: {}", restart::in_place())
 }

@@ -47,6 +47,7 @@ pub struct Placement {
 
 /// Updates a node's routes from the meta group's placement.
 pub fn update_routes(routes: &Routes, snapshot: &Snapshot) {
+    routes.record_first_voters(snapshot.first_voters());
     routes.set_added(snapshot.added.clone());
     routes.set_renewed(snapshot.renewed.clone());
     routes.set_placed(snapshot.placements.clone());

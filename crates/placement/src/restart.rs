@@ -10,7 +10,7 @@ use std::{
 
 use everspan_peers::{Presence, StopStage};
 use everspan_shard::ReplicaStatus;
-use everspan_types::ShardId;
+use everspan_types::{ShardId, incarnation::former};
 
 use crate::reconcile::{Statuses, leaders};
 
@@ -78,7 +78,10 @@ impl RestartMemory {
             let works = leaders.contains_key(shard) || is_majority(voters, can_vote);
             works && !self.caught_up.contains_key(&(*shard, report.me))
         };
-        let shards = own_shards(report).into_iter().filter(lags).map(|(shard, _)| shard).collect();
+        let lagging = own_shards(report).into_iter().filter(lags).map(|(shard, _)| shard);
+        // Until its new incarnation votes, the shard cannot spare another node.
+        let unhealed = leaders.iter().filter(|(_, (_, s))| s.voters.contains(&former(report.me)));
+        let shards = lagging.chain(unhealed.map(|(shard, _)| *shard)).collect();
         let misses_me = |presence: &Option<Presence>| presence.is_none_or(|p| p.misses_me);
         let mut nodes: BTreeSet<u64> =
             report.presences.iter().filter(|(_, p)| misses_me(p)).map(|(node, _)| *node).collect();

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use everspan_peers::StopStage;
+use everspan_types::incarnation::former;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
@@ -67,7 +68,8 @@ impl Placement {
         loop {
             let report = self.restart_report().await;
             let obstacles = memory.before_ready(Instant::now(), &report);
-            if obstacles.is_empty() {
+            let votes = timeout(LOG_MAX, self.meta.votes()).await.unwrap_or_default();
+            if obstacles.is_empty() && !votes.has(former(report.me)) {
                 return;
             }
             if reminder.is_due() {

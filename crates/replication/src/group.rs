@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use everspan_base::incarnation::node_of;
 use raft::{
     ProgressState, RawNode, SnapshotStatus, StateRole,
     eraftpb::{ConfState, Entry, HardState, Message, MessageType, Snapshot},
@@ -64,8 +65,8 @@ const FETCH_TICKS: usize = 50;
 
 /// Ticks that a replica waits in addition to [`ELECTION_TICKS`].
 fn election_place(node: u64, founders: &[u64]) -> usize {
-    let place = founders.iter().position(|founder| *founder == node);
-    let later = ELECTION_PLACES[(node % ELECTION_PLACES.len() as u64) as usize];
+    let place = founders.iter().position(|founder| node_of(*founder) == node_of(node));
+    let later = ELECTION_PLACES[(node_of(node) % ELECTION_PLACES.len() as u64) as usize];
     place.map_or(later, |place| place * ELECTION_STEP)
 }
 

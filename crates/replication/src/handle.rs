@@ -21,6 +21,9 @@ use crate::{
 /// Receives a group's events, in order. The log's thread calls it, so it must not block or wait for the log.
 pub type Sink = Box<dyn FnMut(Vec<LogEvent>) + Send>;
 
+/// Receives the reason of [`crate::RaftNode::amnesia`], on the log's thread.
+pub type AmnesiaHook = Box<dyn FnMut(&str) + Send>;
+
 /// Longest disk operation in a cluster, in milliseconds. After that, another replica leads.
 const HANG_MAX: u64 = 2_000;
 /// Most bytes of proposals queued for the log's thread; it refuses more. The same limit holds separately for
@@ -50,6 +53,8 @@ pub(crate) enum LogCall {
         group: u64,
     },
     Received(Bytes),
+    SetIncarnations(Vec<u64>),
+    OnAmnesia(AmnesiaHook),
     Fetching {
         group: u64,
         from: u64,
@@ -329,6 +334,16 @@ impl Handle {
     /// See [`crate::RaftNode::confirm`]. Does nothing if `term` is over.
     pub fn confirm(&self, group: u64, term: u64, token: u64) {
         let _ = self.tx.send(LogCall::Confirm { group, term, token });
+    }
+
+    /// See [`crate::RaftNode::set_incarnations`].
+    pub fn set_incarnations(&self, ids: Vec<u64>) {
+        let _ = self.tx.send(LogCall::SetIncarnations(ids));
+    }
+
+    /// Sets what happens when a peer shows that the log has lost writes, or its files turn out to be damaged.
+    pub fn on_amnesia(&self, hook: AmnesiaHook) {
+        let _ = self.tx.send(LogCall::OnAmnesia(hook));
     }
 
     /// See [`crate::RaftNode::resign`].

@@ -26,6 +26,9 @@
 //! (`members.rs`). An idle group sleeps and sends nothing (`node/sleep.rs`). The log keeps entries for a
 //! continuous backup (`node/keeping.rs`). `tests/replicas/` runs three to five replicas under faults.
 //!
+//! Callers name nodes by their numbers. Only [`Config::node_id`], the founders of a group and Raft's messages have
+//! replica IDs, which include the incarnation (`node/incarnations.rs`).
+//!
 //! Proposals that arrive while the disk is busy wait in the channel, and share the next fsync. If the disk
 //! is fast and the log busy, they wait up to a millisecond (`pace.rs`).
 //!
@@ -56,6 +59,7 @@ mod pace;
 mod runner;
 mod sinks;
 mod wire;
+mod witness;
 mod zeros;
 
 pub use action::LogAction;
@@ -63,7 +67,7 @@ pub use beat::Beat;
 pub use error::{Error, Result};
 pub use event::LogEvent;
 pub use group::RowsAt;
-pub use handle::{Handle, QUEUED_BYTES_MAX, Sink};
+pub use handle::{AmnesiaHook, Handle, QUEUED_BYTES_MAX, Sink};
 pub use inspect::record_end;
 pub use members::{GroupStatus, Members, Trace, Votes};
 pub use node::{

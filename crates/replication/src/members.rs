@@ -11,6 +11,7 @@
 
 use std::collections::BTreeSet;
 
+use everspan_base::incarnation::node_of;
 use protobuf::Message as _;
 use raft::{
     RawNode,
@@ -23,6 +24,7 @@ use raft::{
 use crate::{
     error::{Error, Result},
     log::Log,
+    witness::Witness,
 };
 
 /// Number of entries that a replica may lag behind and still count as up to date, because new entries arrive
@@ -41,7 +43,22 @@ pub struct Members {
     pub waits_to_transfer: bool,
 }
 
-/// The nodes that decide what a group commits.
+impl Members {
+    /// The same with the replica IDs of the latest incarnations. The group may know a later one than this node does.
+    pub(crate) fn by_id(&self, now: &ConfState, witness: &Witness) -> Self {
+        let latest = |node: &u64| {
+            let members = now.voters.iter().chain(&now.learners).copied();
+            members.filter(|id| node_of(*id) == *node).fold(witness.id_of(*node), u64::max)
+        };
+        Self {
+            voters: self.voters.iter().map(latest).collect(),
+            learners: self.learners.iter().map(latest).collect(),
+            waits_to_transfer: self.waits_to_transfer,
+        }
+    }
+}
+
+/// The nodes that decide what a group commits. An earlier incarnation counts as `incarnation::former` of its node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Votes {
     /// A majority of these must agree.
@@ -53,6 +70,12 @@ pub struct Votes {
 impl Votes {
     pub(crate) fn of(members: &ConfState) -> Self {
         let set = |nodes: &[u64]| nodes.iter().copied().collect();
+        Self { now: set(&members.voters), before: set(&members.voters_outgoing) }
+    }
+
+    /// Like [`Votes::of`], with nodes in place of replica IDs.
+    pub(crate) fn by_node(members: &ConfState, witness: &Witness) -> Self {
+        let set = |ids: &[u64]| ids.iter().map(|id| witness.name_of(*id)).collect();
         Self { now: set(&members.voters), before: set(&members.voters_outgoing) }
     }
 

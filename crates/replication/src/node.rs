@@ -1,5 +1,6 @@
 //! The Raft groups of one node, over one log.
 
+mod incarnations;
 pub(crate) mod keeping;
 mod members;
 pub(crate) mod poll;
@@ -17,6 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use everspan_base::incarnation::node_of;
 use everspan_storage::DiskSwitch;
 use raft::{
     Ready, StateRole,
@@ -39,6 +41,7 @@ use crate::{
     log::PROPOSAL_OVERHEAD,
     metrics,
     notes::{EntryNote, EntryNotes},
+    witness::Witness,
 };
 
 /// Interval of the Raft clock in a cluster: one [`RaftNode::tick`].
@@ -60,7 +63,7 @@ const SLEEP_TICKS: usize = 20;
 #[derive(Clone, Debug)]
 pub struct Config {
     pub dir: PathBuf,
-    /// This node's number: not 0, and never used by another node.
+    /// This node's replica ID: not 0, and never used by another log.
     pub node_id: u64,
     /// Size at which the log starts a new file, in bytes.
     pub file_bytes: u64,
@@ -114,7 +117,11 @@ pub(crate) struct Proposal {
 pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     pub(crate) engine: Engine<GuardedFs<F>>,
     pub(crate) doubt: Arc<SyncFailure>,
+    /// The replica ID.
     pub(crate) id: u64,
+    pub(crate) witness: Witness,
+    /// See [`RaftNode::amnesia`].
+    pub(crate) amnesia: Option<String>,
     pub(crate) file_bytes: u64,
     pub(crate) lag_bytes_max: usize,
     pub(crate) kept: KeptEntries,
@@ -215,6 +222,8 @@ impl<F: FileSystem> RaftNode<F> {
             return Err(Error::Unsynced(reason));
         }
         Ok(Self {
+            witness: incarnations::read_witness(config.node_id, &engine)?,
+            amnesia: None,
             engine,
             doubt,
             id: config.node_id,
@@ -258,7 +267,7 @@ impl<F: FileSystem> RaftNode<F> {
     /// This node's number.
     #[must_use]
     pub fn id(&self) -> u64 {
-        self.id
+        node_of(self.id)
     }
 
     /// Sets the limit for proposals that wait while the log cannot be written, in bytes. The default is
@@ -416,7 +425,7 @@ impl<F: FileSystem> RaftNode<F> {
         if opened.has_peers() && opened.raw.raft.state == StateRole::Leader {
             let others = opened.raw.raft.prs().iter().map(|(node, _)| *node);
             let others = others.filter(|node| *node != self.id);
-            self.shared_indexes.extend(others.map(|node| (node, group, shared)));
+            self.shared_indexes.extend(others.map(|id| (node_of(id), group, shared)));
         }
         self.compact_within_limit(group);
         Ok(())

@@ -4,6 +4,7 @@
 //! end a wake-up and a system call.
 
 use bytes::{Bytes, BytesMut};
+use everspan_base::incarnation::node_of;
 use foldhash::HashMap;
 use raft::eraftpb::Message;
 use tracing::error;
@@ -57,12 +58,12 @@ impl LogOutbox {
         metrics::add_sent_messages(self.deferred.len());
         let mut batches: HashMap<u64, BytesMut> = HashMap::default();
         for (group, message) in std::mem::take(&mut self.deferred) {
-            let batch = batches.entry(message.to).or_default();
+            let batch = batches.entry(node_of(message.to)).or_default();
             if let Err(error) = wire::put_message(batch, group, &message) {
                 error!(group, %error, "a message to another node was dropped");
             }
             if batch.len() >= BATCH_BYTES {
-                self.send_batch(message.to, std::mem::take(batch));
+                self.send_batch(node_of(message.to), std::mem::take(batch));
             }
         }
         for (to, batch) in batches.into_iter().filter(|(_, batch)| !batch.is_empty()) {

@@ -17,7 +17,7 @@ use tracing::{debug, error, info, warn};
 
 use crate::{
     Error, Handle, LogEvent, RaftNode, Result, TICK,
-    handle::{LogCall, LogStatus, moment},
+    handle::{AmnesiaHook, LogCall, LogStatus, moment},
     log::PROPOSAL_OVERHEAD,
     metrics,
     outbox::{LogOutbox, Outgoing},
@@ -62,6 +62,7 @@ impl Runner {
             shared,
             sinks: Sinks::default(),
             retry_at: None,
+            on_amnesia: Box::new(|_| {}),
             is_failed: false,
             has_peers: None,
             proposals: 0,
@@ -116,6 +117,7 @@ struct LogDriver<F: FileSystem> {
     rx: mpsc::UnboundedReceiver<LogCall>,
     shared: Arc<LogStatus>,
     sinks: Sinks,
+    on_amnesia: AmnesiaHook,
     /// When to retry a failed write.
     retry_at: Option<Instant>,
     /// A sync failed. Nothing can be written until a restart reopens the log.
@@ -213,6 +215,9 @@ impl<F: FileSystem> LogDriver<F> {
                     if opened.is_ok() {
                         self.sinks.by_group.insert(group, sink);
                     }
+                    if let Err(error @ Error::Corrupt(_)) = &opened {
+                        (self.on_amnesia)(&error.to_string());
+                    }
                     let _ = done.send(opened);
                 }
                 LogCall::AllowHolding { group } => {
@@ -241,6 +246,8 @@ impl<F: FileSystem> LogDriver<F> {
                         self.node.confirm(group, token);
                     }
                 }
+                LogCall::SetIncarnations(ids) => self.node.set_incarnations(&ids),
+                LogCall::OnAmnesia(hook) => self.on_amnesia = hook,
                 LogCall::Resign { group } => self.node.resign(group),
                 LogCall::Transfer { group, to } => self.node.transfer(group, to),
                 LogCall::SetMembers { group, wanted } => {
@@ -342,6 +349,9 @@ impl<F: FileSystem> LogDriver<F> {
                 PeerMessage::Message(group, message) => match self.node.receive(group, message) {
                     Ok(()) => {}
                     Err(error @ Error::Corrupt(_)) => {
+                        if let Some(reason) = self.node.amnesia() {
+                            (self.on_amnesia)(reason);
+                        }
                         error!(group, %error, "a replica failed and stopped")
                     }
                     // The group is not open yet, or the answer came late.
@@ -402,7 +412,12 @@ impl<F: FileSystem> LogDriver<F> {
         match self.node.purge() {
             Ok(groups) if groups.is_empty() => {}
             Ok(groups) => debug!(?groups, "old log files wait for checkpoints of these groups"),
-            Err(error) => warn!(%error, "old log files cannot be deleted"),
+            Err(error) => {
+                warn!(%error, "old log files cannot be deleted");
+                if let Error::Corrupt(_) = error {
+                    (self.on_amnesia)(&error.to_string());
+                }
+            }
         }
     }
 }

@@ -34,6 +34,8 @@ struct RoutesInner<N> {
     added: RwLock<BTreeMap<ShardId, Vec<u64>>>,
     /// Shards that were started again after losing all replicas.
     renewed: RwLock<BTreeMap<ShardId, Renewal>>,
+    /// The replica IDs with which those two kinds of shards began.
+    first_voters: RwLock<BTreeMap<ShardId, Vec<u64>>>,
     /// How many shards there are.
     count: AtomicU32,
     /// The leader of each possible shard; 0 if unknown.
@@ -67,6 +69,7 @@ impl<N: Nodes> Routes<N> {
             placed: RwLock::default(),
             added: RwLock::default(),
             renewed: RwLock::default(),
+            first_voters: RwLock::default(),
             count: AtomicU32::new(count),
             leaders,
             next: AtomicUsize::new(0),
@@ -85,6 +88,16 @@ impl<N: Nodes> Routes<N> {
     /// Sets the shards that were started again after losing all replicas.
     pub fn set_renewed(&self, renewed: BTreeMap<ShardId, Renewal>) {
         *self.inner.renewed.write() = renewed;
+    }
+
+    /// Records the replica IDs with which added and renewed shards began. Call it before those shards are set.
+    pub fn record_first_voters(&self, voters: BTreeMap<ShardId, Vec<u64>>) {
+        self.inner.first_voters.write().extend(voters);
+    }
+
+    pub(crate) fn first_voters(&self, shard: ShardId) -> Vec<u64> {
+        let later = self.inner.first_voters.read().get(&shard).cloned();
+        later.unwrap_or_else(|| self.founding(shard))
     }
 
     pub(crate) fn renewal(&self, shard: ShardId) -> Option<Renewal> {

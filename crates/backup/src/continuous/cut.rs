@@ -90,7 +90,8 @@ async fn confirm_leadership(context: &Context) -> Result<()> {
         leader.is_ok_and(|leader: u64| leader == me)
     };
     let mut answers: FuturesUnordered<_> = nodes.filter(|n| votes.has(*n)).map(follows).collect();
-    let mut missing = answers.len() / 2 + 1;
+    let voters = if votes.before.is_empty() { &votes.now } else { &votes.before };
+    let mut missing = voters.len() / 2 + 1;
     while let Some(follows) = answers.next().await {
         missing -= usize::from(follows);
         if missing == 0 {

@@ -78,6 +78,7 @@ impl Snapshot {
             protocol: own.protocol,
             cluster_id: own.cluster_id,
             nodes: own.nodes,
+            incarnations: own.incarnations,
             added: own.added,
             copysets: own.copysets,
             lost: own.lost,

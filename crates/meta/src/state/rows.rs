@@ -67,6 +67,9 @@ impl Meta {
                 let node: [u8; 8] = node.try_into().map_err(|_| bad())?;
                 self.snapshot.members.insert(u64::from_be_bytes(node), decode(VERSION, value)?);
             }
+            _ if key == super::incarnations::INCARNATIONS => {
+                self.snapshot.incarnations = decode(VERSION, value)?;
+            }
             Some((b'g', _)) => self.snapshot.lost = decode(VERSION, value)?,
             Some((&COPYSETS, _)) => self.snapshot.copysets = decode(VERSION, value)?,
             Some((&SIZING, _)) => self.snapshot.sizing = Some(decode(VERSION, value)?),

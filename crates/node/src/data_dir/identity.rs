@@ -43,6 +43,21 @@ pub struct Identity {
     /// The node's place in its cluster; `None` for a single node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub membership: Option<Membership>,
+    /// How often the node had returned without its log when this log began.
+    #[serde(default, skip_serializing_if = "is_first")]
+    pub incarnation: u32,
+}
+
+fn is_first(incarnation: &u32) -> bool {
+    *incarnation == 0
+}
+
+impl Identity {
+    /// The ID under which the log votes.
+    pub(crate) fn replica_id(&self) -> u64 {
+        let node = self.membership.as_ref().map_or(1, |membership| membership.node);
+        everspan_types::incarnation::replica_id(node, self.incarnation)
+    }
 }
 
 pub(super) fn read_identity(

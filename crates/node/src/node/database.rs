@@ -17,7 +17,7 @@ pub(super) fn open_database(
     cache_bytes: u64,
 ) -> Result<Arc<dyn Store>, Error> {
     let path = data.store_path();
-    let knows_others = config.cluster.node_ids().len() > 1 || !config.cluster.seeds.is_empty();
+    let knows_others = crate::cluster::names_others(config);
     // The database may be missing although the node took part in its cluster. But the log continues where the
     // database ended.
     let is_gone = data.cluster_id().is_some() && !storage::database_exists(&path);

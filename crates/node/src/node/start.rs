@@ -21,7 +21,7 @@ use everspan_meta::{GROUP as META_GROUP, MemberState, MetaHandle};
 use everspan_outbound::{HttpClient, Policy};
 use everspan_peers::{LineRuntimes, PeerListener, Peers};
 use everspan_placement::{Placement, SplitPolicy, update_routes, update_slots};
-use everspan_replication::{Config as LogConfig, RaftNode as Log, Runner, TICK};
+use everspan_replication::{RaftNode as Log, Runner};
 use everspan_rpcs::HttpRoutes;
 use everspan_shard::{ListEras, ReplicaServices, Retention, Routes, ShardTasks, Shards, Tally};
 use everspan_storage::{Store, SwitchedStore};
@@ -33,6 +33,7 @@ use tracing::warn;
 use super::{
     Error, Node, archive, backup,
     database::open_database,
+    log::open_log,
     ports::ClientPorts,
     standby, state,
     threads::{NodeThreads, ThreadCounts, machine_cores, run_on},
@@ -48,7 +49,6 @@ use everspan_admin::AdminService;
 use everspan_admin::drills::DrillMember;
 use everspan_admin::faults;
 use everspan_config::Config;
-use everspan_storage::dirs;
 
 /// Limit for waiting until the node's shards have leaders. After that, the node accepts calls anyway.
 const LEADERS_MAX: Duration = Duration::from_secs(3);
@@ -120,7 +120,7 @@ impl Node {
             parts: NodeServices::default(),
             calls: Calls::default(),
         };
-        let log = start.open_log()?;
+        let log = open_log(config, data, &start.memory).await?;
         let (log, network) = start.run_log(log).await?;
         let meta = start.open_meta_group(&network, &log, &database).await?;
         let nodes_up = start.join_cluster(&network, &meta).await?;
@@ -175,41 +175,12 @@ impl Node {
     }
 }
 
-/// Converts a time to ticks of the Raft clock.
-fn ticks(time: Duration) -> usize {
-    usize::try_from(time.as_millis().div_ceil(TICK.as_millis())).unwrap_or(usize::MAX)
-}
-
 impl StartContext<'_> {
-    fn open_log(&self) -> Result<Log, Error> {
-        let Config { cluster, storage, .. } = self.config;
-        let log = Log::open(&LogConfig {
-            node_id: if cluster.is_set() { cluster.node_id } else { 1 },
-            file_bytes: storage.log_file_bytes,
-            purge_bytes: storage.log_purge_bytes,
-            lag_bytes_max: self.memory.lag_bytes_max,
-            kept_bytes_max: self.memory.kept_bytes_max,
-            sleep_ticks: ticks(cluster.sleep_after_ms),
-            disk: faults::switches().map(|switches| switches.disk.clone()),
-            ..LogConfig::new(self.data.log_path())
-        })
-        .map_err(state)?;
-        // Sync the log's directory entry, because the log may just have created it.
-        dirs::sync_entry(&self.data.log_path()).map_err(state)?;
-        Ok(log)
-    }
-
     /// Connects to the other nodes, and listens for them. `is_old` is true if the log has the meta group.
     async fn connect(&self, log: &Runner, is_old: bool) -> Result<Network, Error> {
         let (config, data) = (self.config, self.data);
         if !config.cluster.is_set() {
             return Ok(Network { peers: Peers::alone(), listening: None, founders: vec![1] });
-        }
-        if data.cluster_id().is_some() && !is_old {
-            return Err(Error::State(format!(
-                "this node's log is missing: {}. The node may have acknowledged changes that it no longer has",
-                data.log_path().display()
-            )));
         }
         let mut options = cluster::options(config, data, is_old).map_err(Error::State)?;
         let questions = self.threads.calls.clone();
@@ -235,6 +206,7 @@ impl StartContext<'_> {
         let network = self.connect(&log, is_old).await?;
         let peers = connected.get_or_init(|| network.peers.clone());
         if self.config.cluster.is_set() {
+            crate::reincarnation::watch(&log.handle(), peers.clone(), self.data);
             let (address, tls) = (&self.config.grpc.address, self.ports.tls.as_ref());
             tokio::select! {
                 biased;
@@ -293,6 +265,10 @@ impl StartContext<'_> {
         let address = config.cluster.own_address();
         let zone = config.cluster.zone.as_str();
         meta.joined(data.identity().node_id, &address, zone).await.map_err(state)?;
+        // An older state would place shards here that have long left.
+        while meta.snapshot().incarnation(config.cluster.node_id) < data.identity().incarnation {
+            tokio::time::sleep(everspan_replication::TICK).await;
+        }
         Ok(nodes_up)
     }
 
@@ -411,7 +387,9 @@ impl StartContext<'_> {
         let dir = self.data.path().to_owned();
         let slow_delay = self.config.cluster.slow_delay_ms;
         let health = crate::health::follow(peers.clone(), log, self.data.log_path(), slow_delay);
+        let patrol_interval = self.config.storage.patrol_interval_ms;
         let following = async move {
+            tokio::spawn(crate::patrol::run(placement.clone(), dir.clone(), patrol_interval));
             tokio::spawn(node_usage::follow(peers.clone(), dir));
             tokio::spawn(versions::follow(meta.clone(), shards.clone()));
             tokio::spawn(shards.clone().follow_clock());

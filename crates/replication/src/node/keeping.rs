@@ -164,7 +164,7 @@ impl<F: FileSystem> RaftNode<F> {
             LogExtent {
                 group: *id,
                 term: group.raw.raft.term,
-                votes: group.leads().then(|| Votes::of(log.conf_state())),
+                votes: group.leads().then(|| Votes::by_node(log.conf_state(), &self.witness)),
                 first: log.before.0,
                 last,
                 changed_at: changed.map_or(log.before.0, |entry| entry.index),

@@ -1,6 +1,7 @@
 //! The part of a [`RaftNode`] that changes and reports the members of its groups. [`crate::members`] decides the
 //! steps.
 
+use everspan_base::incarnation::{is_former, node_of};
 use raft::{ProgressState, StateRole, eraftpb::Entry};
 use raft_engine::{LogBatch, env::FileSystem};
 
@@ -9,15 +10,17 @@ use crate::{
     error::{Error, Result},
     group::{RaftGroup, put_removed, trace},
     members::{CLOSE, GroupStatus, MemberStep, Members, Trace, Votes, apply, next_step},
+    witness::Witness,
 };
 
 /// Takes the next membership step if this replica leads. Returns true if there is something to write or send.
-pub(crate) fn see_to(me: u64, group: &mut RaftGroup) -> bool {
+pub(crate) fn see_to(me: u64, group: &mut RaftGroup, witness: &Witness) -> bool {
     if group.broken.is_some() || !group.leads() || group.raw.raft.has_pending_conf() {
         return false;
     }
     let Some(wanted) = &group.wanted else { return false };
     let store = group.raw.store();
+    let wanted = &wanted.by_id(store.conf_state(), witness);
     match next_step(store.conf_state(), wanted, me, |node| is_caught_up(group, node)) {
         MemberStep::Done | MemberStep::Wait => false,
         // The next tick retries a refused change.
@@ -84,25 +87,30 @@ impl<F: FileSystem> RaftNode<F> {
             let (raft, conf) = (&group.raw.raft, group.raw.store().conf_state());
             let does_lead = group.leads();
             let is_done = |wanted: &Members| {
-                next_step(conf, wanted, self.id, |node| is_caught_up(group, node))
-                    == MemberStep::Done
+                next_step(conf, &wanted.by_id(conf, &self.witness), self.id, |node| {
+                    is_caught_up(group, node)
+                }) == MemberStep::Done
             };
-            let votes = Votes::of(conf);
+            let votes = Votes::by_node(conf, &self.witness);
+            let node = |id| Some(self.witness.name_of(id)).filter(|node| !is_former(*node));
             let all = || conf.voters.iter().chain(&conf.learners).copied();
             GroupStatus {
                 group: *id,
                 leader: if raft.state == StateRole::Leader && !does_lead {
                     0
                 } else {
-                    raft.leader_id
+                    node_of(raft.leader_id)
                 },
                 term: raft.term,
                 committed: raft.raft_log.committed,
                 voters: votes.all(),
                 votes,
-                learners: conf.learners.iter().copied().collect(),
+                learners: conf.learners.iter().copied().filter_map(node).collect(),
                 is_settled: does_lead && group.wanted.as_ref().is_none_or(is_done),
-                caught_up: all().filter(|node| does_lead && is_caught_up(group, *node)).collect(),
+                caught_up: all()
+                    .filter(|id| does_lead && is_caught_up(group, *id))
+                    .filter_map(node)
+                    .collect(),
                 is_damaged: group.is_damaged,
             }
         };
@@ -126,7 +134,7 @@ impl<F: FileSystem> RaftNode<F> {
         let others = voters.filter(|node| **node != self.id && is_caught_up(found, **node));
         let matched = |node: &&u64| found.raw.raft.prs().get(**node).map(|p| p.matched);
         if let Some(successor) = others.max_by_key(matched).copied() {
-            self.transfer(group, successor);
+            self.transfer(group, node_of(successor));
         }
     }
 
@@ -150,7 +158,7 @@ impl<F: FileSystem> RaftNode<F> {
         let Some(found) = self.groups.get(&group) else { return Ok(()) };
         let mut batch = LogBatch::default();
         put_removed(&mut batch, group, &found.raw.raft.hard_state(), committed)?;
-        self.guarded(|engine| engine.write(&mut batch, true))?;
+        self.write_counted(&mut batch)?;
         self.keep_awake(group);
         self.groups.remove(&group);
         self.awake.remove(&group);

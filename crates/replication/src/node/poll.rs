@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use everspan_base::incarnation::node_of;
 use raft::{
     StateRole,
     eraftpb::{Entry, EntryType, HardState, Message},
@@ -163,7 +164,7 @@ impl<F: FileSystem> RaftNode<F> {
             return Ok(());
         }
         let began = Instant::now();
-        let size = self.guarded(|engine| engine.write(&mut batch, true))?;
+        let size = self.write_counted(&mut batch)?;
         self.spare_batch = Some(batch);
         self.written_bytes += size as u64;
         self.compactions.clear();
@@ -324,7 +325,7 @@ fn report_committed(
     if !leads && std::mem::take(&mut group.reported_term) != 0 {
         reported.push((id, LogEvent::Lost));
     }
-    let leader = group.raw.raft.leader_id;
+    let leader = node_of(group.raw.raft.leader_id);
     if !leads && leader != group.reported_leader && group.has_peers() {
         group.reported_leader = leader;
         reported.push((id, LogEvent::Follows { leader }));

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use everspan_base::incarnation::node_of;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState};
 use raft_engine::{Engine, LogBatch, env::FileSystem};
 
@@ -40,7 +41,7 @@ impl<F: FileSystem> RaftNode<F> {
         let mut nodes = BTreeSet::new();
         for group in self.engine.raft_groups() {
             if let Some(conf) = self.engine.get_message::<ConfState>(group, CONF_STATE)? {
-                nodes.extend(Votes::of(&conf).all().into_iter().chain(conf.learners));
+                nodes.extend(Votes::of(&conf).all().into_iter().chain(conf.learners).map(node_of));
             }
         }
         Ok(nodes)
@@ -59,6 +60,8 @@ impl<F: FileSystem> RaftNode<F> {
         followed: u64,
         apply: bool,
     ) -> Result<Vec<OrphanedGroup>> {
+        let left: BTreeSet<u64> = left.iter().map(|node| self.witness.id_of(*node)).collect();
+        let nodes = |ids: &BTreeSet<u64>| ids.iter().copied().map(node_of).collect();
         let mut found = Vec::new();
         let mut batch = LogBatch::default();
         let mut groups = self.engine.raft_groups();
@@ -69,7 +72,7 @@ impl<F: FileSystem> RaftNode<F> {
             let votes = Votes::of(&conf);
             let is_whole = votes.has_quorum(|node| left.contains(&node));
             let voters = votes.all();
-            let mut survivors: BTreeSet<u64> = voters.intersection(left).copied().collect();
+            let mut survivors: BTreeSet<u64> = voters.intersection(&left).copied().collect();
             if survivors.is_empty() && group == followed {
                 // A permanent learner also has the committed entries. In other groups, a learner is about to
                 // join or leave, and may know an outdated membership.
@@ -82,17 +85,25 @@ impl<F: FileSystem> RaftNode<F> {
                 self.engine.get_message(group, HARD_STATE)?.unwrap_or_default();
             found.push(OrphanedGroup {
                 group,
-                voters,
-                left: survivors.clone(),
+                voters: nodes(&voters),
+                left: nodes(&survivors),
                 last: self.engine.last_index(group).unwrap_or(0),
                 committed: hard_state.commit,
             });
+            // Entries then remove the lost ones, also for a new replica that reads the log from its start.
+            let learners = voters.difference(&survivors).copied().collect();
             let voters = survivors.into_iter().collect();
-            put_members(&mut batch, group, &ConfState { voters, ..ConfState::default() }, 0)?;
+            put_members(
+                &mut batch,
+                group,
+                &ConfState { voters, learners, ..ConfState::default() },
+                0,
+            )?;
             forget_changes(group, &self.engine, &mut batch)?;
         }
         if apply && !batch.is_empty() {
-            self.engine.write(&mut batch, true)?;
+            self.witness.forget_counts();
+            self.write_counted(&mut batch)?;
         }
         Ok(found)
     }

@@ -6,6 +6,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
+use everspan_base::incarnation::node_of;
 use raft::{
     StateRole,
     eraftpb::{Message, MessageType, Snapshot},
@@ -31,6 +32,9 @@ impl<F: FileSystem> RaftNode<F> {
         if let Some(error @ Error::Unsynced(_)) = &self.stalled {
             return Err(error.clone());
         }
+        if !self.admits(group, &message)? {
+            return Ok(());
+        }
         let found = self.groups.get(&group);
         let found = found
             .ok_or_else(|| Error::Raft(format!("group {group} does not exist on this node")))?;
@@ -48,9 +52,15 @@ impl<F: FileSystem> RaftNode<F> {
         if kind == MessageType::MsgTimeoutNow && (!found.may_stand() || found.is_damaged) {
             return Ok(());
         }
-        if message.to != self.id || kind == MessageType::MsgPropose {
-            let (from, to) = (message.from, message.to);
-            return Err(Error::Raft(format!("{kind:?} from {from} to {to} is not for this node")));
+        let raft = &found.raw.raft;
+        if kind == MessageType::MsgHeartbeat
+            && message.term >= raft.term
+            && message.commit > raft.raft_log.last_index()
+        {
+            // A heartbeat commits only what its receiver has acknowledged.
+            return Err(
+                self.record_amnesia(format!("group {group} lost entries that it had acknowledged"))
+            );
         }
         if kind == MessageType::MsgAppend && found.behind.is_some() {
             // The entries do not follow the local ones, or the rows being fetched would be older than them.
@@ -83,7 +93,7 @@ impl<F: FileSystem> RaftNode<F> {
         self.step(group, heartbeat)?;
         let Some(found) = self.groups.get_mut(&group) else { return Ok(()) };
         let meta = message.get_snapshot().get_metadata();
-        let (index, term, from) = (meta.index, meta.term, message.from);
+        let (index, term, from) = (meta.index, meta.term, node_of(message.from));
         let log = &found.raw.raft.raft_log;
         if index <= log.committed || log.match_term(index, term) {
             // raft-rs answers that it already has these entries.
@@ -122,7 +132,7 @@ impl<F: FileSystem> RaftNode<F> {
         if let Some(found) = self.groups.get_mut(&group)
             && found.raw.raft.state == StateRole::Leader
         {
-            found.record_fetch_progress(node);
+            found.record_fetch_progress(self.witness.id_of(node));
         }
     }
 
@@ -130,7 +140,7 @@ impl<F: FileSystem> RaftNode<F> {
     #[must_use]
     pub fn leader(&self, group: u64) -> Option<u64> {
         let leader = self.groups.get(&group)?.raw.raft.leader_id;
-        (leader != raft::INVALID_ID && leader != self.id).then_some(leader)
+        (leader != raft::INVALID_ID && leader != self.id).then_some(node_of(leader))
     }
 
     /// Passes a peer's message to its group.
@@ -201,7 +211,7 @@ impl<F: FileSystem> RaftNode<F> {
             && found.broken.is_none()
             && found.leads()
         {
-            found.raw.transfer_leader(to);
+            found.raw.transfer_leader(self.witness.id_of(to));
             self.touched.insert(group);
         }
     }
@@ -245,7 +255,7 @@ impl<F: FileSystem> RaftNode<F> {
             let held_entries = held.map(RaftGroup::new_entries).sum();
             for id in &self.awake {
                 let Some(group) = self.groups.get_mut(id) else { continue };
-                if members::see_to(me, group) {
+                if members::see_to(me, group, &self.witness) {
                     self.touched.insert(*id);
                 }
                 group.age = (group.age + 1).min(ELECTION_TICKS);
@@ -257,6 +267,7 @@ impl<F: FileSystem> RaftNode<F> {
                     self.touched.insert(*id);
                 }
             }
+            self.inquire();
             self.lull();
             self.beat();
         }
@@ -274,7 +285,12 @@ impl<F: FileSystem> RaftNode<F> {
 
     /// Messages to other nodes since the last call, by group.
     pub fn take_messages(&mut self) -> Vec<(u64, Message)> {
-        joined(std::mem::take(&mut self.outbox))
+        if self.amnesia.is_some() {
+            self.outbox.clear();
+        }
+        let mut messages = joined(std::mem::take(&mut self.outbox));
+        messages.iter_mut().for_each(|(_, message)| self.witness.stamp(message));
+        messages
     }
 }
 

@@ -25,6 +25,7 @@
 
 use std::collections::HashSet;
 
+use everspan_base::incarnation::node_of;
 use raft::{
     StateRole,
     eraftpb::{Message, MessageType},
@@ -36,7 +37,8 @@ use crate::{
     beat::{Beat, GroupSet},
     error::Error,
     group::{ELECTION_TICKS, HEARTBEAT_TICKS, RaftGroup, Sleep},
-    members::{MemberStep, next_step},
+    members::{MemberStep, Members, next_step},
+    witness::Witness,
 };
 
 /// Ticks without a beat after which a follower's clock runs again, one before the first possible election.
@@ -65,7 +67,7 @@ impl RaftGroup {
     /// Returns the followers if this node leads the group and it may sleep. For that, every reachable node
     /// must have all entries and know that they are committed, and nothing may be pending. An unreachable
     /// node sends a message when it returns.
-    fn sleeps_with(&self, me: u64) -> Option<Vec<u64>> {
+    fn sleeps_with(&self, me: u64, witness: &Witness) -> Option<Vec<u64>> {
         let (raft, conf) = (&self.raw.raft, self.raw.store().conf_state());
         let (log, last) = (&raft.raft_log, raft.raft_log.last_index());
         let is_quiet = self.leads()
@@ -92,18 +94,20 @@ impl RaftGroup {
                 return None;
             }
         }
-        let is_settled = |wanted| next_step(conf, wanted, me, |_| false) == MemberStep::Done;
+        let is_settled = |wanted: &Members| {
+            next_step(conf, &wanted.by_id(conf, witness), me, |_| false) == MemberStep::Done
+        };
         if !raft.prs().has_quorum(&there) || !self.wanted.as_ref().is_none_or(is_settled) {
             return None;
         }
         there.remove(&me);
-        Some(there.into_iter().collect())
+        Some(there.into_iter().map(node_of).collect())
     }
 
     /// True if the replica may sleep while `leader` reports that it leads.
     fn may_follow_asleep(&self, leader: u64) -> bool {
         let raft = &self.raw.raft;
-        raft.state == StateRole::Follower && raft.leader_id == leader && self.has_all()
+        raft.state == StateRole::Follower && node_of(raft.leader_id) == leader && self.has_all()
     }
 
     /// True if all entries are committed and reported, and nothing else is pending.
@@ -121,7 +125,7 @@ impl RaftGroup {
 
     /// True if a message answers the leader's last heartbeat before it fell asleep.
     fn is_late_reply(&self, message: &Message) -> bool {
-        matches!(&self.sleep, Sleep::Leads(followers) if followers.contains(&message.from))
+        matches!(&self.sleep, Sleep::Leads(followers) if followers.contains(&node_of(message.from)))
             && message.get_msg_type() == MessageType::MsgHeartbeatResponse
             && message.term == self.raw.raft.term
             && message.commit == self.raw.raft.raft_log.committed
@@ -185,7 +189,7 @@ impl<F: FileSystem> RaftNode<F> {
             if group.idle_ticks < sleep_ticks {
                 return true;
             }
-            let Some(followers) = group.sleeps_with(me) else { return true };
+            let Some(followers) = group.sleeps_with(me, &self.witness) else { return true };
             for node in &followers {
                 let neighbour = neighbours.entry(*node).or_default();
                 if neighbour.led.is_empty() && neighbour.followed.is_empty() {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use everspan_replication::{GroupStatus, Members};
-use everspan_storage::remove_rows;
+use everspan_storage::{Page, remove_rows};
 use everspan_types::{Result, ShardId, SlotMove, Slots};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -43,7 +43,7 @@ pub struct ReplicaStatus {
     pub term: u64,
     /// Index of the last entry known to be committed.
     pub committed: u64,
-    /// Nodes that vote.
+    /// Nodes that vote. An earlier incarnation counts as `incarnation::former` of its node.
     pub voters: BTreeSet<u64>,
     /// Nodes without a vote: they are joining or leaving.
     pub learners: BTreeSet<u64>,
@@ -115,6 +115,14 @@ impl Shards {
         });
         futures::future::join_all(requests).await;
         statuses
+    }
+
+    /// A page of the rows of this node's replica, whether it leads or not.
+    ///
+    /// # Errors
+    /// If there is no such replica, or it cannot read them. It then repairs damaged ones.
+    pub async fn local_rows(&self, shard: ShardId, from: bytes::Bytes) -> Result<Page> {
+        self.request_local(shard, ShardRequest::Rows { index: 0, from }).await
     }
 
     /// The state of the replicas on other nodes, by node. Nodes that do not answer are missing.

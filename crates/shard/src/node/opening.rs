@@ -190,7 +190,7 @@ impl Shards {
         let addr = self.spawn(shard, tx).await?;
         let sink = addr.clone();
         let sink = Box::new(move |events| sink.do_send(Input::LogEvents(events)));
-        let registered = log.register(group, rows, &routes.founding(id), sink);
+        let registered = log.register(group, rows, &routes.first_voters(id), sink);
         if let Err(error) = registered {
             addr.do_send(Input::Close(Caller::Detached));
             return Err(failed(error.to_string()));

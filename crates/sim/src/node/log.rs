@@ -99,7 +99,10 @@ impl NodeProcess {
         outgoing.append(&mut self.log.take_messages());
         let mut by_node: BTreeMap<u64, Vec<(u64, LogTalk)>> = BTreeMap::new();
         for (group, message) in outgoing {
-            by_node.entry(message.to).or_default().push((group, message));
+            by_node
+                .entry(everspan_types::incarnation::node_of(message.to))
+                .or_default()
+                .push((group, message));
         }
         for (node, messages) in by_node {
             cx.send(node, PeerMessage::Log(messages));

@@ -1,0 +1,62 @@
+//! How a node without a log gets its next incarnation.
+
+use everspan_peers::{Peers, Topic};
+use everspan_types::{Error, Result, wire};
+use uuid::Uuid;
+
+use super::{CHANGE_MAX, MetaHandle};
+use crate::{change::Change, wire::MetaQuestion};
+
+impl MetaHandle {
+    /// Asks the reachable nodes for the incarnation of this node with the new directory `dir`.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if the node was removed, or runs elsewhere. Otherwise, why the cluster cannot decide now.
+    pub async fn request_incarnation(peers: &Peers, dir: Uuid, address: &str) -> Result<u32> {
+        let question = wire::to_bytes(&MetaQuestion::Reincarnate(peers.me(), dir, address.into()));
+        let mut failure = Error::unavailable("no other node of the cluster answers");
+        for node in peers.statuses().into_keys() {
+            if peers.protocol() < wire::INCARNATIONS {
+                return Err(Error::unavailable(
+                    "some nodes run an earlier release, or have no data",
+                ));
+            }
+            let answer = peers.request(node, Topic::Meta, question.clone(), CHANGE_MAX).await;
+            match answer.ok().and_then(|raw| wire::from_bytes::<Result<u32>>(&raw).ok()) {
+                Some(decided @ (Ok(_) | Err(Error::FailedPrecondition(_)))) => return decided,
+                Some(Err(error)) => failure = error,
+                None => {}
+            }
+        }
+        Err(failure)
+    }
+
+    pub(super) async fn grant_incarnation(
+        &self,
+        node: u64,
+        dir: Uuid,
+        address: String,
+    ) -> Result<u32> {
+        // A second process with the same number must not displace a node that works.
+        let has_log =
+            self.peers.statuses().get(&node).is_some_and(|status| !status.founded.is_empty());
+        if has_log || node == self.peers.me() {
+            let reason =
+                format!("another process runs as node {node}: give this node another number");
+            // At the same address, it may be the last heartbeat of the process before.
+            let is_elsewhere =
+                self.snapshot().members.get(&node).is_some_and(|m| m.address != address);
+            return Err(if is_elsewhere {
+                Error::FailedPrecondition(reason)
+            } else {
+                Error::unavailable(reason)
+            });
+        }
+        self.change_here(Change::Reincarnate(node, dir, address)).await?;
+        let snapshot = self.snapshot();
+        if snapshot.nodes.get(&node) != Some(&dir) {
+            return Err(Error::unavailable("this node lacks changes of the meta group"));
+        }
+        Ok(snapshot.incarnation(node))
+    }
+}

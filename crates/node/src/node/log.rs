@@ -1,0 +1,67 @@
+//! Opens a node's log.
+
+use std::time::Duration;
+
+use everspan_admin::faults;
+use everspan_config::Config;
+use everspan_meta::GROUP as META_GROUP;
+use everspan_replication::{Config as LogConfig, Error as LogError, RaftNode as Log, TICK};
+use everspan_storage::dirs;
+
+use super::{Error, state};
+use crate::{
+    DataDir,
+    cluster::{self, NodeServices},
+    memory::MemoryPlan,
+    reincarnation,
+};
+
+/// Opens the log. If that may lack what it has promised to other nodes, the process starts again as a new incarnation.
+pub(super) async fn open_log(
+    config: &Config,
+    data: &DataDir,
+    memory: &MemoryPlan,
+) -> Result<Log, Error> {
+    let reason = match data.amnesia().reason() {
+        Some(reason) => reason,
+        None => match open(config, data, memory) {
+            Err(error @ LogError::Corrupt(_)) if cluster::names_others(config) => error.to_string(),
+            Err(error @ LogError::Corrupt(_)) if config.cluster.is_set() => {
+                return Err(state(format!(
+                    "{error}; if the cluster has other nodes, name one in cluster.seeds"
+                )));
+            }
+            opened => return opened.map_err(state),
+        },
+    };
+    let options = cluster::options(config, data, true).map_err(Error::State)?;
+    let connected = reincarnation::connect(options, config, NodeServices::default()).await;
+    let (peers, _listener) = connected.map_err(|e| Error::Listen(e.to_string()))?;
+    match reincarnation::reincarnate(&peers, data, config, &reason).await.map_err(Error::State)? {}
+}
+
+fn open(config: &Config, data: &DataDir, memory: &MemoryPlan) -> Result<Log, LogError> {
+    let Config { cluster, storage, .. } = config;
+    let path = data.log_path();
+    let log = Log::open(&LogConfig {
+        node_id: data.identity().replica_id(),
+        file_bytes: storage.log_file_bytes,
+        purge_bytes: storage.log_purge_bytes,
+        lag_bytes_max: memory.lag_bytes_max,
+        kept_bytes_max: memory.kept_bytes_max,
+        sleep_ticks: ticks(cluster.sleep_after_ms),
+        disk: faults::switches().map(|switches| switches.disk.clone()),
+        ..LogConfig::new(&path)
+    })?;
+    if data.cluster_id().is_some() && !log.has_entries(META_GROUP) {
+        return Err(LogError::Corrupt(format!("this node's log is missing: {}", path.display())));
+    }
+    // The log may just have created its directory.
+    dirs::sync_entry(&path).map_err(|e| LogError::Io(e.to_string()))?;
+    Ok(log)
+}
+
+/// Converts a time to ticks of the Raft clock.
+fn ticks(time: Duration) -> usize {
+    usize::try_from(time.as_millis().div_ceil(TICK.as_millis())).unwrap_or(usize::MAX)
+}

@@ -1,0 +1,86 @@
+//! The patrol: a node slowly reads all rows of its replicas, so that they find damage while others can repair it.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use bytes::Bytes;
+use everspan_placement::Placement;
+use everspan_types::ShardId;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+/// The file with the [`PatrolPosition`], so that restarts neither postpone a patrol nor begin it again.
+const POSITION: &str = "everspan.patrolled";
+/// Length of a pause, as a multiple of the read before it. A busy shard answers late, and so gets longer pauses.
+const REST_FACTOR: u32 = 49;
+const REST_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug)]
+struct PatrolPosition {
+    /// End of the last complete patrol, since 1970.
+    ended: Duration,
+    /// The shard to read next; 0 is the meta group.
+    next: u32,
+}
+
+impl PatrolPosition {
+    fn read(file: &Path) -> Option<Self> {
+        let text = fs::read_to_string(file).ok()?;
+        let (ended, next) = text.trim().split_once(' ')?;
+        Some(Self { ended: Duration::from_millis(ended.parse().ok()?), next: next.parse().ok()? })
+    }
+
+    async fn write(self, file: PathBuf) {
+        let text = format!("{} {}\n", self.ended.as_millis(), self.next);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(|| fs::write(file, text)).await {
+            warn!(%error, "the position of the patrol cannot be stored");
+        }
+    }
+}
+
+fn wall() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Patrols for ever, unless `interval` is zero.
+pub(crate) async fn run(placement: Placement, dir: PathBuf, interval: Duration) {
+    if interval.is_zero() {
+        return;
+    }
+    let file = dir.join(POSITION);
+    let rested = || PatrolPosition { ended: wall(), next: 0 };
+    let mut position = PatrolPosition::read(&file).unwrap_or_else(rested);
+    loop {
+        position.write(file.clone()).await;
+        sleep(interval.saturating_sub(wall().saturating_sub(position.ended))).await;
+        let mut bytes = 0;
+        let last = placement.routes.shards().last().map_or(0, |shard| shard.0);
+        for next in position.next..=last {
+            PatrolPosition { next, ..position }.write(file.clone()).await;
+            bytes += read_all(&placement, ShardId(next)).await;
+        }
+        info!(bytes, "the patrol has ended");
+        position = rested();
+    }
+}
+
+/// Returns the bytes that it read.
+async fn read_all(placement: &Placement, shard: ShardId) -> usize {
+    let (mut next, mut bytes) = (Some(Bytes::new()), 0);
+    while let Some(from) = next {
+        let began = Instant::now();
+        let page = match shard {
+            ShardId(0) => placement.meta.local_rows(0, from).await,
+            _ => placement.shards.local_rows(shard, from).await,
+        };
+        // The replica is elsewhere, or replaces all its rows. It reports damage itself.
+        let Ok(page) = page else { break };
+        bytes += page.bytes();
+        next = page.into_rows().1;
+        sleep((began.elapsed() * REST_FACTOR).min(REST_MAX)).await;
+    }
+    bytes
+}

@@ -1,0 +1,106 @@
+//! How a node returns to its cluster when its log is gone, damaged, or an older copy.
+//!
+//! It changes no file until a majority of the meta group has given it a new incarnation. Then it sets the old files
+//! aside, and starts again. `docs/internals/incarnations.md` says why this is safe.
+
+use std::{convert::Infallible, time::Duration};
+
+use everspan_config::Config;
+use everspan_meta::MetaHandle;
+use everspan_peers::{PeerListener, PeerOptions, Peers};
+use everspan_replication::Handle;
+use everspan_types::{Error, wire};
+use tokio::time::{Instant, sleep};
+use tracing::{error, warn};
+use uuid::Uuid;
+
+use crate::{DataDir, restart};
+
+/// Delay between two requests for an incarnation.
+const AGAIN: Duration = Duration::from_millis(200);
+/// Time after which a wait is worth a log message, and the interval between further ones.
+const REMIND: Duration = Duration::from_secs(5);
+
+/// What an operator can do for a node that finds no majority.
+pub(crate) const ADVICE: &str = "start the other nodes. If most have lost their data for good, run \
+    `everspan recover` on the rest: see docs/operations/repair.md";
+
+/// Makes the node start again without its log, as soon as that turns out to have lost writes.
+pub(crate) fn watch(log: &Handle, peers: Peers, data: &DataDir) {
+    let file = data.amnesia();
+    log.on_amnesia(Box::new(move |reason| {
+        if !peers.has_others() {
+            return;
+        }
+        let error = file.write(reason).map_or_else(|error| error, |()| restart::in_place());
+        error!(reason, %error, "this node has lost its log, and cannot start again");
+        std::process::exit(1);
+    }));
+}
+
+/// Connects to the other nodes as one that serves nothing, and keeps them from founding another cluster.
+pub(crate) async fn connect(
+    options: PeerOptions,
+    config: &Config,
+    service: impl everspan_peers::Service,
+) -> Result<(Peers, PeerListener), everspan_peers::PeersError> {
+    let peers = Peers::start(PeerOptions { founded: None, is_old: true, ..options })?;
+    let listener =
+        PeerListener::start(config.cluster.address.clone(), peers.clone(), service).await?;
+    Ok((peers, listener))
+}
+
+/// Waits for a new incarnation, and starts the program again with it.
+///
+/// # Errors
+/// If the cluster will never give it one, or the directory cannot be changed.
+pub(crate) async fn reincarnate(
+    peers: &Peers,
+    data: &DataDir,
+    config: &Config,
+    reason: &str,
+) -> Result<Infallible, String> {
+    if data.is_ephemeral() {
+        return Err(reason.to_owned());
+    }
+    warn!(reason, "this node has lost its log, and asks for a new incarnation");
+    // Only in memory until it is granted. Otherwise a copy of the disk could get the same incarnation again.
+    let dir = Uuid::new_v4();
+    let mut reminded = Instant::now();
+    let incarnation = loop {
+        sleep(AGAIN).await;
+        check_cluster(peers, data).map_err(|obstacle| format!("{reason}; {obstacle}"))?;
+        match MetaHandle::request_incarnation(peers, dir, &config.cluster.own_address()).await {
+            Ok(incarnation) => break incarnation,
+            Err(Error::FailedPrecondition(refusal)) => return Err(refusal),
+            Err(error) if reminded.elapsed() >= REMIND => {
+                reminded = Instant::now();
+                warn!(%error, advice = ADVICE, "waiting for a majority of nodes with their data");
+            }
+            Err(_) => {}
+        }
+    };
+    let aside = data.reincarnate(dir, incarnation).map_err(|e| e.to_string())?;
+    let set_aside = aside.map(|path| path.display().to_string());
+    warn!(
+        incarnation,
+        set_aside, "this node returns as a new incarnation, and copies its replicas"
+    );
+    Err(format!("it cannot start again: {}", restart::in_place()))
+}
+
+fn check_cluster(peers: &Peers, data: &DataDir) -> Result<(), &'static str> {
+    let others = peers.statuses();
+    let mut protocols = others.values().map(|status| status.speaks).chain([peers.speaks()]);
+    if protocols.any(|speaks| speaks < wire::INCARNATIONS) {
+        return Err(
+            "it can return without that data only once all nodes are upgraded. Until then, add a node \
+            with another number, and remove this one",
+        );
+    }
+    let mut ids = others.values().map(|status| &status.founded).filter(|id| !id.is_empty());
+    if data.cluster_id().is_some_and(|own| ids.any(|id| *id != own)) {
+        return Err("the other nodes belong to another cluster of the same name");
+    }
+    Ok(())
+}

@@ -1,0 +1,15 @@
+//! Starts this program again, in the place of this process.
+
+use std::{io, os::unix::process::CommandExt, process::Command};
+
+use crate::traces;
+
+/// The new program has the process's ID, standard input and output. Everything else is closed. Returns only if that
+/// fails.
+pub(crate) fn in_place() -> io::Error {
+    traces::end();
+    match std::env::current_exe() {
+        Ok(binary) => Command::new(binary).args(std::env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    }
+}

@@ -1,0 +1,105 @@
+//! The part of a [`RaftNode`] that follows the incarnations of other nodes, and notices that its own log has lost
+//! writes. `docs/internals/incarnations.md` says why this is safe.
+
+use everspan_base::incarnation::node_of;
+use raft::eraftpb::{Message, MessageType};
+use raft_engine::{Engine, LogBatch, env::FileSystem};
+
+use super::RaftNode;
+use crate::{
+    error::{Error, Result},
+    group::{ELECTION_TICKS, HEARTBEAT_TICKS},
+    witness::{Testimony, Witness},
+};
+
+/// Stands for the group in records and messages that are about the whole log.
+const WHOLE_LOG: u64 = u64::MAX;
+const WITNESS: &[u8] = b"witness";
+/// Ticks after the start in which a log asks its peers what they know of it. Later, Raft's own messages tell.
+const INQUIRY_TICKS: usize = 3 * ELECTION_TICKS;
+
+pub(super) fn read_witness<F: FileSystem>(me: u64, engine: &Engine<F>) -> Result<Witness> {
+    Witness::open(me, engine.get(WHOLE_LOG, WITNESS).as_deref())
+        .map_err(|e| Error::Corrupt(format!("its count of writes is not readable: {e}")))
+}
+
+impl<F: FileSystem> RaftNode<F> {
+    /// Sets the replica IDs of the nodes that have returned as new incarnations. Leaders then replace the earlier ones.
+    /// From the first call on, the log counts its writes, so all nodes must speak `wire::INCARNATIONS`.
+    pub fn set_incarnations(&mut self, ids: &[u64]) {
+        self.witness.is_counting = true;
+        ids.iter().for_each(|id| self.learn_incarnation(*id));
+    }
+
+    /// Why this log may lack what it has promised, if it does. It then takes and sends no messages, and the node must
+    /// return as a new incarnation.
+    #[must_use]
+    pub fn amnesia(&self) -> Option<&str> {
+        self.amnesia.as_deref()
+    }
+
+    /// The number of writes of a node's log, as this log would know it after a crash.
+    #[must_use]
+    pub fn stored_writes_of(&self, node: u64) -> u64 {
+        let count = |stored: Witness| {
+            if node == self.id() { stored.writes } else { stored.writes_of(node) }
+        };
+        read_witness(self.id, &self.engine).map_or(0, count)
+    }
+
+    fn learn_incarnation(&mut self, id: u64) {
+        if self.witness.learn(id) {
+            let groups: Vec<u64> = self.groups.keys().copied().collect();
+            groups.into_iter().for_each(|group| self.keep_awake(group));
+        }
+    }
+
+    /// Writes and syncs a batch, and counts that write.
+    pub(super) fn write_counted(&mut self, batch: &mut LogBatch) -> Result<usize> {
+        if self.witness.is_counting {
+            batch.put(WHOLE_LOG, WITNESS.to_vec(), self.witness.next_record())?;
+        }
+        let size = self.guarded(|engine| engine.write(batch, true))?;
+        self.witness.writes += u64::from(self.witness.is_counting);
+        Ok(size)
+    }
+
+    /// True if a message may go on to its group.
+    pub(super) fn admits(&mut self, group: u64, message: &Message) -> Result<bool> {
+        let (kind, from, to) = (message.get_msg_type(), message.from, message.to);
+        if node_of(to) != self.id() || kind == MessageType::MsgPropose {
+            return Err(Error::Raft(format!("{kind:?} from {from} to {to} is not for this node")));
+        }
+        if let Some(reason) = &self.amnesia {
+            return Err(Error::Corrupt(reason.clone()));
+        }
+        self.learn_incarnation(from);
+        match self.witness.hear(message) {
+            Testimony::Amnesia(reason) => return Err(self.record_amnesia(reason)),
+            Testimony::Consistent if group != WHOLE_LOG => return Ok(true),
+            _ if group == WHOLE_LOG && kind == MessageType::MsgHeartbeatResponse => {}
+            // The answer has the IDs and counts that this node knows.
+            _ => self.notify(self.witness.id_of(node_of(from)), MessageType::MsgHeartbeatResponse),
+        }
+        Ok(false)
+    }
+
+    pub(crate) fn record_amnesia(&mut self, reason: String) -> Error {
+        Error::Corrupt(self.amnesia.get_or_insert(reason).clone())
+    }
+
+    /// Asks the peers while this node still withholds its votes. Sleeping groups would tell it nothing.
+    pub(super) fn inquire(&mut self) {
+        let is_due = self.ticks < INQUIRY_TICKS && self.ticks.is_multiple_of(HEARTBEAT_TICKS);
+        if is_due && self.witness.is_counting {
+            let peers: Vec<u64> = self.witness.unanswered().collect();
+            peers.into_iter().for_each(|id| self.notify(id, MessageType::MsgHeartbeat));
+        }
+    }
+
+    fn notify(&mut self, to: u64, kind: MessageType) {
+        let mut message = Message { from: self.id, to, ..Message::default() };
+        message.set_msg_type(kind);
+        self.outbox.push((WHOLE_LOG, message));
+    }
+}

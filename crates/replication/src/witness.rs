@@ -1,0 +1,205 @@
+//! What a log remembers of the other nodes' logs, so that it can tell one that has gone back in time. Pure.
+//!
+//! Each log counts its synced writes. Each Raft message has the sender's count, and the highest count that the sender
+//! has seen of the receiver. They travel in the two fields for election priorities. All replicas have priority 0, so
+//! raft-rs decides the same whatever those hold.
+
+use std::collections::BTreeMap;
+
+use everspan_base::{
+    EnvelopeError, decode, encode,
+    incarnation::{former, node_of},
+};
+use raft::eraftpb::Message;
+
+const VERSION: u8 = 1;
+
+/// The latest known incarnation of another node.
+#[derive(Clone, Copy, Debug)]
+struct PeerLog {
+    id: u64,
+    writes: u64,
+    /// A message of it has arrived since this log was opened. Until then it gets no count, so all that it knows comes
+    /// from earlier processes.
+    has_answered: bool,
+}
+
+/// What a message shows about the two logs.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Testimony {
+    Consistent,
+    /// It was meant for an earlier incarnation of this node.
+    ToFormer,
+    /// It comes from an earlier incarnation of its node.
+    FromFormer,
+    /// This log has lost writes, for this reason.
+    Amnesia(String),
+}
+
+#[derive(Debug)]
+pub(crate) struct Witness {
+    me: u64,
+    /// False until all nodes speak `wire::INCARNATIONS`.
+    pub(crate) is_counting: bool,
+    pub(crate) writes: u64,
+    writes_at_open: u64,
+    /// By the number of the node.
+    peers: BTreeMap<u64, PeerLog>,
+}
+
+impl Witness {
+    /// `record` is the last result of [`Witness::next_record`] that was written.
+    pub(crate) fn open(me: u64, record: Option<&[u8]>) -> Result<Self, EnvelopeError> {
+        let stored = record.map(|raw| decode(VERSION, raw)).transpose()?;
+        let (writes, peers): (u64, Vec<(u64, u64)>) = stored.unwrap_or_default();
+        let peer = |(id, writes)| (node_of(id), PeerLog { id, writes, has_answered: false });
+        let peers = peers.into_iter().map(peer).collect();
+        Ok(Self { me, is_counting: record.is_some(), writes, writes_at_open: writes, peers })
+    }
+
+    /// The record for the next write.
+    pub(crate) fn next_record(&self) -> Vec<u8> {
+        let peers: Vec<_> = self.peers.values().map(|peer| (peer.id, peer.writes)).collect();
+        encode(VERSION, &(self.writes + 1, peers))
+    }
+
+    /// The replica ID of a node's latest known incarnation.
+    pub(crate) fn id_of(&self, node: u64) -> u64 {
+        if node == node_of(self.me) {
+            return self.me;
+        }
+        self.peers.get(&node).map_or(node, |peer| peer.id)
+    }
+
+    /// The node of a replica, for callers outside the log; [`former`] if the node has a later incarnation.
+    pub(crate) fn name_of(&self, id: u64) -> u64 {
+        let node = node_of(id);
+        if id < self.id_of(node) { former(node) } else { node }
+    }
+
+    pub(crate) fn writes_of(&self, node: u64) -> u64 {
+        self.peers.get(&node).map_or(0, |peer| peer.writes)
+    }
+
+    /// Records that an incarnation exists. Returns true if it replaces another.
+    pub(crate) fn learn(&mut self, id: u64) -> bool {
+        let node = node_of(id);
+        if id == node || node == node_of(self.me) || id <= self.id_of(node) {
+            return false;
+        }
+        self.peers.insert(node, PeerLog { id, writes: 0, has_answered: false });
+        true
+    }
+
+    /// The IDs of the peers that have not answered yet.
+    pub(crate) fn unanswered(&self) -> impl Iterator<Item = u64> {
+        self.peers.values().filter(|peer| !peer.has_answered).map(|peer| peer.id)
+    }
+
+    /// Gives up what the other logs once had.
+    pub(crate) fn forget_counts(&mut self) {
+        self.peers.values_mut().for_each(|peer| peer.writes = 0);
+    }
+
+    /// Adds both counts to a message that leaves.
+    pub(crate) fn stamp(&self, message: &mut Message) {
+        let peer = self.peers.get(&node_of(message.to));
+        let Some(peer) = peer.filter(|peer| peer.id == message.to) else { return };
+        message.deprecated_priority = peer.writes;
+        if peer.has_answered {
+            message.priority = i64::try_from(self.writes).unwrap_or(0);
+        }
+    }
+
+    /// Checks a message to this node, and records the sender's count. Call [`Witness::learn`] with the sender first.
+    pub(crate) fn hear(&mut self, message: &Message) -> Testimony {
+        let (id, node) = (message.from, node_of(message.from));
+        if message.to < self.me {
+            return Testimony::ToFormer;
+        }
+        if message.to > self.me {
+            return Testimony::Amnesia(format!(
+                "node {node} knows a later incarnation of this node"
+            ));
+        }
+        let peer = self.peers.entry(node).or_insert(PeerLog { id, writes: 0, has_answered: false });
+        if id < peer.id {
+            return Testimony::FromFormer;
+        }
+        let own = if peer.has_answered { self.writes } else { self.writes_at_open };
+        let seen = message.deprecated_priority;
+        if seen > own {
+            return Testimony::Amnesia(format!(
+                "the log is an older copy: it ends with write {own}, but node {node} has seen write {seen}"
+            ));
+        }
+        peer.has_answered = true;
+        peer.writes = peer.writes.max(u64::try_from(message.priority).unwrap_or(0));
+        Testimony::Consistent
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use everspan_base::{golden::RecordKind, incarnation::replica_id};
+
+    use super::*;
+
+    fn send(from: &Witness, to: &mut Witness) -> Testimony {
+        let mut message =
+            Message { from: from.me, to: from.id_of(node_of(to.me)), ..Message::default() };
+        from.stamp(&mut message);
+        to.learn(from.me);
+        to.hear(&message)
+    }
+
+    fn write(witness: &mut Witness) -> Vec<u8> {
+        let record = witness.next_record();
+        witness.writes += 1;
+        record
+    }
+
+    #[test]
+    fn a_log_that_lacks_one_write_is_found_out_however_much_it_has_written_since() {
+        let [mut one, mut two] = [1, 2].map(|id| Witness::open(id, None).unwrap());
+        let (older, latest) = (write(&mut two), write(&mut two));
+        send(&one, &mut two);
+        send(&two, &mut one);
+        for (record, is_whole) in [(latest, true), (older, false)] {
+            let mut one = Witness::open(1, Some(&one.next_record())).unwrap();
+            let mut two = Witness::open(2, Some(&record)).unwrap();
+            two.writes += 100;
+            assert_eq!(send(&two, &mut one), Testimony::Consistent);
+            assert_eq!(send(&one, &mut two) == Testimony::Consistent, is_whole);
+        }
+    }
+
+    #[test]
+    fn incarnations_do_not_answer_for_each_other() {
+        let [mut one, mut old, mut new] =
+            [1, 2, replica_id(2, 1)].map(|id| Witness::open(id, None).unwrap());
+        assert_eq!(send(&one, &mut new), Testimony::ToFormer);
+        assert!(one.learn(new.me) && !one.learn(old.me));
+        assert_eq!(send(&one, &mut new), Testimony::Consistent);
+        assert_eq!(send(&old, &mut one), Testimony::FromFormer);
+        assert!(matches!(send(&one, &mut old), Testimony::Amnesia(_)));
+        assert_eq!([old.me, new.me].map(|id| one.name_of(id)), [former(2), 2]);
+    }
+
+    #[test]
+    fn golden_witness() {
+        let (mut witness, id) = (Witness::open(1, None).unwrap(), replica_id(2, 3));
+        witness.hear(&Message { from: id, to: 1, priority: 9, ..Message::default() });
+        let rows = vec![(b"witness".to_vec(), witness.next_record())];
+        let manifest_dir = env!("CARGO_MANIFEST_DIR");
+        RecordKind { manifest_dir, name: "witness", version: VERSION }.check(
+            &(1, id, 9),
+            &rows,
+            |rows| {
+                Witness::open(1, Some(&rows[0].1))
+                    .map(|read| (read.writes, read.id_of(2), read.writes_of(2)))
+            },
+        );
+    }
+}
