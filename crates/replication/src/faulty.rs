@@ -177,6 +177,22 @@ impl FaultyFs {
         Ok(self.state.lock().contents(path)?.live.clone())
     }
 
+    /// Replaces all files, as another disk would. Their directories must exist.
+    ///
+    /// # Errors
+    /// Those of the real directory.
+    pub fn replace_files(&self, files: &BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
+        let mut state = self.state.lock();
+        std::mem::take(&mut state.files).into_keys().try_for_each(fs::remove_file)?;
+        for (path, bytes) in files {
+            fs::write(path, [])?;
+            let contents =
+                Contents { live: bytes.clone(), synced: bytes.clone(), dirty: Vec::new() };
+            state.files.insert(path.clone(), contents);
+        }
+        Ok(())
+    }
+
     /// Replaces a file's bytes, as a broken disk might.
     ///
     /// # Errors

@@ -1,6 +1,7 @@
 //! The server process of a simulated node. It passes each event to the part that handles it.
 
 mod broker;
+pub(crate) mod disk;
 mod link;
 mod log;
 mod machine;
@@ -84,6 +85,8 @@ pub(crate) struct NodeProcess {
     pub(crate) routing: Routing,
     pub(crate) concurrency: everspan_types::concurrency::ConcurrencyLookup,
     log_retries: bool,
+    /// See `DiskIdentity::has_forgotten`.
+    has_forgotten: bool,
     log_failed: bool,
     /// True if the last checkpoint could not be written.
     pub(crate) rows_fail: bool,

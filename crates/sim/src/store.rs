@@ -58,6 +58,7 @@ impl SimStore {
 
     pub(crate) fn crash_keeping(&self, kept: usize) {
         self.rows.crash_keeping(kept);
+        self.rotten.lock().retain(|key| matches!(self.rows.get(key), Ok(Some(_))));
         self.clear_faults();
     }
 
@@ -76,9 +77,9 @@ impl SimStore {
         self.rotten.lock().iter().any(|key| is_of(shard, key))
     }
 
-    /// Repairs all rows of a shard.
-    pub(crate) fn repair(&self, shard: u32) {
-        self.rotten.lock().retain(|key| !is_of(shard, key));
+    /// All rows, as operations that write them.
+    pub(crate) fn image(&self) -> Vec<(Bytes, Option<Bytes>)> {
+        self.rows.rows().into_iter().map(|(key, value)| (key, Some(value))).collect()
     }
 
     fn readable(&self) -> Result<()> {

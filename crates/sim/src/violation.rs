@@ -68,6 +68,12 @@ checks! {
     /// A rate limit causes no partitioning.
     Partitions,
 
+    // Disks.
+    /// A node gives up its identity if its log has lost writes, and only then.
+    Amnesia,
+    /// After the faults, no row stays damaged, and no group counts on a lost disk.
+    Redundancy,
+
     // Backups.
     /// A one-time backup's cut loses and doubles no message.
     CutMessages,

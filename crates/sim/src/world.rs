@@ -5,6 +5,7 @@ mod changes;
 mod concurrency;
 mod cuts;
 mod deployments;
+mod disks;
 mod driver;
 mod ending;
 mod faults;

@@ -3,11 +3,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everspan_replication::{Error as LogError, LogAction, LogEvent, Message as LogTalk};
+use everspan_types::incarnation::node_of;
 
 use super::{LogMessage, MailboxMessage, Mailboxes, NodeContext, NodeProcess, meta::META};
 use crate::{
     message::PeerMessage,
     sched::{Addr, NodeEvent, SimEvent},
+    setup::Mutation,
     violation::Check,
 };
 
@@ -23,9 +25,13 @@ impl NodeProcess {
                     self.log_action(cx, shard, action)
                 }
                 MailboxMessage::Log(LogMessage::Received(messages)) => {
-                    for (group, message) in messages {
+                    for (group, mut message) in messages {
+                        if cx.mutated(Mutation::TrustOldDisks) {
+                            message.deprecated_priority = 0;
+                        }
                         // Other errors are harmless: the group is not open yet, or the answer is late.
                         if let Err(error @ LogError::Corrupt(_)) = self.log.receive(group, message)
+                            && self.log.amnesia().is_none()
                         {
                             cx.record
                                 .fail(Check::NodeFailures, format!("a replica is broken: {error}"));
@@ -81,7 +87,11 @@ impl NodeProcess {
             }
             LogAction::Restored(index) => self.log.restored(group, index),
             LogAction::SetDamaged(is_damaged) => self.log.set_damaged(group, is_damaged),
-            LogAction::SetMembers(wanted) => self.log.set_members(group, wanted),
+            LogAction::SetMembers(wanted) => {
+                // The meta group sets its members with each state that it publishes.
+                self.log.set_incarnations(&self.meta.known.snapshot().returned_ids());
+                self.log.set_members(group, wanted);
+            }
             // This goes over the network; see `ShardShell`.
             LogAction::Fetching(_) => {}
         }
@@ -99,10 +109,14 @@ impl NodeProcess {
         outgoing.append(&mut self.log.take_messages());
         let mut by_node: BTreeMap<u64, Vec<(u64, LogTalk)>> = BTreeMap::new();
         for (group, message) in outgoing {
-            by_node
-                .entry(everspan_types::incarnation::node_of(message.to))
-                .or_default()
-                .push((group, message));
+            // A message has the count of writes only after the node has accepted one from that peer.
+            if self.has_forgotten && message.priority > 0 {
+                cx.record.fail(
+                    Check::Amnesia,
+                    format!("node {} takes part under its old identity", cx.at.node),
+                );
+            }
+            by_node.entry(node_of(message.to)).or_default().push((group, message));
         }
         for (node, messages) in by_node {
             cx.send(node, PeerMessage::Log(messages));

@@ -4,11 +4,12 @@ use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use everspan_peers::Nodes;
 use everspan_replication::{Config, RaftNode as Log, faulty::FaultyFs};
-use everspan_types::Time;
+use everspan_types::{Time, incarnation::replica_id};
 
 use super::{
     LOG_TICK, LogMessage, MailboxMessage, Mailboxes, NodeContext, NodeProcess, PURGE_EVERY,
     broker::BrokerShell,
+    disk::DiskIdentity,
     members::{DepartingReplicas, Placements},
     meta::MetaShell,
     snapshot::SharedSnapshot,
@@ -28,6 +29,7 @@ pub(crate) struct Machine {
     dir: tempfile::TempDir,
     pub(crate) fs: Arc<FaultyFs>,
     pub(crate) store: Arc<SimStore>,
+    pub(crate) identity: DiskIdentity,
     pub(crate) clock_ahead: Duration,
     pub(crate) versions: SharedSnapshot,
     /// Number of crashes so far. It identifies the current process.
@@ -59,6 +61,7 @@ impl Machine {
             clock_ahead: setup.skew * (id as u32 - 1) / setup.nodes,
             versions: SharedSnapshot::default(),
             life: 0,
+            identity: DiskIdentity::default(),
             up: None,
             paused_until: Time::ZERO,
             dies_on_error: false,
@@ -75,12 +78,31 @@ impl Machine {
         self.dir.path().display().to_string()
     }
 
+    pub(crate) fn open_log(&self, setup: &Setup) -> everspan_replication::Result<Log<FaultyFs>> {
+        let config = Config {
+            file_bytes: setup.file_bytes,
+            purge_bytes: setup.file_bytes * 2,
+            node_id: replica_id(self.id, self.identity.incarnation),
+            lag_bytes_max: setup.lag_bytes_max,
+            kept_bytes_max: if cx.mutated(Mutation::KeepNoEntries) {
+                0
+            } else {
+                setup.kept_bytes_max
+            },
+            ..Config::new(self.dir.path().join("log"))
+        };
+        Log::open_with(&config, self.fs.clone())
+    }
+
     /// Starts the server with the data on disk.
     pub(crate) fn start(
         &mut self,
         cx: &mut NodeContext<'_>,
         placing: Placements,
     ) -> Result<(), String> {
+        if self.identity.new_dir.is_some() || cx.sched.now < self.identity.absent_until {
+            return Ok(());
+        }
         let setup = cx.setup;
         if cx.mutated(Mutation::SkipFsync) {
             self.fs.skip_sync(true);
@@ -91,24 +113,13 @@ impl Machine {
         if cx.mutated(Mutation::SkipChecksums) {
             self.store.skip_checksums();
         }
-        let config = Config {
-            file_bytes: setup.file_bytes,
-            purge_bytes: setup.file_bytes * 2,
-            node_id: self.id,
-            lag_bytes_max: setup.lag_bytes_max,
-            kept_bytes_max: if cx.mutated(Mutation::KeepNoEntries) {
-                0
-            } else {
-                setup.kept_bytes_max
-            },
-            ..Config::new(self.dir.path().join("log"))
-        };
-        let log = Log::open_with(&config, self.fs.clone());
+        let log = self.open_log(setup);
         let mut log = log.map_err(|e| format!("the log does not open after a crash: {e}"))?;
         log.set_waiting_bytes_max(setup.waiting_bytes_max);
         let mut post = Mailboxes::new(self.id, setup, self.versions.clone());
         post.routes.set_placed(placing);
         if !post.nodes.is_alone() {
+            log.set_incarnations(&[]);
             cx.after(LOG_TICK, NodeEvent::LogTick);
         }
         post.send(cx, Addr::Log, MailboxMessage::Log(LogMessage::Poll));
@@ -126,6 +137,7 @@ impl Machine {
             routing: self.versions.routing(),
             concurrency: self.versions.concurrency(),
             log_retries: false,
+            has_forgotten: self.identity.has_forgotten,
             log_failed: false,
             rows_fail: false,
             drops_proposal: false,

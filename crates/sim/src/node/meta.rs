@@ -70,7 +70,7 @@ impl MetaStatus {
 #[derive(Debug)]
 pub(crate) struct MetaShell {
     pub(crate) replica: Replica<QuestionId>,
-    known: SharedSnapshot,
+    pub(super) known: SharedSnapshot,
 }
 
 fn moment(post: &Mailboxes) -> NodeStatus {

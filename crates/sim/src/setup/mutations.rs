@@ -83,6 +83,14 @@ mutations! {
     /// Tasks that wait for a queue's rate limit count as load.
     CountHeldTasks: [Partitions], |s| s.partitions(1.0).with(|s| s.queue_rate = Some(1.0));
 
+    // Disks.
+    /// A node ignores how many of its writes the others have seen.
+    TrustOldDisks: [Amnesia], |s| s.cluster().faults(3_000, &["a disk goes back"]);
+    /// A node with an empty disk returns under its old identity.
+    KeepIdentity: [Amnesia], |s| s.cluster().faults(8_000, &["a disk is lost"]);
+    /// Nobody reads the rows that no call needs.
+    SkipPatrol: [Redundancy], |s| s.cluster().faults(1_000, &["rows are damaged"]);
+
     // Backups.
     /// A node reports an old entry as its last change.
     SurveyOldChanges: [Surveys], |s| s.backup();

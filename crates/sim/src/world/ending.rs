@@ -10,7 +10,7 @@ use super::{SETTLE_MAX, Simulation};
 use crate::{
     check,
     histories::{Histories, Run},
-    node::{Machine, NodeProcess, meta::META, shard::ShardShell},
+    node::{Machine, shard::ShardShell},
     record::{
         Issuer,
         calls::{CallDraft, CallKind, RetryBudget, new_op},
@@ -39,7 +39,6 @@ impl Simulation {
                     self.power_off(node);
                 }
             }
-            self.repair_unnoticed_damage();
         }
         let settled_for = SETTLE_STEP * step;
         let open = self.open_runs();
@@ -55,6 +54,7 @@ impl Simulation {
         }
         let is_done = self.settle_limits(settled_for) && is_done;
         let is_done = self.settle_retention(settled_for) && self.is_upgraded() && is_done;
+        let is_done = self.settle_disks(settled_for) && is_done;
         let rests = step > 0 && is_done && !self.has_proposals() && !self.has_messages();
         if self.end_schedules(settled_for, rests) && rests {
             self.is_over = true;
@@ -133,19 +133,6 @@ impl Simulation {
     pub(crate) fn shells(&self) -> impl Iterator<Item = (&Machine, &ShardShell)> {
         let up = self.machines.iter().filter_map(|machine| Some((machine, machine.up.as_ref()?)));
         up.flat_map(|(machine, up)| up.shards.values().map(move |shell| (machine, shell)))
-    }
-
-    /// Repairs damaged rows that no replica has noticed, so that the checks do not find them. Replicas must
-    /// recover from the damage that they noticed.
-    fn repair_unnoticed_damage(&self) {
-        for machine in &self.machines {
-            for shard in META..=self.setup.all_shards() {
-                let is_known = |up: &NodeProcess| up.has_replica(shard) && !up.has_whole(shard);
-                if !machine.up.as_ref().is_some_and(is_known) {
-                    machine.store.repair(shard);
-                }
-            }
-        }
     }
 
     /// True if a shard has uncommitted changes, which may still fail.

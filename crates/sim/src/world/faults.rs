@@ -25,6 +25,9 @@ pub(crate) const FAULTS: &[Fault] = &[
     Fault { name: "a sync fails", weight: 5, strike: sync_fails },
     Fault { name: "checkpoints fail", weight: 10, strike: checkpoints_fail },
     Fault { name: "rows are damaged", weight: 25, strike: rows_are_damaged },
+    Fault { name: "a disk is lost", weight: 6, strike: Simulation::disk_is_lost },
+    Fault { name: "a log is damaged", weight: 6, strike: Simulation::log_is_damaged },
+    Fault { name: "a disk goes back", weight: 25, strike: Simulation::disk_goes_back },
     Fault { name: "a proposal finds no room", weight: 15, strike: proposal_dropped },
     Fault { name: "the clock jumps", weight: 8, strike: clock_jumps },
     Fault { name: "a worker restarts", weight: 12, strike: worker_restarts },
@@ -151,6 +154,9 @@ fn checkpoints_fail(world: &mut Simulation, node: u64) {
 /// Damages rows of one replica of a shard. At least two other replicas must be whole, and none damaged: a
 /// cluster only survives damage in a minority.
 fn rows_are_damaged(world: &mut Simulation, node: u64) {
+    if !world.are_disks_healed() {
+        return;
+    }
     // 0 is the meta group.
     let shard = world.sched.rng.below(world.setup.all_shards() as usize + 1) as u32;
     let is_whole = |machine: &Machine| {
