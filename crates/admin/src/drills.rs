@@ -126,6 +126,9 @@ impl DrillMember {
             DrillKind::StepBack => DrillAction::StepBack,
             DrillKind::CutOff => DrillAction::CutOff,
             DrillKind::Stop => DrillAction::Stop,
+            DrillKind::CutLink(_) => DrillAction::CutLink,
+            DrillKind::SlowDisk => DrillAction::SlowDisk,
+            DrillKind::Lossy => DrillAction::Lossy,
         };
         let watched = watched.filter(|watched| watched.drill.id == drill.id);
         Some(KnownDrill {
@@ -149,6 +152,12 @@ impl DrillMember {
                 }
                 DrillAnswer::Done
             }
+            DrillQuestion::Measure(id) => match calls::call_watch() {
+                Some(calls) if self.current() == Some(id) => {
+                    DrillAnswer::Measured(calls.sums(), calls.suffered())
+                }
+                _ => DrillAnswer::Over,
+            },
             DrillQuestion::Describe(id) => match calls::call_watch() {
                 Some(calls) if self.current() == Some(id) => DrillAnswer::On(calls.sums()),
                 _ => DrillAnswer::Over,
@@ -180,8 +189,8 @@ impl DrillMember {
                 DrillPart::Watch => {
                     is_over(&mut ended, drill.lasts()).await;
                 }
-                DrillPart::CutOff(nodes) => {
-                    if let Err(error) = crate::faults::cut_off(nodes, drill.lasts()) {
+                DrillPart::CutOff(_) | DrillPart::Lossy(_) | DrillPart::SlowDisk => {
+                    if let Err(error) = crate::faults::start_for_drill(&part, drill.lasts()) {
                         info!(%error, "this node does not take part in the drill");
                     }
                     is_over(&mut ended, drill.lasts()).await;

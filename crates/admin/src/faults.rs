@@ -5,13 +5,13 @@
 //! which this process enforces even without a further call.
 
 use std::{
-    collections::BTreeSet,
     sync::{Arc, LazyLock, OnceLock},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use everspan_admin_api::StartFaultRequest;
+use everspan_chaos::DrillPart;
 use everspan_clock::set_ahead;
 use everspan_gateway::CallObserver;
 use everspan_peers::{Cut, CutSwitch};
@@ -27,6 +27,11 @@ const LASTS_MAX: Duration = Duration::from_secs(600);
 const SYNC_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Farthest that the clock can be ahead. A node that is off by a minute may not start.
 const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(30);
+/// Delay of each sync in a drill.
+const DRILL_SYNC_DELAY: Duration = Duration::from_millis(400);
+/// How long a lossy link stalls, as TCP does until it resends a packet, and how long it then works.
+const LOSS_STALL: Duration = Duration::from_millis(270);
+const LOSS_GAP: Duration = Duration::from_millis(100);
 
 static SWITCHES: OnceLock<FaultSwitches> = OnceLock::new();
 
@@ -45,7 +50,7 @@ static BROKEN: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
 pub enum Breaker {
     /// `everspan dev --chaos`, which may start any fault.
     Chaos,
-    /// Drills, which only cut nodes off.
+    /// Drills, which only cut links and slow disks down.
     Drills,
 }
 
@@ -124,7 +129,8 @@ pub(crate) fn start(request: StartFaultRequest) -> Result<()> {
         from: request.cut_from.into_iter().collect(),
         to: request.cut_to.into_iter().collect(),
     };
-    switches.begin(lasts, move |switches| {
+    let lossy = request.is_lossy.then(|| cut.clone());
+    switches.begin(lasts, lossy, move |switches| {
         info!(
             ?lasts,
             ?cut,
@@ -149,15 +155,24 @@ pub(crate) fn end() -> Result<()> {
     Ok(())
 }
 
-/// Cuts this process off from other nodes for a drill.
+/// Breaks this process's links or disk for a drill.
 ///
 /// # Errors
 /// `FAILED_PRECONDITION` if this process may not be broken, or has a fault.
-pub(crate) fn cut_off(nodes: BTreeSet<u64>, lasts: Duration) -> Result<()> {
+pub(crate) fn start_for_drill(part: &DrillPart, lasts: Duration) -> Result<()> {
     let what = "this node may not be broken on purpose";
     let switches = switches().ok_or_else(|| Error::FailedPrecondition(what.into()))?;
-    let cut = Cut { from: nodes.clone(), to: nodes };
-    switches.begin(lasts, move |switches| switches.cuts.set(cut))
+    match part {
+        DrillPart::CutOff(nodes) | DrillPart::Lossy(nodes) => {
+            let cut = Cut { from: nodes.clone(), to: nodes.clone() };
+            let lossy = matches!(part, DrillPart::Lossy(_)).then(|| cut.clone());
+            switches.begin(lasts, lossy, move |switches| switches.cuts.set(cut))
+        }
+        DrillPart::SlowDisk => {
+            switches.begin(lasts, None, |switches| switches.disk.set(DRILL_SYNC_DELAY, false))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Ends the fault of this process, if it has one.
@@ -169,8 +184,13 @@ pub(crate) fn heal() {
 }
 
 impl FaultSwitches {
-    /// Breaks this process, and has a thread repair it in time.
-    fn begin(&'static self, lasts: Duration, apply: impl FnOnce(&Self)) -> Result<()> {
+    /// Breaks this process, and has a thread repair it in time. Meanwhile, a `lossy` cut comes and goes.
+    fn begin(
+        &'static self,
+        lasts: Duration,
+        lossy: Option<Cut>,
+        apply: impl FnOnce(&Self),
+    ) -> Result<()> {
         let mut current = self.current.lock();
         if current.is_on {
             return Err(Error::FailedPrecondition("this node has another fault".into()));
@@ -178,7 +198,10 @@ impl FaultSwitches {
         current.number += 1;
         let number = current.number;
         let ends = move || {
-            thread::sleep(lasts);
+            match lossy {
+                Some(cut) => self.flicker(number, cut, lasts),
+                None => thread::sleep(lasts),
+            }
             self.end(number);
         };
         let started = thread::Builder::new().name("fault".into()).spawn(ends);
@@ -187,6 +210,18 @@ impl FaultSwitches {
         apply(self);
         set(&BROKEN, 1);
         Ok(())
+    }
+
+    fn flicker(&self, number: u64, cut: Cut, lasts: Duration) {
+        let began = Instant::now();
+        for (after, next) in [(LOSS_STALL, Cut::default()), (LOSS_GAP, cut)].into_iter().cycle() {
+            thread::sleep(after);
+            let current = self.current.lock();
+            if current.number != number || !current.is_on || began.elapsed() >= lasts {
+                return;
+            }
+            self.cuts.set(next);
+        }
     }
 
     fn end(&self, number: u64) {

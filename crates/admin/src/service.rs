@@ -135,6 +135,11 @@ impl AdminService {
                     changes_bytes: memory.changes_bytes,
                     other_bytes: memory.other_bytes,
                 }),
+                slow: status
+                    .and_then(|s| s.health?.slow())
+                    .map_or("", |cause| cause.name())
+                    .to_owned(),
+                relayed: status.map(|s| s.relayed.clone()).unwrap_or_default(),
                 silent_seconds: silences.get(&id).map(Duration::as_secs),
                 cores: sizes.get(&id).map(|sizes| sizes.cores),
                 copyset: snapshot.copyset_of(id).map_or(0, |at| count(at + 1)),

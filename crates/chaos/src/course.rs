@@ -104,6 +104,13 @@ impl Course {
             FaultKind::Cut => Breakage::Cut { can_receive: false, can_send: false },
             FaultKind::Mute => Breakage::Cut { can_receive: true, can_send: false },
             FaultKind::Deaf => Breakage::Cut { can_receive: false, can_send: true },
+            FaultKind::Link => {
+                let others: Vec<u64> =
+                    nodes.iter().copied().filter(|other| *other != node).collect();
+                Breakage::Link(*choice.one_of(&others)?)
+            }
+            FaultKind::Lossy => Breakage::Lossy,
+            FaultKind::Starve => Breakage::Starve,
             FaultKind::SlowDisk => Breakage::SlowDisk(Duration::from_millis(delay)),
             FaultKind::FullDisk => Breakage::FullDisk,
             FaultKind::Clock => Breakage::ClockAhead(Duration::from_secs(ahead)),
@@ -175,7 +182,7 @@ pub(crate) mod tests {
         let draw = |seed| {
             let mut course = course(seed);
             let faults = std::iter::repeat_with(|| course.next(&cluster(3)));
-            faults.flatten().take(30).collect::<Vec<_>>()
+            faults.flatten().take(3 * FaultKind::ALL.len()).collect::<Vec<_>>()
         };
         let faults = draw(7);
         assert_eq!(faults, draw(7));

@@ -19,6 +19,12 @@ pub enum DrillKind {
     CutOff,
     /// They stop in good order, and start again.
     Stop,
+    /// Their links to this node are down. Since [`everspan_types::wire::SLOW_NODES`], like the next two.
+    CutLink(u64),
+    /// Their disks are slow.
+    SlowDisk,
+    /// Their connections stall again and again.
+    Lossy,
 }
 
 /// A drill, as all nodes of the cluster know it.
@@ -40,6 +46,9 @@ pub enum DrillPart {
     /// It blocks all traffic to and from these nodes. So the nodes that can still be reached keep the cut, and can
     /// end it.
     CutOff(BTreeSet<u64>),
+    SlowDisk,
+    /// Like `CutOff`, but the cut comes and goes.
+    Lossy(BTreeSet<u64>),
     Stop,
 }
 
@@ -80,6 +89,9 @@ impl Drill {
             (DrillKind::StepBack, true) => DrillPart::StepBack,
             (DrillKind::Stop, true) => DrillPart::Stop,
             (DrillKind::CutOff, false) => DrillPart::CutOff(self.nodes.clone()),
+            (DrillKind::CutLink(end), _) if end == node => DrillPart::CutOff(self.nodes.clone()),
+            (DrillKind::SlowDisk, true) => DrillPart::SlowDisk,
+            (DrillKind::Lossy, false) => DrillPart::Lossy(self.nodes.clone()),
             _ => DrillPart::Watch,
         }
     }
@@ -87,7 +99,8 @@ impl Drill {
     /// True if the drill cannot reach its nodes, or callers of these nodes have to expect errors.
     #[must_use]
     pub fn loses(&self, node: u64) -> bool {
-        self.kind != DrillKind::StepBack && self.nodes.contains(&node)
+        !matches!(self.kind, DrillKind::StepBack | DrillKind::SlowDisk)
+            && self.nodes.contains(&node)
     }
 
     /// Checks that the cluster can tolerate this drill now, with node `me` as its supervisor.
@@ -202,6 +215,8 @@ pub enum DrillQuestion {
     End(u64),
     /// Report the progress of the drill with this ID.
     Describe(u64),
+    /// Like `Describe`, with [`DrillAnswer::Measured`]. Since [`everspan_types::wire::SLOW_NODES`].
+    Measure(u64),
 }
 
 /// An answer to that.
@@ -214,6 +229,8 @@ pub enum DrillAnswer {
     On(CallSums),
     /// The drill is over, or never was.
     Over,
+    /// Like `On`, with the [`crate::Suffering`] of the node's callers.
+    Measured(CallSums, Duration),
 }
 
 #[cfg(test)]
@@ -236,12 +253,15 @@ mod tests {
         MessageSamples::default()
             .and(kinds.map(join))
             .and([DrillQuestion::End(7), DrillQuestion::Describe(7)])
+            .and([DrillKind::CutLink(1), DrillKind::SlowDisk, DrillKind::Lossy].map(join))
+            .and([DrillQuestion::Measure(7)])
             .check(env!("CARGO_MANIFEST_DIR"), "drill-questions");
         let mut calls = CallSums::default();
         calls.add(Duration::from_millis(3), true);
         MessageSamples::default()
             .and([DrillAnswer::Done, DrillAnswer::Refused("no".into())])
-            .and([DrillAnswer::On(calls), DrillAnswer::Over])
+            .and([DrillAnswer::On(calls.clone()), DrillAnswer::Over])
+            .and([DrillAnswer::Measured(calls, Duration::from_secs(2))])
             .check(env!("CARGO_MANIFEST_DIR"), "drill-answers");
     }
 

@@ -15,6 +15,12 @@ pub enum FaultKind {
     Mute,
     /// A node's incoming traffic is blocked.
     Deaf,
+    /// No traffic passes between two nodes.
+    Link,
+    /// A node's connections stall again and again, as after lost packets.
+    Lossy,
+    /// A node gets a processor only now and then.
+    Starve,
     /// The disk of a node is slow.
     SlowDisk,
     /// The disk of a node is full.
@@ -29,12 +35,15 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 13] = [
         Self::Kill,
         Self::Pause,
         Self::Cut,
         Self::Mute,
         Self::Deaf,
+        Self::Link,
+        Self::Lossy,
+        Self::Starve,
         Self::SlowDisk,
         Self::FullDisk,
         Self::Clock,
@@ -51,6 +60,9 @@ impl FaultKind {
             Self::Cut => "cut",
             Self::Mute => "mute",
             Self::Deaf => "deaf",
+            Self::Link => "link",
+            Self::Lossy => "lossy",
+            Self::Starve => "starve",
             Self::SlowDisk => "slow-disk",
             Self::FullDisk => "full-disk",
             Self::Clock => "clock",
@@ -81,6 +93,10 @@ pub enum Breakage {
         can_receive: bool,
         can_send: bool,
     },
+    /// The link to this other node is down.
+    Link(u64),
+    Lossy,
+    Starve,
     /// Each sync of the log takes longer.
     SlowDisk(Duration),
     FullDisk,
@@ -110,6 +126,7 @@ impl PlannedFault {
     pub fn broken_node(&self) -> Option<u64> {
         match self.breakage {
             Breakage::ClockAhead(_)
+            | Breakage::Link(_)
             | Breakage::Lead(_)
             | Breakage::Split(_)
             | Breakage::Merge(_) => None,
@@ -133,6 +150,11 @@ impl fmt::Display for PlannedFault {
             Breakage::Cut { .. } => {
                 write!(f, "node {node} is cut off from the other nodes for {lasts}")
             }
+            Breakage::Link(other) => {
+                write!(f, "the link between nodes {node} and {other} is down for {lasts}")
+            }
+            Breakage::Lossy => write!(f, "the links of node {node} lose packets for {lasts}"),
+            Breakage::Starve => write!(f, "node {node} is starved of processor time for {lasts}"),
             Breakage::SlowDisk(delay) => {
                 let delay = delay.as_millis();
                 write!(f, "the disk of node {node} takes {delay} ms longer for {lasts}")

@@ -28,6 +28,7 @@ mod drill;
 mod fault;
 mod history;
 mod report;
+mod suffering;
 mod verdict;
 
 pub use acknowledged::{Acknowledgement, Promise, acknowledged};
@@ -38,4 +39,5 @@ pub use drill::{
 pub use fault::{Breakage, FaultKind, PlannedFault};
 pub use history::{Repetition, RunFacts};
 pub use report::{AcknowledgedCounts, ChaosReport};
+pub use suffering::Suffering;
 pub use verdict::breaches;

@@ -58,6 +58,8 @@ pub struct ChaosReport {
     pub seed: u64,
     /// For each fault: the longest time that a call to another node waited meanwhile.
     pub waits: BTreeMap<FaultKind, Vec<Duration>>,
+    /// For each kind of fault: the longest [`crate::Suffering`] of those callers.
+    pub suffered: BTreeMap<FaultKind, Duration>,
     pub acknowledged: AcknowledgedCounts,
     /// How often activities ran again.
     pub repetitions: BTreeMap<Repetition, u32>,
@@ -94,13 +96,19 @@ impl fmt::Display for ChaosReport {
                 "Longest wait of a call to the other nodes, in each fault (seed {}):",
                 self.seed
             )?;
-            writeln!(f, "  {:<10} {:>5} {:>8} {:>8}", "FAULT", "TIMES", "MEDIAN", "LONGEST")?;
+            writeln!(
+                f,
+                "  {:<10} {:>5} {:>8} {:>8}  SUFFERED",
+                "FAULT", "TIMES", "MEDIAN", "LONGEST"
+            )?;
         }
         for (kind, waits) in &self.waits {
             let longest = waits.iter().max().copied().unwrap_or_default();
             let (median, longest) = (Seconds(median(waits)).to_string(), Seconds(longest));
             let (name, times, longest) = (kind.name(), waits.len(), longest.to_string());
-            writeln!(f, "  {name:<10} {times:>5} {median:>8} {longest:>8}")?;
+            let suffered =
+                Seconds(self.suffered.get(kind).copied().unwrap_or_default()).to_string();
+            writeln!(f, "  {name:<10} {times:>5} {median:>8} {longest:>8} {suffered:>9}")?;
         }
         if !self.repetitions.is_empty() {
             writeln!(f, "Activities that ran again:")?;
@@ -137,13 +145,14 @@ mod tests {
         let seconds = |all: &[u64]| all.iter().map(|s| Duration::from_secs(*s)).collect();
         let mut report = ChaosReport {
             seed: 7,
+            suffered: [(FaultKind::Kill, Duration::from_secs(4))].into(),
             waits: [(FaultKind::Kill, seconds(&[3, 1, 2]))].into(),
             ..ChaosReport::default()
         };
         let repetition = Repetition { activity: "charge".into(), reason: "no answer".into() };
         report.repetitions.insert(repetition, 2);
         let text = report.to_string();
-        assert!(text.contains("  kill           3      2 s      3 s\n"), "{text}");
+        assert!(text.contains("  kill           3      2 s      3 s       4 s\n"), "{text}");
         assert!(text.contains("  charge, 2 times: no answer\n"), "{text}");
         assert!(text.ends_with("Acknowledged: nothing. All of it is there.\n"), "{text}");
         assert_eq!(report.verdict(), None);

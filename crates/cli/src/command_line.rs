@@ -91,6 +91,9 @@ pub(crate) enum Command {
         pid: i32,
         /// For how long, in milliseconds
         millis: u64,
+        /// Let it run for a moment now and then
+        #[arg(long)]
+        stutter: bool,
     },
     /// Run a temporary node until standard input ends
     #[command(name = crate::scratch::COMMAND, hide = true)]

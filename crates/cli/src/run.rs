@@ -54,8 +54,8 @@ pub fn run() -> ExitCode {
         Command::Dev(args) => dev(&args).map_err(CommandError::Dev),
         Command::TestServer(args) => dev(&args.translate()).map_err(CommandError::Dev),
         Command::AttendWebUi { program } => web_ui::attend(&program).map_err(CommandError::Dev),
-        Command::PauseProcess { pid, millis } => {
-            pause::pause(pid, Duration::from_millis(millis)).map_err(CommandError::Dev)
+        Command::PauseProcess { pid, millis, stutter } => {
+            pause::pause(pid, Duration::from_millis(millis), stutter).map_err(CommandError::Dev)
         }
         Command::CheckAcknowledged(args) => chaos::check(&args).map_err(CommandError::Dev),
         Command::ScratchNode => crate::scratch::run().map_err(CommandError::Scratch),

@@ -51,7 +51,8 @@ pub struct ChaosArgs {
     /// Repeat the faults of this seed
     #[arg(long = "chaos-seed", value_name = "N", requires = "is_on")]
     pub seed: Option<u64>,
-    /// Only these faults: kill, pause, cut, mute, deaf, slow-disk, full-disk, clock, leader, split [default: all]
+    /// Only these faults: kill, pause, cut, mute, deaf, link, lossy, starve, slow-disk, full-disk,
+    /// clock, leader, split [default: all]
     #[arg(
         long = "chaos-faults",
         value_name = "FAULT,…",
@@ -165,6 +166,8 @@ impl<'c> Chaos<'c> {
             }
             sleep(SETTLE).await;
             self.report.waits.entry(fault.kind).or_default().push(self.pulses.longest());
+            let suffered = self.report.suffered.entry(fault.kind).or_default();
+            *suffered = self.pulses.suffered().max(*suffered);
             sleep_until(began + self.every).await;
         }
     }
@@ -228,8 +231,10 @@ impl<'c> Chaos<'c> {
                 self.cluster.kill(n);
                 return Ok(());
             }
-            Breakage::Pause => {
-                let pause = self.cluster.pause(n, fault.lasts).map_err(|e| e.to_string())?;
+            Breakage::Pause | Breakage::Starve => {
+                let stutters = fault.breakage == Breakage::Starve;
+                let pause =
+                    self.cluster.pause(n, fault.lasts, stutters).map_err(|e| e.to_string())?;
                 self.pause = Some(pause);
                 return Ok(());
             }
@@ -248,6 +253,15 @@ impl<'c> Chaos<'c> {
             Breakage::Cut { can_receive, can_send } => StartFaultRequest {
                 cut_from: if *can_receive { Vec::new() } else { others() },
                 cut_to: if *can_send { Vec::new() } else { others() },
+                ..request
+            },
+            Breakage::Link(other) => {
+                StartFaultRequest { cut_from: vec![*other], cut_to: vec![*other], ..request }
+            }
+            Breakage::Lossy => StartFaultRequest {
+                cut_from: others(),
+                cut_to: others(),
+                is_lossy: true,
                 ..request
             },
             Breakage::SlowDisk(delay) => {

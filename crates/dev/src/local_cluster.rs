@@ -187,12 +187,13 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If that process does not start.
-    pub(crate) fn pause(&self, n: usize, lasts: Duration) -> Result<Child, Error> {
+    pub(crate) fn pause(&self, n: usize, lasts: Duration, stutters: bool) -> Result<Child, Error> {
         let cannot = || failed("cannot pause a node");
         Command::new(std::env::current_exe().map_err(cannot())?)
             .arg(PAUSE_COMMAND)
             .arg(self.nodes[n].child.id().to_string())
             .arg(lasts.as_millis().to_string())
+            .args(stutters.then_some("--stutter"))
             .stdin(Stdio::piped())
             .process_group(0)
             .spawn()

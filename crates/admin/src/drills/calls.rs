@@ -1,8 +1,11 @@
 //! Summarizes the outcomes of this node's calls during a drill.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
+};
 
-use everspan_chaos::CallSums;
+use everspan_chaos::{CallSums, Suffering};
 use everspan_gateway::{AnsweredCall, CallObserver};
 use parking_lot::Mutex;
 use tonic::Code;
@@ -13,7 +16,14 @@ static CALLS: OnceLock<Arc<CallWatch>> = OnceLock::new();
 
 /// The calls since the last drill began.
 #[derive(Debug, Default)]
-pub(crate) struct CallWatch(Mutex<CallSums>);
+pub(crate) struct CallWatch(Mutex<WatchedCalls>);
+
+#[derive(Debug, Default)]
+struct WatchedCalls {
+    began: Option<Instant>,
+    sums: CallSums,
+    suffering: Suffering,
+}
 
 /// Lets this process take part in drills until it ends.
 pub fn allow() {
@@ -29,18 +39,25 @@ pub(super) fn call_watch() -> Option<&'static Arc<CallWatch>> {
 impl CallWatch {
     /// Forgets the calls so far.
     pub(super) fn begin(&self) {
-        *self.0.lock() = CallSums::default();
+        *self.0.lock() = WatchedCalls { began: Some(Instant::now()), ..WatchedCalls::default() };
     }
 
     pub(super) fn sums(&self) -> CallSums {
-        self.0.lock().clone()
+        self.0.lock().sums.clone()
+    }
+
+    pub(super) fn suffered(&self) -> Duration {
+        self.0.lock().suffering.total()
     }
 }
 
 impl CallObserver for CallWatch {
     fn answered(&self, call: &AnsweredCall<'_>) {
-        if !call.waits {
-            self.0.lock().add(call.took, call.answer.is_err_and(is_failure));
+        let mut calls = self.0.lock();
+        if let Some(began) = calls.began.filter(|_| !call.waits) {
+            let has_failed = call.answer.is_err_and(is_failure);
+            calls.sums.add(call.took, has_failed);
+            calls.suffering.add(began.elapsed(), call.took, has_failed);
         }
     }
 }

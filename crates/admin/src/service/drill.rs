@@ -9,7 +9,8 @@ use everspan_admin_api::{Cluster, DrillAction, DrillProgress, StartDrillRequest}
 use everspan_chaos::{
     CallSums, Drill, DrillAnswer, DrillKind, DrillQuestion, is_whole, reason_to_end,
 };
-use everspan_types::{Error, Result};
+use everspan_peers::Peers;
+use everspan_types::{Error, Result, wire::SLOW_NODES};
 use futures::{
     StreamExt,
     stream::{self, BoxStream},
@@ -48,12 +49,20 @@ fn requested(
     request: &StartDrillRequest,
     cluster: &Cluster,
     replace_after: Duration,
+    peers: &Peers,
 ) -> Result<Drill> {
     let action = DrillAction::try_from(request.action);
     let kind = match action.map_err(|_| Error::invalid("this release does not know the action"))? {
         DrillAction::StepBack => DrillKind::StepBack,
         DrillAction::CutOff => DrillKind::CutOff,
         DrillAction::Stop => DrillKind::Stop,
+        _ if peers.protocol() < SLOW_NODES => {
+            let what = "some nodes are of an earlier release, which does not know this drill";
+            return Err(Error::FailedPrecondition(what.into()));
+        }
+        DrillAction::CutLink => DrillKind::CutLink(peers.me()),
+        DrillAction::SlowDisk => DrillKind::SlowDisk,
+        DrillAction::Lossy => DrillKind::Lossy,
     };
     let nodes: BTreeSet<u64> = match request.zone.as_str() {
         "" => [request.node].into(),
@@ -85,7 +94,8 @@ pub(super) async fn start(
     caller: &str,
 ) -> Result<ProgressStream> {
     let (cluster, me) = (service.cluster().await, service.placement.peers.me());
-    let drill = requested(request, &cluster, service.placement.replace_after)?;
+    let drill =
+        requested(request, &cluster, service.placement.replace_after, &service.placement.peers)?;
     drill.check(&cluster, me).map_err(|e| Error::FailedPrecondition(e.to_string()))?;
     // Nodes count from the moment at which they join. So none ends by itself before this time.
     let until = Instant::now() + BEGIN + drill.lasts();
@@ -95,7 +105,9 @@ pub(super) async fn start(
         let reason = match service.drills.request(*node, question).await {
             DrillAnswer::Done => continue,
             DrillAnswer::Refused(reason) => reason,
-            DrillAnswer::On(_) | DrillAnswer::Over => "it does not understand".into(),
+            DrillAnswer::On(_) | DrillAnswer::Measured(..) | DrillAnswer::Over => {
+                "it does not understand".into()
+            }
         };
         watch.end().await;
         let what = format!("node {node} does not take part: {reason}");
@@ -143,17 +155,22 @@ impl DrillWatch {
         let mut calls: BTreeMap<u64, CallSums> = BTreeMap::new();
         let mut silent: BTreeMap<u64, u32> = BTreeMap::new();
         let mut ended_because = String::new();
+        let mut suffered = None;
+        let question = match self.service.placement.peers.protocol() >= SLOW_NODES {
+            true => DrillQuestion::Measure(self.drill.id),
+            false => DrillQuestion::Describe(self.drill.id),
+        };
         loop {
             sleep(POLL_INTERVAL).await;
             let mut is_over = Instant::now() >= until;
             for node in self.serving() {
-                match self
-                    .service
-                    .drills
-                    .request(node, DrillQuestion::Describe(self.drill.id))
-                    .await
-                {
+                match self.service.drills.request(node, question.clone()).await {
                     DrillAnswer::On(sums) => {
+                        calls.insert(node, sums);
+                        silent.remove(&node);
+                    }
+                    DrillAnswer::Measured(sums, time) => {
+                        suffered = suffered.max(Some(time));
                         calls.insert(node, sums);
                         silent.remove(&node);
                     }
@@ -171,7 +188,7 @@ impl DrillWatch {
                 ended_because = reason;
                 is_over = true;
             }
-            let progress = self.progress(&sum(&calls));
+            let progress = self.progress(&sum(&calls), suffered);
             self.service.drills.record_progress(&self.drill, &progress);
             if is_over {
                 break;
@@ -195,13 +212,13 @@ impl DrillWatch {
             ended_because,
             is_over: true,
             is_whole: is_whole_again,
-            ..self.progress(&sum(&calls))
+            ..self.progress(&sum(&calls), suffered)
         };
         self.service.drills.record_progress(&self.drill, &last);
         let _ = sender.send(last).await;
     }
 
-    fn progress(&self, calls: &CallSums) -> DrillProgress {
+    fn progress(&self, calls: &CallSums, suffered: Option<Duration>) -> DrillProgress {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         DrillProgress {
             nodes: self.drill.nodes.iter().copied().collect(),
@@ -209,6 +226,7 @@ impl DrillWatch {
             failed: calls.failed,
             median_us: micros(calls.median()),
             longest_us: micros(calls.longest()),
+            suffered_ms: suffered.map(|time| micros(time) / 1_000),
             ..DrillProgress::default()
         }
     }

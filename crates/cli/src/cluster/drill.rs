@@ -21,6 +21,12 @@ pub(crate) enum DrillTarget {
     Stop,
     /// All nodes of a zone, and the other nodes, do not hear each other
     Zone,
+    /// The link between a node and the one at --address is down
+    Link,
+    /// Each sync of a node's log takes 400 ms longer
+    SlowDisk,
+    /// A node's connections to the other nodes stall, as after lost packets
+    Lossy,
 }
 
 /// Flags of `everspan cluster drill`.
@@ -44,6 +50,9 @@ impl DrillArgs {
             DrillTarget::Leaders => DrillAction::StepBack,
             DrillTarget::CutOff | DrillTarget::Zone => DrillAction::CutOff,
             DrillTarget::Stop => DrillAction::Stop,
+            DrillTarget::Link => DrillAction::CutLink,
+            DrillTarget::SlowDisk => DrillAction::SlowDisk,
+            DrillTarget::Lossy => DrillAction::Lossy,
         };
         let is_zone = self.what == DrillTarget::Zone;
         let node = if is_zone { Ok(0) } else { self.name.parse() };
@@ -101,7 +110,10 @@ pub(super) fn described(progress: &DrillProgress) -> String {
         _ => format!("{:.1} s", Duration::from_micros(micros).as_secs_f64()),
     };
     let (median, longest) = (time(*median_us), time(*longest_us));
+    let suffered =
+        progress.suffered_ms.map(|ms| format!("; callers suffered for {} s", ms as f64 / 1e3));
     format!("{calls} calls, {failed} failed; half took {median} at most, the longest {longest}")
+        + &suffered.unwrap_or_default()
 }
 
 /// The outcome for the exit code.

@@ -70,6 +70,16 @@ pub(super) fn status(cluster: &Cluster) -> String {
         );
         rows.push(cells(["warning", &what]));
     }
+    for Node { id, slow, relayed, .. } in &cluster.nodes {
+        if !slow.is_empty() {
+            let what = format!("node {id} has a slow {slow}: other nodes do its work");
+            rows.push(cells(["warning", &what]));
+        }
+        if !relayed.is_empty() {
+            let what = format!("node {id} reaches nodes {} only through a relay", list(relayed));
+            rows.push(cells(["warning", &what]));
+        }
+    }
     let breakable = cluster.nodes.iter().filter(|node| node.is_breakable);
     let breakable: Vec<u64> = breakable.map(|node| node.id).collect();
     if !breakable.is_empty() {

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use everspan_chaos::Suffering;
 use everspan_proto::{
     common::{WorkflowExecution, WorkflowType},
     taskqueue::TaskQueue,
@@ -46,6 +47,8 @@ struct PulseLog {
     /// Since when each node can be expected to answer; `None` while it is broken.
     healthy: BTreeMap<u64, Option<Instant>>,
     longest: Duration,
+    /// Since when it is measured.
+    suffering: Option<(Instant, Suffering)>,
     workflows: BTreeSet<String>,
 }
 
@@ -56,6 +59,9 @@ impl PulseLog {
         // A broken node owes no answer, nor does one that was broken when the call began.
         if healthy.is_some_and(|since| since.is_none_or(|since| since > began)) {
             return true;
+        }
+        if let Some((since, suffering)) = &mut self.suffering {
+            suffering.add(since.elapsed(), began.elapsed(), !is_answered);
         }
         if is_answered {
             self.longest = self.longest.max(began.elapsed());
@@ -80,6 +86,7 @@ impl Pulses {
     pub(crate) fn measure(&self, broken: Option<u64>) {
         let mut log = self.log.lock();
         log.longest = Duration::ZERO;
+        log.suffering = Some((Instant::now(), Suffering::default()));
         log.healthy.extend(broken.map(|node| (node, None)));
     }
 
@@ -89,6 +96,15 @@ impl Pulses {
         let now = Instant::now();
         log.healthy.values_mut().for_each(|since| *since = since.or(Some(now)));
         log.longest
+    }
+
+    /// For how long callers have suffered since the measurement began.
+    pub(crate) fn suffered(&self) -> Duration {
+        self.log
+            .lock()
+            .suffering
+            .as_ref()
+            .map_or(Duration::ZERO, |(_, suffering)| suffering.total())
     }
 
     /// Ends the calls.

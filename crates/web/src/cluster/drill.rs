@@ -25,6 +25,9 @@ pub(super) fn line(drill: &KnownDrill) -> Sentence {
         DrillAction::StepBack => ("A drill keeps leaders away from ", ""),
         DrillAction::CutOff => ("A drill cuts ", " off"),
         DrillAction::Stop => ("A drill stops ", ""),
+        DrillAction::CutLink => ("A drill cuts one link of ", ""),
+        DrillAction::SlowDisk => ("A drill slows the disk of ", ""),
+        DrillAction::Lossy => ("A drill stalls the links of ", ""),
     };
     let calls = drill.progress.as_ref().map(|progress| format!(". {}", calls(progress)));
     Sentence::new(before)
