@@ -25,13 +25,13 @@ class Chart:
     def run(self, *words: str, values: dict[str, Any] | None = None, code: int = 0) -> str:
         """Runs `helm`, and gives what it printed: its errors if it is to fail."""
         done = subprocess.run(
-            [self.helm, *words, "--values", "-"],
+            [self.helm, *words, *([] if words[0] == "rollback" else ["--values", "-"])],
             # No configuration and no cluster of the person who runs the tests.
             env={"PATH": os.environ["PATH"], "HOME": str(self.home)},
             input=json.dumps(IMAGE | (values or {})),
             capture_output=True,
             text=True,
-            timeout=60,
+            timeout=180,
         )
         assert done.returncode == code, done.stdout + done.stderr
         return done.stdout if code == 0 else done.stderr

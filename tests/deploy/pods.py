@@ -154,6 +154,7 @@ class Machine:
         numbers = {port["name"]: port["containerPort"] for port in self.container["ports"]}
         table = {mount["mountPath"]: root for mount in self.container["volumeMounts"]}
         places: dict[str, str] = {path: f"{root}{path}" for path in table}
+        places["removed.invalid:7253"] = f"127.0.0.1:{harness.free_port()}"
         service = self.set["spec"]["serviceName"]
         for port, number in numbers.items():
             for host in ("0.0.0.0", "localhost"):

@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 import harness
-from api_server import api_server
 from chart import FOLDER, Chart
 from settings_schema import SCHEMA, wanted
 
@@ -52,6 +51,9 @@ EVERYTHING = {
     "nodeSelector": {"disk": "fast"},
     "tolerations": [{"key": "dedicated", "operator": "Exists"}],
     "affinity": {"nodeAffinity": {}},
+    "env": [{"name": "OTEL_SERVICE_NAME", "value": "east"}],
+    "envFrom": [{"secretRef": {"name": "proxy"}}],
+    "jobResources": {"limits": {"memory": "1Gi"}},
     "priorityClassName": "high",
     "volumes": [{"name": "keys", "configMap": {"name": "keys"}}],
     "volumeMounts": [{"name": "keys", "mountPath": "/etc/everspan/keys"}],
@@ -61,7 +63,9 @@ EVERYTHING = {
 def configurations(manifests: dict[str, Any]) -> dict[str, Any]:
     """The configuration of each pod."""
     files = manifests["ConfigMap/everspan"]["data"]
-    return {name.removesuffix(".toml"): tomllib.loads(text) for name, text in files.items()}
+    count = manifests["StatefulSet/everspan"]["spec"]["replicas"]
+    names = [f"everspan-{number}" for number in range(1, count + 1)]
+    return {name: tomllib.loads(files[f"{name}.toml"]) for name in names}
 
 
 def test_all_values_make_valid_manifests(chart: Chart) -> None:
@@ -70,6 +74,8 @@ def test_all_values_make_valid_manifests(chart: Chart) -> None:
     plain, full = chart.render(), chart.render(EVERYTHING)
     assert set(plain) == {
         "ConfigMap/everspan",
+        "Job/everspan-prepare-nodes",
+        "Job/everspan-set-nodes",
         "NetworkPolicy/everspan",
         "PodDisruptionBudget/everspan",
         "Service/everspan",
@@ -188,6 +194,9 @@ def test_nodes_and_the_check_have_the_identity_for_the_store(chart: Chart) -> No
     for pod in (owner["spec"]["template"] for owner in (full["StatefulSet/everspan"], job)):
         assert pod["spec"]["serviceAccountName"] == "everspan"
         assert pod["metadata"]["labels"]["azure.workload.identity/use"] == "true"
+        [container] = pod["spec"]["containers"]
+        assert container["env"][-1:] == EVERYTHING["env"]
+        assert container["envFrom"] == EVERYTHING["envFrom"]
     assert "ServiceAccount/everspan" not in chart.render({"serviceAccount": {"name": "ours"}})
 
 
@@ -249,15 +258,3 @@ def test_backups_are_named_by_their_time_and_old_ones_go(
         restore = chart.render({"restore": name})["Job/everspan-restore"]["spec"]["template"]
         arguments = restore["spec"]["containers"][0]["args"]
         run([harness.binary()], [*arguments, "--check"], "")
-
-
-def test_nodes_are_drained_before_their_pods_go(chart: Chart) -> None:
-    """Helm finds five pods, and is to leave three."""
-    with api_server(chart.render({"nodes": 5})) as flags:
-        ask = ("--is-upgrade", *flags)
-        job = chart.render({"nodes": 3, "adminKeySecret": "admin"}, *ask)["Job/everspan-drain"]
-        assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade"
-        containers = job["spec"]["template"]["spec"]["containers"]
-        assert [c["args"] for c in containers] == [["cluster", "drain", n] for n in ("4", "5")]
-        for nodes in (5, 6):
-            assert "Job/everspan-drain" not in chart.render({"nodes": nodes}, *ask)

@@ -197,7 +197,8 @@ def test_nodes_find_each_other_by_names_in_their_certificate(chart: Chart) -> No
     names = manifests["Certificate/everspan-nodes"]["spec"]["dnsNames"]
     service = manifests["StatefulSet/everspan"]["spec"]["serviceName"]
     assert f"Service/{service}" in manifests
-    for text in manifests["ConfigMap/everspan"]["data"].values():
+    for pod in (1, 2, 3):
+        text = manifests["ConfigMap/everspan"]["data"][f"everspan-{pod}.toml"]
         for number in (1, 2, 3):
             address = f"everspan-{number}.{service}.default.svc"
             assert f'"{number}={address}:7253"' in text

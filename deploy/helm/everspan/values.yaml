@@ -30,7 +30,7 @@ shards: 16
 settings: {}
 
 tls:
-  # Certificates that nodes show each other. All nodes have them or none, so choose before the installation.
+  # Certificates that nodes show each other. To add them later, set settings.cluster.tls_optional for that upgrade.
   nodes:
     # cert-manager makes an authority for this release alone, and a certificate of it.
     certManager: false
@@ -87,6 +87,13 @@ resources:
     memory: 2Gi
   limits:
     memory: 2Gi
+
+# For the jobs that back up, restore and change the nodes. By default `resources`, with requests of 100m and 128Mi.
+jobResources: {}
+
+# More variables of the nodes and of the job that verifies, as in a container: [{name: HTTPS_PROXY, value: …}]
+env: []
+envFrom: []
 
 # The zone of a node is the label topology.kubernetes.io/zone of its pod, which Kubernetes sets from 1.35 on. For earlier
 # releases, name the zone of each pod: {1: a, 2: b, 3: c}.

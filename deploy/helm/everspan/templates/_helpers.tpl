@@ -134,6 +134,15 @@ capabilities: {drop: [ALL]}
 {{- mergeOverwrite (deepCopy .Values.settings) $chart | toJson }}
 {{- end }}
 
+{{/* The numbers of all nodes, with commas. */}}
+{{- define "everspan.members" -}}
+{{- $members := list }}
+{{- range $pod := untilStep 1 (int (add1 .Values.nodes)) 1 }}
+{{- $members = append $members (get $.Values.numbers (toString $pod) | default $pod | int) }}
+{{- end }}
+{{- join "," $members }}
+{{- end }}
+
 {{/* The configuration file of one pod. */}}
 {{- define "everspan.file" -}}
 {{- $root := .root }}
@@ -200,14 +209,25 @@ image: {{ include "everspan.image" . }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 env:
   {{- include "everspan.commandEnv" (dict "root" . "address" (include "everspan.name" .)) | nindent 2 }}
+  {{- if not (include "everspan.clientsSecret" .) }}
+  - name: TEMPORAL_TLS
+    value: "false"
+  {{- end }}
   {{- with .Values.adminKeySecret }}
   - name: TEMPORAL_API_KEY
-    valueFrom: {secretKeyRef: {name: {{ . }}, key: key}}
+    valueFrom: {secretKeyRef: {name: {{ . }}, key: key, optional: true}}
   {{- end }}
   - name: POD_NAME
     valueFrom: {fieldRef: {fieldPath: metadata.name}}
 securityContext:
   {{- include "everspan.containerSecurity" . | nindent 2 }}
+resources: {{ include "everspan.jobResources" . }}
+{{- end }}
+
+{{/* By default, a job names every resource that a node does, so a quota that admits nodes admits jobs. */}}
+{{- define "everspan.jobResources" -}}
+{{- $small := dict "requests" (dict "cpu" "100m" "memory" "128Mi") }}
+{{- .Values.jobResources | default (mergeOverwrite (deepCopy (.Values.resources | default dict)) $small) | toJson }}
 {{- end }}
 
 {{/* What the pods of all jobs have, except containers and volumes. */}}

@@ -42,7 +42,7 @@ finished one, whose backup may be gone by now, and the stateful set remembers th
 {{- toJson $state }}
 {{- end }}
 
-{{/* Fails if `founders` or `shards` differ from the installed ones. New pods would belong to another cluster. */}}
+{{/* Fails if `founders` or `shards` differ from the installed ones. They would have no effect, and other values may be lost too. */}}
 {{- define "everspan.checkFixed" -}}
 {{- $name := include "everspan.name" . }}
 {{- $file := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" (printf "%s-1.toml" $name) "" }}

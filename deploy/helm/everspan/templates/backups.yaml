@@ -82,6 +82,7 @@ spec:
                   value: {{ .Values.backup.keep | quote }}
               securityContext:
                 {{- include "everspan.containerSecurity" . | nindent 16 }}
+              resources: {{ include "everspan.jobResources" . }}
               volumeMounts:
                 - {name: backups, mountPath: /backups}
           {{- include "everspan.backupVolumes" (dict "root" . "claim" $claim) | nindent 10 }}

@@ -16,7 +16,10 @@ metadata:
   labels:
     {{- include "everspan.labels" . | nindent 4 }}
 data:
-  {{- range $pod := untilStep 1 (int (add1 .Values.nodes)) 1 }}
+  members: {{ include "everspan.members" . | quote }}
+  {{- /* The further files are for pods that `kubectl scale` adds. */}}
+  {{- $spare := 32 }}
+  {{- range $pod := untilStep 1 (int (add .Values.nodes $spare 1)) 1 }}
   {{ include "everspan.name" $ }}-{{ $pod }}.toml: |
     {{- include "everspan.file" (dict "root" $ "pod" $pod) | trim | nindent 4 }}
   {{- end }}

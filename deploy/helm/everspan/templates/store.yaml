@@ -69,6 +69,12 @@ spec:
               image: {{ include "everspan.image" . }}
               imagePullPolicy: {{ .Values.image.pullPolicy }}
               args: [backup, verify, --config, /etc/everspan/nodes/{{ $name }}-1.toml, --max-age, 1h, --scratch-dir, /var/lib/everspan]
+              {{- with .Values.env }}
+              env: {{ toJson . }}
+              {{- end }}
+              {{- with .Values.envFrom }}
+              envFrom: {{ toJson . }}
+              {{- end }}
               securityContext:
                 {{- include "everspan.containerSecurity" . | nindent 16 }}
               resources:
