@@ -56,6 +56,10 @@ pub(super) async fn run(args: &ClusterArgs, flags: &SetNodesArgs) -> Result<(), 
             progress.say(format!("nodes {leaving} still have replicas or votes\n"));
         }
         match step(&mut client, &next, &wanted).await {
+            // Otherwise two commands would undo each other's changes for ever.
+            Ok(after) if !after.drain.is_empty() || !after.undrain.is_empty() => {
+                return Err("another command changed the nodes meanwhile, or a node joined".into());
+            }
             Ok(after) => (next, failures) = (after, 0),
             Err(_) if failures < POLLS_MAX => failures += 1,
             Err(reason) => {
