@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import pathlib
 import subprocess
 
 import pytest
+import requests
 from temporalio.client import Client
 
 import harness
@@ -77,3 +79,23 @@ async def test_a_disk_that_does_not_answer_holds_nobody_up(tmp_path: pathlib.Pat
             await asyncio.to_thread(cluster.await_settled, {1: 4, 2: 4, 3: 4})
         assert load.slowest < 10
         await load.finish(load.clients[0])
+
+
+def test_a_single_node_ends_too(tmp_path: pathlib.Path) -> None:
+    flag = tmp_path / "syncs-fail"
+    [node] = make(tmp_path, count=1).nodes
+    node.config.write_text(node.config.read_text().partition("[cluster]")[0])
+    node.environment = preloaded(tmp_path, "FAILING_SYNCS", flag)
+    node.start()
+    try:
+        flag.touch()
+        start = {"workflowType": {"name": "T"}, "taskQueue": {"name": "q"}}
+        url = f"http://{node.http}/api/v1/namespaces/default/workflows/w"
+        with contextlib.suppress(requests.ConnectionError):
+            assert not requests.post(url, json=start, timeout=60).ok
+        assert node.ends() == 1
+        flag.unlink()
+        node.start()
+    finally:
+        if node.running:
+            node.kill9()

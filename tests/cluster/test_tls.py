@@ -100,3 +100,21 @@ async def test_nodes_take_new_certificates_without_a_restart(tmp_path: pathlib.P
         last.environment = {"EVERSPAN_CLUSTER_TLS": str(new)}
         await asyncio.to_thread(cluster.start)
         await asyncio.to_thread(cluster.await_settled, {1: 4, 2: 4, 3: 4})
+
+
+async def test_tls_is_switched_on_while_the_cluster_serves(tmp_path: pathlib.Path) -> None:
+    required = {"EVERSPAN_CLUSTER_TLS": str(node_files(tmp_path / "own"))}
+    with make(tmp_path) as cluster:
+        for round, settings in enumerate(
+            [required | {"EVERSPAN_CLUSTER_TLS_OPTIONAL": "true"}, required]
+        ):
+            for node in cluster.nodes:
+                node.stop()
+                client = await Client.connect(cluster.others(node)[0].address)
+                for n in range(8):
+                    await client.start_workflow(
+                        "Any", id=f"{round}-{node.number}-{n}", task_queue="q"
+                    )
+                node.environment = settings
+                node.spawn()
+                until(node.is_ready, node.tail)

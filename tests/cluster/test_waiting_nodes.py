@@ -9,7 +9,7 @@ import requests
 
 from nodes import Node
 from nodes import cluster as make
-from polling import until
+from polling import becomes, until
 
 pytestmark = pytest.mark.everspan
 
@@ -34,6 +34,7 @@ def test_a_waiting_node_is_alive_and_not_ready(tmp_path: pathlib.Path) -> None:
         first.spawn()
         until(lambda: health(first) == (200, 503), first.tail)
         assert requests.get(f"http://{first.http}/metrics", timeout=10).status_code == 503
+        until(lambda: "waits for the other nodes" in cluster.command("status").stderr, first.tail)
         cluster.start()
         until(lambda: health(first) == (200, 200), first.tail)
     finally:
@@ -45,7 +46,10 @@ def test_founders_create_no_cluster_beside_a_living_one(tmp_path: pathlib.Path) 
     (tmp_path / "control").mkdir()
     cluster, control = make(tmp_path), make(tmp_path / "control")
     first, *new = cluster.nodes
-    first.environment = {"EVERSPAN_CLUSTER_NODES": f"1={cluster.founders[1]}"}
+    first.environment = {
+        "EVERSPAN_CLUSTER_NODES": f"1={cluster.founders[1]}",
+        "EVERSPAN_CLUSTER_NAME": "other",
+    }
 
     def warnings(node: Node) -> int:
         return sum("not creating a cluster" in message for message in node.messages())
@@ -65,3 +69,59 @@ def test_founders_create_no_cluster_beside_a_living_one(tmp_path: pathlib.Path) 
     finally:
         for node in cluster.running + control.running:
             node.kill9()
+
+
+def test_the_values_of_the_founding_win_over_settings(tmp_path: pathlib.Path) -> None:
+    """On the node that has stored them, and on new ones."""
+    cluster = make(tmp_path, environment={"EVERSPAN_SHARDS_COUNT": "8"})
+    first = cluster.nodes[0]
+    first.environment = {"EVERSPAN_CLUSTER_NODES": f"1={cluster.founders[1]}"}
+    try:
+        first.start()
+        founded = cluster.look()["id"]
+        first.stop()
+        first.environment = cluster.nodes[1].environment
+        cluster.start()
+        cluster.await_settled({1: 4, 2: 4, 3: 4})
+        for node in cluster.nodes:
+            assert cluster.look(node)["id"] == founded
+            assert "was founded with other values" in node.log.read_text()
+    finally:
+        cluster.stop()
+
+
+def test_statuses_follow_the_loss_of_nodes(tmp_path: pathlib.Path) -> None:
+    with make(tmp_path) as cluster:
+        first, second, third = cluster.nodes
+
+        def checks() -> list[int]:
+            urls = (f"http://{first.http}/{path}" for path in ("readyz", "quorumz", "primaryz"))
+            return [requests.get(url, timeout=10).status_code for url in urls]
+
+        def states() -> list[str]:
+            return [line.split()[3] for line in cluster.command("nodes").stdout.splitlines()[1:]]
+
+        becomes(checks, [200, 200, 200])
+        third.kill9()
+        becomes(states, ["up", "up", "down"])
+        becomes(checks, [200, 200, 200])
+        second.kill9()
+        becomes(checks, [200, 503, 503])
+        third.start()
+        becomes(checks, [200, 200, 200])
+
+
+def test_configured_namespaces_follow_a_thaw(tmp_path: pathlib.Path) -> None:
+    """The node started while the cluster was frozen."""
+    (tmp_path / "new").mkdir()
+    backup, late = str(tmp_path / "backup"), {"EVERSPAN_NAMESPACES_CREATE": "late"}
+    with make(tmp_path, count=1) as old:
+        assert old.command("backup", "--to", backup).returncode == 0
+    with make(tmp_path / "new", count=1) as new:
+        url = f"http://{new.nodes[0].http}/api/v1/namespaces/late"
+        assert new.command("restore", "--from", backup, "--frozen").returncode == 0
+        new.nodes[0].environment = late
+        new.nodes[0].restart()
+        assert requests.get(url, timeout=10).status_code == 404
+        assert new.command("thaw").returncode == 0
+        until(lambda: requests.get(url, timeout=10).ok, new.nodes[0].tail)

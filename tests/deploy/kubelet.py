@@ -143,7 +143,7 @@ class Kubelet:
         return "\n".join(pod.tail() for pod in list(self.pods.values()))
 
     def await_nodes(self, *states: str) -> None:
-        """Waits for the rollout, for these states, and for replicas on just the nodes that are up."""
+        """Waits for the rollout, for these states, and for replicas on just those that are up."""
         until(self.release.is_rolled_out, self.logs, timeout=180)
 
         def nodes() -> list[tuple[str, bool]]:

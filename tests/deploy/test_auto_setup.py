@@ -20,6 +20,7 @@ from temporalio.service import RPCError
 import harness
 from certificates import Authority
 from newer_api import Api
+from polling import until
 
 pytestmark = pytest.mark.everspan
 
@@ -189,8 +190,7 @@ def test_left_overs_and_a_soft_deletion_do_not_end_the_start(tmp_path: pathlib.P
         api = Api(own.address, paused)
         assert "Customer" in api.call("ListSearchAttributes", namespace=shop).custom_attributes
         api.call("RestoreNamespace")
-        own.restart()
-        assert "Customer" in Api(own.address, paused).call("ListSearchAttributes").custom_attributes
+        until(lambda: "Customer" in api.call("ListSearchAttributes").custom_attributes, own.tail)
 
 
 @pytest.mark.parametrize(

@@ -248,6 +248,21 @@ async def test_an_unfinished_write(durable_server: harness.Process) -> None:
     assert "orrupt" not in said, said
 
 
+async def test_a_log_that_shrank_after_a_stop_is_damaged(durable_server: harness.Process) -> None:
+    client = await Client.connect(durable_server.address)
+    await client.start_workflow("Any", id="any", task_queue="nothing")
+    durable_server.stop()
+    assert durable_server.data_dir is not None
+    log = max((durable_server.data_dir / "log").rglob("*.raftlog"))
+    whole = log.read_bytes()
+    log.write_bytes(whole.rstrip(b"\0")[:-1])
+    durable_server.spawn()
+    assert durable_server.ends() == 1
+    assert "intact bytes when the node stopped" in durable_server.tail()
+    log.write_bytes(whole)
+    durable_server.start()
+
+
 @pytest.fixture
 def own(tmp_path: pathlib.Path) -> Iterator[harness.Process]:
     """A server that is not started yet."""
