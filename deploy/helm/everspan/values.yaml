@@ -100,6 +100,7 @@ envFrom: []
 zones: {}
 
 # Numbers of nodes that replace lost ones, from 101 on: {2: 102} makes pod RELEASE-2 node 102. Never use one again.
+# A node that lost its volume needs none.
 numbers: {}
 
 backup:
