@@ -6,8 +6,16 @@
 
 use crate::{state::State, transaction::Transaction};
 
-/// Limit of remembered requests for each type. One more clears the others: they are long past.
-const KNOWN_MAX: usize = 1_000;
+/// Size of a generation of requests that write no event. A run keeps two generations of each type.
+const GENERATION: usize = 1_000;
+/// Precedes the keys of the older generation.
+const OLDER: &str = "older/";
+
+/// The key of a request once it is in the older generation.
+#[must_use]
+pub fn older_key(key: &str) -> String {
+    format!("{OLDER}{key}")
+}
 
 /// Types of requests to a run besides signals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +28,6 @@ pub enum RequestKind {
     PauseActivity,
     /// Resumes a standalone activity.
     UnpauseActivity,
-    /// Resets a standalone activity.
     ResetActivity,
     /// Changes the options of a standalone activity.
     UpdateActivity,
@@ -51,7 +58,18 @@ impl State {
     /// True if the run completed this request.
     #[must_use]
     pub fn has_request(&self, kind: RequestKind, request_id: &str) -> bool {
-        !request_id.is_empty() && self.signal_requests.contains(&kind.key(request_id))
+        !request_id.is_empty() && self.has_request_key(&kind.key(request_id))
+    }
+
+    /// True if the run took a signal with this ID, or a request with this [`RequestKind::key`].
+    #[must_use]
+    pub fn has_request_key(&self, key: &str) -> bool {
+        self.signal_requests.contains(key) || self.signal_requests.contains(&older_key(key))
+    }
+
+    /// All keys for which [`State::has_request_key`] is true.
+    pub fn request_keys(&self) -> impl Iterator<Item = &str> {
+        self.signal_requests.iter().map(|(key, ())| key.strip_prefix(OLDER).unwrap_or(key))
     }
 
     /// True if this request canceled or terminated a standalone execution.
@@ -75,15 +93,24 @@ impl State {
         if request_id.is_empty() {
             return;
         }
-        let known = self.signal_requests.iter_from(kind.prefix()).map(|(key, ())| key);
-        let known = known.take_while(|key| key.starts_with(kind.prefix()));
-        let known: Vec<String> = known.cloned().collect();
-        if known.len() >= KNOWN_MAX {
-            for key in &known {
-                self.signal_requests.remove(key);
+        // The limit on the history bounds these.
+        let has_event = matches!(kind, RequestKind::Pause | RequestKind::Unpause);
+        let newer = if has_event { Vec::new() } else { self.keys_under(kind.prefix()) };
+        if newer.len() >= GENERATION {
+            for key in self.keys_under(&older_key(kind.prefix())) {
+                self.signal_requests.remove(&key);
+            }
+            for key in newer {
+                self.signal_requests.remove(&key);
+                self.signal_requests.insert(older_key(&key), ());
             }
         }
         self.signal_requests.insert(kind.key(request_id), ());
+    }
+
+    fn keys_under(&self, prefix: &str) -> Vec<String> {
+        let keys = self.signal_requests.iter_from(prefix).map(|(key, ())| key);
+        keys.take_while(|key| key.starts_with(prefix)).cloned().collect()
     }
 }
 
@@ -94,5 +121,20 @@ impl Transaction<'_> {
         let is_known = self.state.has_request(kind, request_id);
         self.is_soft |= is_known;
         is_known
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_oldest_requests_are_forgotten() {
+        let (mut state, kind) = (State::default(), RequestKind::ResetActivity);
+        for n in 0..=2 * GENERATION {
+            state.record_request(kind, &n.to_string());
+            assert!(state.has_request(kind, &n.saturating_sub(GENERATION).to_string()), "{n}");
+        }
+        assert_eq!(state.request_keys().count(), GENERATION + 1);
     }
 }

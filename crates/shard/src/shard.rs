@@ -18,6 +18,7 @@ mod posting;
 pub(crate) mod protocol;
 pub(crate) mod queue_sums;
 pub(crate) mod renewal;
+pub(crate) mod requests;
 pub(crate) mod retention;
 pub(crate) mod rewinds;
 pub(crate) mod route;

@@ -47,7 +47,9 @@ pub(crate) fn start_of(r: &ExecuteMultiOperationRequest) -> Result<&StartWorkflo
         .ok_or_else(|| Error::internal("no start among the operations"))
 }
 
-fn update_of(r: &ExecuteMultiOperationRequest) -> Option<&UpdateWorkflowExecutionRequest> {
+pub(crate) fn update_of(
+    r: &ExecuteMultiOperationRequest,
+) -> Option<&UpdateWorkflowExecutionRequest> {
     r.operations.iter().find_map(|o| match &o.operation {
         Some(Operation::UpdateWorkflow(update)) => Some(update),
         _ => None,

@@ -86,9 +86,6 @@ impl Run {
             return Ok(Some(reply));
         }
         self.check_begun(&call)?;
-        if let Some(reply) = self.done_earlier(cx.shard, &call)? {
-            return Ok(Some(reply));
-        }
         self.answer(cx, call)
     }
 }

@@ -54,6 +54,7 @@ impl Run {
         let next = transition.next.take();
         self.record(shard, &transition, out);
         if let Some(next) = next {
+            shard.index_requests(&self.state, &mut out.batch);
             let mut run = Run::new(next.state);
             shard.record_start(&run.state, &mut out.batch);
             run.record(shard, &next.transition, out);

@@ -51,6 +51,7 @@ impl Run {
                 next = part.next;
             }
         }
+        shard.indexed_requests(&self.state)?.into_iter().for_each(|key| gone.delete(key));
         shard.forget_archive_rows(&self.state, &mut out.batch)?;
         // This also drops undelivered callbacks.
         let waiting: Vec<TaskChange> =

@@ -66,6 +66,7 @@ impl Shard {
             self.index_run(&run.state.info);
         } else {
             // Nobody else can use the workflow ID from now on.
+            self.index_predecessor(&run.state.info, &mut out.batch);
             self.record_current(&run.state, &mut out.batch);
         }
         run.record_import(self, false, &mut out);
@@ -146,6 +147,10 @@ impl Run {
             }
             ImportStep::Keep => {
                 self.state.keep_import(now)?;
+                if !is_latest && !self.state.is_from_file() && self.state.info.close_time.is_some()
+                {
+                    shard.index_requests(&self.state, &mut out.batch);
+                }
                 self.release_imported_places(shard, out);
                 // No change follows that would do it.
                 if shard.indexes_priority() {

@@ -177,7 +177,7 @@ impl Run {
             | Body::PassPlace { .. }
             | Body::ReviewPermits => {}
         }
-        if self.received_earlier(shard, now, message)?
+        if self.received_earlier(shard, message)?
             && let Some(answer) = message.done()
         {
             shard.post(&answer, &mut out);
@@ -194,6 +194,11 @@ impl Run {
             Body::Complete(completion) => t.nexus_completed(id, completion),
             _ => Ok(()),
         });
+        if let (Ok(()), Body::Cancel { request, .. }, None) =
+            (&taken, &message.body, message.run_id)
+        {
+            self.record_cancel(shard, &request.request_id, &mut out);
+        }
         let answer = match taken {
             Ok(())
                 if out.exceeded_limit.is_some() && matches!(message.body, Body::Signal { .. }) =>
@@ -229,6 +234,7 @@ impl Run {
             tx.terminate_for_new_run(&new_run.to_string());
             Ok(())
         })?;
+        shard.index_requests(&self.state, &mut out.batch);
         // The new run's rows come last, which makes it the latest run of its ID. The reply comes
         // after them, since messages are numbered in batch order.
         out.append_earlier(begun);

@@ -4,7 +4,7 @@
 //! old outcome would lose it. So only this counts as a repetition: the same ID, name and arguments, without a run ID,
 //! soon after continue-as-new. A retry or the next cron run begins afresh, and gets the update.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use everspan_execution::state::{Info, update::UpdateRecord};
 use everspan_proto::{
@@ -14,12 +14,16 @@ use everspan_proto::{
 use everspan_types::{Result, RunId, Time};
 use uuid::Uuid;
 
-use crate::{run::Run, run_key::RunKey, shard::Shard};
+use crate::{
+    call::{Call, Request as ShardRequest, multi_operation},
+    rows::request::RequestKey,
+    run::Run,
+    run_key::RunKey,
+    shard::Shard,
+};
 
 /// How long after continue-as-new a run's updates are recognized. SDKs give up their retries much sooner.
 const REPEATED_WITHIN: Duration = Duration::from_secs(10 * 60);
-/// Most runs that are searched. Each new update reads them, if they are recent.
-const RUNS_MAX: usize = 4;
 
 impl Run {
     /// The earlier run of the chain that accepted this same update, unless this run knows its ID.
@@ -37,8 +41,14 @@ impl Run {
         }
         let since = self.state.clock(now) - REPEATED_WITHIN;
         let mut before = run_before(&self.state.info, since);
-        for _ in 0..RUNS_MAX {
-            let Some(key) = before.map(|run| self.key().with_run(run)) else { break };
+        let (first, wanted) = (self.state.info.first_run_id, RequestKey::Update(id.to_owned()));
+        if before.is_none() || shard.find_earlier_request(self.key(), first, &wanted)?.is_none() {
+            return Ok(None);
+        }
+        // Imported runs may name each other in a circle.
+        let mut seen = BTreeSet::new();
+        while let Some(run) = before.filter(|run| seen.insert(*run)) {
+            let key = self.key().with_run(run);
             let head = shard.head(key)?.filter(|head| head.status == Status::ContinuedAsNew as i32);
             let Some(head) = head else { break };
             if shard.has_accepted(key, id, request)? {
@@ -57,6 +67,24 @@ fn run_before(info: &Info, since: Time) -> Option<RunId> {
 }
 
 impl Shard {
+    /// The run that completed the update of an update-with-start, if the chain has ended since. The repetition must not
+    /// start the workflow again.
+    pub(crate) fn find_closed_acceptor(
+        &self,
+        now: Time,
+        request: &ShardRequest,
+    ) -> Result<Option<RunId>> {
+        let Call::ExecuteMultiOperation(r) = &request.call else { return Ok(None) };
+        let (namespace, workflow_id) = (request.namespace, &*request.workflow_id);
+        let ended = self.current(namespace, workflow_id)?;
+        let ended = ended.filter(|last| !last.is_running() && last.run_id != last.first_run_id);
+        let (Some(ended), Some(update)) = (ended, multi_operation::update_of(r)) else {
+            return Ok(None);
+        };
+        let last = self.load(RunKey { namespace, workflow_id, run_id: ended.run_id })?;
+        Ok(last.find_acceptor(self, now, update)?.filter(|run| run.is_for(r)).map(|run| run.id()))
+    }
+
     /// True if a run accepted an update with this ID, name and arguments.
     fn has_accepted(&self, run: RunKey<'_>, id: &str, request: &Request) -> Result<bool> {
         let record = self.update_record(run, id)?.filter(UpdateRecord::is_accepted);

@@ -4,7 +4,7 @@
 //! call. If there is none, no attempt took effect, and this one is handled as a new call. A deleted run cannot be
 //! searched: after a deletion, the shard may have to report the outcome as unknown.
 //!
-//! First attempts pay nothing for this. [`super::repeated_call`] has the cheaper checks for calls that a client
+//! First attempts pay nothing for this. [`crate::shard::requests`] has the rule for calls that a client
 //! repeats, which look like first attempts.
 
 use std::time::Duration;

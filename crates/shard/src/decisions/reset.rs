@@ -19,7 +19,7 @@ use crate::{
     call::{Reply, named_run::base_of},
     decisions::permits::limits_unknown,
     outcome::Outcome,
-    rows::{history, keys},
+    rows::{history, keys, request::RequestKey},
     run::Run,
     run_key::RunKey,
     shard::Shard,
@@ -47,7 +47,7 @@ impl Run {
         // Other resets or starts may have replaced the run that this request began.
         if !r.request_id.is_empty()
             && let Some(begun) =
-                shard.find_earlier(self.key(), |head| head.reset_request_id == r.request_id)?
+                self.find_request(shard, &RequestKey::Reset(r.request_id.clone()))?
         {
             return Ok(Some(reply(begun)));
         }
@@ -58,18 +58,9 @@ impl Run {
             Some(shard.load(self.key().with_run(base_id))?)
         };
         let base = other.as_ref().map_or(&self.state, |run| &run.state);
-        // Checked first, since the request may be invalid in the run that it created.
-        let is_known = [&info.reset_request_id, &info.start_request_id].contains(&&r.request_id);
-        if is_known && !r.request_id.is_empty() {
+        // An imported run may have the request ID of its reset as that of its start.
+        if !r.request_id.is_empty() && r.request_id == info.start_request_id {
             return Ok(Some(reply(info.run_id)));
-        }
-        // The run of that reset may already have successors.
-        if let Some(to) = &base.info.reset_to
-            && !r.request_id.is_empty()
-            && let Ok(begun) = shard.load(self.key().with_run(to.run_id))
-            && begun.state.info.reset_request_id == r.request_id
-        {
-            return Ok(Some(reply(to.run_id)));
         }
         if reset_guard::expected_run(&r.request_id).is_some_and(|id| id != info.run_id.to_string())
         {
@@ -130,6 +121,7 @@ impl Run {
                 }
                 Ok(())
             })?;
+            shard.index_requests(&self.state, &mut out.batch);
             if last == Some(self.id()) {
                 after.extend(self.written(out));
             }
@@ -238,7 +230,7 @@ impl Shard {
     }
 }
 
-pub(crate) fn reply(run: RunId) -> Reply {
+fn reply(run: RunId) -> Reply {
     Reply::ResetWorkflowExecution(Box::new(api::ResetWorkflowExecutionResponse {
         run_id: run.to_string(),
     }))

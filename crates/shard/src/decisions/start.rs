@@ -191,12 +191,14 @@ impl Run {
             }
             Call::SignalWithStartWorkflowExecution(r) => {
                 r.request_id == self.state.info.start_request_id
-                    || self.state.signal_requests.contains(&r.request_id)
+                    || self.state.has_request_key(&r.request_id)
             }
             Call::ExecuteMultiOperation(r) => {
                 self.is_for(r)
-                    || multi_operation::start_of(r)
-                        .is_ok_and(|s| s.request_id == self.state.info.start_request_id)
+                    || multi_operation::start_of(r).is_ok_and(|s| {
+                        s.request_id == self.state.info.start_request_id
+                            || self.state.attached_requests.contains(&s.request_id)
+                    })
             }
             call => call.standalone_start().is_some_and(|start| {
                 start.request_id == self.state.info.start_request_id
@@ -220,7 +222,12 @@ impl Run {
             | Call::ExecuteMultiOperation(_) => {
                 !self.state.is_running() && !self.is_started_by(call)
             }
-            call => !self.state.is_running() && !call.names_run() && self.is_replaced(shard),
+            call => {
+                !self.state.is_running()
+                    && !call.names_run()
+                    && self.is_replaced(shard)
+                    && !self.has_taken(call)
+            }
         }
     }
 
@@ -270,6 +277,7 @@ impl Run {
             tx.terminate_for_new_run(&text);
             Ok(())
         })?;
+        shard.index_requests(&self.state, &mut out.batch);
         // The new run's rows come last, which makes it the latest run of its ID.
         out.append_earlier(started);
         Ok((run, out))

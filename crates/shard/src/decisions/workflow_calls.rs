@@ -1,14 +1,17 @@
 //! Clients' calls on workflows. Longer handlers have modules of their own.
 
 use everspan_execution as execution;
-use everspan_proto::workflowservice as api;
+use everspan_proto::{
+    common::{
+        Link,
+        link::{Variant, WorkflowEvent},
+    },
+    workflowservice as api,
+};
 
 use crate::{
     call::Reply,
-    decisions::{
-        calls::{CallCx, CallResult},
-        repeated_call::signaled,
-    },
+    decisions::calls::{CallCx, CallResult},
     run::Run,
 };
 
@@ -27,7 +30,11 @@ impl Run {
         r: api::SignalWorkflowExecutionRequest,
     ) -> CallResult {
         self.change(cx.shard, cx.now, cx.out, |t| t.signal((&r).into()))?;
-        Ok(Some(signaled(self.id())))
+        let event = WorkflowEvent { run_id: self.id().to_string(), ..Default::default() };
+        let link = Some(Link { variant: Some(Variant::WorkflowEvent(event)) });
+        Ok(Some(Reply::SignalWorkflowExecution(Box::new(api::SignalWorkflowExecutionResponse {
+            link,
+        }))))
     }
 
     pub(crate) fn signal_with_start_workflow_execution(
@@ -53,6 +60,9 @@ impl Run {
     ) -> CallResult {
         self.check_first_run(&r.first_execution_run_id)?;
         self.change(cx.shard, cx.now, cx.out, |t| t.request_cancel(&r))?;
+        if r.workflow_execution.as_ref().is_none_or(|named| named.run_id.is_empty()) {
+            self.record_cancel(cx.shard, &r.request_id, cx.out);
+        }
         Ok(Some(Reply::RequestCancelWorkflowExecution(Box::default())))
     }
 

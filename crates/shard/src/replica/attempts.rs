@@ -76,6 +76,9 @@ impl<D: Driver> Replica<D> {
         {
             return Ok(CallRoute::Run(run));
         }
+        if let Some(run) = self.shard.find_closed_acceptor(at.now, request)? {
+            return Ok(CallRoute::Run(run));
+        }
         self.shard.route(request.namespace, &request.workflow_id, &request.call)
     }
 

@@ -5,6 +5,7 @@
 //! | `c` | namespace, workflow ID | [`Current`]: the latest run of the ID |
 //! | `r` | run, row within the run | `everspan_execution::State` rows |
 //! | `h` | run, first event ID | a batch of events as an encoded `History`; large ones compressed, since protocol 12 |
+//! | `k` | see [`super::request`] | nothing: an earlier run took the request; since protocol 14 |
 //! | `t` | time, run | nothing: a wake-up of the run, or its deletion once closed |
 //! | `q` | queue, priority, lane, sequence, run, task | [`Backlog`]: a waiting task |
 //! | `v` | see `everspan_visibility` | list index |

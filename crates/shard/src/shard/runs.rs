@@ -40,6 +40,7 @@ impl Shard {
 
     /// Makes a run the latest of its workflow ID.
     pub(crate) fn record_start(&mut self, state: &State, batch: &mut Batch) {
+        self.index_predecessor(&state.info, batch);
         self.record_current(state, batch);
         self.open_runs.delta += 1;
     }

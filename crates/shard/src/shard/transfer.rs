@@ -412,6 +412,7 @@ impl Shard {
         let tasks = execution::waiting_tasks(&run.state);
         let waiting = tasks.iter().map(|t| keys::backlog(info.run_id, t).into());
         found.extend(waiting);
+        found.extend(self.indexed_requests(&run.state)?.into_iter().map(Bytes::from));
         found.extend(Self::archive_keys(&run.state));
         Ok(found)
     }

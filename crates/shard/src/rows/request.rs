@@ -1,0 +1,59 @@
+//! The index of the requests that earlier runs of a workflow ID have taken. Its rows have no value.
+
+use everspan_execution::State;
+use everspan_types::RunId;
+use uuid::Uuid;
+
+use crate::run_key::RunKey;
+
+/// Identifies a request among those to one workflow ID.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RequestKey {
+    /// The ID of a start that began a run, or attached to it.
+    Start(String),
+    /// The ID of the reset that began a run.
+    Reset(String),
+    /// A signal's ID, or a `RequestKind::key`.
+    Change(String),
+    /// An update ID.
+    Update(String),
+}
+
+impl RequestKey {
+    /// The requests that a run has taken.
+    pub(crate) fn all(state: &State) -> impl Iterator<Item = Self> {
+        let info = &state.info;
+        let attached = state.attached_requests.iter().map(|(id, _)| id);
+        let starts = [&info.start_request_id].into_iter().chain(attached).cloned().map(Self::Start);
+        let reset = Some(info.reset_request_id.clone()).filter(|id| !id.is_empty());
+        starts
+            .chain(reset.map(Self::Reset))
+            .chain(state.request_keys().map(|key| Self::Change(key.to_owned())))
+            .chain(state.updates.iter().map(|(id, _)| Self::Update(id.clone())))
+    }
+
+    /// What the rows of this request share in all runs of a workflow ID. Both IDs may be long, so it has their hashes.
+    pub(crate) fn prefix(&self, run: RunKey<'_>) -> Vec<u8> {
+        let (kind, id) = match self {
+            Self::Start(id) => (0u8, id),
+            Self::Reset(id) => (1, id),
+            Self::Change(id) => (2, id),
+            Self::Update(id) => (3, id),
+        };
+        let workflow = Uuid::new_v5(&run.namespace.0, run.workflow_id.as_bytes());
+        let request = Uuid::new_v5(&workflow, id.as_bytes());
+        [&b"k"[..], &workflow.as_bytes()[..8], &[kind][..], &request.as_bytes()[..]].concat()
+    }
+
+    /// The key of this request's row for a run.
+    pub(crate) fn row(&self, run: RunKey<'_>) -> Vec<u8> {
+        let mut key = self.prefix(run);
+        key.extend(run.run_id.0.as_bytes());
+        key
+    }
+}
+
+/// The run in the key of a row.
+pub(crate) fn parse_run(key: &[u8]) -> Option<RunId> {
+    key.last_chunk().map(|id| RunId(Uuid::from_bytes(*id)))
+}
