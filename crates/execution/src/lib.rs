@@ -15,7 +15,7 @@
 //! test checks:
 //!
 //! ```text
-//! calls      responses ─▶ commands    wake    reset    standalone    external
+//! calls      responses ─▶ commands    wake    reset    standalone    external    waits
 //! new runs   start: the first run of a chain, and the next ones
 //! endings    finish: the last step of a change, and the close of a run
 //! timers     timers: what a run waits for, a file for each kind
@@ -76,6 +76,7 @@ mod timers;
 mod transaction;
 pub mod update;
 pub mod versioning;
+pub mod waits;
 mod wake;
 mod workflow_task;
 

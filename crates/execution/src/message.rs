@@ -227,6 +227,30 @@ pub enum Body {
         /// First run of the child; empty if the parent has not learned it yet.
         first_run_id: String,
     },
+    /// From the receiver's own shard, or from a child that was just imported: check the wait of the sender's event, or
+    /// all waits if that is 0. Sent since protocol 14, like the next three: see [`crate::waits`].
+    CheckWaits {
+        /// True if the cluster has lost executions or messages.
+        is_after_loss: bool,
+    },
+    /// The sender waits for this child. The child repeats its reports, and sends later ones to the sender.
+    CheckChild {
+        /// None if the sender has not learned of the start.
+        first_run_id: Option<RunId>,
+        /// Identifies the child in that case.
+        start_request_id: String,
+    },
+    /// The sender waits for the completion of a Nexus operation. The receiver repeats it if it has sent one.
+    CheckOperation {
+        request_id: String,
+        /// The run that the handler linked. If it is set and lost, the answer is [`Body::Missing`].
+        linked_run_id: Option<RunId>,
+    },
+    /// The child or the operation that the receiver checked does not exist.
+    Missing {
+        /// True if the receiver knew of its start.
+        has_started: bool,
+    },
 }
 
 /// The sender of a message that needs no event.
@@ -324,6 +348,10 @@ impl Message {
             Body::WatchScheduled { .. } => "WatchScheduled",
             Body::ToGate { .. } => "ToGate",
             Body::Grant { .. } => "Grant",
+            Body::CheckWaits { .. } => "CheckWaits",
+            Body::CheckChild { .. } => "CheckChild",
+            Body::CheckOperation { .. } => "CheckOperation",
+            Body::Missing { .. } => "Missing",
             Body::ReviewPermits => "ReviewPermits",
             Body::SharePlaces { .. } => "SharePlaces",
             Body::PassPlace { .. } => "PassPlace",
@@ -432,6 +460,12 @@ impl Message {
                 failed: CancelCause::ExternalWorkflowExecutionNotFound as i32,
             })),
             Body::Complete(ref done) => Some(self.completion_answer(done, false)),
+            Body::CheckChild { first_run_id, .. } => {
+                Some(self.answer(Body::Missing { has_started: first_run_id.is_some() }))
+            }
+            Body::CheckOperation { linked_run_id: Some(_), .. } => {
+                Some(self.answer(Body::Missing { has_started: true }))
+            }
             Body::WatchScheduled { .. } => Some(self.not_started()),
             Body::Grant { ref gate, number } => {
                 let release = GateCall::Release(PermitId { run_id: self.run_id?, number });

@@ -24,7 +24,7 @@ use everspan_types::{Error, Result, RunId, Time};
 use crate::{
     execution_options::OptionsUpdate,
     fold,
-    message::request_id,
+    message::Message,
     permits::PassedPlaces,
     requests::RequestKind,
     state::{
@@ -54,7 +54,7 @@ pub struct ResetState {
     /// Started activities: the scheduled event, the started event, and the worker's identity.
     started: Vec<(i64, i64, String)>,
     base_run_id: RunId,
-    /// The events of pending signals and cancel requests, each with the request ID that it was sent with.
+    /// The events of unanswered requests, each with the request ID that it was sent with.
     requests: Vec<(HistoryEvent, String)>,
     places: PassedPlaces,
 }
@@ -197,7 +197,7 @@ impl ResetState {
             is_speculative: false,
             is_for_update: false,
         };
-        let requests = pending_requests(&state, events);
+        let requests = state.pending_requests(events);
         let places = PassedPlaces::default();
         Ok(Self { state, task, started, base_run_id: of_base.run_id, requests, places })
     }
@@ -206,6 +206,19 @@ impl ResetState {
     #[must_use]
     pub fn with_places(self, places: PassedPlaces) -> Self {
         Self { places, ..self }
+    }
+
+    /// Gives the new run the parent of the chain's latest run, which a reset parent may have adopted.
+    pub fn keep_parent_of(&mut self, latest: &State) {
+        if latest.info.first_run_id == self.state.info.first_run_id {
+            self.state.info.parent.clone_from(&latest.info.parent);
+        }
+    }
+
+    /// The messages by which the new run checks and adopts its children. `events` are as for [`ResetState::new`].
+    pub fn child_checks(&mut self, ctx: Ctx<'_>, events: &[HistoryEvent]) -> Vec<Message> {
+        let children: Vec<i64> = self.state.children.iter().map(|(id, _)| *id).collect();
+        Transaction::new(&mut self.state, ctx).into_checks(&children, events, false)
     }
 
     /// Starts the new run. `after` are the events since the reset point. `operations` are the caller's
@@ -283,32 +296,6 @@ impl ResetState {
 fn awaits_answer(state: &State, initiated_event_id: i64) -> bool {
     state.external_signals.contains(&initiated_event_id)
         || state.external_cancels.contains(&initiated_event_id)
-}
-
-/// The signals and cancel requests that are pending after `events`. With their first request IDs, a run that has got
-/// one does not take it again.
-fn pending_requests(state: &State, events: &[HistoryEvent]) -> Vec<(HistoryEvent, String)> {
-    // The events may begin with those of runs that were reset before.
-    let (mut writer, mut pending) = ("", Vec::new());
-    for event in events {
-        match &event.attributes {
-            Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => {
-                writer = &a.original_execution_run_id;
-            }
-            Some(Attributes::WorkflowTaskFailedEventAttributes(a))
-                if a.cause() == WorkflowTaskFailedCause::ResetWorkflow =>
-            {
-                writer = &a.new_run_id;
-            }
-            _ if awaits_answer(state, event.event_id) => {
-                let run_id = writer.parse().map_or(state.info.run_id, RunId);
-                let time = event.event_time.as_ref().map_or(Time::ZERO, Time::from_proto);
-                pending.push((event.clone(), request_id(time, run_id, event.event_id)));
-            }
-            _ => {}
-        }
-    }
-    pending
 }
 
 impl Transaction<'_> {

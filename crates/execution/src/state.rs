@@ -195,6 +195,19 @@ impl State {
             + self.deliveries.bytes()
     }
 
+    /// This run, and one of its events.
+    #[must_use]
+    pub fn at_event(&self, initiated_event_id: i64) -> Parent {
+        let info = &self.info;
+        Parent {
+            namespace: info.namespace,
+            namespace_name: info.namespace_name.clone(),
+            workflow_id: info.workflow_id.clone(),
+            run_id: info.run_id,
+            initiated_event_id,
+        }
+    }
+
     /// True if the run is open and paused.
     #[must_use]
     pub fn is_paused(&self) -> bool {

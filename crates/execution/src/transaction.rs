@@ -168,14 +168,7 @@ impl<'a> Transaction<'a> {
 
     /// This run as the sender of messages that an event caused.
     pub(crate) fn as_sender(&self, initiated_event_id: i64) -> Parent {
-        let info = &self.state.info;
-        Parent {
-            namespace: info.namespace,
-            namespace_name: info.namespace_name.clone(),
-            workflow_id: info.workflow_id.clone(),
-            run_id: info.run_id,
-            initiated_event_id,
-        }
+        self.state.at_event(initiated_event_id)
     }
 
     /// Builds a message to the latest run of a workflow in the namespace that the event addressed.

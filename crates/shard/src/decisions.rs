@@ -33,6 +33,7 @@ mod tasks;
 mod time_skipping;
 mod update;
 mod versions;
+mod waits;
 mod wake;
 mod warnings;
 mod watch;

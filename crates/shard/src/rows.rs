@@ -21,6 +21,8 @@ pub(crate) trait ReadRows {
     fn rows(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>>;
     /// See [`Table::scan_part`].
     fn rows_part(&self, start: &[u8], end: &[u8], limit: usize) -> Result<ScanPart>;
+    /// See [`Table::first_key`].
+    fn next_key(&self, start: &[u8], end: &[u8]) -> Result<Option<Bytes>>;
 
     fn rows_under(&self, prefix: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
         self.rows(prefix, &keys::past(prefix), limit)
@@ -36,6 +38,10 @@ pub(crate) trait ReadRows {
 }
 
 impl ReadRows for Table {
+    fn next_key(&self, start: &[u8], end: &[u8]) -> Result<Option<Bytes>> {
+        self.first_key(start, end, false).map_err(unreadable)
+    }
+
     fn row(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.get(key).map_err(unreadable)
     }

@@ -14,6 +14,7 @@ mod lists;
 pub(crate) mod outbox;
 mod overdue;
 pub(crate) mod overlaps;
+pub(crate) mod parked;
 mod posting;
 pub(crate) mod protocol;
 pub(crate) mod queue_sums;
@@ -32,6 +33,7 @@ pub(crate) mod stuck;
 pub(crate) mod suspensions;
 pub(crate) mod transfer;
 pub(crate) mod usage;
+mod wait_sweep;
 pub(crate) mod wakes;
 
 use std::sync::Arc;
@@ -68,6 +70,7 @@ use crate::{
         stuck::StuckRuns,
         suspensions::Suspensions,
         usage::Ledger,
+        wait_sweep::WaitSweep,
         wakes::Wakes,
     },
     slots::ShardMap,
@@ -103,6 +106,7 @@ pub struct Shard {
     pub(crate) is_frozen: bool,
     pub(crate) role: KnownRole,
     pub(crate) rewinds: Rewinds,
+    pub(crate) wait_sweep: Option<WaitSweep>,
     /// The shard's slots, and those that it is giving away.
     pub(crate) slots: OwnSlots,
     /// Messages to other shards.
@@ -148,6 +152,7 @@ impl Shard {
             is_frozen: false,
             role: KnownRole::default(),
             rewinds: Rewinds::default(),
+            wait_sweep: None,
             slots: OwnSlots::founded(slots),
             mail: Mail::default(),
             wakes: Wakes::default(),
@@ -268,8 +273,7 @@ impl Shard {
 
     /// The last key in `start..end`.
     pub(crate) fn last(&self, start: &[u8], end: &[u8]) -> Result<Option<Bytes>> {
-        let rows = self.table.scan(start, end, 1, true).map_err(unreadable)?;
-        Ok(rows.into_iter().next().map(|(key, _)| key))
+        self.table.first_key(start, end, true).map_err(unreadable)
     }
 
     /// Records that a closed run of a namespace gets its wake-up by the current retention.

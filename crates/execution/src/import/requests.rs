@@ -20,38 +20,32 @@ use everspan_types::{RunId, merge_priority};
 
 use crate::{
     convert::normal_override,
-    message::{Body, request_id},
+    message::Body,
     state::{Root, State, versioning::InheritedVersion},
     transaction::{SERVER_IDENTITY, Transaction},
+    waits::first_request_id,
 };
 
 impl State {
     /// IDs of the events whose requests have no answer yet, in order.
     #[must_use]
     pub fn unanswered_requests(&self) -> Vec<i64> {
-        let children = self.children.iter().filter(|(_, child)| child.run_id.is_empty());
-        let signals = self.external_signals.iter().map(|(id, _)| *id);
-        let cancels = self.external_cancels.iter().map(|(id, _)| *id);
-        let mut ids: Vec<i64> = children.map(|(id, _)| *id).chain(signals).chain(cancels).collect();
-        ids.sort_unstable();
-        ids
+        self.waits().into_iter().filter(|id| self.is_unanswered(*id)).collect()
     }
 }
 
 impl Transaction<'_> {
     /// Sends the request of an event again.
     pub(super) fn repeat_request(&mut self, event: &HistoryEvent) {
-        // With the event's time, a later reset arrives at the same request ID.
-        let time = event.event_time.as_ref().map_or(self.ctx.now, everspan_types::Time::from_proto);
-        self.repeat_request_as(event, request_id(time, self.state.info.run_id, event.event_id));
+        self.repeat_request_as(event, first_request_id(self.state.info.run_id, event));
     }
 
-    /// The same, with the request ID of a signal or a cancel request.
+    /// The same, with this request ID.
     pub(crate) fn repeat_request_as(&mut self, event: &HistoryEvent, request_id: String) {
         let id = event.event_id;
         match &event.attributes {
             Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a)) => {
-                self.start_child_again(event, a);
+                self.start_child_again(event, a, request_id);
             }
             Some(Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(a)) => {
                 let request = Box::new(SignalWorkflowExecutionRequest {
@@ -96,6 +90,7 @@ impl Transaction<'_> {
         &mut self,
         event: &HistoryEvent,
         a: &StartChildWorkflowExecutionInitiatedEventAttributes,
+        request_id: String,
     ) {
         let id = event.event_id;
         let queue = a.task_queue.as_ref().map_or("", |queue| queue.name.as_str());
@@ -128,7 +123,7 @@ impl Transaction<'_> {
             user_metadata: event.user_metadata.clone(),
             versioning_override: given,
             time_skipping_config: a.time_skipping_config.clone(),
-            request_id: format!("{}:{id}:0", info.run_id),
+            request_id,
             priority: merge_priority(info.priority.as_ref(), a.priority.as_ref()),
             ..StartWorkflowExecutionRequest::default()
         });

@@ -53,7 +53,7 @@ pub(super) fn doubled(first: Duration, attempts: i32) -> Duration {
 
 impl Transaction<'_> {
     /// The current endpoint for an operation's next request.
-    fn nexus_endpoint(&self, id: i64) -> Option<Endpoint> {
+    pub(crate) fn nexus_endpoint(&self, id: i64) -> Option<Endpoint> {
         let operation = self.state.nexus.get(&id)?;
         let endpoints = self.ctx.endpoints;
         let (name, known) =

@@ -93,6 +93,7 @@ impl TransitScan {
                         messages.push(message);
                     }
                     Letter::Rows { .. } | Letter::Slots(_) => has_moving_runs = true,
+                    Letter::CheckWaits | Letter::Unreadable => {}
                 }
             }
         }

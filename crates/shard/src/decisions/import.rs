@@ -147,6 +147,9 @@ impl Run {
             }
             ImportStep::Keep => {
                 self.state.keep_import(now)?;
+                if self.state.is_from_file() && self.state.info.close_time.is_some() {
+                    self.check_relatives(shard, out);
+                }
                 if !is_latest && !self.state.is_from_file() && self.state.info.close_time.is_some()
                 {
                     shard.index_requests(&self.state, &mut out.batch);
@@ -213,7 +216,11 @@ impl Run {
         let events = ids.into_iter().map(|id| self.event(shard, id));
         let events: Vec<HistoryEvent> = events.collect::<Result<_>>()?;
         let keys = self.fixed_keys(shard)?;
+        let has_begun = self.state.mode().rules().advances;
         self.change(shard, now, out, |tx| tx.begin_import(&events, &keys))?;
+        if !has_begun {
+            self.check_relatives(shard, out);
+        }
         shard.mark_pending(&self.state, &mut out.batch);
         Ok(())
     }

@@ -86,6 +86,9 @@ impl Run {
         if let Some(outcome) = self.receive_about_permits(shard, now, message) {
             return outcome;
         }
+        if let Some(outcome) = self.receive_about_waits(shard, now, message) {
+            return outcome;
+        }
         if self.state.schedule.is_some() {
             return Ok(self.receive_as_schedule(shard, now, message));
         }
@@ -151,14 +154,17 @@ impl Run {
             | Body::StartVersionedChild { request, .. }
             | Body::StartChildAhead { request, .. }
             | Body::StartScheduled { request } => {
-                let is_same_start = self.state.info.start_request_id == request.request_id;
+                if let Some(first) = self.chain_started_by(shard, &request.request_id)? {
+                    let mut reports = self.report_child(shard, now, message, first, true)?;
+                    out.batch.ops.append(&mut reports.batch.ops);
+                    out.effects.append(&mut reports.effects);
+                    return Ok(out);
+                }
                 let makes_room = request.workflow_id_reuse_policy == TERMINATE_IF_RUNNING;
-                if !is_same_start && makes_room && self.state.is_running() {
+                if makes_room && self.state.is_running() {
                     return self.make_room(shard, now, message);
                 }
-                let answer =
-                    if is_same_start { message.started(self.id()) } else { message.not_started() };
-                shard.post(&answer, &mut out);
+                shard.post(&message.not_started(), &mut out);
                 return Ok(out);
             }
             Body::CompleteAnswer { callback, is_taken } => {
@@ -170,6 +176,10 @@ impl Run {
             | Body::Complete(_)
             | Body::Terminate { .. }
             | Body::EndScheduled { .. }
+            | Body::CheckWaits { .. }
+            | Body::CheckChild { .. }
+            | Body::CheckOperation { .. }
+            | Body::Missing { .. }
             | Body::WatchScheduled { .. }
             | Body::ToGate { .. }
             | Body::Grant { .. }

@@ -199,6 +199,7 @@ impl Run {
         let token = NexusToken::from_bytes(&r.task_token)?;
         let answer = nexus::HandlerReply::of(&r);
         self.change(cx.shard, cx.now, cx.out, |t| t.answer_nexus(&token, answer))?;
+        self.check_repeated_operation(cx.shard, cx.now, token.scheduled_event_id, cx.out);
         Ok(Some(Reply::RespondNexusTaskCompleted(Box::default())))
     }
 

@@ -88,7 +88,9 @@ impl Run {
         }
         let (rows, events, bytes) = shard.history_before(base_id, from)?;
         let ctx = shard.ctx(now, namespace, &concurrency);
-        let begun = ResetState::new(ctx, base, new_run, &events, bytes)?;
+        let mut begun = ResetState::new(ctx, base, new_run, &events, bytes)?;
+        begun.keep_parent_of(&self.state);
+        let child_checks = begun.child_checks(ctx, &events);
         let operations = operations_after(r)?;
         for operation in &operations {
             let queue = self.state.workflow_queue();
@@ -109,7 +111,13 @@ impl Run {
             self.state.with_own_places(self.state.ancestors_places())
         });
 
+        self.started_event(shard, false)?;
+
         // Nothing fails from here on.
+        if shard.checks_waits() {
+            // The new run adopts its children before this run's close policies reach them.
+            child_checks.iter().for_each(|check| shard.post(check, out));
+        }
         let to = ResetTo { run_id: new_run, from_event_id: from };
         let own_to = (base_id == self.id()).then(|| to.clone());
         if self.state.is_running() {
@@ -143,6 +151,9 @@ impl Run {
         let mut run = Run::new(state);
         shard.record_start(&run.state, &mut out.batch);
         run.record(shard, &transition, out);
+        for id in run.state.started_operations() {
+            shard.request_check(run.state.at_event(id), out);
+        }
         out.runs.push(run);
         Ok(Some(reply(new_run)))
     }

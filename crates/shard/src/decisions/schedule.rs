@@ -270,7 +270,7 @@ impl Run {
         let taken = self.change_schedule(shard, now, &mut out, |tx| {
             match &message.body {
                 Body::ChildStarted { run_id, .. } => tx.started(number, *run_id),
-                Body::ChildNotStarted { .. } => tx.not_started(number),
+                Body::ChildNotStarted { .. } | Body::Missing { .. } => tx.not_started(number),
                 Body::ChildClosed { first_run_id, event, .. } => {
                     tx.closed(number, &message.sender.workflow_id, *first_run_id, event);
                 }

@@ -1,13 +1,19 @@
-//! Samples of the rows about rewinds.
+//! Samples of the rows about rewinds, and about the checks and requests that are repeated after them.
 
 use everspan_broker::CacheId;
-use everspan_execution::State;
+use everspan_execution::{
+    State,
+    message::{Body, Message},
+    waits::check_message,
+};
 use everspan_types::{EnvelopeError, Poller, Time, golden::Rows};
 
-use super::{RUN, kind};
+use super::{NAMESPACE, RUN, kind};
 use crate::rows::{
     keys,
-    rewind::{CleanCaches, Rewind},
+    letter::Letter,
+    request::RequestKey,
+    rewind::{CleanCaches, Rewind, SweepCause},
 };
 
 #[test]
@@ -26,5 +32,41 @@ fn golden_rewind_rows() {
             Rewind::from_bytes(&rows[0].1)?,
             CleanCaches::from_bytes(&rows[1].1)?,
         ))
+    });
+}
+
+#[test]
+fn golden_wait_rows() {
+    let check = check_message(State::default().at_event(5), true);
+    let messages = [
+        check.body.clone(),
+        Body::CheckChild { first_run_id: Some(RUN), start_request_id: "start".into() },
+        Body::CheckOperation { request_id: "operation".into(), linked_run_id: Some(RUN) },
+        Body::Missing { has_started: true },
+    ]
+    .map(|body| Letter::Message(Message { body, ..check.clone() }));
+    let letters = [&messages[..], &[Letter::CheckWaits, Letter::Unreadable][..]].concat();
+    let mut rows: Rows = vec![
+        (keys::WAIT_SWEEP.to_vec(), SweepCause::OwnLoss.to_bytes()),
+        (keys::parked(3), check.to_bytes()),
+    ];
+    rows.extend(letters.iter().map(|letter| (Vec::new(), letter.to_bytes())));
+    kind("wait-rows", 1).check(&(SweepCause::OwnLoss, check, letters), &rows, |rows| {
+        let letters = rows[2..].iter().map(|(_, raw)| Letter::from_bytes(raw));
+        Ok::<_, EnvelopeError>((
+            SweepCause::from_bytes(&rows[0].1)?,
+            Message::from_bytes(&rows[1].1)?,
+            letters.collect::<Result<Vec<_>, _>>()?,
+        ))
+    });
+}
+
+#[test]
+fn golden_request_index() {
+    let run = crate::run_key::RunKey { namespace: NAMESPACE, workflow_id: "order", run_id: RUN };
+    let kinds = [RequestKey::Start, RequestKey::Reset, RequestKey::Change, RequestKey::Update];
+    let rows: Rows = kinds.iter().map(|key| (key("id".into()).row(run), Vec::new())).collect();
+    kind("request-index", 1).check(&Some(RUN), &rows, |rows| {
+        Ok::<_, EnvelopeError>(crate::rows::request::parse_run(&rows[0].0))
     });
 }

@@ -183,7 +183,9 @@ impl Shards {
             .with_role(options.role.clone())
             .with_admission(options.admission.clone())
             .with_list_eras(options.list_eras)
-            .with_recovery(options.recovered_at.get(&id).copied())
+            .with_recovery(
+                options.recovered_at.get(&id).copied().max(routes.renewal(id).map(|r| r.at)),
+            )
             .with_compression(options.compression.clone())
             .with_protocol(move || peers.protocol());
         let (tx, rx) = oneshot::channel();

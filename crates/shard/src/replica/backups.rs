@@ -11,6 +11,7 @@ use crate::{
         Replica,
         message::{Action, Answer, Driver, ReplicaBug, ReplicaContext},
     },
+    shard::scans::BackgroundScan,
 };
 
 impl<D: Driver> Replica<D> {
@@ -74,7 +75,7 @@ impl<D: Driver> Replica<D> {
         self.answer_after_pending(at, caller, Answer::Done(()));
     }
 
-    /// Stores a rewind that is only in memory.
+    /// Stores a rewind that is only in memory, and goes on with the sweep that follows it.
     pub(super) fn write_rewind(&mut self, at: &ReplicaContext<'_, D>) {
         if self.is_active_leader() && !self.shard.is_halted() {
             let mut outcome = Outcome::default();
@@ -82,6 +83,7 @@ impl<D: Driver> Replica<D> {
             if !outcome.batch.is_empty() {
                 self.submit(at, outcome);
             }
+            self.resume_scan(BackgroundScan::Waits);
         }
     }
 

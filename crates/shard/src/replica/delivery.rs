@@ -4,7 +4,7 @@
 use std::{collections::VecDeque, time::Duration};
 
 use everspan_execution::message::{Body, Message};
-use everspan_types::{Error, Result, RunId, ShardId};
+use everspan_types::{Error, NamespaceId, Result, RunId, ShardId};
 use tracing::{error, warn};
 
 use crate::{
@@ -22,8 +22,9 @@ use crate::{
     shard::{
         Shard,
         outbox::{Delivery, Outbox, Receipt},
+        parked::PARKING,
         route::CallRoute,
-        scans::BackgroundScan,
+        scans::{BackgroundScan, ScanStep},
     },
 };
 
@@ -37,6 +38,8 @@ pub(crate) struct Inbox<C> {
     is_busy: bool,
     /// Deliveries that are taken, but with forwarded messages still in flight.
     forwarded: Vec<(ShardId, u64, C)>,
+    /// During a round of retries: the receiver of the parked message that is being tried.
+    retried: Option<(NamespaceId, String)>,
 }
 
 #[derive(Debug)]
@@ -44,12 +47,13 @@ struct Incoming<C> {
     from: ShardId,
     messages: VecDeque<(u64, Letter)>,
     last: u64,
-    caller: C,
+    /// None for a parked message.
+    caller: Option<C>,
 }
 
 impl<C> Default for Inbox<C> {
     fn default() -> Self {
-        Self { waiting: VecDeque::new(), is_busy: false, forwarded: Vec::new() }
+        Self { waiting: VecDeque::new(), is_busy: false, forwarded: Vec::new(), retried: None }
     }
 }
 
@@ -57,13 +61,73 @@ impl<D: Driver> Replica<D> {
     /// Sends the waiting messages for a shard, unless a delivery is in flight.
     pub(super) fn send_messages(&mut self, to: ShardId) {
         let Some(term) = self.term().filter(|_| !self.shard.is_halted()) else { return };
-        match self.outbox.next(&self.shard, to) {
+        let next = match self.outbox.next(&self.shard, to) {
+            Err(error) if self.is_lasting(&error) && self.shard.checks_waits() => {
+                error!(shard = %self.shard.id, %error, "messages cannot be read");
+                self.outbox.next_past_damage(&self.shard, to)
+            }
+            next => next,
+        };
+        match next {
             Ok(None) => {}
             Ok(Some(delivery)) => self.act(Action::Deliver { to, delivery, term }),
             Err(error) => {
                 error!(shard = %self.shard.id, %error, "messages cannot be read");
                 self.act(Action::After(RETRY, SelfMessage::Send(vec![to])));
             }
+        }
+    }
+
+    /// True if neither time nor another replica will make a row readable.
+    fn is_lasting(&self, error: &Error) -> bool {
+        matches!(error, Error::Internal(_))
+            || (matches!(error, Error::Damaged(_)) && self.options.is_alone)
+    }
+
+    /// Begins a round in which each receiver of parked messages takes as many as it can.
+    pub(super) fn retry_parked(&mut self, at: &ReplicaContext<'_, D>) -> Result<Option<ScanStep>> {
+        let Some(first) = self.shard.mail.parked.keys().next().cloned() else { return Ok(None) };
+        if self.inbox.retried.is_none() {
+            self.inbox.retried = Some(first);
+            self.queue_parked(at);
+            self.next_message(at);
+        }
+        Ok(Some(ScanStep { outcome: None, has_advanced: false }))
+    }
+
+    /// Queues the next parked message of the round, or ends the round.
+    fn queue_parked(&mut self, at: &ReplicaContext<'_, D>) {
+        if let Some(start) = self.inbox.retried.take()
+            && self.refusal(at).is_none()
+            && let Ok(Some((last, message))) = self.shard.next_parked(&start)
+        {
+            self.inbox.retried = Some((message.namespace, message.workflow_id.clone()));
+            let messages = VecDeque::from([(last, Letter::Message(message))]);
+            self.inbox.waiting.push_back(Incoming { from: PARKING, messages, last, caller: None });
+        }
+    }
+
+    /// Sets the current message aside. Returns false if it must stay where it is.
+    fn park(&mut self, at: &ReplicaContext<'_, D>, from: ShardId) -> bool {
+        let first =
+            self.inbox.waiting.front().filter(|first| first.from == from && from != PARKING);
+        let Some((sequence, Letter::Message(message) | Letter::Forwarded(_, message))) =
+            first.and_then(|first| first.messages.front())
+        else {
+            return false;
+        };
+        let (sequence, Some(outcome)) = (*sequence, self.shard.park(message)) else { return false };
+        self.taken(at, from, sequence, Some(outcome));
+        self.resume_scan(BackgroundScan::Parked);
+        true
+    }
+
+    /// Handles a message that its receiver could not take.
+    fn park_or_refuse(&mut self, at: &ReplicaContext<'_, D>, from: ShardId, error: Error) {
+        if self.is_lasting(&error) && self.park(at, from) {
+            error!(shard = %self.shard.id, %from, %error, "a message is set aside: its receiver cannot be read");
+        } else {
+            self.not_now(from, error);
         }
     }
 
@@ -96,7 +160,7 @@ impl<D: Driver> Replica<D> {
         };
         let last = messages.last().map_or(taken, |(n, _)| (*n).max(taken));
         let messages = messages.into_iter().filter(|(n, _)| *n > taken).collect();
-        self.inbox.waiting.push_back(Incoming { from, messages, last, caller });
+        self.inbox.waiting.push_back(Incoming { from, messages, last, caller: Some(caller) });
         self.next_message(at);
     }
 
@@ -107,7 +171,11 @@ impl<D: Driver> Replica<D> {
             if !first.messages.is_empty() {
                 self.take_up(at);
             } else if let Some(first) = self.inbox.waiting.pop_front() {
-                self.inbox.forwarded.push((first.from, first.last, first.caller));
+                let Some(caller) = first.caller else {
+                    self.queue_parked(at);
+                    continue;
+                };
+                self.inbox.forwarded.push((first.from, first.last, caller));
                 self.end_deliveries(at);
             }
         }
@@ -148,7 +216,10 @@ impl<D: Driver> Replica<D> {
             (Ok(None), Letter::Message(message) | Letter::Forwarded(_, message)) => {
                 self.take_up_message(at, from, sequence, message);
             }
-            (Ok(None), Letter::Rows { .. } | Letter::Slots(_)) => {}
+            (
+                Ok(None),
+                Letter::Rows { .. } | Letter::Slots(_) | Letter::CheckWaits | Letter::Unreadable,
+            ) => {}
         }
     }
 
@@ -159,12 +230,18 @@ impl<D: Driver> Replica<D> {
         sequence: u64,
         message: Message,
     ) {
+        if from != PARKING && self.shard.is_behind_parked(&message) {
+            if !self.park(at, from) {
+                self.not_now(from, Error::internal("too many messages are set aside"));
+            }
+            return;
+        }
         if let Body::ToGate { gate, call } = &message.body {
             return match self.receive_at_gate(at, message.namespace, gate, call) {
                 Ok(outcome) => self.taken(at, from, sequence, Some(outcome)),
                 Err(error) => {
                     at.driver.suspect(&error);
-                    self.not_now(from, error);
+                    self.park_or_refuse(at, from, error);
                 }
             };
         }
@@ -199,7 +276,7 @@ impl<D: Driver> Replica<D> {
         };
         match taken {
             Ok(outcome) => self.taken(at, from, sequence, Some(outcome)),
-            Err(error) => self.not_now(from, error),
+            Err(error) => self.park_or_refuse(at, from, error),
         }
     }
 
@@ -215,6 +292,7 @@ impl<D: Driver> Replica<D> {
             Shard::take(from, sequence, &mut outcome.batch);
             self.submit(at, outcome);
             self.resume_scan(BackgroundScan::Gates);
+            self.resume_scan(BackgroundScan::Waits);
         }
         if let Some(first) = self.inbox.waiting.front_mut()
             && first.from == from
@@ -232,8 +310,13 @@ impl<D: Driver> Replica<D> {
         if let Some(Incoming { caller, messages, .. }) =
             is_first.then(|| self.inbox.waiting.pop_front()).flatten()
         {
-            // A closing run or a full disk is temporary. Damage does not go away by itself, and
-            // blocks all later messages of that shard.
+            let Some(caller) = caller else {
+                // The round goes on with the next workflow ID.
+                self.inbox.retried.iter_mut().for_each(|(_, workflow_id)| workflow_id.push('\0'));
+                let done = Incoming { from, messages: VecDeque::new(), last: 0, caller: None };
+                return self.inbox.waiting.push_back(done);
+            };
+            // A closing run or a full disk is temporary, and needs no line in the log.
             if let (Error::Internal(_) | Error::Damaged(_), Some((_, letter))) =
                 (&error, messages.front())
             {
@@ -276,7 +359,7 @@ impl<D: Driver> Replica<D> {
         match received {
             ReceiveOutcome::Taken { from, sequence } => self.taken(at, from, sequence, None),
             ReceiveOutcome::Again => self.inbox.is_busy = false,
-            ReceiveOutcome::NotNow { from, error } => self.not_now(from, error),
+            ReceiveOutcome::NotNow { from, error } => self.park_or_refuse(at, from, error),
         }
         self.next_message(at);
     }
@@ -284,7 +367,9 @@ impl<D: Driver> Replica<D> {
     /// Refuses all waiting deliveries. Their senders try again.
     pub(super) fn refuse_deliveries(&mut self, reason: &str) {
         self.inbox.is_busy = false;
-        let waiting = std::mem::take(&mut self.inbox.waiting).into_iter().map(|all| all.caller);
+        let waiting =
+            std::mem::take(&mut self.inbox.waiting).into_iter().filter_map(|all| all.caller);
+        self.inbox.retried = None;
         let forwarded = std::mem::take(&mut self.inbox.forwarded).into_iter().map(|all| all.2);
         for caller in waiting.chain(forwarded) {
             self.actions.push(Action::Answer(caller, Err(Error::unavailable(reason))));

@@ -118,6 +118,7 @@ impl<D: Driver> Replica<D> {
         // Continue what the last leader began.
         self.go_on_giving(at);
         self.resume_scan(BackgroundScan::Gates);
+        self.resume_scan(BackgroundScan::Parked);
         if !std::mem::replace(&mut self.has_led, true) {
             self.act(Action::Leads(Ok(())));
         }
@@ -128,6 +129,8 @@ impl<D: Driver> Replica<D> {
         self.shard.gates.load(&self.shard.table)?;
         self.shard.wakes.load(&self.shard.table, at.now)?;
         self.load_outbox(at)?;
+        self.shard.load_wait_sweep()?;
+        self.shard.load_parked()?;
         self.shard.load_rewind(at.now)
     }
 

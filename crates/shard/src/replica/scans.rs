@@ -13,7 +13,7 @@ use crate::{
     shard::{
         Shard,
         scans::{
-            BackgroundScan::{self, Counting, Gates},
+            BackgroundScan::{self, Counting, Gates, Parked, Waits},
             ScanPace,
         },
     },
@@ -29,6 +29,10 @@ impl<D: Driver> Replica<D> {
             Counting if self.shard.has_counted_all() => {}
             Counting => self.schedule_scan(scan, ScanPace::COUNTING.next),
             Gates => self.schedule_scan(scan, ScanPace::GATES.next),
+            Waits if self.shard.wait_sweep.is_none() => {}
+            Waits => self.schedule_scan(scan, ScanPace::WAITS.next),
+            Parked if self.shard.mail.parked.is_empty() => {}
+            Parked => self.schedule_scan(scan, ScanPace::PARKED.next),
         }
     }
 
@@ -43,7 +47,7 @@ impl<D: Driver> Replica<D> {
     /// Does the next step, and schedules the one after it.
     pub(super) fn step_scan(&mut self, at: &ReplicaContext<'_, D>, scan: BackgroundScan) {
         self.scheduled_scans.retain(|other| *other != scan);
-        let sends_messages = scan == Gates;
+        let sends_messages = matches!(scan, Gates | Waits | Parked);
         if !self.is_active_leader() || (sends_messages && self.shard.is_halted()) {
             // The next leader, or the thaw, continues.
             return;
@@ -55,6 +59,8 @@ impl<D: Driver> Replica<D> {
         let (pace, step) = match scan {
             Counting => (ScanPace::COUNTING, self.shard.continue_counting()),
             Gates => (ScanPace::GATES, self.shard.continue_gates(at.now)),
+            Waits => (ScanPace::WAITS, self.shard.continue_wait_sweep()),
+            Parked => (ScanPace::PARKED, self.retry_parked(at)),
         };
         let has_advanced = step.transpose().map(|step| -> Result<bool> {
             let step = step?;
@@ -70,6 +76,9 @@ impl<D: Driver> Replica<D> {
             (Gates, Some(Err(error))) => {
                 warn!(shard = %self.shard.id, %error, "a change of concurrency limits cannot be applied now");
                 at.driver.suspect(error);
+            }
+            (Waits, Some(Err(error))) => {
+                warn!(shard = %self.shard.id, %error, "a run cannot check what it waits for");
             }
             _ => {}
         }

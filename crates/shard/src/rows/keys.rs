@@ -32,6 +32,8 @@
 //! | `f` | | progress of filling the shard with a backup |
 //! | `F` | | whether the shard is frozen, and how far it has followed; since protocol 12 |
 //! | `w` | | when the shard last went back in time: [`super::rewind`]; since protocol 14 |
+//! | `W` | | why its runs must check their waits; like the next, since protocol 14 |
+//! | `p` | sequence | a message that is set aside, because its receiver is unreadable |
 //!
 //! Numbers are big-endian, so that rows are sorted in the order in which they are read.
 
@@ -73,6 +75,16 @@ pub(crate) const FREEZING: &[u8] = b"F";
 
 /// Key of the last rewind.
 pub(crate) const REWIND: &[u8] = b"w";
+
+/// Key of the cause of a due sweep of waits.
+pub(crate) const WAIT_SWEEP: &[u8] = b"W";
+
+/// Prefix of the messages that are set aside.
+pub(crate) const PARKED: &[u8] = b"p";
+
+pub(crate) fn parked(sequence: u64) -> Vec<u8> {
+    [PARKED, &sequence.to_be_bytes()[..]].concat()
+}
 
 /// True for the rows that a cluster writes into any shard, whatever runs it has.
 pub(crate) fn is_of_cluster(key: &[u8]) -> bool {

@@ -23,6 +23,10 @@ pub enum Letter {
     },
     /// The receiver owns these slots now: it has all their rows.
     Slots(Slots),
+    /// Runs or messages were lost: the receiver's runs must check their waits. Since protocol 14, like the next.
+    CheckWaits,
+    /// Stands for a letter whose row is unreadable. It is never stored.
+    Unreadable,
 }
 
 impl Letter {
@@ -48,6 +52,8 @@ impl Letter {
             Letter::Forwarded(_, m) => format!("{} to {}, forwarded", m.name(), m.workflow_id),
             Letter::Rows { rows, .. } => format!("{} bytes of rows", rows.len()),
             Letter::Slots(slots) => format!("slots {slots}"),
+            Letter::CheckWaits => "a request to check waits".into(),
+            Letter::Unreadable => "an unreadable letter".into(),
         }
     }
 }

@@ -74,3 +74,24 @@ impl CleanCaches {
         decode(VERSION, raw)
     }
 }
+
+/// Why the runs of a shard check their waits. Each includes those before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum SweepCause {
+    /// All shards went back to the same moment.
+    #[default]
+    Restore,
+    /// A shard has lost runs or messages.
+    Loss,
+    /// This shard has, and must tell the others.
+    OwnLoss,
+}
+
+impl SweepCause {
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
+        encode(VERSION, &self)
+    }
+    pub(crate) fn from_bytes(raw: &[u8]) -> Result<Self, EnvelopeError> {
+        decode(VERSION, raw)
+    }
+}

@@ -9,14 +9,17 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use everspan_execution::message::Message;
-use everspan_storage::Batch;
+use everspan_storage::{Batch, ScanPart};
 use everspan_types::{Error, Result, ShardId, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     outcome::{Effect, Outcome},
-    rows::{keys, letter::Letter},
-    shard::Shard,
+    rows::{ReadRows, keys, letter::Letter},
+    shard::{
+        Shard,
+        parked::{PARKING, ParkedMessages},
+    },
     slots::PostingMap,
 };
 
@@ -63,6 +66,7 @@ pub(crate) struct Mail {
     /// The last forwarded message of a slot, by original sender and slot: its receiver and
     /// sequence.
     pub(crate) forwarded_of: BTreeMap<(ShardId, u16), (ShardId, u64)>,
+    pub(crate) parked: ParkedMessages,
 }
 
 /// State of the messages to one shard.
@@ -92,7 +96,7 @@ impl Outbox {
         loop {
             // Reads the first row of each lane and then its last: lanes are few, messages may be
             // many.
-            let Some((key, _)) = shard.scan(&start, &end, 1)?.pop() else { return Ok(outbox) };
+            let Some(key) = shard.table.next_key(&start, &end)? else { return Ok(outbox) };
             let Some((to, _)) = keys::parse_outbox(&key) else {
                 return Err(Error::internal("a message's key is damaged"));
             };
@@ -152,6 +156,30 @@ impl Outbox {
         Ok(Some(Delivery { from: shard.id, messages, cut: shard.cut }))
     }
 
+    /// Like [`Outbox::next`] after that met a row that stays unreadable. It takes one letter, or reports its loss.
+    pub(crate) fn next_past_damage(
+        &mut self,
+        shard: &Shard,
+        to: ShardId,
+    ) -> Result<Option<Delivery>> {
+        let Some(lane) = self.lanes.get_mut(&to) else { return Ok(None) };
+        let end = keys::outbox_message(to, lane.committed + 1);
+        let Some(key) = shard.table.next_key(&keys::outbox(to), &end)? else { return Ok(None) };
+        let (_, sequence) = keys::parse_outbox(&key)
+            .ok_or_else(|| Error::internal("a message's key is damaged"))?;
+        let letter = match shard.get(&key) {
+            Ok(raw) => raw.and_then(|raw| Letter::from_bytes(&raw).ok()),
+            Err(Error::Damaged(_)) => None,
+            Err(error) => return Err(error),
+        };
+        if letter.is_none() && shard.slots.slot_record.giving.as_ref().is_some_and(|g| g.to == to) {
+            return Err(Error::internal(format!("message {sequence} may have rows of runs")));
+        }
+        lane.is_busy = true;
+        let messages = vec![(sequence, letter.unwrap_or(Letter::Unreadable))];
+        Ok(Some(Delivery { from: shard.id, messages, cut: shard.cut }))
+    }
+
     /// Ends a delivery. With `taken`, the messages up to that sequence took effect and are deleted.
     pub fn delivered(&mut self, shard: &Shard, to: ShardId, taken: Option<u64>) -> Result<Outcome> {
         let mut out = Outcome::default();
@@ -161,8 +189,15 @@ impl Outbox {
         if let Some(taken) = taken {
             let start = keys::outbox(to);
             let end = keys::outbox_message(to, taken + 1);
-            for (key, _) in shard.scan(&start, &end, usize::MAX)? {
-                out.batch.set(key.to_vec(), None);
+            match shard.scan(&start, &end, usize::MAX) {
+                Ok(rows) => rows.into_iter().for_each(|(key, _)| out.batch.delete(key.to_vec())),
+                // The next delivery repeats the others.
+                Err(Error::Damaged(_)) => {
+                    out.batch
+                        .ops
+                        .extend(shard.table.next_key(&start, &end)?.map(|key| (key, None)));
+                }
+                Err(error) => return Err(error),
             }
         }
         Ok(out)
@@ -206,7 +241,15 @@ impl Shard {
         }
         let (mut start, end) = (vec![b'o'], keys::past(b"o"));
         loop {
-            let part = self.scan_part(&start, &end, DELIVERY_MAX)?;
+            let part = match self.scan_part(&start, &end, DELIVERY_MAX) {
+                Err(Error::Damaged(_)) => {
+                    let Some(key) = self.table.next_key(&start, &end)? else { return Ok(()) };
+                    let next = Some(keys::past(&key).into());
+                    let row = self.get(&key).ok().flatten().map(|value| (key, value));
+                    ScanPart { rows: row.into_iter().collect(), next }
+                }
+                part => part?,
+            };
             for (key, value) in &part.rows {
                 let place = keys::parse_outbox(key)
                     .ok_or_else(|| Error::internal("a message's key is damaged"))?;
@@ -232,11 +275,17 @@ impl Shard {
     /// # Errors
     /// If it cannot be read.
     pub fn is_taken(&self, from: ShardId, sequence: u64) -> Result<bool> {
+        if from == PARKING {
+            return Ok(self.get(&keys::parked(sequence))?.is_none());
+        }
         Ok(sequence <= self.taken(from)?)
     }
 
     /// Records a message as taken, in the change that applies it.
     pub fn take(from: ShardId, sequence: u64, batch: &mut Batch) {
+        if from == PARKING {
+            return batch.delete(keys::parked(sequence));
+        }
         batch.put(keys::taken(from), Bytes::from(sequence.to_be_bytes().to_vec()));
     }
 

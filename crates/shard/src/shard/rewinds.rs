@@ -8,7 +8,7 @@ use everspan_types::{Error, Result, RunId, Time, wire::CACHE_EVICTIONS};
 use crate::{
     rows::{
         keys,
-        rewind::{Rewind, SKEW_MAX, time_in},
+        rewind::{Rewind, SKEW_MAX, SweepCause, time_in},
     },
     shard::Shard,
 };
@@ -19,6 +19,8 @@ pub(crate) struct Rewinds {
     pub(crate) last: Option<Rewind>,
     /// True while the row waits for the cluster's protocol.
     is_unwritten: bool,
+    /// For the sweep that begins with that row.
+    cause: SweepCause,
     /// When `everspan recover` last changed this replica.
     recovered_at: Option<Time>,
 }
@@ -28,7 +30,7 @@ fn decoded(raw: &[u8]) -> Result<Rewind> {
 }
 
 impl Shard {
-    /// Sets when `everspan recover` last changed this replica. By default, it never did.
+    /// Sets when `everspan recover` or a renewal last changed this replica. By default, neither did.
     #[must_use]
     pub fn with_recovery(self, recovered_at: Option<Time>) -> Self {
         Self { rewinds: Rewinds { recovered_at, ..Rewinds::default() }, ..self }
@@ -39,7 +41,10 @@ impl Shard {
         self.rewinds.last = self.latest_rewind()?;
         let recorded_at = self.rewinds.last.map(|last| last.recorded_at);
         match self.rewinds.recovered_at {
-            Some(at) if recorded_at < Some(at) && !self.is_halted() => self.rewind(now.max(at)),
+            Some(at) if recorded_at < Some(at) && !self.is_halted() => {
+                self.rewinds.cause = SweepCause::OwnLoss;
+                self.rewind(now.max(at))
+            }
             _ => Ok(()),
         }
     }
@@ -72,6 +77,8 @@ impl Shard {
         if self.rewinds.is_unwritten && self.stores_rewinds() {
             self.rewinds.is_unwritten = false;
             self.attach_rewind(batch);
+            let cause = std::mem::take(&mut self.rewinds.cause);
+            self.sweep_waits(cause, batch);
         }
     }
 

@@ -5,6 +5,8 @@
 //! |---|---|
 //! | usage, then derived rows | at [`ScanPace::COUNTING`] |
 //! | sweeps and reviews of gates | at [`ScanPace::GATES`] |
+//! | the sweep of waits | at [`ScanPace::WAITS`] |
+//! | messages that are set aside | at [`ScanPace::PARKED`] |
 //! | overdue runs | at [`ScanPace::OVERDUE`], with the shard's wake-ups |
 //! | queue sums, stuck runs | after the waiting inputs, while a caller wants the answer |
 
@@ -30,6 +32,10 @@ pub enum BackgroundScan {
     Counting,
     /// See [`Shard::continue_gates`].
     Gates,
+    /// Has the open runs check their waits.
+    Waits,
+    /// Delivers the messages that are set aside.
+    Parked,
 }
 
 /// The delays between the steps of a scan.
@@ -48,6 +54,10 @@ impl ScanPace {
     pub(crate) const COUNTING: Self = Self::from_millis(20, 10_000, 10_000);
     /// It waits for messages and slots.
     pub(crate) const GATES: Self = Self::from_millis(1, 20, 1_000);
+    /// It waits for slots.
+    pub(crate) const WAITS: Self = Self::from_millis(20, 200, 10_000);
+    /// Damage rarely goes away.
+    pub(crate) const PARKED: Self = Self::from_millis(1_000, 10_000, 10_000);
     /// It waits between rounds, and before the first: a node that has just started may not know the retentions yet.
     /// The shard wakes this often anyway.
     pub(crate) const OVERDUE: Self = Self::from_millis(20, 30_000, 30_000);

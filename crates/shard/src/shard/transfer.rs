@@ -351,6 +351,7 @@ impl Shard {
         }
         if !has_erasures && !has_gates && giving.runs.is_empty() {
             giving.last = Some(self.send_letter(to, &Letter::Slots(giving.slots), &mut out));
+            self.pass_on_wait_sweep(to, &mut out);
         }
         self.slots.slot_record.giving = Some(giving);
         self.put_slot_record(&mut out);
@@ -427,6 +428,9 @@ impl Shard {
         match letter {
             Letter::Rows { rows, open_runs } => self.take_rows_of(rows, *open_runs).map(Some),
             Letter::Slots(slots) => self.take_slots(*slots).map(Some),
+            Letter::CheckWaits | Letter::Unreadable => {
+                Ok(Some(self.take_report_of_loss(from, letter)))
+            }
             Letter::Message(message) | Letter::Forwarded(_, message) => {
                 match self.ownership_of_message(message.namespace, &message.workflow_id) {
                     Ownership::Owned if self.is_behind(from, message)? => Err(Error::unavailable(

@@ -4,6 +4,8 @@
 //! Rows that were long overdue when the shard began to read have a cursor of their own, and only a share of each step.
 //! Those of a soft-deleted namespace stay, so each leader meets them again. They must not delay other namespaces.
 
+mod salvage;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -11,8 +13,9 @@ use std::{
 
 use bytes::Bytes;
 use everspan_storage::{Batch, Table};
-use everspan_types::{NamespaceId, Result, RunId, Time};
+use everspan_types::{Error, NamespaceId, Result, RunId, Time};
 
+use self::salvage::WakeSalvage;
 use crate::{
     rows::{ReadRows, keys},
     shard::{
@@ -46,6 +49,7 @@ pub struct Wakes {
     /// All wake-ups before `horizon`, except those in `old`.
     near: BTreeSet<(Time, RunId)>,
     old: Option<OldWakes>,
+    salvage: Option<WakeSalvage>,
     horizon: Time,
     /// After a read error: when to read the wake-ups past the horizon again.
     refill_from: Time,
@@ -85,7 +89,26 @@ impl Wakes {
     /// # Errors
     /// If they cannot be read.
     pub fn load(&mut self, table: &Table, now: Time) -> Result<()> {
-        self.load_page(table, now, PAGE)
+        let loaded = self.load_page(table, now, PAGE);
+        self.salvage_if_damaged(loaded, now)
+    }
+
+    fn salvage_if_damaged<T: Default>(&mut self, read: Result<T>, now: Time) -> Result<T> {
+        let Err(Error::Damaged(_)) = read else { return read };
+        self.horizon = self.horizon.max(now + salvage::HORIZON);
+        (self.old, self.salvage) = (None, Some(WakeSalvage::new(now)));
+        Ok(T::default())
+    }
+
+    fn continue_salvage(&mut self, table: &Table, now: Time) -> Result<()> {
+        let Self { salvage, near, horizon, .. } = self;
+        let keep = |at: Time, run: RunId| near.extend((at < *horizon).then_some((at, run)));
+        if let Some(search) = salvage.as_mut().filter(|search| search.read_at <= now)
+            && search.step(table, now, keep)?
+        {
+            *salvage = None;
+        }
+        Ok(())
     }
 
     fn load_page(&mut self, table: &Table, now: Time, page: usize) -> Result<()> {
@@ -132,6 +155,7 @@ impl Wakes {
                 return Err(error);
             }
         }
+        self.continue_salvage(table, now)?;
         let has_old = self.old.as_ref().is_some_and(|old| old.read_at <= now);
         let reserved = if has_old { limit / OLD_SHARE } else { 0 };
         let mut due = Vec::new();
@@ -143,7 +167,8 @@ impl Wakes {
             due.extend(self.near.pop_first().map(|(_, run)| run));
         }
         if has_old && due.len() < limit {
-            match self.take_old(table, now, limit - due.len()) {
+            let old = self.take_old(table, now, limit - due.len());
+            match self.salvage_if_damaged(old, now) {
                 Ok(old) => due.extend(old),
                 Err(error) if due.is_empty() => return Err(error),
                 // The next attempt reports it.
@@ -180,6 +205,7 @@ impl Wakes {
         let first = self.near.first().map(|(at, _)| *at);
         let first = first.into_iter().chain(self.skipped.values().min().copied());
         let first = first.chain(self.old.as_ref().map(|old| old.read_at));
+        let first = first.chain(self.salvage.as_ref().map(|search| search.read_at));
         first.chain(self.overdue.next_step()).fold(refill, Time::min)
     }
 

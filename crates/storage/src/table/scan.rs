@@ -71,6 +71,19 @@ impl Table {
         self.part(start, end, limit, false)
     }
 
+    /// The first key that [`Table::scan`] would return, even if stored values are damaged.
+    ///
+    /// # Errors
+    /// If the keys cannot be read.
+    pub fn first_key(&self, start: &[u8], end: &[u8], reverse: bool) -> Result<Option<Bytes>> {
+        let stored =
+            StoreRows { has_values: false, ..StoreRows::new(self, start, end, 1, reverse) };
+        Ok(self
+            .merge_layers(stored, (start, end), (1, usize::MAX), true)?
+            .pop()
+            .map(|(key, _)| key))
+    }
+
     fn part(&self, start: &[u8], end: &[u8], limit: usize, with_staged: bool) -> Result<ScanPart> {
         let rows = self.scan_layers(start, end, (limit, PART_BYTES), false, with_staged)?;
         let is_full = rows.len() >= limit || value_bytes(&rows) >= PART_BYTES;
@@ -87,7 +100,18 @@ impl Table {
         reverse: bool,
         with_staged: bool,
     ) -> Result<Vec<(Bytes, Bytes)>> {
-        let mut found = Vec::new();
+        let stored = StoreRows::new(self, start, end, limit, reverse);
+        self.merge_layers(stored, (start, end), (limit, bytes_max), with_staged)
+    }
+
+    fn merge_layers(
+        &self,
+        mut stored: StoreRows<'_>,
+        (start, end): (&[u8], &[u8]),
+        (limit, bytes_max): (usize, usize),
+        with_staged: bool,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        let (mut found, reverse) = (Vec::new(), stored.reverse);
         if start >= end || limit == 0 {
             return Ok(found);
         }
@@ -101,7 +125,6 @@ impl Table {
         if let Some(frozen) = &self.frozen {
             layers.push(directed(frozen.rows.range::<[u8], _>(bounds), reverse));
         }
-        let mut stored = StoreRows::new(self, start, end, limit, reverse);
         let before = |a: &[u8], b: &[u8]| if reverse { a > b } else { a < b };
         let mut bytes = 0;
         while found.len() < limit && bytes < bytes_max {
@@ -161,6 +184,8 @@ struct StoreRows<'a> {
     next_chunk: usize,
     chunk: VecDeque<(Bytes, Bytes)>,
     is_done: bool,
+    /// False if only keys are read.
+    has_values: bool,
 }
 
 impl<'a> StoreRows<'a> {
@@ -169,18 +194,28 @@ impl<'a> StoreRows<'a> {
         let is_done = table.is_range_beyond_stored(start, end);
         let (start, end) = (prefixed(table.shard, start), prefixed(table.shard, end));
         let next_chunk = limit.min(CHUNK);
-        Self { table, start, end, reverse, next_chunk, chunk: VecDeque::new(), is_done }
+        Self {
+            table,
+            start,
+            end,
+            reverse,
+            next_chunk,
+            chunk: VecDeque::new(),
+            is_done,
+            has_values: true,
+        }
     }
 
     fn peek(&mut self) -> Result<Option<&(Bytes, Bytes)>> {
         if self.chunk.is_empty() && !self.is_done {
             let wanted = std::mem::replace(&mut self.next_chunk, CHUNK);
-            let rows = self.table.store.scan_within(
-                &self.start,
-                &self.end,
-                (wanted, PART_BYTES),
-                self.reverse,
-            );
+            let Self { table, start, end, reverse, .. } = &*self;
+            let rows = if self.has_values {
+                table.store.scan_within(start, end, (wanted, PART_BYTES), *reverse)
+            } else {
+                let keys = table.store.keys(start, end, wanted, *reverse);
+                keys.map(|keys| keys.into_iter().map(|key| (key, Bytes::new())).collect())
+            };
             let rows = rows.map_err(|error| self.table.record_damage(error))?;
             self.is_done = rows.len() < wanted && value_bytes(&rows) < PART_BYTES;
             if let Some((last, _)) = rows.last() {

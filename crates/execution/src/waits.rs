@@ -1,0 +1,256 @@
+//! Checks what a run waits for, because an answer may be lost: after a reset, an import, a restore or a recovery.
+//!
+//! | the run waits for | it sends | if that does not exist |
+//! |---|---|---|
+//! | a child's start | [`Body::CheckChild`] | it starts the child |
+//! | a child's end | the same | the child counts as terminated, like a deleted one |
+//! | the answer to a signal or a cancel request | the request, with its first ID | the request fails |
+//! | an operation's result | [`Body::CheckOperation`] | the operation fails, if the cluster has lost executions |
+//!
+//! Every check is idempotent, and the answers are the usual messages.
+
+use everspan_proto::{
+    common::link::Variant,
+    enums::WorkflowTaskFailedCause,
+    history::{HistoryEvent, history_event::Attributes},
+};
+use everspan_types::{CallbackToken, OWN_NAMESPACE, RunId, Time};
+
+use crate::{
+    message::{Body, Message, request_id},
+    nexus::{callback::TOKEN_HEADER, handler_error},
+    standalone_id::StandaloneKind,
+    state::{Parent, State},
+    transaction::Transaction,
+};
+
+/// The request ID with which an event of a run starts a child.
+fn start_request_id(run_id: RunId, event_id: i64) -> String {
+    format!("{run_id}:{event_id}:0")
+}
+
+/// The ID of the request that an event initiated, as run `writer` sends it.
+pub(crate) fn first_request_id(writer: RunId, event: &HistoryEvent) -> String {
+    if let Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(_)) =
+        event.attributes
+    {
+        return start_request_id(writer, event.event_id);
+    }
+    let time = event.event_time.as_ref().map_or(Time::ZERO, Time::from_proto);
+    request_id(time, writer, event.event_id)
+}
+
+/// The run that wrote the events from this one on, if it names one. A reset copies the events of other runs.
+fn writer_from(event: &HistoryEvent) -> Option<&str> {
+    match event.attributes.as_ref()? {
+        Attributes::WorkflowExecutionStartedEventAttributes(a) => {
+            Some(&a.original_execution_run_id)
+        }
+        Attributes::WorkflowTaskFailedEventAttributes(a)
+            if a.cause() == WorkflowTaskFailedCause::ResetWorkflow =>
+        {
+            Some(&a.new_run_id)
+        }
+        _ => None,
+    }
+}
+
+/// The event that scheduled an operation, if this one records its start.
+fn started_operation(event: &HistoryEvent) -> Option<i64> {
+    match event.attributes.as_ref()? {
+        Attributes::NexusOperationStartedEventAttributes(a) => Some(a.scheduled_event_id),
+        _ => None,
+    }
+}
+
+/// Builds a message that has the latest run of a workflow ID check the wait of an event, or all waits for event 0.
+#[must_use]
+pub fn check_message(of: Parent, is_after_loss: bool) -> Message {
+    let (namespace, workflow_id) = (of.namespace, of.workflow_id.clone());
+    Message {
+        namespace,
+        workflow_id,
+        run_id: None,
+        sender: of,
+        body: Body::CheckWaits { is_after_loss },
+    }
+}
+
+impl State {
+    /// The events that scheduled the operations which wait for a completion.
+    pub fn started_operations(&self) -> impl Iterator<Item = i64> {
+        self.nexus.values().filter(|o| o.started_time.is_some()).map(|o| o.scheduled_event_id)
+    }
+
+    /// The events whose waits only a message can end, in order.
+    #[must_use]
+    pub fn waits(&self) -> Vec<i64> {
+        let requests = self.external_signals.iter().chain(self.external_cancels.iter());
+        let children = self.children.iter().map(|(id, _)| *id);
+        let mut ids: Vec<i64> =
+            requests.map(|(id, _)| *id).chain(children).chain(self.started_operations()).collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    /// True if the request of an event has no answer yet.
+    #[must_use]
+    pub fn is_unanswered(&self, id: i64) -> bool {
+        self.external_signals.contains(&id)
+            || self.external_cancels.contains(&id)
+            || self.children.get(&id).is_some_and(|child| child.run_id.is_empty())
+    }
+
+    /// The wait whose check needs this event: 0 if all may. None if no check does.
+    #[must_use]
+    pub fn wait_needing(&self, event: &HistoryEvent) -> Option<i64> {
+        let request = Some(event.event_id).filter(|id| self.is_unanswered(*id));
+        request.or_else(|| started_operation(event)).or_else(|| writer_from(event).map(|_| 0))
+    }
+
+    /// The unanswered requests among `events`, each with the ID that it was first sent with.
+    pub(crate) fn pending_requests(&self, events: &[HistoryEvent]) -> Vec<(HistoryEvent, String)> {
+        let (mut writer, mut pending) = (self.info.run_id, Vec::new());
+        for event in events {
+            // An imported run has sent all of them itself.
+            if let Some(run) = writer_from(event).filter(|_| self.import.is_none()) {
+                writer = run.parse().map_or(self.info.run_id, RunId);
+            } else if self.is_unanswered(event.event_id) {
+                pending.push((event.clone(), first_request_id(writer, event)));
+            }
+        }
+        pending
+    }
+
+    /// True if this chain's parent or schedule is the run and the event in a child's request ID.
+    #[must_use]
+    pub fn is_started_as(&self, request_id: &str) -> bool {
+        let mut starters = self.info.parent.iter().chain(&self.info.scheduled_by);
+        starters.any(|by| start_request_id(by.run_id, by.initiated_event_id) == request_id)
+    }
+
+    /// True if the run that waits for this child is not yet its parent.
+    #[must_use]
+    pub fn needs_adoption(&self, by: &Parent) -> bool {
+        let is_same = |p: &Parent| (p.namespace, &p.workflow_id) == (by.namespace, &by.workflow_id);
+        let info = &self.info;
+        match &info.parent {
+            Some(parent) => is_same(parent) && parent.run_id != by.run_id,
+            // A file from a namespace of another name loses its parent.
+            None => info.scheduled_by.is_none() && info.namespace == by.namespace,
+        }
+    }
+
+    /// The callback for a caller's operation, and the event with its outcome if the callback was made.
+    #[must_use]
+    pub fn callback_for(&self, caller: &Parent, request_id: &str) -> Option<(u64, Option<i64>)> {
+        let (number, callback) = self.callbacks.iter().find(|(_, callback)| {
+            CallbackToken::from_text(callback.header(TOKEN_HEADER)).is_ok_and(|token| {
+                (token.namespace, &token.workflow_id) == (caller.namespace, &caller.workflow_id)
+                    && token.request_id == request_id
+            })
+        })?;
+        let of_update = self.updates.get(self.update_of(*number)).map(|u| u.completed_event_id);
+        let outcome = of_update.filter(|id| *id > 0).unwrap_or(self.info.next_event_id - 1);
+        Some((*number, (!callback.is_waiting()).then_some(outcome)))
+    }
+
+    /// The checks of a schedule, for the workflows that hold up its next actions.
+    #[must_use]
+    pub fn schedule_checks(&self) -> Vec<Message> {
+        let Some(schedule) = self.schedule.as_ref().filter(|s| !s.is_moving()) else {
+            return Vec::new();
+        };
+        let starting = schedule.progress.starting.iter().map(|(n, w)| (*n, &w.workflow_id, None));
+        let running = schedule.progress.running.iter();
+        let running = running.map(|w| (w.number, &w.workflow_id, Some(w.run_id)));
+        let check = |(number, workflow_id, first_run_id): (i64, &String, Option<RunId>)| Message {
+            namespace: self.info.namespace,
+            workflow_id: workflow_id.clone(),
+            run_id: None,
+            sender: self.at_event(number),
+            body: Body::CheckChild {
+                first_run_id,
+                start_request_id: start_request_id(self.info.run_id, number),
+            },
+        };
+        starting.chain(running).map(check).collect()
+    }
+}
+
+impl Transaction<'_> {
+    /// Makes another run the parent: it gets the child's reports, and its close policy applies.
+    pub fn set_parent(&mut self, parent: Parent) {
+        self.state.info.parent = Some(parent);
+    }
+
+    /// The messages that check some of [`State::waits`]. `events` include those of [`State::wait_needing`]. The run does
+    /// not change.
+    #[must_use]
+    pub fn into_checks(
+        mut self,
+        waits: &[i64],
+        events: &[HistoryEvent],
+        is_after_loss: bool,
+    ) -> Vec<Message> {
+        let requests = self.state.pending_requests(events);
+        for id in waits.iter().copied() {
+            let request = requests.iter().find(|(event, _)| event.event_id == id);
+            if let Some(child) = self.state.children.get(&id) {
+                let body = Body::CheckChild {
+                    first_run_id: child.run_id.parse().ok().map(RunId),
+                    start_request_id: request.map(|(_, id)| id.clone()).unwrap_or_default(),
+                };
+                let check = self.message(&child.workflow_id, id, body);
+                self.messages.push(check);
+            } else if let Some((event, request_id)) = request {
+                self.repeat_request_as(event, request_id.clone());
+            } else {
+                let check = self.operation_check(id, events, is_after_loss);
+                self.messages.extend(check);
+            }
+        }
+        self.messages
+    }
+
+    /// None unless the handler has linked an execution of this cluster.
+    fn operation_check(
+        &self,
+        id: i64,
+        events: &[HistoryEvent],
+        is_after_loss: bool,
+    ) -> Option<Message> {
+        let mut events = events.iter().chain(self.state.buffered.values().map(|held| &held.0));
+        let started = events.find(|event| started_operation(event) == Some(id))?;
+        let (workflow_id, run_id) =
+            started.links.iter().find_map(|link| match link.variant.as_ref()? {
+                Variant::WorkflowEvent(l) => Some((l.workflow_id.clone(), &l.run_id)),
+                Variant::Activity(l) => {
+                    Some((StandaloneKind::Activity.workflow_id(&l.activity_id), &l.run_id))
+                }
+                _ => None,
+            })?;
+        let namespace = self.nexus_endpoint(id)?.namespace;
+        // Without a loss, the absence of that run proves nothing: a handler may link any.
+        let linked_run_id = run_id.parse().ok().map(RunId).filter(|_| is_after_loss);
+        let request_id = self.state.nexus.get(&id)?.request_id.clone();
+        let check =
+            self.message(&workflow_id, id, Body::CheckOperation { request_id, linked_run_id });
+        (namespace != OWN_NAMESPACE).then_some(Message { namespace, ..check })
+    }
+
+    /// Handles [`Body::Missing`] for the wait of an event. `events` are as for [`Transaction::into_checks`].
+    pub fn end_wait_for_missing(&mut self, id: i64, events: &[HistoryEvent]) {
+        let Some(child) = self.state.children.get(&id) else {
+            return self
+                .fail_nexus(id, handler_error("NOT_FOUND", "the operation's execution was lost"));
+        };
+        if let Ok(run_id) = child.run_id.parse().map(RunId) {
+            return self.child_closed(id, run_id, run_id, &HistoryEvent::default());
+        }
+        let mut requests = self.state.pending_requests(events).into_iter();
+        if let Some((event, request_id)) = requests.find(|(event, _)| event.event_id == id) {
+            self.repeat_request_as(&event, request_id);
+        }
+    }
+}
