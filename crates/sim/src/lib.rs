@@ -28,6 +28,7 @@
 
 mod check;
 mod commands;
+mod gray;
 mod histories;
 mod message;
 mod network;

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use everspan_peers::SlowCause;
 use everspan_types::Time;
+
+use crate::gray::GrayFaults;
 
 /// Faults of the links between nodes. Each direction is a link.
 #[derive(Debug, Default)]
@@ -17,6 +20,7 @@ pub(crate) struct Network {
     pub(crate) answer_loss: u32,
     /// Duplicated messages between logs, of a hundred.
     pub(crate) duplication: u32,
+    pub(crate) gray: GrayFaults,
 }
 
 impl Network {
@@ -31,10 +35,18 @@ impl Network {
     /// The extra delay of a slow link.
     pub(crate) fn delay(&self, from: u64, to: u64, now: Time) -> Duration {
         let slow = self.slow.get(&(from, to)).filter(|(until, _)| *until > now);
-        slow.map_or(Duration::ZERO, |(_, by)| *by)
+        let lag = |node| self.gray.lag(node, SlowCause::Network, now);
+        slow.map_or(Duration::ZERO, |(_, by)| *by).max(lag(from)).max(lag(to))
     }
 
     pub(crate) fn is_cut(&self, from: u64, to: u64, now: Time) -> bool {
+        match self.gray.relay(from, to) {
+            Some(via) => self.is_link_cut(from, via, now) || self.is_link_cut(via, to, now),
+            None => self.is_link_cut(from, to, now),
+        }
+    }
+
+    pub(crate) fn is_link_cut(&self, from: u64, to: u64, now: Time) -> bool {
         self.cuts.get(&(from, to)).is_some_and(|until| *until > now)
     }
 
@@ -46,7 +58,9 @@ impl Network {
     /// True if no link loses or delays messages.
     pub(crate) fn is_healthy(&self, now: Time) -> bool {
         let mut ends = self.cuts.values().chain(self.slow.values().map(|(until, _)| until));
-        self.loss == 0 && ends.all(|until| *until <= now)
+        self.loss == 0
+            && ends.all(|until| *until <= now)
+            && self.gray.lags.values().all(|(_, until)| *until <= now)
     }
 
     /// Removes all faults.

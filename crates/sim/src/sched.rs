@@ -99,6 +99,8 @@ pub(crate) enum SimEvent {
     },
     /// A node probes which other nodes are reachable.
     Probe(u64),
+    /// A node searches the task of a poll: the number of its question, and its request ID.
+    FindTask(Incarnation, u64, String),
     /// Decisions of the meta group are carried out.
     Place,
     /// A client lists all runs.

@@ -81,6 +81,8 @@ pub(crate) struct Setup {
     pub(crate) fault_every_ms: u64,
     /// Names of the faults that strike. None for all.
     pub(crate) faults: Option<&'static [&'static str]>,
+    /// True if one gray fault is all that goes wrong, so that the cluster must heal in time.
+    pub(crate) has_lone_fault: bool,
     /// Lost packets of clients and workers, of a hundred.
     pub(crate) loss: u32,
     /// Duplicated packets of clients and workers, of a hundred.
@@ -176,6 +178,7 @@ impl Setup {
             turmoil: rng.millis(10_000, 60_000),
             fault_every_ms: rng.between(500, 20_000),
             faults: None,
+            has_lone_fault: false,
             loss: [0, 2, 15][rng.below(3)],
             duplication: [0, 2, 15][rng.below(3)],
             clients: 1 + rng.below(4),

@@ -74,6 +74,14 @@ checks! {
     /// After the faults, no row stays damaged, and no group counts on a lost disk.
     Redundancy,
 
+    // Gray faults.
+    /// Soon after a gray fault, no call depends on a slow node or a dead link.
+    Healing,
+    /// Only a node that is slower than the others gives up its work.
+    Stability,
+    /// A poll gets the task that it started, although its broker died.
+    LostTasks,
+
     // Backups.
     /// A one-time backup's cut loses and doubles no message.
     CutMessages,

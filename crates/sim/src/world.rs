@@ -10,6 +10,7 @@ mod driver;
 mod ending;
 mod faults;
 mod freezing;
+mod healing;
 mod kept_entries;
 mod matching;
 mod members;
@@ -151,6 +152,9 @@ fn simulate(seed: u64, mutation: Option<Mutation>, keeps_lines: bool) -> Report 
     let mut rng = Rng::new(seed ^ 0x5EED);
     let mut setup = Setup::draw(&mut rng, mutation);
     setup.has_concurrency_limits |= mutation.is_none() && seed % 4 == 3;
+    if mutation.is_none() && seed % 16 == 6 {
+        setup.any_lone_fault();
+    }
     sched.log(|| format!("{setup:?}"));
     let mut world = match Simulation::new(seed, sched, setup) {
         Ok(world) => world,
@@ -299,7 +303,7 @@ impl Simulation {
     /// The node on which an event happens, if it has one.
     fn place_of(event: &SimEvent) -> Option<u64> {
         match event {
-            SimEvent::Node(at, _) => Some(at.node),
+            SimEvent::Node(at, _) | SimEvent::FindTask(at, ..) => Some(at.node),
             SimEvent::Arrive(node, _) | SimEvent::Probe(node) => Some(*node),
             SimEvent::Wire { to, .. } => Some(*to),
             _ => None,
@@ -322,6 +326,7 @@ impl Simulation {
             }
             SimEvent::Wire { from, to, wire } => self.receive(from, to, *wire),
             SimEvent::Probe(node) => self.update_view(node),
+            SimEvent::FindTask(at, number, poll) => self.find_task(at, number, &poll),
             SimEvent::Place => {
                 self.activate_limits();
                 self.place();
@@ -462,9 +467,11 @@ impl Simulation {
 
     /// Updates a node's view of the other nodes.
     fn update_view(&mut self, node: u64) {
+        self.heal(node);
         let others = self.setup.nodes().into_iter();
         let view =
-            View::of(others.filter(|other| *other == node || self.is_reachable(*other, node)));
+            View::of(others.filter(|other| *other == node || self.is_reachable(*other, node)))
+                .with_slow(self.slow_nodes());
         let (machine, mut cx) = self.at(node);
         if let Some(up) = &mut machine.up {
             up.post.see(&mut cx, view);

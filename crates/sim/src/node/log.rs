@@ -53,6 +53,7 @@ impl NodeProcess {
     /// Carries out a replica's request to the log.
     fn log_action(&mut self, cx: &mut NodeContext<'_>, shard: u32, action: LogAction) {
         let group = u64::from(shard);
+        let forgets_notes = cx.mutated(crate::setup::Mutation::ForgetStartNotes);
         let mut refuse = |post: &mut Mailboxes, seq, reason: String| {
             post.report(cx, shard, vec![LogEvent::Refused { seq, reason }]);
         };
@@ -71,6 +72,7 @@ impl NodeProcess {
                     Err(error) => refuse(&mut self.post, seq, error.to_string()),
                 }
             }
+            LogAction::Annotate { .. } if forgets_notes => {}
             LogAction::Annotate { seq, note } => self.log.annotate(group, seq, note),
             LogAction::Confirm { term, token } => {
                 if self.log.leads_in(group, term) {

@@ -7,6 +7,7 @@ use std::{
 
 use everspan_broker::{Owners, broker::message::Input as BrokerInput};
 use everspan_meta::replica::Input as MetaInput;
+use everspan_peers::{Health, HealthMonitor, SlowCause};
 use everspan_replication::{LogAction, LogEvent, Message as LogTalk};
 use everspan_shard::{
     Routes, ShardMap,
@@ -67,6 +68,9 @@ pub(crate) struct Mailboxes {
     pub(crate) stalled: Option<String>,
     /// The state of the meta group, as the node knows it.
     pub(crate) meta: MetaStatus,
+    pub(crate) monitor: HealthMonitor,
+    /// What the node reports about itself.
+    pub(crate) health: Health,
     pub(crate) shown: SharedSnapshot,
 }
 
@@ -83,6 +87,8 @@ impl Mailboxes {
             map: ShardMap::founded(setup.shards),
             stalled: None,
             meta: MetaStatus::default(),
+            monitor: HealthMonitor::new(Duration::from_millis(100)),
+            health: Health::default(),
             shown,
         }
     }
@@ -102,7 +108,10 @@ impl Mailboxes {
 
     fn arm(cx: &mut NodeContext<'_>, to: Addr) {
         let wait = match to {
-            Addr::Log => cx.sched.rng.micros(50, cx.setup.log_delay_us),
+            Addr::Log => {
+                cx.sched.rng.micros(50, cx.setup.log_delay_us)
+                    + cx.sched.network.gray.lag(cx.at.node, SlowCause::Disk, cx.sched.now)
+            }
             Addr::Checkpoint => cx.sched.rng.millis(1, 200),
             _ => cx.sched.rng.micros(1, cx.setup.dispatch_delay_us),
         };

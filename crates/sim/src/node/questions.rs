@@ -2,12 +2,13 @@
 //! The server's own types decide; this module gives them a network and a clock.
 
 mod brokers;
+mod lost_tasks;
 mod shards;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everspan_broker::{
-    BrokerQuestion, PartitionKey, PollReply, PollSearch,
+    BrokerQuestion, PartitionKey, PollSearch,
     broker::message::Broadcast,
     owners::{BrokerMessage, OutgoingQuestion, came_back},
 };
@@ -51,6 +52,8 @@ pub(crate) enum Purpose {
     Delivery(ShardId, u64),
     /// The list of this number, which needs every shard's part.
     List(u64),
+    /// A poll whose broker failed after the start of its task.
+    LostTask(Box<PendingPoll>),
     Nobody,
 }
 
@@ -257,7 +260,7 @@ impl Mailboxes {
             Some(PendingQuestion::Poll(poll)) => {
                 let polled = match outcome {
                     Ok(NodeReply::PollReply(polled)) => *polled,
-                    _ => PollReply::Moved,
+                    _ => return self.search_task(cx, number, poll),
                 };
                 self.polled(cx, poll, polled);
             }

@@ -91,6 +91,16 @@ mutations! {
     /// Nobody reads the rows that no call needs.
     SkipPatrol: [Redundancy], |s| s.cluster().faults(1_000, &["rows are damaged"]);
 
+    // Gray faults.
+    /// A dead link gets no relay.
+    NeverRelay: [Healing], |s| s.lone_fault(&["a link is down"]);
+    /// A slow node keeps its leaders.
+    LeadWhileSlow: [Healing], |s| s.lone_fault(&["a node is slow"]);
+    /// A slow node takes all others for fast.
+    IgnorePeerDelays: [Stability], |s| s.lone_fault(&["all nodes are slow"]);
+    /// Followers do not learn which poll started a task.
+    ForgetStartNotes: [LostTasks], |s| s.lone_fault(&["a broker dies after a start"]);
+
     // Backups.
     /// A node reports an old entry as its last change.
     SurveyOldChanges: [Surveys], |s| s.backup();

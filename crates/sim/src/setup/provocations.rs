@@ -50,6 +50,21 @@ impl Setup {
         self
     }
 
+    /// One of these gray faults strikes, and stays.
+    pub(super) fn lone_fault(&mut self, names: &'static [&'static str]) -> &mut Self {
+        (self.has_lone_fault, self.think_ms) = (true, 1_000);
+        self.cluster().seconds(22).faults(5_000, names)
+    }
+
+    pub(crate) fn any_lone_fault(&mut self) {
+        self.plain().lone_fault(&[
+            "a link is down",
+            "a node is slow",
+            "all nodes are slow",
+            "a broker dies after a start",
+        ]);
+    }
+
     /// Leaders are deposed without knowing it.
     pub(super) fn isolation(&mut self) -> &mut Self {
         self.cluster().seconds(20).faults(8_000, &["a node is cut off"])

@@ -107,6 +107,7 @@ impl Simulation {
     fn node_facts(&mut self, statuses: &[(u64, Vec<GroupStatus>)]) -> BTreeMap<u64, NodeFacts> {
         let (now, replace_after) = (self.sched.now, self.setup.replace_after);
         let there: BTreeSet<u64> = statuses.iter().map(|(node, _)| *node).collect();
+        let slow = self.slow_nodes();
         let away = &mut self.driver.memory.away;
         away.retain(|node, _| !there.contains(node));
         let facts = |node: u64| {
@@ -118,7 +119,7 @@ impl Simulation {
                 can_take: is_reachable && can_write(&self.machines, node),
                 is_full: is_reachable && !can_write(&self.machines, node),
                 is_lost: !is_reachable && now.since(since) >= replace_after,
-                is_slow: false,
+                is_slow: slow.contains(&node),
                 // Odd nodes are in one zone, even nodes in the other.
                 zone: if self.setup.has_zones { (node % 2).to_string() } else { String::new() },
                 copyset: 0,

@@ -2,15 +2,19 @@
 //! `everspan-shard`.
 
 use super::Simulation;
+use crate::setup::Mutation;
 
 impl Simulation {
     /// Hands over shards whose rows the node may be unable to read, if another node can lead them. These
-    /// are all shards while the node cannot write rows, and otherwise the damaged ones.
+    /// are all shards while the node is slow or cannot write rows, and otherwise the damaged ones.
     pub(crate) fn lead_elsewhere(&mut self, node: u64) {
         let statuses = self.statuses(node);
+        let slow = self.slow_nodes();
+        let is_slow = slow.contains(&node) && self.setup.mutation != Some(Mutation::LeadWhileSlow);
         let fails = |node: u64| {
             let up = self.machines[node as usize - 1].up.as_ref();
             up.is_none_or(|up| up.rows_fail || up.post.stalled.is_some())
+                || is_slow && slow.contains(&node)
         };
         let can_lead = |node: &u64, group| {
             let all = statuses.iter().filter(|(other, _)| other == node && !fails(*node));
@@ -18,7 +22,7 @@ impl Simulation {
         };
         let own = statuses.iter().filter(|(other, _)| *other == node).flat_map(|(_, all)| all);
         let rows_fail = self.machines[node as usize - 1].up.as_ref().is_some_and(|up| up.rows_fail);
-        let led = own.filter(|s| s.leader == node && (rows_fail || s.is_damaged));
+        let led = own.filter(|s| s.leader == node && (rows_fail || is_slow || s.is_damaged));
         let successors: Vec<(u32, u64)> = led
             .filter_map(|s| {
                 let mut successors =

@@ -175,6 +175,9 @@ impl Mailboxes {
         polled: PollReply,
     ) {
         self.questions.polls.remove(&(question_id.at, question_id.number));
+        if super::lost_tasks::dies_before(cx, question_id, &polled) {
+            return;
+        }
         self.answer(cx, question_id, Ok(NodeReply::PollReply(Box::new(polled))));
     }
 

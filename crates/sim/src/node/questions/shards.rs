@@ -237,6 +237,9 @@ impl Mailboxes {
         let shard = pending.shard;
         let message = match pending.purpose {
             Purpose::Nobody => return,
+            Purpose::LostTask(poll) => {
+                return self.started_again(cx, *poll, answer_of(outcome).ok());
+            }
             Purpose::List(number) => return self.listed(cx, number, outcome),
             Purpose::Call(attempt, mut slots) => {
                 let outcome = match outcome {
