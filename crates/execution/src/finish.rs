@@ -41,7 +41,6 @@ impl Transaction<'_> {
             if self.state.started_workflow_task().is_none() {
                 self.flush_buffer();
             }
-            self.cancel_waiter();
             exceeded_limit = self.limit_sizes();
             self.skip_time();
         }

@@ -3,8 +3,12 @@
 //!
 //! The messages of one workflow ID reach a gate in order. A gate's grants may reach runs in any order.
 
-use everspan_types::{Priority, RunId, Time};
+use everspan_types::{
+    Priority, RunId, Time,
+    concurrency::{ConcurrencyLimits, Places},
+};
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 /// Identifies a gate within its namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -20,6 +24,16 @@ impl GateId {
     #[must_use]
     pub fn address(&self) -> String {
         format!("{}/{}", self.limit, self.key)
+    }
+
+    /// See [`everspan_types::concurrency::GateName::rank`].
+    pub(crate) fn rank(&self) -> (bool, u64) {
+        (self.key.is_empty(), self.limit)
+    }
+
+    /// None unless its limit exists.
+    pub(crate) fn places(&self, limits: &ConcurrencyLimits) -> Option<Places> {
+        Some(limits.limits.get(&self.limit)?.places_of(&self.key))
     }
 }
 
@@ -48,7 +62,7 @@ pub struct PlaceRequest {
     pub priority: Priority,
     /// Waiters of one priority get their places in the order of this time. It is the server's, without skipped time.
     pub time: Time,
-    /// True if fairness keys take weighted turns within a priority, as at the gate of a whole task queue.
+    /// True if fairness keys take weighted turns within a priority, as at the gate of a whole task queue or type.
     pub takes_turns: bool,
 }
 
@@ -82,4 +96,42 @@ pub enum GateCall {
     Release(PermitId),
     /// Free the place if this is its last part. The gate ignores a permit that holds no place.
     ReleasePart(PlacePart),
+    /// Replaces requests and most claims since [`everspan_types::wire::PROVISIONAL_PERMITS`].
+    Declare(Box<Declaration>),
+}
+
+/// A run's statement of what one of its permits is for, and of what it wants from the gate now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Declaration {
+    pub request: PlaceRequest,
+    pub intent: PermitIntent,
+    /// Equal for permits with the same gates, task queue, priority, fairness key and ancestors. What holds up one of
+    /// them would hold up the others.
+    pub cohort: u64,
+    /// The [`fingerprint`]s of the workflow IDs from which it may borrow a place.
+    pub ancestors: Vec<u64>,
+    /// True if the gate must tell the run that the permit has to wait, because the run holds other places meanwhile.
+    pub wants_notice: bool,
+    /// True for a reset run. It gets back a place that its descendant has kept.
+    pub is_reset: bool,
+}
+
+/// What a [`Declaration`] wants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PermitIntent {
+    /// Wait for a grant. After a yield, wait at the front of the priority. A permit whose grant is on its way keeps it.
+    Wait,
+    /// Hold a place at once, even beyond the limit.
+    Hold,
+    /// Leave the place to other cohorts, since the work waits for something else.
+    Yield,
+    /// Return the place, and wait behind the earlier waiters of the cohort.
+    Requeue,
+}
+
+/// A short name for a workflow ID or a cohort. Stored: never changes.
+#[must_use]
+pub fn fingerprint(bytes: &[u8]) -> u64 {
+    let (high, low) = Uuid::new_v5(&Uuid::nil(), bytes).as_u64_pair();
+    high ^ low
 }

@@ -3,7 +3,7 @@
 use everspan_proto::enums::WorkflowExecutionStatus as Status;
 
 use crate::{
-    state::{State, WorkflowTask},
+    state::{State, WorkflowTask, permits::Permits},
     transaction::Transition,
 };
 
@@ -31,6 +31,15 @@ impl State {
         require(
             "an empty buffer has no bytes",
             !self.buffered.is_empty() || info.buffered_bytes == 0,
+        );
+        let is_sound = |own: &Permits| own.is_sound(info.close_time.is_some());
+        require(
+            "at most one permit of an owner waits, and those of a closed run have an end",
+            self.permits.is_empty()
+                || match scope {
+                    EntryScope::Changed => self.permits.changed().all(is_sound),
+                    EntryScope::All => self.permits.values().all(is_sound),
+                },
         );
         if !self.is_running() {
             return broken;

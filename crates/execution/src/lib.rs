@@ -87,7 +87,7 @@ pub use activity::{
 pub use cron::validate as validate_cron;
 pub use describe::{describe, visibility_status};
 pub use in_flight::{InFlightTasks, TAKEN_WITHIN};
-pub use permits::PassedPlaces;
+pub use permits::{PassedPlaces, add_tickets};
 pub use responses::WorkflowTaskCompletion;
 pub use start::{Chain, Start, may_repeat, start};
 pub use state::State;

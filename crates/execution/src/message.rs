@@ -251,6 +251,23 @@ pub enum Body {
         /// True if the receiver knew of its start.
         has_started: bool,
     },
+    /// A permit of the receiver has to wait. Sent since protocol 14, like the next two: see
+    /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
+    Queued { gate: GateId, number: u64 },
+    /// The ancestors from which the receiver, a child of the sender, may borrow places.
+    Lineage {
+        /// See [`crate::gate::Declaration::ancestors`].
+        ancestors: Vec<u64>,
+        /// First run of the child; empty if the parent has not learned it yet.
+        first_run_id: String,
+    },
+    /// The time in line of one of several workflows that the sender started together.
+    Ticket {
+        /// That of the start.
+        request_id: String,
+        time: Time,
+        is_first: bool,
+    },
 }
 
 /// The sender of a message that needs no event.
@@ -269,6 +286,7 @@ impl Message {
     ) -> Self {
         let run_id = match &call {
             GateCall::Request(request) => request.owner.permit.run_id,
+            GateCall::Declare(declared) => declared.request.owner.permit.run_id,
             GateCall::Claim { owner, .. } => owner.permit.run_id,
             GateCall::Release(permit) | GateCall::ReleasePart(PlacePart { permit, .. }) => {
                 permit.run_id
@@ -355,6 +373,9 @@ impl Message {
             Body::ReviewPermits => "ReviewPermits",
             Body::SharePlaces { .. } => "SharePlaces",
             Body::PassPlace { .. } => "PassPlace",
+            Body::Queued { .. } => "Queued",
+            Body::Lineage { .. } => "Lineage",
+            Body::Ticket { .. } => "Ticket",
         }
     }
 

@@ -6,13 +6,20 @@
 
 mod family;
 mod imported;
+mod lineage;
+mod lingering;
+mod order;
 mod plan;
+mod provisional;
 
 use std::collections::{BTreeSet, HashSet};
 
-use everspan_types::{TaskRef, Time, concurrency::KnownLimits};
+use everspan_types::{
+    TaskRef, Time,
+    concurrency::{KnownLimits, Places},
+};
 
-pub use self::{family::PassedPlaces, imported::FixedKeys};
+pub use self::{family::PassedPlaces, imported::FixedKeys, order::add_tickets};
 
 use self::plan::PermitPlan;
 use crate::{
@@ -20,36 +27,42 @@ use crate::{
     message::Message,
     state::{
         State,
-        permits::{Permit, PermitCheck, WORKFLOW},
+        permits::{Permit, PermitCheck, PermitPhase, WORKFLOW},
     },
-    transaction::{PendingTask, TaskChange, Transaction},
+    transaction::{Ctx, PendingTask, TaskChange, Transaction},
 };
+
+/// The key in [`State::permits`] of a task that limits may count.
+fn owner_of(task: &TaskRef) -> Option<i64> {
+    match task {
+        TaskRef::Workflow { .. } => Some(WORKFLOW),
+        TaskRef::Activity { scheduled_event_id, .. } => Some(*scheduled_event_id),
+        TaskRef::Query { .. } | TaskRef::Nexus { .. } => None,
+    }
+}
 
 impl State {
     /// True if [`Transaction::review_permits`] would change something. `now` is by the node's clock.
     #[must_use]
     pub fn lacks_permits(&self, limits: &KnownLimits, now: Time) -> bool {
         self.all_owners()
-            .any(|owner| PermitPlan::of(self, limits, owner, now, PermitCheck::All).is_some())
+            .any(|owner| PermitPlan::of(self, limits, owner, now, PermitCheck::All, None).is_some())
     }
 
     /// False if the permits of a waiting task may be outdated, so that it must not start before a review.
     #[must_use]
     pub fn is_permitted(&self, limits: &KnownLimits, task: &TaskRef, now: Time) -> bool {
-        let owner = match task {
-            TaskRef::Workflow { .. } => WORKFLOW,
-            TaskRef::Activity { scheduled_event_id, .. } => *scheduled_event_id,
-            TaskRef::Query { .. } | TaskRef::Nexus { .. } => return true,
-        };
+        let Some(owner) = owner_of(task) else { return true };
         let is_speculative = owner == WORKFLOW
             && self.info.workflow_task.as_ref().is_some_and(|task| task.is_speculative);
         match limits {
+            _ if self.is_on_standby(task) => false,
             KnownLimits::None => true,
             _ if plan::has_started(self, owner) => true,
             KnownLimits::Unknown => false,
             KnownLimits::Some(all) if is_speculative => plan::gates(self, all, owner).is_empty(),
             KnownLimits::Some(_) => {
-                PermitPlan::of(self, limits, owner, now, PermitCheck::Touched).is_none()
+                PermitPlan::of(self, limits, owner, now, PermitCheck::Touched, None).is_none()
             }
         }
     }
@@ -70,15 +83,26 @@ impl Transaction<'_> {
     /// Records a gate's grant. Does nothing unless that permit waits.
     pub fn take_grant(&mut self, gate: &GateId, number: u64) {
         let (owner, now) = (Permit::owner(number), self.wall_clock());
-        let is_granted = |permit: &Permit| permit.number == number && permit.gate == *gate;
-        if !self.state.awaited_permit(owner).is_some_and(is_granted) {
+        if self.state.waiter_mut(gate, number).is_none() {
             return;
         }
         self.settle_speculative_workflow_task();
-        if let Some(own) = self.state.permits.get_mut(&owner) {
-            own.permits.iter_mut().for_each(|permit| permit.request = None);
-            own.admitted_time = now;
+        let is_only_place = matches!(self.ctx.concurrency,
+            KnownLimits::Some(all) if gate.places(all) == Some(Places::AtMost(1)));
+        let Some(own) = self.state.waiter_mut(gate, number) else { return };
+        if let Some(until) =
+            own.standing.contested_until.filter(|until| is_only_place && now < *until)
+            && !own.admits_offer()
+        {
+            own.standing.phase = PermitPhase::Returning { until };
+            return;
         }
+        let is_offered = own.admits_offer();
+        own.permits.iter_mut().for_each(|permit| permit.request = None);
+        if is_offered {
+            return;
+        }
+        (own.admitted_time, own.standing.phase) = (now, PermitPhase::Steady);
         self.offer_task_of(owner);
     }
 
@@ -91,36 +115,29 @@ impl Transaction<'_> {
         }
     }
 
-    /// True if the workflow waits for a place after this change.
-    pub(crate) fn will_wait_for_place(&self) -> bool {
-        match PermitPlan::of(
-            self.state,
-            self.ctx.concurrency,
-            WORKFLOW,
-            self.wall_clock(),
-            PermitCheck::Touched,
-        ) {
-            Some(plan) => plan.next.waiting().is_some(),
-            None => self.state.awaited_permit(WORKFLOW).is_some(),
-        }
-    }
-
     /// Requests, claims and releases places, so that the permits fit the state.
     pub(crate) fn settle_permits(&mut self) {
         if self.state.permits.is_empty() && !matches!(self.ctx.concurrency, KnownLimits::Some(_)) {
             return;
         }
         let is_running = self.state.is_running();
+        add_tickets(Ctx { now: self.wall_clock(), ..self.ctx }, &mut self.messages);
         if !is_running {
+            self.send_lineage();
             self.share_places();
             self.release_through_children();
         }
         let (mut outdated, mut moved) = (Vec::new(), Vec::new());
         for owner in self.changed_owners() {
             let (limits, now) = (self.ctx.concurrency, self.wall_clock());
-            let Some(PermitPlan { next, calls, .. }) =
-                PermitPlan::of(self.state, limits, owner, now, self.permit_check)
-            else {
+            let Some(PermitPlan { next, calls, .. }) = PermitPlan::of(
+                self.state,
+                limits,
+                owner,
+                now,
+                self.permit_check,
+                Some(self.ctx.protocol),
+            ) else {
                 continue;
             };
             let before = self.offerable_task(owner);
@@ -139,6 +156,7 @@ impl Transaction<'_> {
         self.take_back(outdated);
         moved.into_iter().for_each(|owner| self.offer_task_of(owner));
         if is_running {
+            self.send_lineage();
             self.share_places();
         }
     }
@@ -148,6 +166,7 @@ impl Transaction<'_> {
         let state = &*self.state;
         let touched = state.activities.touched().chain(state.permits.touched());
         let mut owners: BTreeSet<i64> = touched.copied().chain([WORKFLOW]).collect();
+        owners.extend(state.permits.due(self.wall_clock()));
         if self.permit_check != PermitCheck::Touched || !state.is_running() {
             owners.extend(state.permits.iter().map(|(owner, _)| *owner).chain(state.all_owners()));
         }

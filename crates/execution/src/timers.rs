@@ -24,7 +24,7 @@ pub fn next_deadline(state: &State) -> Option<Time> {
         return schedule.wake_at();
     }
     let next = first_deadline(state).map(|at| state.wall_clock(at));
-    next.into_iter().chain(next_delivery(state)).min()
+    next.into_iter().chain(next_delivery(state)).chain(state.permits.first_deadline()).min()
 }
 
 /// The run's next deadline, by its own clock.

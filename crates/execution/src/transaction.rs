@@ -51,6 +51,8 @@ pub struct Ctx<'a> {
     pub principal: Option<&'a Principal>,
     /// True if every node knows the search attributes of priorities. Older nodes would show them in descriptions.
     pub indexes_priority: bool,
+    /// The protocol that all nodes speak.
+    pub protocol: u8,
 }
 
 /// The result of one change to a run.

@@ -33,6 +33,7 @@ pub(crate) fn ctx(now: Time, limits: &Limits) -> Ctx<'_> {
         retention: Duration::ZERO,
         principal: None,
         indexes_priority: true,
+        protocol: everspan_types::wire::PROTOCOL,
         concurrency,
         endpoints: &ENDPOINTS,
         routing: &ROUTING,

@@ -407,6 +407,7 @@ fn golden_permit_rows() {
         shared: vec![gate(1, "customer"), gate(2, "")],
         is_successor: true,
         is_reset: true,
+        ..Permits::default()
     };
     let permits = vec![Permit { gate: gate(3, ""), number: 2 << 32 | 7, request }];
     let mut sample = State::default();

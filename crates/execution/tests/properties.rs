@@ -51,6 +51,7 @@ fn ctx(now: Time, limits: &Limits) -> Ctx<'_> {
         retention: Duration::ZERO,
         principal: None,
         indexes_priority: true,
+        protocol: everspan_types::wire::PROTOCOL,
         concurrency,
         endpoints,
         routing: &ROUTING,

@@ -10,6 +10,7 @@ pub(crate) mod letter;
 pub(crate) mod list_record;
 pub(crate) mod request;
 pub(crate) mod rewind;
+pub(crate) mod roster;
 
 use bytes::Bytes;
 use everspan_storage::{ScanPart, Table};

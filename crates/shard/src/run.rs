@@ -22,7 +22,7 @@ use crate::{
         evictions::Evictions,
         query::Queries,
         recent_events::RecentEvents,
-        waiters::{Describer, HistoryWaiter, UpdateWaiter, Watcher},
+        waiters::{Describer, HeldStart, HistoryWaiter, UpdateWaiter, Watcher},
     },
     run_key::RunKey,
     usage,
@@ -46,6 +46,7 @@ pub struct Run {
     pub(crate) update_waiters: Vec<UpdateWaiter>,
     pub(crate) describers: Vec<Describer>,
     pub(crate) watchers: Vec<Watcher>,
+    pub(crate) held_starts: Vec<HeldStart>,
     /// Pages of a workflow task completion that arrives in several parts.
     pub(crate) pages: Option<Pages>,
     /// Only for a run from before a rewind.
@@ -69,6 +70,7 @@ impl Run {
             update_waiters: Vec::new(),
             describers: Vec::new(),
             watchers: Vec::new(),
+            held_starts: Vec::new(),
             pages: None,
             evictions: None,
             is_deleted: false,
@@ -132,6 +134,7 @@ impl Run {
             && self.update_waiters.is_empty()
             && self.describers.is_empty()
             && self.watchers.is_empty()
+            && self.held_starts.is_empty()
             && self.pages.is_none()
             && self.eviction_deadline().is_none()
             && self.state.registry.is_idle()
@@ -147,6 +150,7 @@ impl Run {
             .chain(self.watchers.iter().map(|w| w.deadline))
             .chain(self.queries.next_deadline())
             .chain(self.queries_refused_at())
+            .chain(self.held_starts.iter().map(|start| start.until))
             .chain(self.update_deadline())
             .chain(self.eviction_deadline())
             .chain(execution::speculative_deadline(&self.state))
@@ -163,6 +167,7 @@ impl Run {
         self.queries.open.retain(|_, q| !is_gone(q.call));
         self.update_waiters.retain(|w| !is_gone(w.call));
         self.describers.retain(|d| !is_gone(d.call));
+        self.held_starts.retain(|start| !is_gone(start.call));
         self.watchers.retain(|w| !is_gone(w.call));
     }
 
@@ -174,7 +179,14 @@ impl Run {
         let describers = self.describers.iter().map(|d| d.call);
         let waiters = self.waiters.iter().map(|w| w.call);
         let watchers = self.watchers.iter().map(|w| w.call);
-        waiters.chain(queries).chain(updates).chain(describers).chain(watchers).collect()
+        let starts = self.held_starts.iter().map(|start| start.call);
+        waiters
+            .chain(starts)
+            .chain(queries)
+            .chain(updates)
+            .chain(describers)
+            .chain(watchers)
+            .collect()
     }
 
     /// True if the run was deleted. Later inputs find no run.

@@ -227,6 +227,7 @@ impl Shard {
             concurrency,
             principal: self.principal.as_deref(),
             indexes_priority: self.indexes_priority(),
+            protocol: self.protocol.get(),
         }
     }
 

@@ -4,9 +4,8 @@ use everspan_proto::{
     common::{Link, Payloads},
     enums::{EventType, RetryState, WorkflowTaskFailedCause},
     history::{
-        HistoryEvent, WorkflowExecutionCanceledEventAttributes,
-        WorkflowExecutionTerminatedEventAttributes, WorkflowExecutionTimedOutEventAttributes,
-        history_event::Attributes,
+        HistoryEvent, WorkflowExecutionTerminatedEventAttributes,
+        WorkflowExecutionTimedOutEventAttributes, history_event::Attributes,
     },
     workflowservice::TerminateWorkflowExecutionRequest,
 };
@@ -14,7 +13,7 @@ use everspan_types::Result;
 
 use crate::{
     errors::closed,
-    state::{ResetTo, permits::WORKFLOW},
+    state::ResetTo,
     transaction::{SERVER_IDENTITY, Transaction},
 };
 
@@ -117,29 +116,6 @@ impl Transaction<'_> {
                 },
             ),
         );
-    }
-
-    /// Closes a run as canceled if a cancel request finds it in line for a place. No task of it has completed, so it has
-    /// nothing to clean up. A run that joins the line only by the request may get a free place, and goes on.
-    pub(super) fn cancel_waiter(&mut self) {
-        let info = &self.state.info;
-        if info.cancel_requested
-            && info.previous_started_event_id == 0
-            && self.state.is_running()
-            && self.state.awaited_permit(WORKFLOW).is_some()
-            && self
-                .events
-                .iter()
-                .any(|e| e.event_type() == EventType::WorkflowExecutionCancelRequested)
-            && self.will_wait_for_place()
-        {
-            self.withdraw_all();
-            let attributes = WorkflowExecutionCanceledEventAttributes::default();
-            self.write(
-                EventType::WorkflowExecutionCanceled,
-                Attributes::WorkflowExecutionCanceledEventAttributes(attributes),
-            );
-        }
     }
 
     /// Fails a started workflow task, so that the run can write buffered events and the close.

@@ -50,6 +50,7 @@ impl State {
             retention: Duration::ZERO,
             principal: None,
             indexes_priority: false,
+            protocol: everspan_types::wire::PROTOCOL_OLDEST,
             concurrency,
             endpoints,
             routing,

@@ -1,5 +1,7 @@
-//! Places among related runs. A run passes its places on to its successor, and shares them with its descendants. So a
-//! workflow never waits for a place that it holds itself.
+//! Places among related runs. A run passes its places on to its successor.
+//!
+//! Before [`everspan_types::wire::PROVISIONAL_PERMITS`], it also shares them with all of its descendants. Its first change
+//! under that protocol ends this, and the descendants claim or request places of their own.
 
 use everspan_types::{RunId, concurrency::KnownLimits};
 
@@ -19,6 +21,7 @@ use crate::{
 pub struct PassedPlaces {
     held: Vec<(GateId, PermitId)>,
     inherited: Vec<GateId>,
+    ancestors: Vec<u64>,
     /// True if the new run goes on with the work of a run that has begun. Its keys are then fixed already.
     has_begun: bool,
 }
@@ -27,8 +30,9 @@ impl State {
     /// The places of the ancestors, for a later run of the same chain.
     #[must_use]
     pub fn ancestors_places(&self) -> PassedPlaces {
-        let inherited = self.permits.get(&WORKFLOW).map(|own| own.inherited.clone());
-        PassedPlaces { inherited: inherited.unwrap_or_default(), ..PassedPlaces::default() }
+        let Some(own) = self.permits.get(&WORKFLOW) else { return PassedPlaces::default() };
+        let (inherited, ancestors) = (own.inherited.clone(), own.standing.ancestors.clone());
+        PassedPlaces { inherited, ancestors, ..PassedPlaces::default() }
     }
 
     /// `passed` with the workflow's own places. Call [`Transaction::forget_passed_places`] once a successor has them.
@@ -116,7 +120,7 @@ impl Transaction<'_> {
 
     /// Takes over places in the first change of a run. Its end releases those that the run does not need.
     pub(crate) fn take_passed_places(&mut self, passed: PassedPlaces, is_reset: bool) {
-        let PassedPlaces { held, inherited, has_begun } = passed;
+        let PassedPlaces { held, inherited, ancestors, has_begun } = passed;
         if has_begun {
             // The review for a new limit may be on its way to the previous run.
             self.review_permits();
@@ -125,6 +129,7 @@ impl Transaction<'_> {
             is_reset && !has_begun && matches!(self.ctx.concurrency, KnownLimits::Some(_));
         let is_successor = !held.is_empty();
         let mut own = Permits { inherited, is_successor, is_reset, ..Permits::default() };
+        own.standing.ancestors = ancestors;
         let number = Permit::number(self.state.info.transitions, WORKFLOW);
         // The same change may request a place at one of these gates, with the next number.
         self.state.info.transitions += i64::from(is_successor);
@@ -153,7 +158,8 @@ impl Transaction<'_> {
     /// Releases the places of a run that closes by way of its children. So no waiter gets one of those places before the
     /// descendants that go on have claimed theirs.
     pub(super) fn release_through_children(&mut self) {
-        if self.state.children.is_empty() || self.state.held_permits().next().is_none() {
+        let lends = self.state.permits.get(&WORKFLOW).is_some_and(Permits::is_declared);
+        if lends || self.state.children.is_empty() || self.state.held_permits().next().is_none() {
             return;
         }
         let state = &*self.state;
@@ -168,6 +174,14 @@ impl Transaction<'_> {
     /// Shares the places again with a child whose start a reset run learns. The child has ignored this run so far, since
     /// an earlier run started it.
     pub(crate) fn share_places_after_reset(&mut self, event_id: i64, child: &str, run_id: RunId) {
+        let own =
+            self.state.permits.get(&WORKFLOW).filter(|own| !own.standing.sent_lineage.is_empty());
+        if let Some(own) = own.filter(|_| self.state.info.original_start_time.is_some()) {
+            let (ancestors, first_run_id) = (own.standing.sent_lineage.clone(), run_id.to_string());
+            let message = self.message(child, event_id, Body::Lineage { ancestors, first_run_id });
+            self.messages
+                .extend(Some(message).filter(|m| m.namespace == self.state.info.namespace));
+        }
         let own = self.state.permits.get(&WORKFLOW).filter(|own| !own.shared.is_empty());
         if let Some(own) = own.filter(|_| self.state.info.original_start_time.is_some()) {
             let body =
@@ -183,7 +197,7 @@ impl Transaction<'_> {
         let Some(own) = state.permits.get(&WORKFLOW).filter(|_| !state.children.is_empty()) else {
             return;
         };
-        let held = state.held_permits().map(|permit| &permit.gate);
+        let held = state.held_permits().filter(|_| !own.is_declared()).map(|permit| &permit.gate);
         let gates = held.chain(&own.inherited).filter(|_| state.is_running());
         let gates: Vec<GateId> = gates.cloned().collect();
         let is_changed = gates != own.shared;

@@ -96,14 +96,14 @@ impl State {
         messages
     }
 
-    /// Releases the places of an imported run that will not begin. Returns the messages to the gates.
+    /// Releases the places of a deleted run, or of an imported run that will not begin. Returns the messages to the gates.
     #[must_use]
-    pub fn release_imported_places(&mut self) -> Vec<Message> {
+    pub fn release_all_places(&mut self) -> Vec<Message> {
         let mut messages = Vec::new();
         for owner in self.permits.iter().map(|(owner, _)| *owner).collect::<Vec<_>>() {
             let own = self.permits.remove(&owner).unwrap_or_default();
             let info = &self.info;
-            messages.extend(own.permits.into_iter().map(|Permit { gate, number, .. }| {
+            messages.extend(own.all().cloned().map(|Permit { gate, number, .. }| {
                 let call = GateCall::Release(PermitId { run_id: info.run_id, number });
                 Message::to_gate(info.namespace, &info.workflow_id, gate, call)
             }));

@@ -3,13 +3,20 @@
 use everspan_types::{
     Priority, Time,
     concurrency::{ConcurrencyLimits, ConcurrencyState, GateName, KnownLimits, LimitStatus},
+    encode,
+    wire::PROVISIONAL_PERMITS,
 };
 
 use crate::{
-    gate::{GateCall, GateId, PermitId, PermitOwner, PlaceRequest},
+    gate::{
+        Declaration, GateCall, GateId, PermitId, PermitIntent, PermitOwner, PlaceRequest,
+        fingerprint,
+    },
     state::{
         State,
-        permits::{PendingRequest, Permit, PermitCheck, Permits, WORKFLOW},
+        permits::{
+            PendingRequest, Permit, PermitCheck, PermitPhase, PermitStanding, Permits, WORKFLOW,
+        },
     },
 };
 
@@ -27,10 +34,12 @@ enum Stage {
 /// The next permits of a workflow or an activity, and the messages that lead to them.
 #[derive(Debug)]
 pub(super) struct PermitPlan<'a> {
-    state: &'a State,
-    owner: i64,
+    pub(super) state: &'a State,
+    pub(super) owner: i64,
     /// By the node's clock.
-    now: Time,
+    pub(super) now: Time,
+    /// True if all nodes know [`PROVISIONAL_PERMITS`].
+    pub(super) declares: bool,
     pub(super) next: Permits,
     pub(super) calls: Vec<(GateId, GateCall)>,
 }
@@ -38,21 +47,31 @@ pub(super) struct PermitPlan<'a> {
 impl<'a> PermitPlan<'a> {
     /// None if the permits of `owner` are right. What runs already claims missing places only in a review: its gates
     /// stay the same when its options or search attributes change.
+    ///
+    /// `protocol` is that of a change. It is none for a mere check, in which no phase ends.
     pub(super) fn of(
         state: &'a State,
         limits: &KnownLimits,
         owner: i64,
         now: Time,
         check: PermitCheck,
+        protocol: Option<u8>,
     ) -> Option<Self> {
         let own = state.permits.get(&owner);
         let stage = stage(state, owner);
+        let declares =
+            protocol >= Some(PROVISIONAL_PERMITS) || own.is_some_and(Permits::is_declared);
         let is_settled = match stage {
             Stage::Idle => own.is_none(),
             Stage::Due { .. } => false,
             Stage::Running { .. } => {
-                let is_plain =
-                    |own: &Permits| !own.is_reset && own.waiting().is_none() && own.lost.is_empty();
+                let is_plain = |own: &Permits| {
+                    !own.is_reset
+                        && own.waiting().is_none()
+                        && own.lost.is_empty()
+                        && own.standing.phase == PermitPhase::Steady
+                        && (own.standing.cohort.is_some() || !declares)
+                };
                 check == PermitCheck::Touched && own.is_none_or(is_plain)
             }
         };
@@ -60,12 +79,12 @@ impl<'a> PermitPlan<'a> {
             return None;
         }
         let next = own.cloned().unwrap_or_default();
-        let mut plan = Self { state, owner, now, next, calls: Vec::new() };
+        let mut plan = Self { state, owner, now, declares, next, calls: Vec::new() };
         let limits = match limits {
             KnownLimits::Some(limits) => Some(&**limits),
             KnownLimits::None | KnownLimits::Unknown => None,
         };
-        plan.follow(stage, limits);
+        plan.follow(stage, limits, protocol.is_some());
         let is_same = own.map_or(plan.next.is_empty(), |own| *own == plan.next && !own.is_empty());
         (!is_same).then_some(plan)
     }
@@ -76,42 +95,63 @@ impl<'a> PermitPlan<'a> {
         let Stage::Running { attempt } = stage_while_open(state, owner) else { return None };
         let next = Permits { attempt, ..state.permits.get(&owner).cloned().unwrap_or_default() };
         let inherited = next.inherited.clone();
-        let mut plan = Self { state, owner, now: Time::ZERO, next, calls: Vec::new() };
+        let mut plan =
+            Self { state, owner, now: Time::ZERO, declares: false, next, calls: Vec::new() };
         let gates = gates.into_iter().map(|GateName { limit, key, .. }| GateId { limit, key });
         plan.claim(gates.filter(|gate| !inherited.contains(gate)));
         (!plan.calls.is_empty()).then_some(plan)
     }
 
-    fn follow(&mut self, stage: Stage, limits: Option<&ConcurrencyLimits>) {
-        let was_waiting = self.next.waiting().is_some();
+    fn follow(&mut self, stage: Stage, limits: Option<&ConcurrencyLimits>, is_change: bool) {
+        if let Some(until) = self.lingers_until() {
+            self.next.standing.phase = PermitPhase::Lingering { until };
+            return;
+        }
+        let was_offered = self.next.admits_offer();
+        let was_waiting = self.next.waiting().is_some() || !self.next.standing.yielded.is_empty();
         let inherited = self.next.inherited.clone();
         self.release(|permit| inherited.contains(&permit.gate));
         let needed = limits.map(|limits| gates(self.state, limits, self.owner)).unwrap_or_default();
         let needed = needed.into_iter().map(|GateName { limit, key, .. }| GateId { limit, key });
         let needed: Vec<GateId> = needed.filter(|gate| !inherited.contains(gate)).collect();
         let lost = if limits.is_some() { std::mem::take(&mut self.next.lost) } else { Vec::new() };
+        let declared = self.next.standing.cohort;
+        let may_change = limits.is_some() && matches!(stage, Stage::Due { .. });
+        let is_limited = !(needed.is_empty() && self.next.is_empty());
+        if self.declares && is_limited && (declared.is_none() || may_change) {
+            self.next.standing.cohort = Some(self.cohort(&needed));
+        }
         match stage {
             Stage::Idle => {
-                self.release(|_| true);
+                self.release_all();
                 self.next.is_successor = false;
                 if self.state.info.close_time.is_some() {
                     self.next = Permits::default();
                 }
             }
-            Stage::Due { since, attempt } => {
+            Stage::Due { attempt, .. } => {
                 if std::mem::replace(&mut self.next.attempt, attempt) != attempt {
-                    self.release(|_| true);
+                    self.release_all();
                 }
                 // This node may only lag behind. The gate of a removed limit grants all requests.
                 let is_known = |gate: &GateId| {
                     limits.is_some_and(|all| all.status(gate.limit) != LimitStatus::NotYetKnown)
                 };
                 self.release(|permit| is_known(&permit.gate) && !needed.contains(&permit.gate));
-                self.request_next(&needed, since);
+                if is_change {
+                    self.expire_phase();
+                }
+                self.request_next(needed);
+                self.record_admission(was_offered);
+                if self.declares {
+                    self.enter_phase(limits);
+                }
             }
             Stage::Running { attempt } => {
                 (self.next.attempt, self.next.is_reset) = (attempt, false);
-                self.release(|permit| !permit.is_held());
+                let yielded = self.next.standing.yielded.clone();
+                self.release(|permit| !permit.is_held() || yielded.contains(permit));
+                self.next.standing.phase = PermitPhase::Steady;
                 // An active limit has counted the run already, by the key that it had then.
                 let is_uncounted = |gate: &GateId| {
                     let limit = limits.and_then(|all| all.limits.get(&gate.limit));
@@ -121,61 +161,150 @@ impl<'a> PermitPlan<'a> {
                 self.claim(needed.into_iter().filter(is_uncounted));
             }
         }
-        if was_waiting && self.next.waiting().is_none() {
+        self.record_admission(was_offered);
+        if self.next.standing.cohort != declared {
+            self.declare_again();
+        }
+    }
+
+    fn record_admission(&mut self, was_offered: bool) {
+        if !was_offered && self.next.admits_offer() {
             self.next.admitted_time = self.now;
         }
     }
 
-    /// Requests the first place that is missing. It holds no later place meanwhile, so no two wait for each other.
-    fn request_next(&mut self, needed: &[GateId], since: Time) {
-        let is_held =
-            |gate: &GateId| self.next.permits.iter().any(|p| p.gate == *gate && p.is_held());
-        let first = needed.iter().position(|gate| !is_held(gate));
+    /// Requests the first place that is missing. A permit that has yielded is missing once nothing else is awaited.
+    fn request_next(&mut self, mut needed: Vec<GateId>) {
+        let request = self.pending_request();
+        let is_outdated = |r: &PendingRequest| r.priority != request.priority;
+        self.release(|p| needed.contains(&p.gate) && p.request.as_ref().is_some_and(is_outdated));
+        let PermitStanding { yielded, phase, .. } = &self.next.standing;
+        // This node may not know their limits yet.
+        needed.extend(yielded.iter().map(|permit| permit.gate.clone()));
+        let resumes = self.next.waiting().is_none() && *phase != PermitPhase::Standby;
+        let yielded_at = |gate: &GateId| yielded.iter().position(|permit| permit.gate == *gate);
+        let is_missing = |gate: &GateId| match yielded_at(gate) {
+            Some(_) => resumes,
+            None => !self.next.permits.iter().any(|p| p.gate == *gate && p.is_held()),
+        };
+        let first = needed.iter().position(is_missing);
         let Some((gate, later)) = first.and_then(|at| needed.get(at..)?.split_first()) else {
             return;
         };
-        let priority = priority(self.state, self.owner);
-        let is_outdated = |permit: &Permit| {
-            permit.gate == *gate && permit.request.as_ref().is_some_and(|r| r.priority != priority)
-        };
-        self.release(|permit| later.contains(&permit.gate) || is_outdated(permit));
-        if self.next.waiting().is_some() {
+        if self.next.waiting().is_some_and(|permit| permit.gate == *gate) {
             return;
         }
-        let request = PendingRequest { priority: priority.clone(), time: self.now };
-        let owner = self.add(gate.clone(), Some(request));
-        let time = self.state.wall_clock(since).min(self.now);
-        let takes_turns = self.owner != WORKFLOW && gate.key.is_empty();
-        let request = PlaceRequest { owner, priority, time, takes_turns };
-        self.calls.push((gate.clone(), GateCall::Request(request)));
+        let number = if let Some(at) = yielded_at(gate) {
+            self.next.standing.yielded.remove(at).number
+        } else {
+            // A first request has no permit at a later gate, so no two cohorts block each other.
+            self.release(|permit| later.contains(&permit.gate) && permit.gate.rank() > gate.rank());
+            if self.next.waiting().is_some() {
+                return;
+            }
+            Permit::number(self.state.info.transitions, self.owner)
+        };
+        if !matches!(self.next.standing.phase, PermitPhase::Confirming { .. }) {
+            self.next.standing.phase = PermitPhase::Steady;
+        }
+        self.add(Permit { gate: gate.clone(), number, request: Some(request) });
     }
 
     fn claim(&mut self, needed: impl Iterator<Item = GateId>) {
+        let number = Permit::number(self.state.info.transitions, self.owner);
         for gate in needed {
             if self.next.permits.iter().all(|permit| permit.gate.limit != gate.limit) {
-                let owner = self.add(gate.clone(), None);
-                self.calls.push((gate, GateCall::Claim { owner, replaces: None }));
+                self.add(Permit { gate, number, request: None });
             }
         }
     }
 
-    fn add(&mut self, gate: GateId, request: Option<PendingRequest>) -> PermitOwner {
-        let info = &self.state.info;
-        let number = Permit::number(info.transitions, self.owner);
-        self.next.permits.push(Permit { gate, number, request });
-        PermitOwner {
-            permit: PermitId { run_id: info.run_id, number },
-            workflow_id: info.workflow_id.clone(),
-            activity_id: self.state.activities.get(&self.owner).map(|a| a.activity_id.clone()),
+    fn add(&mut self, permit: Permit) {
+        if self.declares {
+            self.declare(&permit, intent_of(&permit));
+        } else {
+            let request = self.place_request(&permit);
+            let call = match permit.request {
+                Some(_) => GateCall::Request(request),
+                None => GateCall::Claim { owner: request.owner, replaces: None },
+            };
+            self.calls.push((permit.gate.clone(), call));
+        }
+        self.next.permits.push(permit);
+    }
+
+    pub(super) fn declare(&mut self, permit: &Permit, intent: PermitIntent) {
+        let declaration = Declaration {
+            request: self.place_request(permit),
+            intent,
+            cohort: self.next.standing.cohort.unwrap_or_default(),
+            ancestors: self.next.standing.ancestors.clone(),
+            wants_notice: !permit.is_held() && self.next.permits.iter().any(Permit::is_held),
+            is_reset: self.next.is_reset,
+        };
+        self.calls.push((permit.gate.clone(), GateCall::Declare(Box::new(declaration))));
+    }
+
+    /// Tells the cohort to the gates that this plan has not told yet.
+    fn declare_again(&mut self) {
+        let kept = self.next.permits.iter().map(|permit| (permit.clone(), intent_of(permit)));
+        let yielded = self.next.standing.yielded.iter().map(|p| (p.clone(), PermitIntent::Yield));
+        for (permit, intent) in kept.chain(yielded).collect::<Vec<_>>() {
+            if self.calls.iter().all(|(gate, _)| *gate != permit.gate) {
+                self.declare(&permit, intent);
+            }
         }
     }
 
-    fn release(&mut self, is_over: impl Fn(&Permit) -> bool) {
-        let run_id = self.state.info.run_id;
-        for Permit { gate, number, .. } in self.next.permits.extract_if(.., |p| is_over(p)) {
-            self.calls.push((gate, GateCall::Release(PermitId { run_id, number })));
+    fn cohort(&self, gates: &[GateId]) -> u64 {
+        let state = self.state;
+        let queue = match state.activities.get(&self.owner) {
+            Some(activity) => state.queue_of(&activity.task_queue, true),
+            None => state.queue_of(&state.info.task_queue, false),
+        };
+        let Priority { key, fairness_key, .. } = priority(state, self.owner);
+        fingerprint(&encode(0, &(gates, queue, key, fairness_key, &self.next.standing.ancestors)))
+    }
+
+    pub(super) fn pending_request(&self) -> PendingRequest {
+        PendingRequest { priority: priority(self.state, self.owner), time: self.now }
+    }
+
+    fn place_request(&self, permit: &Permit) -> PlaceRequest {
+        let (state, info) = (self.state, &self.state.info);
+        let due = match stage(state, self.owner) {
+            Stage::Due { since, .. } => state.wall_clock(since).min(self.now),
+            Stage::Idle | Stage::Running { .. } => self.now,
+        };
+        PlaceRequest {
+            owner: PermitOwner {
+                permit: PermitId { run_id: info.run_id, number: permit.number },
+                workflow_id: info.workflow_id.clone(),
+                activity_id: state.activities.get(&self.owner).map(|a| a.activity_id.clone()),
+            },
+            priority: priority(state, self.owner),
+            time: self.next.standing.ticket.unwrap_or(due),
+            takes_turns: permit.gate.key.is_empty() && (self.declares || self.owner != WORKFLOW),
         }
     }
+
+    fn release_all(&mut self) {
+        self.release(|_| true);
+        (self.next.standing.phase, self.next.standing.misses) = (PermitPhase::Steady, 0);
+    }
+
+    pub(super) fn release(&mut self, is_over: impl Fn(&Permit) -> bool) {
+        let run_id = self.state.info.run_id;
+        for permits in [&mut self.next.permits, &mut self.next.standing.yielded] {
+            for Permit { gate, number, .. } in permits.extract_if(.., |p| is_over(p)) {
+                self.calls.push((gate, GateCall::Release(PermitId { run_id, number })));
+            }
+        }
+    }
+}
+
+fn intent_of(permit: &Permit) -> PermitIntent {
+    if permit.is_held() { PermitIntent::Hold } else { PermitIntent::Wait }
 }
 
 /// True if a worker has started the workflow or the activity, so that it waits for no place any more.

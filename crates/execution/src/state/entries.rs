@@ -29,6 +29,15 @@ impl Entry for UpdateRecord {
 }
 
 impl Entry for Permits {
+    fn to_row(&self) -> Vec<u8> {
+        self.to_bytes()
+    }
+
+    /// Uses the node's clock.
+    fn deadline(&self) -> Option<Time> {
+        self.standing.phase.deadline()
+    }
+
     fn is_unfinished(&self) -> bool {
         self.waiting().is_some()
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use everspan_proto::common::SearchAttributes;
-use everspan_types::{Priority, Time};
+use everspan_types::{EnvelopeError, Priority, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use super::State;
@@ -25,6 +25,10 @@ const GATES_MAX: usize = 50;
 const WAITERS_MAX: usize = 100;
 /// The low bits of a permit's number are its key in [`State::permits`].
 const OWNER_BITS: u32 = 32;
+/// Version of a row without a [`PermitStanding`].
+const PLAIN: u8 = 1;
+/// Version of a row with one.
+const DECLARED: u8 = 2;
 
 /// A run's record that it has requested or holds a place.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +68,61 @@ pub struct Permits {
     /// True from a reset until a worker starts a task. The run has a history, but waits like a new one. A reset within
     /// an open run that has begun does not set it.
     pub is_reset: bool,
+    #[serde(skip)]
+    pub standing: PermitStanding,
+}
+
+/// What [`Permits`] has since [`everspan_types::wire::PROVISIONAL_PERMITS`]. Times are by the node's clock.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PermitStanding {
+    pub phase: PermitPhase,
+    /// The permits that have left their places to others.
+    pub yielded: Vec<Permit>,
+    /// See [`crate::gate::Declaration::cohort`]. None while the gates need a new declaration.
+    pub cohort: Option<u64>,
+    /// See [`crate::gate::Declaration::ancestors`].
+    pub ancestors: Vec<u64>,
+    /// The ancestors that the workflow last sent to its children.
+    pub sent_lineage: Vec<u64>,
+    /// The time in line of a workflow that was started together with others.
+    pub ticket: Option<Time>,
+    /// Until when an earlier ticket may be on its way to the gates.
+    pub contested_until: Option<Time>,
+    /// How often a worker has waited for the places in vain.
+    pub misses: u8,
+}
+
+/// What the permits of a workflow or an attempt do next by themselves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PermitPhase {
+    /// Nothing.
+    #[default]
+    Steady,
+    /// One waits, and the others will yield.
+    Queued { until: Time },
+    /// All hold their places, and will yield unless a worker takes the task.
+    Offered { until: Time },
+    /// All have yielded, and the task is still offered.
+    Standby,
+    /// A worker waits for the places. The task will leave the backlog unless they come.
+    Confirming { until: Time },
+    /// The one that waits has a grant that it must not use, and will join the line again.
+    Returning { until: Time },
+    /// The run has closed while a worker had the attempt. They will end.
+    Lingering { until: Time },
+}
+
+impl PermitPhase {
+    pub(crate) fn deadline(self) -> Option<Time> {
+        match self {
+            Self::Steady | Self::Standby => None,
+            Self::Queued { until }
+            | Self::Offered { until }
+            | Self::Confirming { until }
+            | Self::Returning { until }
+            | Self::Lingering { until } => Some(until),
+        }
+    }
 }
 
 /// Which permits a change checks.
@@ -100,9 +159,47 @@ impl Permits {
         self.permits.iter().find(|permit| !permit.is_held())
     }
 
+    /// All that their gates know: those that wait, hold or have yielded.
+    pub fn all(&self) -> impl Iterator<Item = &Permit> {
+        self.permits.iter().chain(&self.standing.yielded)
+    }
+
+    /// True if they follow the rules of [`everspan_types::wire::PROVISIONAL_PERMITS`]. They never go back.
+    pub(crate) fn is_declared(&self) -> bool {
+        self.standing != PermitStanding::default()
+    }
+
+    /// See [`State::broken_invariants`].
+    pub(crate) fn is_sound(&self, is_closed: bool) -> bool {
+        self.permits.iter().filter(|permit| !permit.is_held()).count() <= 1
+            && is_closed == matches!(self.standing.phase, PermitPhase::Lingering { .. })
+    }
+
+    /// True if the task may be in the backlog.
+    pub(crate) fn admits_offer(&self) -> bool {
+        self.waiting().is_none() || matches!(self.standing.phase, PermitPhase::Confirming { .. })
+    }
+
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
+        if self.is_declared() {
+            encode(DECLARED, &(self, &self.standing))
+        } else {
+            encode(PLAIN, self)
+        }
+    }
+
+    pub(super) fn from_bytes(raw: &[u8]) -> Result<Self, EnvelopeError> {
+        if raw.first() == Some(&PLAIN) {
+            return decode(PLAIN, raw);
+        }
+        let (plain, standing): (Self, _) = decode(DECLARED, raw)?;
+        Ok(Self { standing, ..plain })
+    }
+
     /// True if it needs no row.
     pub(crate) fn is_empty(&self) -> bool {
-        self.permits.is_empty()
+        self.all().next().is_none()
+            && self.standing.ancestors.is_empty()
             && self.inherited.is_empty()
             && self.lost.is_empty()
             && self.shared.is_empty()
@@ -120,8 +217,18 @@ impl State {
     /// True if the run has this permit, whether it waits or holds its place.
     #[must_use]
     pub fn has_permit(&self, gate: &GateId, number: u64) -> bool {
-        let all = self.permits.get(&Permit::owner(number)).map(|own| own.permits.as_slice());
-        all.unwrap_or_default().iter().any(|permit| permit.number == number && permit.gate == *gate)
+        let own = self.permits.get(&Permit::owner(number));
+        own.is_some_and(|own| {
+            own.all().any(|permit| permit.number == number && permit.gate == *gate)
+        })
+    }
+
+    /// The permits among which this one waits.
+    pub(crate) fn waiter_mut(&mut self, gate: &GateId, number: u64) -> Option<&mut Permits> {
+        let owner = Permit::owner(number);
+        self.awaited_permit(owner)
+            .filter(|permit| permit.number == number && permit.gate == *gate)?;
+        self.permits.get_mut(&owner)
     }
 
     /// Since when a task that is due at `due` waits for a worker, by the node's clock. None while it waits for a place.
@@ -129,7 +236,7 @@ impl State {
         let due = self.wall_clock(due);
         match self.permits.get(&owner) {
             None => Some(due),
-            Some(own) => own.waiting().is_none().then(|| due.max(own.admitted_time)),
+            Some(own) => own.admits_offer().then(|| due.max(own.admitted_time)),
         }
     }
 

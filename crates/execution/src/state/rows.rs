@@ -9,6 +9,7 @@ use everspan_types::{
 use super::{
     BufferedEvent, Info, State, VERSION,
     import::{Import, ImportStage},
+    permits::Permits,
     registry::Registry,
     schedule::Schedule,
     standalone,
@@ -272,7 +273,7 @@ impl State {
                 NEXUS_CONTEXT => state.nexus_contexts.load(text()?, decode(VERSION, value)?),
                 ACTIVITY_WORKERS => state.activity_workers.load(decode(VERSION, value)?),
                 STREAK => state.streaks.load(event()?, decode(VERSION, value)?),
-                PERMITS => state.permits.load(event()?, decode(VERSION, value)?),
+                PERMITS => state.permits.load(event()?, Permits::from_bytes(value)?),
                 IMPORT => state.import.load(decode(VERSION, value)?),
                 CLEAN_CACHES => {}
                 _ => return Err(bad()),

@@ -61,6 +61,11 @@ impl<T: Default + PartialEq + Serialize> TrackedValue<T> {
 
 /// An entry of a [`Tracked`] map.
 pub trait Entry: Clone + Serialize {
+    /// The value of its row.
+    fn to_row(&self) -> Vec<u8> {
+        encode(VERSION, self)
+    }
+
     /// The next time at which the entry needs a change.
     fn deadline(&self) -> Option<Time> {
         None
@@ -313,7 +318,7 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
             if entry.is_none() && !has_row {
                 continue;
             }
-            rows.push((row_key(kind, key(&k).as_ref()), entry.map(|v| encode(VERSION, v))));
+            rows.push((row_key(kind, key(&k).as_ref()), entry.map(Entry::to_row)));
         }
         if self.entries.is_empty() {
             self.index = None;

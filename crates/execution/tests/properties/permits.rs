@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use everspan_execution::{
-    gate::{GateCall, GateId, PermitId, PlacePart},
+    gate::{GateCall, GateId, PermitId, PermitIntent, PlacePart},
     message::{Body, Message},
-    state::permits::WORKFLOW,
+    state::permits::{PermitPhase, WORKFLOW},
 };
 use everspan_types::{
     NamespaceId, TaskRef, Time,
@@ -19,7 +19,7 @@ use super::{Model, steps::step};
 #[derive(Clone, Debug)]
 pub(crate) struct Gates {
     pub(crate) limits: KnownLimits,
-    /// True for holders.
+    /// False for waiters.
     members: BTreeMap<(GateId, PermitId), bool>,
     /// Requests whose grants have not arrived, in order.
     requests: Vec<(GateId, PermitId)>,
@@ -33,8 +33,15 @@ impl Gates {
     /// Handles the messages for gates, and leaves the others.
     pub(crate) fn take(&mut self, messages: &mut Vec<Message>) {
         let mut parts = BTreeMap::new();
-        let is_for_gate =
-            |m: &mut Message| matches!(m.body, Body::ToGate { .. } | Body::PassPlace { .. });
+        let is_for_gate = |m: &mut Message| {
+            matches!(
+                m.body,
+                Body::ToGate { .. }
+                    | Body::PassPlace { .. }
+                    | Body::Lineage { .. }
+                    | Body::Ticket { .. }
+            )
+        };
         for message in messages.extract_if(.., is_for_gate) {
             // A child that does not exist releases its part.
             let message = message.not_found().unwrap_or(message);
@@ -45,6 +52,17 @@ impl Gates {
                     assert!(!self.requests.contains(&member), "a number is used once");
                     assert_eq!(self.members.insert(member.clone(), false), None);
                     self.requests.push(member);
+                }
+                GateCall::Declare(declared) => {
+                    let member = (gate, declared.request.owner.permit);
+                    let waits =
+                        matches!(declared.intent, PermitIntent::Wait | PermitIntent::Requeue);
+                    let before = self.members.insert(member.clone(), !waits);
+                    assert!(declared.intent != PermitIntent::Yield || before == Some(true));
+                    if waits && before != Some(false) {
+                        assert!(!self.requests.contains(&member), "a number is used once");
+                        self.requests.push(member);
+                    }
                 }
                 GateCall::Claim { owner, replaces } => {
                     if let Some(before) = replaces {
@@ -88,7 +106,9 @@ impl Model {
     pub(crate) fn offered_since(&self, owner: i64, due: Time) -> Option<u64> {
         let admitted = self.state.permits.get(&owner).map_or(Time::ZERO, |own| own.admitted_time);
         let since = self.state.wall_clock(due).max(admitted).as_nanos();
-        self.state.awaited_permit(owner).is_none().then_some(since)
+        let phase = self.state.permits.get(&owner).map(|own| own.standing.phase);
+        let is_confirming = matches!(phase, Some(PermitPhase::Confirming { .. }));
+        (is_confirming || self.state.awaited_permit(owner).is_none()).then_some(since)
     }
 
     /// What a shard does before it starts a task.
@@ -99,7 +119,16 @@ impl Model {
         };
         if !is_permitted(self) {
             self.review_permits();
-            assert!(is_permitted(self), "a review settles it");
+            if self.state.is_on_standby(task) {
+                self.transact(|tx| {
+                    tx.confirm_permits(task);
+                    Ok(())
+                });
+                while !self.gates.requests.is_empty() {
+                    self.grant();
+                }
+            }
+            assert!(is_permitted(self), "a review or the grants settle it");
         }
     }
 
@@ -133,13 +162,19 @@ impl Model {
             let is_under_way = |id| {
                 state.activities.get(id).is_some_and(|a| a.started.is_some() || a.is_offered())
             };
-            assert!(state.is_running() && (*owner == WORKFLOW || is_under_way(owner)), "no leak");
-            for permit in &own.permits {
+            let has_end = state.is_running() || state.permit_deadline().is_some();
+            assert!(has_end && (*owner == WORKFLOW || is_under_way(owner)), "no leak");
+            for permit in own.all() {
                 let id = PermitId { run_id: state.info.run_id, number: permit.number };
                 permits.insert((permit.gate.clone(), id), permit.is_held());
             }
         }
-        assert_eq!(permits, self.gates.members, "permits == what the gates know");
+        let mut members = self.gates.members.clone();
+        // The model does not follow the attempts that outlast earlier runs.
+        members.retain(|(_, permit), is_held| {
+            permit.run_id == state.info.run_id || permit.number as u32 == 0 || !*is_held
+        });
+        assert_eq!(permits, members, "permits == what the gates know");
         let started = state.activities.iter().filter(|(_, a)| a.started.is_some());
         let started =
             started.map(|(id, _)| *id).chain(state.started_workflow_task().map(|_| WORKFLOW));
@@ -172,6 +207,11 @@ proptest! {
             model.check_permits();
         }
         model.apply(super::Step::Terminate);
-        prop_assert!(model.gates.members.is_empty());
+        while let Some(deadline) = model.state.permit_deadline() {
+            model.now = model.now.max(deadline);
+            model.review_permits();
+        }
+        model.check_permits();
+        prop_assert!(model.state.permits.is_empty());
     }
 }

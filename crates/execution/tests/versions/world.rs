@@ -102,6 +102,7 @@ impl World {
             retention: Duration::ZERO,
             principal: None,
             indexes_priority: true,
+            protocol: everspan_types::wire::PROTOCOL,
             concurrency,
             endpoints,
             routing,

@@ -86,6 +86,7 @@ impl Run {
             return Ok(Some(reply));
         }
         self.check_begun(&call)?;
+        self.record_late_report(&mut cx, &call)?;
         self.answer(cx, call)
     }
 }

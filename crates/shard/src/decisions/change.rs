@@ -205,6 +205,7 @@ impl Run {
             }
         } else {
             let next = execution::nexus::delivery::next_delivery(&self.state);
+            let next = next.into_iter().chain(self.state.permit_deadline());
             shard.record_retention(self.state.info.namespace);
             self.retention_wake(shard, next_worker_check).into_iter().chain(next).min()
         };

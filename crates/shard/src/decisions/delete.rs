@@ -76,8 +76,8 @@ impl Run {
             out.effects.push(Effect::Reply(call, Err(missing.clone())));
         }
         self.forget(|_| true);
+        self.release_all_places(shard, out);
         if !self.state.mode().rules().advances {
-            self.release_imported_places(shard, out);
             // It counts as open, but never closed.
             shard.open_runs.delta -= usage::of_run(&self.state.info).open;
         }

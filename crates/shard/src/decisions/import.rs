@@ -154,7 +154,7 @@ impl Run {
                 {
                     shard.index_requests(&self.state, &mut out.batch);
                 }
-                self.release_imported_places(shard, out);
+                self.release_all_places(shard, out);
                 // No change follows that would do it.
                 if shard.indexes_priority() {
                     self.state.index_priority();

@@ -3,18 +3,19 @@
 use std::time::Duration;
 
 use everspan_execution::{
-    Transaction,
+    ActivityRef, Transaction,
     import::FixedKeys,
     message::{Body, Message},
     state::permits::WORKFLOW,
 };
 use everspan_types::{
-    Error, Result, TaskRef, Time,
+    Error, Result, TaskRef, TaskToken, Time,
     concurrency::{KnownLimits, LimitStatus},
 };
 
 use crate::{
-    decisions::tasks::TaskCx,
+    call::Call,
+    decisions::{calls::CallCx, tasks::TaskCx},
     outcome::{Effect, Outcome},
     run::Run,
     shard::Shard,
@@ -37,7 +38,7 @@ impl Run {
     }
 
     /// Refuses to start a task that lacks a place, because the limit is newer than the task. The task then leaves the
-    /// backlog, and requests the place.
+    /// backlog, and requests the place. A task on standby asks for the places that it has yielded.
     pub(crate) fn require_permits(
         &mut self,
         taking: &mut TaskCx<'_>,
@@ -52,7 +53,11 @@ impl Run {
             return Err(limits_unknown());
         }
         self.change(shard, *now, out, |tx| {
-            tx.review_permits();
+            if tx.state().is_on_standby(task) {
+                tx.confirm_permits(task);
+            } else {
+                tx.review_permits();
+            }
             Ok(())
         })?;
         // The limits may have become unknown since the first lookup.
@@ -60,6 +65,49 @@ impl Run {
             Some(_) if !self.state.is_permitted(&limits, task, *now) => Err(limits_unknown()),
             _ => Ok(()),
         }
+    }
+
+    /// Answers one worker whose wait for the places of its task is over, if there is one.
+    pub fn continue_held_start(&mut self, shard: &mut Shard, now: Time) -> Option<Outcome> {
+        let is_confirming = |task: &TaskRef| self.state.confirmation_deadline(task).is_some();
+        let at = self.held_starts.iter().position(|s| s.until <= now || !is_confirming(&s.task))?;
+        let start = self.held_starts.remove(at);
+        if is_confirming(&start.task) || shard.is_frozen() {
+            // The task keeps its row, so the broker must not forget it.
+            let error = Error::unavailable("the task waits for its places");
+            return Some(Outcome {
+                effects: vec![Effect::Task(start.call, Err(error))],
+                ..Outcome::default()
+            });
+        }
+        Some(self.start_task(shard, now, start.call, &start.task, &start.poller))
+    }
+
+    /// Lets a worker's report end an attempt that holds places in a closed run. The report is refused afterwards.
+    pub(crate) fn record_late_report(&mut self, cx: &mut CallCx<'_>, call: &Call) -> Result<()> {
+        if self.state.permits.is_empty() || self.state.is_running() {
+            return Ok(());
+        }
+        let by_id = |id: &str| self.state.lingering_attempt(ActivityRef::Id(id));
+        let by_token = |raw: &bytes::Bytes| {
+            self.state.lingering_attempt(ActivityRef::Token(&TaskToken::from_bytes(raw).ok()?))
+        };
+        let (owner, is_heartbeat) = match call {
+            Call::RespondActivityTaskCompleted(r) => (by_token(&r.task_token), false),
+            Call::RespondActivityTaskFailed(r) => (by_token(&r.task_token), false),
+            Call::RespondActivityTaskCanceled(r) => (by_token(&r.task_token), false),
+            Call::RecordActivityTaskHeartbeat(r) => (by_token(&r.task_token), true),
+            Call::RespondActivityTaskCompletedById(r) => (by_id(&r.activity_id), false),
+            Call::RespondActivityTaskFailedById(r) => (by_id(&r.activity_id), false),
+            Call::RespondActivityTaskCanceledById(r) => (by_id(&r.activity_id), false),
+            Call::RecordActivityTaskHeartbeatById(r) => (by_id(&r.activity_id), true),
+            _ => (None, false),
+        };
+        let Some(owner) = owner else { return Ok(()) };
+        self.change(cx.shard, cx.now, cx.out, |tx| {
+            tx.take_late_report(owner, is_heartbeat);
+            Ok(())
+        })
     }
 
     /// Handles a message about the run's permits. None for other messages.
@@ -76,6 +124,31 @@ impl Run {
                 self.change_permits(shard, now, |tx| tx.take_grant(gate, *number))
             }
             Body::Grant { .. } => Ok(shard.receive_without_run(message)),
+            Body::Queued { gate, number } if self.state.has_permit(gate, *number) => {
+                self.change_permits(shard, now, |tx| tx.take_queued_notice(gate, *number))
+            }
+            Body::Ticket { request_id, time, is_first }
+                if self.state.is_running()
+                    && self.state.permits.contains(&WORKFLOW)
+                    && self.state.info.start_request_id == *request_id =>
+            {
+                self.change_permits(shard, now, |tx| tx.take_ticket(*time, *is_first))
+            }
+            Body::Lineage { ancestors, first_run_id }
+                if self.state.info.close_time.is_none()
+                    && self.state.is_child_of(&message.sender, first_run_id) =>
+            {
+                if self.state.is_running() {
+                    return Some(self.change_permits(shard, now, |tx| tx.take_lineage(ancestors)));
+                }
+                let mut out = Outcome::default();
+                self.state.set_ancestors(ancestors, now);
+                self.record_rows(shard, &mut out);
+                Ok(out)
+            }
+            Body::Queued { .. } | Body::Ticket { .. } | Body::Lineage { .. } => {
+                Ok(Outcome::default())
+            }
             // An imported parent may begin before its child.
             Body::SharePlaces { gates, first_run_id }
                 if !self.state.mode().rules().advances
@@ -163,9 +236,9 @@ impl Run {
         }
     }
 
-    /// See [`everspan_execution::State::release_imported_places`]. The caller writes or deletes the run's rows.
-    pub(crate) fn release_imported_places(&mut self, shard: &mut Shard, out: &mut Outcome) {
-        for message in self.state.release_imported_places() {
+    /// See [`everspan_execution::State::release_all_places`]. The caller writes or deletes the run's rows.
+    pub(crate) fn release_all_places(&mut self, shard: &mut Shard, out: &mut Outcome) {
+        for message in self.state.release_all_places() {
             shard.post(&message, out);
         }
     }

@@ -185,6 +185,9 @@ impl Run {
             | Body::Grant { .. }
             | Body::SharePlaces { .. }
             | Body::PassPlace { .. }
+            | Body::Queued { .. }
+            | Body::Lineage { .. }
+            | Body::Ticket { .. }
             | Body::ReviewPermits => {}
         }
         if self.received_earlier(shard, message)?

@@ -67,7 +67,11 @@ impl Run {
                 *out = Outcome::default();
                 shard.wakes.wake_later(self.id(), now);
             }
-            _ if next_delivery(&self.state).is_some_and(|at| at <= now) => {
+            _ if next_delivery(&self.state)
+                .into_iter()
+                .chain(self.state.permit_deadline())
+                .any(|at| at <= now) =>
+            {
                 let woken = self.change(shard, now, out, |tx| {
                     tx.wake_deliveries();
                     Ok(())

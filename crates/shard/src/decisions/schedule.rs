@@ -224,10 +224,16 @@ impl Run {
         let skipped = self.state.skipped_starts();
         let mut tx = ScheduleTransaction::new(&mut self.state, now).ok_or_else(missing)?;
         decide(&mut tx)?;
-        let done = tx.finish();
+        let mut done = tx.finish();
         if done.is_over {
             return self.end_schedule(shard, now, Status::Completed, out);
         }
+        let namespace = self.state.info.namespace;
+        let concurrency = shard.gates.limits(namespace);
+        everspan_execution::add_tickets(
+            shard.ctx(now, namespace, &concurrency),
+            &mut done.messages,
+        );
         for message in &done.messages {
             shard.post(message, out);
         }

@@ -6,7 +6,7 @@ use everspan_types::{Error, Poller, Result, StartedTask, TaskRef, Time};
 use crate::{
     call::CallId,
     outcome::{Effect, Outcome},
-    run::{Run, query::QueryPlace},
+    run::{Run, query::QueryPlace, waiters::HeldStart},
     shard::Shard,
 };
 
@@ -44,6 +44,15 @@ impl Run {
         let mut taking = TaskCx { shard, now, poller, out: &mut out };
         if let Err(error) = self.require_permits(&mut taking, task) {
             out.effects.push(Effect::Task(id, Err(error)));
+            return out;
+        }
+        if let Some(until) = self.state.confirmation_deadline(task) {
+            self.held_starts.push(HeldStart {
+                call: id,
+                task: task.clone(),
+                poller: poller.clone(),
+                until,
+            });
             return out;
         }
         if let Some(rewind) = taking.shard.rewinds.last

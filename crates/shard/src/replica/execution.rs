@@ -208,6 +208,12 @@ impl<D: Driver> Replica<D> {
             execution.run.release_queries(&self.shard, at.now, &mut outcome);
             self.submit(at, outcome);
         }
+        if !execution.run.held_starts.is_empty() {
+            self.prune(at, &mut execution.run);
+            while let Some(outcome) = execution.run.continue_held_start(&mut self.shard, at.now) {
+                self.submit(at, outcome);
+            }
+        }
     }
 
     /// Drops calls whose callers have disconnected.

@@ -1,7 +1,7 @@
 //! Passes messages, questions and changes of concurrency limits to a shard's gates.
 //! The decisions are in [`crate::shard::gates`].
 
-use everspan_execution::gate::{GateCall, GateId};
+use everspan_execution::gate::{GateCall, GateId, PermitIntent};
 use everspan_storage::Batch;
 use everspan_types::{NamespaceId, Result};
 
@@ -33,6 +33,9 @@ impl<D: Driver> Replica<D> {
     ) -> Result<Outcome> {
         let is_ignored = match call {
             GateCall::Request(_) => false,
+            GateCall::Declare(declared) => {
+                declared.intent == PermitIntent::Hold && at.driver.has(ReplicaBug::IgnoreClaims)
+            }
             GateCall::Claim { .. } => at.driver.has(ReplicaBug::IgnoreClaims),
             GateCall::Release(_) | GateCall::ReleasePart(_) => {
                 at.driver.has(ReplicaBug::IgnoreReleases)

@@ -9,16 +9,19 @@
 //! | 4 | gate, permit | the waiter's [`LinePosition`] |
 //! | 5 | gate, priority, fairness key | [`KeyTurns`], while the key has waiters |
 //! | 6 | gate, permit | the sum of the released parts of a holder's place |
+//! | 7 | gate, and see [`super::roster`] | cohorts and loans, since protocol 14 |
 //!
 //! A gate is its namespace, limit, slot, and its key after the key's length. So a limit's rows of one kind are a
 //! range, and so are those of some slots within it. A gate without holders and waiters has no rows.
 
 use everspan_execution::gate::{GateId, PermitId, PermitOwner};
-use everspan_types::{Error, NamespaceId, Result, Time, slot};
+use everspan_types::{Error, NamespaceId, Result, Time, concurrency::Places, slot};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
 const VERSION: u8 = 1;
+/// Version of a head with [`RosterCounts`].
+const HEAD_WITH_ROSTER: u8 = 2;
 
 /// First byte of the keys of gates.
 const GATES: u8 = b'g';
@@ -41,6 +44,7 @@ pub(crate) enum GateRow {
     Position = 4,
     Turns = 5,
     Released = 6,
+    Roster = 7,
 }
 
 impl GateRow {
@@ -65,11 +69,6 @@ pub(crate) fn sums_key(limit: LimitId) -> Vec<u8> {
 
 pub(crate) fn marks_key(namespace: NamespaceId) -> Vec<u8> {
     [MARKS, namespace.0.as_bytes()].concat()
-}
-
-/// The key of the released parts of the holder with this key.
-pub(crate) fn released_key(holder: &[u8]) -> Vec<u8> {
-    [&[GATES, GateRow::Released as u8], holder.get(2..).unwrap_or_default()].concat()
 }
 
 /// True for the rows of gates and their sums.
@@ -140,10 +139,8 @@ impl GateKeys {
     }
 
     pub(crate) fn waiter(&self, position: &LinePosition) -> Vec<u8> {
-        let mut key = self.line(position.priority);
-        key.extend(position.turn.to_be_bytes());
-        key.extend(position.time.as_nanos().to_be_bytes());
-        add_permit(&mut key, position.permit);
+        let mut key = self.prefix(GateRow::Waiter);
+        add_position(&mut key, position);
         key
     }
 
@@ -152,7 +149,14 @@ impl GateKeys {
     }
 }
 
-fn add_permit(key: &mut Vec<u8>, permit: PermitId) {
+pub(super) fn add_position(key: &mut Vec<u8>, position: &LinePosition) {
+    key.push(position.priority);
+    key.extend(position.turn.to_be_bytes());
+    key.extend(position.time.as_nanos().to_be_bytes());
+    add_permit(key, position.permit);
+}
+
+pub(super) fn add_permit(key: &mut Vec<u8>, permit: PermitId) {
     key.extend(permit.run_id.0.as_bytes());
     key.extend(permit.number.to_be_bytes());
 }
@@ -179,18 +183,58 @@ pub(crate) struct LimitSums {
 /// The counts of a gate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GateHead {
+    /// The places that are taken. A lender and its borrower count once.
     pub(crate) holders: u64,
     /// One for each priority with waiters, in the order of service.
     pub(crate) lines: Vec<WaiterLine>,
+    #[serde(skip)]
+    pub(crate) roster: RosterCounts,
+}
+
+/// The counts of a gate's [roster](super::roster).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RosterCounts {
+    pub(crate) entries: u64,
+    pub(crate) waiters: u64,
+    /// Holders that have yielded.
+    pub(crate) idle: u64,
+    pub(crate) blocked_cohorts: u64,
+    pub(crate) due_loans: u64,
 }
 
 impl GateHead {
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        if self.roster == RosterCounts::default() {
+            return encode(self);
+        }
+        everspan_types::encode(HEAD_WITH_ROSTER, &(self, self.roster))
+    }
+
+    pub(crate) fn from_bytes(raw: &[u8]) -> Result<Self> {
+        if raw.first() == Some(&VERSION) {
+            return decode(raw);
+        }
+        let (head, roster): (Self, _) = everspan_types::decode(HEAD_WITH_ROSTER, raw)
+            .map_err(|e| Error::internal(format!("a gate's head: {e}")))?;
+        Ok(Self { roster, ..head })
+    }
+
+    /// Its share of the gates, holders and waiters in [`LimitSums`].
+    pub(crate) fn counts(&self) -> [u64; 3] {
+        [u64::from(!self.is_empty()), self.holders, self.waiters()]
+    }
+
+    /// True if a place is free, or its holder has yielded.
+    pub(crate) fn has_room(&self, places: Places) -> bool {
+        places.count().is_none_or(|places| self.holders < u64::from(places) + self.roster.idle)
+    }
+
     pub(crate) fn waiters(&self) -> u64 {
         self.lines.iter().map(|line| line.waiters).sum()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.holders == 0 && self.lines.is_empty()
+        self.holders == 0 && self.lines.is_empty() && self.roster.entries == 0
     }
 }
 

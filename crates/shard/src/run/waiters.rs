@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use everspan_proto::workflowservice as api;
-use everspan_types::{Principal, Time};
+use everspan_types::{Poller, Principal, TaskRef, Time};
 
 use crate::{
     call::{Call, CallId, multi_operation::MultiOperation},
@@ -111,4 +111,13 @@ impl Run {
             }
         }
     }
+}
+
+/// A worker that waits for the places that its task has yielded.
+#[derive(Debug)]
+pub(crate) struct HeldStart {
+    pub(crate) call: CallId,
+    pub(crate) task: TaskRef,
+    pub(crate) poller: Poller,
+    pub(crate) until: Time,
 }

@@ -2,17 +2,21 @@
 //! numbers for each limit, and nothing for a gate.
 
 mod change;
+mod declare;
+pub(crate) mod invariants;
+mod loans;
 mod marks;
 pub(crate) mod moves;
 pub(crate) mod reports;
 mod review;
+mod roster;
 mod sweep;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use everspan_execution::{
     gate::{GateCall, GateId},
-    message::Message,
+    message::{Body, Message},
 };
 use everspan_storage::{Batch, Table};
 use everspan_types::{
@@ -22,6 +26,7 @@ use everspan_types::{
 
 use self::{
     change::{GateChange, GateResult},
+    invariants::refuse,
     reports::{GateQuery, GateReport},
     review::RunReview,
     sweep::GateSweep,
@@ -153,15 +158,17 @@ impl Gates {
         limit: &GateLimit,
         call: &GateCall,
     ) -> Option<GateCall> {
-        let (GateLimit::Exists(limit), GateCall::Request(request)) = (limit, call) else {
-            return None;
+        let GateLimit::Exists(limit) = limit else { return None };
+        let queue = limit.scope.task_queue().filter(|_| !limit.scope.is_by_key())?;
+        let mut call = call.clone();
+        let priority = match &mut call {
+            GateCall::Request(request) => &mut request.priority,
+            GateCall::Declare(declared) => &mut declared.request.priority,
+            _ => return None,
         };
-        let queue = limit.scope.task_queue().filter(|_| request.takes_turns)?;
-        let weight =
-            self.concurrency.fairness_weight(namespace, queue, &request.priority.fairness_key)?;
-        let mut request = request.clone();
-        request.priority.fairness_weight = weight;
-        Some(GateCall::Request(request))
+        priority.fairness_weight =
+            self.concurrency.fairness_weight(namespace, queue, &priority.fairness_key)?;
+        Some(call)
     }
 
     /// True if sweeps and reviews must wait for the delivery of their messages.
@@ -195,12 +202,11 @@ impl LimitSums {
         PermitCounts { holders: self.holders, waiters: self.waiters }
     }
 
-    /// Counts a gate by its new head instead of its old one.
+    /// Counts a gate by its new head instead of its old one, which has passed [`Gates::check_sums`].
     fn replace(&mut self, old: &GateHead, new: &GateHead) {
-        let counts = |head: &GateHead| [u64::from(!head.is_empty()), head.holders, head.waiters()];
         let sums = [&mut self.gates, &mut self.holders, &mut self.waiters];
-        for (sum, (old, new)) in sums.into_iter().zip(counts(old).into_iter().zip(counts(new))) {
-            *sum = (*sum + new).saturating_sub(old);
+        for (sum, (old, new)) in sums.into_iter().zip(old.counts().into_iter().zip(new.counts())) {
+            *sum = *sum - old + new;
         }
     }
 }
@@ -254,18 +260,35 @@ impl Shard {
     ) -> Result<Outcome> {
         let keys = GateKeys::new(namespace, gate.clone());
         let (id, limit) = (keys.limit(), self.gates.gate_limit(keys.limit()));
-        let mut change = GateChange::open(&self.table, keys, limit.places(&gate.key), now)?;
-        change.apply(
-            self.gates.with_queue_weight(namespace, &limit, call).as_ref().unwrap_or(call),
-        )?;
-        let has_more = change.grant_free_places(GRANTS_MAX)?;
-        let result = change.finish();
+        let decide = || -> Result<_> {
+            let mut change = GateChange::open(&self.table, keys, limit.places(&gate.key), now)?;
+            self.gates.check_sums(id, [&change.head])?;
+            change.apply(
+                self.gates.with_queue_weight(namespace, &limit, call).as_ref().unwrap_or(call),
+            )?;
+            let has_more = change.grant_free_places(GRANTS_MAX)?;
+            let queued = match call {
+                GateCall::Declare(declared) if declared.wants_notice => {
+                    let owner = &declared.request.owner;
+                    change.position(owner.permit)?.map(|_| owner)
+                }
+                _ => None,
+            };
+            Ok((change.finish()?, has_more, queued))
+        };
+        let (result, has_more, queued) = decide()
+            .map_err(|error| refuse(&mut self.alarm, &format!("gate {}", gate.address()), error))?;
 
         let mut out = Outcome::default();
         let swept = self.gates.sums.get(&id).map_or(limit.revision(), |sums| sums.swept);
         // An earlier leader may have swept for a revision that this one has not seen yet.
         let swept = swept.filter(|swept| limit.revision() == Some(*swept));
         self.record_gate_result(now, result, swept, &mut out);
+        if let Some(owner) = queued {
+            let grant = Message::grant(namespace, &owner.workflow_id, gate.clone(), owner.permit);
+            let body = Body::Queued { gate: gate.clone(), number: owner.permit.number };
+            self.post(&Message { body, ..grant }, &mut out);
+        }
         if has_more || limit.revision().is_none() {
             self.gates.sweep_again(id, &mut out.batch);
         }
@@ -332,7 +355,9 @@ impl Shard {
 
     /// Sweeps the next gates of a limit.
     fn continue_sweep(&mut self, now: Time, id: LimitId) -> Result<ScanStep> {
-        let mut plan = self.gates.plan_sweep(&self.table, self.slot_record().slots, now, id)?;
+        let plan = self.gates.plan_sweep(&self.table, self.slot_record().slots, now, id);
+        let mut plan =
+            plan.map_err(|error| refuse(&mut self.alarm, &format!("limit {}", id.1), error))?;
         let (mut outcome, has_more) = (Outcome::default(), plan.next.is_some());
         for result in plan.results.drain(..) {
             self.record_gate_result(now, result, None, &mut outcome);

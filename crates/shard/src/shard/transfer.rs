@@ -27,7 +27,11 @@ use crate::{
     outcome::{Effect, Outcome},
     rows::{keys, letter::Letter},
     run::Run,
-    shard::{Shard, derived::records_in, gates::moves::MovingGates},
+    shard::{
+        Shard,
+        derived::records_in,
+        gates::{invariants::refuse, moves::MovingGates},
+    },
     slots::{Ownership, SlotTransfer},
     usage,
 };
@@ -328,6 +332,7 @@ impl Shard {
         let has_gates =
             !self.gates.take_rows(&self.table, giving.slots, &mut rows, (size, LETTER_BYTES))?;
         let (records, gates) = (records_in(&rows)?, MovingGates::of(&rows)?);
+        self.gates.check_given(&gates).map_err(|e| refuse(&mut self.alarm, "moving gates", e))?;
         // Nothing fails from here on.
         for (key, _) in &rows.ops {
             out.batch.set(key.clone(), None);

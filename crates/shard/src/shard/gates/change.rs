@@ -15,6 +15,7 @@ use everspan_storage::{Batch, Table};
 use everspan_types::{Error, Result, Time, concurrency::Places};
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::invariants::{broken, check_head, count_down};
 use crate::rows::{
     ReadRows,
     gate::{
@@ -22,6 +23,7 @@ use crate::rows::{
         WaiterLine,
     },
     keys,
+    roster::{EntryState, LoanLinks},
 };
 
 /// The distance between two turns of a key with the lowest weight.
@@ -30,13 +32,13 @@ const TURN_MAX: u64 = 1 << 32;
 /// A change in progress. It reads the shard's rows through its own writes, and changes nothing in the shard.
 pub(super) struct GateChange<'a> {
     table: &'a Table,
-    keys: GateKeys,
-    places: Places,
+    pub(super) keys: GateKeys,
+    pub(super) places: Places,
     now: Time,
     old: GateHead,
-    head: GateHead,
+    pub(super) head: GateHead,
     written: BTreeMap<Vec<u8>, Option<Bytes>>,
-    granted: Vec<GateMember>,
+    pub(super) granted: Vec<GateMember>,
 }
 
 /// A finished change.
@@ -49,8 +51,8 @@ pub(super) struct GateResult {
     pub(super) granted: Vec<GateMember>,
 }
 
-fn lost_waiter() -> Error {
-    Error::internal("a gate counts a waiter that has no row")
+pub(super) fn lost_waiter() -> Error {
+    broken("each permit that a gate counts has its rows")
 }
 
 impl<'a> GateChange<'a> {
@@ -68,6 +70,7 @@ impl<'a> GateChange<'a> {
     pub(super) fn apply(&mut self, call: &GateCall) -> Result<()> {
         match call {
             GateCall::Request(request) => self.request(request),
+            GateCall::Declare(declaration) => self.declare(declaration),
             GateCall::Claim { owner, replaces } => self.claim(owner, *replaces),
             GateCall::Release(permit) => self.release(*permit),
             GateCall::ReleasePart(part) => self.release_part(*part),
@@ -75,15 +78,19 @@ impl<'a> GateChange<'a> {
     }
 
     fn request(&mut self, request: &PlaceRequest) -> Result<()> {
-        let PlaceRequest { owner, priority, time, takes_turns } = request;
-        if self.holds(owner.permit)? || self.position(owner.permit)?.is_some() {
+        let permit = request.owner.permit;
+        if self.holds(permit)? || self.position(permit)?.is_some() {
             return Ok(());
         }
-        let member = GateMember { owner: owner.clone(), since: *time, priority: priority.key };
-        if self.head.lines.is_empty() && self.places.admits(self.head.holders) {
-            self.grant(member);
-            return Ok(());
+        if self.head.lines.is_empty() && self.head.has_room(self.places) {
+            return self.grant(member_of(request), None);
         }
+        self.line_up(request).map(drop)
+    }
+
+    /// Adds a waiter behind those of its fairness key.
+    pub(super) fn line_up(&mut self, request: &PlaceRequest) -> Result<LinePosition> {
+        let (PlaceRequest { priority, takes_turns, .. }, member) = (request, member_of(request));
         let at = self.head.lines.binary_search_by_key(&priority.key, |line| line.front.priority);
         let mut waiter = GateWaiter { member, turn: 0, fairness_key: None };
         if *takes_turns {
@@ -99,8 +106,12 @@ impl<'a> GateChange<'a> {
             waiter.fairness_key = Some(priority.fairness_key.clone());
             self.write(key, &KeyTurns { waiters: turns.waiters + 1, last: waiter.turn });
         }
+        Ok(self.add_waiter(&waiter))
+    }
+
+    pub(super) fn add_waiter(&mut self, waiter: &GateWaiter) -> LinePosition {
         let position = waiter.position();
-        match at {
+        match self.head.lines.binary_search_by_key(&position.priority, |line| line.front.priority) {
             Ok(at) => {
                 let line = &mut self.head.lines[at];
                 (line.waiters, line.front) = (line.waiters + 1, line.front.min(position));
@@ -109,30 +120,50 @@ impl<'a> GateChange<'a> {
                 self.head.lines.insert(at, WaiterLine { waiters: 1, front: position, turn: 0 })
             }
         }
-        self.write(self.keys.waiter(&position), &waiter);
-        self.write(self.keys.of_permit(GateRow::Position, owner.permit), &position);
-        Ok(())
+        self.write(self.keys.waiter(&position), waiter);
+        self.write(self.keys.of_permit(GateRow::Position, position.permit), &position);
+        position
+    }
+
+    /// Gives a waiter another turn and time.
+    pub(super) fn move_waiter(
+        &mut self,
+        from: LinePosition,
+        turn: u64,
+        time: Time,
+    ) -> Result<LinePosition> {
+        let mut waiter = self.waiter_at(&from)?;
+        (waiter.turn, waiter.member.since) = (turn, time);
+        self.erase(self.keys.waiter(&from));
+        let position = self.add_waiter(&waiter);
+        self.shorten_line(from.priority)?;
+        Ok(position)
     }
 
     fn claim(&mut self, owner: &PermitOwner, replaces: Option<PermitId>) -> Result<()> {
-        if let Some(replaced) = replaces {
+        if let Some(replaced) = replaces
+            && !self.hand_over(replaced, owner)?
+        {
             self.release(replaced)?;
         }
         if !self.holds(owner.permit)? {
             self.release(owner.permit)?;
-            self.add_holder(owner.clone(), 0);
+            self.write_holder(owner.clone(), 0);
+            self.take_place()?;
         }
         Ok(())
     }
 
-    fn release(&mut self, permit: PermitId) -> Result<()> {
+    pub(super) fn release(&mut self, permit: PermitId) -> Result<()> {
         if self.holds(permit)? {
-            self.remove_holder(self.keys.of_permit(GateRow::Holder, permit))?;
+            self.erase_holder(permit)?;
+            if !self.leave_loans(permit)? {
+                count_down(&mut self.head.holders)?;
+            }
         } else if let Some(position) = self.position(permit)? {
-            let waiter = self.read(&self.keys.waiter(&position))?.ok_or_else(lost_waiter)?;
-            self.remove_waiter(&waiter)?;
+            self.remove_waiter(&self.waiter_at(&position)?)?;
         }
-        Ok(())
+        self.set_entry(permit, None)
     }
 
     fn release_part(&mut self, PlacePart { permit, size }: PlacePart) -> Result<()> {
@@ -149,64 +180,108 @@ impl<'a> GateChange<'a> {
 
     /// Grants at most `most` places. Returns true if more are free and wanted.
     pub(super) fn grant_free_places(&mut self, most: usize) -> Result<bool> {
-        while let Some(line) = self.head.lines.first()
-            && self.places.admits(self.head.holders)
-        {
+        if self.unblock_cohorts(most)? {
+            return Ok(true);
+        }
+        while self.places.admits(0) {
+            let (position, lender) = match self.next_loan()? {
+                Some((position, lender)) => (position, Some(lender)),
+                None => match self.next_waiter()? {
+                    Some(position) => (position, None),
+                    None => break,
+                },
+            };
             if self.granted.len() >= most {
                 return Ok(true);
             }
-            let end = keys::past(&self.keys.line(line.front.priority));
-            let (_, raw) =
-                self.first(self.keys.waiter(&line.front), &end)?.ok_or_else(lost_waiter)?;
-            let waiter: GateWaiter = gate::decode(&raw)?;
-            let line = &mut self.head.lines[0];
-            (line.front, line.turn) = (waiter.position(), waiter.turn);
+            let line =
+                self.head.lines.iter_mut().find(|line| line.front.priority == position.priority);
+            if let Some(line) = line.filter(|_| lender.is_none()) {
+                line.turn = line.turn.max(position.turn);
+            }
+            let earliest = self.pass_turn_to_earliest(position)?;
+            let waiter = self.waiter_at(&earliest)?;
             self.remove_waiter(&waiter)?;
-            self.grant(waiter.member);
+            self.grant(waiter.member, lender)?;
         }
         Ok(false)
     }
 
-    /// Removes at most `most` holders of a limit that is gone. Returns true if more are left.
+    /// The waiter whose turn it is, if there is room.
+    fn next_waiter(&mut self) -> Result<Option<LinePosition>> {
+        let line = self.head.lines.first().filter(|_| self.head.has_room(self.places));
+        let Some(front) = line.map(|line| line.front) else { return Ok(None) };
+        // Waiters of the previous protocol have no cohort. Nobody is passed over until they are served.
+        if self.head.roster.blocked_cohorts > 0 && self.head.roster.waiters == self.head.waiters() {
+            return self.first_unblocked();
+        }
+        let end = keys::past(&self.keys.line(front.priority));
+        let (_, raw) = self.first(self.keys.waiter(&front), &end)?.ok_or_else(lost_waiter)?;
+        self.head.lines[0].front = gate::decode::<GateWaiter>(&raw)?.position();
+        Ok(Some(self.head.lines[0].front))
+    }
+
+    /// Removes at most `most` permits of a limit that is gone and has no waiters. Returns true if more are left.
     pub(super) fn forget_holders(&mut self, most: usize) -> Result<bool> {
         let mut start = self.keys.prefix(GateRow::Holder);
         let end = keys::past(&start);
         for _ in 0..most {
-            let Some((key, _)) = self.first(start, &end)? else { return Ok(false) };
-            start = [&key[..], &[0]].concat();
-            self.remove_holder(key)?;
+            let permit = match self.first(start.clone(), &end)? {
+                Some((key, raw)) => {
+                    start = key;
+                    Some(gate::decode::<GateMember>(&raw)?.owner.permit)
+                }
+                None => self.first_away()?,
+            };
+            let Some(permit) = permit else { return Ok(false) };
+            self.release(permit)?;
         }
-        Ok(self.head.holders > 0)
+        Ok(!self.head.is_empty())
     }
 
-    pub(super) fn finish(mut self) -> GateResult {
+    pub(super) fn finish(mut self) -> Result<GateResult> {
+        check_head(&self.head)?;
         if self.head != self.old {
-            let head = (!self.head.is_empty()).then(|| gate::encode(&self.head).into());
+            let head = (!self.head.is_empty()).then(|| self.head.to_bytes().into());
             self.written.insert(self.keys.prefix(GateRow::Head), head);
         }
         let ops = self.written.into_iter().map(|(key, value)| (key.into(), value)).collect();
         let Self { keys, old, head, granted, .. } = self;
-        GateResult { keys, old, new: head, batch: Batch { ops }, granted }
+        Ok(GateResult { keys, old, new: head, batch: Batch { ops }, granted })
     }
 
-    fn grant(&mut self, waiter: GateMember) {
-        self.add_holder(waiter.owner.clone(), waiter.priority);
+    /// Grants a free place, or that of `lender`.
+    pub(super) fn grant(&mut self, waiter: GateMember, lender: Option<PermitId>) -> Result<()> {
+        let permit = waiter.owner.permit;
+        self.write_holder(waiter.owner.clone(), waiter.priority);
         self.granted.push(waiter);
+        self.set_state(permit, EntryState::Holding(LoanLinks::default()))?;
+        match lender {
+            Some(_) => self.link(lender, Some(permit)),
+            None => self.take_place(),
+        }
     }
 
-    fn add_holder(&mut self, owner: PermitOwner, priority: u8) {
+    /// Counts one more place as taken. If none is free, an idle holder loses its own.
+    pub(super) fn take_place(&mut self) -> Result<()> {
+        if !self.places.admits(self.head.holders) && self.head.roster.idle > 0 {
+            return self.evict_idle_holder();
+        }
+        self.head.holders += 1;
+        Ok(())
+    }
+
+    pub(super) fn write_holder(&mut self, owner: PermitOwner, priority: u8) {
         let key = self.keys.of_permit(GateRow::Holder, owner.permit);
         self.write(key, &GateMember { owner, since: self.now, priority });
-        self.head.holders += 1;
     }
 
-    fn remove_holder(&mut self, key: Vec<u8>) -> Result<()> {
-        let released = gate::released_key(&key);
+    pub(super) fn erase_holder(&mut self, permit: PermitId) -> Result<()> {
+        let released = self.keys.of_permit(GateRow::Released, permit);
         if self.get(&released)?.is_some() {
-            self.written.insert(released, None);
+            self.erase(released);
         }
-        self.written.insert(key, None);
-        self.head.holders = self.head.holders.saturating_sub(1);
+        self.erase(self.keys.of_permit(GateRow::Holder, permit));
         Ok(())
     }
 
@@ -221,20 +296,31 @@ impl<'a> GateChange<'a> {
         }
         self.written.insert(self.keys.waiter(&position), None);
         self.written.insert(self.keys.of_permit(GateRow::Position, position.permit), None);
-        self.head.lines.retain_mut(|line| {
-            line.waiters -= u64::from(line.front.priority == position.priority);
-            line.waiters > 0
-        });
+        self.shorten_line(position.priority)
+    }
+
+    fn shorten_line(&mut self, priority: u8) -> Result<()> {
+        let line = self.head.lines.iter_mut().find(|line| line.front.priority == priority);
+        count_down(&mut line.ok_or_else(lost_waiter)?.waiters)?;
+        self.head.lines.retain(|line| line.waiters > 0);
         Ok(())
     }
 
-    fn holds(&self, permit: PermitId) -> Result<bool> {
+    pub(super) fn waiter_at(&self, position: &LinePosition) -> Result<GateWaiter> {
+        self.read(&self.keys.waiter(position))?.ok_or_else(lost_waiter)
+    }
+
+    pub(super) fn erase(&mut self, key: Vec<u8>) {
+        self.written.insert(key, None);
+    }
+
+    pub(super) fn holds(&self, permit: PermitId) -> Result<bool> {
         let key = self.keys.of_permit(GateRow::Holder, permit);
         Ok(self.head.holders > 0 && self.get(&key)?.is_some())
     }
 
     /// The position of a permit that waits.
-    fn position(&self, permit: PermitId) -> Result<Option<LinePosition>> {
+    pub(super) fn position(&self, permit: PermitId) -> Result<Option<LinePosition>> {
         if self.head.lines.is_empty() {
             return Ok(None);
         }
@@ -245,16 +331,16 @@ impl<'a> GateChange<'a> {
         self.written.get(key).map_or_else(|| self.table.row(key), |value| Ok(value.clone()))
     }
 
-    fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>> {
+    pub(super) fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>> {
         self.get(key)?.map(|raw| gate::decode(&raw)).transpose()
     }
 
-    fn write(&mut self, key: Vec<u8>, record: &impl Serialize) {
+    pub(super) fn write(&mut self, key: Vec<u8>, record: &impl Serialize) {
         self.written.insert(key, Some(gate::encode(record).into()));
     }
 
     /// The first row in `start..end`.
-    fn first(&self, mut start: Vec<u8>, end: &[u8]) -> Result<Option<(Vec<u8>, Bytes)>> {
+    pub(super) fn first(&self, mut start: Vec<u8>, end: &[u8]) -> Result<Option<(Vec<u8>, Bytes)>> {
         let mut own = self.written.range(start.clone()..end.to_vec());
         let own = own.find_map(|(key, value)| Some((key.clone(), value.clone()?)));
         let end = own.as_ref().map_or(end, |(key, _)| key);
@@ -268,8 +354,12 @@ impl<'a> GateChange<'a> {
     }
 }
 
+pub(super) fn member_of(request: &PlaceRequest) -> GateMember {
+    GateMember { owner: request.owner.clone(), since: request.time, priority: request.priority.key }
+}
+
 /// The head of a gate. A gate without rows has an empty one.
 pub(super) fn gate_head(table: &Table, keys: &GateKeys) -> Result<GateHead> {
     let raw = table.row(&keys.prefix(GateRow::Head))?;
-    Ok(raw.map(|raw| gate::decode(&raw)).transpose()?.unwrap_or_default())
+    Ok(raw.map(|raw| GateHead::from_bytes(&raw)).transpose()?.unwrap_or_default())
 }

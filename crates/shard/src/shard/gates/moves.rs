@@ -15,12 +15,13 @@ use crate::rows::{
 /// Rows read at a time.
 const PAGE: usize = 64;
 /// Heads go last: a limit's sums, by which its other rows are found, end with its last head.
-const ORDER: [GateRow; 6] = [
+const ORDER: [GateRow; 7] = [
     GateRow::Holder,
     GateRow::Waiter,
     GateRow::Position,
     GateRow::Turns,
     GateRow::Released,
+    GateRow::Roster,
     GateRow::Head,
 ];
 
@@ -37,7 +38,11 @@ impl MovingGates {
         let mut moving = Self::default();
         for (key, raw) in rows.ops.iter().filter_map(|(key, raw)| Some((key, raw.as_ref()?))) {
             if gate::is_head(key) {
-                moving.heads.entry(gate::parse_limit(key)?).or_default().push(gate::decode(raw)?);
+                moving
+                    .heads
+                    .entry(gate::parse_limit(key)?)
+                    .or_default()
+                    .push(GateHead::from_bytes(raw)?);
             } else if key.starts_with(gate::MARKS) {
                 moving.marks.insert(namespace_of(key)?, gate::decode(raw)?);
             }
@@ -71,6 +76,11 @@ impl Gates {
             }
         }
         Ok(true)
+    }
+
+    /// Checks that [`Self::record_given`] can count these gates as gone.
+    pub(crate) fn check_given(&self, moving: &MovingGates) -> Result<()> {
+        moving.heads.iter().try_for_each(|(limit, heads)| self.check_sums(*limit, heads))
     }
 
     /// Counts gates as gone, and adds the shard's marks to the rows of their letter.

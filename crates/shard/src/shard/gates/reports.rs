@@ -7,10 +7,10 @@ use everspan_storage::Table;
 use everspan_types::{NamespaceId, Result, RunId, Slots, concurrency::GateName};
 use serde::{Deserialize, Serialize};
 
-use super::{Gates, change::gate_head};
+use super::{Gates, change::gate_head, roster::ServiceOrder};
 use crate::rows::{
     ReadRows,
-    gate::{self, GateHead, GateKeys, GateMember, GateRow, GateWaiter},
+    gate::{self, GateHead, GateKeys, GateMember, GateRow},
     keys,
 };
 
@@ -45,7 +45,7 @@ impl GateQuery {
 pub struct GateReport {
     pub holder_count: u64,
     pub waiter_count: u64,
-    /// In the order of their run IDs.
+    /// In the order of their run IDs. Includes those that have borrowed a place, which `holder_count` leaves out.
     pub holders: Vec<GateMember>,
     /// In the order of service.
     pub waiters: Vec<GateMember>,
@@ -143,13 +143,14 @@ fn visit_waiters(
     head: &GateHead,
     mut visit: impl FnMut(GateMember) -> bool,
 ) -> Result<()> {
+    let mut order = ServiceOrder::new(table, keys)?;
     for line in &head.lines {
         let end = keys::past(&keys.line(line.front.priority));
         let mut next = Some(bytes::Bytes::from(keys.waiter(&line.front)));
         while let Some(start) = next {
             let part = table.rows_part(&start, &end, PAGE)?;
             for (_, raw) in &part.rows {
-                if !visit(gate::decode::<GateWaiter>(raw)?.member) {
+                if !visit(order.served_at(gate::decode(raw)?)?) {
                     return Ok(());
                 }
             }
@@ -171,8 +172,7 @@ impl Gates {
             (GateRow::Head.of_limit(limit), if query.rows == 0 { 0 } else { COMPARED_MAX });
         let mut gates = Vec::new();
         for (key, raw) in table.rows_under(&heads, compared)? {
-            let (key, head): (_, GateHead) =
-                (GateKeys::of_head(&key)?.gate.key, gate::decode(&raw)?);
+            let (key, head) = (GateKeys::of_head(&key)?.gate.key, GateHead::from_bytes(&raw)?);
             gates.push(GateLoad { key, holder_count: head.holders, waiter_count: head.waiters() });
         }
         let own = BusiestGates {

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::rows::{
     ReadRows,
-    gate::{self, GateHead, GateKeys, GateRow, LimitId},
+    gate::{GateHead, GateKeys, GateRow, LimitId},
     keys,
 };
 
@@ -70,9 +70,11 @@ impl Gates {
         };
         let (mut results, mut left) = (Vec::new(), GRANTS_MAX);
         for (key, raw) in rows {
-            let (keys, head): (_, GateHead) = (GateKeys::of_head(&key)?, gate::decode(&raw)?);
+            let (keys, head) = (GateKeys::of_head(&key)?, GateHead::from_bytes(&raw)?);
             let places = limit.places(&keys.gate.key);
-            let is_due = is_removed || (!head.lines.is_empty() && places.admits(head.holders));
+            let may_lend = head.roster.due_loans > 0 || head.roster.blocked_cohorts > 0;
+            let is_due =
+                is_removed || (!head.lines.is_empty() && (head.has_room(places) || may_lend));
             // A gate between two shards may lack rows. It is swept once it has arrived.
             if !is_due || !slots.has(keys.slot) {
                 continue;
@@ -84,7 +86,7 @@ impl Gates {
             let mut change = GateChange::open(table, keys, places, now)?;
             let has_more = change.grant_free_places(left)?
                 || (is_removed && change.forget_holders(GRANTS_MAX)?);
-            let result = change.finish();
+            let result = change.finish()?;
             left = left.saturating_sub(result.granted.len().max(1));
             results.push(result);
             if has_more {
@@ -92,6 +94,7 @@ impl Gates {
                 break;
             }
         }
+        self.check_sums(id, results.iter().map(|result| &result.old))?;
         Ok(SweepPlan { results, revision: sweep.revision, next })
     }
 

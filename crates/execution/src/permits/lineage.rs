@@ -1,0 +1,59 @@
+//! Tells a workflow which of its ancestors hold places. A gate lends each such place to one descendant at a time.
+
+use everspan_types::Time;
+
+use super::order::CONTEST;
+use crate::{
+    gate::fingerprint,
+    message::Body,
+    state::{State, permits::WORKFLOW},
+    transaction::Transaction,
+};
+
+/// Most ancestors from which a workflow may borrow: the nearest ones.
+const ANCESTORS_MAX: usize = 32;
+
+impl State {
+    /// Records the ancestors that hold places. The next change tells the gates. `now` is by the node's clock.
+    pub fn set_ancestors(&mut self, ancestors: &[u64], now: Time) {
+        let mut own = self.permits.get(&WORKFLOW).cloned().unwrap_or_default();
+        let standing = &mut own.standing;
+        (standing.ancestors, standing.cohort) = (ancestors.to_vec(), None);
+        // Siblings now race for the loan.
+        standing.contested_until = standing.contested_until.map(|_| now + CONTEST);
+        self.permits.insert(WORKFLOW, own);
+    }
+}
+
+impl Transaction<'_> {
+    /// See [`State::set_ancestors`].
+    pub fn take_lineage(&mut self, ancestors: &[u64]) {
+        let now = self.wall_clock();
+        self.state.set_ancestors(ancestors, now);
+    }
+
+    /// Sends the lineage to all children if it has changed, and otherwise to the new ones.
+    pub(super) fn send_lineage(&mut self) {
+        let state = &*self.state;
+        let own = state.permits.get(&WORKFLOW).filter(|own| own.is_declared());
+        let Some(own) = own.filter(|_| !state.children.is_empty()) else { return };
+        let itself = own.all().next().map(|_| fingerprint(state.info.workflow_id.as_bytes()));
+        let lineage = itself.into_iter().chain(own.standing.ancestors.iter().copied());
+        let lineage: Vec<u64> = lineage.take(ANCESTORS_MAX).collect();
+        if lineage.is_empty() {
+            return;
+        }
+        let is_changed = lineage != own.standing.sent_lineage;
+        let first = if is_changed { 0 } else { self.first_event_id };
+        let messages = state.children.iter_from(&first).map(|(id, child)| {
+            let body =
+                Body::Lineage { ancestors: lineage.clone(), first_run_id: child.run_id.clone() };
+            self.message(&child.workflow_id, *id, body)
+        });
+        let messages: Vec<_> = messages.filter(|m| m.namespace == state.info.namespace).collect();
+        self.messages.extend(messages);
+        if is_changed && let Some(own) = self.state.permits.get_mut(&WORKFLOW) {
+            own.standing.sent_lineage = lineage;
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! An attempt keeps its places after its run has closed, until its worker replies or it times out.
+
+use std::time::Duration;
+
+use everspan_types::{TaskRef, Time};
+
+use super::plan::PermitPlan;
+use crate::{
+    activity::ActivityRef,
+    state::{State, permits::PermitPhase},
+    transaction::Transaction,
+};
+
+/// How long an attempt may take to stop after a heartbeat has told it that its run is closed. Most SDKs send no reply
+/// then.
+const STOP_WAIT: Duration = Duration::from_secs(5);
+
+impl State {
+    /// When a phase of the run's permits ends next, by the node's clock. A closed run may have one too.
+    #[must_use]
+    pub fn permit_deadline(&self) -> Option<Time> {
+        self.permits.first_deadline()
+    }
+
+    /// The scheduled event of the attempt that a worker reports on, if it holds places in a closed run.
+    #[must_use]
+    pub fn lingering_attempt(&self, which: ActivityRef<'_>) -> Option<i64> {
+        self.info.close_time?;
+        let activity = match which {
+            ActivityRef::Id(id) => self.activities.named(id)?,
+            ActivityRef::Token(token) => {
+                let TaskRef::Activity { scheduled_event_id, .. } = token.task else { return None };
+                self.activities.get(&scheduled_event_id).filter(|a| a.attempt == token.attempt)?
+            }
+        };
+        Some(activity.scheduled_event_id).filter(|id| self.permits.contains(id))
+    }
+}
+
+impl Transaction<'_> {
+    /// Records a reply or a heartbeat of [`State::lingering_attempt`].
+    pub fn take_late_report(&mut self, owner: i64, is_heartbeat: bool) {
+        let Some(mut activity) = self.state.activities.get(&owner).cloned() else { return };
+        activity.last_heartbeat_time = Some(self.ctx.now);
+        let stop = self.ctx.now + if is_heartbeat { STOP_WAIT } else { Duration::ZERO };
+        let until =
+            self.state.wall_clock(activity.timeouts(true).map(|(at, _)| at).fold(stop, Time::min));
+        if let Some(own) = self.state.permits.get_mut(&owner) {
+            own.standing.phase = PermitPhase::Lingering { until };
+        }
+    }
+}
+
+impl PermitPlan<'_> {
+    /// Until when the owner keeps its places in a closed run. None if it keeps none.
+    pub(super) fn lingers_until(&self) -> Option<Time> {
+        self.state.info.close_time.filter(|_| self.declares && !self.next.permits.is_empty())?;
+        let activity = self.state.activities.get(&self.owner).filter(|a| a.started.is_some())?;
+        let until = match self.next.standing.phase {
+            PermitPhase::Lingering { until } => until,
+            _ => self.state.wall_clock(activity.timeouts(true).map(|(at, _)| at).min()?),
+        };
+        (until > self.now).then_some(until)
+    }
+}

@@ -1,0 +1,170 @@
+//! The roster of a gate: what its permits have declared, their cohorts, and the indexes that follow from both. A permit of
+//! protocol 13 has no entry until its run declares it.
+
+use everspan_execution::gate::PermitId;
+use everspan_types::Time;
+use serde::{Deserialize, Serialize};
+
+use super::gate::{GateKeys, GateRow, LinePosition, add_permit, add_position};
+
+/// A kind of row. Its key has a group, which is 0 unless named here. The value of an index is a permit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum RosterRow {
+    /// [`RosterEntry`], by permit.
+    Entry = 0,
+    /// [`Cohort`]. The group is its ID.
+    Cohort = 1,
+    /// The waiters of a cohort, by position.
+    ByTurn = 2,
+    /// The same, by time.
+    ByTime = 3,
+    /// The waiters that may be served, by position: those that resume, and the first of each cohort that is not blocked.
+    Eligible = 4,
+    /// The same, for each ancestor.
+    Borrower = 5,
+    /// The holders of a workflow ID that have not lent their place.
+    Lender = 6,
+    /// The holders that have not borrowed their place, for each ancestor.
+    Heir = 7,
+    /// The group, and the value, is a workflow ID that has both a lender and a borrower.
+    DueLoan = 8,
+    /// The first waiters of blocked cohorts. The group is [`Cohort::admitted`].
+    Blocked = 9,
+    Idle = 10,
+    Away = 11,
+}
+
+impl RosterRow {
+    pub(crate) fn prefix(self, keys: &GateKeys) -> Vec<u8> {
+        let mut key = keys.prefix(GateRow::Roster);
+        key.push(self as u8);
+        key
+    }
+
+    pub(crate) fn group(self, keys: &GateKeys, group: u64) -> Vec<u8> {
+        let mut key = self.prefix(keys);
+        key.extend(group.to_be_bytes());
+        key
+    }
+
+    pub(crate) fn at(self, group: u64, position: LinePosition) -> RosterKey {
+        let turn = if self == Self::ByTime { 0 } else { position.turn };
+        RosterKey { kind: self, group, position: LinePosition { turn, ..position } }
+    }
+
+    pub(crate) fn of(self, group: u64, permit: PermitId) -> RosterKey {
+        self.at(group, LinePosition { priority: 0, turn: 0, time: Time::ZERO, permit })
+    }
+}
+
+/// The key of an entry, or of a row of an index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RosterKey {
+    pub(crate) kind: RosterRow,
+    pub(crate) group: u64,
+    pub(crate) position: LinePosition,
+}
+
+impl RosterKey {
+    pub(crate) fn to_bytes(self, keys: &GateKeys) -> Vec<u8> {
+        let mut key = self.kind.group(keys, self.group);
+        match self.kind {
+            RosterRow::ByTurn | RosterRow::ByTime | RosterRow::Eligible | RosterRow::Borrower => {
+                add_position(&mut key, &self.position);
+            }
+            _ => add_permit(&mut key, self.position.permit),
+        }
+        key
+    }
+}
+
+/// A declared permit. Workflow IDs are fingerprints.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RosterEntry {
+    pub(crate) state: EntryState,
+    pub(crate) cohort: u64,
+    /// None for an activity.
+    pub(crate) workflow: Option<u64>,
+    pub(crate) ancestors: Vec<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum EntryState {
+    Waiting(LinePosition),
+    Holding(LoanLinks),
+    /// It has yielded, and counts as a holder until another permit needs the place.
+    Idle,
+    /// It has yielded, and has lost the place.
+    Away,
+    /// It waits after a yield. Its cohort does not block it.
+    Resuming(LinePosition),
+}
+
+/// A holder's neighbours among those that share its place.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LoanLinks {
+    pub(crate) lender: Option<PermitId>,
+    pub(crate) borrower: Option<PermitId>,
+}
+
+/// The permits that the same things hold up.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Cohort {
+    /// Those that have had a grant or claimed a place.
+    pub(crate) admitted: u64,
+    /// Those of them that are idle or away.
+    pub(crate) yielded: u64,
+    /// Its first row in [`RosterRow::ByTurn`].
+    pub(crate) first: Option<LinePosition>,
+    /// Its first row in [`RosterRow::ByTime`].
+    pub(crate) earliest: Option<LinePosition>,
+    /// True if its waiters are passed over.
+    pub(crate) is_blocked: bool,
+    pub(crate) ancestors: Vec<u64>,
+}
+
+impl EntryState {
+    pub(crate) fn has_yielded(self) -> bool {
+        matches!(self, Self::Idle | Self::Away)
+    }
+
+    pub(crate) fn is_in_line(self) -> bool {
+        matches!(self, Self::Waiting(_) | Self::Resuming(_))
+    }
+}
+
+impl RosterEntry {
+    pub(crate) fn index(&self, permit: PermitId) -> Vec<RosterKey> {
+        match self.state {
+            EntryState::Waiting(position) => [RosterRow::ByTurn, RosterRow::ByTime]
+                .map(|kind| kind.at(self.cohort, position))
+                .into(),
+            EntryState::Resuming(position) => eligible(position, &self.ancestors),
+            EntryState::Holding(LoanLinks { lender, borrower }) => {
+                let lends = self.workflow.filter(|_| borrower.is_none());
+                let inherits = self.ancestors.iter().filter(|_| lender.is_none());
+                let heirs = inherits.map(|id| RosterRow::Heir.of(*id, permit));
+                heirs.chain(lends.map(|id| RosterRow::Lender.of(id, permit))).collect()
+            }
+            EntryState::Idle => vec![RosterRow::Idle.of(0, permit)],
+            EntryState::Away => vec![RosterRow::Away.of(0, permit)],
+        }
+    }
+}
+
+impl Cohort {
+    pub(crate) fn index(&self) -> Vec<RosterKey> {
+        match self.first {
+            None => Vec::new(),
+            Some(first) if self.is_blocked => {
+                vec![RosterRow::Blocked.of(self.admitted, first.permit)]
+            }
+            Some(first) => eligible(first, &self.ancestors),
+        }
+    }
+}
+
+fn eligible(position: LinePosition, ancestors: &[u64]) -> Vec<RosterKey> {
+    let borrowers = ancestors.iter().map(|id| RosterRow::Borrower.at(*id, position));
+    borrowers.chain([RosterRow::Eligible.at(0, position)]).collect()
+}

@@ -1,0 +1,91 @@
+//! Moves a permit to the state that its run declares.
+
+use everspan_execution::gate::{Declaration, PermitId, PermitIntent, fingerprint};
+use everspan_types::Result;
+
+use super::change::{GateChange, member_of};
+use crate::rows::{
+    gate::GateWaiter,
+    roster::{EntryState, LoanLinks, RosterEntry},
+};
+
+impl GateChange<'_> {
+    pub(super) fn declare(&mut self, declared: &Declaration) -> Result<()> {
+        use EntryState::{Away, Holding, Idle, Resuming, Waiting};
+        use PermitIntent::{Hold, Requeue, Wait, Yield};
+
+        let (request, permit) = (&declared.request, declared.request.owner.permit);
+        let at_front = || GateWaiter { member: member_of(request), turn: 0, fairness_key: None };
+        let state = match (declared.intent, self.state_of(permit)?) {
+            (Wait | Requeue, None) => return self.admit(declared),
+            // The limit was removed.
+            (Yield, None) => return Ok(()),
+            (Wait, Some(Waiting(at))) => Waiting(self.move_waiter(at, at.turn, request.time)?),
+            (Wait | Requeue, Some(Idle | Away)) => {
+                self.release(permit)?;
+                Resuming(self.add_waiter(&at_front()))
+            }
+            (Requeue, Some(Holding(_))) => {
+                self.release(permit)?;
+                Waiting(self.add_waiter(&at_front()))
+            }
+            (Yield, Some(Holding(links))) if links == LoanLinks::default() => Idle,
+            (Yield, Some(Holding(_))) => {
+                self.release(permit)?;
+                Away
+            }
+            (Hold, None | Some(Waiting(_) | Resuming(_) | Idle | Away)) => {
+                self.release(permit)?;
+                self.write_holder(request.owner.clone(), 0);
+                self.take_place()?;
+                Holding(LoanLinks::default())
+            }
+            (_, Some(state)) => state,
+        };
+        let entry = entry_of(declared, state);
+        self.set_entry(permit, Some(entry.clone()))?;
+        if matches!(state, Holding(_)) { self.join_relatives(permit, &entry) } else { Ok(()) }
+    }
+
+    /// Handles the first request of a permit.
+    fn admit(&mut self, declared: &Declaration) -> Result<()> {
+        let (request, permit) = (&declared.request, declared.request.owner.permit);
+        let holder = entry_of(declared, EntryState::Holding(LoanLinks::default()));
+        if declared.is_reset
+            && self.places.admits(0)
+            && let Some(heir) = self.heir_of(&holder)?
+        {
+            self.write_holder(request.owner.clone(), request.priority.key);
+            self.granted.push(member_of(request));
+            self.set_entry(permit, Some(holder))?;
+            return self.link(Some(permit), Some(heir));
+        }
+        if self.head.lines.is_empty()
+            && self.head.has_room(self.places)
+            && self.head.roster.entries <= self.head.holders
+            && self.head.roster.idle == 0
+            && declared.ancestors.is_empty()
+        {
+            // No cohort is blocked, and no loan comes first.
+            self.grant(member_of(request), None)?;
+            return self.set_entry(permit, Some(holder));
+        }
+        let state = EntryState::Waiting(self.line_up(request)?);
+        self.set_entry(permit, Some(RosterEntry { state, ..holder }))
+    }
+
+    /// Also knows the permits without an entry.
+    fn state_of(&self, permit: PermitId) -> Result<Option<EntryState>> {
+        Ok(match self.entry(permit)? {
+            Some(entry) => Some(entry.state),
+            None if self.holds(permit)? => Some(EntryState::Holding(LoanLinks::default())),
+            None => self.position(permit)?.map(EntryState::Waiting),
+        })
+    }
+}
+
+fn entry_of(declared: &Declaration, state: EntryState) -> RosterEntry {
+    let owner = &declared.request.owner;
+    let workflow = owner.activity_id.is_none().then(|| fingerprint(owner.workflow_id.as_bytes()));
+    RosterEntry { state, cohort: declared.cohort, workflow, ancestors: declared.ancestors.clone() }
+}

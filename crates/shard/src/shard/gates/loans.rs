@@ -1,0 +1,125 @@
+//! A workflow lends its place to one descendant at a time, which may lend it on. The holders of one place form a list,
+//! and the place is free when the last of them has left, in whatever order they do.
+
+use everspan_execution::gate::{PermitId, PermitOwner};
+use everspan_types::Result;
+
+use super::{
+    change::{GateChange, lost_waiter},
+    invariants::{broken, count_down, recount},
+};
+use crate::rows::{
+    gate::LinePosition,
+    roster::{EntryState, LoanLinks, RosterEntry, RosterRow},
+};
+
+impl GateChange<'_> {
+    /// A waiter, and the ancestor that can lend it a place.
+    pub(super) fn next_loan(&self) -> Result<Option<(LinePosition, PermitId)>> {
+        if self.head.roster.due_loans == 0 {
+            return Ok(None);
+        }
+        let workflow =
+            self.first_under(RosterRow::DueLoan.prefix(&self.keys))?.ok_or_else(lost_waiter)?;
+        let (lender, borrower) = self.loan_of(workflow)?.ok_or_else(lost_waiter)?;
+        Ok(Some((self.position_of(borrower)?, lender)))
+    }
+
+    pub(super) fn update_due_loan(&mut self, workflow: u64) -> Result<()> {
+        let key = RosterRow::DueLoan.group(&self.keys, workflow);
+        let was_due = self.head.roster.due_loans > 0 && self.read::<u64>(&key)?.is_some();
+        let is_due = self.loan_of(workflow)?.is_some();
+        match (was_due, is_due) {
+            (false, true) => self.write(key, &workflow),
+            (true, false) => self.erase(key),
+            _ => {}
+        }
+        recount(&mut self.head.roster.due_loans, [was_due, is_due])
+    }
+
+    fn loan_of(&self, workflow: u64) -> Result<Option<(PermitId, PermitId)>> {
+        let Some(lender) = self.first_in(RosterRow::Lender, workflow)? else { return Ok(None) };
+        Ok(self.first_in(RosterRow::Borrower, workflow)?.map(|borrower| (lender, borrower)))
+    }
+
+    /// Makes two holders neighbours. None stands for an end of the list.
+    pub(super) fn link(
+        &mut self,
+        lender: Option<PermitId>,
+        borrower: Option<PermitId>,
+    ) -> Result<()> {
+        if let Some(permit) = lender {
+            let links = self.links(permit)?.ok_or_else(lost_waiter)?;
+            self.set_state(permit, EntryState::Holding(LoanLinks { borrower, ..links }))?;
+        }
+        if let Some(permit) = borrower {
+            let links = self.links(permit)?.ok_or_else(lost_waiter)?;
+            self.set_state(permit, EntryState::Holding(LoanLinks { lender, ..links }))?;
+        }
+        Ok(())
+    }
+
+    /// Takes a holder out of its list. Returns true if others keep the place. The caller changes the holder's own entry.
+    pub(super) fn leave_loans(&mut self, permit: PermitId) -> Result<bool> {
+        let links = self.links(permit)?.unwrap_or_default();
+        self.link(links.lender, links.borrower)?;
+        Ok(links != LoanLinks::default())
+    }
+
+    /// Puts the next run of a workflow into the position of a declared holder. Returns false if `from` is none such.
+    pub(super) fn hand_over(&mut self, from: PermitId, to: &PermitOwner) -> Result<bool> {
+        let Some(links) = self.links(from)? else { return Ok(false) };
+        self.set_entry(to.permit, self.entry(from)?)?;
+        self.set_entry(from, None)?;
+        self.erase_holder(from)?;
+        self.write_holder(to.clone(), 0);
+        self.link(links.lender, Some(to.permit))?;
+        self.link(Some(to.permit), links.borrower)?;
+        Ok(true)
+    }
+
+    /// Lets a holder share one place with an ancestor, and with a descendant. Relatives claim their places in any order,
+    /// and a child may get a free place before it learns of its ancestors.
+    pub(super) fn join_relatives(&mut self, permit: PermitId, entry: &RosterEntry) -> Result<()> {
+        for ancestor in &entry.ancestors {
+            if let Some(lender) = self.first_in(RosterRow::Lender, *ancestor)? {
+                self.merge_places(lender, permit)?;
+            }
+        }
+        self.heir_of(entry)?.map_or(Ok(()), |heir| self.merge_places(permit, heir))
+    }
+
+    /// A descendant that holds a place without a lender.
+    pub(super) fn heir_of(&self, entry: &RosterEntry) -> Result<Option<PermitId>> {
+        entry.workflow.map_or(Ok(None), |workflow| self.first_in(RosterRow::Heir, workflow))
+    }
+
+    /// Frees a place, if `lender` ends one list and `borrower` begins another.
+    fn merge_places(&mut self, lender: PermitId, borrower: PermitId) -> Result<()> {
+        let are_ends = self.links(lender)?.is_some_and(|links| links.borrower.is_none())
+            && self.links(borrower)?.is_some_and(|links| links.lender.is_none());
+        // With reused workflow IDs, two holders can be each other's ancestors.
+        if are_ends && self.last_borrower(borrower)? != lender {
+            self.link(Some(lender), Some(borrower))?;
+            count_down(&mut self.head.holders)?;
+        }
+        Ok(())
+    }
+
+    fn last_borrower(&self, mut holder: PermitId) -> Result<PermitId> {
+        for _ in 0..self.head.roster.entries {
+            match self.links(holder)?.ok_or_else(lost_waiter)?.borrower {
+                Some(borrower) => holder = borrower,
+                None => return Ok(holder),
+            }
+        }
+        Err(broken("the loans of a place form no circle"))
+    }
+
+    fn links(&self, permit: PermitId) -> Result<Option<LoanLinks>> {
+        Ok(match self.entry(permit)?.map(|entry| entry.state) {
+            Some(EntryState::Holding(links)) => Some(links),
+            _ => None,
+        })
+    }
+}

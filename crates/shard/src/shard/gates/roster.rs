@@ -1,0 +1,224 @@
+//! Keeps a gate's cohorts, indexes and counts in step with its entries. [`GateChange::set_entry`] writes them all.
+//!
+//! A permit that has yielded still counts against the places for its own cohort, whose other waiters would only yield
+//! too. Such a cohort is blocked, and the gate passes over its waiters without reading them.
+
+use std::collections::HashMap;
+
+use everspan_execution::gate::PermitId;
+use everspan_storage::Table;
+use everspan_types::{Result, Time, concurrency::Places};
+use serde::de::DeserializeOwned;
+
+use super::{
+    change::{GateChange, lost_waiter},
+    invariants::recount,
+};
+use crate::rows::{
+    gate::{self, GateKeys, GateMember, GateWaiter, LinePosition},
+    keys,
+    roster::{Cohort, EntryState, RosterEntry, RosterKey, RosterRow},
+};
+
+impl GateChange<'_> {
+    pub(super) fn entry(&self, permit: PermitId) -> Result<Option<RosterEntry>> {
+        if self.head.roster.entries == 0 {
+            return Ok(None);
+        }
+        self.read(&RosterRow::Entry.of(0, permit).to_bytes(&self.keys))
+    }
+
+    /// Does nothing for a permit without an entry.
+    pub(super) fn set_state(&mut self, permit: PermitId, state: EntryState) -> Result<()> {
+        let Some(entry) = self.entry(permit)? else { return Ok(()) };
+        self.set_entry(permit, Some(RosterEntry { state, ..entry }))
+    }
+
+    pub(super) fn set_entry(&mut self, permit: PermitId, new: Option<RosterEntry>) -> Result<()> {
+        let old = self.entry(permit)?;
+        if old == new {
+            return Ok(());
+        }
+        let key = RosterRow::Entry.of(0, permit).to_bytes(&self.keys);
+        match &new {
+            Some(entry) => self.write(key, entry),
+            None => self.erase(key),
+        }
+        let both = [old.as_ref(), new.as_ref()];
+        let (states, counts) = (both.map(|entry| entry.map(|e| e.state)), &mut self.head.roster);
+        recount(&mut counts.entries, states.map(|state| state.is_some()))?;
+        recount(
+            &mut counts.waiters,
+            states.map(|state| state.is_some_and(EntryState::is_in_line)),
+        )?;
+        recount(&mut counts.idle, states.map(|state| state == Some(EntryState::Idle)))?;
+        self.reindex(both.map(|entry| entry.map(|e| e.index(permit)).unwrap_or_default()))?;
+        let mut cohorts: Vec<u64> = both.iter().flatten().map(|entry| entry.cohort).collect();
+        cohorts.dedup();
+        for id in cohorts {
+            self.update_cohort(id, both.map(|entry| entry.filter(|e| e.cohort == id)))?;
+        }
+        Ok(())
+    }
+
+    /// Replaces an old entry of a cohort with a new one, and decides whether the cohort is blocked.
+    fn update_cohort(&mut self, id: u64, both: [Option<&RosterEntry>; 2]) -> Result<()> {
+        let old = self.cohort(id)?;
+        let (mut new, states) = (old.clone(), both.map(|entry| entry.map(|e| e.state)));
+        recount(
+            &mut new.admitted,
+            states.map(|s| !matches!(s, None | Some(EntryState::Waiting(_)))),
+        )?;
+        recount(&mut new.yielded, states.map(|s| s.is_some_and(EntryState::has_yielded)))?;
+        for (kind, front) in
+            [(RosterRow::ByTurn, &mut new.first), (RosterRow::ByTime, &mut new.earliest)]
+        {
+            if let Some(EntryState::Waiting(left)) = states[0]
+                && *front == Some(left)
+            {
+                *front = self.waiter_after(kind.at(id, left))?;
+            }
+            if let Some(EntryState::Waiting(came)) = states[1]
+                && front.is_none_or(|front| kind.at(id, came) <= kind.at(id, front))
+            {
+                *front = Some(came);
+            }
+        }
+        if let Some(entry) = both[1] {
+            new.ancestors.clone_from(&entry.ancestors);
+        }
+        new.is_blocked =
+            new.first.is_some() && new.yielded > 0 && !self.places.admits(new.admitted);
+        if new == old {
+            return Ok(());
+        }
+        let key = RosterRow::Cohort.group(&self.keys, id);
+        if new.admitted > 0 || new.first.is_some() {
+            self.write(key, &new)
+        } else {
+            self.erase(key)
+        }
+        recount(&mut self.head.roster.blocked_cohorts, [old.is_blocked, new.is_blocked])?;
+        self.reindex([old.index(), new.index()])
+    }
+
+    fn reindex(&mut self, [old, new]: [Vec<RosterKey>; 2]) -> Result<()> {
+        let gone = old.iter().filter(|key| !new.contains(key));
+        let added = new.iter().filter(|key| !old.contains(key));
+        for key in gone.clone() {
+            self.erase(key.to_bytes(&self.keys));
+        }
+        for key in added.clone() {
+            self.write(key.to_bytes(&self.keys), &key.position.permit);
+        }
+        for key in gone.chain(added) {
+            if matches!(key.kind, RosterRow::Lender | RosterRow::Borrower) {
+                self.update_due_loan(key.group)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Unblocks at most `most` cohorts for which the limit has grown. Returns true if there may be more.
+    pub(super) fn unblock_cohorts(&mut self, most: usize) -> Result<bool> {
+        let start = RosterRow::Blocked.prefix(&self.keys);
+        let end =
+            RosterRow::Blocked.group(&self.keys, self.places.count().map_or(u64::MAX, u64::from));
+        for _ in 0..most {
+            if self.head.roster.blocked_cohorts == 0 {
+                return Ok(false);
+            }
+            let Some((_, raw)) = self.first(start.clone(), &end)? else { return Ok(false) };
+            let entry = self.entry(gate::decode(&raw)?)?.ok_or_else(lost_waiter)?;
+            self.update_cohort(entry.cohort, [None, None])?;
+        }
+        Ok(true)
+    }
+
+    /// Returns the waiter that uses the turn at `position`: the earliest of the same cohort. The two swap their turns, so
+    /// a cohort keeps the order of time although its requests arrive in any order.
+    pub(super) fn pass_turn_to_earliest(&mut self, position: LinePosition) -> Result<LinePosition> {
+        let Some(id) = self.waiting_cohort(position.permit)? else { return Ok(position) };
+        let earliest = self.cohort(id)?.earliest.ok_or_else(lost_waiter)?;
+        if earliest != position {
+            let moved = self.move_waiter(position, earliest.turn, position.time)?;
+            self.set_state(position.permit, EntryState::Waiting(moved))?;
+        }
+        Ok(earliest)
+    }
+
+    pub(super) fn first_unblocked(&self) -> Result<Option<LinePosition>> {
+        self.first_in(RosterRow::Eligible, 0)?.map(|permit| self.position_of(permit)).transpose()
+    }
+
+    pub(super) fn first_away(&self) -> Result<Option<PermitId>> {
+        self.first_in(RosterRow::Away, 0)
+    }
+
+    /// Takes the place from an idle holder. Its run needs no message, since it asks before it starts.
+    pub(super) fn evict_idle_holder(&mut self) -> Result<()> {
+        let permit = self.first_in(RosterRow::Idle, 0)?.ok_or_else(lost_waiter)?;
+        self.erase_holder(permit)?;
+        self.set_state(permit, EntryState::Away)
+    }
+
+    pub(super) fn first_in(&self, kind: RosterRow, group: u64) -> Result<Option<PermitId>> {
+        self.first_under(kind.group(&self.keys, group))
+    }
+
+    pub(super) fn first_under<T: DeserializeOwned>(&self, prefix: Vec<u8>) -> Result<Option<T>> {
+        let end = keys::past(&prefix);
+        self.first(prefix, &end)?.map(|(_, raw)| gate::decode(&raw)).transpose()
+    }
+
+    pub(super) fn position_of(&self, waiter: PermitId) -> Result<LinePosition> {
+        self.position(waiter)?.ok_or_else(lost_waiter)
+    }
+
+    fn cohort(&self, id: u64) -> Result<Cohort> {
+        Ok(self.read(&RosterRow::Cohort.group(&self.keys, id))?.unwrap_or_default())
+    }
+
+    fn waiting_cohort(&self, permit: PermitId) -> Result<Option<u64>> {
+        let entry =
+            self.entry(permit)?.filter(|entry| matches!(entry.state, EntryState::Waiting(_)));
+        Ok(entry.map(|entry| entry.cohort))
+    }
+
+    /// The next waiter in the same group of an index.
+    fn waiter_after(&self, key: RosterKey) -> Result<Option<LinePosition>> {
+        let start = [&key.to_bytes(&self.keys)[..], &[0]].concat();
+        let end = keys::past(&key.kind.group(&self.keys, key.group));
+        self.first(start, &end)?.map(|(_, raw)| self.position_of(gate::decode(&raw)?)).transpose()
+    }
+}
+
+/// Foretells [`GateChange::pass_turn_to_earliest`] for a report.
+pub(super) struct ServiceOrder<'a> {
+    gate: GateChange<'a>,
+    /// The latest result for each cohort.
+    served: HashMap<u64, LinePosition>,
+}
+
+impl<'a> ServiceOrder<'a> {
+    pub(super) fn new(table: &'a Table, keys: &GateKeys) -> Result<Self> {
+        let gate = GateChange::open(table, keys.clone(), Places::AtMost(0), Time::ZERO)?;
+        Ok(Self { gate, served: HashMap::new() })
+    }
+
+    /// Who uses this waiter's turn. Call it for each waiter, in the order of their positions.
+    pub(super) fn served_at(&mut self, waiter: GateWaiter) -> Result<GateMember> {
+        let cohort = match self.gate.keys.gate.key.as_str() {
+            "" => self.gate.waiting_cohort(waiter.member.owner.permit)?,
+            _ => None,
+        };
+        let Some(id) = cohort else { return Ok(waiter.member) };
+        let next = match self.served.get(&id) {
+            Some(last) => self.gate.waiter_after(RosterRow::ByTime.at(id, *last))?,
+            None => self.gate.cohort(id)?.earliest,
+        };
+        let next = next.ok_or_else(lost_waiter)?;
+        self.served.insert(id, next);
+        Ok(self.gate.waiter_at(&next)?.member)
+    }
+}
