@@ -38,6 +38,8 @@ tests:
       - {series: 'everspan_shard_actors{job="everspan", instance="a"}', values: 8x30}
       - {series: 'everspan_shard_actors{job="everspan", instance="b"}', values: 8x9 stale}
       - {series: 'everspan_log_stalled{job="everspan", instance="a"}', values: 1x30}
+      - {series: 'everspan_node_slow{job="everspan", instance="a", cause="disk"}', values: 1x30}
+      - {series: 'everspan_relayed_links{job="everspan", instance="a"}', values: 1x30}
       - {series: 'everspan_rpc_errors_total{job="everspan", instance="a", method="m", code="Unavailable"}', values: 0+120x30}
       - {series: 'everspan_rpc_errors_total{job="everspan", instance="a", method="m", code="Internal"}', values: 0+1x30}
       - {series: 'everspan_rpc_errors_total{job="everspan", instance="a", method="m", code="ResourceExhausted"}', values: 0+120x30}
@@ -74,12 +76,14 @@ tests:
           - {labels: '{alertname="EverspanExecutionsStuck"}', value: 1}
           - {labels: '{alertname="EverspanInternalErrors"}', value: 1}
           - {labels: '{alertname="EverspanLargeWorkflows"}', value: 1}
+          - {labels: '{alertname="EverspanLinkRelayed"}', value: 1}
           - {labels: '{alertname="EverspanListCutOff"}', value: 1}
           - {labels: '{alertname="EverspanLogStalled"}', value: 1}
           - {labels: '{alertname="EverspanManyOpenFiles"}', value: 1}
           - {labels: '{alertname="EverspanManyPolls"}', value: 1}
           - {labels: '{alertname="EverspanNamespaceOverLimit"}', value: 1}
           - {labels: '{alertname="EverspanNodeDown"}', value: 1}
+          - {labels: '{alertname="EverspanNodeSlow"}', value: 1}
           - {labels: '{alertname="EverspanReplicaLags"}', value: 1}
           - {labels: '{alertname="EverspanShardsUncounted"}', value: 1}
           - {labels: '{alertname="EverspanShardsWithoutLeader"}', value: 1}

@@ -18,6 +18,20 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} cannot write its log, so it refuses changes"
 
+      - alert: EverspanNodeSlow
+        expr: everspan_node_slow == 1
+        for: 15s
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} has a slow {{ $labels.cause }}, so other nodes do its work"
+
+      - alert: EverspanLinkRelayed
+        expr: everspan_relayed_links > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} reaches another node only through a third one"
+
       - alert: EverspanShardsWithoutLeader
         # Compared with the usual number, since `everspan cluster split` changes it.
         expr: >

@@ -15,6 +15,7 @@ FIELDS = {
     "sync_delay_ms": 4,
     "is_disk_full": 5,
     "clock_ahead_ms": 6,
+    "is_lossy": 7,
 }
 
 

@@ -89,7 +89,7 @@ def test_a_node_stops_and_starts_again(willing: Cluster) -> None:
     last = willing.nodes[2]
     command = begin(willing, "stop", "3", "--for", "3s")
     text, _ = command.communicate(timeout=90)
-    assert command.returncode == 0 and "0 failed" in text, text
+    assert command.returncode == 0 and "0 failed" in text and "callers suffered" in text, text
     assert last.running and "stopped" in last.messages()
     assert "the drill is over: the node starts again" in last.messages()
 
@@ -104,6 +104,18 @@ def test_a_node_leads_nothing_until_somebody_ends_the_drill(willing: Cluster) ->
     text, _ = command.communicate(timeout=90)
     assert "somebody ended it" in text
     assert command.returncode == 1
+
+
+@pytest.mark.parametrize(
+    ("what", "broken"), [("link", [1, 0, 0]), ("slow-disk", [0, 1, 0]), ("lossy", [1, 0, 1])]
+)
+@pytest.mark.long
+def test_a_node_fails_halfway(willing: Cluster, what: str, broken: list[int]) -> None:
+    """The command says how long callers suffered."""
+    command = begin(willing, what, "2", "--for", "2s")
+    until(lambda: [n.metric("everspan_broken") for n in willing.nodes] == broken, what, every=0.05)
+    text, _ = command.communicate(timeout=90)
+    assert command.returncode == 0 and "callers suffered for" in text, text
 
 
 def test_a_zone_is_cut_off(willing: Cluster) -> None:

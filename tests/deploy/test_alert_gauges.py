@@ -287,6 +287,16 @@ def log_stalled(site: IdleCluster, name: str) -> None:
     assert series(site.nodes, name) == [(0,)] * len(site.nodes)
 
 
+def node_slow(site: IdleCluster, name: str) -> None:
+    """No node is slow, for any of the three causes."""
+    assert series(site.nodes, name) == [(0,)] * 3 * len(site.nodes)
+
+
+def relayed_links(site: IdleCluster, name: str) -> None:
+    """All links work."""
+    assert series(site.nodes, name) == [(0,)] * len(site.nodes)
+
+
 def log_memory_bytes(site: IdleCluster, name: str) -> None:
     """No node holds more than the little that was written."""
     assert [held < 8e6 for _, held in samples(site.nodes, name)] == [True] * len(site.nodes)
@@ -413,6 +423,8 @@ CASES: dict[str, Callable[[IdleCluster, str], None]] = {
     "everspan_memory_budget_bytes": memory_budget_bytes,
     "everspan_memory_bytes": memory_bytes,
     "everspan_memory_pressure": memory_pressure,
+    "everspan_node_slow": node_slow,
+    "everspan_relayed_links": relayed_links,
     "everspan_rpc_in_flight": rpc_in_flight,
     "everspan_shard_actors": shard_actors,
     "everspan_standby_lag_seconds": standby_lag_seconds,

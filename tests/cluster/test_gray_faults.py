@@ -1,0 +1,162 @@
+"""Nodes and links that fail halfway: the cluster works around them by itself."""
+
+from __future__ import annotations
+
+import contextlib
+import pathlib
+import subprocess
+import uuid
+from collections.abc import Iterator
+
+import grpc
+import pytest
+from breaking import break_node, call
+from temporalio.api.workflowservice.v1 import request_response_pb2 as api
+from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
+
+import harness
+from nodes import PATIENCE, Cluster, Node
+from nodes import cluster as make
+from polling import becomes, until
+from rpcs import start_request
+
+pytestmark = pytest.mark.everspan
+
+LASTS_MS = 600_000
+
+
+@pytest.fixture
+def breakable(tmp_path: pathlib.Path) -> Iterator[Cluster]:
+    """A cluster whose nodes were started for this, and speak their newest protocol."""
+    own = make(tmp_path)
+    for node in own.nodes:
+        node.arguments = ["--chaos", str(tmp_path / f"node-{node.number}.acknowledged")]
+    with own:
+        newest = own.look()["nodes"][0]["protocol"]
+        becomes(lambda: {own.look(node)["protocol"] for node in own.nodes}, {newest})
+        yield own
+
+
+@contextlib.contextmanager
+def service(node: Node) -> Iterator[WorkflowServiceStub]:
+    """The API of a node, without retries."""
+    with grpc.insecure_channel(node.address) as channel:
+        yield WorkflowServiceStub(channel)
+
+
+def start(node: Node, queue: str = "nobody") -> None:
+    """Starts a workflow whose task has a long timeout."""
+    request = start_request(str(uuid.uuid4()), "Order", queue)
+    request.workflow_task_timeout.FromSeconds(120)
+    with service(node) as stub:
+        stub.StartWorkflowExecution(request, timeout=PATIENCE)
+
+
+def broker(cluster: Cluster, queue: str) -> int:
+    """The node with the workflow tasks of a queue."""
+    request = api.ListTaskQueuePartitionsRequest(namespace="default", task_queue={"name": queue})
+    with service(cluster.nodes[0]) as stub:
+        (partition,) = stub.ListTaskQueuePartitions(request).workflow_task_queue_partitions
+    return next(n for n, at in cluster.founders.items() if at == partition.owner_host_name)
+
+
+def await_relieved(cluster: Cluster, cause: str) -> None:
+    """Waits until node 2 alone is slow, and has no leaders and no brokers."""
+
+    def seen() -> tuple[list[str], float, bool]:
+        with contextlib.suppress(grpc.RpcError):
+            start(cluster.nodes[0])
+        status, leads = cluster.look(), cluster.nodes[1].metric("everspan_shard_actors")
+        return [node["slow"] for node in status["nodes"]], leads, status["meta_leader"] in (1, 3)
+
+    becomes(seen, (["", cause, ""], 0, True))
+    assert {broker(cluster, f"queue-{n}") for n in range(30)} == {1, 3}
+    assert cluster.nodes[1].metric(f'everspan_node_slow{{cause="{cause}"}}') == 1
+    assert f"node 2 has a slow {cause}" in cluster.command("status").stdout
+
+
+def relayed(cluster: Cluster) -> list[float]:
+    """How many links of each node need a relay."""
+    return [node.metric("everspan_relayed_links") for node in cluster.nodes]
+
+
+def test_the_third_node_relays_a_dead_link(breakable: Cluster) -> None:
+    """Every node serves starts and lists."""
+    break_node(breakable.nodes[0], lasts_ms=LASTS_MS, cut_from=[2], cut_to=[2])
+    becomes(lambda: relayed(breakable), [1, 1, 0])
+    for node in breakable.nodes:
+        for _ in range(12):
+            start(node)
+        with service(node) as stub:
+            request = api.ListWorkflowExecutionsRequest(namespace="default")
+            assert len(stub.ListWorkflowExecutions(request).executions) == 12 * node.number
+    assert "node 1 reaches nodes 2 only through a relay" in breakable.command("status").stdout
+
+
+@pytest.mark.long
+def test_a_lossy_link_is_relayed_until_it_is_well(breakable: Cluster) -> None:
+    """Neither end counts as slow."""
+    break_node(breakable.nodes[0], lasts_ms=LASTS_MS, cut_from=[2], cut_to=[2], is_lossy=True)
+    becomes(lambda: relayed(breakable), [1, 1, 0])
+    call(breakable.nodes[0], "EndFault")
+    becomes(lambda: relayed(breakable), [0, 0, 0])
+    assert not any("node is slow" in line for node in breakable.nodes for line in node.messages())
+
+
+@pytest.mark.parametrize("recovers", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_a_node_with_a_slow_disk_gives_up_its_work(breakable: Cluster, recovers: bool) -> None:
+    """It leads again once it has been well for a while."""
+    slow = breakable.nodes[1]
+    break_node(slow, lasts_ms=LASTS_MS, sync_delay_ms=400)
+    await_relieved(breakable, "disk")
+    if recovers:
+        call(slow, "EndFault")
+        until(lambda: "this node is no longer slow" in slow.messages(), slow.tail)
+        until(lambda: slow.metric("everspan_shard_actors") > 0, slow.tail)
+
+
+@pytest.mark.long
+def test_a_node_with_lossy_links_gives_up_its_work(breakable: Cluster) -> None:
+    """No relay can help it."""
+    break_node(breakable.nodes[1], lasts_ms=LASTS_MS, cut_from=[1, 3], cut_to=[1, 3], is_lossy=True)
+    await_relieved(breakable, "network")
+
+
+@pytest.mark.long
+def test_a_starved_node_gives_up_its_work(breakable: Cluster) -> None:
+    """It runs so often that the others hold no election."""
+    command = [str(harness.binary()), "pause-process", str(breakable.nodes[1].pid), str(LASTS_MS)]
+    with subprocess.Popen([*command, "--stutter"], stdin=subprocess.PIPE):
+        await_relieved(breakable, "processor")
+
+
+@pytest.mark.long
+def test_nothing_moves_if_all_disks_are_slow(breakable: Cluster) -> None:
+    """The starts take twice as long as a node needs to give up."""
+    for node in breakable.nodes:
+        break_node(node, lasts_ms=LASTS_MS, sync_delay_ms=400)
+    for _ in range(40):
+        start(breakable.nodes[0])
+    assert not any("node is slow" in line for node in breakable.nodes for line in node.messages())
+
+
+def test_a_poll_gets_its_task_although_broker_and_leader_die(breakable: Cluster) -> None:
+    """The leader dies in its own sync, when both followers have the start."""
+
+    def queue_beside_its_leader() -> tuple[str, Node] | None:
+        queue = str(uuid.uuid4())
+        owner = breakable.nodes[broker(breakable, queue) - 1]
+        before = owner.metric("everspan_proposals_total")
+        start(owner, queue)
+        return (queue, owner) if owner.metric("everspan_proposals_total") > before else None
+
+    queue, owner = until(queue_beside_its_leader, "no broker is beside a leader")
+    others, entries = breakable.others(owner), "everspan_log_batch_entries_sum"
+    break_node(owner, lasts_ms=LASTS_MS, sync_delay_ms=1_000)
+    before = [(node, node.metric(entries)) for node in others]
+    with service(others[0]) as stub:
+        request = api.PollWorkflowTaskQueueRequest(namespace="default", task_queue={"name": queue})
+        poll = stub.PollWorkflowTaskQueue.future(request, timeout=30)
+        until(lambda: all(node.metric(entries) > n for node, n in before), owner.tail, every=0.01)
+        owner.kill9()
+        assert (poll.result().attempt, poll.result().started_event_id) == (1, 3)
