@@ -100,7 +100,10 @@ macro_rules! calls {
             }
 
             /// The run named in the request's fields.
-            pub(crate) fn run(&self) -> Result<Option<RunId>> {
+            ///
+            /// # Errors
+            /// If its run ID or its token is invalid.
+            pub fn run(&self) -> Result<Option<RunId>> {
                 match self { $(Call::$name(r) => r.run(),)* }
             }
         }

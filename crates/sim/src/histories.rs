@@ -1,60 +1,59 @@
-//! The histories of all runs at the end, in the form that checks need.
+//! All runs that ever existed, in the form that checks need.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-    time::Duration,
-};
+mod journal;
+mod run;
 
-use everspan_execution::State;
+use std::{collections::BTreeMap, time::Duration};
+
+use everspan_execution::{State, schedule::WORKFLOW_ID_PREFIX};
 use everspan_proto::{
-    enums::{EventType, WorkflowExecutionStatus as Status, WorkflowTaskFailedCause},
+    enums::{EventType, WorkflowExecutionStatus as Status},
     history::{HistoryEvent, history_event::Attributes},
 };
-use everspan_types::Time;
+use everspan_types::{RunId, Time};
 
-use crate::payload;
+pub(crate) use self::{
+    journal::{Commit, Journal, TimeSpan},
+    run::Run,
+};
+use crate::{payload, setup::Setup};
 
 /// Prefix of the identity with which schedules start and end workflows.
 pub(crate) const SCHEDULER: &str = "temporal-scheduler-";
 
-/// A run, and what its events say.
-#[derive(Debug)]
-pub(crate) struct Run {
-    pub(crate) id: String,
-    pub(crate) workflow_id: String,
-    pub(crate) events: Vec<HistoryEvent>,
-    /// The state that the server stored.
-    pub(crate) state: State,
-    /// Name of the call that started it.
-    pub(crate) started_by: String,
-    pub(crate) started_at: Time,
-    pub(crate) closed_at: Option<Time>,
-    /// A `WorkflowExecutionStatus`, from the closing event.
-    pub(crate) status: i32,
-    pub(crate) cancel_requested: Option<Time>,
-    /// Reason given on termination.
-    pub(crate) terminated_for: String,
-    /// Names of its signals, in order.
-    pub(crate) signals: Vec<String>,
-    /// The previous run of its chain; empty for a first run.
-    pub(crate) follows: String,
-    /// The parent's run, and the event there that initiated this child.
-    pub(crate) parent: Option<(String, i64)>,
-    /// True for the first run of a schedule's action.
-    pub(crate) is_scheduled: bool,
-    /// Last event that a reset copied from the base run; 0 if no reset created this run.
-    pub(crate) copied_up_to: i64,
-}
+/// The events and the state of each run that the server has at the end.
+pub(crate) type StoredRuns = BTreeMap<RunId, (Vec<HistoryEvent>, State)>;
 
-/// All runs, by run ID.
+/// All runs, including deleted ones.
 #[derive(Debug, Default)]
 pub(crate) struct Histories {
+    /// The runs of workflows, by run ID.
     pub(crate) runs: BTreeMap<String, Run>,
-    /// Workflow IDs with runs that may have been deleted. Checks of lost runs skip them.
-    pub(crate) deleted: BTreeSet<String>,
-    /// Largest difference between the nodes' clocks.
-    pub(crate) skew: Duration,
+    /// The runs that hold schedules, by run ID.
+    schedules: BTreeMap<String, Run>,
+    /// The run IDs of each workflow ID, oldest first.
+    order: BTreeMap<String, Vec<String>>,
+    /// The commits after which no message was in flight.
+    quiet: Vec<Commit>,
+    /// Stored runs that no entry has created.
+    pub(crate) invented: Vec<RunId>,
+    pub(crate) retention: Duration,
+    /// True if the cluster began with the previous protocol.
+    pub(crate) was_upgraded: bool,
+}
+
+/// The name of the call or command that sent a signal.
+pub(crate) fn signal_of(attributes: &Attributes) -> Option<String> {
+    let Attributes::WorkflowExecutionSignaledEventAttributes(a) = attributes else { return None };
+    Some(payload::read(a.input.as_ref()))
+}
+
+/// The ID of an update that a reset has carried over.
+pub(crate) fn admitted_update(attributes: &Attributes) -> Option<&str> {
+    let Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(a) = attributes else {
+        return None;
+    };
+    Some(&a.request.as_ref()?.meta.as_ref()?.update_id)
 }
 
 pub(crate) fn time(event: &HistoryEvent) -> Time {
@@ -207,128 +206,99 @@ pub(crate) fn answer(event: &HistoryEvent) -> Option<ExternalReply> {
     })
 }
 
-impl Run {
-    pub(crate) fn new(
-        id: String,
-        workflow_id: String,
-        events: Vec<HistoryEvent>,
-        state: State,
-    ) -> Self {
-        let mut run = Self {
-            id,
-            workflow_id,
-            state,
-            started_by: String::new(),
-            started_at: events.first().map_or(Time::ZERO, time),
-            closed_at: None,
-            status: Status::Running as i32,
-            cancel_requested: None,
-            terminated_for: String::new(),
-            signals: Vec::new(),
-            follows: String::new(),
-            parent: None,
-            is_scheduled: false,
-            copied_up_to: 0,
-            events: Vec::new(),
-        };
-        for event in &events {
-            if let Some(status) = closing(event.event_type()) {
-                run.status = status as i32;
-                run.closed_at = Some(time(event));
-            }
-            match &event.attributes {
-                Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => {
-                    run.started_by = payload::read(a.input.as_ref());
-                    run.follows.clone_from(&a.continued_execution_run_id);
-                    run.is_scheduled = run.follows.is_empty() && a.identity.starts_with(SCHEDULER);
-                    run.parent = a
-                        .parent_workflow_execution
-                        .as_ref()
-                        .map(|parent| (parent.run_id.clone(), a.parent_initiated_event_id));
-                }
-                Some(Attributes::WorkflowTaskFailedEventAttributes(a))
-                    if a.cause() == WorkflowTaskFailedCause::ResetWorkflow
-                        && a.new_run_id == run.id =>
-                {
-                    run.copied_up_to = event.event_id - 1;
-                    run.started_at = time(event);
-                }
-                Some(Attributes::WorkflowExecutionCancelRequestedEventAttributes(_)) => {
-                    run.cancel_requested = Some(time(event));
-                }
-                Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a)) => {
-                    run.terminated_for.clone_from(&a.reason);
-                }
-                Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) => {
-                    run.signals.push(payload::read(a.input.as_ref()));
-                }
-                _ => {}
-            }
-        }
-        run.events = events;
-        run
-    }
-
-    /// True if a client's call started it, and no earlier run, parent or schedule.
-    pub(crate) fn is_first(&self) -> bool {
-        let is_next = !self.follows.is_empty() || self.copied_up_to > 0;
-        !is_next && self.parent.is_none() && !self.is_scheduled
-    }
-
-    /// Events that were not copied by a reset.
-    pub(crate) fn own_events(&self) -> impl Iterator<Item = &HistoryEvent> {
-        self.events.iter().filter(|e| e.event_id > self.copied_up_to)
-    }
-
-    /// True if it had closed when the node's clock showed `at`.
-    pub(crate) fn is_closed_by(&self, at: Time) -> bool {
-        self.closed_at.is_some_and(|closed| closed <= at)
-    }
-
-    pub(crate) fn activity_close(&self, scheduled_event_id: i64) -> Option<&HistoryEvent> {
-        self.events
-            .iter()
-            .find(|e| closes_activity(e).is_some_and(|(id, _)| id == scheduled_event_id))
-    }
-}
-
-/// One line for the trace of a failed seed.
-impl fmt::Display for Run {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "history of {}/{}:", self.workflow_id, self.id)?;
-        self.events.iter().try_for_each(|e| write!(f, " {}:{:?}", e.event_id, e.event_type()))
-    }
-}
-
 impl Histories {
+    pub(crate) fn new(journal: &Journal, mut stored: StoredRuns, setup: &Setup) -> Self {
+        let (runs, quiet) = journal.replay();
+        let mut runs: Vec<Run> =
+            runs.into_iter().filter_map(|run| Run::new(run, &mut stored)).collect();
+        runs.sort_by_key(|run| (run.created, run.closed));
+        let mut all = Self {
+            quiet,
+            invented: stored.into_keys().collect(),
+            retention: setup.retention,
+            was_upgraded: setup.upgrade.is_some(),
+            ..Self::default()
+        };
+        for run in runs {
+            let is_schedule = run.workflow_id.starts_with(WORKFLOW_ID_PREFIX);
+            let by_id = if is_schedule { &mut all.schedules } else { &mut all.runs };
+            let order = all.order.entry(run.workflow_id.clone()).or_default();
+            if let Some(previous) = order.last().and_then(|id| by_id.get_mut(id)) {
+                previous.replaced = run.created;
+            }
+            order.push(run.id.clone());
+            by_id.insert(run.id.clone(), run);
+        }
+        all
+    }
+
     pub(crate) fn run(&self, id: &str) -> Result<&Run, String> {
         self.runs.get(id).ok_or_else(|| format!("run {id} does not exist"))
     }
 
-    /// The runs of a workflow ID.
-    pub(crate) fn of(&self, workflow_id: &str) -> impl Iterator<Item = &Run> {
-        self.runs.values().filter(move |r| r.workflow_id == workflow_id)
+    /// The runs of a workflow ID, oldest first.
+    pub(crate) fn of<'a>(&'a self, workflow_id: &str) -> impl Iterator<Item = &'a Run> + use<'a> {
+        let ids = self.order.get(workflow_id).into_iter().flatten();
+        ids.filter_map(|id| self.runs.get(id).or_else(|| self.schedules.get(id)))
     }
 
     /// The last run of a run's chain.
     pub(crate) fn last_of_chain<'a>(&'a self, run: &'a Run) -> &'a Run {
-        let mut last = run;
-        while let Some(next) = self.of(&run.workflow_id).find(|next| next.follows == last.id) {
-            last = next;
-        }
-        last
+        let next = run.next_run().and_then(|id| self.runs.get(id));
+        next.map_or(run, |next| self.last_of_chain(next))
     }
 
-    pub(crate) fn must_have_signal(
+    /// The run that first had an event of `run`, before resets copied it.
+    pub(crate) fn writer<'a>(&'a self, run: &'a Run, event_id: i64) -> &'a Run {
+        let reset = run.reset.as_ref().filter(|_| event_id <= run.copied_up_to);
+        let base = reset.and_then(|reset| self.runs.get(&reset.base));
+        base.map_or(run, |base| self.writer(base, event_id))
+    }
+
+    /// The states that a request may have found during a span: those of the named run, or else of the latest one.
+    pub(crate) fn targets(
         &self,
         workflow_id: &str,
         named: &str,
-        signal: &str,
+        span: TimeSpan,
+    ) -> impl Iterator<Item = (&Run, &State)> {
+        let runs = self.of(workflow_id).filter(move |run| named.is_empty() || run.id == named);
+        runs.flat_map(move |run| {
+            let end = if named.is_empty() { run.replaced } else { Commit::NEVER };
+            run.states_before(end, span).map(move |state| (run, state))
+        })
+    }
+
+    /// True if a request may have found no run during a span.
+    pub(crate) fn lacks(&self, workflow_id: &str, named: &str, span: TimeSpan) -> bool {
+        let mut runs = self.of(workflow_id).peekable();
+        if !named.is_empty() {
+            return runs.all(|run| run.id != named || run.deleted.at <= span.until);
+        }
+        runs.peek().is_none_or(|first| span.from <= first.created.at)
+            || runs
+                .any(|run| run.deleted < run.replaced && span.overlaps(run.deleted, run.replaced))
+    }
+
+    /// Checks the success of a cancel request. RequestCancelWorkflowExecution: "It returns success if the requested
+    /// workflow is already closed."
+    pub(crate) fn must_be_canceling(
+        &self,
+        workflow_id: &str,
+        named: &str,
+        span: TimeSpan,
     ) -> Result<(), String> {
-        let is_meant = |r: &&Run| named.is_empty() || r.id == named;
-        if self.of(workflow_id).filter(is_meant).any(|r| r.signals.iter().any(|s| s == signal)) {
+        let targets = || self.targets(workflow_id, named, span);
+        if targets().any(|(_, state)| state.info.cancel_requested || !state.is_running()) {
             return Ok(());
         }
-        Err(format!("no run of {workflow_id} has the signal"))
+        let run = targets().last().map_or("none", |(run, _)| &run.id);
+        Err(format!("{workflow_id} (run {run}) was not asked to cancel in {span:?}"))
+    }
+
+    /// The commit by which all messages that were sent until `sent` had arrived, and those that they caused.
+    pub(crate) fn delivered(&self, sent: Commit) -> Commit {
+        let first = self.quiet.partition_point(|quiet| *quiet < sent);
+        self.quiet.get(first).copied().unwrap_or(Commit::NEVER)
     }
 }

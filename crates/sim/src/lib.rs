@@ -4,8 +4,8 @@
 //! What lives here: a driver for the same [`everspan_shard::Replica`] and [`everspan_broker::Broker`] that the
 //! server's actors drive, the real log over [`everspan_replication::faulty`], simulated clients and workers,
 //! faults, and a checker. What may not: a real clock, threads or unseeded randomness within a seed, and
-//! decisions about runs. The checker knows nothing of the implementation, except for one check: that
-//! replaying a history gives the stored state.
+//! decisions about runs. The checker reads the committed states of runs, and knows nothing of how the server
+//! decides.
 //!
 //! ```text
 //! clients ─┐  lost, late, twice   ┌───────── NodeProcess ──────────┐  synced, torn, lost
@@ -47,6 +47,7 @@ mod worker;
 mod workload;
 mod world;
 
+pub use check::checked_calls;
 pub use scale::{ScaleError, ScaleReport, measure_scale, traffic::Traffic};
 pub use setup::{MUTATIONS, Mutation};
 pub use violation::{CHECKS, Check, Violation};

@@ -1,5 +1,6 @@
 //! The server process of a simulated node. It passes each event to the part that handles it.
 
+pub(crate) mod api_bugs;
 mod broker;
 pub(crate) mod disk;
 mod link;

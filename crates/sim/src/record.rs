@@ -1,4 +1,4 @@
-//! What clients and workers saw. The checker trusts only this and the final histories. An answer counts once
+//! What clients and workers saw. The checker trusts only this and the committed runs. An answer counts once
 //! it leaves the node, even if it is lost, because the server has promised it then.
 
 mod backups;
@@ -6,6 +6,7 @@ pub(crate) mod calls;
 mod changes;
 pub(crate) mod compatibility;
 pub(crate) mod entries;
+pub(crate) mod lists;
 mod mirrors;
 pub(crate) mod places;
 pub(crate) mod tasks;
@@ -24,12 +25,11 @@ use everspan_proto::{
     history::{HistoryEvent, history_event::Attributes},
     workflowservice as api,
 };
-use everspan_shard::call::{Call, Reply, Request};
+use everspan_shard::call::{Reply, Request};
 use everspan_types::{
     Error, PolledWorkflowTask, QueueKey, QueueRoute, Result, ShardId, StartedTask, TaskRef,
     TaskToken, Time, Version,
 };
-use everspan_visibility::Record;
 use prost::Message;
 
 use self::{
@@ -37,11 +37,13 @@ use self::{
     calls::CallKind,
     changes::Changes,
     entries::Ledger,
+    lists::RunList,
     mirrors::Mirrors,
     places::PlaceLedger,
     tasks::{DeliveredTask, LongPoll, MATCHED_AFTER, TaskWaits},
 };
 use crate::{
+    histories::Journal,
     message::{Attempt, PollId},
     payload,
     sched::{Scheduler, SimEvent},
@@ -69,8 +71,6 @@ pub(crate) struct SentReply {
     pub(crate) attempt: u32,
     /// True time at which it left.
     pub(crate) sent: Time,
-    /// The node's clock at that time.
-    pub(crate) at: Time,
     pub(crate) result: Result<Box<Reply>>,
 }
 
@@ -96,9 +96,9 @@ pub(crate) struct CallRecord {
 }
 
 impl CallRecord {
-    /// Successful answers, with the node's clock when they left.
-    pub(crate) fn acknowledged(&self) -> impl Iterator<Item = (Time, &Reply)> {
-        self.left.iter().filter_map(|l| Some((l.at, l.result.as_deref().ok()?)))
+    /// Successful answers.
+    pub(crate) fn acknowledged(&self) -> impl DoubleEndedIterator<Item = &Reply> {
+        self.left.iter().filter_map(|left| left.result.as_deref().ok())
     }
 }
 
@@ -106,32 +106,22 @@ impl CallRecord {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SeenEvent {
     pub(crate) hash: u64,
-    /// True time at which it first left a node.
-    pub(crate) first: Time,
-    /// The node's clock at that time.
+    /// The node's clock when it first left.
     pub(crate) node_time: Time,
 }
 
-/// Progress of an activity, as its heartbeats report it.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct HeartbeatProgress {
-    /// The highest number that was acknowledged.
-    acknowledged: u64,
-    /// True if a heartbeat was sent twice, so that an older one may have arrived last.
-    is_confused: bool,
-}
-
-/// A list of all runs that a node returned.
+/// An attempt of an activity that left a node.
 #[derive(Debug)]
-pub(crate) struct RunList {
-    /// True time of the request.
-    pub(crate) requested_at: Time,
-    /// Status of each run, by run ID.
-    pub(crate) runs: BTreeMap<String, i32>,
+pub(crate) struct DeliveredAttempt {
+    pub(crate) scheduled_event_id: i64,
+    /// The stamp of its start.
+    pub(crate) stamp: u32,
+    pub(crate) attempt: i32,
+    /// The number in its heartbeat details.
+    pub(crate) heartbeat: u64,
+    /// True time.
+    pub(crate) at: Time,
 }
-
-/// Run ID and scheduled event of an activity.
-pub(crate) type ActivityKey = (String, i64);
 
 /// Calls whose callers wait, with the latest attempt of each. Clones share the state.
 #[derive(Clone, Debug, Default)]
@@ -164,6 +154,7 @@ pub(crate) struct Observations {
     pub(crate) waiting: WaitingCalls,
     pub(crate) seen: BTreeMap<(String, i64), SeenEvent>,
     pub(crate) lists: Vec<RunList>,
+    pub(crate) journal: Journal,
     /// Replicas, by node and shard, that copied newer rows from another replica. Until they reach this log
     /// entry they cannot be compared. None if the entry is not known yet.
     pub(crate) copied: BTreeMap<(u64, u32), Option<u64>>,
@@ -180,18 +171,13 @@ pub(crate) struct Observations {
     pub(crate) places: PlaceLedger,
     /// True time of the latest answer.
     now: Time,
-    /// Attempts of activities that workers received.
-    pub(crate) attempts: BTreeSet<(ActivityKey, i32)>,
-    beats: BTreeMap<ActivityKey, HeartbeatProgress>,
+    /// Attempts of activities that workers received, by run ID.
+    pub(crate) attempts: BTreeMap<String, Vec<DeliveredAttempt>>,
     /// Workflow tasks that workers received: run, started event, attempt, and when it was scheduled.
     workflow_tasks: BTreeSet<(String, i64, i32, Option<Time>)>,
     nexus_tokens: BTreeSet<Vec<u8>>,
     /// Runs that clients know, by workflow ID.
     pub(crate) known_runs: BTreeMap<String, Vec<String>>,
-    /// Workflows whose activities a client may have reset. Their attempts start at 1 again.
-    pub(crate) reset_activities: BTreeSet<String>,
-    /// Workflows that a client may have reset. The first event of their history names another run.
-    pub(crate) reset_runs: BTreeSet<String>,
     /// Waiting polls: queue, begin, and worker version.
     polls: BTreeMap<PollId, (QueueKey, Time, Option<Version>)>,
     pub(crate) long_polls: Vec<LongPoll>,
@@ -271,28 +257,10 @@ impl Observations {
         });
         let (attempt_number, sent) = (attempt.number, sched.now);
         self.now = sched.now;
-        op.left.push(SentReply {
-            attempt: attempt_number,
-            sent,
-            at: node_time,
-            result: result.clone(),
-        });
+        op.left.push(SentReply { attempt: attempt_number, sent, result: result.clone() });
         if let Ok(reply) = &result {
             let workflow_id = op.request.workflow_id.clone();
-            let mut named = String::new();
-            match &op.request.call {
-                Call::RecordActivityTaskHeartbeat(r) => {
-                    let number = payload::number(r.details.as_ref());
-                    if let Some(beats) = beats_of(&mut self.beats, &r.task_token) {
-                        beats.acknowledged = beats.acknowledged.max(number);
-                    }
-                }
-                Call::GetWorkflowExecutionHistory(r) => {
-                    named = r.execution.clone().unwrap_or_default().run_id;
-                }
-                _ => {}
-            }
-            self.read_reply(node_time, &workflow_id, named, reply);
+            self.read_reply(node_time, &workflow_id, reply);
         }
         if !sched.rng.chance(self.loss) {
             let wait = sched.rng.micros(50, 20_000);
@@ -300,65 +268,11 @@ impl Observations {
         }
     }
 
-    /// Records a list that a node returns.
-    pub(crate) fn listed(&mut self, sched: &mut Scheduler, requested_at: Time, runs: &[Record]) {
-        sched.log(|| format!("{} runs are listed", runs.len()));
-        let runs = runs.iter().map(|run| (run.run_id.to_string(), run.status)).collect();
-        self.lists.push(RunList { requested_at, runs });
-    }
-
-    /// True if another heartbeat of the same attempt is on its way. Either may arrive last.
-    pub(crate) fn has_beat_under_way(&self, op: usize, token: &[u8]) -> bool {
-        let waiting = self.waiting.0.borrow();
-        let mut others = waiting.keys().filter(|other| **other != op);
-        others.any(|other| match &self.ops[*other].request.call {
-            Call::RecordActivityTaskHeartbeat(r) => r.task_token == token,
-            _ => false,
-        })
-    }
-
-    /// Records that heartbeats of this task may arrive twice or out of order.
-    pub(crate) fn confuse_beats(&mut self, token: &[u8]) {
-        if let Some(beats) = beats_of(&mut self.beats, token) {
-            beats.is_confused = true;
-        }
-    }
-
-    fn read_reply(&mut self, node_time: Time, workflow_id: &str, named: String, reply: &Reply) {
+    fn read_reply(&mut self, node_time: Time, workflow_id: &str, reply: &Reply) {
         match reply {
             Reply::StartWorkflowExecution(r) => self.know(workflow_id, &r.run_id),
             Reply::SignalWithStartWorkflowExecution(r) => self.know(workflow_id, &r.run_id),
-            Reply::GetWorkflowExecutionHistory(r) => {
-                let events = r.history.iter().flat_map(|h| &h.events);
-                let events: Vec<HistoryEvent> = events.cloned().collect();
-                // The answer does not name the run. The request may, or the first event.
-                let first = events.first().and_then(|e| e.attributes.as_ref());
-                let run = match first {
-                    Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => {
-                        a.original_execution_run_id.clone()
-                    }
-                    _ => named.clone(),
-                };
-                let run = if named.is_empty() && self.reset_runs.contains(workflow_id) {
-                    String::new()
-                } else if named.is_empty() {
-                    run
-                } else {
-                    named
-                };
-                if !run.is_empty() {
-                    // A workflow task that exists only for updates is shown, but may never be stored.
-                    let of_task = |e: &&HistoryEvent| {
-                        matches!(
-                            e.event_type(),
-                            EventType::WorkflowTaskScheduled | EventType::WorkflowTaskStarted
-                        )
-                    };
-                    let uncertain = events.iter().rev().take_while(of_task).count();
-                    self.see(node_time, &run, &events, uncertain);
-                    self.know(workflow_id, &run);
-                }
-            }
+            Reply::ResetWorkflowExecution(r) => self.know(workflow_id, &r.run_id),
             Reply::RespondWorkflowTaskCompleted(r) => {
                 if let Some(task) = &r.workflow_task {
                     self.workflow_task(node_time, task);
@@ -387,7 +301,7 @@ impl Observations {
             if is_transient {
                 continue;
             }
-            let new = SeenEvent { hash: hash(event), first: self.now, node_time };
+            let new = SeenEvent { hash: hash(event), node_time };
             let seen = *self.seen.entry((run.to_owned(), event.event_id)).or_insert(new);
             if seen.hash != new.hash {
                 self.fail(
@@ -550,42 +464,18 @@ impl Observations {
         let Ok(token) = TaskToken::from_bytes(&task.task_token) else {
             return self.fail(Check::TaskContent, "an activity's token does not decode");
         };
-        let TaskRef::Activity { scheduled_event_id, .. } = token.task else {
+        let TaskRef::Activity { scheduled_event_id, stamp } = token.task else {
             return self.fail(Check::TaskContent, "an activity's token is not an activity's");
         };
-        let key = (token.run_id.to_string(), scheduled_event_id);
-        let workflow_id =
-            task.workflow_execution.as_ref().map_or("", |e| e.workflow_id.as_str()).to_owned();
-        if self.reset_activities.contains(&workflow_id) {
-            self.attempts.insert((key, task.attempt));
-            return;
+        let (attempt, heartbeat) = (task.attempt, payload::number(task.heartbeat_details.as_ref()));
+        let new = DeliveredAttempt { scheduled_event_id, stamp, attempt, heartbeat, at: self.now };
+        let all = self.attempts.entry(token.run_id.to_string()).or_default();
+        if all.iter().any(|old| (old.scheduled_event_id, old.stamp) == (scheduled_event_id, stamp))
+        {
+            let what = format!("{new:?} of run {} was handed out twice", token.run_id);
+            return self.fail(Check::TaskOnce, what);
         }
-        let (id, attempt) = (&task.activity_id, task.attempt);
-        let most = task.retry_policy.as_ref().map_or(0, |p| p.maximum_attempts);
-        if most > 0 && attempt > most {
-            self.fail(
-                Check::TaskOnce,
-                format!("activity {id} of run {}: attempt {attempt} of {most}", key.0),
-            );
-        }
-        let beat = payload::number(task.heartbeat_details.as_ref());
-        let beats = self.beats.get(&key).copied().unwrap_or_default();
-        // A delayed answer may arrive after that of the next attempt.
-        let later = (key.clone(), attempt + 1)..=(key.clone(), i32::MAX);
-        let is_late = self.attempts.range(later).next().is_some();
-        if beat < beats.acknowledged && !beats.is_confused && !is_late {
-            self.fail(Check::Heartbeats, format!(
-                "activity {id} of run {}: attempt {attempt} is told of heartbeat {beat}, but {} \
-                 was acknowledged",
-                key.0, beats.acknowledged
-            ));
-        }
-        if !self.attempts.insert((key.clone(), attempt)) {
-            self.fail(
-                Check::TaskOnce,
-                format!("attempt {attempt} of activity {id} of run {} was handed out twice", key.0),
-            );
-        }
+        all.push(new);
     }
 }
 
@@ -608,13 +498,4 @@ pub(crate) fn own_events(events: &[HistoryEvent]) -> usize {
         matches!(e.event_type(), EventType::WorkflowTaskScheduled | EventType::WorkflowTaskStarted)
     };
     events.iter().rev().take(2).take_while(is_own).count()
-}
-
-fn beats_of<'a>(
-    beats: &'a mut BTreeMap<ActivityKey, HeartbeatProgress>,
-    token: &[u8],
-) -> Option<&'a mut HeartbeatProgress> {
-    let token = TaskToken::from_bytes(token).ok()?;
-    let TaskRef::Activity { scheduled_event_id, .. } = token.task else { return None };
-    Some(beats.entry((token.run_id.to_string(), scheduled_event_id)).or_default())
 }

@@ -17,7 +17,7 @@ macro_rules! checks {
 
 checks! {
     // Replies and histories.
-    /// Each acknowledged call left its trace in a history.
+    /// Each acknowledged write was committed between its request and its reply.
     Acknowledged,
     /// Each event that left a node is in the final history, byte for byte.
     ShownEvents,
@@ -33,14 +33,42 @@ checks! {
     Causes,
     /// The events of a run fold to its stored state.
     Fold,
-    /// A message between executions takes effect once.
-    Messages,
-    /// Replies and lists agree with one order of all writes.
+    /// An update is accepted once and then completed once in a history.
+    UpdateOrder,
+    /// Each answer of another execution follows its request in a history.
+    AnswerOrder,
+    /// The run that a close names follows the closed run.
+    Chains,
+    /// Only a call to delete it, or its retention, removes a run.
+    Deletions,
+    /// A reset copies its base up to its point, and keeps later signals and updates.
+    Resets,
+    /// A workflow's confirmed signal has arrived.
+    Signals,
+    /// A workflow's confirmed cancel request has arrived.
+    Cancels,
+    /// A child starts once, at its parent's request.
+    ChildStarts,
+    /// A parent is told the truth about its children.
+    ChildReports,
+    /// A parent's close terminates or cancels its children, as their policies say.
+    ClosePolicies,
+    /// A Nexus operation ends as its workflow did, unless it times out first.
+    Operations,
+    /// A read shows a state from between its request and its reply.
     Linearizability,
+    /// The reason of a refusal was true between the request and the reply.
+    TrueRefusals,
+    /// A list has the runs that match its filter, once each.
+    Lists,
     /// A call that a node repeats takes effect once.
     NodeRetries,
-    /// A schedule takes each action once, within its policies.
+    /// A schedule takes each action once, and counts those that it does not take.
     Schedules,
+    /// Actions overlap only while their policy allows it.
+    Overlaps,
+    /// A limited schedule counts its remaining actions.
+    ActionLimits,
     /// Tasks go to the right worker versions.
     Versions,
     /// Tenants do not reach each other.

@@ -1,6 +1,6 @@
 //! Simulated workers: they poll, and handle the tasks that they get.
 
-mod calls;
+pub(crate) mod calls;
 mod handlers;
 mod updates;
 
@@ -13,8 +13,9 @@ use bytes::Bytes;
 use everspan_execution::convert::proto_duration;
 use everspan_proto::{
     command::Command,
+    common::Payloads,
     enums::{QueryResultType, WorkflowTaskFailedCause},
-    query::WorkflowQueryResult,
+    query::{WorkflowQuery, WorkflowQueryResult},
     taskqueue::StickyExecutionAttributes,
     workflowservice as api,
 };
@@ -189,7 +190,7 @@ impl Workers {
         }
         let wait = cx.think();
         let execution = task.workflow_execution.clone().unwrap_or_default();
-        let args = task.query.as_ref().and_then(|q| q.query_args.clone());
+        let args = task.query.as_ref().and_then(|query| answer_to(query, task));
         let task_token = task.task_token.clone();
         debug_assert!(QueryToken::from_bytes(&task_token).is_ok());
         if task.history.as_ref().is_none_or(|history| history.events.is_empty()) {
@@ -427,6 +428,13 @@ impl Workers {
     }
 }
 
+/// The query's name, its run, and the last event that the workflow has handled.
+fn answer_to(query: &WorkflowQuery, task: &api::PollWorkflowTaskQueueResponse) -> Option<Payloads> {
+    let name = payload::read(query.query_args.as_ref());
+    let seen = task.started_event_id.max(task.previous_started_event_id);
+    payload::text(&format!("{name} {} {seen}", task.workflow_execution.as_ref()?.run_id))
+}
+
 /// Answers to the queries that come with a workflow task.
 fn answers(
     task: &api::PollWorkflowTaskQueueResponse,
@@ -436,5 +444,5 @@ fn answers(
         answer: args,
         ..Default::default()
     };
-    task.queries.iter().map(|(id, q)| (id.clone(), answer(q.query_args.clone()))).collect()
+    task.queries.iter().map(|(id, q)| (id.clone(), answer(answer_to(q, task)))).collect()
 }

@@ -2,7 +2,9 @@
 //! function that checks the effect of an acknowledged one.
 
 mod operations;
+mod reads;
 pub(crate) mod schedules;
+pub(crate) mod writes;
 
 use std::time::Duration;
 
@@ -17,74 +19,67 @@ use everspan_proto::{
     taskqueue::TaskQueue,
     workflowservice as api,
 };
-use everspan_shard::call::{Call, Reply};
+use everspan_shard::call::Call;
 
 use self::operations::{
-    activity_options, delete, deleted, history_reverse, pause_activities, pause_run, paused,
-    poll_update, reset_activities, reset_run, unpause_activities, unpause_run, unpaused, update,
-    update_with_start, updated, was_reset, workflow_options,
+    activity_options, delete, history_reverse, pause_activities, pause_run, poll_update,
+    reset_activities, reset_run, unpause_activities, unpause_run, update, update_with_start,
+    workflow_options,
 };
 use crate::{
     payload,
-    record::calls::{AcknowledgedCall, CallDraft, CallKind, CheckResult, nothing},
+    record::calls::{AcknowledgedCall, CallDraft, CallKind, CheckResult},
     rng::Rng,
     setup::{FAIRNESS_KEYS, QUEUE},
 };
 
 /// Calls of clients in every seed.
 pub(crate) const CALLS: &[CallKind] = &[
-    CallKind { name: "start", weight: 20, make: Some(start), check: started },
-    CallKind { name: "signal", weight: 25, make: Some(signal), check: signaled },
-    CallKind { name: "signal-with-start", weight: 12, make: Some(signal_with_start), check: both },
-    CallKind { name: "cancel", weight: 6, make: Some(cancel), check: cancel_requested },
-    CallKind { name: "terminate", weight: 2, make: Some(terminate), check: terminated },
-    CallKind { name: "query", weight: 8, make: Some(query), check: answered },
-    CallKind { name: "describe", weight: 8, make: Some(describe), check: described },
-    CallKind { name: "history", weight: 8, make: Some(history), check: nothing },
-    CallKind { name: "history-poll", weight: 8, make: Some(history_poll), check: nothing },
-    CallKind { name: "reset-sticky", weight: 2, make: Some(reset_sticky), check: nothing },
-    CallKind { name: "history-reverse", weight: 2, make: Some(history_reverse), check: nothing },
-    CallKind { name: "update", weight: 10, make: Some(update), check: updated },
-    CallKind { name: "update-poll", weight: 5, make: Some(poll_update), check: updated },
-    CallKind {
-        name: "update-with-start",
-        weight: 5,
-        make: Some(update_with_start),
-        check: updated,
-    },
-    CallKind { name: "reset", weight: 3, make: Some(reset_run), check: was_reset },
-    CallKind { name: "workflow-options", weight: 2, make: Some(workflow_options), check: nothing },
-    CallKind { name: "pause", weight: 2, make: Some(pause_run), check: paused },
-    CallKind { name: "unpause", weight: 4, make: Some(unpause_run), check: unpaused },
+    row("start", 20, start, writes::started),
+    row("signal", 25, signal, writes::signaled),
+    row("signal-with-start", 12, signal_with_start, writes::started_and_signaled),
+    row("cancel", 6, cancel, writes::cancel_requested),
+    row("terminate", 2, terminate, writes::terminated),
+    row("query", 8, query, reads::answered),
+    row("describe", 8, describe, reads::described),
+    row("history", 8, history, reads::history_read),
+    row("history-poll", 8, history_poll, reads::history_read),
+    row("reset-sticky", 2, reset_sticky, writes::unstuck),
+    row("history-reverse", 2, history_reverse, reads::reverse_read),
+    row("update", 10, update, writes::updated),
+    row("update-poll", 5, poll_update, writes::updated),
+    row("update-with-start", 5, update_with_start, writes::updated),
+    row("reset", 3, reset_run, writes::was_reset),
+    row("workflow-options", 2, workflow_options, writes::options_set),
+    row("pause", 2, pause_run, writes::paused),
+    row("unpause", 4, unpause_run, writes::unpaused),
 ];
 
-/// Calls that clients only make in some seeds, because they weaken the checks.
+/// Calls that clients make only in some seeds. In the others, activities and closed runs take their course.
 pub(crate) const MEDDLING: &[CallKind] = &[
-    CallKind { name: "delete", weight: 2, make: Some(delete), check: deleted },
-    CallKind { name: "pause-activities", weight: 3, make: Some(pause_activities), check: nothing },
-    CallKind {
-        name: "unpause-activities",
-        weight: 4,
-        make: Some(unpause_activities),
-        check: nothing,
-    },
-    CallKind { name: "reset-activities", weight: 3, make: Some(reset_activities), check: nothing },
-    CallKind { name: "activity-options", weight: 3, make: Some(activity_options), check: nothing },
+    row("delete", 2, delete, writes::deleted),
+    row("pause-activities", 3, pause_activities, writes::activities_paused),
+    row("unpause-activities", 4, unpause_activities, writes::activities_unpaused),
+    row("reset-activities", 3, reset_activities, writes::activities_reset),
+    row("activity-options", 3, activity_options, writes::activity_options_set),
 ];
 
-const fn closer(name: &'static str, make: fn(&mut CallDraft<'_>) -> Call) -> CallKind {
-    CallKind { name, weight: 0, make: Some(make), check: nothing }
+const fn row(
+    name: &'static str,
+    weight: u32,
+    make: fn(&mut CallDraft<'_>) -> Call,
+    check: fn(&AcknowledgedCall<'_>) -> CheckResult,
+) -> CallKind {
+    CallKind { name, weight, make: Some(make), check: Some(check) }
 }
 
 /// The signal that ends an idle workflow after the faults.
-pub(crate) const CLOSER: CallKind =
-    CallKind { check: signaled, ..closer("closing signal", signal) };
+pub(crate) const CLOSER: CallKind = row("closing signal", 0, signal, writes::signaled);
 /// Terminates a workflow that would never end.
-pub(crate) const TERMINATOR: CallKind =
-    CallKind { check: terminated, ..closer("closing terminate", terminate) };
-pub(crate) const UNPAUSE: CallKind = closer("closing unpause", unpause_run);
+pub(crate) const TERMINATOR: CallKind = row("closing terminate", 0, terminate, writes::terminated);
+pub(crate) const UNPAUSE: CallKind = row("closing unpause", 0, unpause_run, writes::unpaused);
 pub(crate) const UNPAUSE_ACTIVITIES: CallKind =
-    closer("closing unpause of activities", unpause_activities);
+    row("closing unpause of activities", 0, unpause_activities, writes::activities_unpaused);
 
 pub(crate) fn execution(d: &CallDraft<'_>) -> Option<WorkflowExecution> {
     let (workflow_id, run_id) = (d.workflow_id.to_owned(), d.run_id.clone());
@@ -259,71 +254,3 @@ fn reset_sticky(d: &mut CallDraft<'_>) -> Call {
         ..Default::default()
     }))
 }
-
-fn started(p: &AcknowledgedCall<'_>) -> CheckResult {
-    let Reply::StartWorkflowExecution(r) = p.reply else { return Err("another reply".into()) };
-    let run = p.histories.run(&r.run_id)?;
-    if run.workflow_id != p.op.request.workflow_id {
-        return Err(format!("run {} is of workflow {}", r.run_id, run.workflow_id));
-    }
-    if r.started && run.started_by != p.op.name {
-        return Err(format!("run {} was started by {}", r.run_id, run.started_by));
-    }
-    Ok(())
-}
-
-fn signaled(p: &AcknowledgedCall<'_>) -> CheckResult {
-    let Call::SignalWorkflowExecution(r) = &p.op.request.call else { return Ok(()) };
-    let named = r.workflow_execution.clone().unwrap_or_default().run_id;
-    p.histories.must_have_signal(&p.op.request.workflow_id, &named, &p.op.name)
-}
-
-fn both(p: &AcknowledgedCall<'_>) -> CheckResult {
-    let Reply::SignalWithStartWorkflowExecution(r) = p.reply else {
-        return Err("another reply".into());
-    };
-    if r.started && p.histories.run(&r.run_id)?.started_by != p.op.name {
-        return Err(format!("run {} was started by another call", r.run_id));
-    }
-    p.histories.must_have_signal(&p.op.request.workflow_id, &r.run_id, &p.op.name)
-}
-
-fn cancel_requested(p: &AcknowledgedCall<'_>) -> CheckResult {
-    // A repeated request succeeds, and so does a request to a closed run.
-    let by = p.at + p.histories.skew;
-    let is_so = p
-        .histories
-        .of(&p.op.request.workflow_id)
-        .any(|run| run.is_closed_by(by) || run.cancel_requested.is_some_and(|at| at <= by));
-    if is_so { Ok(()) } else { Err("no run was asked to cancel".into()) }
-}
-
-fn terminated(p: &AcknowledgedCall<'_>) -> CheckResult {
-    let is_so =
-        p.histories.of(&p.op.request.workflow_id).any(|run| run.terminated_for == p.op.name);
-    if is_so { Ok(()) } else { Err("no run was terminated".into()) }
-}
-
-fn answered(p: &AcknowledgedCall<'_>) -> CheckResult {
-    let Reply::QueryWorkflow(r) = p.reply else { return Err("another reply".into()) };
-    if r.query_rejected.is_some() {
-        // The run is paused.
-        return Ok(());
-    }
-    let answer = payload::read(r.query_result.as_ref());
-    if answer == p.op.name { Ok(()) } else { Err(format!("got the answer to {answer}")) }
-}
-
-fn described(p: &AcknowledgedCall<'_>) -> CheckResult {
-    let Reply::DescribeWorkflowExecution(r) = p.reply else { return Err("another reply".into()) };
-    let Some(info) = &r.workflow_execution_info else { return Err("nothing described".into()) };
-    let run = p.histories.run(&info.execution.clone().unwrap_or_default().run_id)?;
-    // The run was open then, or was already closed with its final status.
-    if [RUNNING, PAUSED].contains(&info.status) || info.status == run.status {
-        return Ok(());
-    }
-    Err(format!("status was {}, and is {}", info.status, run.status))
-}
-
-const PAUSED: i32 = everspan_proto::enums::WorkflowExecutionStatus::Paused as i32;
-const RUNNING: i32 = everspan_proto::enums::WorkflowExecutionStatus::Running as i32;

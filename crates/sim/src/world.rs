@@ -30,7 +30,6 @@ use bytes::Bytes;
 use everspan_peers::View;
 use everspan_shard::FreezeOrder;
 use everspan_types::Error;
-use everspan_visibility::Query;
 
 use self::{
     cuts::CutCoordinator, deployments::Deployments, driver::PlacementDriver, faults::FAULTS,
@@ -39,7 +38,10 @@ use self::{
 use crate::{
     message::{Packet, PeerMessage},
     node::{Machine, NodeContext, NodeProcess, meta::META},
-    record::Observations,
+    record::{
+        Observations,
+        lists::{FILTERS, RunFilter},
+    },
     rng::Rng,
     sched::{BEGIN, BackupEvent, NodeEvent, Scheduler, SimEvent},
     setup::{Mutation, Setup},
@@ -394,7 +396,7 @@ impl Simulation {
         }
     }
 
-    /// A client lists all runs.
+    /// A client lists runs.
     fn list(&mut self) {
         if self.is_over || self.is_calm {
             return;
@@ -402,7 +404,7 @@ impl Simulation {
         let node = self.pick_node();
         let (machine, mut cx) = self.at(node);
         if let Some(up) = &mut machine.up
-            && let Ok(query) = Query::parse("", &|_| None)
+            && let Some(query) = cx.sched.rng.pick(FILTERS).and_then(RunFilter::query)
         {
             up.post.list(&mut cx, Arc::new(query));
         }
@@ -547,7 +549,7 @@ impl Simulation {
             calls: ops.iter().filter(|op| op.attempts > 0).count() as u64,
             acknowledged: ops.iter().filter(|op| op.acknowledged().next().is_some()).count() as u64,
             crashes: self.machines.iter().map(|m| m.life).sum(),
-            activities: self.record.attempts.len() as u64,
+            activities: self.record.attempts.values().flatten().count() as u64,
             cuts: self.backup.cuts,
             restores: self.backup.timeline.restores,
             last_places: self.record.places.last_places,

@@ -7,7 +7,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use everspan_sim::{CHECKS, MUTATIONS, Mutation, Report, run};
+use everspan_sim::{CHECKS, MUTATIONS, Mutation, Report, checked_calls, run};
 
 /// The second size under `cargo xtask test --long`, and otherwise the first.
 fn size(short: u64, long: u64) -> u64 {
@@ -90,4 +90,19 @@ fn each_check_has_a_planted_bug() {
     let is_tested = |check| MUTATIONS.iter().any(|mutation| mutation.checks().contains(check));
     let untested: Vec<_> = CHECKS.iter().filter(|check| !is_tested(*check)).collect();
     assert!(untested.is_empty(), "add rows to setup/mutations.rs for {untested:?}");
+}
+
+#[test]
+fn the_check_of_each_call_finds_a_reply_without_effect() {
+    let mut blind = checked_calls();
+    let last = (0..5 * PROVOKED_SEEDS_MAX).find(|seed| {
+        let found = run(*seed, Some(Mutation::IgnoreCalls), false).violations;
+        let wrong = || found.iter().filter(|violation| violation.what.starts_with("the reply to"));
+        blind.retain(|kind| {
+            !wrong().any(|violation| violation.what.contains(&format!("({kind} of")))
+        });
+        blind.is_empty()
+    });
+    println!("last seed {last:?}");
+    assert!(blind.is_empty(), "never failed: {blind:?}");
 }

@@ -4,7 +4,7 @@
 //! Each schedule has one client, which makes one call after the other. So the schedule's definition is
 //! known between two calls. Times that are due during a call may count or not.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{collections::BTreeMap, time::Duration};
 
 use everspan_execution::schedule::WORKFLOW_ID_PREFIX;
 use everspan_proto::{
@@ -17,9 +17,10 @@ use everspan_types::{Error, Time};
 use prost_types::Timestamp;
 
 use crate::{
-    histories::{Histories, Run},
+    histories::{Histories, Run, TimeSpan},
     record::{CallRecord, Observations},
-    workload::schedules::{LAST_DESCRIBE, id_of},
+    violation::{Check, Violation},
+    workload::schedules::{LAST_DESCRIBE, id_of, state_of},
 };
 
 /// A catch-up window longer than any seed, in seconds.
@@ -82,14 +83,17 @@ struct ScheduleTimeline {
     eras: Vec<SchedulePeriod>,
     /// Times that triggers and backfills requested, and whether each one must lead to an action.
     requested: BTreeMap<(i64, i32), bool>,
-    /// Requested times whose actions may overlap others.
-    overlapping: BTreeSet<(i64, i32)>,
+    /// When each of these times was requested, and with which policy.
+    requests: BTreeMap<(i64, i32), (Time, Policy)>,
+    /// Largest difference between the nodes' clocks.
+    skew: Duration,
     /// The schedule at the end.
     last: Option<DescribeScheduleResponse>,
 }
 
-/// Adds all violations to `wrong`.
-pub(crate) fn check(record: &Observations, histories: &Histories, wrong: &mut Vec<String>) {
+/// Returns all violations.
+pub(super) fn check(record: &Observations, histories: &Histories) -> Vec<Violation> {
+    let mut found = Vec::new();
     let mut by_id: BTreeMap<&str, Vec<&CallRecord>> = BTreeMap::new();
     let is_ours = |op: &&CallRecord| op.request.workflow_id.starts_with(WORKFLOW_ID_PREFIX);
     for op in record.ops.iter().filter(is_ours) {
@@ -102,16 +106,54 @@ pub(crate) fn check(record: &Observations, histories: &Histories, wrong: &mut Ve
         }
     }
     for (id, ops) in by_id {
-        let mut report = |what: String| wrong.push(format!("schedule {id}: {what}"));
-        let life = ScheduleTimeline::new(&ops, record, &mut report);
+        let mut report = |check: Check, what: String| {
+            found.push(Violation { check, what: format!("schedule {id}: {what}") });
+        };
+        if histories.of(&ops[0].request.workflow_id).count() > 1 {
+            report(Check::RequestIds, "it was created twice".into());
+        }
+        refusals(&ops, histories, &mut |what| report(Check::TrueRefusals, what));
         let runs = taken.remove(id).unwrap_or_default();
-        if !life.is_raised() {
-            life.check(id, &runs, histories, &mut report);
+        ScheduleTimeline::new(&ops, record).check(id, &runs, histories, &mut report);
+    }
+    let unknown = taken.keys().map(|id| format!("schedule {id} has actions, and nobody made it"));
+    found.extend(Check::Schedules.violations(unknown.collect()));
+    found
+}
+
+/// A call is refused only after the schedule's deletion, or if its conflict token is outdated.
+fn refusals(ops: &[&CallRecord], histories: &Histories, report: &mut dyn FnMut(String)) {
+    for (op, left) in ops.iter().flat_map(|op| op.left.iter().map(move |left| (op, left))) {
+        let is_true = match &left.result {
+            Err(Error::NotFound(_)) => ops.iter().any(|other| {
+                matches!(other.request.call, Call::DeleteSchedule(_))
+                    && other.first_sent.is_some_and(|sent| sent <= left.sent)
+            }),
+            Err(Error::FailedPrecondition(_)) => is_outdated(op, op.span_of(left), ops, histories),
+            _ => true,
+        };
+        if !is_true {
+            report(format!("{op} was refused without reason: {:?}", left.result));
         }
     }
-    for (id, _) in taken {
-        wrong.push(format!("schedule {id} has actions, and nobody made it"));
-    }
+}
+
+/// True if the schedule differs from the description whose token an update has.
+fn is_outdated(
+    op: &CallRecord,
+    span: TimeSpan,
+    ops: &[&CallRecord],
+    histories: &Histories,
+) -> bool {
+    let Call::UpdateSchedule(update) = &op.request.call else { return false };
+    let described = ops.iter().flat_map(|op| op.acknowledged()).find_map(|reply| match reply {
+        Reply::DescribeSchedule(r) if r.conflict_token == update.conflict_token => {
+            r.schedule.as_ref()
+        }
+        _ => None,
+    });
+    let mut states = histories.targets(&op.request.workflow_id, "", span);
+    described.is_some_and(|described| states.any(|(_, state)| state_of(state) != described.state))
 }
 
 /// True time of the first success: by then the call had its effect.
@@ -120,24 +162,11 @@ fn effect(op: &CallRecord) -> Option<Time> {
 }
 
 impl ScheduleTimeline {
-    fn new(ops: &[&CallRecord], record: &Observations, report: &mut dyn FnMut(String)) -> Self {
-        let mut life = ScheduleTimeline::default();
-        for (n, op) in ops.iter().enumerate() {
+    fn new(ops: &[&CallRecord], record: &Observations) -> Self {
+        let mut life = Self { skew: record.skew, ..Self::default() };
+        for op in ops {
             let Some(first_sent) = op.first_sent else { continue };
-            let next = ops.get(n + 1).and_then(|op| op.first_sent).unwrap_or(Time::MAX);
             let deletes = matches!(op.request.call, Call::DeleteSchedule(_));
-            // Later answers are for packets that were delayed.
-            for left in op.left.iter().filter(|left| left.sent < next) {
-                match &left.result {
-                    Err(Error::NotFound(what)) if !deletes => {
-                        report(format!("{} was refused: {what}", op.name));
-                    }
-                    Err(Error::FailedPrecondition(what)) if !life.may_change_by_itself() => {
-                        report(format!("{} was refused: {what}", op.name));
-                    }
-                    _ => {}
-                }
-            }
             let from = record.clock(first_sent);
             // A delete that does not find the schedule also shows that it is gone.
             let last = op.left.last().map(|left| left.sent);
@@ -150,11 +179,6 @@ impl ScheduleTimeline {
 
     fn rule(&self) -> Option<&ScheduleRule> {
         self.eras.last()?.rule.as_ref()
-    }
-
-    /// True if the schedule's conflict token can change without a call.
-    fn may_change_by_itself(&self) -> bool {
-        self.eras.iter().flat_map(|era| &era.rule).any(|rule| rule.state.limited_actions)
     }
 
     fn take(&mut self, op: &CallRecord, from: Time, by: Time) {
@@ -177,7 +201,12 @@ impl ScheduleTimeline {
                 }
                 if let Some(trigger) = &patch.trigger_immediately {
                     let time = trigger.scheduled_time.unwrap_or_default();
-                    self.expect_action((time.seconds, time.nanos), true, trigger.overlap_policy());
+                    self.expect_action(
+                        (time.seconds, time.nanos),
+                        true,
+                        from,
+                        trigger.overlap_policy(),
+                    );
                 }
                 for requested in &patch.backfill_request {
                     let second = |time: Option<Timestamp>| time.map_or(0, |time| time.seconds);
@@ -185,12 +214,12 @@ impl ScheduleTimeline {
                     let Some(rule) = &rule else { continue };
                     for at in (start - rule.jitter..=end).filter(|at| rule.has(*at)) {
                         let is_sure = at >= start && at + rule.jitter <= end;
-                        self.expect_action((at, 0), is_sure, requested.overlap_policy());
+                        self.expect_action((at, 0), is_sure, from, requested.overlap_policy());
                     }
                 }
             }
             Call::DescribeSchedule(_) if op.kind.name == LAST_DESCRIBE.name => {
-                if let Some((_, Reply::DescribeSchedule(r))) = op.acknowledged().last() {
+                if let Some(Reply::DescribeSchedule(r)) = op.acknowledged().next_back() {
                     self.last = Some((**r).clone());
                 }
             }
@@ -198,30 +227,36 @@ impl ScheduleTimeline {
         }
     }
 
-    fn expect_action(&mut self, time: (i64, i32), is_sure: bool, policy: Policy) {
+    fn expect_action(&mut self, time: (i64, i32), is_sure: bool, from: Time, policy: Policy) {
         self.requested.insert(time, is_sure);
-        let is_overlapping = match policy {
-            Policy::Unspecified => self.may_overlap(),
-            policy => policy == Policy::AllowAll,
-        };
-        if is_overlapping {
-            self.overlapping.insert(time);
+        self.requests.insert(time, (from, policy));
+    }
+
+    /// True if an action's request allowed overlap, or else the schedule did while the action was due.
+    fn may_overlap(&self, time: (i64, i32), run: &Run) -> bool {
+        let nominal = Time::from_proto(&Timestamp { seconds: time.0, nanos: 0 });
+        let (due, policy) =
+            self.requests.get(&time).copied().unwrap_or((nominal, Policy::Unspecified));
+        if policy != Policy::Unspecified {
+            return policy == Policy::AllowAll;
         }
+        self.eras.iter().enumerate().any(|(n, era)| {
+            era.rule.as_ref().is_some_and(|rule| rule.policy == Policy::AllowAll)
+                && era.from <= run.started_at + self.skew
+                && self.eras.get(n + 1).is_none_or(|next| due <= next.by)
+        })
     }
 
-    /// True if the schedule ever allowed its actions to overlap.
-    fn may_overlap(&self) -> bool {
-        self.eras.iter().flat_map(|era| &era.rule).any(|rule| rule.policy == Policy::AllowAll)
-    }
-
-    /// True if a deleted schedule exists again. A delayed copy of the create call does that, as in the
-    /// Temporal server.
-    fn is_raised(&self) -> bool {
-        self.last.is_some() && self.eras.iter().any(|era| era.rule.is_none())
+    /// Most actions that can count against the limit of period `n` when the second `at` is due.
+    fn spent(&self, n: usize, at: i64, taken: &BTreeMap<(i64, i32), &Run>) -> i64 {
+        let since =
+            self.eras[..=n].iter().rfind(|era| era.is_defined).map_or(Time::ZERO, |era| era.from);
+        let own = taken.range(..(at, 0)).filter(|(time, _)| !self.requested.contains_key(time));
+        own.filter(|(_, run)| run.started_at >= since).count() as i64
     }
 
     /// Times of the schedule's own spec, and whether each one must lead to an action.
-    fn own_times(&self) -> BTreeMap<i64, bool> {
+    fn own_times(&self, taken: &BTreeMap<(i64, i32), &Run>) -> BTreeMap<i64, bool> {
         let mut times = BTreeMap::new();
         for (n, era) in self.eras.iter().enumerate() {
             let Some(rule) = era.rule.as_ref().filter(|rule| rule.is_on()) else { continue };
@@ -236,7 +271,9 @@ impl ScheduleTimeline {
                 }
                 let starts_later = at > seconds(era.by) + 1;
                 let is_due = next.is_some_and(|next| at + rule.jitter < seconds(next.from));
-                let is_sure = starts_later && is_due && !rule.state.limited_actions;
+                let is_spent = rule.state.limited_actions
+                    && self.spent(n, at, taken) >= rule.state.remaining_actions;
+                let is_sure = starts_later && is_due && !is_spent;
                 *times.entry(at).or_default() |= is_sure;
             }
         }
@@ -248,32 +285,37 @@ impl ScheduleTimeline {
         id: &str,
         runs: &[&Run],
         histories: &Histories,
-        report: &mut dyn FnMut(String),
+        report: &mut dyn FnMut(Check, String),
     ) {
-        let own = self.own_times();
+        let mut wrong = |what| report(Check::Schedules, what);
         let mut taken: BTreeMap<(i64, i32), &Run> = BTreeMap::new();
         for run in runs {
             let time = run.workflow_id.strip_prefix(id).and_then(|rest| rest.strip_prefix('-'));
             let Some(time) = time.and_then(|time| time.parse::<Timestamp>().ok()) else {
-                report(format!("{} is named for no time", run.workflow_id));
+                wrong(format!("{} is named for no time", run.workflow_id));
                 continue;
             };
-            let time = (time.seconds, time.nanos);
+            if let Some(other) = taken.insert((time.seconds, time.nanos), run) {
+                wrong(format!("runs {} and {} are the same action", other.id, run.id));
+            }
+        }
+        let own = self.own_times(&taken);
+        for (time, run) in &taken {
             let is_own = time.1 == 0 && own.contains_key(&time.0);
-            if !is_own && !self.requested.contains_key(&time) {
-                report(format!("{} is for no time of it", run.workflow_id));
-            }
-            if let Some(other) = taken.insert(time, run) {
-                report(format!("runs {} and {} are the same action", other.id, run.id));
+            if !is_own && !self.requested.contains_key(time) {
+                wrong(format!("{} is for no time of it", run.workflow_id));
             }
         }
-        self.no_overlap(&taken, histories, report);
-        let is_gone = self.eras.iter().any(|era| era.rule.is_none());
-        match &self.last {
-            Some(last) => self.counts(last, &own, &taken, report),
-            None if is_gone || self.eras.is_empty() => {}
-            None => report("it is no more".into()),
+        match (&self.last, self.rule()) {
+            (Some(last), Some(_)) => {
+                self.counts(last, &own, &taken, &mut wrong);
+                self.limit(last, &taken, &mut |what| report(Check::ActionLimits, what));
+            }
+            (Some(_), None) => wrong("it exists after its deletion".into()),
+            (None, Some(_)) => wrong("it is no more".into()),
+            (None, None) => {}
         }
+        self.no_overlap(&taken, histories, &mut |what| report(Check::Overlaps, what));
     }
 
     /// Every time that was due is counted as taken, missed, skipped or dropped.
@@ -311,7 +353,6 @@ impl ScheduleTimeline {
                  are not the {least} to {most} that there were; not taken: {lost:?}"
             ));
         }
-        self.limit(last, taken, report);
     }
 
     /// The remaining actions are the limit minus the actions taken since it was set.
@@ -345,21 +386,12 @@ impl ScheduleTimeline {
         histories: &Histories,
         report: &mut dyn FnMut(String),
     ) {
-        if self.may_overlap() {
-            return;
-        }
-        let alone = taken.iter().filter(|(time, _)| !self.overlapping.contains(time));
-        let mut alone: Vec<(&Run, &Run)> =
-            alone.map(|(_, run)| (*run, histories.last_of_chain(run))).collect();
-        alone.sort_by_key(|(first, last)| (first.started_at, last.closed_at));
-        // If two short runs are on nodes with different clocks, the later one may have the earlier time.
-        let is_before = |closed: Option<Time>, next: &Run| {
-            closed.is_some_and(|closed| closed <= next.started_at + histories.skew)
-        };
+        let alone = taken.iter().filter(|(time, run)| !self.may_overlap(**time, run));
+        let mut alone: Vec<&Run> = alone.map(|(_, run)| *run).collect();
+        alone.sort_by_key(|run| run.created);
         for pair in alone.windows(2) {
-            let ((one, end_of_one), (two, end_of_two)) = (pair[0], pair[1]);
-            if !is_before(end_of_one.closed_at, two) && !is_before(end_of_two.closed_at, one) {
-                report(format!("{} and {} overlap", one.workflow_id, two.workflow_id));
+            if pair[1].created < histories.last_of_chain(pair[0]).closed {
+                report(format!("{} and {} overlap", pair[0].workflow_id, pair[1].workflow_id));
             }
         }
     }

@@ -157,6 +157,7 @@ impl Mailboxes {
         if group == META {
             return self.send_to_meta(cx, MetaInput::LogEvents(events));
         }
+        cx.record.journal.record(cx.sched.now, group, &events);
         self.send(cx, Addr::Shard(group), MailboxMessage::Shard(Input::LogEvents(events)));
     }
 

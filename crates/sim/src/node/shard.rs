@@ -17,7 +17,7 @@ use everspan_storage::Batch;
 use everspan_types::{Error, NamespaceId, Result, SlotMove, Time, Usage};
 use uuid::{Builder, Uuid};
 
-use super::{LogMessage, MailboxMessage, Mailboxes, NodeContext, questions::Purpose};
+use super::{LogMessage, MailboxMessage, Mailboxes, NodeContext, api_bugs, questions::Purpose};
 use crate::{
     message::{NodeReply, PeerMessage, ShardCaller},
     record::WaitingCalls,
@@ -247,6 +247,9 @@ impl ShardShell {
         mut input: RunInput,
     ) {
         let Some(mut loaded) = self.runs.remove(&number) else { return };
+        if let (Some(bug), RunInput::Receive { message, .. }) = (cx.setup.mutation, &mut input) {
+            api_bugs::on_message(bug, &self.replica.shard, message);
+        }
         if let RunInput::Call(_, request) = &mut input {
             match &mut request.call {
                 Call::SignalWorkflowExecution(r) if cx.mutated(Mutation::ForgetDedupe) => {

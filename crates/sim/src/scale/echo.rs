@@ -21,7 +21,7 @@ use crate::{
     payload,
     record::{
         Issuer,
-        calls::{CallKind, RetryBudget, new_op, nothing},
+        calls::{CallKind, RetryBudget, new_op},
     },
     sched::SimEvent,
     setup::{NAMESPACE, QUEUE},
@@ -34,7 +34,7 @@ pub(super) const POLLERS: usize = 4;
 const POLL_WAIT: Duration = Duration::from_secs(50);
 const PAYLOAD_BYTES: usize = 100;
 
-const STEP: CallKind = CallKind { name: "echo", weight: 0, make: None, check: nothing };
+const STEP: CallKind = CallKind { name: "echo", weight: 0, make: None, check: None };
 /// The call that ends an echo.
 pub(super) const CLOSE: CallKind = CallKind { name: "close-echo", ..STEP };
 

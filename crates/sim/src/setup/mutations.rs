@@ -59,7 +59,57 @@ mutations! {
     /// A termination that a node retries mistakes another caller's termination for its own.
     AnyTermination: [Acknowledged], |s| s.lost_answers().one_id();
     /// A worker's answer to a query without history counts, although the run has changed since.
-    TrustCaches: [Acknowledged], |s| s.one_id();
+    TrustCaches: [Linearizability], |s| s.one_id();
+    /// A node acknowledges some calls of each kind, and drops them.
+    IgnoreCalls: [Acknowledged, Linearizability], |s| s.meddling().seconds(20).with(|s| s.keepers = 1);
+    /// A node acknowledges deletions, and drops them.
+    IgnoreDeletes: [Acknowledged], |s| s.meddling();
+    /// A deletion removes the latest run instead of the named one.
+    DeleteLatest: [Deletions], |s| s.meddling().one_id();
+    /// A termination does not find its run.
+    MissOpenRuns: [TrueRefusals], |s| s;
+    /// Signals lose their senders.
+    ForgetIdentities: [Causes], |s| s.seconds(3);
+    /// Stored histories lose events.
+    SkipEvents: [HistoryShape, WorkflowTaskOrder, ActivityOrder, UpdateOrder, AnswerOrder, Chains, ChildStarts], |s| s;
+    /// The history of a workflow task lacks its last event.
+    SkipTaskEvents: [TaskContent], |s| s;
+    /// The server ignores a reset's request ID.
+    RepeatResets: [RequestIds], |s| s.repeats();
+    /// A reset ignores its point.
+    ResetToFirstTask: [Resets], |s| s;
+    /// A reset drops the signals after its point.
+    ResetWithoutSignals: [Resets], |s| s;
+    /// Queries are rejected although their run is not paused.
+    RejectQueries: [Linearizability], |s| s;
+    /// The caller of a completed update gets a failure instead of the outcome.
+    FailUpdates: [Acknowledged], |s| s;
+    /// The next attempt gets no heartbeat details.
+    ForgetHeartbeats: [Heartbeats], |s| s.seconds(30).with(|s| s.think_ms = 2_000);
+    /// A list has its last run twice.
+    ListTwice: [Lists], |s| s.seconds(5);
+    /// A list lacks its last run.
+    ListTooFew: [Lists], |s| s.seconds(5);
+    /// A workflow is told that its refused signal has arrived.
+    ConfirmLostSignals: [Signals], |s| s;
+    /// A workflow's cancel request is dropped, and confirmed.
+    ConfirmLostCancels: [Cancels], |s| s;
+    /// The report of a child's close names another run.
+    MisnameChildren: [ChildReports], |s| s;
+    /// Children ignore the close policy TERMINATE.
+    IgnoreTerminatePolicy: [ClosePolicies], |s| s;
+    /// Children ignore the close policy REQUEST_CANCEL.
+    IgnoreCancelPolicy: [ClosePolicies], |s| s;
+    /// A Nexus operation with a timeout never gets its completion.
+    LoseCompletions: [Operations], |s| s;
+    /// A schedule refuses every conflict token.
+    RefuseTokens: [TrueRefusals], |s| s.schedules().seconds(3);
+    /// A schedule ignores its overlap policy.
+    AllowOverlaps: [Overlaps], |s| s.schedules().seconds(3);
+    /// A schedule ignores its limit of actions.
+    IgnoreActionLimits: [ActionLimits], |s| s.schedules().seconds(1);
+    /// A limited schedule takes no action.
+    StopLimitedSchedules: [Schedules], |s| s.schedules().seconds(1);
 
     // Concurrency limits.
     /// A shard's leader does not notice that concurrency limits have changed.

@@ -99,6 +99,11 @@ impl Setup {
         self
     }
 
+    pub(super) fn meddling(&mut self) -> &mut Self {
+        self.meddles = true;
+        self
+    }
+
     pub(super) fn schedules(&mut self) -> &mut Self {
         (self.keepers, self.clients) = (2, 1);
         self

@@ -1,35 +1,60 @@
 //! Calls that answer tasks, and the events that acknowledged ones must have left. Workers make them; see
 //! [`crate::worker`].
 
+use everspan_execution::state::{
+    Activity,
+    nexus::{Operation, Phase},
+};
 use everspan_proto::{
     enums::CommandType,
+    failure::failure::FailureInfo,
     history::{HistoryEvent, history_event::Attributes},
+    nexus_api::{response::Variant, start_operation_response::Variant as Outcome},
     workflowservice::RespondWorkflowTaskCompletedRequest,
 };
 use everspan_shard::call::{Call, Reply};
-use everspan_types::{TaskRef, TaskToken};
+use everspan_types::{NexusToken, TaskRef, TaskToken};
 
 use crate::{
     commands,
     histories::{Run, completed_by},
-    record::calls::{AcknowledgedCall, CallKind, CheckResult, nothing},
+    record::calls::{AcknowledgedCall, CallKind, CheckResult, ensure},
+    workload::writes,
 };
 
 const fn row(name: &'static str, check: fn(&AcknowledgedCall<'_>) -> CheckResult) -> CallKind {
-    CallKind { name, weight: 0, make: None, check }
+    CallKind { name, weight: 0, make: None, check: Some(check) }
 }
 
 pub(crate) const COMPLETE_TASK: CallKind = row("complete-task", completed);
-pub(crate) const FAIL_TASK: CallKind = row("fail-task", nothing);
-pub(crate) const ANSWER_QUERY: CallKind = row("answer-query", nothing);
+pub(crate) const FAIL_TASK: CallKind = row("fail-task", failed);
+/// The reply to the query shows its effect.
+pub(crate) const ANSWER_QUERY: CallKind =
+    CallKind { name: "answer-query", weight: 0, make: None, check: None };
 pub(crate) const COMPLETE_ACTIVITY: CallKind = row("complete-activity", activity_completed);
-pub(crate) const COMPLETE_ACTIVITY_BY_ID: CallKind = row("complete-activity-by-id", nothing);
+pub(crate) const COMPLETE_ACTIVITY_BY_ID: CallKind =
+    row("complete-activity-by-id", completed_by_id);
 pub(crate) const FAIL_ACTIVITY: CallKind = row("fail-activity", activity_failed);
 pub(crate) const CANCEL_ACTIVITY: CallKind = row("cancel-activity", activity_canceled);
-pub(crate) const ANSWER_REQUEST: CallKind = row("answer-request", nothing);
-pub(crate) const BEGIN_OPERATION: CallKind = row("begin-operation", nothing);
-pub(crate) const END_OPERATION: CallKind = row("end-operation", nothing);
+pub(crate) const ANSWER_REQUEST: CallKind = row("answer-request", request_answered);
+pub(crate) const BEGIN_OPERATION: CallKind = row("begin-operation", writes::started);
+pub(crate) const END_OPERATION: CallKind = row("end-operation", writes::cancel_requested);
 pub(crate) const HEARTBEAT: CallKind = row("heartbeat", heartbeat);
+
+/// All calls of workers.
+pub(crate) const RESPONSES: &[CallKind] = &[
+    COMPLETE_TASK,
+    FAIL_TASK,
+    ANSWER_QUERY,
+    COMPLETE_ACTIVITY,
+    COMPLETE_ACTIVITY_BY_ID,
+    FAIL_ACTIVITY,
+    CANCEL_ACTIVITY,
+    ANSWER_REQUEST,
+    BEGIN_OPERATION,
+    END_OPERATION,
+    HEARTBEAT,
+];
 
 fn run_of<'a>(p: &'a AcknowledgedCall<'_>, token: &[u8]) -> Result<(&'a Run, TaskToken), String> {
     let token = TaskToken::from_bytes(token).map_err(|e| e.to_string())?;
@@ -48,6 +73,7 @@ fn completed(p: &AcknowledgedCall<'_>) -> CheckResult {
         let is_right = refuses_only(r);
         return is_right.then_some(()).ok_or(format!("run {} has no such completion", run.id));
     };
+    ensure(p.span.has(run.commit_of(completed.event_id)), "it was not committed yet")?;
     let count = |kind: CommandType| r.commands.iter().filter(|c| c.command_type() == kind).count();
     for kind in r.commands.iter().map(|c| c.command_type()) {
         let Some(event) = commands::event_of(kind) else { continue };
@@ -75,68 +101,130 @@ fn refuses_only(r: &RespondWorkflowTaskCompletedRequest) -> bool {
         && messages.all(|body| body.type_url.ends_with("Rejection"))
 }
 
-/// The event that closed a token's activity.
-fn close_of(p: &AcknowledgedCall<'_>, token: &[u8]) -> Result<HistoryEvent, String> {
-    let (run, token) = run_of(p, token)?;
-    let TaskRef::Activity { scheduled_event_id, .. } = token.task else {
-        return Err("the token is not an activity's".into());
-    };
-    run.activity_close(scheduled_event_id)
-        .cloned()
-        .ok_or_else(|| format!("activity {scheduled_event_id} of run {} never closed", run.id))
+fn failed(p: &AcknowledgedCall<'_>) -> CheckResult {
+    let Call::RespondWorkflowTaskFailed(r) = &p.op.request.call else { return Ok(()) };
+    let (_, token) = run_of(p, &r.task_token)?;
+    if token.attempt > 1 {
+        // A transient task leaves no event. Buffered events make the next attempt a first one.
+        return p.must_have_state("had ended the task", |_, state| {
+            state.info.workflow_task_attempt != token.attempt
+        });
+    }
+    p.must_have_event(|a| match a {
+        Attributes::WorkflowTaskFailedEventAttributes(a) => a.identity == p.op.name,
+        _ => false,
+    })
+}
+
+/// The event that scheduled a token's activity.
+fn scheduled_by(token: &[u8]) -> Result<i64, String> {
+    match TaskToken::from_bytes(token).map(|token| token.task) {
+        Ok(TaskRef::Activity { scheduled_event_id, .. }) => Ok(scheduled_event_id),
+        _ => Err("the token is not an activity's".into()),
+    }
+}
+
+fn must_have_activity(
+    p: &AcknowledgedCall<'_>,
+    id: i64,
+    is_so: impl Fn(&Activity) -> bool,
+) -> CheckResult {
+    p.must_have_state("had such an activity", |_, state| {
+        state.activities.get(&id).is_some_and(&is_so)
+    })
+}
+
+fn must_have_completed(p: &AcknowledgedCall<'_>, is_meant: impl Fn(i64) -> bool) -> CheckResult {
+    p.must_have_event(|a| match a {
+        Attributes::ActivityTaskCompletedEventAttributes(a) => {
+            a.identity == p.op.name && is_meant(a.scheduled_event_id)
+        }
+        _ => false,
+    })
 }
 
 fn activity_completed(p: &AcknowledgedCall<'_>) -> CheckResult {
     let Call::RespondActivityTaskCompleted(r) = &p.op.request.call else { return Ok(()) };
-    match close_of(p, &r.task_token)?.attributes {
-        Some(Attributes::ActivityTaskCompletedEventAttributes(a)) if a.identity == p.op.name => {
-            Ok(())
-        }
-        other => Err(format!("the activity closed otherwise: {other:?}")),
-    }
+    let scheduled = scheduled_by(&r.task_token)?;
+    must_have_completed(p, |id| id == scheduled)
 }
 
+fn completed_by_id(p: &AcknowledgedCall<'_>) -> CheckResult {
+    let Call::RespondActivityTaskCompletedById(r) = &p.op.request.call else { return Ok(()) };
+    let run = p.run(&r.run_id)?;
+    must_have_completed(p, |id| match run.attributes(id) {
+        Some(Attributes::ActivityTaskScheduledEventAttributes(a)) => a.activity_id == r.activity_id,
+        _ => false,
+    })
+}
+
+/// The failure closed the activity, or is the reason for its next attempt.
 fn activity_failed(p: &AcknowledgedCall<'_>) -> CheckResult {
-    use everspan_proto::failure::failure::FailureInfo;
     let Call::RespondActivityTaskFailed(r) = &p.op.request.call else { return Ok(()) };
-    let is_final = r.failure.as_ref().is_some_and(|f| {
-        matches!(&f.failure_info,
-            Some(FailureInfo::ApplicationFailureInfo(i)) if i.non_retryable)
+    let (id, (_, token)) = (scheduled_by(&r.task_token)?, run_of(p, &r.task_token)?);
+    let closed = p.must_have_event(|a| match a {
+        Attributes::ActivityTaskFailedEventAttributes(a) => {
+            a.identity == p.op.name && a.scheduled_event_id == id
+        }
+        _ => false,
     });
-    if !is_final {
-        return Ok(());
-    }
-    match close_of(p, &r.task_token)?.attributes {
-        Some(Attributes::ActivityTaskFailedEventAttributes(a)) if a.identity == p.op.name => Ok(()),
-        other => Err(format!("the activity closed otherwise: {other:?}")),
+    match r.failure.as_ref().and_then(|failure| failure.failure_info.as_ref()) {
+        Some(FailureInfo::ApplicationFailureInfo(info))
+            if closed.is_err() && !info.non_retryable =>
+        {
+            must_have_activity(p, id, |a| {
+                a.attempt == token.attempt + 1 && a.last_failure == r.failure
+            })
+        }
+        _ => closed,
     }
 }
 
 fn activity_canceled(p: &AcknowledgedCall<'_>) -> CheckResult {
     let Call::RespondActivityTaskCanceled(r) = &p.op.request.call else { return Ok(()) };
-    match close_of(p, &r.task_token)?.attributes {
-        Some(Attributes::ActivityTaskCanceledEventAttributes(a)) if a.identity == p.op.name => {
-            Ok(())
+    let id = scheduled_by(&r.task_token)?;
+    p.must_have_event(|a| match a {
+        Attributes::ActivityTaskCanceledEventAttributes(a) => {
+            a.identity == p.op.name && a.scheduled_event_id == id
         }
-        other => Err(format!("the activity closed otherwise: {other:?}")),
-    }
+        _ => false,
+    })
 }
 
 fn heartbeat(p: &AcknowledgedCall<'_>) -> CheckResult {
-    let Call::RecordActivityTaskHeartbeat(r) = &p.op.request.call else { return Ok(()) };
-    let Reply::RecordActivityTaskHeartbeat(reply) = p.reply else {
+    let (Call::RecordActivityTaskHeartbeat(r), Reply::RecordActivityTaskHeartbeat(reply)) =
+        (&p.op.request.call, p.reply)
+    else {
         return Err("another reply".into());
     };
-    if !reply.cancel_requested {
-        return Ok(());
-    }
-    let (run, token) = run_of(p, &r.task_token)?;
-    let TaskRef::Activity { scheduled_event_id, .. } = token.task else { return Ok(()) };
-    let was_requested = run.events.iter().any(|e| match &e.attributes {
-        Some(Attributes::ActivityTaskCancelRequestedEventAttributes(a)) => {
-            a.scheduled_event_id == scheduled_event_id
+    must_have_activity(p, scheduled_by(&r.task_token)?, |a| {
+        a.heartbeat_details == r.details
+            && a.cancel_requested == reply.cancel_requested
+            && a.paused.is_some() == reply.activity_paused
+            && a.reset == reply.activity_reset
+    })
+}
+
+/// A handler's reply ended its request in the way that it says, unless the operation had closed without it.
+fn request_answered(p: &AcknowledgedCall<'_>) -> CheckResult {
+    let (token, response) = match &p.op.request.call {
+        Call::RespondNexusTaskCompleted(r) => {
+            (&r.task_token, r.response.as_ref().and_then(|r| r.variant.as_ref()))
         }
-        _ => false,
-    });
-    if was_requested { Ok(()) } else { Err("nobody asked the activity to stop".into()) }
+        Call::RespondNexusTaskFailed(r) => (&r.task_token, None),
+        _ => return Ok(()),
+    };
+    let token = NexusToken::from_bytes(token).map_err(|e| e.to_string())?;
+    let is_answered = |operation: &Operation| match response {
+        Some(Variant::StartOperation(start)) => {
+            matches!(&start.variant, Some(Outcome::AsyncSuccess(begun)) if begun.operation_token == operation.token)
+        }
+        Some(Variant::CancelOperation(_)) => {
+            operation.cancel.as_ref().is_some_and(|cancel| cancel.request.phase == Phase::Succeeded)
+        }
+        None => matches!(operation.start.phase, Phase::BackingOff { .. }),
+    };
+    p.must_have_state("had taken the reply", |_, state| {
+        state.nexus.get(&token.scheduled_event_id).is_none_or(is_answered)
+    })
 }

@@ -4,25 +4,20 @@
 use everspan_proto::{
     activity::ActivityOptions,
     common::Priority,
-    enums::{EventType, UpdateWorkflowExecutionLifecycleStage as Stage},
-    history::history_event::Attributes,
+    enums::UpdateWorkflowExecutionLifecycleStage as Stage,
     update as updatepb,
     workflow::WorkflowExecutionOptions,
     workflowservice::{
-        self as api, execute_multi_operation_request as multi,
-        execute_multi_operation_response as multi_response, pause_activity_request as pause,
+        self as api, execute_multi_operation_request as multi, pause_activity_request as pause,
         reset_activity_request as reset, unpause_activity_request as unpause,
         update_activity_options_request as options,
     },
 };
-use everspan_shard::call::{Call, Reply};
+use everspan_shard::call::Call;
 use prost_types::FieldMask;
 
 use super::{execution, retry_policy, seconds, start_request};
-use crate::{
-    payload,
-    record::calls::{AcknowledgedCall, CallDraft, CheckResult},
-};
+use crate::{payload, record::calls::CallDraft};
 
 fn update_request(d: &mut CallDraft<'_>) -> api::UpdateWorkflowExecutionRequest {
     let stage = if d.rng.chance(50) { Stage::Accepted } else { Stage::Completed };
@@ -75,85 +70,17 @@ pub(crate) fn poll_update(d: &mut CallDraft<'_>) -> Call {
     }))
 }
 
-pub(crate) fn updated(p: &AcknowledgedCall<'_>) -> CheckResult {
-    match (&p.op.request.call, p.reply) {
-        (Call::UpdateWorkflowExecution(_), Reply::UpdateWorkflowExecution(r)) => {
-            reached(p, &p.op.name, r.stage(), r.outcome.as_ref())
-        }
-        (Call::PollWorkflowExecutionUpdate(requested), Reply::PollWorkflowExecutionUpdate(r)) => {
-            let id = requested.update_ref.as_ref().map_or("", |u| u.update_id.as_str());
-            reached(p, id, r.stage(), r.outcome.as_ref())
-        }
-        (Call::ExecuteMultiOperation(_), Reply::ExecuteMultiOperation(r)) => {
-            for response in &r.responses {
-                match &response.response {
-                    Some(multi_response::response::Response::StartWorkflow(r)) => {
-                        p.histories.run(&r.run_id)?;
-                    }
-                    Some(multi_response::response::Response::UpdateWorkflow(r)) => {
-                        reached(p, &p.op.name, r.stage(), r.outcome.as_ref())?;
-                    }
-                    None => {}
-                }
-            }
-            Ok(())
-        }
-        _ => Err("another reply".into()),
-    }
-}
-
-/// An update that reached a stage is in a history. One that the worker rejected leaves no event.
-fn reached(
-    p: &AcknowledgedCall<'_>,
-    id: &str,
-    stage: Stage,
-    outcome: Option<&updatepb::Outcome>,
-) -> CheckResult {
-    let events = || p.histories.of(&p.op.request.workflow_id).flat_map(|run| &run.events);
-    let is_accepted = events().any(|e| match &e.attributes {
-        Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a)) => {
-            a.protocol_instance_id == id
-        }
-        _ => false,
-    });
-    let has_outcome = |outcome: &updatepb::Outcome| {
-        events().any(|e| match &e.attributes {
-            Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(a)) => {
-                a.meta.as_ref().is_some_and(|m| m.update_id == id)
-                    && a.outcome.as_ref() == Some(outcome)
-            }
-            _ => false,
-        })
-    };
-    match (stage, outcome.and_then(|o| o.value.as_ref())) {
-        (Stage::Accepted, _) if !is_accepted => Err(format!("update {id} was never accepted")),
-        (Stage::Completed, Some(updatepb::outcome::Value::Success(_))) => {
-            let is_so = outcome.is_some_and(has_outcome);
-            if is_so { Ok(()) } else { Err(format!("update {id} never had that outcome")) }
-        }
-        // The worker rejected it, or the run closed before it completed.
-        _ => Ok(()),
-    }
-}
-
 pub(crate) fn reset_run(d: &mut CallDraft<'_>) -> Call {
+    // Most events are no valid points, but the end of the first task often is.
+    let point = if d.rng.chance(25) { 4 } else { d.rng.between(3, 20) };
     Call::ResetWorkflowExecution(Box::new(api::ResetWorkflowExecutionRequest {
         workflow_execution: execution(d),
         reason: d.name.to_owned(),
-        workflow_task_finish_event_id: d.rng.between(3, 20) as i64,
+        workflow_task_finish_event_id: point as i64,
         request_id: d.name.to_owned(),
         identity: d.name.to_owned(),
         ..Default::default()
     }))
-}
-
-pub(crate) fn was_reset(p: &AcknowledgedCall<'_>) -> CheckResult {
-    let Reply::ResetWorkflowExecution(r) = p.reply else { return Err("another reply".into()) };
-    let run = p.histories.run(&r.run_id)?;
-    if run.copied_up_to == 0 {
-        return Err(format!("run {} is no reset", r.run_id));
-    }
-    Ok(())
 }
 
 pub(crate) fn delete(d: &mut CallDraft<'_>) -> Call {
@@ -161,15 +88,6 @@ pub(crate) fn delete(d: &mut CallDraft<'_>) -> Call {
         workflow_execution: execution(d),
         ..Default::default()
     }))
-}
-
-pub(crate) fn deleted(p: &AcknowledgedCall<'_>) -> CheckResult {
-    let Call::DeleteWorkflowExecution(r) = &p.op.request.call else { return Ok(()) };
-    let run = r.workflow_execution.clone().unwrap_or_default().run_id;
-    if p.histories.runs.contains_key(&run) {
-        return Err(format!("run {run} is still there"));
-    }
-    Ok(())
 }
 
 const TYPE: &str = "simulated";
@@ -263,20 +181,6 @@ pub(crate) fn unpause_run(d: &mut CallDraft<'_>) -> Call {
         request_id: d.name.to_owned(),
         ..Default::default()
     }))
-}
-
-pub(crate) fn paused(p: &AcknowledgedCall<'_>) -> CheckResult {
-    has_event(p, EventType::WorkflowExecutionPaused)
-}
-
-pub(crate) fn unpaused(p: &AcknowledgedCall<'_>) -> CheckResult {
-    has_event(p, EventType::WorkflowExecutionUnpaused)
-}
-
-fn has_event(p: &AcknowledgedCall<'_>, kind: EventType) -> CheckResult {
-    let mut events = p.histories.of(&p.op.request.workflow_id).flat_map(|run| &run.events);
-    let is_so = events.any(|e| e.event_type() == kind);
-    if is_so { Ok(()) } else { Err(format!("no run has the event {kind:?}")) }
 }
 
 pub(crate) fn history_reverse(d: &mut CallDraft<'_>) -> Call {

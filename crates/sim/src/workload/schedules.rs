@@ -5,7 +5,11 @@
 
 use std::time::Duration;
 
-use everspan_execution::{convert::proto_duration, schedule::WORKFLOW_ID_PREFIX};
+use everspan_execution::{
+    State,
+    convert::proto_duration,
+    schedule::{self, WORKFLOW_ID_PREFIX},
+};
 use everspan_proto::{
     common::WorkflowType,
     enums::{ScheduleOverlapPolicy as Policy, WorkflowExecutionStatus as Status},
@@ -17,11 +21,12 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_shard::call::{Call, Reply};
+use everspan_types::Time;
 use prost_types::Timestamp;
 
-use super::{queue, retry_policy, seconds};
+use super::{queue, retry_policy, row, seconds};
 use crate::{
-    record::calls::{AcknowledgedCall, CallDraft, CallKind, CheckResult, nothing},
+    record::calls::{AcknowledgedCall, CallDraft, CallKind, CheckResult, ensure},
     setup::QUEUE,
 };
 
@@ -41,25 +46,22 @@ pub(crate) const BACKFILL: &str = "backfill";
 
 /// Calls for an existing schedule.
 pub(crate) const SCHEDULING: &[CallKind] = &[
-    CallKind { name: "describe-schedule", weight: 30, make: Some(describe), check: described },
-    CallKind { name: TRIGGER, weight: 14, make: Some(trigger), check: triggered },
-    CallKind { name: BACKFILL, weight: 8, make: Some(backfill), check: nothing },
-    CallKind { name: "pause-schedule", weight: 6, make: Some(pause), check: nothing },
-    CallKind { name: "unpause-schedule", weight: 12, make: Some(unpause), check: nothing },
-    CallKind { name: "update-schedule", weight: 10, make: Some(update), check: nothing },
-    CallKind { name: "delete-schedule", weight: 4, make: Some(delete), check: nothing },
+    row("describe-schedule", 30, describe, described),
+    row(TRIGGER, 14, trigger, triggered),
+    // `check/schedules.rs` counts its actions.
+    CallKind { name: BACKFILL, weight: 8, make: Some(backfill), check: None },
+    row("pause-schedule", 6, pause, changed),
+    row("unpause-schedule", 12, unpause, changed),
+    row("update-schedule", 10, update, changed),
+    row("delete-schedule", 4, delete, deleted),
 ];
 
-const fn row(name: &'static str, make: fn(&mut CallDraft<'_>) -> Call) -> CallKind {
-    CallKind { name, weight: 0, make: Some(make), check: nothing }
-}
-
-pub(crate) const CREATE: CallKind = row("create-schedule", create);
+pub(crate) const CREATE: CallKind = row("create-schedule", 0, create, changed);
 /// Pauses a schedule at the end.
-pub(crate) const STOP: CallKind = row("closing pause of a schedule", pause);
+pub(crate) const STOP: CallKind = row("closing pause of a schedule", 0, pause, changed);
 /// Describes a schedule after its last action.
 pub(crate) const LAST_DESCRIBE: CallKind =
-    CallKind { check: described, ..row("closing description of a schedule", describe) };
+    row("closing description of a schedule", 0, describe, described);
 
 /// The schedule ID in the API, from the ID of the schedule's workflow.
 pub(crate) fn id_of(workflow_id: &str) -> &str {
@@ -197,6 +199,23 @@ fn unpause(d: &mut CallDraft<'_>) -> Call {
 /// ID of the workflow that a schedule starts for a time.
 pub(crate) fn started_for(schedule: &str, time: &Timestamp) -> String {
     format!("{schedule}-{time}")
+}
+
+/// The notes, the pause and the remaining actions of a committed schedule.
+pub(crate) fn state_of(state: &State) -> Option<ScheduleState> {
+    schedule::describe(state, Time::ZERO).ok()?.schedule?.state
+}
+
+/// Each change of a schedule has its name in the notes.
+fn changed(p: &AcknowledgedCall<'_>) -> CheckResult {
+    p.must_have_state("had its notes", |_, state| {
+        state_of(state).is_some_and(|s| s.notes == p.op.name)
+    })
+}
+
+fn deleted(p: &AcknowledgedCall<'_>) -> CheckResult {
+    let mut runs = p.histories.of(&p.op.request.workflow_id);
+    ensure(runs.any(|run| p.span.has(run.closed)), "the schedule is still there")
 }
 
 /// A trigger that allows overlap starts its action at once.

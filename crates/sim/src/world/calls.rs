@@ -27,12 +27,6 @@ impl Simulation {
             if let Packet::Call { attempt, .. } = &packet {
                 self.record.ops[attempt.op].is_duplicated = true;
             }
-            if let Packet::Call { request, .. } = &packet
-                && let Call::RecordActivityTaskHeartbeat(r) = &request.call
-            {
-                let token = r.task_token.clone();
-                self.record.confuse_beats(&token);
-            }
             let wait = self.sched.rng.micros(50, 2_000_000);
             self.sched.after(wait, SimEvent::Arrive(to, Box::new(packet.clone())));
         }
@@ -68,14 +62,8 @@ impl Simulation {
         let attempt = Attempt { op: number, number: op.attempts };
         self.record.waiting.begin(attempt);
         let (request, wait) = (op.request.clone(), op.wait);
-        let again = op.attempts > 1;
         let (name, kind) = (op.name.clone(), op.kind.name);
         self.sched.log(|| format!("{name} {kind} #{}", attempt.number));
-        if let Call::RecordActivityTaskHeartbeat(r) = &request.call
-            && (again || self.record.has_beat_under_way(number, &r.task_token))
-        {
-            self.record.confuse_beats(&r.task_token);
-        }
         self.transmit(node, Packet::Call { attempt, request });
         self.sched.after(wait + Duration::from_millis(200), SimEvent::GiveUp(attempt));
     }
@@ -146,8 +134,8 @@ impl Simulation {
             Some(run) if sched.rng.chance(30) => run,
             _ => String::new(),
         };
-        let run_id = if kind.name == "delete" && run_id.is_empty() {
-            // Without a run ID the caller would not know which run was deleted.
+        let run_id = if kind.name == "delete" && sched.rng.chance(70) {
+            // Most deletions are of earlier runs.
             known.and_then(|runs| sched.rng.pick(runs).cloned()).unwrap_or_default()
         } else {
             run_id
@@ -158,13 +146,6 @@ impl Simulation {
         let updates: Vec<String> =
             record.ops.iter().filter(is_update).map(|op| op.name.clone()).collect();
         let update_id = sched.rng.pick(&updates).cloned().unwrap_or_default();
-        match kind.name {
-            "reset" => drop(record.reset_runs.insert(workflow_id.clone())),
-            "unpause-activities" | "reset-activities" | "activity-options" => {
-                record.reset_activities.insert(workflow_id.clone());
-            }
-            _ => {}
-        }
         let wait = sched.rng.millis(1_000, 12_000);
         let attempts = 1 + sched.rng.below(8) as u32;
         let by = Issuer::Client(client);

@@ -9,8 +9,8 @@ use everspan_visibility::Query;
 use super::{SETTLE_MAX, Simulation};
 use crate::{
     check,
-    histories::{Histories, Run},
-    node::{Machine, shard::ShardShell},
+    histories::{Histories, StoredRuns},
+    node::{Machine, api_bugs, shard::ShardShell},
     record::{
         Issuer,
         calls::{CallDraft, CallKind, RetryBudget, new_op},
@@ -79,7 +79,6 @@ impl Simulation {
             if i.paused.is_some() {
                 self.close(&UNPAUSE, &id, run_id);
             } else if state.activities.values().any(|a| a.paused.is_some()) {
-                self.record.reset_activities.insert(id.clone());
                 self.close(&UNPAUSE_ACTIVITIES, &id, run_id);
             } else if has_no_end && settled_for > SETTLED {
                 self.close(&TERMINATOR, &id, String::new());
@@ -267,9 +266,7 @@ impl Simulation {
         let shown: Vec<_> = self.machines.iter().map(|m| (m.id, m.versions.snapshot())).collect();
         let faults = self.record.changes.faults(&shown);
         self.record.violations.extend(Check::MetaChanges.violations(faults));
-        let mut histories = Histories { skew: self.setup.skew, ..Histories::default() };
-        let deletes = self.record.ops.iter().filter(|op| op.kind.name == "delete");
-        histories.deleted = deletes.map(|op| op.request.workflow_id.clone()).collect();
+        let mut stored = StoredRuns::new();
         let Some(runs) = self.listed("") else {
             return self.record.fail(Check::Progress, "the node does not come up at the end");
         };
@@ -282,9 +279,9 @@ impl Simulation {
             };
             let Some(shell) = self.leader(shard) else { continue };
             match shell.replica.shard.events(run, 1..i64::MAX, usize::MAX) {
-                Ok(events) => {
-                    let id = run.to_string();
-                    histories.runs.insert(id.clone(), Run::new(id, workflow_id, events, state));
+                Ok(mut events) => {
+                    api_bugs::on_history(self.setup.mutation, &mut self.sched.rng, &mut events);
+                    stored.insert(run, (events, state));
                 }
                 Err(error) => {
                     self.record.fail(Check::NodeFailures, format!("history of run {run}: {error}"))
@@ -327,6 +324,7 @@ impl Simulation {
             }
         }
         self.record.violations.extend(Check::CutMessages.violations(self.record.cuts.faults()));
+        let histories = Histories::new(&self.record.journal, stored, &self.setup);
         let wrong = check::check(&self.record, &histories);
         self.record.violations.extend(wrong);
         if !self.record.violations.is_empty() {

@@ -41,8 +41,8 @@ impl Simulation {
             Some(op) if matches!(op.request.call, Call::DeleteSchedule(_)) => {
                 keeper.has_one = false;
             }
-            Some(op) => match op.acknowledged().last() {
-                Some((_, Reply::DescribeSchedule(r))) => {
+            Some(op) => match op.acknowledged().next_back() {
+                Some(Reply::DescribeSchedule(r)) => {
                     keeper.token = r.conflict_token.clone();
                 }
                 _ if [TRIGGER, BACKFILL].contains(&op.kind.name) => {}

@@ -9,14 +9,14 @@ use uuid::Uuid;
 use super::Simulation;
 use crate::record::{
     CallRecord, Issuer,
-    calls::{CallKind, RetryBudget, new_op, nothing},
+    calls::{CallKind, RetryBudget, new_op},
 };
 
 const OTHER_NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(0x0b));
 /// Latest calls from which the stranger picks. Their runs are often in memory.
 const RECENT: usize = 20;
 
-const GUESS: CallKind = CallKind { name: "guess", weight: 0, make: None, check: nothing };
+const GUESS: CallKind = CallKind { name: "guess", weight: 0, make: None, check: None };
 
 impl Simulation {
     /// Sends a recent call to a namespace or workflow ID that does not have its run.

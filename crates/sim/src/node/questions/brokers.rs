@@ -12,7 +12,7 @@ use everspan_types::{Poller, QueueKey};
 use super::{PendingPoll, PendingQuestion};
 use crate::{
     message::{NodeReply, PeerMessage, PollId, Question, QuestionId},
-    node::{MailboxMessage, Mailboxes, NodeContext},
+    node::{MailboxMessage, Mailboxes, NodeContext, api_bugs},
     sched::{Addr, NodeEvent},
 };
 
@@ -138,6 +138,7 @@ impl Mailboxes {
         match poll.search.answered(cx.sched.now, polled) {
             PollStep::Done(task) => {
                 let now = cx.now();
+                let task = task.map(|task| api_bugs::on_task(cx.setup.mutation, task));
                 cx.record.hand_out(cx.sched, now, poll.id, task);
             }
             PollStep::PollAgain(pause) if pause.is_zero() => self.go_on_polling(cx, poll),

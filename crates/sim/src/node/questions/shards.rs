@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::{ANSWER_MAX, LeaderQuestion, PendingList, PendingQuestion, Purpose, answer_of};
 use crate::{
     message::{Attempt, NodeReply, Question, ReplyResult},
-    node::{MailboxMessage, Mailboxes, NodeContext, refusals},
+    node::{MailboxMessage, Mailboxes, NodeContext, api_bugs, refusals},
     sched::{Addr, NodeEvent},
     setup::NAMESPACE,
 };
@@ -33,6 +33,10 @@ impl Mailboxes {
         attempt: Attempt,
         mut request: Request,
     ) {
+        if let Some(reply) = api_bugs::on_call(cx, &mut request.call) {
+            let now = cx.now();
+            return cx.record.answer(cx.sched, now, attempt, reply);
+        }
         let id = Uuid::from_u64_pair(cx.sched.rng.next(), cx.sched.rng.next());
         request.identify(cx.now(), self.protocol(cx.setup), || id);
         let deadline = cx.sched.now + request.deadline.since(cx.now());
@@ -116,10 +120,11 @@ impl Mailboxes {
         };
         if Slots::are_all(answers.iter().map(|(slots, _)| *slots)) {
             let pages = answers.into_iter().map(|(_, page)| page).collect();
-            let list = merge_pages(pages, usize::MAX);
+            let mut list = merge_pages(pages, usize::MAX);
+            api_bugs::on_list(cx.setup.mutation, &mut list.records);
             // A long search ends early.
             if list.next.is_none() {
-                cx.record.listed(cx.sched, requested_at, &list.records);
+                cx.record.listed(cx.sched, &query, requested_at, &list.records);
             }
         } else if cx.sched.now.since(requested_at) < ANSWER_MAX {
             // Slots moved meanwhile, so that no shard had them, or two did.
@@ -254,7 +259,8 @@ impl Mailboxes {
                             Err(error) => Err(error),
                         }
                     }
-                    outcome => answer_of(outcome).map(Box::new),
+                    outcome => answer_of(outcome)
+                        .map(|reply| api_bugs::on_reply(cx.setup.mutation, Box::new(reply))),
                 };
                 let now = cx.now();
                 return cx.record.answer(cx.sched, now, attempt, outcome);

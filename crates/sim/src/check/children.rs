@@ -1,0 +1,121 @@
+//! Checks children against their parents: the start, the reported close, and the close policy.
+
+use everspan_proto::{
+    common::WorkflowExecution,
+    enums::{ParentClosePolicy, WorkflowExecutionStatus as Status},
+    history::{StartChildWorkflowExecutionInitiatedEventAttributes, history_event::Attributes},
+};
+
+use crate::{
+    histories::{Commit, Histories, Run, TimeSpan, answer},
+    record::{Observations, calls::CheckResult},
+};
+
+fn request(
+    parent: &Run,
+    id: i64,
+) -> Result<&StartChildWorkflowExecutionInitiatedEventAttributes, String> {
+    match parent.attributes(id) {
+        Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a)) => Ok(a),
+        _ => Err(format!("event {id} of run {} asks for no child", parent.id)),
+    }
+}
+
+/// True if this event of the parent began the child's chain. A reset may have copied the event.
+fn is_child(child: &Run, parent: &Run, initiated: i64, histories: &Histories) -> bool {
+    let Some((named, event)) = &child.parent else { return false };
+    let writer = |run| &histories.writer(run, initiated).id;
+    *event == initiated && histories.runs.get(named).map(writer) == Some(writer(parent))
+}
+
+/// A child's parent requested it, and it started once.
+pub(super) fn requested(run: &Run, _: &Observations, histories: &Histories) -> CheckResult {
+    let Some((parent, initiated)) = &run.parent else { return Ok(()) };
+    let parent = histories.run(parent)?;
+    if request(parent, *initiated)?.workflow_id != run.workflow_id {
+        return Err(format!("its parent {} asked for another workflow ID", parent.id));
+    }
+    let mut others =
+        histories.of(&run.workflow_id).filter(|other| other.first_run != run.first_run);
+    match others.find(|other| is_child(other, parent, *initiated, histories)) {
+        Some(twin) => Err(format!("run {} is the same child", twin.id)),
+        None => Ok(()),
+    }
+}
+
+/// The run and the status in a child's report.
+fn report_of(attributes: &Attributes) -> Option<(&WorkflowExecution, Status)> {
+    let (execution, status) = match attributes {
+        Attributes::ChildWorkflowExecutionStartedEventAttributes(a) => {
+            (&a.workflow_execution, Status::Running)
+        }
+        Attributes::ChildWorkflowExecutionCompletedEventAttributes(a) => {
+            (&a.workflow_execution, Status::Completed)
+        }
+        Attributes::ChildWorkflowExecutionFailedEventAttributes(a) => {
+            (&a.workflow_execution, Status::Failed)
+        }
+        Attributes::ChildWorkflowExecutionCanceledEventAttributes(a) => {
+            (&a.workflow_execution, Status::Canceled)
+        }
+        Attributes::ChildWorkflowExecutionTimedOutEventAttributes(a) => {
+            (&a.workflow_execution, Status::TimedOut)
+        }
+        Attributes::ChildWorkflowExecutionTerminatedEventAttributes(a) => {
+            (&a.workflow_execution, Status::Terminated)
+        }
+        _ => return None,
+    };
+    Some((execution.as_ref()?, status))
+}
+
+/// A parent is told of its own children, and of the close of the last run in their chains.
+pub(super) fn reports(run: &Run, _: &Observations, histories: &Histories) -> CheckResult {
+    for event in run.events.iter().filter(|event| event.event_id > run.copied_up_to) {
+        let report = event.attributes.as_ref().and_then(report_of);
+        let (Some((execution, status)), Some(answer)) = (report, answer(event)) else { continue };
+        let (id, child) = (event.event_id, histories.run(&execution.run_id)?);
+        if !is_child(child, run, answer.initiated_event_id, histories) {
+            return Err(format!("event {id} tells of run {}, which is not that child", child.id));
+        }
+        let has_ended = child.closed <= run.commit_of(id) && child.next_run().is_none();
+        if answer.is_last && !(has_ended && child.status == status as i32) {
+            return Err(format!("event {id} tells of run {}, which did not end so", child.id));
+        }
+    }
+    Ok(())
+}
+
+/// Once the messages of a run's close have arrived, its pending children have ended or were asked to cancel.
+pub(super) fn close_policies(run: &Run, _: &Observations, histories: &Histories) -> CheckResult {
+    let heir = histories.of(&run.workflow_id).find(|next| next.created == run.closed);
+    if heir.and_then(|heir| heir.reset.as_ref()).is_some_and(|reset| reset.base == run.id) {
+        // As in the Temporal server, a run that ends by its own reset leaves all its children running.
+        return Ok(());
+    }
+    for (initiated, _) in run.state.children.iter().filter(|_| run.closed != Commit::NEVER) {
+        let request = request(run, *initiated)?;
+        let (id, policy) = (&request.workflow_id, request.parent_close_policy());
+        let child = histories.of(id).find(|child| is_child(child, run, *initiated, histories));
+        let Some(child) = child.filter(|_| policy != ParentClosePolicy::Abandon) else { continue };
+        if heir.is_some_and(|heir| is_child(child, heir, *initiated, histories)) {
+            // The policy applies when the reset run closes.
+            continue;
+        }
+        let from = run.closed.max(child.created);
+        let span = TimeSpan::between(from, histories.delivered(from));
+        let is_applied = histories.targets(id, "", span).any(|(latest, state)| {
+            let is_asked =
+                policy == ParentClosePolicy::RequestCancel && state.info.cancel_requested;
+            let has_ended = !state.is_running() || latest.first_run != child.first_run;
+            latest.created >= child.created && (is_asked || has_ended)
+        });
+        if !is_applied && !(child.created < from && histories.lacks(id, "", span)) {
+            return Err(format!(
+                "its child {} of event {initiated} escaped the policy {policy:?}",
+                child.id
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,62 @@
+//! The filters with which clients list runs, and the lists that they got.
+
+use everspan_proto::enums::WorkflowExecutionStatus as Status;
+use everspan_types::Time;
+use everspan_visibility::{Query, Record};
+
+use super::Observations;
+use crate::{histories::TimeSpan, sched::Scheduler};
+
+/// A filter, and its meaning.
+#[derive(Debug)]
+pub(crate) struct RunFilter {
+    pub(crate) text: &'static str,
+    /// Takes a workflow ID and a status.
+    pub(crate) matches: fn(&str, i32) -> bool,
+}
+
+impl RunFilter {
+    pub(crate) fn query(&self) -> Option<Query> {
+        Query::parse(self.text, &|_| None).ok()
+    }
+}
+
+pub(crate) const FILTERS: &[RunFilter] = &[
+    RunFilter { text: "", matches: |_, _| true },
+    RunFilter { text: "WorkflowId = 'workflow0'", matches: |id, _| id == "workflow0" },
+    RunFilter {
+        text: "ExecutionStatus = 'Running'",
+        matches: |_, status| status == Status::Running as i32,
+    },
+    RunFilter {
+        text: "WorkflowId STARTS_WITH 'child' OR ExecutionStatus != 'Terminated'",
+        matches: |id, status| id.starts_with("child") || status != Status::Terminated as i32,
+    },
+];
+
+/// A list that a node returned.
+#[derive(Debug)]
+pub(crate) struct RunList {
+    pub(crate) filter: &'static RunFilter,
+    /// From the request to the reply.
+    pub(crate) span: TimeSpan,
+    /// ID and status of each run.
+    pub(crate) runs: Vec<(String, i32)>,
+}
+
+impl Observations {
+    /// Records a list that a node returns.
+    pub(crate) fn listed(
+        &mut self,
+        sched: &mut Scheduler,
+        query: &Query,
+        requested_at: Time,
+        runs: &[Record],
+    ) {
+        sched.log(|| format!("{} runs are listed", runs.len()));
+        let span = TimeSpan { from: requested_at, until: sched.now };
+        let runs = runs.iter().map(|run| (run.run_id.to_string(), run.status)).collect();
+        let filter = FILTERS.iter().find(|filter| filter.query().as_ref() == Some(query));
+        self.lists.extend(filter.map(|filter| RunList { filter, span, runs }));
+    }
+}
