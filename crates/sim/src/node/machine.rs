@@ -84,7 +84,7 @@ impl Machine {
             purge_bytes: setup.file_bytes * 2,
             node_id: replica_id(self.id, self.identity.incarnation),
             lag_bytes_max: setup.lag_bytes_max,
-            kept_bytes_max: if cx.mutated(Mutation::KeepNoEntries) {
+            kept_bytes_max: if setup.mutation == Some(Mutation::KeepNoEntries) {
                 0
             } else {
                 setup.kept_bytes_max

@@ -15,7 +15,8 @@ impl Setup {
         (self.hiccup_every, self.kept_bytes_max, self.table_bytes_max) = (0, 0, 64 << 20);
         (self.keepers, self.versions, self.queue_rate) = (0, 0, None);
         (self.clients, self.think_ms, self.workflow_ids, self.workers) = (3, 300, 4, 2);
-        (self.faults, self.retention, self.upgrade) = (Some(&[]), FOREVER, None);
+        self.faults = Some(&[]);
+        (self.retention, self.upgrade) = (FOREVER, None);
         self.seconds(10)
     }
 

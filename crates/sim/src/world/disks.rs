@@ -179,7 +179,7 @@ impl Simulation {
         }
         let (is_healed, is_damaged) = (self.are_disks_healed(), self.has_damaged_rows());
         let is_whole = is_healed && !is_damaged;
-        if !is_whole && settled_for > HEALING_MAX && self.record.calm_since.is_some() {
+        if !is_whole && settled_for > HEALING_MAX {
             let what =
                 format!("lost disks are replaced: {is_healed}; rows are damaged: {is_damaged}");
             self.record.fail(Check::Redundancy, what);

@@ -6,7 +6,7 @@ use everspan_broker::{StartError, broker::message::Input as BrokerInput};
 use everspan_peers::Nodes;
 use everspan_shard::{
     ListCall, SlotSearch,
-    call::{Call, Request},
+    call::Request,
     leader_search::{BACKLOG_SEARCH_MAX, LeaderSearch, SEARCH_MAX, SearchStep},
     message::{self, Input, ShardRequest},
 };
@@ -219,13 +219,6 @@ impl Mailboxes {
                 self.end(cx, pending, outcome);
             }
             SearchStep::Retry(pause) => {
-                if let ShardRequest::Call(Request {
-                    call: Call::RecordActivityTaskHeartbeat(r),
-                    ..
-                }) = &pending.shard_request
-                {
-                    cx.record.confuse_beats(&r.task_token);
-                }
                 let question_id = self.open(cx, PendingQuestion::ToLeader(pending), None);
                 cx.after(pause, NodeEvent::Retry(question_id.number));
             }
