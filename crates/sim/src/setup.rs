@@ -190,7 +190,7 @@ impl Setup {
             spare_shards: rng.below(3) as u32,
             moves_slots: rng.chance(50),
             drives: nodes > 1 && rng.chance(50),
-            retention: FOREVER,
+            retention: if rng.chance(15) { rng.millis(5_000, 60_000) } else { FOREVER },
             upgrade: rng.chance(20).then(|| rng.millis(5_000, 40_000)),
             has_zones: rng.chance(30),
             replace_after: rng.millis(1_000, 20_000),
