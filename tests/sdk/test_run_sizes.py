@@ -1,0 +1,128 @@
+"""The server terminates a run that grows too large, and the call that caused it learns so."""
+
+from __future__ import annotations
+
+import pathlib
+from collections.abc import Iterator
+
+import pytest
+from raw_worker import RawWorker, command
+from temporalio.client import Client, WorkflowExecutionStatus
+from temporalio.service import RPCStatusCode
+
+from harness import Process, process
+from helpers import await_event, kinds
+from rpcs import raises_status
+
+pytestmark = pytest.mark.everspan
+
+INVALID = RPCStatusCode.INVALID_ARGUMENT
+LIMITS = {
+    "EVERSPAN_LIMITS_HISTORY_EVENTS_MAX": "20",
+    "EVERSPAN_LIMITS_HISTORY_BYTES_MAX": "100000",
+    "EVERSPAN_LIMITS_STATE_BYTES_MAX": "100000",
+}
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+    directory = tmp_path_factory.mktemp("sizes")
+    own = process(directory, directory / "data")
+    own.environment = LIMITS
+    with own:
+        yield own
+
+
+def blob(size: int) -> dict:
+    return {"payloads": [{"data": bytes(size)}]}
+
+
+async def heartbeat(worker: RawWorker, token: bytes, size: int) -> None:
+    await worker.call("RecordActivityTaskHeartbeat", task_token=token, details=blob(size))
+
+
+async def three_attempts(worker: RawWorker) -> list[bytes]:
+    await worker.start()
+    await worker.decide(*map(worker.activity, "abc"))
+    return [await worker.take_activity() for _ in "abc"]
+
+
+@pytest.mark.parametrize(
+    ("size", "fitting", "is_buffered", "limit"),
+    [(1, 18, False, "count"), (1, 17, True, "count"), (40_000, 2, False, "size")],
+)
+async def test_the_signal_that_does_not_fit_is_refused(
+    client: Client, name: str, size: int, fitting: int, is_buffered: bool, limit: str
+) -> None:
+    worker = RawWorker(client, name)
+    await worker.start()
+    if is_buffered:
+        await worker.call("PollWorkflowTaskQueue", task_queue=worker.queue)
+
+    async def signal(request_id: str) -> None:
+        await worker.call(
+            "SignalWorkflowExecution",
+            workflow_execution={"workflow_id": name},
+            signal_name="s",
+            input=blob(size),
+            request_id=request_id,
+        )
+
+    for number in range(fitting):
+        await signal(str(number))
+    with raises_status(INVALID, f"history {limit} exceeds limit"):
+        await signal("last")
+    with raises_status(RPCStatusCode.NOT_FOUND):
+        await signal("last")
+    history = await kinds(worker.handle)
+    assert history.count("WORKFLOW_EXECUTION_SIGNALED") == fitting
+    assert history[-1] == "WORKFLOW_EXECUTION_TERMINATED"
+
+
+async def test_a_workflow_learns_that_its_signal_did_not_fit(client: Client, name: str) -> None:
+    sender, receiver = RawWorker(client, f"{name}-sender"), RawWorker(client, name)
+    await (await receiver.start()).signal("s", bytes(60_000))
+    await sender.start()
+    await sender.decide(
+        command(
+            "signal_external_workflow_execution",
+            execution={"workflow_id": name},
+            signal_name="s",
+            input=blob(60_000),
+        )
+    )
+    await await_event(sender.handle, "SIGNAL_EXTERNAL_WORKFLOW_EXECUTION_FAILED")
+
+
+async def test_heartbeats_count_while_they_are_kept(
+    server: Process, client: Client, name: str
+) -> None:
+    worker = RawWorker(client, name)
+    first, second, third = await three_attempts(worker)
+    for _ in range(3):
+        await heartbeat(worker, first, 60_000)
+    await worker.call("RespondActivityTaskCompleted", task_token=first)
+    await heartbeat(worker, second, 60_000)
+    server.restart()
+    worker.client = await Client.connect(server.address)
+    # The first command touches the activity, and the second one undoes that.
+    with raises_status(INVALID, "TimerId"):
+        await worker.decide(
+            *(command("request_cancel_activity_task", scheduled_event_id=n) for n in (6, 7)),
+            command("start_timer"),
+        )
+    with raises_status(INVALID, "mutable state size exceeds limit"):
+        await heartbeat(worker, third, 60_000)
+    assert (await worker.handle.describe()).status == WorkflowExecutionStatus.TERMINATED
+
+
+async def test_a_run_that_is_larger_already_goes_on(tmp_path: pathlib.Path) -> None:
+    with process(tmp_path, tmp_path / "data") as own:
+        worker = RawWorker(await Client.connect(own.address), "large")
+        first, second, _ = await three_attempts(worker)
+        await heartbeat(worker, first, 200_000)
+        own.environment = LIMITS
+        own.restart()
+        worker.client = await Client.connect(own.address)
+        await heartbeat(worker, second, 1_000)
+        assert (await worker.handle.describe()).status == WorkflowExecutionStatus.RUNNING
