@@ -119,7 +119,6 @@ impl Machine {
         let mut post = Mailboxes::new(self.id, setup, self.versions.clone());
         post.routes.set_placed(placing);
         if !post.nodes.is_alone() {
-            log.set_incarnations(&[]);
             cx.after(LOG_TICK, NodeEvent::LogTick);
         }
         post.send(cx, Addr::Log, MailboxMessage::Log(LogMessage::Poll));

@@ -47,6 +47,7 @@ impl Simulation {
     /// Cuts a node's power, unless the cluster could not survive the loss of its disk.
     fn take_disk(&mut self, node: u64) -> bool {
         let is_spare = self.setup.nodes >= 3
+            && self.is_upgraded()
             && self.are_disks_healed()
             && !self.has_damaged_rows()
             && self.at(node).0.up.is_some();
