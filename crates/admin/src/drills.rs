@@ -129,6 +129,7 @@ impl DrillMember {
             DrillKind::CutLink(_) => DrillAction::CutLink,
             DrillKind::SlowDisk => DrillAction::SlowDisk,
             DrillKind::Lossy => DrillAction::Lossy,
+            DrillKind::EmptyDisk => DrillAction::EmptyDisk,
         };
         let watched = watched.filter(|watched| watched.drill.id == drill.id);
         Some(KnownDrill {

@@ -113,6 +113,9 @@ impl Course {
             FaultKind::Starve => Breakage::Starve,
             FaultKind::SlowDisk => Breakage::SlowDisk(Duration::from_millis(delay)),
             FaultKind::FullDisk => Breakage::FullDisk,
+            FaultKind::EmptyDisk => Breakage::EmptyDisk,
+            FaultKind::DamagedLog => Breakage::DamagedLog,
+            FaultKind::OldDisk => Breakage::OldDisk,
             FaultKind::Clock => Breakage::ClockAhead(Duration::from_secs(ahead)),
             FaultKind::Leader => {
                 lasts = Duration::ZERO;

@@ -25,6 +25,8 @@ pub enum DrillKind {
     SlowDisk,
     /// Their connections stall again and again.
     Lossy,
+    /// They stop, set their data aside, and return as new incarnations. Since [`everspan_types::wire::INCARNATIONS`].
+    EmptyDisk,
 }
 
 /// A drill, as all nodes of the cluster know it.
@@ -87,7 +89,7 @@ impl Drill {
     pub fn part(&self, node: u64) -> DrillPart {
         match (self.kind, self.nodes.contains(&node)) {
             (DrillKind::StepBack, true) => DrillPart::StepBack,
-            (DrillKind::Stop, true) => DrillPart::Stop,
+            (DrillKind::Stop | DrillKind::EmptyDisk, true) => DrillPart::Stop,
             (DrillKind::CutOff, false) => DrillPart::CutOff(self.nodes.clone()),
             (DrillKind::CutLink(end), _) if end == node => DrillPart::CutOff(self.nodes.clone()),
             (DrillKind::SlowDisk, true) => DrillPart::SlowDisk,

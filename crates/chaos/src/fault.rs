@@ -25,6 +25,12 @@ pub enum FaultKind {
     SlowDisk,
     /// The disk of a node is full.
     FullDisk,
+    /// A node returns with an empty disk.
+    EmptyDisk,
+    /// A node returns with a flipped bit in its log.
+    DamagedLog,
+    /// A node returns with an older copy of its disk.
+    OldDisk,
     /// The clock of a node is ahead.
     Clock,
     /// Another node leads a shard.
@@ -35,7 +41,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 16] = [
         Self::Kill,
         Self::Pause,
         Self::Cut,
@@ -46,6 +52,9 @@ impl FaultKind {
         Self::Starve,
         Self::SlowDisk,
         Self::FullDisk,
+        Self::EmptyDisk,
+        Self::DamagedLog,
+        Self::OldDisk,
         Self::Clock,
         Self::Leader,
         Self::Split,
@@ -65,6 +74,9 @@ impl FaultKind {
             Self::Starve => "starve",
             Self::SlowDisk => "slow-disk",
             Self::FullDisk => "full-disk",
+            Self::EmptyDisk => "empty-disk",
+            Self::DamagedLog => "damaged-log",
+            Self::OldDisk => "old-disk",
             Self::Clock => "clock",
             Self::Leader => "leader",
             Self::Split => "split",
@@ -100,6 +112,9 @@ pub enum Breakage {
     /// Each sync of the log takes longer.
     SlowDisk(Duration),
     FullDisk,
+    EmptyDisk,
+    DamagedLog,
+    OldDisk,
     ClockAhead(Duration),
     /// The node becomes the leader of this shard.
     Lead(u32),
@@ -160,6 +175,9 @@ impl fmt::Display for PlannedFault {
                 write!(f, "the disk of node {node} takes {delay} ms longer for {lasts}")
             }
             Breakage::FullDisk => write!(f, "the disk of node {node} is full for {lasts}"),
+            Breakage::EmptyDisk => write!(f, "node {node} dies, and returns with an empty disk"),
+            Breakage::DamagedLog => write!(f, "node {node} dies, and returns with a damaged log"),
+            Breakage::OldDisk => write!(f, "node {node} dies, and returns with an older disk"),
             Breakage::ClockAhead(by) => {
                 write!(f, "the clock of node {node} is {} ahead for {lasts}", Seconds(*by))
             }

@@ -5,6 +5,7 @@
 //! processes from outside, and the nodes inject all other faults themselves ([`everspan_admin::faults`]).
 
 mod ack_log;
+mod disks;
 mod pulses;
 mod verify;
 
@@ -52,7 +53,7 @@ pub struct ChaosArgs {
     #[arg(long = "chaos-seed", value_name = "N", requires = "is_on")]
     pub seed: Option<u64>,
     /// Only these faults: kill, pause, cut, mute, deaf, link, lossy, starve, slow-disk, full-disk,
-    /// clock, leader, split [default: all]
+    /// empty-disk, damaged-log, old-disk, clock, leader, split [default: all]
     #[arg(
         long = "chaos-faults",
         value_name = "FAULT,…",
@@ -231,6 +232,9 @@ impl<'c> Chaos<'c> {
                 self.cluster.kill(n);
                 return Ok(());
             }
+            Breakage::EmptyDisk | Breakage::DamagedLog | Breakage::OldDisk => {
+                return self.harm_disk(n, &fault.breakage).await.map_err(|e| e.to_string());
+            }
             Breakage::Pause | Breakage::Starve => {
                 let stutters = fault.breakage == Breakage::Starve;
                 let pause =
@@ -273,6 +277,28 @@ impl<'c> Chaos<'c> {
         command(self.clients[n].admin.start_fault(request)).await
     }
 
+    /// Kills a node, and changes its files.
+    async fn harm_disk(&mut self, n: usize, breakage: &Breakage) -> std::io::Result<()> {
+        let dir = self.cluster.nodes[n].data_dir().to_owned();
+        self.is_killing = true;
+        self.cluster.kill(n);
+        // What earlier faults left would fill the disk.
+        disks::remove(&dir.join("set-aside"))?;
+        match breakage {
+            Breakage::DamagedLog => disks::damage_log(&dir),
+            Breakage::OldDisk => {
+                let older = dir.with_extension("older");
+                disks::copy(&dir, &older)?;
+                if !self.await_whole("a copy of a disk").await {
+                    return disks::remove(&older);
+                }
+                self.cluster.kill(n);
+                disks::remove(&dir).and_then(|()| std::fs::rename(older, dir))
+            }
+            _ => disks::remove(&dir),
+        }
+    }
+
     /// Ends whatever is broken. Faults that the nodes keep themselves may have ended already.
     async fn repair(&mut self) {
         if let Some(mut pause) = self.pause.take() {
@@ -308,7 +334,10 @@ impl<'c> Chaos<'c> {
                 self.breach(&what);
             }
             self.start_ended();
-            if self.fetch_cluster().await.is_some_and(|cluster| is_whole(&cluster)) {
+            // The others may not have missed a node that has yet to notice the loss of its disk.
+            let have_started = self.cluster.nodes.iter().all(|node| node.is_ready());
+            if have_started && self.fetch_cluster().await.is_some_and(|cluster| is_whole(&cluster))
+            {
                 return true;
             }
             sleep(POLL_INTERVAL).await;

@@ -86,6 +86,14 @@ pub(crate) struct LocalNode {
 }
 
 impl LocalNode {
+    pub(crate) fn data_dir(&self) -> &Path {
+        &self.config.node.data_dir
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.is_ready.load(Ordering::Acquire)
+    }
+
     /// The ID of its process, unless that is known to have ended.
     pub(crate) fn pid(&self) -> Option<u32> {
         (!self.is_gone).then(|| self.child.id())
@@ -207,7 +215,7 @@ impl LocalCluster {
     pub(crate) fn await_ready(&mut self) -> Result<(), Error> {
         let until = Instant::now() + READY_MAX;
         for n in 0..self.nodes.len() {
-            while !self.nodes[n].is_ready.load(Ordering::Acquire) {
+            while !self.nodes[n].is_ready() {
                 if let Some(node) = self.ended().first() {
                     let node = &self.nodes[*node];
                     let (node, log) = (node.id, node.log.clone());

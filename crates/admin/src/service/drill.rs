@@ -63,6 +63,7 @@ fn requested(
         DrillAction::CutLink => DrillKind::CutLink(peers.me()),
         DrillAction::SlowDisk => DrillKind::SlowDisk,
         DrillAction::Lossy => DrillKind::Lossy,
+        DrillAction::EmptyDisk => DrillKind::EmptyDisk,
     };
     let nodes: BTreeSet<u64> = match request.zone.as_str() {
         "" => [request.node].into(),

@@ -27,6 +27,8 @@ pub(crate) enum DrillTarget {
     SlowDisk,
     /// A node's connections to the other nodes stall, as after lost packets
     Lossy,
+    /// A node sets its data aside, and copies all of it again
+    EmptyDisk,
 }
 
 /// Flags of `everspan cluster drill`.
@@ -53,6 +55,7 @@ impl DrillArgs {
             DrillTarget::Link => DrillAction::CutLink,
             DrillTarget::SlowDisk => DrillAction::SlowDisk,
             DrillTarget::Lossy => DrillAction::Lossy,
+            DrillTarget::EmptyDisk => DrillAction::EmptyDisk,
         };
         let is_zone = self.what == DrillTarget::Zone;
         let node = if is_zone { Ok(0) } else { self.name.parse() };

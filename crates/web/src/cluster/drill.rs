@@ -27,6 +27,7 @@ pub(super) fn line(drill: &KnownDrill) -> Sentence {
         DrillAction::Stop => ("A drill stops ", ""),
         DrillAction::CutLink => ("A drill cuts one link of ", ""),
         DrillAction::SlowDisk => ("A drill slows the disk of ", ""),
+        DrillAction::EmptyDisk => ("A drill empties the disk of ", ""),
         DrillAction::Lossy => ("A drill stalls the links of ", ""),
     };
     let calls = drill.progress.as_ref().map(|progress| format!(". {}", calls(progress)));
