@@ -81,7 +81,7 @@ NEEDS_ACCEPT_LOSS = {"archive attach", "cluster promote", "cluster renew", "reco
 DESTROYS_NO_WORK = {
     "": "completions config dev export import man server sql stuck test-server",
     "archive": "abandon status take-over undelete",
-    "backup": "list new-key status take-over verify",
+    "backup": "list new-key reencrypt status take-over verify",
     "cluster": "add-node backup drain drill merge nodes rebalance remove-node restore set-nodes "
     "shards split "
     "status switch-over thaw transfer-leader unshipped verify",

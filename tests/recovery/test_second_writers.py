@@ -110,6 +110,37 @@ async def test_an_offer_lapses_and_a_stuck_hand_over_is_not_healthy(sites: Sites
     assert "is a standby" in west.refuses("cluster", "restore", "--from", "nowhere", *names)
 
 
+async def test_a_key_retires_in_place(sites: Sites) -> None:
+    keys, only_new = sites.directory / "keys", sites.directory / "only-new"
+    old, new = (run_everspan("backup", "new-key").stdout for _ in range(2))
+    keys.write_text(old)
+    east = sites.site(
+        "east", 2, EVERSPAN_BACKUP_TO=str(sites.store), EVERSPAN_BACKUP_KEY_FILE=str(keys)
+    )
+    east.start()
+    await begin(east, "under-the-old-key")
+    east.await_state("working")
+
+    def backup(command: str, file: object):
+        return run_everspan("backup", command, "--json", "--from", sites.store, "--key-file", file)
+
+    first = json.loads(backup("list", keys).stdout)["ranges"][0]["first"]
+    only_new.write_text(new + old)
+    assert "no cluster writes with key" in backup("reencrypt", only_new).stderr
+    only_new.replace(keys)
+    until(lambda: backup("reencrypt", keys).returncode == 0, east.members[0].tail)
+    only_new.write_text(new)
+    again = json.loads(backup("reencrypt", only_new).stdout)
+    assert (again["rewritten"], again["unreadable"]) == (0, []) and again["unchanged"] > 3
+    source = ("--from", sites.store, "--key-file", only_new)
+    run_everspan("cluster", "restore", "--check", "--at", str(first), *source).check_returncode()
+    only_new.replace(keys)
+    before = newest(sites.store)
+    await begin(east, "without-the-old-key")
+    until(lambda: newest(sites.store) > before, east.members[0].tail)
+    east.await_state("working")
+
+
 async def test_a_removed_key_brings_new_bases(sites: Sites) -> None:
     keys = sites.directory / "keys"
     old, new = (run_everspan("backup", "new-key").stdout for _ in range(2))

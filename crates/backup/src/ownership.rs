@@ -21,6 +21,7 @@ pub use claims::reclaim;
 pub(crate) use claims::{drop_unused_claims, expect_standby, force_claim, watch_lease};
 pub(crate) use guard::{BackupOwner, lease_left};
 pub use guard::{alive_refusal, living_archive_owner};
+pub(crate) use heartbeat::HEARTBEATS;
 pub use heartbeat::Heartbeat;
 pub(crate) use keeper::{Keeper, KnownBackup, archives_in};
 pub(crate) use start::STORE_WAIT_MAX;

@@ -13,7 +13,7 @@ const VERSION: u8 = 1;
 /// A standby writes its record at least this often.
 pub(crate) const RECORD_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Folder of the records. Each has the name of its cluster's ID.
-const FOLDER: &str = "standbys";
+pub(crate) const FOLDER: &str = "standbys";
 /// The most records that are read.
 const RECORDS_MAX: usize = 256;
 /// The most records that are read at once.

@@ -4,6 +4,7 @@ mod choice;
 mod executions;
 mod list;
 pub(crate) mod progress;
+mod reencrypt;
 pub(crate) mod source;
 mod status;
 mod verify;
@@ -41,6 +42,8 @@ enum BackupCommand {
     Verify(verify::VerifyArgs),
     /// Make a key that encrypts backups
     NewKey(NewKeyArgs),
+    /// Encrypt all objects of a store with the first key, so that older keys can go
+    Reencrypt(list::ListArgs),
 }
 
 /// Runs the command.
@@ -51,6 +54,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), CommandError> {
         BackupCommand::TakeOver(args) => connect::run(status::take_over(args, is_json)),
         BackupCommand::List(args) => connect::run(list::run(args, is_json)),
         BackupCommand::Verify(args) => connect::run(verify::run(args, is_json)),
+        BackupCommand::Reencrypt(args) => connect::run(reencrypt::run(args, is_json)),
         BackupCommand::NewKey(args) => return store_args::new_key(args),
     };
     ended.map_err(CommandError::Message)

@@ -157,6 +157,26 @@ impl ObjectStore {
         self.with_keys(name, move |keys, allows| unseal(&own_name, &stored, keys, allows)).await
     }
 
+    /// Like [`Self::get`], but None if the first key encrypts the object.
+    ///
+    /// # Errors
+    /// Those of [`Self::get`].
+    pub async fn get_unless_under_first_key(
+        &self,
+        name: &str,
+    ) -> Result<Option<Bytes>, StoreError> {
+        check_name(name)?;
+        let stored = self.0.backend.read(name).await.map_err(|e| self.failure("read", name, e))?;
+        let own_name = name.to_owned();
+        self.with_keys(name, move |keys, allows| {
+            match unseal(&own_name, &stored, keys.get(..1).unwrap_or_default(), false) {
+                Ok(_) => Ok(None),
+                Err(_) => unseal(&own_name, &stored, keys, allows).map(Some),
+            }
+        })
+        .await
+    }
+
     /// The full names of the objects and folders directly in a folder, in order. Some stores name empty folders too.
     ///
     /// # Errors

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 const VERSION: u8 = 1;
+/// Folder of a backup's heartbeats.
+pub(crate) const HEARTBEATS: &str = "heartbeats";
 /// Allowance for slow requests, and for the difference between two sites' clocks.
 pub(super) const SLACK: Duration = Duration::from_secs(2);
 
@@ -31,7 +33,7 @@ pub struct Heartbeat {
 /// The two folders differ, since one store may have the backup and archives.
 fn object(name: &StoreName, cluster_id: Uuid) -> String {
     match name {
-        StoreName::Backup => format!("heartbeats/{cluster_id}"),
+        StoreName::Backup => format!("{HEARTBEATS}/{cluster_id}"),
         StoreName::Archives(_) => format!("archive-heartbeats/{cluster_id}"),
     }
 }

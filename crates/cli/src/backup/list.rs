@@ -18,14 +18,14 @@ use super::{
 };
 use crate::store_args::StoreArgs;
 
-/// Flags of `everspan backup list`.
+/// Flags of `everspan backup list` and `reencrypt`.
 #[derive(Debug, Args)]
 pub(super) struct ListArgs {
     /// URL or directory of the continuous backup [default: backup.to of --config]
     #[arg(long, value_name = "URL")]
-    from: Option<PathBuf>,
+    pub(super) from: Option<PathBuf>,
     #[command(flatten)]
-    store: StoreArgs,
+    pub(super) store: StoreArgs,
 }
 
 #[derive(Serialize)]

@@ -1,0 +1,105 @@
+//! Writes the objects of a timeline again under the first key, so that older keys can go.
+//!
+//! Names and bodies stay, so primary and standbys go on meanwhile. If expiry deletes an object between its read and its
+//! write, the next expiry deletes it again.
+
+use std::collections::BTreeSet;
+
+use everspan_backup_format::names;
+use everspan_objects::{ObjectStore, StoreError};
+use futures::{StreamExt, stream};
+use serde::Serialize;
+
+use crate::{ownership::HEARTBEATS, standby_record};
+
+/// Objects that are rewritten at a time.
+const AT_ONCE: usize = 8;
+
+/// What [`reencrypt`] has done.
+#[derive(Debug, Default, Serialize)]
+pub struct Reencryption {
+    /// ID of the first key.
+    pub key: String,
+    pub rewritten: u64,
+    /// Objects that had the first key already.
+    pub unchanged: u64,
+    /// Rewritten objects that appeared during the call: a node still encrypts with an older key.
+    pub late: u64,
+    /// The errors of objects that are damaged, or whose key is unknown.
+    pub unreadable: Vec<String>,
+}
+
+/// Rewrites each object that lacks the first key. `on_progress` is called after each object.
+///
+/// # Errors
+/// If the store fails. [`StoreError::Invalid`] if nothing shows that the cluster knows the first key.
+pub async fn reencrypt(
+    store: &ObjectStore,
+    on_progress: &mut dyn FnMut(&Reencryption),
+) -> Result<Reencryption, StoreError> {
+    let key = store.key_ids().await?.into_iter().next();
+    let key = key.ok_or_else(|| StoreError::Invalid("name the keys with --key-file".into()))?;
+    let first = numbered_objects(store).await?;
+    let mut records = store.list(HEARTBEATS).await?;
+    let newest = first.iter().rfind(|name| name.starts_with(names::MANIFESTS));
+    if !any_has_first_key(store, records.iter().chain(newest)).await? {
+        return Err(StoreError::Invalid(format!(
+            "no cluster writes with key {key} yet, so nothing was changed. Make it the first key on all nodes"
+        )));
+    }
+    records.extend(store.list(standby_record::FOLDER).await?);
+    records.extend([names::OLDEST, names::RETENTION].map(str::to_owned));
+    let mut done = Reencryption { key, ..Reencryption::default() };
+    rewrite(store, first.iter().chain(&records), &mut done, on_progress).await?;
+    let (before, second) = (done.rewritten, numbered_objects(store).await?);
+    rewrite(store, second.difference(&first), &mut done, on_progress).await?;
+    Ok(Reencryption { late: done.rewritten - before, ..done })
+}
+
+async fn numbered_objects(store: &ObjectStore) -> Result<BTreeSet<String>, StoreError> {
+    let mut objects = BTreeSet::new();
+    for kind in [names::MANIFESTS, names::SEGMENTS, names::META, names::BASES] {
+        for folder in store.list(kind).await? {
+            objects.extend(store.list(&folder).await?);
+        }
+    }
+    Ok(objects)
+}
+
+async fn any_has_first_key(
+    store: &ObjectStore,
+    objects: impl Iterator<Item = &String>,
+) -> Result<bool, StoreError> {
+    for name in objects {
+        match store.get_unless_under_first_key(name).await {
+            Ok(None) => return Ok(true),
+            Err(error @ StoreError::Unavailable(_)) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(false)
+}
+
+async fn rewrite(
+    store: &ObjectStore,
+    objects: impl Iterator<Item = &String>,
+    done: &mut Reencryption,
+    on_progress: &mut dyn FnMut(&Reencryption),
+) -> Result<(), StoreError> {
+    let rewrite_one = async |name: &String| match store.get_unless_under_first_key(name).await? {
+        Some(body) => store.put(name, body).await.map(|_| true),
+        None => Ok(false),
+    };
+    let mut results = stream::iter(objects).map(&rewrite_one).buffer_unordered(AT_ONCE);
+    while let Some(result) = results.next().await {
+        match result {
+            Ok(true) => done.rewritten += 1,
+            Ok(false) => done.unchanged += 1,
+            Err(StoreError::Missing { .. }) => {}
+            Err(error @ StoreError::Unavailable(_)) => return Err(error),
+            Err(error) => done.unreadable.push(error.to_string()),
+        }
+        on_progress(done);
+    }
+    Ok(())
+}

@@ -1,0 +1,31 @@
+//! `everspan backup reencrypt`.
+
+use everspan_backup::{Reencryption, reencrypt};
+use everspan_client::terminal::escape;
+
+use super::{list::ListArgs, progress::BackupProgress, source::Origin};
+
+pub(super) async fn run(args: &ListArgs, is_json: bool) -> Result<(), String> {
+    let store = match Origin::of(args.from.as_deref(), &args.store)? {
+        Origin::Store(store) => store,
+        Origin::OneTime(path) => {
+            return Err(format!("{} has no continuous backup", path.display()));
+        }
+    };
+    let counts = |Reencryption { key, rewritten, unchanged, .. }: &Reencryption| {
+        format!("{rewritten} objects got key {key}, and {unchanged} had it already.")
+    };
+    let mut progress = BackupProgress::new(is_json);
+    let done = reencrypt(&store, &mut |so_far| progress.print(|| counts(so_far))).await;
+    let done = done.map_err(|error| error.to_string())?;
+    super::show(is_json, &done, || counts(&done) + "\n");
+    if let Some(first) = done.unreadable.first() {
+        return Err(format!("{} objects are unreadable: {}", done.unreadable.len(), escape(first)));
+    }
+    if done.late > 0 {
+        return Err(
+            "a node still encrypts with an older key: update its file, and repeat this".into()
+        );
+    }
+    Ok(())
+}
