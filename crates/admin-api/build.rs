@@ -7,9 +7,10 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 31] = [
+const SHOWN: [&str; 32] = [
     "ApiKey",
     "ArchiveContents",
+    "ArchiveDamage",
     "ArchiveStatus",
     "AutomaticSplits",
     "BackupInfo",
@@ -42,7 +43,7 @@ const SHOWN: [&str; 31] = [
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 44] = [
+const NEEDS: [(&str, &str); 45] = [
     ("AbandonArchive", "Admin"),
     ("AttachArchive", "Admin"),
     ("Backup", "Admin"),
@@ -53,6 +54,7 @@ const NEEDS: [(&str, &str); 44] = [
     ("GetBackupStatus", "Read"),
     ("GetCluster", "Read"),
     ("GetNewNode", "Admin"),
+    ("GiveUpArchiveDamage", "Admin"),
     ("ImportRun", "Admin"),
     ("ImportSchedule", "Admin"),
     ("ListApiKeys", "Admin"),

@@ -204,3 +204,38 @@ def test_a_merge_copies_no_damaged_history(site: ArchiveSite) -> None:
     becomes(path.exists, False)
     shop.await_archived(runs)
     assert first.run_id in run_ids_in(objects_in(site.store / shop.id))
+
+
+@pytest.mark.parametrize("is_missing", [False, True])
+@pytest.mark.parametrize(
+    ("folder", "losses"),
+    [
+        ("histories", "0 runs, the histories of 1 run, and 0 steps"),
+        ("workflows", "1 run, the histories of 0 runs, and 0 steps"),
+        ("activities", "0 runs, the histories of 0 runs, and 1 steps"),
+    ],
+)
+def test_damage_is_given_up(site: ArchiveSite, folder: str, losses: str, is_missing: bool) -> None:
+    shop = site.namespace().register()
+    hit = shop.echo()
+    shop.await_archived(1)
+    [path] = (site.store / shop.id).glob(f"{folder}/*/*")
+    other = shop.echo()
+    shop.await_archived(2)
+    day = path.parent.name
+    assert "Nothing of" in shop.command("give-up", day, "--accept-loss").stdout
+    assert "has no day" in shop.command("give-up", "yesterday").stderr
+    whole = path.read_bytes()
+    path.unlink() if is_missing else path.write_bytes(whole[:20] + b"rot" + whole[23:])
+
+    before = site.objects(shop)
+    counted = shop.command("give-up", day)
+    assert counted.returncode == 1 and path.name in counted.stdout and losses in counted.stderr
+    assert site.objects(shop) == before
+    done = shop.command("give-up", day, "--accept-loss")
+    assert done.returncode == 0, done.stderr
+    listed = [other] if folder == "workflows" else [hit, other]
+    becomes(shop.archived, sorted(run.run_id for run in listed))
+    with_history = listed if folder == "activities" else [other]
+    assert sorted(run_ids_in(site.objects(shop))) == sorted(run.run_id for run in with_history)
+    assert "Nothing of" in shop.command("give-up", day).stdout

@@ -20,6 +20,7 @@ pytestmark = pytest.mark.everspan
 # Commands in one namespace, with the other flags that they need.
 IN_NAMESPACE = {
     "archive attach": "/nowhere -y",
+    "archive give-up": "2026-12-31",
     "archive retention": "1d -y",
     "archive status": "",
     "archive take-over": "",
@@ -76,8 +77,14 @@ ASKS = {
     "workflow signal": (f"{ALL} --name s", "3 open workflows"),
     "workflow terminate": (ALL, "3 open workflows"),
 }
-# These may lose work that they cannot count, so they refuse that without --accept-loss.
-NEEDS_ACCEPT_LOSS = {"archive attach", "cluster promote", "cluster renew", "recover"}
+# These may lose work for good, so they refuse that without --accept-loss.
+NEEDS_ACCEPT_LOSS = {
+    "archive attach",
+    "archive give-up",
+    "cluster promote",
+    "cluster renew",
+    "recover",
+}
 DESTROYS_NO_WORK = {
     "": "completions config dev export import man server sql stuck test-server",
     "archive": "abandon status take-over undelete",

@@ -72,8 +72,9 @@ mod v1 {
 }
 
 pub use v1::{
-    AbandonArchiveRequest, ArchiveContents, ArchiveStatus, AttachArchiveRequest, GetArchiveRequest,
-    MatchingRunsPage, MatchingRunsRequest, SetArchiveRetentionRequest, TakeOverArchiveRequest,
+    AbandonArchiveRequest, ArchiveContents, ArchiveDamage, ArchiveStatus, AttachArchiveRequest,
+    GetArchiveRequest, GiveUpArchiveDamageRequest, MatchingRunsPage, MatchingRunsRequest,
+    SetArchiveRetentionRequest, TakeOverArchiveRequest,
 };
 pub use v1::{
     AllNamespaceLimits, ApiKey, ApiKeys, AutomaticSplits, BackupInfo, BackupPart, BackupRequest,

@@ -474,6 +474,14 @@ impl Admin for AdminService {
         abandoned.map(Response::new).map_err(everspan_admin_api::status)
     }
 
+    async fn give_up_archive_damage(
+        &self,
+        request: Request<everspan_admin_api::GiveUpArchiveDamageRequest>,
+    ) -> Result<Response<everspan_admin_api::ArchiveDamage>, Status> {
+        let damage = archive::give_up(self, request.get_ref()).await;
+        damage.map(Response::new).map_err(everspan_admin_api::status)
+    }
+
     async fn attach_archive(
         &self,
         request: Request<everspan_admin_api::AttachArchiveRequest>,
@@ -486,7 +494,7 @@ impl Admin for AdminService {
         &self,
         request: Request<everspan_admin_api::MatchingRunsRequest>,
     ) -> Result<Response<everspan_admin_api::MatchingRunsPage>, Status> {
-        let kind = everspan_meta::ArchiveOrderKind::Erase;
+        let kind = everspan_gateway::RunsChange::Erase;
         self.frontend.change_matching_runs(kind, &request).await.map(Response::new)
     }
 
@@ -494,7 +502,7 @@ impl Admin for AdminService {
         &self,
         request: Request<everspan_admin_api::MatchingRunsRequest>,
     ) -> Result<Response<everspan_admin_api::MatchingRunsPage>, Status> {
-        let kind = everspan_meta::ArchiveOrderKind::Undelete;
+        let kind = everspan_gateway::RunsChange::Undelete;
         self.frontend.change_matching_runs(kind, &request).await.map(Response::new)
     }
 

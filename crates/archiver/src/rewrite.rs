@@ -120,7 +120,8 @@ pub(crate) struct FileRows {
     table: Table,
     whole: Bytes,
     footer: Footer,
-    next_group: usize,
+    /// The groups that are not read yet.
+    groups: VecDeque<usize>,
     rows: VecDeque<Row>,
 }
 
@@ -128,7 +129,19 @@ impl FileRows {
     pub(crate) fn new(file: &TableFile, whole: Bytes) -> Result<Self> {
         let range = file.footer_range();
         let footer = Footer::decode(file, part(&whole, range.start, range.end)?)?;
-        Ok(Self { table: file.table, whole, footer, next_group: 0, rows: VecDeque::new() })
+        let groups = (0..footer.groups().len()).collect();
+        Ok(Self { table: file.table, whole, footer, groups, rows: VecDeque::new() })
+    }
+
+    /// Leaves out damaged groups. None if the footer is damaged.
+    pub(crate) fn without_damage(file: &TableFile, whole: Bytes) -> Result<Option<Self>> {
+        let rows = match Self::new(file, whole) {
+            Err(FormatError::Damaged { .. }) => return Ok(None),
+            rows => rows?,
+        };
+        let mut groups = rows.groups.clone();
+        groups.retain(|at| rows.group(*at, ColumnSet::ALL).is_ok());
+        Ok(Some(Self { groups, ..rows }))
     }
 
     fn group(&self, group: usize, columns: ColumnSet) -> Result<Vec<Row>> {
@@ -142,7 +155,7 @@ impl FileRows {
         pick: impl Fn(&Row) -> Option<T>,
     ) -> Result<Vec<T>> {
         let mut found = Vec::new();
-        for at in 0..self.footer.groups().len() {
+        for &at in &self.groups {
             found.extend(self.group(at, columns)?.iter().filter_map(&pick));
         }
         Ok(found)
@@ -164,14 +177,15 @@ impl FileRows {
     fn next_key(&self) -> Option<RunKey> {
         match self.rows.front() {
             Some(row) => self.table.key(row),
-            None => self.footer.groups().get(self.next_group).map(|group| group.first),
+            None => self.footer.groups().get(*self.groups.front()?).map(|group| group.first),
         }
     }
 
     fn pop(&mut self) -> Result<Option<Row>> {
-        if self.rows.is_empty() {
-            self.rows = self.group(self.next_group, ColumnSet::ALL)?.into();
-            self.next_group += 1;
+        if self.rows.is_empty()
+            && let Some(at) = self.groups.pop_front()
+        {
+            self.rows = self.group(at, ColumnSet::ALL)?.into();
         }
         Ok(self.rows.pop_front())
     }
@@ -291,4 +305,31 @@ pub(crate) fn without_histories(
     }
     new.extend_from_slice(&part(whole, read, whole.len() as u64)?);
     Ok((new.into(), relocation))
+}
+
+/// The histories at these places, except those in damaged blocks.
+pub(crate) fn readable_histories(
+    whole: &Bytes,
+    places: &[HistoryPlace],
+) -> impl Iterator<Item = (HistoryPlace, Bytes)> {
+    places.chunk_by(|a, b| a.offset == b.offset).flat_map(move |same| {
+        let block = part(whole, same[0].offset, same[0].offset.saturating_add(same[0].length));
+        let histories = block.and_then(|block| decode_block(&block)).unwrap_or_default();
+        same.iter().filter_map(move |at| Some((*at, histories.get(at.item as usize)?.clone())))
+    })
+}
+
+/// An object with only the [`readable_histories`], and the old and the new place of each.
+pub(crate) fn with_histories(
+    whole: &Bytes,
+    places: &[HistoryPlace],
+    number: u64,
+) -> Result<(Bytes, Vec<(HistoryPlace, HistoryPlace)>)> {
+    let (mut writer, mut old) = (HistoriesWriter::new(number), Vec::new());
+    for (place, history) in readable_histories(whole, places) {
+        writer.push(&[history])?;
+        old.push(place);
+    }
+    let (body, new) = writer.finish()?;
+    Ok((body, old.into_iter().zip(new).collect()))
 }

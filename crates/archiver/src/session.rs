@@ -12,6 +12,7 @@ mod commit;
 mod damage;
 mod erase;
 mod erasures;
+mod give_up;
 mod grace;
 mod rebuild_catalogue;
 mod rebuild_index;
@@ -32,6 +33,7 @@ use everspan_types::{RunId, Time};
 pub use self::{
     add::AddedRuns,
     erase::{ErasedRuns, name_of},
+    give_up::DayDamage,
     grace::ArchivePolicy,
 };
 use crate::folder::Folder;

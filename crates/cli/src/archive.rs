@@ -56,6 +56,8 @@ enum ArchiveCommand {
     Undelete(recover::UndeleteFlags),
     /// Give the namespace an archive that lies in a store, such as that of a lost cluster
     Attach(recover::AttachFlags),
+    /// Count what is damaged in one day of the archive, and go on without it
+    GiveUp(recover::GiveUpFlags),
     /// Let this cluster write an archive that another cluster wrote, or that the store has lost. The other one stops
     TakeOver,
     /// Stop trying to remove the archive of a deleted namespace. What its store still has stays there
@@ -92,7 +94,10 @@ pub(crate) fn run(args: &ArchiveArgs) -> Result<(), String> {
 async fn command(args: &ArchiveArgs) -> Result<(), String> {
     let is_long = matches!(
         args.command,
-        ArchiveCommand::TakeOver | ArchiveCommand::Undelete(_) | ArchiveCommand::Attach(_)
+        ArchiveCommand::TakeOver
+            | ArchiveCommand::GiveUp(_)
+            | ArchiveCommand::Undelete(_)
+            | ArchiveCommand::Attach(_)
     );
     let mut client = args.node.connect(is_long).await.map_err(|e| e.to_string())?;
     let namespace = args.namespace.name();
@@ -103,6 +108,9 @@ async fn command(args: &ArchiveArgs) -> Result<(), String> {
         }
         ArchiveCommand::Attach(ref flags) => {
             Ok(recover::attach(args, &mut client, flags).await?.into())
+        }
+        ArchiveCommand::GiveUp(ref flags) => {
+            return recover::give_up(args, &mut client, flags).await;
         }
         ArchiveCommand::Retention { days, yes } => {
             confirm_retention(args, &mut client, days, yes).await?;

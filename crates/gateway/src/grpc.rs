@@ -70,6 +70,7 @@ use everspan_types::{
 use everspan_worker_faults::FaultPlan;
 use tokio::sync::watch;
 
+pub use erasure::RunsChange;
 pub(crate) use faults::FaultInjector;
 pub use faults::FaultRecords;
 pub(crate) use message::MessageBody;

@@ -64,6 +64,7 @@ pub use audit::AuditOptions;
 pub use everspan_visibility::is_system_attribute;
 pub use forming::refuse_while_forming;
 pub use grpc::FaultRecords;
+pub use grpc::RunsChange;
 pub use grpc::TenantCall;
 pub use grpc::{Backend, Frontend, MetaQueueConfigs, Services};
 pub use guard::{Access, AdminKey, AdminKeyError};

@@ -1,6 +1,7 @@
 //! Shows and changes the archive of a namespace.
 
 mod attach;
+mod give_up;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -19,7 +20,7 @@ use everspan_shard::ArchiveBacklog;
 use everspan_types::{Error, NamespaceId, Result};
 use tonic::{Request, Status};
 
-pub(super) use self::attach::attach;
+pub(super) use self::{attach::attach, give_up::give_up};
 use super::AdminService;
 
 /// How long a status waits for the store.

@@ -131,7 +131,7 @@ impl ArchiveSession {
     }
 
     /// None also for a damaged catalogue: no sweep touches its day.
-    async fn mismatch_in(&self, entry: &DayEntry) -> Result<Option<WriteError>> {
+    pub(super) async fn mismatch_in(&self, entry: &DayEntry) -> Result<Option<WriteError>> {
         let body = match self.tables.get(&names::day_catalogue(entry.day, entry.number)).await {
             Err(StoreError::Missing { .. } | StoreError::Damaged { .. }) => return Ok(None),
             found => found?,

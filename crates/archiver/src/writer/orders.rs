@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use everspan_archive_format::Day;
 use everspan_meta::{ArchiveChange, ArchiveOrder, ArchiveOrderKind, NamespaceArchive};
 use everspan_shard::RunName;
 use everspan_types::NamespaceId;
@@ -28,6 +29,9 @@ pub(super) async fn carry_out(
         ArchiveOrderKind::Erase => {
             session.record_erasures(runs.iter().map(|run| run.run_id).collect()).await?;
             cx.shards.delete_runs(archive.namespace, runs, true).await?;
+        }
+        ArchiveOrderKind::GiveUp { day, losses_max } => {
+            session.give_up(Day(day), losses_max).await?
         }
         ArchiveOrderKind::Undelete => loop {
             let step = session.undelete(&runs).await?;

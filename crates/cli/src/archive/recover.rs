@@ -1,9 +1,11 @@
-//! `everspan archive undelete` and `everspan archive attach`.
+//! `everspan archive undelete`, `attach` and `give-up`.
 
 use std::{io::Write, time::Duration};
 
 use clap::Args;
-use everspan_admin_api::{ArchiveStatus, AttachArchiveRequest, MatchingRunsRequest};
+use everspan_admin_api::{
+    ArchiveStatus, AttachArchiveRequest, GiveUpArchiveDamageRequest, MatchingRunsRequest,
+};
 use everspan_client::connect::{Client, user_message};
 use everspan_types::duration;
 
@@ -46,6 +48,44 @@ pub(super) struct AttachFlags {
     /// Attach it without confirmation
     #[arg(long, short = 'y')]
     yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct GiveUpFlags {
+    /// The day in the name of the damaged object, such as 2026-12-31
+    #[arg(value_name = "DAY")]
+    day: String,
+    /// Drop the damaged parts for good. Without this, the command only counts them
+    #[arg(long)]
+    accept_loss: bool,
+}
+
+pub(super) async fn give_up(
+    args: &ArchiveArgs,
+    client: &mut Client,
+    flags: &GiveUpFlags,
+) -> Result<(), String> {
+    let (namespace, day) = (args.namespace.name(), flags.day.trim_start_matches("day="));
+    let request = GiveUpArchiveDamageRequest { namespace, day: day.into(), accepts_loss: false };
+    let found = client.give_up_archive_damage(request.clone()).await;
+    let damage = found.map_err(user_message)?.into_inner();
+    crate::backup::show(args.json, &damage, || match &damage.objects[..] {
+        [] => format!("Nothing of {day} is damaged.\n"),
+        objects => format!("Damaged or missing:\n  {}\n", objects.join("\n  ")),
+    });
+    if damage.objects.is_empty() {
+        return Ok(());
+    }
+    let (lost, without_history) = (runs(damage.runs), runs(damage.histories));
+    let losses = format!("{lost}, the histories of {without_history}, and {} steps", damage.steps);
+    if !flags.accept_loss {
+        return Err(format!(
+            "put these back from a copy, or add --accept-loss to give up {losses}"
+        ));
+    }
+    args.target(client).await.announce(&format!("Give up {losses}"));
+    let request = GiveUpArchiveDamageRequest { accepts_loss: true, ..request };
+    client.give_up_archive_damage(request).await.map(drop).map_err(user_message)
 }
 
 pub(super) async fn undelete(

@@ -34,12 +34,19 @@ const ORDER_TIME_MAX: Duration = Duration::from_secs(300);
 /// Time between two checks of a pending erasure.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-fn scope_of(kind: ArchiveOrderKind, now: Time, within_ms: Option<u64>) -> RunScope {
+/// What happens to the runs that match a filter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunsChange {
+    Erase,
+    Undelete,
+}
+
+fn scope_of(kind: RunsChange, now: Time, within_ms: Option<u64>) -> RunScope {
     let within = within_ms.map_or(u64::MAX, |ms| ms.saturating_mul(1_000));
     let since = i64::try_from((now.as_nanos() / 1_000).saturating_sub(within)).unwrap_or(0);
     match kind {
-        ArchiveOrderKind::Erase => RunScope::All,
-        ArchiveOrderKind::Undelete => RunScope::DeletedSince(since),
+        RunsChange::Erase => RunScope::All,
+        RunsChange::Undelete => RunScope::DeletedSince(since),
     }
 }
 
@@ -51,13 +58,13 @@ impl Frontend {
     /// not write the archive; `UNAVAILABLE` if a shard or the store fails; `DEADLINE_EXCEEDED` if the work still waits.
     pub fn change_matching_runs<'f>(
         &'f self,
-        kind: ArchiveOrderKind,
+        kind: RunsChange,
         request: &'f Request<MatchingRunsRequest>,
     ) -> BoxFuture<'f, Result<MatchingRunsPage, Status>> {
         let (extensions, r) = (request.extensions(), request.get_ref());
         let path = match kind {
-            ArchiveOrderKind::Erase => "/everspan.admin.v1.Admin/EraseRuns",
-            ArchiveOrderKind::Undelete => "/everspan.admin.v1.Admin/UndeleteRuns",
+            RunsChange::Erase => "/everspan.admin.v1.Admin/EraseRuns",
+            RunsChange::Undelete => "/everspan.admin.v1.Admin/UndeleteRuns",
         };
         let call =
             TenantCall { extensions, path, is_change: !r.is_dry_run, namespace: &r.namespace };
@@ -67,20 +74,18 @@ impl Frontend {
 
     async fn change_page(
         &self,
-        kind: ArchiveOrderKind,
+        kind: RunsChange,
         namespace: Arc<Namespace>,
         r: &MatchingRunsRequest,
     ) -> Result<MatchingRunsPage> {
         let first = match kind {
-            ArchiveOrderKind::Erase
-                if r.query.trim().is_empty() || r.deleted_within_ms.is_some() =>
-            {
+            RunsChange::Erase if r.query.trim().is_empty() || r.deleted_within_ms.is_some() => {
                 return Err(Error::invalid(
                     "an erasure needs a filter, and takes no time of deletion",
                 ));
             }
-            ArchiveOrderKind::Erase => TablePosition::Live(None),
-            ArchiveOrderKind::Undelete => TablePosition::Archive(None),
+            RunsChange::Erase => TablePosition::Live(None),
+            RunsChange::Undelete => TablePosition::Archive(None),
         };
         let token = TableToken::from_bytes(&r.page_token)?;
         let now = token.as_ref().map_or_else(everspan_clock::now, |token| token.now);
@@ -148,7 +153,7 @@ impl Frontend {
 
     async fn carry_out(
         &self,
-        kind: ArchiveOrderKind,
+        kind: RunsChange,
         namespace: NamespaceId,
         runs: Vec<RunName>,
     ) -> Result<()> {
@@ -161,10 +166,8 @@ impl Frontend {
         let archive = meta.snapshot().archives.get(&namespace).cloned();
         let Some(archive) = archive else {
             return match kind {
-                ArchiveOrderKind::Erase => {
-                    self.inner.shards.delete_runs(namespace, runs, false).await
-                }
-                ArchiveOrderKind::Undelete => Ok(()),
+                RunsChange::Erase => self.inner.shards.delete_runs(namespace, runs, false).await,
+                RunsChange::Undelete => Ok(()),
             };
         };
         let foreign = WriteError::Foreign.to_string();
@@ -173,12 +176,15 @@ impl Frontend {
         }
         let names = runs.iter().map(|run| (run.workflow_id.clone(), run.run_id)).collect();
         let id = Uuid::new_v4();
+        let (kind, erased) = match kind {
+            RunsChange::Erase => (ArchiveOrderKind::Erase, runs),
+            RunsChange::Undelete => (ArchiveOrderKind::Undelete, Vec::new()),
+        };
         meta.change_archive(
             namespace,
             ArchiveChange::Order(ArchiveOrder { id, kind, runs: names }),
         )
         .await?;
-        let erased = if kind == ArchiveOrderKind::Erase { runs } else { Vec::new() };
         timeout(ORDER_TIME_MAX, self.await_order(namespace, id, erased)).await.map_err(|_| {
             let what =
                 "the archive's writer has not finished, and goes on. See `everspan archive status`";
@@ -188,14 +194,7 @@ impl Frontend {
 
     /// Waits until the writer has carried out an order, and the store has no byte of the erased runs.
     async fn await_order(&self, namespace: NamespaceId, id: Uuid, erased: Vec<RunName>) {
-        loop {
-            let changed = self.meta().changed();
-            let waiting = self.meta().snapshot().archive_orders.get(&namespace).cloned();
-            if waiting.is_none_or(|orders| orders.iter().all(|order| order.id != id)) {
-                break;
-            }
-            changed.await;
-        }
+        self.meta().await_archive_order(namespace, id).await;
         for run in erased {
             while self.inner.shards.is_erasure_pending(namespace, run.clone()).await.unwrap_or(true)
             {

@@ -9,6 +9,18 @@ use crate::{
 };
 
 impl MetaHandle {
+    /// Waits until the writer of an archive has carried out an order.
+    pub async fn await_archive_order(&self, namespace: NamespaceId, id: uuid::Uuid) {
+        loop {
+            let changed = self.changed();
+            let waiting = self.snapshot().archive_orders.get(&namespace).cloned();
+            if waiting.is_none_or(|orders| orders.iter().all(|order| order.id != id)) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     /// Changes the archive of a namespace. Requires that all nodes know the change.
     ///
     /// # Errors

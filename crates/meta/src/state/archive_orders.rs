@@ -28,6 +28,11 @@ pub struct ArchiveOrder {
 pub enum ArchiveOrderKind {
     Erase,
     Undelete,
+    /// Has no runs. Drops the damaged parts of a day, counted from 1970, if that loses at most so many rows and histories.
+    GiveUp {
+        day: i32,
+        losses_max: u64,
+    },
 }
 
 impl Meta {
