@@ -34,6 +34,7 @@ IN_NAMESPACE = {
     "limits concurrency set": "--task-queue q --places 1",
     "limits concurrency show": "--limit 1",
     "limits set": "--open 1",
+    "replay": "--port 0",
     "sql": "select*from(workflows)",
     "stuck": "",
     "worker deployment set-current-version": "--deployment-name d --build-id b -y",
@@ -86,7 +87,7 @@ NEEDS_ACCEPT_LOSS = {
     "recover",
 }
 DESTROYS_NO_WORK = {
-    "": "completions config dev export import man server sql stuck test-server",
+    "": "completions config dev export import man replay server sql stuck test-server",
     "archive": "abandon status take-over undelete",
     "backup": "list new-key reencrypt status take-over verify",
     "cluster": "add-node backup drain drill merge nodes rebalance remove-node restore set-nodes "

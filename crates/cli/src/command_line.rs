@@ -54,6 +54,8 @@ pub(crate) enum Command {
     Import(Box<ImportArgs>),
     /// Write histories of workflows to files, in JSON
     Export(Box<ExportArgs>),
+    /// Check which workflows your new worker code would break. Exits with 3 if there are any
+    Replay(Box<crate::replay::ReplayArgs>),
     /// Run an SQL statement over live and archived runs
     Sql(Box<SqlArgs>),
     /// Show stuck executions and their causes. Exits with 3 if there are any

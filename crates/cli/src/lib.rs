@@ -19,6 +19,7 @@ mod matching_runs;
 mod namespace;
 #[cfg(test)]
 mod reference;
+mod replay;
 mod role;
 mod run;
 mod scratch;

@@ -49,6 +49,10 @@ pub fn run() -> ExitCode {
             Ok(code) => return code,
             Err(error) => Err(CommandError::Message(error)),
         },
+        Command::Replay(args) => match crate::replay::run(&args) {
+            Ok(code) => return code,
+            Err(error) => Err(CommandError::Message(error)),
+        },
         Command::Operator(args) => temporal::operator(&args).map_err(CommandError::Message),
         Command::Worker(args) => temporal::worker(&args).map_err(CommandError::Message),
         Command::Dev(args) => dev(&args).map_err(CommandError::Dev),

@@ -70,7 +70,8 @@ impl Error {
     }
 
     /// True if the whole migration has to stop, since other runs would fail in the same way.
-    pub(crate) fn is_of_all(&self) -> bool {
+    #[must_use]
+    pub fn is_of_all(&self) -> bool {
         matches!(
             self,
             Self::Call {

@@ -14,7 +14,9 @@ mod identity;
 mod import;
 mod json;
 mod payloads;
+mod runs;
 
 pub use export::{ExportOutcome, export, export_run};
 pub use identity::OpenRun;
 pub use import::{ImportedFile, import};
+pub use runs::{RunHistory, RunList};

@@ -1,9 +1,6 @@
 //! Histories to and from files.
 
-use std::{
-    io::Write,
-    path::{Path, PathBuf},
-};
+use std::io::Write;
 
 use everspan_import::{
     Remote,
@@ -31,7 +28,7 @@ pub(super) async fn import(args: &ImportArgs) -> Result<(), String> {
     let open = if args.begin { OpenRun::Begin } else { OpenRun::Copy };
     let (mut paths, mut errors) = (Vec::new(), Vec::new());
     for named in &args.files {
-        match files_of(named) {
+        match crate::local_path::history_files(named) {
             Ok(found) => paths.extend(found),
             Err(error) => errors.push(format!("{}: {error}", named.display())),
         }
@@ -45,24 +42,6 @@ pub(super) async fn import(args: &ImportArgs) -> Result<(), String> {
     })
     .await;
     if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
-}
-
-/// The file itself, or the JSON files in a directory.
-fn files_of(named: &Path) -> std::io::Result<Vec<PathBuf>> {
-    if !named.is_dir() {
-        return Ok(vec![named.to_owned()]);
-    }
-    let entries = std::fs::read_dir(named)?.map(|entry| Ok(entry?.path()));
-    let all: Vec<PathBuf> = entries.collect::<std::io::Result<_>>()?;
-    let is_json =
-        |path: &&PathBuf| path.extension().is_some_and(|e| e.eq_ignore_ascii_case("json"));
-    let mut found: Vec<PathBuf> = all.iter().filter(is_json).cloned().collect();
-    // An empty directory is the export of no workflows.
-    if found.is_empty() && !all.is_empty() {
-        return Err(std::io::Error::other("none of its files ends in .json"));
-    }
-    found.sort();
-    Ok(found)
 }
 
 /// Runs `everspan export`.

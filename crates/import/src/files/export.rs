@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_proto::common::WorkflowExecution;
+use everspan_proto::{common::WorkflowExecution, history::HistoryEvent};
 
 use super::json::write_event;
 use crate::{
@@ -81,37 +81,62 @@ pub async fn export_run(
     run: &WorkflowExecution,
     to: &Path,
 ) -> Result<()> {
-    let failed = |e: std::io::Error| Error::file(to, e);
-    // A reader never finds half a history.
-    let part = to.with_extension("part");
-    let file = File::create(&part).map_err(failed)?;
-    let written = write_history(HistoryReader::new(from, namespace, run), file, to).await;
-    written.and_then(|()| std::fs::rename(&part, to).map_err(failed)).inspect_err(|_| {
-        // The first error tells more.
-        let _ = std::fs::remove_file(&part);
-    })
+    let (mut file, mut reader) =
+        (HistoryFile::create(to)?, HistoryReader::new(from, namespace, run));
+    while let Some(events) = reader.next().await? {
+        file.append(&events)?;
+    }
+    file.finish()
 }
 
-async fn write_history(mut reader: HistoryReader<'_>, file: File, to: &Path) -> Result<()> {
-    let failed = |e: std::io::Error| Error::file(to, e);
-    let (mut out, mut is_empty) = (BufWriter::new(file), true);
-    while let Some(events) = reader.next().await? {
+/// A file that gets its name only once it is whole, so that no reader finds half a history.
+pub(super) struct HistoryFile<'p> {
+    path: &'p Path,
+    /// None once the file has its name.
+    part: Option<PathBuf>,
+    out: BufWriter<File>,
+    is_empty: bool,
+}
+
+impl<'p> HistoryFile<'p> {
+    pub(super) fn create(path: &'p Path) -> Result<Self> {
+        let part = path.with_extension("part");
+        let out = BufWriter::new(File::create(&part).map_err(|e| Error::file(path, e))?);
+        Ok(Self { path, part: Some(part), out, is_empty: true })
+    }
+
+    pub(super) fn append(&mut self, events: &[HistoryEvent]) -> Result<()> {
         for event in events {
-            let mut text = Vec::from(if is_empty { "{\"events\":[\n" } else { ",\n" });
-            write_event(&event, &mut text)
+            let mut text = Vec::from(if self.is_empty { "{\"events\":[\n" } else { ",\n" });
+            write_event(event, &mut text)
                 .map_err(|e| Error::Invalid(format!("event {}: {e}", event.event_id)))?;
-            out.write_all(&text).map_err(failed)?;
-            is_empty = false;
+            self.out.write_all(&text).map_err(|e| Error::file(self.path, e))?;
+            self.is_empty = false;
         }
+        Ok(())
     }
-    if is_empty {
-        return Err(Error::Invalid("the server has no events of it".into()));
+
+    pub(super) fn finish(mut self) -> Result<()> {
+        let Some(part) = self.part.as_ref().filter(|_| !self.is_empty) else {
+            return Err(Error::Invalid("the server has no events of it".into()));
+        };
+        let written = self.out.write_all(b"\n]}\n").and_then(|()| self.out.flush());
+        let named = written.and_then(|()| std::fs::rename(part, self.path));
+        named.map_err(|e| Error::file(self.path, e))?;
+        self.part = None;
+        Ok(())
     }
-    out.write_all(b"\n]}\n").and_then(|()| out.flush()).map_err(failed)
+}
+
+impl Drop for HistoryFile<'_> {
+    fn drop(&mut self) {
+        // The error that left it unfinished tells more.
+        let _ = self.part.as_ref().map(std::fs::remove_file);
+    }
 }
 
 /// The name of a run's file. It contains the workflow ID, as far as file systems allow.
-fn file_name(run: &WorkflowExecution) -> PathBuf {
+pub(super) fn file_name(run: &WorkflowExecution) -> PathBuf {
     let plain = |text: &str| -> String {
         let safe = |c: char| if c.is_alphanumeric() || "-_.".contains(c) { c } else { '_' };
         text.chars().take(ID_CHARS_MAX).map(safe).collect()

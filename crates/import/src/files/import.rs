@@ -123,7 +123,7 @@ fn has_started(events: &[HistoryEvent]) -> bool {
         || kinds().next_back() == Some(EventType::WorkflowTaskStarted)
 }
 
-fn read(path: &Path) -> Result<(RunIdentity, FileHistory), String> {
+pub(super) fn read(path: &Path) -> Result<(RunIdentity, FileHistory), String> {
     let mut raw = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut raw));
     if read.map_err(|e| e.to_string())? as u64 == FILE_BYTES_MAX {

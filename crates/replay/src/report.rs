@@ -1,0 +1,67 @@
+//! The result of a replay.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+/// Most runs that a group names.
+const EXAMPLES_MAX: usize = 100;
+
+/// Each run counts once: under one of the numbers after `paths`, or in a group.
+#[derive(Debug, Default, Serialize)]
+pub struct ReplayReport {
+    pub runs: u64,
+    /// Distinct paths among the replayed runs.
+    pub paths: u64,
+    pub passed: u64,
+    /// Not replayed, since the sample of their path has passed.
+    pub outside_sample: u64,
+    /// They have no completed workflow task to check.
+    pub without_tasks: u64,
+    pub pinned_to_other_versions: u64,
+    /// Deleted between the list and the read.
+    pub deleted: u64,
+    /// The largest groups come first.
+    pub broken: Vec<RunGroup>,
+    /// Chosen, but without a verdict.
+    pub not_replayed: Vec<RunGroup>,
+}
+
+/// Runs of one type that fail for one reason.
+#[derive(Debug, Default, Serialize)]
+pub struct RunGroup {
+    /// Empty if the history could not be read.
+    pub workflow_type: String,
+    pub reason: String,
+    /// The whole error of the first example.
+    pub error: String,
+    pub count: u64,
+    /// Workflow IDs, or the names of unreadable files.
+    pub examples: Vec<String>,
+}
+
+/// Collects groups, by type and reason.
+#[derive(Debug, Default)]
+pub(crate) struct RunGroups(BTreeMap<(String, String), RunGroup>);
+
+impl RunGroups {
+    pub(crate) fn add(&mut self, workflow_type: &str, name: &str, reason: &str, error: &str) {
+        let entry = self.0.entry((workflow_type.to_owned(), reason.to_owned()));
+        let group = entry.or_insert_with(|| RunGroup {
+            workflow_type: workflow_type.to_owned(),
+            reason: reason.to_owned(),
+            error: error.to_owned(),
+            ..RunGroup::default()
+        });
+        group.count += 1;
+        if group.examples.len() < EXAMPLES_MAX {
+            group.examples.push(name.to_owned());
+        }
+    }
+
+    pub(crate) fn largest_first(self) -> Vec<RunGroup> {
+        let mut groups: Vec<RunGroup> = self.0.into_values().collect();
+        groups.sort_by_key(|group| std::cmp::Reverse(group.count));
+        groups
+    }
+}
