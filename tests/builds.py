@@ -10,6 +10,7 @@ import fcntl
 import json
 import os
 import pathlib
+import re
 import shutil
 import subprocess
 import tempfile
@@ -103,3 +104,17 @@ def run_maven(
     with (BUILD / "maven.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         return call(command, project, BUILD_TIMEOUT, answers, **environment)
+
+
+def build_hello(sdk: str, name: str) -> list[str]:
+    """Builds a program in hello/, and returns its command."""
+    source, built = pathlib.Path(__file__).parent / "hello" / sdk, f"{name}-{sdk}"
+    if sdk == "go":
+        needs("go")
+        call(["go", "build", "-o", str(BUILD / built), f"./{name}"], source, BUILD_TIMEOUT)
+        return [str(BUILD / built)]
+    if sdk == "java":
+        goals = ["compile", "exec:exec", "-Dexec.executable=echo", "-Dexec.args=%classpath"]
+        [classes] = re.findall(r"/.*/classes:.*\.jar", run_maven(source, built, goals))
+        return ["java", "-XX:TieredStopAtLevel=1", "-cp", classes, f"hello.{name.title()}"]
+    return ["node", str(build_npm(source, built) / f"lib/{name}.js")]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import pathlib
 import re
 import shutil
 import signal
@@ -24,7 +23,7 @@ from temporalio.worker import Worker
 
 import harness
 import tokens
-from builds import BUILD, BUILD_TIMEOUT, build_npm, call, needs, run_maven
+from builds import build_hello, call
 from nodes import PATIENCE, Node
 from polling import eventually
 from sites import Site, Sites
@@ -32,7 +31,6 @@ from timing import long_case
 
 pytestmark = pytest.mark.everspan
 
-HELLO = pathlib.Path(__file__).parent.parent / "hello"
 QUEUE = "accounts"
 # Each is named after what a stale worker gets of it first. The second worker lacks the last.
 ACCOUNTS = ("signal", "update", "query", "closed", "uncached")
@@ -40,19 +38,8 @@ ACCOUNTS = ("signal", "update", "query", "closed", "uncached")
 
 def program(sdk: str) -> list[str]:
     """Builds the worker of an SDK, and returns its command."""
-    if sdk == "go":
-        needs("go")
-        built = str(BUILD / "accounts-go")
-        call(["go", "build", "-o", built, "./accounts"], HELLO / "go", BUILD_TIMEOUT)
-        return [built]
-    if sdk == "java":
-        goals = ["compile", "exec:exec", "-Dexec.executable=echo", "-Dexec.args=%classpath"]
-        [classes] = re.findall(
-            r"/.*/classes:.*\.jar", run_maven(HELLO / sdk, "accounts-java", goals)
-        )
-        return ["java", "-XX:TieredStopAtLevel=1", "-cp", classes, "hello.Accounts"]
-    if sdk == "typescript":
-        return ["node", str(build_npm(HELLO / sdk, "accounts-typescript") / "lib/accounts.js")]
+    if sdk != "python":
+        return build_hello(sdk, "accounts")
     return [sys.executable, account_worker.__file__]
 
 

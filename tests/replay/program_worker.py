@@ -1,0 +1,83 @@
+"""A worker whose code is data: PROGRAMS has the steps of each workflow, as JSON.
+
+It polls QUEUE, and each activity creates the path EFFECT. With BUILD_ID, it pins its runs. With
+files as arguments, it gives those to the SDK's replayer instead.
+"""
+
+import asyncio
+import json
+import os
+import pathlib
+import sys
+from datetime import timedelta
+
+from temporalio import activity, workflow
+from temporalio.client import Client, WorkflowHistory
+from temporalio.common import VersioningBehavior, WorkerDeploymentVersion
+from temporalio.worker import Replayer, Worker, WorkerDeploymentConfig
+
+PROGRAMS = json.loads(os.environ["PROGRAMS"])
+OPTIONS = {"start_to_close_timeout": timedelta(minutes=1)}
+
+
+@activity.defn
+async def pay() -> None:
+    pathlib.Path(os.environ["EFFECT"]).touch()
+
+
+@activity.defn
+async def check() -> None:
+    await pay()
+
+
+@workflow.defn(sandboxed=False)
+class Program:
+    is_waiting = False
+
+    @workflow.query
+    def waits(self) -> bool:
+        return self.is_waiting
+
+    @workflow.run
+    async def run(self, name: str) -> None:
+        for step in PROGRAMS[name]:
+            if step == "timer":
+                await workflow.sleep(0.001)
+            elif step == "local":
+                await workflow.execute_local_activity(pay, **OPTIONS)
+            elif step == "patch":
+                if workflow.patched("patch"):
+                    await workflow.execute_activity(check, **OPTIONS)
+            elif step == "random":
+                await workflow.execute_child_workflow("Program", "empty", id=str(workflow.uuid4()))
+            elif step == "wait":
+                self.is_waiting = True
+                await workflow.wait_condition(lambda: False)
+            else:
+                await workflow.execute_activity(step, **OPTIONS)
+
+
+async def replay(files: list[str]) -> None:
+    for file in files:
+        history = WorkflowHistory.from_json(file, pathlib.Path(file).read_text())
+        replayer = Replayer(workflows=[Program])
+        if (await replayer.replay_workflow(history, raise_on_replay_failure=False)).replay_failure:
+            print("BROKEN", file, flush=True)
+
+
+async def work() -> None:
+    address, namespace = os.environ["TEMPORAL_ADDRESS"], os.environ["TEMPORAL_NAMESPACE"]
+    queue, deployment = os.environ["QUEUE"], None
+    if build_id := os.environ.get("BUILD_ID"):
+        version = WorkerDeploymentVersion(queue, build_id)
+        deployment = WorkerDeploymentConfig(version, True, VersioningBehavior.PINNED)
+    await Worker(
+        await Client.connect(address, namespace=namespace),
+        task_queue=queue,
+        workflows=[Program],
+        activities=[pay, check],
+        deployment_config=deployment,
+    ).run()
+
+
+asyncio.run(replay(sys.argv[1:]) if sys.argv[1:] else work())

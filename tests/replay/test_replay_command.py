@@ -1,0 +1,182 @@
+"""`everspan replay` with the ordinary workers of four SDKs."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import pathlib
+import random
+import re
+import subprocess
+import sys
+import uuid
+from typing import Any
+
+import pytest
+from temporalio.client import Client
+
+from builds import RUN_TIMEOUT, build_hello, call
+from harness import binary
+from polling import eventually, until
+from timing import long_case
+
+pytestmark = pytest.mark.everspan
+
+PYTHON = [sys.executable, str(pathlib.Path(__file__).with_name("program_worker.py"))]
+STEPS = ["pay", "check", "timer", "local", "random"]
+RENAMED = 'at event 5 the history has the activity "pay", and the new code asks for "check"'
+Programs = dict[str, list[str]]
+
+
+class Application:
+    """Workflows on a queue of their own, and a worker whose code changes."""
+
+    def __init__(self, address: str, folder: pathlib.Path) -> None:
+        self.address, self.folder, self.worker = address, folder, PYTHON
+        self.queue = uuid.uuid4().hex[:12]
+
+    def variables(self, programs: Programs, effect: str, **more: str) -> dict[str, str]:
+        return {
+            "TEMPORAL_ADDRESS": self.address,
+            "TEMPORAL_NAMESPACE": "default",
+            "QUEUE": self.queue,
+            "PROGRAMS": json.dumps(programs | {"empty": []}),
+            "EFFECT": str(self.folder / effect),
+        } | more
+
+    async def run(self, programs: Programs, **more: str) -> None:
+        """Runs each program until it waits or ends."""
+        client = await Client.connect(self.address)
+
+        async def one(name: str) -> None:
+            id = f"{self.queue}_{name}"
+            handle = await client.start_workflow("Program", name, id=id, task_queue=self.queue)
+            if "wait" in programs[name]:
+                await eventually(lambda: handle.query("waits"), name, timeout=RUN_TIMEOUT)
+            else:
+                await handle.result()
+
+        variables = os.environ | self.variables(programs, "real", **more)
+        with subprocess.Popen(self.worker, env=variables, stdout=subprocess.DEVNULL) as worker:
+            try:
+                if "BUILD_ID" in more:
+                    words = f"worker deployment set-current-version --deployment-name {self.queue}"
+                    line = [binary(), *words.split(), "--build-id", more["BUILD_ID"], "-y"]
+                    until(lambda: subprocess.call(line, env=variables) == 0, "the version")
+                await asyncio.wait_for(asyncio.gather(*map(one, programs)), RUN_TIMEOUT)
+            finally:
+                worker.kill()
+
+    def replay(self, programs: Programs, *flags: Any, code: int, **more: str) -> str:
+        own = [] if "--from" in flags else ["-q", f"WorkflowId STARTS_WITH '{self.queue}'"]
+        done = subprocess.run(
+            [binary(), "replay", *own, *map(str, flags), "--", *self.worker],
+            env=os.environ | self.variables(programs, "replayed", **more),
+            capture_output=True,
+            text=True,
+            timeout=2 * RUN_TIMEOUT,
+        )
+        assert done.returncode == code, done.stdout + done.stderr
+        assert not (self.folder / "replayed").exists(), "an activity ran"
+        return done.stdout or done.stderr
+
+
+@pytest.fixture
+def app(server, tmp_path: pathlib.Path) -> Application:
+    return Application(server.address, tmp_path)
+
+
+def generated_changes(count: int) -> tuple[Programs, Programs]:
+    rng = random.Random(count)
+    old = {
+        "renamed": ["pay", "wait"],
+        "last-local": ["pay", "wait"],
+        "ended": ["pay", "pay", "wait"],
+    }
+    new = {"renamed": ["check", "wait"], "last-local": ["pay", "local", "wait"], "ended": ["pay"]}
+    for number in range(count):
+        steps = rng.choices(STEPS, k=rng.randint(1, 4))
+        at, step = rng.randrange(len(steps)), rng.choice(STEPS)
+        changes = {
+            "same": steps,
+            "patched": [*steps[:at], "patch", *steps[at:]],
+            "added": [*steps[:at], step, *steps[at:]],
+            "removed": [*steps[:at], *steps[at + 1 :]],
+            "replaced": [*steps[:at], step, *steps[at + 1 :]],
+            "reversed": steps[::-1],
+        }
+        for kind, changed in changes.items():
+            name = f"{kind}-{number}"
+            old[name], new[name] = [*steps, "pay", "wait"], [*changed, "pay", "wait"]
+    return old, new
+
+
+@pytest.mark.parametrize("sdk", ["python", "go", "java", "typescript"])
+@pytest.mark.parametrize("count", [4, long_case(40)])
+async def test_it_agrees_with_the_sdks_replayer(app: Application, sdk: str, count: int) -> None:
+    app.worker = PYTHON if sdk == "python" else build_hello(sdk, "programs")
+    old, new = generated_changes(count)
+    await app.run(old)
+    saved = app.folder / "saved"
+    report = json.loads(app.replay(new, "--all", "--json", "--save", saved, code=3))
+    (app.folder / "report.json").write_text(json.dumps([report, old, new]))
+    reasons = {
+        id.partition("_")[2]: group["reason"]
+        for group in report["broken"]
+        for id in group["examples"]
+    }
+    assert report["passed"] + len(reasons) == report["runs"] == len(old)
+    assert not [name for name in reasons if name.startswith(("same", "patched"))]
+    files = [*map(str, saved.iterdir())]
+    said = call([*app.worker, *files], saved, RUN_TIMEOUT, **app.variables(new, "replayer"))
+    assert set(reasons) == set(re.findall(rf"BROKEN \S+{app.queue}_([\w-]+)", said))
+    assert reasons["renamed"] == RENAMED
+
+
+async def test_a_sample_finds_and_counts_all_of_a_path(app: Application) -> None:
+    old = {f"{step}{n}": [step, "wait"] for step in ("pay", "timer") for n in range(5)}
+    await app.run(old | {"closed": ["pay"]})
+    new = old | {f"pay{n}": ["check", "wait"] for n in range(5)}
+    saved = app.folder / "saved"
+    first, second, third = app.replay(new, "--save", saved, code=3).splitlines()
+    assert first == "5 of 10 open workflows would break."
+    assert re.fullmatch(rf"  Program, 5 runs such as {app.queue}_pay\d: {RENAMED}", second)
+    assert third.startswith("Left out: 2 runs with the same steps")
+    assert "1 of 1 closed" in app.replay({"closed": ["pay", "pay"]}, "--closed", code=3)
+
+    assert "Replayed 6 of 6 histories" in app.replay(old, "--from", saved, code=0)
+    (saved / "cut.json").write_text('{"events": [')
+    assert "cut.json: it is cut off" in app.replay(old, "--from", saved, code=1)
+
+
+async def test_pinned_runs_count_only_for_their_version(app: Application) -> None:
+    await app.run({"one": ["pay", "wait"]}, BUILD_ID="1")
+    new = {"one": ["check", "wait"]}
+    assert "1 run pinned to another version" in app.replay(new, code=0, BUILD_ID="2")
+    assert RENAMED in app.replay(new, code=3, BUILD_ID="1")
+    said = app.replay(new, "--timeout", "20s", code=1, QUEUE="other")
+    assert f'does not poll the task queue "{app.queue}"' in said
+
+
+def test_the_worker_inherits_no_access(app: Application) -> None:
+    app.worker = ["sh", "-c", "env | grep -E 'TEMPORAL|OUR_'; exit 7"]
+    secrets = dict.fromkeys(["TEMPORAL_API_KEY", "OUR_KEY", "TEMPORAL_MTLS_KEY"], "hush")
+    others = {"TEMPORAL_TLS": "false", "OUR_SERVER": app.address, "TEMPORAL_CODEC_KEY": "kept"}
+    said = app.replay({}, code=1, **secrets, **others)
+    assert "exit status: 7" in said and "OUR_SERVER=127.0.0.1:" in said and "=kept" in said
+    assert "hush" not in said and app.address not in said
+
+
+def test_a_worker_that_does_not_arrive_is_ended(app: Application) -> None:
+    app.worker = ["sh", "-c", "sleep 600 & echo $!; wait"]
+    said = app.replay({}, "--timeout", "2s", code=1)
+    assert "may have connected to another server" in said
+
+    def is_gone() -> bool:
+        state = subprocess.run(["ps", "-o", "state=", "-p", said.split()[-1]], capture_output=True)
+        return state.stdout.strip() in (b"", b"Z")
+
+    until(is_gone, "the end of the worker's child")
+    app.worker = ["no-such-worker"]
+    assert "cannot start no-such-worker" in app.replay({}, code=1)
