@@ -40,8 +40,8 @@ pub enum ResetEffect {
     GoesOn,
     /// A timer whose time has passed.
     FiresAtOnce,
-    /// It ended after the run closed, so no run learns of its end.
-    Lost,
+    /// A child that ended after the run closed. The new run gets its outcome.
+    EndedSince,
     StaysFailed,
     KeepsResult,
 }
@@ -138,8 +138,8 @@ impl ResetBase<'_> {
             // The reset takes over the ends of children, operations and outgoing signals.
             _ if !step.is_open() => outcome,
             // One that still runs is about to be terminated or cancelled.
-            StepKind::Child if !self.is_open && ends_with_parent(step) => Some(E::Lost),
-            StepKind::Child if !self.runs(step) => Some(E::Lost),
+            StepKind::Child if !self.is_open && ends_with_parent(step) => Some(E::EndedSince),
+            StepKind::Child if !self.runs(step) => Some(E::EndedSince),
             _ => Some(E::GoesOn),
         }
     }

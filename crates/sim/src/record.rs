@@ -163,6 +163,8 @@ pub(crate) struct Observations {
     pub(crate) mirrors: Mirrors,
     /// Nodes that still run the previous release.
     pub(crate) old_nodes: BTreeSet<u64>,
+    /// No node used the previous protocol later, by any clock.
+    pub(crate) old_protocol_until: Option<Time>,
     /// The latest term in which each shard had a leader.
     pub(crate) terms: BTreeMap<u32, u64>,
     pub(crate) cuts: BackupCuts,

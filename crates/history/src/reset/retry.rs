@@ -32,7 +32,7 @@ pub struct RetryPlan<'l> {
     pub failed: FailedStep<'l>,
     /// The event to reset to.
     pub point: i64,
-    /// A child that ended with the run. The point is before it, since the new run would wait for it forever.
+    /// A child that ended with the run. The point is before it, or the new run would find it terminated.
     pub restarted_child: Option<&'l RunStep>,
 }
 
@@ -110,8 +110,10 @@ impl<'l> RetryPlan<'l> {
             Some(step) => latest_point(steps, step)?,
             None => reset::point(steps, None)?.event,
         };
-        let is_lost = |step: &&RunStep| base.effect(step, point, None) == Some(ResetEffect::Lost);
-        let restarted_child = steps.all.iter().filter(|step| ends_with_parent(step)).find(is_lost);
+        let has_ended =
+            |step: &&RunStep| base.effect(step, point, None) == Some(ResetEffect::EndedSince);
+        let restarted_child =
+            steps.all.iter().filter(|step| ends_with_parent(step)).find(has_ended);
         let point = match restarted_child {
             Some(child) => reset::point(steps, Some(child.first))?.event,
             None => point,

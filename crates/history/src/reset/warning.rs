@@ -8,7 +8,7 @@ use everspan_proto::{
     workflow::WorkflowExecutionInfo,
 };
 
-use super::{ResetBase, ResetEffect, StepCounts, counted};
+use super::{ResetBase, ResetEffect, StepCounts, counted, ends_with_parent};
 use crate::step::{RunStep, StepEnd, StepKind};
 
 /// Most names in the text of a warning.
@@ -16,7 +16,7 @@ const NAMES_MAX: usize = 8;
 /// The search attribute of runs that a schedule started.
 const SCHEDULED_BY: &str = "TemporalScheduledById";
 
-/// Why the new run may do harm, fail or hang: a sentence around its subject.
+/// Why the new run may do harm or fail: a sentence around its subject.
 #[derive(Debug)]
 pub struct ResetWarning {
     pub before: &'static str,
@@ -95,16 +95,20 @@ impl ResetBase<'_> {
             ),
         );
         warn(
-            &[E::Lost],
-            &|_| true,
-            ("The new run never gets the result of ", ". If it waits for that, it waits forever."),
+            &[E::EndedSince],
+            &ends_with_parent,
+            (
+                "The end of this run terminated or canceled ",
+                ". To run it again, go back to its start.",
+            ),
         );
         warn(
             &[E::GoesOn],
-            &|step| {
-                !self.is_open && matches!(step.kind, StepKind::Operation | StepKind::SentSignal)
-            },
-            ("The result of ", " is lost if it came after this run closed."),
+            &|step| !self.is_open && step.kind == StepKind::Operation,
+            (
+                "The result of ",
+                " is lost if it came from outside the cluster after this run closed.",
+            ),
         );
         warn(
             &[E::RunsAgain],

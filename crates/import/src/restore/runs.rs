@@ -147,7 +147,7 @@ impl Copying<'_> {
             if let Some(operation) = operation {
                 let reason = format!(
                     "its Nexus operation {:?} answers the original run, so it is only an inactive copy, and \
-                     relatives that wait for it keep waiting",
+                     its parent sees it as terminated",
                     operation.operation
                 );
                 return report.leave_out(ReportItem::workflow(run, reason));

@@ -164,7 +164,7 @@ pub(super) fn effects(effects: &BTreeMap<ResetEffect, StepCounts>) -> Markup {
         ResetEffect::ArrivesAgain => (Mark::Waits, "Arrives again"),
         ResetEffect::GoesOn => (Mark::Waits, "Goes on"),
         ResetEffect::FiresAtOnce => (Mark::Waits, "Fires at once"),
-        ResetEffect::Lost => (Mark::Ended, "Has ended, and does not run again"),
+        ResetEffect::EndedSince => (Mark::Ended, "Has ended, and does not run again"),
         ResetEffect::StaysFailed => (Mark::Failed, "Stays failed"),
         ResetEffect::KeepsResult => (Mark::Completed, "Keeps its result"),
     };
