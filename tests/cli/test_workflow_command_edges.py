@@ -200,31 +200,10 @@ def test_a_batch_job_waits_for_consent(shell: Shell, name: str) -> None:
     for typed in ("", "n\n", "yes please\n"):
         out, err = shell.run(*terminate, typed=typed, code=1)
         assert out == "" and "Terminate 2 open workflows in the namespace default of" in err
-        assert "may miss a workflow that continues as new" in err.splitlines()[0]
     assert "--yes" in shell.run(*terminate, "--json", typed="y\n", code=1)[1]
     assert len(shell.json("list", "-q", running)) == 2
     assert "Started batch job" in shell.run(*terminate, typed="Y\n")[0]
     shell.await_listed(running, 0)
-
-
-def test_a_batch_reset_warns_of_other_runs(shell: Shell, name: str) -> None:
-    for _ in range(3):
-        latest = shell.start(name, name, "--id-conflict-policy", "TerminateExisting")
-    query = f"TaskQueue = '{name}' AND ExecutionStatus = "
-    shell.await_listed(query + "'Terminated'", 2)
-    shell.await_listed(query + "'Running'", 1)
-    reset = ("workflow", "reset", "--reason", "r", "-t", "LastWorkflowTask", "-q")
-    _, err = shell.run(*reset, query + "'Running'", code=1)
-    assert err.startswith("Reset 1 run in the namespace default of"), err
-    _, err = shell.run(*reset, query + "'Terminated'", code=1)
-    terminates, repeats, question = err.splitlines()[:3]
-    assert terminates.endswith(f"open runs that the filter does not match: 1, such as {name}")
-    assert "once for each matching run" in repeats and repeats.endswith(f": 1, such as {name}")
-    assert question.startswith("Reset 2 runs")
-    info = shell.json("describe", "-w", name)["workflowExecutionInfo"]
-    assert info["execution"]["runId"] == latest
-    _, err = shell.run(*reset, query + "'Terminated'", "-y")
-    assert err.splitlines() == [terminates, repeats, question.removesuffix("? y/N ")]
 
 
 def test_a_command_without_effect_warns(shell: Shell, name: str) -> None:

@@ -12,6 +12,7 @@
 //! ```
 
 mod archived;
+mod chains;
 mod job;
 mod operation;
 mod reset;
@@ -23,6 +24,7 @@ use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 use bytes::Bytes;
 use everspan_clock::now;
 use everspan_meta::{BatchCursor, BatchJob, BatchName, BatchOrder, LeaderRounds, MetaHandle};
+use everspan_proto::workflowservice::start_batch_operation_request::Operation;
 use everspan_rpcs::Rpcs;
 use everspan_shard::Shards;
 use everspan_types::{Error, Limits};
@@ -31,6 +33,7 @@ use tonic::{Code, Status};
 use tracing::{debug, info, warn};
 
 use self::{
+    chains::{SeenWorkflows, follows_chains},
     job::{ATTEMPTS_MAX, AttemptOutcome, Job, JobStep, Pace},
     operation::{operate, outcome},
     targets::TargetPage,
@@ -128,6 +131,9 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
             };
             return archived::find(&self.rpcs, order, token, is_pending).await;
         }
+        if let BatchCursor::Continued(token) = place {
+            return chains::find_continued(&self.rpcs, order, token).await;
+        }
         let mut page = targets::find(&self.rpcs, order, place).await?;
         let has_filter = !order.request.visibility_query.is_empty();
         if page.next == BatchCursor::End && has_filter && self.erases(name, order) {
@@ -167,6 +173,9 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         let mut job = Job::new(now(), pace, (*progress).clone());
         let mut calls: JoinSet<(u64, AttemptOutcome)> = JoinSet::new();
         let job_id = name.job_id.as_str();
+        let follows = follows_chains(&order) && self.shards.has_request_index();
+        let mut seen = SeenWorkflows::default();
+        progress.pending.iter().for_each(|target| _ = seen.insert(target));
         info!(job_id, done = progress.done, "a batch operation starts or continues");
         loop {
             while let Some(answer) = calls.try_join_next() {
@@ -181,7 +190,12 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
             match job.next(now()) {
                 JobStep::Find(place) => match self.find_while_wanted(&name, &order, &place).await {
                     None => job.not_found(now()),
-                    Some(Ok(page)) => job.found(now(), page.targets, page.next, page.total),
+                    Some(Ok(mut page)) => {
+                        if follows {
+                            follow_page(&order, &place, &mut page, &mut seen);
+                        }
+                        job.found(now(), page.targets, page.next, page.total);
+                    }
                     Some(Err(error)) if error.code() == Code::InvalidArgument => {
                         let error = error.message();
                         warn!(job_id, error, "a batch operation failed: its request is not valid");
@@ -209,7 +223,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                     let (meta, namespace, creator) =
                         (self.meta.clone(), name.namespace, creator.clone());
                     calls.spawn(async move {
-                        let answer = operate(&rpcs, &order, creator, &target).await;
+                        let answer = operate(&rpcs, &order, creator, &target, follows).await;
                         if !meta.snapshot().mode_of(namespace).rules().advances {
                             // The call may have been refused for that. It is repeated after a restore.
                             return (id, AttemptOutcome::Later);
@@ -242,6 +256,22 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                 }
             }
         }
+    }
+}
+
+/// Drops the workflows that the job has had, and goes on with those that continued after the last page of a filter.
+fn follow_page(
+    order: &BatchOrder,
+    place: &BatchCursor,
+    page: &mut TargetPage,
+    seen: &mut SeenWorkflows,
+) {
+    let has_filter = !order.request.visibility_query.is_empty();
+    if has_filter || matches!(order.request.operation, Some(Operation::ResetOperation(_))) {
+        page.targets.retain(|target| seen.insert(target));
+    }
+    if has_filter && page.next == BatchCursor::End && !matches!(place, BatchCursor::Continued(_)) {
+        page.next = BatchCursor::Continued(Bytes::new());
     }
 }
 

@@ -2,6 +2,7 @@
 //! wrapped in one enum each so that they fit one mailbox. Both enums come from the table of RPCs,
 //! [`everspan_types::rpcs!`].
 
+pub mod activity_reset;
 pub(crate) mod attempt;
 pub(crate) mod import;
 pub(crate) mod multi_operation;

@@ -10,12 +10,10 @@ use super::{
     error::{Result, WorkflowError},
     flags::TargetFlags,
     json::JsonObject,
-    printer, reset_warnings,
+    printer,
     session::Session,
 };
 
-const MISSES_NEXT_RUNS: &str = "the job may miss a workflow that continues as new or is retried meanwhile, and still \
-                                counts it as done";
 /// Longest time for which archived runs are counted before the question.
 const COUNT_TIME_MAX: Duration = Duration::from_secs(10);
 /// Archived runs that one call lists.
@@ -38,11 +36,6 @@ pub(super) async fn start(
     };
     if !target.yes && out.is_json() {
         return Err(WorkflowError::Input("with JSON output, a batch job needs --yes".into()));
-    }
-    if matches!(request.operation, Some(Operation::ResetOperation(_))) {
-        reset_warnings::print(session, &request.visibility_query).await?;
-    } else {
-        printer::warn(MISSES_NEXT_RUNS);
     }
     session.confirm(&action(session, &request, target.yes).await?, target.yes).await?;
     // The server would run a finished job again under the same ID.

@@ -38,7 +38,8 @@ pub enum Selector<'a> {
 
 impl Selector<'_> {
     /// The key of a request for these activities. Requests for others may have the same ID.
-    pub(crate) fn request_id(self, id: &str) -> String {
+    #[must_use]
+    pub fn request_id(self, id: &str) -> String {
         match self {
             _ if id.is_empty() => String::new(),
             Selector::Id(name) => format!("id/{name}/{id}"),

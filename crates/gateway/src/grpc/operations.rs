@@ -146,7 +146,7 @@ impl Frontend {
         let older = api::ResetActivityRequest {
             namespace: r.namespace,
             execution: of.execution(),
-            identity: r.identity,
+            identity: everspan_shard::call::activity_reset::identity(&r.identity, &r.request_id),
             activity: Some(api::reset_activity_request::Activity::Id(r.activity_id)),
             keep_paused: r.keep_paused,
             jitter: r.jitter,

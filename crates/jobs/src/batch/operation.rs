@@ -14,11 +14,17 @@ use everspan_proto::{
     },
 };
 use everspan_rpcs::{Rpcs, Sender};
+use everspan_shard::call::activity_reset;
 use everspan_types::Principal;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::{job::AttemptOutcome, reset::reset, standalone::operate_on_standalone};
+use super::{
+    chains::{ChainEnds, is_named_run},
+    job::AttemptOutcome,
+    reset::reset,
+    standalone::operate_on_standalone,
+};
 
 /// Timeout of an attempt, as in the Temporal server.
 const ATTEMPT_MAX: Duration = Duration::from_secs(30);
@@ -46,7 +52,7 @@ pub(super) fn request_id(order: &BatchOrder, target: &BatchTarget) -> String {
     uuid::Builder::from_custom_bytes(hash.to_be_bytes()).into_uuid().to_string()
 }
 
-/// Applies a job's operation to one execution.
+/// Applies a job's operation to one execution, or to its chain if the job `follows` chains.
 ///
 /// # Errors
 /// The status of the call that failed.
@@ -55,8 +61,9 @@ pub(super) async fn operate<R: Rpcs>(
     order: &BatchOrder,
     creator: Option<Arc<Principal>>,
     target: &BatchTarget,
+    follows: bool,
 ) -> Result<(), Status> {
-    let attempt = attempt(rpcs, Sender::job(ATTEMPT_MAX, creator), order, target);
+    let attempt = attempt(rpcs, Sender::job(ATTEMPT_MAX, creator), order, target, follows);
     let late = |_| Err(Status::deadline_exceeded("context deadline exceeded"));
     timeout(ATTEMPT_MAX, attempt).await.unwrap_or_else(late)
 }
@@ -66,10 +73,11 @@ async fn attempt<R: Rpcs>(
     server: Sender,
     order: &BatchOrder,
     target: &BatchTarget,
+    follows: bool,
 ) -> Result<(), Status> {
     let request = &order.request;
     let namespace = request.namespace.clone();
-    let execution = Some(WorkflowExecution {
+    let mut execution = Some(WorkflowExecution {
         workflow_id: target.workflow_id.clone(),
         run_id: target.run_id.clone(),
     });
@@ -80,6 +88,17 @@ async fn attempt<R: Rpcs>(
         let call = api::TriggerWorkflowRuleRequest { namespace, execution, rule, identity };
         return rpcs.call(&call, &server).await.map(drop);
     };
+    let (mut once, mut first_execution_run_id) = (request_id(order, target), String::new());
+    if follows && !matches!(operation, Operation::ResetOperation(_)) && !is_named_run(order, target)
+    {
+        let chain = ChainEnds::of(rpcs, &server, &namespace, target).await?;
+        if chain.latest.is_none() {
+            return Ok(());
+        }
+        (once, first_execution_run_id) =
+            (request_id(order, &chain.first(target)), chain.listed.first_run_id);
+        execution.iter_mut().for_each(|latest| latest.run_id.clear());
+    }
     match operation {
         Operation::TerminationOperation(o) => {
             let call = api::TerminateWorkflowExecutionRequest {
@@ -87,6 +106,7 @@ async fn attempt<R: Rpcs>(
                 workflow_execution: execution,
                 reason: request.reason.clone(),
                 details: o.details,
+                first_execution_run_id,
                 identity: o.identity,
                 ..Default::default()
             };
@@ -97,7 +117,8 @@ async fn attempt<R: Rpcs>(
                 namespace,
                 workflow_execution: execution,
                 identity: o.identity,
-                request_id: request_id(order, target),
+                request_id: once,
+                first_execution_run_id,
                 ..Default::default()
             };
             rpcs.call(&call, &server).await.map(drop)
@@ -110,7 +131,7 @@ async fn attempt<R: Rpcs>(
                 input: o.input,
                 header: o.header,
                 identity: o.identity,
-                request_id: request_id(order, target),
+                request_id: once,
                 ..Default::default()
             };
             rpcs.call(&call, &server).await.map(drop)
@@ -120,7 +141,7 @@ async fn attempt<R: Rpcs>(
                 api::DeleteWorkflowExecutionRequest { namespace, workflow_execution: execution };
             rpcs.call(&call, &server).await.map(drop)
         }
-        Operation::ResetOperation(o) => reset(rpcs, &server, order, target, o).await,
+        Operation::ResetOperation(o) => reset(rpcs, &server, order, target, o, follows).await,
         Operation::UpdateWorkflowOptionsOperation(o) => {
             let call = api::UpdateWorkflowExecutionOptionsRequest {
                 namespace,
@@ -154,7 +175,7 @@ async fn attempt<R: Rpcs>(
             let call = api::ResetActivityRequest {
                 namespace,
                 execution,
-                identity: o.identity,
+                identity: activity_reset::identity(&o.identity, &once),
                 activity: o.activity.map(|activity| match activity {
                     From::Type(name) => To::Type(name),
                     From::MatchAll(_) => To::MatchAll(true),

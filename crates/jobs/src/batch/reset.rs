@@ -9,13 +9,17 @@ use everspan_meta::{BatchOrder, BatchTarget};
 use everspan_proto::{
     batch::BatchOperationReset,
     common::{WorkflowExecution, reset_options::Target},
-    enums::ResetType,
+    enums::{ResetType, WorkflowExecutionStatus as RunStatus},
     workflowservice as api,
 };
 use everspan_rpcs::{Rpcs, Sender};
+use everspan_types::{Time, reset_guard};
 use tonic::{Code, Status};
 
-use super::operation::request_id;
+use super::{
+    chains::{ChainEnds, is_named_run},
+    operation::request_id,
+};
 
 /// Page size for reading a history.
 const PAGE_EVENTS: i32 = 1_000;
@@ -23,13 +27,14 @@ const PAGE_EVENTS: i32 = 1_000;
 /// Resets a workflow as a job's operation says.
 ///
 /// # Errors
-/// `FAILED_PRECONDITION` if there is nothing to reset to, or the status of the call that failed.
+/// `FAILED_PRECONDITION` if there is nothing to reset to or the run has been replaced, or the status of the call that failed.
 pub(super) async fn reset<R: Rpcs>(
     rpcs: &R,
     server: &Sender,
     order: &BatchOrder,
     target: &BatchTarget,
     operation: BatchOperationReset,
+    follows: bool,
 ) -> Result<(), Status> {
     let request = &order.request;
     let mut run = ResetRun {
@@ -49,6 +54,26 @@ pub(super) async fn reset<R: Rpcs>(
         ResetType::LastWorkflowTask => Target::LastWorkflowTask(()),
         _ => Target::FirstWorkflowTask(()),
     });
+    let mut once = request_id(order, target);
+    if follows && !is_named_run(order, target) {
+        let chain =
+            ChainEnds::of(rpcs, server, &request.namespace, target).await.map_err(no_history)?;
+        once = request_id(order, &chain.first(target));
+        // An earlier attempt may have terminated the run.
+        let goes_on = chain.listed.close_time.as_ref().is_none_or(|closed| {
+            Time::from_proto(closed) >= order.start_time
+                && matches!(
+                    chain.listed.status(),
+                    RunStatus::ContinuedAsNew | RunStatus::Terminated
+                )
+        });
+        match chain.latest.filter(|_| goes_on) {
+            // An event ID means nothing in another run.
+            Some(_) if matches!(to, Target::WorkflowTaskId(_)) => {}
+            Some(latest) => run.execution = latest,
+            None => once = reset_guard::request_id(&target.run_id, &once),
+        }
+    }
     let event = match to {
         Target::FirstWorkflowTask(()) => run.workflow_task(false).await?,
         Target::LastWorkflowTask(()) => run.workflow_task(true).await?,
@@ -63,7 +88,7 @@ pub(super) async fn reset<R: Rpcs>(
         namespace: request.namespace.clone(),
         workflow_execution: Some(run.execution),
         reason: request.reason.clone(),
-        request_id: request_id(order, target),
+        request_id: once,
         workflow_task_finish_event_id: event,
         reset_reapply_type,
         reset_reapply_exclude_types: options.reset_reapply_exclude_types,

@@ -26,7 +26,7 @@ pub(super) const PAGE: usize = 100;
 /// Timeout for a count, a description, or a page of the archive.
 pub(super) const LOOKUP_MAX: Duration = Duration::from_secs(60);
 /// Timeout for a page. Its search may read all executions of the namespace, and would begin again after a timeout.
-const SEARCH_MAX: Duration = Duration::from_secs(24 * 3_600);
+pub(super) const SEARCH_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// Executions of a batch operation.
 pub(super) struct TargetPage {
@@ -141,7 +141,7 @@ async fn named<R: Rpcs>(
     Ok(TargetPage { targets, next, total: Some(all.len() as u64) })
 }
 
-/// Resolves a named execution to its current run, so that the job does not affect later runs.
+/// Resolves a named execution to its current run, so that the job does not affect later chains.
 async fn current_run<R: Rpcs>(
     rpcs: &R,
     request: &StartBatchOperationRequest,

@@ -73,6 +73,8 @@ pub enum BatchCursor {
     End,
     /// Continue the list of archived runs at this page token. Since [`wire::ARCHIVES`].
     Archived(Bytes),
+    /// Continue the list of runs that closed during the job at this page token. Since [`wire::REQUEST_INDEX`].
+    Continued(Bytes),
 }
 
 /// An execution that the job applies to.

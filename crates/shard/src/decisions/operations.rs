@@ -2,7 +2,9 @@
 //! without a poll.
 
 use everspan_execution::{
-    OriginalOptions, ResetOptions, Selector, UnpauseOptions, convert, select,
+    OriginalOptions, ResetOptions, Selector, UnpauseOptions, convert,
+    requests::RequestKind,
+    select,
     state::{Activity, pause::Pause},
 };
 use everspan_proto::{
@@ -15,7 +17,7 @@ use everspan_proto::{
 use everspan_types::{Error, Result, merge_priority};
 
 use crate::{
-    call::Reply,
+    call::{Reply, activity_reset},
     decisions::calls::{CallCx, CallResult},
     run::Run,
     shard::Shard,
@@ -70,6 +72,13 @@ impl Run {
             reset::Activity::Type(name) => Selector::Type(name),
             reset::Activity::MatchAll(_) => Selector::All,
         };
+        // The identity has no limit on its length.
+        let id = Some(activity_reset::request_id(&r.identity));
+        let id = which
+            .request_id(id.filter(|id| id.len() <= cx.shard.limits.id_length_max).unwrap_or(""));
+        if self.state.has_request(RequestKind::ResetActivity, &id) {
+            return Ok(Some(Reply::ResetActivity(Box::default())));
+        }
         let how = ResetOptions {
             reset_heartbeat: r.reset_heartbeat,
             keep_paused: r.keep_paused,
@@ -77,6 +86,10 @@ impl Run {
         };
         let originals = self.originals(cx.shard, which, r.restore_original_options)?;
         self.change(cx.shard, cx.now, cx.out, |t| t.reset_activities(which, how, &originals))?;
+        if !id.is_empty() {
+            self.state.record_request(RequestKind::ResetActivity, &id);
+            self.record_rows(cx.shard, cx.out);
+        }
         Ok(Some(Reply::ResetActivity(Box::default())))
     }
 

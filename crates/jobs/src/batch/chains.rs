@@ -1,0 +1,156 @@
+//! Follows workflows that continue in another run while a job signals, cancels, terminates or resets them.
+//!
+//! A listed run may close before its turn: the call then goes to the latest run of its chain. A run may also close
+//! before it is listed, and its successor is at the top of the list, which the job has passed. So the job ends with a
+//! search for the runs that closed meanwhile. Request IDs name the chain, so each call takes effect once.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+use everspan_meta::{BatchCursor, BatchOrder, BatchTarget};
+use everspan_proto::{
+    common::WorkflowExecution,
+    workflow::WorkflowExecutionInfo,
+    workflowservice::{self as api, start_batch_operation_request::Operation},
+};
+use everspan_rpcs::{Rpcs, Sender, batch};
+use tonic::{Code, Status};
+use uuid::Uuid;
+
+use super::targets::{LOOKUP_MAX, PAGE, SEARCH_MAX, TargetPage};
+
+/// Most workflow IDs that a job remembers, at 16 bytes each.
+const SEEN_MAX: usize = 500_000;
+
+/// True if an operation is for a workflow, whichever run it is in.
+pub(super) fn follows_chains(order: &BatchOrder) -> bool {
+    matches!(
+        order.request.operation,
+        Some(
+            Operation::SignalOperation(_)
+                | Operation::CancellationOperation(_)
+                | Operation::TerminationOperation(_)
+                | Operation::ResetOperation(_)
+        )
+    )
+}
+
+/// True if the caller chose this very run.
+pub(super) fn is_named_run(order: &BatchOrder, target: &BatchTarget) -> bool {
+    batch::named(&order.request).iter().any(|given| given.run_id == target.run_id)
+}
+
+/// The workflows that this node has found for a job, so that it counts each once.
+#[derive(Debug, Default)]
+pub(super) struct SeenWorkflows(HashSet<Uuid>);
+
+impl SeenWorkflows {
+    /// Returns true if the workflow is new.
+    pub(super) fn insert(&mut self, target: &BatchTarget) -> bool {
+        let id = Uuid::new_v5(&Uuid::nil(), target.workflow_id.as_bytes());
+        if self.0.len() < SEEN_MAX { self.0.insert(id) } else { !self.0.contains(&id) }
+    }
+}
+
+/// A run, and the latest one of its workflow ID if that is of the same chain.
+pub(super) struct ChainEnds {
+    pub(super) listed: WorkflowExecutionInfo,
+    pub(super) latest: Option<WorkflowExecution>,
+}
+
+impl ChainEnds {
+    /// Describes a target's chain.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` if the run is deleted, or the status of the call that failed.
+    pub(super) async fn of<R: Rpcs>(
+        rpcs: &R,
+        server: &Sender,
+        namespace: &str,
+        target: &BatchTarget,
+    ) -> Result<Self, Status> {
+        let describe = |run_id: &str| api::DescribeWorkflowExecutionRequest {
+            namespace: namespace.to_owned(),
+            execution: Some(WorkflowExecution {
+                workflow_id: target.workflow_id.clone(),
+                run_id: run_id.to_owned(),
+            }),
+        };
+        let (of_listed, of_latest) = (describe(&target.run_id), describe(""));
+        let listed =
+            rpcs.call(&of_listed, server).await?.workflow_execution_info.unwrap_or_default();
+        if listed.close_time.is_none() {
+            return Ok(Self { latest: listed.execution.clone(), listed });
+        }
+        let latest = match rpcs.call(&of_latest, server).await {
+            Err(error) if error.code() == Code::NotFound => None,
+            described => described?.workflow_execution_info,
+        };
+        let latest = latest.filter(|latest| latest.first_run_id == listed.first_run_id);
+        Ok(Self { listed, latest: latest.and_then(|latest| latest.execution) })
+    }
+
+    /// The first run, which stands for the chain in request IDs.
+    pub(super) fn first(&self, target: &BatchTarget) -> BatchTarget {
+        BatchTarget { run_id: self.listed.first_run_id.clone(), ..target.clone() }
+    }
+}
+
+/// The next open runs that match the filter, and continue a run that was open when the job began.
+///
+/// # Errors
+/// The status of the call that failed.
+pub(super) async fn find_continued<R: Rpcs>(
+    rpcs: &R,
+    order: &BatchOrder,
+    token: &Bytes,
+) -> Result<TargetPage, Status> {
+    let (request, began) = (&order.request, order.start_time.to_proto());
+    let query = format!(
+        "CloseTime >= '{began}' AND StartTime <= '{began}' AND ExecutionStatus != 'Terminated'"
+    );
+    let (closed, next) = list(rpcs, order, query, token.clone()).await?;
+    let next = if next.is_empty() { BatchCursor::End } else { BatchCursor::Continued(next) };
+    let mut page = TargetPage { targets: Vec::new(), next, total: None };
+    if closed.is_empty() {
+        return Ok(page);
+    }
+    let query = format!(
+        "({}) AND WorkflowId IN ({}) AND (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')",
+        request.visibility_query,
+        quoted_ids(&closed)
+    );
+    let (open, _) = list(rpcs, order, query, Bytes::new()).await?;
+    let server = Sender::server(LOOKUP_MAX);
+    for run in closed {
+        let Some(successor) = open.iter().find(|open| open.workflow_id == run.workflow_id) else {
+            continue;
+        };
+        match ChainEnds::of(rpcs, &server, &request.namespace, &run).await {
+            Ok(ChainEnds { latest: Some(_), .. }) => page.targets.push(successor.clone()),
+            Err(error) if error.code() != Code::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(page)
+}
+
+fn quoted_ids(runs: &[BatchTarget]) -> String {
+    let escaped = runs.iter().map(|run| run.workflow_id.replace('\\', "\\\\").replace('\'', "\\'"));
+    escaped.map(|id| format!("'{id}'")).collect::<Vec<_>>().join(", ")
+}
+
+async fn list<R: Rpcs>(
+    rpcs: &R,
+    order: &BatchOrder,
+    query: String,
+    next_page_token: Bytes,
+) -> Result<(Vec<BatchTarget>, Bytes), Status> {
+    let (namespace, page_size) =
+        (order.request.namespace.clone(), i32::try_from(PAGE).unwrap_or(i32::MAX));
+    let call = api::ListWorkflowExecutionsRequest { namespace, page_size, next_page_token, query };
+    let page = rpcs.call(&call, &Sender::server(SEARCH_MAX)).await?;
+    let runs = page.executions.into_iter().filter_map(|info| info.execution);
+    let runs = runs.map(|run| BatchTarget { workflow_id: run.workflow_id, run_id: run.run_id });
+    Ok((runs.collect(), page.next_page_token))
+}
