@@ -490,3 +490,20 @@ async def test_a_reset_finds_its_run_after_another_replaced_it(
     assert await reset("asked") == first
     assert await subject.seen() == so
     await subject.close()
+
+
+async def test_a_late_copy_of_its_request_does_not_revive_a_schedule(
+    client: Client, name: str
+) -> None:
+    """Only a new request creates a deleted schedule again."""
+    subject, handle = Subject(client, name, random.Random()), client.get_schedule_handle(name)
+    await create_schedule(subject)
+    await handle.delete()
+    again = api.CreateScheduleRequest(namespace="default", request_id="new", **a_schedule(subject))
+    await subject.call("CreateSchedule", again)
+    await handle.delete()
+    with pytest.raises(RPCError, match="use a new request ID") as refused:
+        await create_schedule(subject)
+    assert refused.value.status == RPCStatusCode.FAILED_PRECONDITION
+    with pytest.raises(RPCError, match="schedule not found"):
+        await handle.describe()

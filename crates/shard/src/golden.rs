@@ -195,6 +195,15 @@ fn golden_last_deletion() {
 }
 
 #[test]
+fn golden_deleted_schedules() {
+    let requests: crate::shard::deleted_schedules::CreationRequests =
+        vec![(NAMESPACE.0, Time::from_millis(9))];
+    let rows: Rows = vec![(keys::deleted_schedules(300), everspan_types::encode(1, &requests))];
+    kind("deleted-schedules", 1)
+        .check(&requests, &rows, |rows| everspan_types::decode(1, &rows[0].1));
+}
+
+#[test]
 fn golden_list_sums() {
     let division = ("TemporalNamespaceDivision".to_owned(), visibility::Value::Keyword("x".into()));
     let record = visibility::Record {

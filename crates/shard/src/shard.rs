@@ -3,6 +3,7 @@
 pub(crate) mod archive;
 pub(crate) mod backlog;
 pub(crate) mod compression;
+pub(crate) mod deleted_schedules;
 pub(crate) mod derived;
 mod events;
 pub(crate) mod filling;

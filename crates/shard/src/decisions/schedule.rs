@@ -48,6 +48,7 @@ impl Shard {
     ) -> Result<(Run, Outcome)> {
         let mut out = Outcome::default();
         let mut run = Run::new(schedule::create(now, namespace, new_run, r));
+        self.check_not_revived(now, &run.state.info)?;
         self.record_start(&run.state, &mut out.batch);
         run.change_schedule(self, now, &mut out, |tx| {
             if let Some(patch) = &r.initial_patch {
@@ -298,7 +299,9 @@ impl Run {
         status: Status,
         out: &mut Outcome,
     ) -> Result<()> {
+        let remembered = shard.deleted_schedule_rows(now, &self.state.info)?;
         self.purge(shard, out)?;
+        out.batch.merge(remembered);
         record_deletion(now, &self.state.info, &mut out.batch);
         shard.open_runs.delta -= 1;
         let info = &mut self.state.info;

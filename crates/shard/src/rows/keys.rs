@@ -25,6 +25,7 @@
 //! | `U` | | which runs these sums include |
 //! | `s` | | the shard's slots, unless they are the founding ones |
 //! | `d` | slot | when a run of the slot was last deleted before its retention ended, in nanoseconds |
+//! | `D` | slot | the requests that created its recently deleted schedules; since protocol 14 |
 //! | `a` | namespace, close time, run | since when the run waits for the archive; like the next two, since protocol 13 |
 //! | `A` | run | nothing: the archive has the run |
 //! | `e` | namespace, slot, run, workflow ID | since when the archive must lose the deleted run |
@@ -236,6 +237,10 @@ pub(crate) fn current(namespace: NamespaceId, workflow_id: &str) -> Vec<u8> {
     key.extend(namespace.0.as_bytes());
     key.extend(workflow_id.as_bytes());
     key
+}
+
+pub(crate) fn deleted_schedules(slot: u16) -> Vec<u8> {
+    [&b"D"[..], &slot.to_be_bytes()].concat()
 }
 
 pub(crate) fn last_deletion(slot: u16) -> Vec<u8> {

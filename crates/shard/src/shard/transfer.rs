@@ -328,6 +328,7 @@ impl Shard {
                 giving.runs.pop();
             }
         }
+        self.take_deleted_schedules(giving.slots, &mut rows)?;
         let has_erasures = !self.take_erasures(giving.slots, &mut rows)?;
         let has_gates =
             !self.gates.take_rows(&self.table, giving.slots, &mut rows, (size, LETTER_BYTES))?;

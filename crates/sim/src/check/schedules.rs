@@ -25,6 +25,8 @@ use crate::{
 
 /// A catch-up window longer than any seed, in seconds.
 const LONG: i64 = 3_600;
+/// How long a deleted schedule's request is known: "deleted schedules" in compatibility.md.
+const REMEMBERED_FOR: Duration = Duration::from_secs(10 * 60);
 
 /// When a schedule acts, and its policies.
 #[derive(Clone, Debug)]
@@ -109,8 +111,15 @@ pub(super) fn check(record: &Observations, histories: &Histories) -> Vec<Violati
         let mut report = |check: Check, what: String| {
             found.push(Violation { check, what: format!("schedule {id}: {what}") });
         };
-        if histories.of(&ops[0].request.workflow_id).count() > 1 {
-            report(Check::RequestIds, "it was created twice".into());
+        if let [first, second, ..] =
+            histories.of(&ops[0].request.workflow_id).collect::<Vec<_>>()[..]
+        {
+            let is_recent =
+                second.state.info.start_time < first.state.info.start_time + REMEMBERED_FOR;
+            if is_recent && !histories.was_upgraded {
+                report(Check::RequestIds, "its request created it again after its deletion".into());
+            }
+            continue;
         }
         refusals(&ops, histories, &mut |what| report(Check::TrueRefusals, what));
         let runs = taken.remove(id).unwrap_or_default();
@@ -124,12 +133,17 @@ pub(super) fn check(record: &Observations, histories: &Histories) -> Vec<Violati
 /// A call is refused only after the schedule's deletion, or if its conflict token is outdated.
 fn refusals(ops: &[&CallRecord], histories: &Histories, report: &mut dyn FnMut(String)) {
     for (op, left) in ops.iter().flat_map(|op| op.left.iter().map(move |left| (op, left))) {
-        let is_true = match &left.result {
-            Err(Error::NotFound(_)) => ops.iter().any(|other| {
-                matches!(other.request.call, Call::DeleteSchedule(_))
-                    && other.first_sent.is_some_and(|sent| sent <= left.sent)
-            }),
-            Err(Error::FailedPrecondition(_)) => is_outdated(op, op.span_of(left), ops, histories),
+        let is_true = match (&left.result, &op.request.call) {
+            (Err(Error::NotFound(_)), _)
+            | (Err(Error::FailedPrecondition(_)), Call::CreateSchedule(_)) => {
+                ops.iter().any(|other| {
+                    matches!(other.request.call, Call::DeleteSchedule(_))
+                        && other.first_sent.is_some_and(|sent| sent <= left.sent)
+                })
+            }
+            (Err(Error::FailedPrecondition(_)), _) => {
+                is_outdated(op, op.span_of(left), ops, histories)
+            }
             _ => true,
         };
         if !is_true {

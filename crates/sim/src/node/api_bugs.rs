@@ -52,6 +52,7 @@ pub(super) fn on_call(cx: &mut NodeContext<'_>, call: &mut Call) -> Option<Resul
         (Mutation::RefuseTokens, Call::UpdateSchedule(r)) => {
             r.conflict_token = Bytes::from_static(&[1; 8]);
         }
+        (Mutation::ReviveSchedules, Call::CreateSchedule(r)) => r.request_id.clear(),
         (bug, Call::CreateSchedule(r)) => on_schedule(bug, r.schedule.as_mut()?),
         (bug, Call::UpdateSchedule(r)) => on_schedule(bug, r.schedule.as_mut()?),
         _ => {}

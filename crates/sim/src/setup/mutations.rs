@@ -102,6 +102,8 @@ mutations! {
     IgnoreCancelPolicy: [ClosePolicies], |s| s;
     /// A Nexus operation with a timeout never gets its completion.
     LoseCompletions: [Operations], |s| s;
+    /// A late copy of its request creates a deleted schedule again.
+    ReviveSchedules: [RequestIds], |s| s.schedules().seconds(3).with(|s| s.duplication = 100);
     /// A schedule refuses every conflict token.
     RefuseTokens: [TrueRefusals], |s| s.schedules().seconds(3);
     /// A schedule ignores its overlap policy.
