@@ -55,8 +55,9 @@ pub(crate) const CALLS: &[CallKind] = &[
     row("unpause", 4, unpause_run, writes::unpaused),
 ];
 
-/// Calls that clients make only in some seeds. In the others, activities and closed runs take their course.
+/// Further calls in some seeds. In the others, activities and closed runs take their course.
 pub(crate) const MEDDLING: &[CallKind] = &[
+    row("reset", 6, reset_run, writes::was_reset),
     row("delete", 2, delete, writes::deleted),
     row("pause-activities", 3, pause_activities, writes::activities_paused),
     row("unpause-activities", 4, unpause_activities, writes::activities_unpaused),

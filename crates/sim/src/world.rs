@@ -157,6 +157,9 @@ fn simulate(seed: u64, mutation: Option<Mutation>, keeps_lines: bool) -> Report 
     if mutation.is_none() && seed % 16 == 6 {
         setup.any_lone_fault();
     }
+    if mutation.is_none() && seed % 8 == 1 {
+        setup.contend();
+    }
     sched.log(|| format!("{setup:?}"));
     let mut world = match Simulation::new(seed, sched, setup) {
         Ok(world) => world,

@@ -100,6 +100,15 @@ impl Setup {
         self
     }
 
+    /// Many calls race each other on a node that stays up. Under faults, most calls only wait.
+    pub(crate) fn contend(&mut self) {
+        (self.nodes, self.skew, self.drives, self.kept_bytes_max) = (1, Duration::ZERO, false, 0);
+        (self.loss, self.duplication, self.laziness, self.queue_rate) = (0, 20, 0, None);
+        (self.clients, self.think_ms, self.table_bytes_max) =
+            (4, 100 + self.think_ms / 4, 64 << 20);
+        self.meddling().seconds(20).faults(10_000, &["a proposal finds no room"]);
+    }
+
     pub(super) fn meddling(&mut self) -> &mut Self {
         self.meddles = true;
         self
