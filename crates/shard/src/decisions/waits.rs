@@ -290,8 +290,13 @@ impl Run {
         for id in waits.filter(|_| self.state.is_running()) {
             shard.request_check(self.state.at_event(id), out);
         }
-        if let Some(parent) = self.state.info.parent.clone() {
-            shard.request_check(parent, out);
+        // Only the event names a parent whose namespace had another name.
+        let started = self.event(shard, 1).ok().and_then(|event| event.attributes);
+        if let Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) = started
+            && let Some(parent) = &a.parent_workflow_execution
+        {
+            let at = self.state.at_event(a.parent_initiated_event_id);
+            shard.request_check(Parent { workflow_id: parent.workflow_id.clone(), ..at }, out);
         }
     }
 }
