@@ -137,3 +137,19 @@ def test_one_node_is_not_enough(tmp_path: pathlib.Path) -> None:
     dev.spawn()
     assert dev.ends() == 1
     assert "add --nodes 3" in dev.tail()
+
+
+@pytest.mark.long
+def test_lost_disks_lose_nothing(tmp_path: pathlib.Path) -> None:
+    faults = "empty-disk,damaged-log,old-disk"
+    dev, _ = breaking(tmp_path, "--chaos-every", "1s", "--chaos-faults", faults)
+
+    def returns() -> int:
+        logs = (tmp_path / "data").glob("node-*.log")
+        return sum(log.read_text().count("returns as a new incarnation") for log in logs)
+
+    with dev.killed_afterwards():
+        until(lambda: dev.tail(400).count("dies, and returns") > 6, dev.tail, timeout=180)
+        assert returns() >= 6, dev.tail()
+        dev.send(signal.SIGINT)
+        assert dev.ends(120) == 0 and "All of it is there." in dev.tail(400), dev.tail(400)

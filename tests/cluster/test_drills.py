@@ -157,3 +157,11 @@ async def test_failing_calls_end_a_drill(willing: Cluster) -> None:
     text, _ = command.communicate(timeout=90)
     assert command.returncode == 1 and "calls failed" in text, text
     assert sees(willing, one, two)
+
+
+@pytest.mark.long
+def test_a_node_copies_its_data_again(willing: Cluster) -> None:
+    drill = begin(willing, "empty-disk", "2", "--for", "4s")
+    text, _ = drill.communicate(timeout=120)
+    assert drill.returncode == 0, text
+    assert (willing.nodes[1].data / "set-aside/1/log").is_dir()

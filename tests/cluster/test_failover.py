@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import pathlib
 import uuid
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from datetime import timedelta
 
 import pytest
@@ -294,48 +292,11 @@ async def test_rolling_restart(cluster: Cluster) -> None:
             assert await asyncio.wait_for(handle.result(), 20) == 0
 
 
-@contextlib.contextmanager
-def aside(*paths: pathlib.Path) -> Iterator[None]:
-    """Files and directories that are not where they were, for a while."""
-    kept = [(path, path.with_name(f"kept-{path.name}")) for path in paths]
-    for path, other in kept:
-        path.rename(other)
-    yield
-    for path, other in kept:
-        if path.exists():
-            path.rename(path.with_name(f"new-{uuid.uuid4()}"))
-        other.rename(path)
-
-
 def refused(node: Node, why: str) -> None:
     """A node does not start, and says why."""
     node.spawn()
     assert node.ends() == 1, node.tail()
     assert why in node.tail()
-
-
-def test_a_node_that_lost_its_disk_is_refused(cluster: Cluster) -> None:
-    """It may have acknowledged what it does not have any more: it says so and ends."""
-    node = cluster.nodes[2]
-    node.stop()
-    with aside(node.data):
-        refused(node, "another data directory")
-    with aside(node.data / "log", node.data / "store"):
-        refused(node, "this node's log is missing")
-
-
-def test_a_node_that_lost_its_disk_is_refused_by_all_that_start(cluster: Cluster) -> None:
-    """Also where all of them start anew, and none knows of a leader yet."""
-    for node in cluster.nodes:
-        node.kill9()
-    lost, *others = cluster.nodes
-    with aside(lost.data):
-        for node in cluster.nodes:
-            node.spawn()
-        assert lost.ends() == 1, lost.tail()
-        assert "another data directory" in lost.tail()
-    for node in others:
-        node.await_serving()
 
 
 def test_a_directory_is_one_nodes(cluster: Cluster) -> None:

@@ -48,7 +48,7 @@ async def test_nodes_take_only_those_of_their_authority(tmp_path: pathlib.Path) 
                 if environment:
                     await asyncio.to_thread(three.await_serving)
                 else:
-                    waits = "waiting for most of the cluster's nodes"
+                    waits = "waiting for all founders of the cluster"
                     await asyncio.to_thread(
                         until, lambda: waits in three.log.read_text(), three.tail
                     )

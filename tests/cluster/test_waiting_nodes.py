@@ -42,9 +42,8 @@ def test_a_waiting_node_is_alive_and_not_ready(tmp_path: pathlib.Path) -> None:
 
 
 def test_founders_create_no_cluster_beside_a_living_one(tmp_path: pathlib.Path) -> None:
-    """Node 1 founded one alone. Founders whose third is silent show when the others would go on."""
-    (tmp_path / "control").mkdir()
-    cluster, control = make(tmp_path), make(tmp_path / "control")
+    """Node 1 founded one alone."""
+    cluster = make(tmp_path)
     first, *new = cluster.nodes
     first.environment = {
         "EVERSPAN_CLUSTER_NODES": f"1={cluster.founders[1]}",
@@ -59,16 +58,10 @@ def test_founders_create_no_cluster_beside_a_living_one(tmp_path: pathlib.Path) 
         for node in new:
             node.spawn()
         until(lambda: all(health(node) == (200, 503) for node in new), new[0].tail)
-        for node in control.nodes[1:]:
-            node.spawn()
         until(lambda: all(map(warnings, new)), new[0].tail)
-        # A founder that restarts is not silent either.
-        first.kill9()
-        control.nodes[1].await_serving()
         assert not any((node.data / "everspan.joined").exists() for node in new)
     finally:
-        for node in cluster.running + control.running:
-            node.kill9()
+        cluster.stop()
 
 
 def test_the_values_of_the_founding_win_over_settings(tmp_path: pathlib.Path) -> None:

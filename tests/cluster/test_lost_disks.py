@@ -1,0 +1,218 @@
+"""Nodes that return with an empty disk, a damaged log or an older copy, and unchanged settings."""
+
+from __future__ import annotations
+
+import json
+import pathlib
+import shutil
+import uuid
+from collections.abc import Iterator
+
+import pytest
+import requests
+from test_damaged_rows import damage
+from test_last_resort import recover
+
+import harness
+from nodes import Cluster, Node, make_node
+from nodes import cluster as make
+from polling import becomes, until
+
+pytestmark = pytest.mark.everspan
+
+NO_MAJORITY = "waiting for a majority of nodes with their data"
+LOST = "this node has lost its log, and asks for a new incarnation"
+
+
+@pytest.fixture
+def own(tmp_path: pathlib.Path) -> Iterator[Cluster]:
+    """A cluster whose logs soon drop entries, so that new replicas must copy rows."""
+    with make(tmp_path, environment={"EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "200"}) as cluster:
+        until(lambda: all(cluster.look(n)["protocol"] >= 14 for n in cluster.nodes), "no protocol")
+        yield cluster
+
+
+def url(node: Node, workflow_id: str) -> str:
+    return f"http://{node.http}/api/v1/namespaces/default/workflows/{workflow_id}"
+
+
+def start_some(node: Node) -> list[str]:
+    ids = [f"kept-{uuid.uuid4()}" for _ in range(24)]
+    for i in ids:
+        body = {"workflowType": {"name": "Kept"}, "taskQueue": {"name": "nobody"}, "requestId": i}
+        becomes(
+            lambda i=i, b=body: requests.post(url(node, i), json=b, timeout=30).status_code, 200
+        )
+    return ids
+
+
+def assert_kept(node: Node, ids: list[str]) -> None:
+    def is_there(workflow_id: str) -> bool:
+        status = requests.get(url(node, workflow_id), timeout=30).status_code
+        assert status != 404, f"{workflow_id} is lost"
+        return status == 200
+
+    until(lambda: all(map(is_there, ids)), node.tail)
+
+
+def incarnation(node: Node) -> int:
+    return json.loads((node.data / "everspan.json").read_text()).get("incarnation", 0)
+
+
+def heals(node: Node, number: int = 1) -> None:
+    if not node.running:
+        node.spawn()
+    until(node.is_ready, node.tail)
+    assert incarnation(node) == number, node.tail()
+
+
+def empty(node: Node) -> None:
+    node.kill9()
+    shutil.rmtree(node.data)
+
+
+def snapshot(node: Node) -> pathlib.Path:
+    """A copy from the running process, which no count of starts could tell from the original."""
+    node.pause()
+    copy = shutil.copytree(node.data, node.data.with_suffix(".older"))
+    node.go_on()
+    return copy
+
+
+def test_all_disks_are_lost_one_after_the_other(own: Cluster) -> None:
+    """Each as soon as the node before is ready. New shards then have only new incarnations."""
+    one, two, three = own.nodes
+    ids = start_some(one)
+    empty(one)
+    heals(one)
+    assert not (one.data / "set-aside").exists()
+
+    two.kill9()
+    file = max((two.data / "log").glob("*.raftlog"))
+    content = bytearray(file.read_bytes())
+    content[len(content.rstrip(b"\0")) // 2] ^= 0x10
+    file.write_bytes(content)
+    heals(two)
+    assert (two.data / "set-aside/1/log" / file.name).read_bytes() == content
+
+    older = snapshot(three)
+    ids += start_some(one)
+    empty(three)
+    older.rename(three.data)
+    heals(three)
+    assert "the log is an older copy" in three.log.read_text()
+
+    split = own.command("split", "--shard", "1")
+    assert split.returncode == 0, split.stderr
+    own.await_settled({1: 5, 2: 5, 3: 5})
+    one.kill9()
+    assert_kept(three, ids)
+
+
+@pytest.mark.long
+def test_a_replaced_disk_or_a_missing_log_is_not_used(own: Cluster) -> None:
+    one, two, three = own.nodes
+    ids = start_some(one)
+    two.stop()
+    first = two.data.rename(two.data.with_suffix(".first"))
+    heals(two)
+    empty(two)
+    first.rename(two.data)
+    heals(two, 2)
+    own.stop()
+    shutil.rmtree(two.data / "log")
+    own.start()
+    heals(two, 3)
+    one.kill9()
+    assert_kept(three, ids)
+
+
+def test_an_older_copy_makes_no_majority_with_a_node_that_lags(own: Cluster) -> None:
+    """Only node 1 has the last starts. Node 2 remembers what that told it, also without it."""
+    one, two, three = own.nodes
+    older = snapshot(two)
+    three.kill9()
+    ids = start_some(one)
+    empty(two)
+    older.rename(two.data)
+    two.spawn()
+    until(lambda: LOST in two.messages(), two.tail)
+    own.stop()
+    two.spawn()
+    three.spawn()
+    until(lambda: two.messages().count(LOST) == 2, two.tail)
+    assert incarnation(two) == 0 and not (two.data / "set-aside").exists()
+    one.spawn()
+    heals(two)
+    one.kill9()
+    assert_kept(three, ids)
+
+
+@pytest.mark.parametrize("reminders", [1, pytest.param(5, marks=pytest.mark.long)])
+def test_two_empty_disks_make_no_empty_cluster(own: Cluster, reminders: int) -> None:
+    """Neither without the third node nor beside it. The last resort is then one command."""
+    one, two, three = own.nodes
+    founded = own.look()["id"]
+    empty(three)
+    ids = start_some(one)
+    empty(two)
+    one.kill9()
+    for node in (two, three):
+        node.log.write_text("")
+        node.spawn()
+    waits = "waiting for all founders of the cluster"
+    until(lambda: all(n.messages().count(waits) >= reminders for n in (two, three)), two.tail)
+    one.spawn()
+    until(lambda: NO_MAJORITY in two.messages(), two.tail)
+    assert "everspan recover" in two.tail()
+    assert not any(n.is_ready() or (n.data / "everspan.joined").exists() for n in (two, three))
+    one.kill9()
+    done = recover(one, "--left", "1", "--accept-loss")
+    assert done.returncode == 0, done.stderr
+    one.spawn()
+    heals(two)
+    heals(three)
+    own.await_settled({1: 4, 2: 4, 3: 4})
+    own.await_meta_voters(1, 2, 3)
+    one.kill9()
+    assert_kept(two, ids)
+    assert own.look(two)["id"] == founded
+
+
+def test_a_second_process_does_not_displace_a_node(own: Cluster, tmp_path: pathlib.Path) -> None:
+    (tmp_path / "twin").mkdir()
+    address = f"127.0.0.1:{harness.free_port()}"
+    founders = own.founders | {2: address}
+    twin = make_node(tmp_path / "twin", 2, address, founders, None, None, own.network)
+    twin.spawn()
+    try:
+        assert twin.ends() == 1 and "another process runs as node 2" in twin.tail()
+    finally:
+        if twin.running:
+            twin.kill9()
+    heals(own.nodes[1], 0)
+
+
+@pytest.mark.long
+def test_the_only_founder_returns_to_the_cluster_that_has_grown(tmp_path: pathlib.Path) -> None:
+    with make(tmp_path, 1) as cluster:
+        one, two, three = cluster.nodes[0], cluster.add(), cluster.add()
+        cluster.await_settled({1: 4, 2: 4, 3: 4})
+        cluster.await_meta_voters(1, 2, 3)
+        ids = start_some(one)
+        empty(one)
+        heals(one)
+        two.kill9()
+        assert_kept(three, ids)
+
+
+def test_the_patrol_repairs_rows_that_no_call_reads(own: Cluster) -> None:
+    one, two, _ = own.nodes
+    body = {"workflowType": {"name": "Kept"}, "taskQueue": {"name": "nobody"}, "input": ["rotten"]}
+    requests.post(url(one, "unread"), json=body, timeout=30).raise_for_status()
+    requests.post(url(one, "unread") + "/terminate", json={}, timeout=30).raise_for_status()
+    two.stop()
+    assert damage(two, "rotten") > 0
+    two.environment = {"EVERSPAN_STORAGE_PATROL_INTERVAL_MS": "100"}
+    two.spawn()
+    until(lambda: "all damaged rows are repaired" in two.messages(), two.tail)
