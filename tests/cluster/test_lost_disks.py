@@ -165,6 +165,7 @@ def test_two_empty_disks_make_no_empty_cluster(own: Cluster, reminders: int) -> 
     one.spawn()
     until(lambda: NO_MAJORITY in two.messages(), two.tail)
     assert "everspan recover" in two.tail()
+    until(lambda: "everspan recover" in own.command("status", node=one).stdout, one.tail)
     assert not any(n.is_ready() or (n.data / "everspan.joined").exists() for n in (two, three))
     one.kill9()
     done = recover(one, "--left", "1", "--accept-loss")

@@ -58,6 +58,10 @@ pub(super) fn status(cluster: &Cluster) -> String {
             rows.push(cells(["last split", &format!("{}, at {}", splits.last, splits.last_at)]));
         }
     }
+    if cluster.meta_leader == 0 || led < of {
+        let what = "start the nodes that are down; if most have lost their data, see `everspan recover --help`";
+        rows.push(cells(["advice", what]));
+    }
     if !cluster.faults.is_empty() {
         rows.push(cells(["faults", &cluster.faults]));
     }
