@@ -108,7 +108,9 @@ pub struct Declaration {
     /// Equal for permits with the same gates, task queue, priority, fairness key and ancestors. What holds up one of
     /// them would hold up the others.
     pub cohort: u64,
-    /// The [`fingerprint`]s of the workflow IDs from which it may borrow a place.
+    /// The [`fingerprint`] of the first run ID of a workflow's chain. None for an activity.
+    pub chain: Option<u64>,
+    /// The chains from which it may borrow a place.
     pub ancestors: Vec<u64>,
     /// True if the gate must tell the run that the permit has to wait, because the run holds other places meanwhile.
     pub wants_notice: bool,
@@ -129,7 +131,7 @@ pub enum PermitIntent {
     Requeue,
 }
 
-/// A short name for a workflow ID or a cohort. Stored: never changes.
+/// A short name for a chain of runs or a cohort. Stored: never changes.
 #[must_use]
 pub fn fingerprint(bytes: &[u8]) -> u64 {
     let (high, low) = Uuid::new_v5(&Uuid::nil(), bytes).as_u64_pair();

@@ -14,6 +14,11 @@ use crate::{
 const ANCESTORS_MAX: usize = 32;
 
 impl State {
+    /// See [`crate::gate::Declaration::chain`].
+    pub(super) fn chain(&self) -> u64 {
+        fingerprint(self.info.first_run_id.0.as_bytes())
+    }
+
     /// Records the ancestors that hold places. The next change tells the gates. `now` is by the node's clock.
     pub fn set_ancestors(&mut self, ancestors: &[u64], now: Time) {
         let mut own = self.permits.get(&WORKFLOW).cloned().unwrap_or_default();
@@ -37,7 +42,7 @@ impl Transaction<'_> {
         let state = &*self.state;
         let own = state.permits.get(&WORKFLOW).filter(|own| own.is_declared());
         let Some(own) = own.filter(|_| !state.children.is_empty()) else { return };
-        let itself = own.all().next().map(|_| fingerprint(state.info.workflow_id.as_bytes()));
+        let itself = own.all().next().map(|_| state.chain());
         let lineage = itself.into_iter().chain(own.standing.ancestors.iter().copied());
         let lineage: Vec<u64> = lineage.take(ANCESTORS_MAX).collect();
         if lineage.is_empty() {

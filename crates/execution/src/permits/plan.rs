@@ -237,6 +237,7 @@ impl<'a> PermitPlan<'a> {
         let declaration = Declaration {
             request: self.place_request(permit),
             intent,
+            chain: (self.owner == WORKFLOW).then(|| self.state.chain()),
             cohort: self.next.standing.cohort.unwrap_or_default(),
             ancestors: self.next.standing.ancestors.clone(),
             wants_notice: !permit.is_held() && self.next.permits.iter().any(Permit::is_held),

@@ -22,11 +22,11 @@ pub(crate) enum RosterRow {
     Eligible = 4,
     /// The same, for each ancestor.
     Borrower = 5,
-    /// The holders of a workflow ID that have not lent their place.
+    /// The holders of a chain that have not lent their place.
     Lender = 6,
     /// The holders that have not borrowed their place, for each ancestor.
     Heir = 7,
-    /// The group, and the value, is a workflow ID that has both a lender and a borrower.
+    /// The group, and the value, is a chain that has both a lender and a borrower.
     DueLoan = 8,
     /// The first waiters of blocked cohorts. The group is [`Cohort::admitted`].
     Blocked = 9,
@@ -78,13 +78,13 @@ impl RosterKey {
     }
 }
 
-/// A declared permit. Workflow IDs are fingerprints.
+/// A declared permit. See [`everspan_execution::gate::Declaration`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RosterEntry {
     pub(crate) state: EntryState,
     pub(crate) cohort: u64,
     /// None for an activity.
-    pub(crate) workflow: Option<u64>,
+    pub(crate) chain: Option<u64>,
     pub(crate) ancestors: Vec<u64>,
 }
 
@@ -141,7 +141,7 @@ impl RosterEntry {
                 .into(),
             EntryState::Resuming(position) => eligible(position, &self.ancestors),
             EntryState::Holding(LoanLinks { lender, borrower }) => {
-                let lends = self.workflow.filter(|_| borrower.is_none());
+                let lends = self.chain.filter(|_| borrower.is_none());
                 let inherits = self.ancestors.iter().filter(|_| lender.is_none());
                 let heirs = inherits.map(|id| RosterRow::Heir.of(*id, permit));
                 heirs.chain(lends.map(|id| RosterRow::Lender.of(id, permit))).collect()

@@ -1,6 +1,6 @@
 //! Moves a permit to the state that its run declares.
 
-use everspan_execution::gate::{Declaration, PermitId, PermitIntent, fingerprint};
+use everspan_execution::gate::{Declaration, PermitId, PermitIntent};
 use everspan_types::Result;
 
 use super::change::{GateChange, member_of};
@@ -85,7 +85,10 @@ impl GateChange<'_> {
 }
 
 fn entry_of(declared: &Declaration, state: EntryState) -> RosterEntry {
-    let owner = &declared.request.owner;
-    let workflow = owner.activity_id.is_none().then(|| fingerprint(owner.workflow_id.as_bytes()));
-    RosterEntry { state, cohort: declared.cohort, workflow, ancestors: declared.ancestors.clone() }
+    RosterEntry {
+        state,
+        cohort: declared.cohort,
+        chain: declared.chain,
+        ancestors: declared.ancestors.clone(),
+    }
 }

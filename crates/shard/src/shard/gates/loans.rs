@@ -19,27 +19,27 @@ impl GateChange<'_> {
         if self.head.roster.due_loans == 0 {
             return Ok(None);
         }
-        let workflow =
+        let chain =
             self.first_under(RosterRow::DueLoan.prefix(&self.keys))?.ok_or_else(lost_waiter)?;
-        let (lender, borrower) = self.loan_of(workflow)?.ok_or_else(lost_waiter)?;
+        let (lender, borrower) = self.loan_of(chain)?.ok_or_else(lost_waiter)?;
         Ok(Some((self.position_of(borrower)?, lender)))
     }
 
-    pub(super) fn update_due_loan(&mut self, workflow: u64) -> Result<()> {
-        let key = RosterRow::DueLoan.group(&self.keys, workflow);
+    pub(super) fn update_due_loan(&mut self, chain: u64) -> Result<()> {
+        let key = RosterRow::DueLoan.group(&self.keys, chain);
         let was_due = self.head.roster.due_loans > 0 && self.read::<u64>(&key)?.is_some();
-        let is_due = self.loan_of(workflow)?.is_some();
+        let is_due = self.loan_of(chain)?.is_some();
         match (was_due, is_due) {
-            (false, true) => self.write(key, &workflow),
+            (false, true) => self.write(key, &chain),
             (true, false) => self.erase(key),
             _ => {}
         }
         recount(&mut self.head.roster.due_loans, [was_due, is_due])
     }
 
-    fn loan_of(&self, workflow: u64) -> Result<Option<(PermitId, PermitId)>> {
-        let Some(lender) = self.first_in(RosterRow::Lender, workflow)? else { return Ok(None) };
-        Ok(self.first_in(RosterRow::Borrower, workflow)?.map(|borrower| (lender, borrower)))
+    fn loan_of(&self, chain: u64) -> Result<Option<(PermitId, PermitId)>> {
+        let Some(lender) = self.first_in(RosterRow::Lender, chain)? else { return Ok(None) };
+        Ok(self.first_in(RosterRow::Borrower, chain)?.map(|borrower| (lender, borrower)))
     }
 
     /// Makes two holders neighbours. None stands for an end of the list.
@@ -91,14 +91,14 @@ impl GateChange<'_> {
 
     /// A descendant that holds a place without a lender.
     pub(super) fn heir_of(&self, entry: &RosterEntry) -> Result<Option<PermitId>> {
-        entry.workflow.map_or(Ok(None), |workflow| self.first_in(RosterRow::Heir, workflow))
+        entry.chain.map_or(Ok(None), |chain| self.first_in(RosterRow::Heir, chain))
     }
 
     /// Frees a place, if `lender` ends one list and `borrower` begins another.
     fn merge_places(&mut self, lender: PermitId, borrower: PermitId) -> Result<()> {
         let are_ends = self.links(lender)?.is_some_and(|links| links.borrower.is_none())
             && self.links(borrower)?.is_some_and(|links| links.lender.is_none());
-        // With reused workflow IDs, two holders can be each other's ancestors.
+        // After a reset to another chain, two holders can be each other's ancestors.
         if are_ends && self.last_borrower(borrower)? != lender {
             self.link(Some(lender), Some(borrower))?;
             count_down(&mut self.head.holders)?;
