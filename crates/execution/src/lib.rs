@@ -92,8 +92,8 @@ pub use responses::WorkflowTaskCompletion;
 pub use start::{Chain, Start, may_repeat, start};
 pub use state::State;
 pub use stuck::{
-    FailingPart, LongAttempt, RunObstacles, SkippingSchedule, StuckReason, long_attempts,
-    skipping_schedule, stuck_reasons,
+    FailingPart, LongAttempt, RunDependency, RunObstacles, SkippingSchedule, StuckReason,
+    long_attempts, skipping_schedule, stuck_reasons,
 };
 pub use timers::next_deadline;
 pub use transaction::{

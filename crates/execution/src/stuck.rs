@@ -7,8 +7,9 @@ use everspan_types::{QueueKey, RunId, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    gate::GateId,
     schedule,
-    state::{State, failing, problems, streak::summary},
+    state::{State, failing, permits::WORKFLOW, problems, streak::summary},
     transaction::waiting_tasks,
 };
 
@@ -97,6 +98,33 @@ impl RunObstacles {
             attempts: long_attempts(state),
             waiting: waiting.filter(|(queue, _)| seen.insert(queue.clone())).collect(),
         }
+    }
+}
+
+/// The only thing that a workflow waits for, apart from its clients.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunDependency {
+    Place(GateId),
+    /// Their workflow IDs.
+    Children(Vec<String>),
+}
+
+impl RunDependency {
+    /// None if anything else may let the run go on.
+    #[must_use]
+    pub fn of(state: &State) -> Option<Self> {
+        if let Some(permit) = state.awaited_permit(WORKFLOW) {
+            return Some(Self::Place(permit.gate.clone()));
+        }
+        let has_only_children = state.is_active()
+            && state.info.workflow_task.is_none()
+            && state.activities.is_empty()
+            && state.timers.is_empty()
+            && state.nexus.is_empty()
+            && !state.children.is_empty()
+            && state.children.iter().all(|(id, _)| !state.is_foreign(*id));
+        let children = state.children.values().map(|child| child.workflow_id.clone());
+        has_only_children.then(|| Self::Children(children.collect()))
     }
 }
 

@@ -36,6 +36,7 @@ mod service;
 mod soft_deletion;
 mod standalone;
 mod stuck;
+mod stuck_lines;
 mod system;
 mod tables;
 mod task_queues;

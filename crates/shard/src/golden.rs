@@ -478,6 +478,10 @@ fn golden_shard_questions() {
             offers().remove(0),
             Poller { control_queue: "control".into(), ..Poller::default() },
         )])
+        .and([ShardQuestion::Dependency {
+            shard,
+            call: crate::ObstaclesCall { namespace, workflow_id: "order".into(), run_id: None },
+        }])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 

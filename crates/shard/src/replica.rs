@@ -256,6 +256,10 @@ impl<D: Driver> Replica<D> {
             ShardRequest::Stuck(namespace) => {
                 return self.report_stuck(at, namespace, at.now, caller);
             }
+            ShardRequest::Dependency(call) => self
+                .readable(at)
+                .and_then(|()| self.shard.dependency(&call))
+                .map(Answer::Dependency),
             ShardRequest::Obstacles(call) => {
                 self.readable(at).and_then(|()| self.shard.obstacles(&call)).map(Answer::Obstacles)
             }

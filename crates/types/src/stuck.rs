@@ -23,6 +23,10 @@ pub enum StuckCause {
     NoLeader,
     /// All workers of the task queue that the subject names are busy. The executions are not stuck.
     WorkersBusy,
+    /// Each holder of the concurrency limit that the subject names waits for workflows that cannot get a place.
+    Deadlock,
+    /// The concurrency limit that the subject names has granted no place for long. The executions are not stuck.
+    PlacesHeld,
 }
 
 impl StuckCause {
@@ -37,13 +41,15 @@ impl StuckCause {
             Self::WorkerGone => "worker_gone",
             Self::NoLeader => "no_leader",
             Self::WorkersBusy => "workers_busy",
+            Self::Deadlock => "deadlock",
+            Self::PlacesHeld => "places_held",
         }
     }
 
     /// True if somebody has to act.
     #[must_use]
     pub fn is_stuck(self) -> bool {
-        self != Self::WorkersBusy
+        !matches!(self, Self::WorkersBusy | Self::PlacesHeld)
     }
 }
 
@@ -106,7 +112,7 @@ pub struct StuckListing {
     pub total: u64,
     /// True if `total` is an estimate.
     pub is_estimate: bool,
-    /// Executions that wait for busy workers, and are not stuck. The largest first.
+    /// Executions that wait for busy workers or for places, and are not stuck. The largest first.
     pub delays: Vec<StuckGroup>,
     /// Those with most skipped starts first.
     pub schedules: Vec<BlockedSchedule>,
@@ -164,6 +170,14 @@ impl StuckGroup {
                 });
                 ("Worker ".to_owned(), format!(" is gone{}", end.unwrap_or_default()))
             }
+            StuckCause::Deadlock => (
+                "Concurrency limit ".to_owned(),
+                format!(" is deadlocked by holders whose children need a place{detail}"),
+            ),
+            StuckCause::PlacesHeld => (
+                "The line of concurrency limit ".to_owned(),
+                format!(" does not move; its holders{detail}"),
+            ),
             StuckCause::NoLeader => ("Shard ".to_owned(), " has no leader".to_owned()),
             StuckCause::WorkersBusy => {
                 let (workers, are) = match self.workers {

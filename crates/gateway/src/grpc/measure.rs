@@ -107,6 +107,21 @@ impl Frontend {
             cut.extend(verdicts.listing.is_cut.then_some(namespace));
             series.extend(verdicts.by_cause.into_iter().map(|(cause, n)| ((namespace, cause), n)));
         }
+        // Questions about gates would wait for a silent shard.
+        if silent_shards == 0 {
+            let limited: Vec<NamespaceId> =
+                self.meta().snapshot().concurrency.values().map(|all| all.namespace).collect();
+            for namespace in limited {
+                for line in self
+                    .judge_lines(namespace)
+                    .await
+                    .into_iter()
+                    .filter(|line| line.cause.is_stuck())
+                {
+                    *series.entry((namespace, line.cause)).or_default() += line.count;
+                }
+            }
+        }
         Ok(Figures { series, cut, silent_shards, asked })
     }
 

@@ -353,11 +353,11 @@ fn problem(start: &str, name: &str) -> String {
     format!("{} = {}", failing::ATTRIBUTE, quoted(&format!("{start}{name}")))
 }
 
-fn of_running(filter: &str) -> String {
+pub(super) fn of_running(filter: &str) -> String {
     format!("{filter} AND ExecutionStatus = 'Running'")
 }
 
 /// A text as a literal of the filter language.
-fn quoted(text: &str) -> String {
+pub(super) fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
 }

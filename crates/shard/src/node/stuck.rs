@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use everspan_execution::RunObstacles;
+use everspan_execution::{RunDependency, RunObstacles};
 use everspan_types::{
     Error, NamespaceId, Result, ShardId,
-    wire::{QUEUE_LISTS, STUCK_OVERLAPS, STUCK_REPORTS, SURVEYS, VERDICTS},
+    wire::{PROVISIONAL_PERMITS, QUEUE_LISTS, STUCK_OVERLAPS, STUCK_REPORTS, SURVEYS, VERDICTS},
 };
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
@@ -63,6 +63,17 @@ impl Shards {
         let shard = self.of(call.namespace, &call.workflow_id);
         let question = || ShardQuestion::Obstacles { shard, call: call.clone() };
         self.read(shard, UNLED_MAX, ShardRequest::Obstacles(call.clone()), question).await
+    }
+
+    /// See [`RunDependency::of`].
+    ///
+    /// # Errors
+    /// As for [`Self::obstacles`].
+    pub async fn dependency(&self, call: ObstaclesCall) -> Result<Option<RunDependency>> {
+        self.check_protocol(PROVISIONAL_PERMITS, "finds no deadlocks")?;
+        let shard = self.of(call.namespace, &call.workflow_id);
+        let question = || ShardQuestion::Dependency { shard, call: call.clone() };
+        self.read(shard, UNLED_MAX, ShardRequest::Dependency(call.clone()), question).await
     }
 
     /// The waiting tasks of a namespace, or of all, by shard: see [`crate::Shard::backlogs`]. None stands for a shard whose

@@ -267,6 +267,11 @@ pub(crate) enum ShardQuestion {
         offer: Offer,
         poller: Box<ControlledPoller>,
     },
+    /// What one workflow waits for: an `Option<RunDependency>`. Since [`wire::PROVISIONAL_PERMITS`].
+    Dependency {
+        shard: ShardId,
+        call: ObstaclesCall,
+    },
 }
 
 impl ShardQuestion {
@@ -357,6 +362,7 @@ impl ShardQuestion {
                 (shard, ShardRequest::Stuck(namespace))
             }
             ShardQuestion::Archive { shard, call } => (shard, ShardRequest::Archive(call)),
+            ShardQuestion::Dependency { shard, call } => (shard, ShardRequest::Dependency(call)),
             ShardQuestion::Obstacles { shard, call } => (shard, ShardRequest::Obstacles(call)),
             ShardQuestion::Backlogs { shard, namespace } => {
                 (shard, ShardRequest::Backlogs(Some(namespace)))
@@ -422,6 +428,7 @@ pub(crate) fn answer_bytes(answer: Result<Answer>) -> Bytes {
         Ok(Answer::Listed(page)) => bytes(page),
         Ok(Answer::Counted(counts)) => bytes(counts),
         Ok(Answer::Stuck(report)) => bytes(report),
+        Ok(Answer::Dependency(found)) => bytes(found),
         Ok(Answer::Obstacles(found)) => bytes(found),
         Ok(Answer::Backlogs(backlogs)) => bytes(backlogs),
         Ok(Answer::Gate(report)) => bytes(report),

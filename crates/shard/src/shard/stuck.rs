@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use everspan_execution::{
-    FailingPart, LongAttempt, RunObstacles, SkippingSchedule, State, long_attempts,
+    FailingPart, LongAttempt, RunDependency, RunObstacles, SkippingSchedule, State, long_attempts,
     skipping_schedule, state::failing, stuck_reasons, waiting_tasks,
 };
 use everspan_types::{NamespaceId, QueueKey, Result, RunId, TaskKind, Time, plain_queue};
@@ -291,6 +291,15 @@ impl Shard {
     /// # Errors
     /// If rows cannot be read.
     pub fn obstacles(&self, call: &ObstaclesCall) -> Result<Option<RunObstacles>> {
+        self.read_run(call, RunObstacles::of)
+    }
+
+    /// See [`RunDependency::of`].
+    pub(crate) fn dependency(&self, call: &ObstaclesCall) -> Result<Option<RunDependency>> {
+        self.read_run(call, RunDependency::of).map(Option::flatten)
+    }
+
+    fn read_run<T>(&self, call: &ObstaclesCall, read: fn(&State) -> T) -> Result<Option<T>> {
         let (namespace, workflow_id) = (call.namespace, call.workflow_id.as_str());
         let run_id = match call.run_id {
             Some(run_id) => Some(run_id),
@@ -298,7 +307,7 @@ impl Shard {
         };
         let Some(run_id) = run_id else { return Ok(None) };
         let run = self.find(RunKey { namespace, workflow_id, run_id })?;
-        Ok(run.map(|run| RunObstacles::of(run.state())))
+        Ok(run.map(|run| read(run.state())))
     }
 
     /// Finds the next failing runs. Returns true if all are found.

@@ -195,7 +195,10 @@ fn judged(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
         (detail, _) => detail.to_owned(),
     };
     let obstacle = match group.cause {
-        StuckCause::ActivityFails | StuckCause::NoLeader => return None,
+        StuckCause::ActivityFails
+        | StuckCause::NoLeader
+        | StuckCause::Deadlock
+        | StuckCause::PlacesHeld => return None,
         StuckCause::CodeFails => {
             // The history may end with an earlier failure than the verdict has.
             let is_same = |failure: &&Failure| {

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use everspan_broker::{BacklogCounts, BacklogPage, BacklogRequest, StartError};
-use everspan_execution::{RunObstacles, import::ImportedRun, schedule::ScheduleSnapshot};
+use everspan_execution::{
+    RunDependency, RunObstacles, import::ImportedRun, schedule::ScheduleSnapshot,
+};
 use everspan_storage::Page;
 use everspan_types::{Error, NamespaceId, Offer, Poller, QueueKey, Result, Slots, StartedTask};
 use everspan_visibility as visibility;
@@ -66,6 +68,8 @@ pub enum ShardRequest {
     Stuck(Option<NamespaceId>),
     /// What holds up one run: [`Answer::Obstacles`].
     Obstacles(ObstaclesCall),
+    /// What one workflow waits for: [`Answer::Dependency`].
+    Dependency(ObstaclesCall),
     /// The waiting tasks of a namespace by queue, or of all: [`Answer::Backlogs`].
     Backlogs(Option<NamespaceId>),
     /// The holders and waiters of a gate: [`Answer::Gate`].
@@ -149,6 +153,7 @@ pub enum Answer {
     Stuck(StuckFacts),
     /// What holds up a run, if the shard has it.
     Obstacles(Option<RunObstacles>),
+    Dependency(Option<RunDependency>),
     /// Queues with waiting tasks.
     Backlogs(BacklogSurvey),
     /// A gate, if the shard owns its slot.
@@ -208,6 +213,7 @@ from_answer! {
     Counted: (Slots, visibility::Counts);
     Stuck: StuckFacts;
     Obstacles: Option<RunObstacles>;
+    Dependency: Option<RunDependency>;
     Backlogs: BacklogSurvey;
     Gate: Option<GateReport>;
     BusiestGates: (Slots, BusiestGates);

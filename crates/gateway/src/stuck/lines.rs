@@ -1,0 +1,102 @@
+//! Judges the lines of concurrency limits that do not move, and finds the circles among them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use everspan_execution::{RunDependency, gate::GateId, state::permits};
+use everspan_shard::GateReport;
+use everspan_types::{
+    Time,
+    stuck::{StuckCause, StuckGroup},
+};
+
+use super::verdict::{of_running, quoted};
+
+/// Most holders that a verdict names.
+const NAMED_MAX: usize = 5;
+
+/// A gate whose first waiter has seen no grant for long.
+#[derive(Debug)]
+pub(crate) struct StandingLine {
+    gate: GateId,
+    since: Time,
+    waiters: u64,
+    /// IDs of workflows or activities.
+    holders: Vec<String>,
+    /// True if `holders` are workflows, and there are no others.
+    may_deadlock: bool,
+}
+
+impl StandingLine {
+    /// None if the line has moved within `wait`, or has no holders. `rows` is the bound of the report.
+    pub(crate) fn of(
+        gate: GateId,
+        report: GateReport,
+        rows: u32,
+        now: Time,
+        wait: Duration,
+    ) -> Option<Self> {
+        let granted = report.holders.iter().map(|holder| holder.since).max()?;
+        let since = report.waiters.iter().map(|waiter| waiter.since).min()?.max(granted);
+        let may_deadlock = report.holders.len() < rows as usize
+            && report.holders.iter().all(|holder| holder.owner.activity_id.is_none());
+        let holders = report.holders.into_iter().map(|holder| match holder.owner.activity_id {
+            Some(id) => format!("activity {id} of run {}", holder.owner.permit.run_id),
+            None => holder.owner.workflow_id,
+        });
+        let (holders, waiters) = (holders.collect(), report.waiter_count);
+        (now.since(since) >= wait).then_some(Self { gate, since, waiters, holders, may_deadlock })
+    }
+
+    /// The workflows from which the search for a circle starts.
+    pub(crate) fn workflows(&self) -> &[String] {
+        if self.may_deadlock { &self.holders } else { &[] }
+    }
+}
+
+/// The verdict on each line. `waits` has the workflows that cannot go on by themselves.
+pub(crate) fn judge(
+    lines: &[StandingLine],
+    mut waits: BTreeMap<String, RunDependency>,
+) -> Vec<StuckGroup> {
+    // Drops what waits for something that can go on, until only circles and their victims are left.
+    let deadlocked = loop {
+        let all_wait =
+            |ids: &[String]| !ids.is_empty() && ids.iter().all(|id| waits.contains_key(id));
+        let gates = lines.iter().filter(|line| all_wait(line.workflows())).map(|line| &line.gate);
+        let gates: BTreeSet<&GateId> = gates.collect();
+        let free = waits.iter().filter(|(_, dependency)| match dependency {
+            RunDependency::Place(gate) => !gates.contains(gate),
+            RunDependency::Children(ids) => !all_wait(ids),
+        });
+        let free: BTreeSet<String> = free.map(|(id, _)| id.clone()).collect();
+        if free.is_empty() {
+            break gates;
+        }
+        waits.retain(|id, _| !free.contains(id));
+    };
+    let verdict = |line: &StandingLine| {
+        let (GateId { limit, key }, named) = (&line.gate, line.holders.len().min(NAMED_MAX));
+        let others = if named < line.holders.len() { " and others" } else { "" };
+        StuckGroup {
+            cause: if deadlocked.contains(&line.gate) {
+                StuckCause::Deadlock
+            } else {
+                StuckCause::PlacesHeld
+            },
+            subject: if key.is_empty() { limit.to_string() } else { line.gate.address() },
+            detail: line.holders[..named].join(", ") + others,
+            count: line.waiters,
+            since: line.since,
+            filter: of_running(&format!(
+                "{} = {}",
+                permits::ATTRIBUTE,
+                quoted(&line.gate.address())
+            )),
+            ..StuckGroup::default()
+        }
+    };
+    lines.iter().map(verdict).collect()
+}
