@@ -420,6 +420,41 @@ fn golden_permit_rows() {
     });
 }
 
+/// The rows of declared permits, in each phase.
+#[test]
+fn golden_declared_permit_rows() {
+    use everspan_execution::state::permits::{PermitPhase as Phase, PermitStanding};
+    let (mut sample, until) = (State::default(), at(5));
+    let phases = [
+        Phase::Steady,
+        Phase::Queued { until },
+        Phase::Offered { until },
+        Phase::Standby,
+        Phase::Confirming { until },
+        Phase::Returning { until },
+        Phase::Lingering { until },
+    ];
+    for (owner, phase) in (0..).zip(phases) {
+        let gate = GateId { limit: 1, key: "customer".into() };
+        let standing = PermitStanding {
+            phase,
+            yielded: vec![Permit { gate, number: 1, request: None }],
+            cohort: Some(2),
+            ancestors: vec![3],
+            sent_lineage: vec![4, 3],
+            ticket: Some(at(1)),
+            contested_until: Some(at(2)),
+            misses: 1,
+        };
+        sample.permits.insert(owner, Permits { standing, ..Permits::default() });
+    }
+    let rows: Rows = sample.take_changed_rows().into_iter().map(|(k, v)| (k, v.unwrap())).collect();
+    let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "declared-permit-rows");
+    RecordKind { manifest_dir, name, version: 2 }.check(&sample, &rows, |rows| {
+        State::from_rows(rows.iter().map(|(k, v)| (k.as_slice(), v.as_slice())))
+    });
+}
+
 /// A parent's message about the places that its child runs within.
 #[test]
 fn golden_shared_places() {

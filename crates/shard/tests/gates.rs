@@ -5,7 +5,9 @@
 use std::sync::Arc;
 
 use everspan_execution::{
-    gate::{GateCall, GateId, PermitId, PermitOwner, PlacePart, PlaceRequest},
+    gate::{
+        Declaration, GateCall, GateId, PermitId, PermitIntent, PermitOwner, PlacePart, PlaceRequest,
+    },
     message::{Body, Message},
 };
 use everspan_shard::{
@@ -444,6 +446,96 @@ fn golden_gates() {
         .push(Message { body, ..Message::review_permits(NAMESPACE, "order", permit(1).run_id) });
     let rows: Rows = messages.iter().map(|message| (Vec::new(), message.to_bytes())).collect();
     kind("gate-messages").check(&messages, &rows, |rows| {
+        rows.iter().map(|(_, raw)| Message::from_bytes(raw)).collect::<Result<Vec<_>, _>>()
+    });
+}
+
+/// A workflow's declaration. Its chain is its number.
+fn declared(number: u64, cohort: u64, ancestors: &[u64], intent: PermitIntent) -> GateCall {
+    let (request, chain, ancestors) = (request(number), Some(number), ancestors.to_vec());
+    GateCall::Declare(Box::new(Declaration {
+        request,
+        intent,
+        cohort,
+        chain,
+        ancestors,
+        wants_notice: false,
+        is_reset: false,
+    }))
+}
+
+#[test]
+fn a_blocked_cohort_follows_its_limit() {
+    let mut gated = Gated::with_places(1);
+    for (number, cohort) in [(1, 1), (2, 1), (3, 1), (4, 2)] {
+        gated.call("a", &declared(number, cohort, &[], PermitIntent::Wait));
+    }
+    gated.call("a", &declared(1, 1, &[], PermitIntent::Yield));
+    assert_eq!(gated.grants, [1, 4]);
+    gated.set(2, Some(2));
+    assert_eq!(gated.grants, [1, 4, 2]);
+    gated.set(3, None);
+    assert_eq!((gated.rows(b'g').len(), gated.grants), (0, vec![1, 4, 2, 3]));
+}
+
+#[test]
+fn a_closed_gate_lends_once_it_opens() {
+    let mut gated = Gated::with_places(0);
+    gated.call("a", &declared(1, 1, &[], PermitIntent::Hold));
+    gated.call("a", &declared(2, 2, &[1], PermitIntent::Wait));
+    assert!(gated.grants.is_empty());
+    gated.set(2, Some(1));
+    assert_eq!((gated.sums(), gated.grants), ((1, 1, 0), vec![2]));
+}
+
+#[test]
+fn a_gate_that_contradicts_its_sums_refuses_changes() {
+    let mut gated = Gated::with_places(1);
+    gated.request("a", request(1));
+    let (sums, _) = gated.rows(b'g').remove(0);
+    gated.commit(Outcome { batch: Batch { ops: vec![(sums.into(), None)] }, ..Outcome::default() });
+    gated.shard.gates.load(&gated.shard.table).unwrap();
+    let release = GateCall::Release(permit(1));
+    assert!(gated.shard.receive_at_gate(NOW, NAMESPACE, &gate("a"), &release).is_err());
+    assert!(gated.shard.alarm.take().unwrap().contains("the sums of a limit"));
+}
+
+#[test]
+fn golden_rosters() {
+    use PermitIntent::{Hold, Requeue, Wait, Yield};
+    let kind = |name| RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name, version: 1 };
+    let calls = [
+        declared(1, 1, &[], Wait),
+        declared(2, 1, &[], Wait),
+        declared(1, 1, &[], Yield),
+        declared(3, 2, &[], Hold),
+        declared(4, 3, &[3], Wait),
+        declared(5, 3, &[3], Wait),
+        declared(4, 3, &[3], Requeue),
+    ];
+    let mut gated = Gated::with_places(1);
+    calls.iter().for_each(|call| gated.call("a", call));
+    kind("gate-roster").check(&vec![5, 2], &gated.rows(b'g'), |rows: &Rows| {
+        let mut read = Gated::with_places(1);
+        let ops = rows.iter().map(|(key, value)| (key.clone().into(), Some(value.clone().into())));
+        read.commit(Outcome { batch: Batch { ops: ops.collect() }, ..Outcome::default() });
+        read.shard.gates.load(&read.shard.table)?;
+        [4, 3, 5, 1].into_iter().for_each(|number| read.release("a", number));
+        Ok::<_, everspan_types::Error>(read.grants)
+    });
+
+    let bodies = calls.into_iter().map(|call| Body::ToGate { gate: gate("a"), call }).chain([
+        Body::Queued { gate: gate("a"), number: 1 },
+        Body::Lineage {
+            ancestors: vec![everspan_execution::gate::fingerprint(b"chain")],
+            first_run_id: "first".into(),
+        },
+        Body::Ticket { request_id: "start".into(), time: NOW, is_first: true },
+    ]);
+    let plain = Message::review_permits(NAMESPACE, "order", permit(1).run_id);
+    let messages: Vec<_> = bodies.map(|body| Message { body, ..plain.clone() }).collect();
+    let rows: Rows = messages.iter().map(|message| (Vec::new(), message.to_bytes())).collect();
+    kind("permit-declarations").check(&messages, &rows, |rows| {
         rows.iter().map(|(_, raw)| Message::from_bytes(raw)).collect::<Result<Vec<_>, _>>()
     });
 }

@@ -11,6 +11,7 @@ mod gates;
 mod giving;
 mod growth;
 mod leader;
+mod limit_model;
 mod open_runs;
 mod overload;
 mod permits;

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use everspan_execution::message::{Body, Message};
 use everspan_proto::{
@@ -24,6 +24,7 @@ use everspan_types::{
         ConcurrencyLimit, ConcurrencyLimits, ConcurrencyLookup, ConcurrencyScope,
         ConcurrencySource, ConcurrencyState, GateName, KnownLimits, Places,
     },
+    wire::{CONCURRENCY_LIMITS, PROTOCOL},
 };
 use parking_lot::Mutex;
 use uuid::Uuid;
@@ -31,7 +32,7 @@ use uuid::Uuid;
 use crate::common::{NAMESPACE, command, queue, seconds};
 
 const NOW: Time = Time::from_millis(1_700_000_000_000);
-const CALL: CallId = CallId(1);
+pub(crate) const CALL: CallId = CallId(1);
 /// The workflow type that has one place.
 const LIMITED: &str = "Limited";
 
@@ -58,7 +59,7 @@ fn one_place(state: ConcurrencyState) -> KnownLimits {
     KnownLimits::Some(Arc::new(all))
 }
 
-fn child(id: &str, workflow_type: &str) -> Command {
+pub(crate) fn child(id: &str, workflow_type: &str) -> Command {
     let attributes = StartChildWorkflowExecutionCommandAttributes {
         workflow_id: id.into(),
         workflow_type: Some(WorkflowType { name: workflow_type.into() }),
@@ -69,35 +70,46 @@ fn child(id: &str, workflow_type: &str) -> Command {
     command(CommandType::StartChildWorkflowExecution, attributes)
 }
 
-fn completion() -> Command {
+pub(crate) fn completion() -> Command {
     let attributes = CompleteWorkflowExecutionCommandAttributes::default();
     let attributes = Attributes::CompleteWorkflowExecutionCommandAttributes(attributes);
     command(CommandType::CompleteWorkflowExecution, attributes)
 }
 
-struct Family {
-    shard: Shard,
+pub(crate) struct Family {
+    pub(crate) shard: Shard,
     limits: Arc<NodeLimits>,
-    runs: Vec<Run>,
-    messages: VecDeque<Message>,
+    pub(crate) runs: Vec<Run>,
+    pub(crate) messages: VecDeque<Message>,
     changes: u64,
+    pub(crate) now: Time,
 }
 
 impl Family {
-    fn new(limits: KnownLimits) -> Self {
+    pub(crate) fn new(limits: KnownLimits) -> Self {
         let (id, limits) = (ShardId(1), Arc::new(NodeLimits(Mutex::new(limits))));
         let table = Table::open(id, Arc::new(MemStore::default())).unwrap();
         let mut shard = Shard::new(id, table, Arc::new(Limits::default()), ShardMap::founded(1))
             .with_concurrency(ConcurrencyLookup::new(limits.clone()));
         shard.load_slots().unwrap();
-        let mut family =
-            Self { shard, limits, runs: Vec::new(), messages: VecDeque::new(), changes: 0 };
+        let mut family = Self {
+            shard,
+            limits,
+            runs: Vec::new(),
+            messages: VecDeque::new(),
+            changes: 0,
+            now: NOW,
+        };
         family.settle();
         family
     }
 
+    fn speaking(self, protocol: u8) -> Self {
+        Self { shard: self.shard.with_protocol(move || protocol), ..self }
+    }
+
     /// Commits a change, and takes its messages out of it.
-    fn commit(&mut self, mut out: Outcome) -> Vec<Effect> {
+    pub(crate) fn commit(&mut self, mut out: Outcome) -> Vec<Effect> {
         for (_, raw) in out.batch.ops.extract_if(.., |(key, _)| key.starts_with(b"o")) {
             if let Letter::Message(message) = Letter::from_bytes(&raw.unwrap()).unwrap() {
                 self.messages.push_back(message);
@@ -120,38 +132,69 @@ impl Family {
 
     fn deliver(&mut self) {
         while let Some(message) = self.messages.pop_front() {
-            let out = match &message.body {
-                Body::ToGate { gate, call } => {
-                    self.shard.receive_at_gate(NOW, NAMESPACE, gate, call)
-                }
-                _ => {
-                    let new_run = self.new_run();
-                    let is_receiver = |run: &&mut Run| {
-                        run.workflow_id() == message.workflow_id
-                            && message.run_id.is_none_or(|id| id == run.id())
-                    };
-                    match self.runs.iter_mut().rfind(is_receiver) {
-                        Some(run) => run.receive(&mut self.shard, NOW, &message),
-                        None => self.shard.start_child(NOW, new_run, &message),
-                    }
-                }
-            };
-            self.commit(out.unwrap());
+            self.receive(message);
         }
+    }
+
+    /// Delivers the messages that have the same sender and receiver as this one.
+    pub(crate) fn deliver_lane_of(&mut self, at: usize) {
+        let lane = |m: &Message| (m.sender.workflow_id.clone(), m.workflow_id.clone());
+        let chosen = lane(&self.messages[at]);
+        while let Some(at) = self.messages.iter().position(|m| lane(m) == chosen) {
+            let message = self.messages.remove(at).unwrap();
+            self.receive(message);
+        }
+    }
+
+    /// Advances the clock to the next wake-up. Returns false if there is none so soon.
+    pub(crate) fn wake_next(&mut self, within: Duration) -> bool {
+        let wakes = self
+            .runs
+            .iter()
+            .enumerate()
+            .filter_map(|(at, run)| Some((run.state().info.wake_at?, at)));
+        let Some((time, at)) = wakes.min().filter(|(time, _)| *time < self.now + within) else {
+            return false;
+        };
+        self.now = self.now.max(time);
+        let out = self.runs[at].wake(&mut self.shard, self.now);
+        self.commit(out);
+        true
+    }
+
+    fn receive(&mut self, message: Message) {
+        let out = match &message.body {
+            Body::ToGate { gate, call } => {
+                self.shard.receive_at_gate(self.now, NAMESPACE, gate, call)
+            }
+            _ => {
+                let new_run = self.new_run();
+                let is_receiver = |run: &&mut Run| {
+                    run.workflow_id() == message.workflow_id
+                        && message.run_id.is_none_or(|id| id == run.id())
+                };
+                match self.runs.iter_mut().rfind(is_receiver) {
+                    Some(run) => run.receive(&mut self.shard, self.now, &message),
+                    None => self.shard.start_child(self.now, new_run, &message),
+                }
+            }
+        };
+        self.commit(out.unwrap());
     }
 
     /// Delivers all messages, and ends all sweeps and reviews.
     fn settle(&mut self) {
         self.deliver();
-        while let Some(step) = self.shard.continue_gates(NOW).unwrap() {
+        while let Some(step) = self.shard.continue_gates(self.now).unwrap() {
             self.commit(step.outcome.unwrap());
             self.deliver();
         }
     }
 
-    fn begin(&mut self, call: impl ShardCall) -> Vec<Effect> {
+    pub(crate) fn begin(&mut self, call: impl ShardCall) -> Vec<Effect> {
         let (namespace, new_run) = (NAMESPACE, self.new_run());
-        let starting = StartParams { now: NOW, id: CALL, namespace, new_run, deadline: NOW };
+        let starting =
+            StartParams { now: self.now, id: CALL, namespace, new_run, deadline: self.now };
         let (run, out) = self.shard.start(starting, &call.into_call()).unwrap();
         self.runs.push(run);
         self.commit(out)
@@ -167,9 +210,9 @@ impl Family {
         self.deliver();
     }
 
-    fn call(&mut self, id: &str, call: impl ShardCall) {
+    pub(crate) fn call(&mut self, id: &str, call: impl ShardCall) {
         let at = self.latest(id);
-        let out = self.runs[at].handle(&mut self.shard, NOW, CALL, call.into_call(), NOW);
+        let out = self.runs[at].handle(&mut self.shard, self.now, CALL, call.into_call(), self.now);
         for effect in self.commit(out) {
             assert!(!matches!(effect, Effect::Reply(_, Err(_))), "{effect:?}");
         }
@@ -183,7 +226,8 @@ impl Family {
         let task = self.runs[at].state().info.workflow_task.as_ref().unwrap();
         let task =
             TaskRef::Workflow { scheduled_event_id: task.scheduled_event_id, stamp: task.stamp };
-        let out = self.runs[at].start_task(&mut self.shard, NOW, CALL, &task, &Poller::default());
+        let out =
+            self.runs[at].start_task(&mut self.shard, self.now, CALL, &task, &Poller::default());
         let token = self.commit(out).into_iter().find_map(|effect| match effect {
             Effect::Task(_, Ok(StartedTask::Workflow(task))) => {
                 Some(task.decode_events().unwrap().task_token)
@@ -194,7 +238,7 @@ impl Family {
     }
 
     /// Completes a workflow task. Its messages wait.
-    fn work(&mut self, id: &str, commands: Vec<Command>) {
+    pub(crate) fn work(&mut self, id: &str, commands: Vec<Command>) {
         let task_token = self.take_task(id);
         let request =
             api::RespondWorkflowTaskCompletedRequest { task_token, commands, ..Default::default() };
@@ -216,7 +260,7 @@ impl Family {
 
 #[test]
 fn no_waiter_passes_the_descendants_that_outlive_a_holder() {
-    let mut family = Family::new(one_place(ConcurrencyState::Active));
+    let mut family = Family::new(one_place(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
     family.start("parent");
     family.start("waiter");
     family.work("parent", vec![child("between", "Other"), child("idle", "Other")]);
@@ -235,7 +279,7 @@ fn no_waiter_passes_the_descendants_that_outlive_a_holder() {
 
 #[test]
 fn a_child_on_a_lagging_node_takes_messages_and_claims_later() {
-    let mut family = Family::new(one_place(ConcurrencyState::Active));
+    let mut family = Family::new(one_place(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
     family.start("parent");
     family.work("parent", vec![child("child", LIMITED)]);
     family.deliver();
@@ -279,7 +323,7 @@ fn a_child_that_starts_during_a_reset_runs_within_the_place_of_the_new_run() {
     };
     family.call("parent", reset);
     family.deliver();
-    assert_eq!((family.runs.len(), family.gate()), (3, ["parent".into(), String::new()]));
+    assert_eq!((family.runs.len(), family.gate()), (3, ["child parent".into(), String::new()]));
 }
 
 #[test]
@@ -297,5 +341,30 @@ fn a_standalone_activity_is_not_eager_while_the_limits_are_unknown() {
         });
         let activity = family.runs[0].state().the_activity().unwrap();
         assert_eq!(activity.started.is_some(), is_eager);
+    }
+}
+
+#[test]
+fn a_shared_place_of_the_previous_protocol_becomes_a_loan() {
+    let mut family = Family::new(one_place(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
+    family.start("parent");
+    family.start("old");
+    family.work("parent", vec![child("first", LIMITED)]);
+    family.deliver();
+    family.work("first", Vec::new());
+    assert_eq!(family.gate(), ["parent", "old"]);
+    let mut family = family.speaking(PROTOCOL);
+    family.start("new");
+    for (id, command, gate) in [
+        ("parent", child("second", LIMITED), ["first parent", "new old second"]),
+        ("first", completion(), ["parent second", "new old"]),
+        ("parent", completion(), ["second", "new old"]),
+        ("second", completion(), ["old", "new"]),
+        ("old", completion(), ["new", ""]),
+        ("new", completion(), ["", ""]),
+    ] {
+        family.work(id, vec![command]);
+        family.deliver();
+        assert_eq!(family.gate(), gate, "after {id}");
     }
 }
