@@ -110,6 +110,8 @@ pub(crate) struct Setup {
     pub(crate) cut_every_ms: u64,
     /// Whether an operator sets and changes concurrency limits.
     pub(crate) has_concurrency_limits: bool,
+    /// True if the only limit is one on all workflows, which never changes.
+    pub(crate) limits_only_workflows: bool,
 }
 
 impl Setup {
@@ -203,6 +205,7 @@ impl Setup {
             queue_rate: if rng.chance(10) { Some(1.0 + rng.below(3) as f32) } else { None },
             kept_bytes_max: [0, 0, 0, 16 << 10, usize::MAX, usize::MAX][rng.below(6)],
             cut_every_ms: [300, 2_000, 5_000][rng.below(3)],
+            limits_only_workflows: false,
             has_concurrency_limits: false,
         }
     }

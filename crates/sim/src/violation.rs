@@ -89,6 +89,8 @@ checks! {
     Concurrency,
     /// Gates have exactly the permits of the runs.
     Permits,
+    /// No workflow waits beside a place that it could get or borrow.
+    IdlePlaces,
 
     // Queues.
     /// A task and a poll do not both wait.

@@ -1,7 +1,10 @@
 //! Passes messages, questions and changes of concurrency limits to a shard's gates.
 //! The decisions are in [`crate::shard::gates`].
 
-use everspan_execution::gate::{GateCall, GateId, PermitIntent};
+use everspan_execution::{
+    gate::{Declaration, GateCall, GateId, PermitIntent},
+    message::Message,
+};
 use everspan_storage::Batch;
 use everspan_types::{NamespaceId, Result};
 
@@ -43,6 +46,39 @@ impl<D: Driver> Replica<D> {
         };
         if is_ignored {
             return Ok(Outcome::default());
+        }
+        if let GateCall::Declare(declared) = call
+            && !declared.ancestors.is_empty()
+        {
+            let changed = |intent| {
+                GateCall::Declare(Box::new(Declaration {
+                    intent,
+                    ancestors: Vec::new(),
+                    ..(**declared).clone()
+                }))
+            };
+            if at.driver.has(ReplicaBug::LendToNone) {
+                return self.shard.receive_at_gate(
+                    at.now,
+                    namespace,
+                    gate,
+                    &changed(declared.intent),
+                );
+            }
+            if declared.intent == PermitIntent::Wait && at.driver.has(ReplicaBug::LendToAll) {
+                let mut out = self.shard.receive_at_gate(
+                    at.now,
+                    namespace,
+                    gate,
+                    &changed(PermitIntent::Hold),
+                )?;
+                let owner = &declared.request.owner;
+                self.shard.post(
+                    &Message::grant(namespace, &owner.workflow_id, gate.clone(), owner.permit),
+                    &mut out,
+                );
+                return Ok(out);
+            }
         }
         self.shard.receive_at_gate(at.now, namespace, gate, call)
     }

@@ -106,6 +106,8 @@ impl Driver for SimReplicaDriver {
             ReplicaBug::ForgetGates => Mutation::ForgetGates,
             ReplicaBug::IgnoreClaims => Mutation::IgnoreClaims,
             ReplicaBug::IgnoreReleases => Mutation::IgnoreReleases,
+            ReplicaBug::LendToAll => Mutation::LendToAll,
+            ReplicaBug::LendToNone => Mutation::LendToNone,
         };
         // One case in five is enough for the checker to notice.
         let is_rare = matches!(
@@ -218,6 +220,9 @@ impl ShardShell {
             for event in events.iter().filter(|_| cx.setup.has_concurrency_limits) {
                 if let (LogEvent::Committed { index, .. }, Some(batch)) = (event, change_of(event))
                 {
+                    if post.protocol(cx.setup) < everspan_types::wire::PROVISIONAL_PERMITS {
+                        cx.record.places.record_old_protocol(cx.sched.now);
+                    }
                     let faults =
                         cx.record.places.record_commit(cx.sched.now, self.id, *index, &batch);
                     faults.into_iter().for_each(|fault| cx.record.fail(Check::Concurrency, fault));

@@ -1,7 +1,12 @@
 //! Checks that nothing starts beyond a concurrency limit. It follows the runs through the committed entries of all
-//! shards, and reads neither gates nor permits.
+//! shards, and counts without gates or permits. A workflow with a running descendant has lent its place, and does
+//! not count.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use everspan_execution::State;
@@ -17,18 +22,30 @@ use crate::setup::WORKFLOW_TYPE;
 /// A workflow (event 0), or an attempt of an activity: the scheduled event, and the attempt.
 type WorkId = (i64, i32);
 
-/// A workflow without a parent, or an attempt of an activity.
+/// Time after a node's last entry under the previous protocol in which its changes may still be committed.
+const UPGRADE_LAG: Duration = Duration::from_secs(5);
+
+/// A workflow, or an attempt of an activity.
 #[derive(Clone, Debug)]
 struct LimitedWork {
     /// None for a workflow.
     task_queue: Option<String>,
-    /// Empty once it has changed after the start.
     fairness_key: String,
-    /// When an entry first had it. It got its places later.
+    /// The first run of a workflow's chain. None for an activity.
+    chain: Option<RunId>,
+    /// When an entry first had it. It got its places later, unless it inherits them.
     seen: Time,
     is_running: bool,
-    /// False once it has started, and for a later run of a chain. Both may have a place that was claimed beyond the limit.
-    needs_grant: bool,
+    /// True if it may have the place of an ancestor, of the previous run, or of its own earlier task.
+    may_inherit: bool,
+}
+
+/// The runs of one workflow.
+#[derive(Clone, Debug, Default)]
+struct WorkflowChain {
+    ancestors: BTreeSet<RunId>,
+    /// When an entry first had it or an ancestor.
+    origin: Time,
 }
 
 impl LimitedWork {
@@ -47,6 +64,16 @@ pub(crate) struct PlaceLedger {
     rows: BTreeMap<(u32, RunId), BTreeMap<Bytes, Bytes>>,
     /// A run stays here while its slot moves, and after its deletion. It only counts while it has rows.
     work: BTreeMap<RunId, BTreeMap<WorkId, LimitedWork>>,
+    chains: BTreeMap<RunId, WorkflowChain>,
+    /// The chain of each run, and the latest chain of each workflow ID.
+    chain_of: BTreeMap<RunId, RunId>,
+    latest_chains: BTreeMap<String, RunId>,
+    /// When a node first showed each limit as active.
+    activated: BTreeMap<u64, Time>,
+    /// Families from before this time may share one place among all children, as the previous protocol does.
+    upgraded: Time,
+    /// The closed runs whose attempts hold places, with their shards.
+    pub(crate) lingering: BTreeSet<(u32, RunId)>,
     shown: BTreeMap<u64, Arc<ConcurrencyLimits>>,
     /// What nodes showed earlier, and until when.
     replaced: Vec<(Time, Arc<ConcurrencyLimits>)>,
@@ -58,12 +85,17 @@ impl PlaceLedger {
     /// A node shows these limits from now on.
     pub(crate) fn record_shown(&mut self, now: Time, node: u64, limits: Arc<ConcurrencyLimits>) {
         let revision = limits.revision;
+        for limit in limits.limits.values().filter(|limit| limit.state == ConcurrencyState::Active)
+        {
+            self.activated.entry(limit.number).or_insert(now);
+        }
         let old = self.shown.insert(node, limits).filter(|old| old.revision != revision);
         self.replaced.extend(old.map(|old| (now, old)));
     }
 
-    pub(crate) fn has_limits(&self) -> bool {
-        !self.shown.is_empty()
+    /// A node still speaks the previous protocol.
+    pub(crate) fn record_old_protocol(&mut self, now: Time) {
+        self.upgraded = now + UPGRADE_LAG;
     }
 
     /// When a node last changed the limits that it shows.
@@ -108,20 +140,21 @@ impl PlaceLedger {
     fn follow(&mut self, now: Time, shard: u32, run: RunId) -> Vec<(RunId, WorkId, LimitedWork)> {
         let rows =
             self.rows.get(&(shard, run)).map(|rows| rows.iter().map(|(k, v)| (&k[..], &v[..])));
+        self.lingering.remove(&(shard, run));
         let Some(Ok(state)) = rows.map(State::from_rows) else { return Vec::new() };
+        if !state.is_running() && state.permit_deadline().is_some() {
+            self.lingering.insert((shard, run));
+        }
+        self.record_chain(now, &state);
         let (before, mut after) = (self.work.remove(&run).unwrap_or_default(), BTreeMap::new());
         let mut started = Vec::new();
         for (id, mut work) in work_of(&state, now) {
             let old = before.get(&id);
             work.seen = old.map_or(now, |old| old.seen);
-            work.needs_grant &= old.is_none_or(|old| old.needs_grant);
-            if let Some(old) = old.filter(|old| old.is_running) {
-                work.is_running |= id.0 == 0 && state.info.previous_started_event_id > 0;
-                if old.fairness_key != work.fairness_key {
-                    work.fairness_key.clear();
-                }
-            }
-            if work.is_running && std::mem::take(&mut work.needs_grant) {
+            let was_running = old.is_some_and(|old| old.is_running);
+            work.may_inherit |= was_running || old.is_some_and(|old| old.may_inherit);
+            work.is_running |= was_running && id.0 == 0 && state.info.previous_started_event_id > 0;
+            if work.is_running && !was_running {
                 started.push((run, id, work.clone()));
             }
             after.insert(id, work);
@@ -132,18 +165,91 @@ impl PlaceLedger {
         started
     }
 
+    fn record_chain(&mut self, now: Time, state: &State) {
+        let (info, id) = (&state.info, state.info.first_run_id);
+        if self.chain_of.insert(info.run_id, id).is_some() {
+            return;
+        }
+        let parent =
+            info.parent.as_ref().and_then(|parent| self.chain_of.get(&parent.run_id)).copied();
+        // A reset to another chain takes over the places of the latest run, with their loans.
+        let replaced = self.latest_chains.insert(info.workflow_id.clone(), id);
+        let replaced = replaced.filter(|other| *other != id && info.original_start_time.is_some());
+        let mut chain = WorkflowChain { ancestors: parent.into_iter().collect(), origin: now };
+        for related in
+            [Some(id), parent, replaced].iter().flatten().filter_map(|id| self.chains.get(id))
+        {
+            chain.ancestors.extend(&related.ancestors);
+            chain.origin = chain.origin.min(related.origin);
+        }
+        for other in self.chains.values_mut() {
+            if replaced.is_some_and(|replaced| other.ancestors.contains(&replaced)) {
+                other.ancestors.insert(id);
+            }
+        }
+        chain.ancestors.remove(&id);
+        self.chains.insert(id, chain);
+    }
+
+    fn chain(&self, work: &LimitedWork) -> Option<&WorkflowChain> {
+        self.chains.get(&work.chain?)
+    }
+
+    fn descends(&self, work: &LimitedWork, ancestor: &LimitedWork) -> bool {
+        self.chain(work)
+            .zip(ancestor.chain)
+            .is_some_and(|(chain, id)| chain.ancestors.contains(&id))
+    }
+
+    fn is_old_child(&self, work: &LimitedWork) -> bool {
+        self.chain(work)
+            .is_some_and(|chain| chain.origin < self.upgraded && !chain.ancestors.is_empty())
+    }
+
+    /// How many run at a gate, and those of them that have lent to none of the others.
+    fn running(&self, limit: &ConcurrencyLimit, key: &str) -> (usize, Vec<&LimitedWork>) {
+        let here =
+            self.rows.keys().filter_map(|(_, run)| self.work.get(run)).flat_map(BTreeMap::values);
+        let all: Vec<_> =
+            here.filter(|work| work.is_running && work.key(limit) == Some(key)).collect();
+        let working =
+            all.iter().copied().filter(|work| !all.iter().any(|other| self.descends(other, work)));
+        (all.len(), working.collect())
+    }
+
+    /// True if running workflows have all places that this one could get or borrow under a limit.
+    pub(crate) fn holds_back(&self, limit: &ConcurrencyLimit, run: RunId) -> bool {
+        let work =
+            self.work.get(&run).and_then(|all| all.get(&(0, 0))).filter(|work| !work.is_running);
+        let Some((work, key)) = work.and_then(|work| Some((work, work.key(limit)?))) else {
+            return false;
+        };
+        let (count, working) = self.running(limit, key);
+        let has_lender =
+            working.iter().any(|other| self.descends(work, other)) && !self.is_old_child(work);
+        !has_lender && !limit.places_of(key).admits(count as u64)
+    }
+
     fn check_start(&mut self, run: RunId, id: WorkId, work: &LimitedWork) -> Vec<String> {
         let latest = self.shown.values().max_by_key(|limits| limits.revision).cloned();
         let limits = latest.iter().flat_map(|latest| latest.limits.values());
         let mut faults = Vec::new();
         for limit in limits.filter(|limit| limit.state == ConcurrencyState::Active) {
             let Some(key) = work.key(limit) else { continue };
-            let Places::AtMost(places) = self.most_places(limit.number, key, work.seen) else {
+            let origin = self.chain(work).filter(|_| work.may_inherit).map(|chain| chain.origin);
+            // What ran before a limit has claimed its place, even beyond the limit, and passes it on.
+            if origin.is_some_and(|at| {
+                at < self.upgraded || Some(&at) <= self.activated.get(&limit.number)
+            }) {
+                continue;
+            }
+            let Places::AtMost(places) =
+                self.most_places(limit.number, key, origin.unwrap_or(work.seen))
+            else {
                 continue;
             };
-            let here = self.rows.keys().filter_map(|(_, run)| self.work.get(run));
-            let running = here.flat_map(BTreeMap::values).filter(|other| other.is_running);
-            let count = running.filter(|other| other.key(limit) == Some(key)).count();
+            let count =
+                self.running(limit, key).1.iter().filter(|other| !self.is_old_child(other)).count();
             self.last_places += u64::from(count == places as usize);
             if count > places as usize {
                 faults.push(format!(
@@ -181,21 +287,21 @@ fn work_of(state: &State, seen: Time) -> Vec<(WorkId, LimitedWork)> {
                 .fairness_key,
             seen,
             is_running: activity.started.is_some(),
-            needs_grant: true,
+            chain: None,
+            may_inherit: false,
         };
         ((*id, activity.attempt), work)
     });
     // No entry has the start of a speculative task, only its completion.
     let (has_run, is_reset) =
         (info.previous_started_event_id > 0, info.original_start_time.is_some());
-    // A child may run within its parent's place.
-    let workflow =
-        (info.parent.is_none() && info.workflow_type == WORKFLOW_TYPE).then(|| LimitedWork {
-            task_queue: None,
-            fairness_key: Priority::of(None, info.priority.as_ref()).fairness_key,
-            seen,
-            is_running: state.started_workflow_task().is_some() || (has_run && !is_reset),
-            needs_grant: info.first_run_id == info.run_id && !is_reset && !has_run,
-        });
+    let workflow = (info.workflow_type == WORKFLOW_TYPE).then(|| LimitedWork {
+        task_queue: None,
+        fairness_key: Priority::of(None, info.priority.as_ref()).fairness_key,
+        seen,
+        is_running: state.started_workflow_task().is_some() || (has_run && !is_reset),
+        chain: Some(info.first_run_id),
+        may_inherit: info.parent.is_some() || info.first_run_id != info.run_id || has_run,
+    });
     activities.chain(workflow.map(|work| ((0, 0), work))).collect()
 }

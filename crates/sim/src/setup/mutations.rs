@@ -115,11 +115,15 @@ mutations! {
 
     // Concurrency limits.
     /// A shard's leader does not notice that concurrency limits have changed.
-    IgnoreChangedLimits: [Concurrency], |s| s.concurrency();
+    IgnoreChangedLimits: [Progress], |s| s.concurrency();
     /// Gates lose their holders and waiters when their slots move.
     ForgetGates: [Permits], |s| s.concurrency().moving_slots();
     /// A new concurrency limit does not count what runs already.
-    IgnoreClaims: [Concurrency], |s| s.concurrency();
+    IgnoreClaims: [Permits], |s| s.concurrency();
+    /// All children run within their parent's place.
+    LendToAll: [Concurrency], |s| s.concurrency().with(|s| s.limits_only_workflows = true);
+    /// A child waits for the place of its parent, which waits for the child.
+    LendToNone: [IdlePlaces], |s| s.concurrency().with(|s| s.limits_only_workflows = true);
     /// Gates lose some releases.
     IgnoreReleases: [Permits], |s| s.concurrency();
 

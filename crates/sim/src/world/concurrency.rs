@@ -2,17 +2,19 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use everspan_execution::gate::PermitId;
+use everspan_execution::{gate::PermitId, state::permits::WORKFLOW};
 use everspan_meta::{Change, ConcurrencyAction, ConcurrencyChange};
 use everspan_shard::{BusiestQuery, GateQuery, Shard};
 use everspan_types::{
     Result, RunId, Slots,
-    concurrency::{ConcurrencyLimits, ConcurrencyScope, ConcurrencyState, GateName, Places},
+    concurrency::{
+        ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, ConcurrencyState, GateName, Places,
+    },
 };
 
 use super::Simulation;
 use crate::{
-    setup::{FAIRNESS_KEYS, NAMESPACE, QUEUE, SETTLED, WORKFLOW_TYPE},
+    setup::{FAIRNESS_KEYS, NAMESPACE, QUEUE, WORKFLOW_TYPE},
     violation::Check,
 };
 
@@ -43,12 +45,16 @@ impl Simulation {
             self.request_change(node, None, Change::Ensure(NAMESPACE, "simulated".into()));
             return;
         }
+        if self.setup.limits_only_workflows {
+            let scope = ConcurrencyScope::Workflows { workflow_type: WORKFLOW_TYPE.to_owned() };
+            return self.change_limit(node, scope, ConcurrencyAction::set(Places::AtMost(2)));
+        }
         let rng = &mut self.sched.rng;
         let (task_queue, workflow_type) = (QUEUE.to_owned(), WORKFLOW_TYPE.to_owned());
         let scope = match rng.below(8) {
-            0..=2 => ConcurrencyScope::Activities { task_queue },
-            3..=5 => ConcurrencyScope::ActivitiesByFairnessKey { task_queue },
-            6 => ConcurrencyScope::Workflows { workflow_type },
+            0..=1 => ConcurrencyScope::Activities { task_queue },
+            2..=3 => ConcurrencyScope::ActivitiesByFairnessKey { task_queue },
+            4..=5 => ConcurrencyScope::Workflows { workflow_type },
             _ => ConcurrencyScope::WorkflowsByFairnessKey { workflow_type: Some(workflow_type) },
         };
         let places = Places::AtMost([0, 1, 1, 1, 1, 2, 2, 3][rng.below(8)]);
@@ -88,36 +94,73 @@ impl Simulation {
         }
     }
 
-    /// Opens the gates that admit nothing. Limits of workflows end later: a holder may wait for a Nexus operation
-    /// whose workflow needs its place. Returns true if limits and gates need no more changes.
-    pub(crate) fn settle_limits(&mut self, settled_for: Duration) -> bool {
-        let Some(limits) = self.concurrency_limits() else { return true };
-        let mut rests = self.sched.now.since(self.record.places.changed_at()) > NOTICED_AFTER;
-        for limit in limits.limits.values() {
-            let closed = Places::AtMost(0);
-            let action = if limit.scope.task_queue().is_none() && settled_for > SETTLED / 2 {
-                ConcurrencyAction::Remove
-            } else if limit.places == closed
-                || limit.overrides.values().any(|places| *places == closed)
-            {
-                let overrides = limit.overrides.keys().map(|key| (key.clone(), None)).collect();
-                ConcurrencyAction::Set { places: Some(Places::AtMost(2)), overrides }
-            } else {
-                rests &= limit.state == ConcurrencyState::Active;
-                continue;
-            };
-            let node = self.pick_node();
-            self.change_limit(node, limit.scope.clone(), action);
-            rests = false;
+    /// The limit under which the workload has made a circle, such as a holder whose Nexus operation needs its place.
+    /// No change or message may be on its way. Fails the seed if a workflow waits although no limit holds it back.
+    fn limit_with_circle(&mut self, open: &[(u32, RunId)]) -> Option<ConcurrencyScope> {
+        let limits = self.concurrency_limits().filter(|_| self.limits_are_noticed())?;
+        let (mut waiters, mut is_circle) = (Vec::new(), true);
+        for (shard, run) in open.iter().copied() {
+            let state = self.state_of(shard, run)?;
+            let has_task = state.info.workflow_task.is_some() || state.info.first_task_at.is_some();
+            let waits = state.awaited_permit(WORKFLOW).is_some();
+            if state.permit_deadline().is_some() || state.is_paused() || (has_task && !waits) {
+                // It may have a place that it does not use yet.
+                return None;
+            }
+            waiters.extend(waits.then_some(run));
+            let waits_for_runs = !(state.children.is_empty() && state.nexus.is_empty());
+            is_circle &=
+                waits || (waits_for_runs && state.activities.is_empty() && state.timers.is_empty());
         }
-        rests
+        let mut scope = None;
+        for run in waiters {
+            match limits.limits.values().find(|limit| self.record.places.holds_back(limit, run)) {
+                Some(limit) => scope = Some(limit.scope.clone()),
+                None => self
+                    .record
+                    .fail(Check::IdlePlaces, format!("run {run} waits beside a free place")),
+            }
+        }
+        scope.filter(|_| is_circle)
+    }
+
+    /// True if all limits are active, and all gates follow them.
+    fn limits_are_noticed(&self) -> bool {
+        let is_active = |all: Arc<ConcurrencyLimits>| {
+            all.limits
+                .values()
+                .all(|limit| limit.state == ConcurrencyState::Active && !is_closed(limit))
+        };
+        self.sched.now.since(self.record.places.changed_at()) > NOTICED_AFTER
+            && self.concurrency_limits().is_none_or(is_active)
             && self
                 .leaders()
                 .is_some_and(|all| all.iter().all(|s| !s.replica.shard.gates.has_work()))
     }
 
-    /// Checks that the gates have exactly the permits of the open runs. No change or message may be on its way.
+    /// Opens the gates that admit nothing. Returns true if limits and gates need no more changes.
+    pub(crate) fn settle_limits(&mut self) -> bool {
+        let Some(limits) = self.concurrency_limits() else { return true };
+        for limit in limits.limits.values().filter(|limit| is_closed(limit)) {
+            let overrides = limit.overrides.keys().map(|key| (key.clone(), None)).collect();
+            let action = ConcurrencyAction::Set { places: Some(Places::AtMost(2)), overrides };
+            let node = self.pick_node();
+            self.change_limit(node, limit.scope.clone(), action);
+        }
+        self.limits_are_noticed() && self.record.places.lingering.is_empty()
+    }
+
+    /// Checks that the gates have exactly the permits of the runs, and ends a circle. No change or message may be on its
+    /// way.
     pub(crate) fn check_permits(&mut self, open: &[(u32, RunId)]) {
+        self.compare_permits(open);
+        if let Some(scope) = self.limit_with_circle(open) {
+            let node = self.pick_node();
+            self.change_limit(node, scope, ConcurrencyAction::Remove);
+        }
+    }
+
+    fn compare_permits(&mut self, open: &[(u32, RunId)]) {
         let (Some(limits), Some(leaders)) = (self.concurrency_limits(), self.leaders()) else {
             return;
         };
@@ -129,8 +172,17 @@ impl Simulation {
             at_gates.extend(permits);
         }
         let mut of_runs = BTreeSet::new();
-        for (shard, run_id) in open.iter().copied() {
+        for (shard, run_id) in open.iter().chain(&self.record.places.lingering).copied() {
             let Some(state) = self.state_of(shard, run_id) else { return };
+            // A permit that has yielded counts as a holder until another needs its place.
+            for p in state.permits.values().flat_map(|own| &own.standing.yielded) {
+                at_gates.remove(&(
+                    p.gate.limit,
+                    p.gate.key.clone(),
+                    PermitId { run_id, number: p.number },
+                    true,
+                ));
+            }
             let permits = state.permits.values().flat_map(|own| &own.permits);
             of_runs.extend(permits.filter(|p| limits.limits.contains_key(&p.gate.limit)).map(
                 |p| {
@@ -151,6 +203,10 @@ impl Simulation {
                 .fail(Check::Permits, format!("a run has a permit that its gate lacks: {lost:?}"));
         }
     }
+}
+
+fn is_closed(limit: &ConcurrencyLimit) -> bool {
+    limit.overrides.values().chain([&limit.places]).any(|places| !places.admits(0))
 }
 
 fn permits_at_gates(shard: &Shard, limit: u64) -> Result<Vec<PermitFact>> {

@@ -52,7 +52,7 @@ impl Simulation {
         {
             self.check_permits(open);
         }
-        let is_done = self.settle_limits(settled_for) && is_done;
+        let is_done = self.settle_limits() && is_done;
         let is_done = self.settle_retention(settled_for) && self.is_upgraded() && is_done;
         let is_done = self.settle_disks(settled_for) && is_done;
         let rests = step > 0 && is_done && !self.has_proposals() && !self.has_messages();

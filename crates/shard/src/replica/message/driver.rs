@@ -115,6 +115,10 @@ pub enum ReplicaBug {
     IgnoreClaims,
     /// A gate ignores releases.
     IgnoreReleases,
+    /// A gate lets all descendants of a holder run.
+    LendToAll,
+    /// A gate lends no place.
+    LendToNone,
 }
 
 /// A replica's view of its node when it takes an input.
