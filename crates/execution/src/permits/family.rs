@@ -62,7 +62,9 @@ impl State {
             // After a reset, another run is the parent.
             id => id == self.info.first_run_id.to_string(),
         };
-        let parent = self.info.parent.as_ref();
+        // Places do not cross namespaces.
+        let parent =
+            self.info.parent.as_ref().filter(|parent| parent.namespace == self.info.namespace);
         parent.is_some_and(|parent| parent.workflow_id == sender.workflow_id && is_its_run(parent))
     }
 
