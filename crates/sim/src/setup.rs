@@ -90,6 +90,8 @@ pub(crate) struct Setup {
     pub(crate) clients: usize,
     /// Longest pause of a client between calls, in milliseconds.
     pub(crate) think_ms: u64,
+    /// Names of the calls that clients make. None for all.
+    pub(crate) calls: Option<&'static [&'static str]>,
     pub(crate) workflow_ids: usize,
     pub(crate) workers: usize,
     /// Tasks that workers drop without an answer, of a hundred.
@@ -180,6 +182,7 @@ impl Setup {
             turmoil: rng.millis(10_000, 60_000),
             fault_every_ms: rng.between(500, 20_000),
             faults: None,
+            calls: None,
             has_lone_fault: false,
             loss: [0, 2, 15][rng.below(3)],
             duplication: [0, 2, 15][rng.below(3)],

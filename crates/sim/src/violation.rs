@@ -131,6 +131,8 @@ checks! {
     ChangeInvariants,
     /// After each entry, the rows of each run agree with each other and with those of its shard.
     RowInvariants,
+    /// In a healthy cluster, no wake-up is long overdue.
+    WakeUps,
     /// A closed run stays until its retention ends, and no longer.
     Retention,
     /// A node of the previous release gets no row and no question that it does not know.

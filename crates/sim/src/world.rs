@@ -337,6 +337,7 @@ impl Simulation {
                 self.place();
                 self.upgrade();
                 self.check_matching();
+                self.check_wake_ups();
             }
             SimEvent::List => self.list(),
             SimEvent::Compare => self.compare(),

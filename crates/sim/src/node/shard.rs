@@ -234,7 +234,7 @@ impl ShardShell {
                 }
             }
         }
-        let player = self.player(cx, matches!(input, Input::FromSelf(SelfMessage::Wake)));
+        let player = self.player(cx, false);
         let at = self.moment(post, cx, &player);
         let actions = self.replica.handle(&at, input);
         self.act(post, cx, &player, actions);
@@ -402,10 +402,8 @@ impl ShardShell {
                 }
                 Action::WakeAfter(wait) => {
                     self.wake += 1;
-                    let early =
-                        if cx.mutated(Mutation::EarlyTimers) { EARLY } else { Duration::ZERO };
                     if let Some(wait) = wait {
-                        let wait = wait.saturating_sub(early).max(Duration::from_micros(1));
+                        let wait = wait.max(Duration::from_micros(1));
                         cx.after(wait, NodeEvent::Wake(id, self.wake));
                     }
                 }
@@ -497,4 +495,4 @@ fn change_of(event: &LogEvent) -> Option<Batch> {
 }
 
 /// How much too early runs wake up if that bug is planted.
-const EARLY: Duration = Duration::from_millis(500);
+const EARLY: Duration = Duration::from_secs(5);

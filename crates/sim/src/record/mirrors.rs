@@ -24,6 +24,8 @@ pub(crate) struct Mirrors {
     shards: BTreeMap<u32, Shard>,
     /// Since when each closed workflow run is retained, by its node's clock.
     retained: BTreeMap<RunId, Time>,
+    /// The wake-up of each run, and the true time of its commit.
+    wakes: BTreeMap<RunId, (Time, Time)>,
 }
 
 impl Mirrors {
@@ -34,6 +36,12 @@ impl Mirrors {
     /// The index of a shard's last entry with data.
     pub(crate) fn applied(&self, id: u32) -> u64 {
         self.shard(id).map_or(0, |shard| shard.table.applied())
+    }
+
+    /// A wake-up that was both committed and due at a moment, given in true time and by the clocks.
+    pub(crate) fn overdue(&self, moment: Time, clock: Time) -> Option<(RunId, Time)> {
+        let found = self.wakes.iter().find(|(_, (at, since))| *at < clock && *since < moment);
+        found.map(|(run, (at, _))| (*run, *at))
     }
 
     /// The closed run that has been retained longest, and since when.
@@ -129,6 +137,8 @@ impl Observations {
     fn check_run(&mut self, shard: &Shard, state: &State) -> Result<()> {
         let (info, run) = (&state.info, state.info.run_id);
         self.task_waits.record(self.now, run, Some(state));
+        let known = self.mirrors.wakes.remove(&run).filter(|(at, _)| info.wake_at == Some(*at));
+        self.mirrors.wakes.extend(info.wake_at.map(|at| (run, known.unwrap_or((at, self.now)))));
         if let Some(closed) = info.close_time.filter(|_| state.schedule.is_none()) {
             self.mirrors.retained.insert(run, closed);
         }
@@ -146,6 +156,7 @@ impl Observations {
     /// `retention` is set if only its end can have removed the run.
     fn remove_run(&mut self, run: RunId, retention: Option<Duration>) {
         self.task_waits.record(self.now, run, None);
+        self.mirrors.wakes.remove(&run);
         if let (Some(closed), Some(retention)) = (self.mirrors.retained.remove(&run), retention)
             && self.clock(self.now) + self.skew < closed + retention
         {

@@ -53,9 +53,9 @@ impl TaskWaits {
         self.ended.extend(long.map(|wait| TaskWait { until: Some(now), ..wait }));
     }
 
-    /// Records that something may hold up tasks now.
-    pub(crate) fn disturb(&mut self, now: Time) {
-        self.healthy_since = now;
+    /// Records that something may hold up tasks until then.
+    pub(crate) fn disturb(&mut self, until: Time) {
+        self.healthy_since = self.healthy_since.max(until);
         self.ended.clear();
     }
 

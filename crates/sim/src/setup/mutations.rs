@@ -1,6 +1,6 @@
 //! The planted bugs. Each row names the checks that must find its bug, and the parameters that provoke it.
 
-use super::Setup;
+use super::{FOREVER, Setup};
 use crate::violation::Check;
 
 macro_rules! mutations {
@@ -37,15 +37,15 @@ mutations! {
     /// Effects happen before their changes are committed.
     EffectsBeforeCommit: [ShownEvents, Acknowledged], |s| s.refusals();
     /// Reads and refusals are answered before the state that they saw is committed.
-    ReadsBeforeCommit: [ShownEvents], |s| s.refusals().one_id();
+    ReadsBeforeCommit: [Linearizability], |s| s.refusals().one_id().seconds(5);
     /// The server ignores a signal's request ID.
     ForgetDedupe: [RequestIds], |s| s.repeats();
-    /// Runs wake up slightly too early.
-    EarlyTimers: [Timers], |s| s.seconds(20);
+    /// A run's clock is ahead when it wakes.
+    EarlyTimers: [Timers], |s| s.seconds(10);
     /// A worker gets an activity before its start is recorded.
-    ForgetStarts: [TaskOnce], |s| s.crashes();
+    ForgetStarts: [TaskOnce], |s| s.seconds(5).faults(1_000, &["a proposal finds no room"]);
     /// A deposed leader answers reads.
-    StaleReads: [Linearizability], |s| s.isolation();
+    StaleReads: [Linearizability], |s| s.isolation().one_id().calls(&["signal-with-start", "describe"]);
     /// A new leader treats workflow IDs as unused if it has not seen them itself.
     ForgetWorkflowIds: [OneOpenRun], |s| s.crashes();
     /// A schedule applies a repeated patch twice.
@@ -55,11 +55,11 @@ mutations! {
     /// A call finds a loaded run by its run ID alone.
     FindByRunId: [Tenants], |s| s.seconds(10);
     /// A call that a node repeats goes to the latest run, although an earlier one handled it.
-    RepeatOnLatestRun: [NodeRetries], |s| s.lost_answers().one_id();
+    RepeatOnLatestRun: [NodeRetries], |s| s.lost_answers().one_id().calls(&["signal-with-start", "terminate"]);
     /// A termination that a node retries mistakes another caller's termination for its own.
-    AnyTermination: [Acknowledged], |s| s.lost_answers().one_id();
+    AnyTermination: [Acknowledged], |s| s.lost_answers().one_id().calls(&["start", "terminate"]);
     /// A worker's answer to a query without history counts, although the run has changed since.
-    TrustCaches: [Linearizability], |s| s.one_id();
+    TrustCaches: [Linearizability], |s| s.one_id().slow_steps().calls(&["signal-with-start", "query"]);
     /// A node acknowledges some calls of each kind, and drops them.
     IgnoreCalls: [Acknowledged, Linearizability], |s| s.meddling().seconds(20).with(|s| s.keepers = 1);
     /// A node acknowledges deletions, and drops them.
@@ -129,13 +129,13 @@ mutations! {
 
     // Queues.
     /// Brokers are not notified that a shard has a new leader.
-    ForgetOffers: [Matching], |s| s.crashes();
+    ForgetOffers: [Matching], |s| s.refusals().seconds(5);
     /// When slots move, the tasks of their runs are not offered again.
-    ForgetAdopted: [Matching], |s| s.moving_slots();
+    ForgetAdopted: [Matching], |s| s.moving_slots().backlog();
     /// A node that others could not reach is not notified of that afterwards.
-    ForgetAbsence: [Matching], |s| s.isolation();
+    ForgetAbsence: [Matching], |s| s.cluster().backlog().faults(4_000, &["a node is paused"]);
     /// Partitions of a queue do not learn which others have tasks but no polls.
-    ForgetWants: [Matching], |s| s.partitions(0.3);
+    ForgetWants: [Matching], |s| s.partitions(0.3).seconds(15).with(|s| (s.workers, s.shards) = (1, 6));
     /// Tasks that wait for a queue's rate limit count as load.
     CountHeldTasks: [Partitions], |s| s.partitions(1.0).with(|s| s.queue_rate = Some(1.0));
 
@@ -165,21 +165,23 @@ mutations! {
     /// A shard thaws only in its leader's memory.
     LoseThaws: [Frozen], |s| s.backup().seconds(40);
     /// Shards do not propagate a backup's cut.
-    IgnoreCuts: [CutMessages], |s| s.faults(500, &["a backup"]);
+    IgnoreCuts: [CutMessages], |s| s.slow_steps().faults(200, &["a backup"]);
     /// A shard that is held for a cut still replies.
     ReplyWhileHeld: [HeldCuts], |s| s.backup();
     /// A deposed leader confirms that it held its shard.
-    ReleaseWithoutLease: [HeldCuts], |s| s.backup().isolation();
+    ReleaseWithoutLease: [HeldCuts], |s| s.backup().isolation().with(|s| s.cut_every_ms = 10);
     /// A cut counts although a shard went on before all were held.
     TrustBrokenHolds: [HeldCuts], |s| s.backup();
     /// A base counts at a cut that is older than some of its rows.
-    EarlyBases: [Restores], |s| s.backup().seconds(30);
+    EarlyBases: [Restores], |s| s.backup().seconds(20).with(|s| s.think_ms = 100);
     /// A segment lacks the first entry of its range.
     SkipEntries: [Restores], |s| s.backup();
 
     // The cluster.
     /// The log lacks the rows of wake-ups.
     LoseWakeRows: [RowInvariants, EqualReplicas], |s| s.cluster();
+    /// The log lacks the deletions of timers from the states of runs.
+    KeepTimerRows: [Fold], |s| s.with(|s| s.checkpoint_every = FOREVER);
     /// The log lacks the deletions of tasks.
     KeepTaskRows: [Leftovers, Restarts], |s| s.cluster().seconds(3);
     /// Closed runs are deleted after half of their retention.
@@ -191,27 +193,27 @@ mutations! {
     /// A run counts the bytes of an event that it does not buffer.
     MiscountBuffer: [ChangeInvariants], |s| s;
     /// The log's fsync does nothing.
-    SkipFsync: [Restarts], |s| s.seconds(5);
+    SkipFsync: [NodeFailures], |s| s.crashes();
     /// The store's flush does nothing, but the log is truncated anyway.
     SkipFlush: [NodeFailures], |s| s.crashes();
     /// Damaged rows count as missing.
-    SkipChecksums: [NodeFailures], |s| s.cluster().faults(500, &["rows are damaged"]);
+    SkipChecksums: [NodeFailures], |s| s.damage();
     /// Changes that were refused stay in the shard's table.
-    KeepStaged: [Restarts], |s| s.refusals();
+    KeepStaged: [RowInvariants], |s| s.refusals();
     /// Wake-ups keep the times that refused changes gave them.
-    KeepWakes: [Progress], |s| s.refusals();
+    KeepWakes: [WakeUps], |s| s.refusals().with(|s| s.workflow_ids = 30);
     /// Loaded runs are kept when their term ends.
-    KeepRuns: [Fold], |s| s.refusals();
+    KeepRuns: [RowInvariants], |s| s.refusals().slow_steps().with(|s| s.log_delay_us = 200);
     /// The log accepts proposals from any term.
-    AnyTerm: [Fold], |s| s.refusals();
+    AnyTerm: [HistoryShape], |s| s.refusals().slow_steps();
     /// Some wake-ups are lost.
-    ForgetWakes: [Progress], |s| s.seconds(20);
+    ForgetWakes: [WakeUps], |s| s.seconds(10);
     /// A new leader does not load due timers.
-    ForgetTimers: [Progress], |s| s.crashes();
+    ForgetTimers: [WakeUps], |s| s.refusals();
     /// A new leader forgets messages to other shards that its predecessor did not deliver.
-    ForgetMessages: [Progress], |s| s.refusals();
+    ForgetMessages: [Progress], |s| s.refusals().seconds(3);
     /// A shard that sent messages is not notified that they may be lost.
-    ForgetReceipts: [Progress], |s| s.refusals();
+    ForgetReceipts: [Progress], |s| s.refusals().seconds(10).with(|s| (s.shards, s.workflow_ids) = (4, 30));
     /// A replica is removed before the shard has moved.
     LeaveEarly: [Progress], |s| s.moving_replicas();
     /// A shard that moves several times needs a quorum of all nodes that ever had it.

@@ -36,6 +36,30 @@ impl Setup {
         self
     }
 
+    /// Clients make only these calls.
+    pub(super) fn calls(&mut self, names: &'static [&'static str]) -> &mut Self {
+        self.calls = Some(names);
+        self
+    }
+
+    /// Messages wait long in mailboxes, so that others overtake them.
+    pub(super) fn slow_steps(&mut self) -> &mut Self {
+        self.dispatch_delay_us = 20_000;
+        self
+    }
+
+    /// Tasks pile up in the queues.
+    pub(super) fn backlog(&mut self) -> &mut Self {
+        (self.queue_rate, self.workflow_ids, self.think_ms) = (Some(1.0), 20, 1_000);
+        self.calls(&["start"])
+    }
+
+    /// Replicas read their damaged rows soon.
+    pub(super) fn damage(&mut self) -> &mut Self {
+        (self.checkpoint_every, self.idle_ticks, self.shards) = (Duration::from_millis(300), 1, 1);
+        self.cluster().faults(200, &["rows are damaged"])
+    }
+
     pub(super) fn crashes(&mut self) -> &mut Self {
         self.seconds(20).faults(6_000, &["crash", "crash while the log is written"])
     }

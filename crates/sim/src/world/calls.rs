@@ -123,7 +123,10 @@ impl Simulation {
         }
         let Self { sched, record, setup, .. } = self;
         let meddles = setup.meddles && sched.rng.chance(15);
-        let kind = sched.rng.weighted(if meddles { MEDDLING } else { CALLS }, |k| k.weight);
+        let kinds = if meddles { MEDDLING } else { CALLS };
+        let is_chosen = |name| setup.calls.is_none_or(|names| names.contains(&name));
+        let chosen: Vec<_> = kinds.iter().filter(|kind| is_chosen(kind.name)).collect();
+        let kind = *sched.rng.weighted(&chosen, |kind| kind.weight);
         let workflow_id = if sched.rng.chance(10) {
             format!("child{}", sched.rng.below(3))
         } else {

@@ -293,6 +293,7 @@ impl Simulation {
             }
         }
         for (shard, rows) in self.rows() {
+            let has_runs = rows.iter().any(|(key, _)| key.starts_with(b"r"));
             for (key, row) in rows {
                 // The wake-up of a closed run may stay: it deletes the run later.
                 match key.first() {
@@ -313,7 +314,7 @@ impl Simulation {
                             format!("shard {shard} has a row of a gate left: {key}"),
                         );
                     }
-                    Some(b'c' | b't' | b'v' | b'x') if self.setup.retention < FOREVER => {
+                    Some(b'c' | b't' | b'v' | b'x') if !has_runs => {
                         let what = format!("a row outlives its run: {}", key.escape_ascii());
                         self.record.fail(Check::Leftovers, what);
                     }

@@ -204,6 +204,8 @@ fn clock_jumps(world: &mut Simulation, _: u64) {
     for machine in &mut world.machines {
         machine.clock_ahead += by;
     }
+    // The timers that nodes have set do not follow the jump.
+    world.record.task_waits.disturb(world.sched.now + by);
     world.record.jump(world.sched.now, by);
 }
 

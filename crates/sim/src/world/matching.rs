@@ -1,4 +1,4 @@
-//! Checks that no task waits beside a poll of its queue while the cluster is healthy.
+//! Checks that a healthy cluster is prompt: no task waits beside a poll of its queue, and no wake-up is overdue.
 
 use everspan_types::QueueKey;
 
@@ -26,6 +26,17 @@ impl Simulation {
             if let Some(what) = found {
                 self.record.fail(Check::Matching, what);
             }
+        }
+    }
+
+    /// A wake-up may be as late as a match.
+    pub(super) fn check_wake_ups(&mut self) {
+        let since = self.sched.now - MATCHED_AFTER;
+        if self.record.task_waits.healthy_since > since {
+            return;
+        }
+        if let Some((run, at)) = self.record.mirrors.overdue(since, self.record.clock(since)) {
+            self.record.fail(Check::WakeUps, format!("run {run} was to wake at {at:?}"));
         }
     }
 
