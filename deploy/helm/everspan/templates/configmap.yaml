@@ -1,6 +1,6 @@
 {{- include "everspan.checkFixed" . }}
 {{- if le (mul 2 .Values.nodes) (int64 .Values.founders) }}
-{{- fail (printf "nodes: %v founders create the cluster once most of them run, but there are only %v nodes. Set founders to 1 for a cluster that begins with one node" .Values.founders .Values.nodes) }}
+{{- fail (printf "nodes: %v founders create the cluster, but there are only %v nodes. Set founders to 1 for a cluster that begins with one node" .Values.founders .Values.nodes) }}
 {{- end }}
 {{- if ne (len (values .Values.numbers | uniq)) (len .Values.numbers) }}
 {{- fail "numbers: two pods have the same number" }}
