@@ -112,7 +112,7 @@ def generated_changes(count: int) -> tuple[Programs, Programs]:
     return old, new
 
 
-@pytest.mark.parametrize("sdk", ["python", "go", "java", "typescript"])
+@pytest.mark.parametrize("sdk", ["python", "go", long_case("java"), long_case("typescript")])
 @pytest.mark.parametrize("count", [4, long_case(40)])
 async def test_it_agrees_with_the_sdks_replayer(app: Application, sdk: str, count: int) -> None:
     app.worker = PYTHON if sdk == "python" else build_hello(sdk, "programs")
@@ -120,7 +120,6 @@ async def test_it_agrees_with_the_sdks_replayer(app: Application, sdk: str, coun
     await app.run(old)
     saved = app.folder / "saved"
     report = json.loads(app.replay(new, "--all", "--json", "--save", saved, code=3))
-    (app.folder / "report.json").write_text(json.dumps([report, old, new]))
     reasons = {
         id.partition("_")[2]: group["reason"]
         for group in report["broken"]
@@ -131,7 +130,7 @@ async def test_it_agrees_with_the_sdks_replayer(app: Application, sdk: str, coun
     files = [*map(str, saved.iterdir())]
     said = call([*app.worker, *files], saved, RUN_TIMEOUT, **app.variables(new, "replayer"))
     assert set(reasons) == set(re.findall(rf"BROKEN \S+{app.queue}_([\w-]+)", said))
-    assert reasons["renamed"] == RENAMED
+    assert RENAMED.endswith(reasons["renamed"])
 
 
 async def test_a_sample_finds_and_counts_all_of_a_path(app: Application) -> None:

@@ -90,6 +90,8 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<ExitCode, String> {
     let report = connect::run(until_signal(report(args)))?;
     crate::backup::show(args.json, &report, || text(&report, args.list().1));
     Ok(match (&report.broken[..], &report.not_replayed[..]) {
+        // An archive may keep runs without their histories.
+        ([], []) if args.archived && report.deleted > 0 => ExitCode::FAILURE,
         ([], []) => ExitCode::SUCCESS,
         ([], _) => ExitCode::FAILURE,
         _ => ExitCode::from(BROKEN),
@@ -156,12 +158,13 @@ fn count(groups: &[RunGroup]) -> u64 {
 }
 
 fn group_lines(groups: &[RunGroup]) -> String {
-    let line = |RunGroup { workflow_type, reason, count, examples, .. }: &RunGroup| {
+    let line = |RunGroup { workflow_type, reason, event_id, count, examples, .. }: &RunGroup| {
         let example = examples.first().map_or("", String::as_str);
         let kind =
             if workflow_type.is_empty() { String::new() } else { format!("{workflow_type}, ") };
+        let place = event_id.map(|id| format!("at event {id} ")).unwrap_or_default();
         let many = if *count == 1 { String::new() } else { format!("{count} runs such as ") };
-        format!("  {}\n", escape(&format!("{kind}{many}{example}: {reason}")))
+        format!("  {}\n", escape(&format!("{kind}{many}{example}: {place}{reason}")))
     };
     let (shown, hidden) = groups.split_at(groups.len().min(GROUPS_MAX));
     let more = (!hidden.is_empty()).then(|| format!("  and {} more: see --json\n", count(hidden)));

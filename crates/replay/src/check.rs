@@ -155,7 +155,9 @@ impl<'a> ReplaySession<'a> {
             Ok(Some(run)) => return Ok(Some(run)),
             Ok(None) => tally.report.deleted += 1,
             Err(error) if error.is_of_all() => return Err(error.into()),
-            Err(error) => tally.not_replayed.add("", &name, &error.to_string(), ""),
+            Err(error) => {
+                tally.not_replayed.add("", &name, &error.to_string());
+            }
         }
         Ok(None)
     }
@@ -165,7 +167,9 @@ impl<'a> ReplaySession<'a> {
         let (path, timeout) = (WorkflowPath::of(&run.events), self.options.timeout);
         let (kind, queue, name) =
             (&path.workflow_type, &path.task_queue, &run.execution.workflow_id);
-        let skip = |why: &str| self.tally.borrow_mut().not_replayed.add(kind, name, why, "");
+        let skip = |why: &str| {
+            self.tally.borrow_mut().not_replayed.add(kind, name, why);
+        };
         let Some(worker) = self.server.worker_of(queue, timeout / ARRIVAL_GAP_DIVISOR).await else {
             skip(&format!("the worker does not poll the task queue \"{queue}\""));
             return Ok(());
@@ -200,7 +204,11 @@ impl<'a> ReplaySession<'a> {
         match reply.failure() {
             None => tally.report.passed += 1,
             Some(error) => {
-                tally.broken.add(kind, name, &reason_of(&error, &run), &error);
+                let (event_id, reason) = reason_of(&error, &run);
+                let group = tally.broken.add(kind, name, &reason);
+                if group.count == 1 {
+                    (group.event_id, group.error) = (event_id, error);
+                }
                 tally.samples.entry(path).or_default().has_broken = true;
             }
         }

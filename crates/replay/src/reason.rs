@@ -1,7 +1,96 @@
 //! Turns an SDK's error into a short reason, which the runs that break in the same way share.
+//!
+//! No verdict depends on this: an error in unknown words is shown by its first line.
 
 use everspan_import::files::RunHistory;
+use everspan_proto::{enums::EventType, history::HistoryEvent};
 
-pub(crate) fn reason_of(text: &str, _run: &RunHistory) -> String {
-    text.to_owned()
+use crate::{path::name_in, task::END_MARK};
+
+/// All SDKs mark nondeterminism with this code.
+const CODE: &str = "[TMPRL1100]";
+/// Longest reason, in characters.
+const CHARS_MAX: usize = 200;
+/// What precedes the ID of the event: twice in the errors of Python and TypeScript, then of Java, and then of Go.
+const BEFORE_EVENT_ID: [&str; 7] = [
+    "HistoryEvent(id: ",
+    "HistoryEvent { event_id: ",
+    "Failure handling event ",
+    "scheduleEventID: ",
+    "history event is ActivityTaskScheduled: (ActivityId:",
+    "event position RUN_",
+    "event position ",
+];
+/// What the new code does, and how errors say so.
+const COMMANDS: [(&str, [&str; 2]); 4] = [
+    ("asks for an activity", [": Activity machine", "type COMMAND_TYPE_SCHEDULE_ACTIVITY"]),
+    ("starts a timer", [": Timer machine", "type COMMAND_TYPE_START_TIMER"]),
+    ("starts a child", [": Child workflow machine", "type COMMAND_TYPE_START_CHILD"]),
+    ("ends the workflow", [": Complete workflow machine", "type COMMAND_TYPE_COMPLETE_WORKFLOW"]),
+];
+
+/// The event at which a run breaks, if the error shows it, and the reason.
+pub(crate) fn reason_of(error: &str, run: &RunHistory) -> (Option<i64>, String) {
+    let error = error.replace(&run.execution.run_id, "RUN");
+    let explained = error.contains(CODE).then(|| explain(&error, &run.events)).flatten();
+    explained.unwrap_or_else(|| {
+        let cause = error.rsplit("\nCaused by: ").next().unwrap_or_default();
+        let line = cause.lines().next().unwrap_or("the worker names no reason").replace(CODE, "");
+        (None, line.trim().chars().take(CHARS_MAX).collect())
+    })
+}
+
+fn between<'t>(text: &'t str, before: &str, after: &str) -> Option<&'t str> {
+    Some(text.split_once(before)?.1.split_once(after)?.0)
+}
+
+fn explain(error: &str, events: &[HistoryEvent]) -> Option<(Option<i64>, String)> {
+    if error.contains(END_MARK) {
+        return Some((
+            None,
+            "the new code takes a step that the last workflow task did not".into(),
+        ));
+    }
+    if error.contains("machine for LocalActivity") {
+        return Some((None, "the history has a local activity, and the new code does not".into()));
+    }
+    let by_id = BEFORE_EVENT_ID.iter().find_map(|before| {
+        let digits = error.split_once(before)?.1.split(|c: char| !c.is_ascii_digit()).next()?;
+        let id: i64 = digits.parse().ok()?;
+        events.iter().find(|event| event.event_id == id)
+    });
+    let (event, is_certain) = match by_id {
+        Some(event) => (event, true),
+        None => {
+            let name = between(error, "Activity type of scheduled event '", "' does not")?;
+            let mut named = events.iter().filter(|event| {
+                event.event_type() == EventType::ActivityTaskScheduled
+                    && name_in(event) == Some(name)
+            });
+            (named.next()?, named.next().is_none())
+        }
+    };
+    let activity = between(error, "activity type of activity command '", "'")
+        .or_else(|| between(error, "activityType with an expected value 'name: \"", "\""))
+        .or_else(|| between(error.split_once("replay command is")?.1, "ActivityType:(Name:", ")"));
+    let command = COMMANDS.iter().find(|(_, words)| words.iter().any(|w| error.contains(w)));
+    let new = match activity {
+        Some(name) => format!("asks for \"{name}\""),
+        None => command.map_or("does not", |(what, _)| what).to_owned(),
+    };
+    let reason = format!("the history has {}, and the new code {new}", step_of(event)?);
+    Some((is_certain.then_some(event.event_id), reason))
+}
+
+fn step_of(event: &HistoryEvent) -> Option<String> {
+    let kind = match event.event_type() {
+        EventType::TimerStarted => return Some("a timer".into()),
+        EventType::WorkflowExecutionCompleted => return Some("the workflow's end".into()),
+        EventType::ActivityTaskScheduled => "activity",
+        EventType::StartChildWorkflowExecutionInitiated => "child",
+        EventType::NexusOperationScheduled => "operation",
+        EventType::MarkerRecorded => "marker",
+        _ => return None,
+    };
+    Some(format!("the {kind} \"{}\"", name_in(event)?))
 }

@@ -33,7 +33,8 @@ pub struct RunGroup {
     /// Empty if the history could not be read.
     pub workflow_type: String,
     pub reason: String,
-    /// The whole error of the first example.
+    /// Where the first example breaks, if that is known, and its whole error.
+    pub event_id: Option<i64>,
     pub error: String,
     pub count: u64,
     /// Workflow IDs, or the names of unreadable files.
@@ -45,18 +46,18 @@ pub struct RunGroup {
 pub(crate) struct RunGroups(BTreeMap<(String, String), RunGroup>);
 
 impl RunGroups {
-    pub(crate) fn add(&mut self, workflow_type: &str, name: &str, reason: &str, error: &str) {
+    pub(crate) fn add(&mut self, workflow_type: &str, name: &str, reason: &str) -> &mut RunGroup {
         let entry = self.0.entry((workflow_type.to_owned(), reason.to_owned()));
         let group = entry.or_insert_with(|| RunGroup {
             workflow_type: workflow_type.to_owned(),
             reason: reason.to_owned(),
-            error: error.to_owned(),
             ..RunGroup::default()
         });
         group.count += 1;
         if group.examples.len() < EXAMPLES_MAX {
             group.examples.push(name.to_owned());
         }
+        group
     }
 
     pub(crate) fn largest_first(self) -> Vec<RunGroup> {

@@ -1,5 +1,7 @@
 /** The worker of tests/replay/program_worker.py, in TypeScript. */
-import { readFileSync, writeFileSync } from 'node:fs';
+import { writeFileSync } from 'node:fs';
+import { basename } from 'node:path';
+import { Client, Connection } from '@temporalio/client';
 import { NativeConnection, Worker, bundleWorkflowCode } from '@temporalio/worker';
 
 async function main(): Promise<void> {
@@ -7,7 +9,13 @@ async function main(): Promise<void> {
   const workflowBundle = { code: `const PROGRAMS = ${process.env.PROGRAMS}; ${code}` };
   const files = process.argv.slice(2);
   if (files.length > 0) {
-    const histories = files.map((file) => ({ workflowId: file, history: JSON.parse(readFileSync(file, 'utf8')) }));
+    // This release of the SDK fails to read JSON histories: it brings two copies of protobufjs.
+    const client = new Client({ connection: await Connection.connect({ address: process.env.TEMPORAL_ADDRESS }) });
+    const histories = [];
+    for (const file of files) {
+      const history = await client.workflow.getHandle(basename(file).split('.')[0]).fetchHistory();
+      histories.push({ workflowId: file, history });
+    }
     for await (const { workflowId, error } of Worker.runReplayHistories({ workflowBundle }, histories)) {
       if (error) console.log('BROKEN', workflowId);
     }
