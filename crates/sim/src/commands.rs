@@ -22,7 +22,7 @@ use crate::{
     histories::{answer, closes_operation},
     payload,
     rng::Rng,
-    setup::QUEUE,
+    setup::{QUEUE, Setup},
     workload::{millis, queue},
 };
 
@@ -382,10 +382,10 @@ fn cancel(d: &mut CommandDraft<'_>) -> Option<Command> {
 }
 
 /// Up to three commands. A command that closes the run comes last.
-pub(crate) fn draw(rng: &mut Rng, view: &RunView, name: &str) -> Vec<Command> {
+pub(crate) fn draw(rng: &mut Rng, setup: &Setup, view: &RunView, name: &str) -> Vec<Command> {
     let mut commands = Vec::new();
     for n in 0..rng.below(4) {
-        let kind = rng.weighted(COMMANDS, |k| k.weight);
+        let kind = rng.weighted(COMMANDS, |k| setup.weight(k.name, k.weight));
         let mut draft = CommandDraft { rng, view, name: format!("{name}.{n}.{}", kind.name) };
         if let Some(command) = (kind.make)(&mut draft) {
             commands.push(command);

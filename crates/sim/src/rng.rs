@@ -41,8 +41,8 @@ impl Rng {
     }
 
     /// One of `items`, by weight. At least one weight must not be 0.
-    pub(crate) fn weighted<'a, T>(&mut self, items: &'a [T], weight: fn(&T) -> u32) -> &'a T {
-        let total: u32 = items.iter().map(weight).sum();
+    pub(crate) fn weighted<'a, T>(&mut self, items: &'a [T], weight: impl Fn(&T) -> u32) -> &'a T {
+        let total: u32 = items.iter().map(&weight).sum();
         let mut at = self.below(total as usize) as u32;
         for item in items {
             if at < weight(item) {

@@ -98,6 +98,8 @@ pub(crate) struct Setup {
     pub(crate) laziness: u32,
     /// Whether clients also make the calls of `MEDDLING`.
     pub(crate) meddles: bool,
+    /// Names of calls and commands that are more frequent than their weights say.
+    pub(crate) favored: &'static [&'static str],
     /// Number of clients with a schedule.
     pub(crate) keepers: usize,
     /// Number of worker versions. Some workers have none.
@@ -125,6 +127,11 @@ impl Setup {
     /// True if the cluster has a continuous backup.
     pub(crate) fn has_backup(&self) -> bool {
         self.kept_bytes_max > 0
+    }
+
+    /// The weight of a kind of call or command in this seed.
+    pub(crate) fn weight(&self, name: &str, usual: u32) -> u32 {
+        if self.favored.contains(&name) { 8 * usual } else { usual }
     }
 
     /// How many shards there are.
@@ -191,6 +198,7 @@ impl Setup {
             workflow_ids: 1 + rng.below(5),
             workers: 1 + rng.below(3),
             laziness: [0, 5, 20][rng.below(3)],
+            favored: &[],
             meddles: rng.chance(30),
             spare_shards: rng.below(3) as u32,
             moves_slots: rng.chance(50),

@@ -266,14 +266,14 @@ impl Workers {
         let version = versions::of_worker(cx.setup, worker);
         let behavior = versions::behavior(&execution.workflow_id);
         let mut rng = cx.sched.rng.clone();
-        let decided = &view;
+        let (decided, setup) = (&view, cx.setup);
         let updates = updates::decide(&mut rng, task, decided, calm);
         cx.respond(by, &calls::COMPLETE_TASK, &execution.workflow_id, wait, |name| {
             let mut commands = updates.commands;
             let more: Vec<Command> = if !calm && !ends_soon {
                 let crowd =
                     if has_limits { commands::crowd(&mut rng, decided, name) } else { Vec::new() };
-                [crowd, commands::draw(&mut rng, decided, name)].concat()
+                [crowd, commands::draw(&mut rng, setup, decided, name)].concat()
             } else if (decided.is_quiet() && updates.open == 0) || is_paged {
                 // If the history has several pages, the worker only knows the first.
                 let draft =

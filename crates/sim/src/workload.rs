@@ -57,7 +57,6 @@ pub(crate) const CALLS: &[CallKind] = &[
 
 /// Further calls in some seeds. In the others, activities and closed runs take their course.
 pub(crate) const MEDDLING: &[CallKind] = &[
-    row("reset", 6, reset_run, writes::was_reset),
     row("delete", 2, delete, writes::deleted),
     row("pause-activities", 3, pause_activities, writes::activities_paused),
     row("unpause-activities", 4, unpause_activities, writes::activities_unpaused),

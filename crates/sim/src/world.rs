@@ -158,7 +158,7 @@ fn simulate(seed: u64, mutation: Option<Mutation>, keeps_lines: bool) -> Report 
         setup.any_lone_fault();
     }
     if mutation.is_none() && seed % 8 == 1 {
-        setup.contend();
+        setup.contend(&mut rng);
     }
     sched.log(|| format!("{setup:?}"));
     let mut world = match Simulation::new(seed, sched, setup) {

@@ -35,7 +35,7 @@ pub(super) fn on_call(cx: &mut NodeContext<'_>, call: &mut Call) -> Option<Resul
         ) => return rng.chance(5).then(success),
         (Mutation::IgnoreCalls, _) => return rng.chance(30).then(success),
         (Mutation::IgnoreDeletes, Call::DeleteWorkflowExecution(_)) => return Some(success()),
-        (Mutation::MissOpenRuns, Call::TerminateWorkflowExecution(_)) => {
+        (Mutation::MissOpenRuns, Call::RequestCancelWorkflowExecution(_)) => {
             return Some(Err(Error::not_found("workflow not found")));
         }
         (Mutation::DeleteLatest, Call::DeleteWorkflowExecution(r)) => {

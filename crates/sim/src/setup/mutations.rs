@@ -61,12 +61,12 @@ mutations! {
     /// A worker's answer to a query without history counts, although the run has changed since.
     TrustCaches: [Linearizability], |s| s.one_id().slow_steps().calls(&["signal-with-start", "query"]);
     /// A node acknowledges some calls of each kind, and drops them.
-    IgnoreCalls: [Acknowledged, Linearizability], |s| s.meddling().seconds(20).with(|s| s.keepers = 1);
+    IgnoreCalls: [Acknowledged, Linearizability], |s| s.meddling().favor(&["activity-cancel", "operation-cancel"]).with(|s| s.keepers = 1);
     /// A node acknowledges deletions, and drops them.
-    IgnoreDeletes: [Acknowledged], |s| s.meddling();
+    IgnoreDeletes: [Acknowledged], |s| s.meddling().favor(&["delete"]);
     /// A deletion removes the latest run instead of the named one.
     DeleteLatest: [Deletions], |s| s.meddling().one_id();
-    /// A termination does not find its run.
+    /// A cancel request does not find its run.
     MissOpenRuns: [TrueRefusals], |s| s;
     /// Signals lose their senders.
     ForgetIdentities: [Causes], |s| s.seconds(3);
@@ -75,11 +75,11 @@ mutations! {
     /// The history of a workflow task lacks its last event.
     SkipTaskEvents: [TaskContent], |s| s;
     /// The server ignores a reset's request ID.
-    RepeatResets: [RequestIds], |s| s.repeats();
+    RepeatResets: [RequestIds], |s| s.repeats().favor(&["reset"]);
     /// A reset ignores its point.
-    ResetToFirstTask: [Resets], |s| s;
+    ResetToFirstTask: [Resets], |s| s.favor(&["reset"]);
     /// A reset drops the signals after its point.
-    ResetWithoutSignals: [Resets], |s| s;
+    ResetWithoutSignals: [Resets], |s| s.favor(&["reset"]);
     /// Queries are rejected although their run is not paused.
     RejectQueries: [Linearizability], |s| s;
     /// The caller of a completed update gets a failure instead of the outcome.
@@ -95,13 +95,13 @@ mutations! {
     /// A workflow's cancel request is dropped, and confirmed.
     ConfirmLostCancels: [Cancels], |s| s;
     /// The report of a child's close names another run.
-    MisnameChildren: [ChildReports], |s| s;
+    MisnameChildren: [ChildReports], |s| s.favor(&["child"]);
     /// Children ignore the close policy TERMINATE.
-    IgnoreTerminatePolicy: [ClosePolicies], |s| s;
+    IgnoreTerminatePolicy: [ClosePolicies], |s| s.favor(&["child", "terminate"]);
     /// Children ignore the close policy REQUEST_CANCEL.
-    IgnoreCancelPolicy: [ClosePolicies], |s| s;
+    IgnoreCancelPolicy: [ClosePolicies], |s| s.favor(&["child", "terminate"]);
     /// A Nexus operation with a timeout never gets its completion.
-    LoseCompletions: [Operations], |s| s;
+    LoseCompletions: [Operations], |s| s.favor(&["operation"]).seconds(3);
     /// A late copy of its request creates a deleted schedule again.
     ReviveSchedules: [RequestIds], |s| s.schedules().seconds(3).with(|s| s.duplication = 100);
     /// A schedule refuses every conflict token.

@@ -5,6 +5,18 @@ use std::time::Duration;
 use everspan_broker::PartitionLimits;
 
 use super::{FOREVER, Setup};
+use crate::rng::Rng;
+
+/// Calls and commands that often meet in a seed with contention.
+const THEMES: &[&[&str]] = &[
+    &["reset", "child", "continue", "complete"],
+    &["reset", "child", "delete"],
+    &["reset", "signal-other", "cancel-other", "continue"],
+    &["reset", "operation", "complete"],
+    &["update", "update-with-start", "continue", "delete"],
+    &["query", "pause", "unpause", "reset"],
+    &["activity"],
+];
 
 impl Setup {
     /// Where every provocation begins: one node, busy clients, a short time and no faults.
@@ -125,12 +137,18 @@ impl Setup {
     }
 
     /// Many calls race each other on a node that stays up. Under faults, most calls only wait.
-    pub(crate) fn contend(&mut self) {
+    pub(crate) fn contend(&mut self, rng: &mut Rng) {
+        self.favored = THEMES[rng.below(THEMES.len())];
         (self.nodes, self.skew, self.drives, self.kept_bytes_max) = (1, Duration::ZERO, false, 0);
         (self.loss, self.duplication, self.laziness, self.queue_rate) = (0, 20, 0, None);
         (self.clients, self.think_ms, self.table_bytes_max) =
             (4, 100 + self.think_ms / 4, 64 << 20);
         self.meddling().seconds(20).faults(10_000, &["a proposal finds no room"]);
+    }
+
+    pub(super) fn favor(&mut self, names: &'static [&'static str]) -> &mut Self {
+        self.favored = names;
+        self
     }
 
     pub(super) fn meddling(&mut self) -> &mut Self {

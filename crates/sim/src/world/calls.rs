@@ -126,7 +126,7 @@ impl Simulation {
         let kinds = if meddles { MEDDLING } else { CALLS };
         let is_chosen = |name| setup.calls.is_none_or(|names| names.contains(&name));
         let chosen: Vec<_> = kinds.iter().filter(|kind| is_chosen(kind.name)).collect();
-        let kind = *sched.rng.weighted(&chosen, |kind| kind.weight);
+        let kind = *sched.rng.weighted(&chosen, |kind| setup.weight(kind.name, kind.weight));
         let workflow_id = if sched.rng.chance(10) {
             format!("child{}", sched.rng.below(3))
         } else {
