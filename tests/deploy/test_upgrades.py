@@ -90,6 +90,8 @@ def test_pods_that_never_ran_and_pods_of_kubectl(release: HelmRelease, kubelet: 
     release.upgrade({"nodes": 2})
     # Only a cluster that answers can tell whether it needs a node.
     release.rollback(1, code=1)
+    # Helm leaves a refused rollback pending until the next one.
+    release.rollback(2)
     kubelet.pending = {"everspan-2"}
     until(lambda: kubelet.ready, kubelet.logs)
     release.upgrade({"nodes": 1})
