@@ -138,8 +138,8 @@ fn command(args: &SqlArgs, writer: &mut dyn RowWriter) -> Result<(), SqlCommandE
     }
     let mut database = Database::open()?;
     let plan = database.plan(&args.statement()?)?;
-    if plan.compares_with_letter_t {
-        remark("warning: times are texts with a space, not a T: compare them with datetime('…T…')");
+    if let Some(mistake) = &plan.time_mistake {
+        return Err(SqlError::Statement(mistake.clone()).into());
     }
     if args.explain {
         return Ok(explain(args, &plan, writer)?);

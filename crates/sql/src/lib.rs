@@ -21,6 +21,7 @@ mod plan;
 mod schema;
 mod selects;
 mod time;
+mod time_mistakes;
 mod tokens;
 
 pub use database::Database;

@@ -7,8 +7,8 @@ use rusqlite::Connection;
 
 use crate::{
     conditions::{self, FilterBuilder},
-    schema, selects, time,
-    tokens::{SqlToken, TokenKind},
+    schema, selects, time_mistakes,
+    tokens::SqlToken,
 };
 
 /// Longest list filter that is sent, in bytes.
@@ -36,9 +36,8 @@ pub struct StatementPlan {
     /// The names of the result's columns.
     pub columns: Vec<String>,
     pub reads: Vec<TableRead>,
-    /// True if the statement compares something with a time such as `'2026-12-29T16:00'`. That is a mistake: the
-    /// tables' times have a space there.
-    pub compares_with_letter_t: bool,
+    /// Why the result would be wrong, if SQLite misreads a time in the statement.
+    pub time_mistake: Option<String>,
 }
 
 /// The columns that a statement needs of a table. `None` if it does not read the table.
@@ -58,13 +57,6 @@ fn needed(
     };
     let is_read = is_joined || reported.iter().any(|(read, _)| *read == table);
     is_read.then(|| schema::columns(table).filter(is_needed).collect())
-}
-
-fn compares_with_letter_t(tokens: &[SqlToken]) -> bool {
-    let compares = |token: &SqlToken| token.is_any(&["=", "<", "<=", ">", ">=", "between", "and"]);
-    let is_time =
-        |token: &SqlToken| token.kind == TokenKind::Text && time::has_letter_t(&token.text);
-    tokens.windows(2).any(|pair| compares(&pair[0]) && is_time(&pair[1]))
 }
 
 fn with_values(statement: &str, mut constants: Vec<(Range<usize>, String)>) -> String {
@@ -105,7 +97,7 @@ impl StatementPlan {
             statement: with_values(statement, constants),
             columns,
             reads,
-            compares_with_letter_t: compares_with_letter_t(tokens),
+            time_mistake: time_mistakes::find(connection, statement, tokens),
         }
     }
 }

@@ -31,7 +31,8 @@ pub(crate) fn for_filter(micros: i64) -> String {
     format!("'{}Z'", text(micros).replace(' ', "T"))
 }
 
-fn has_form(text: &str) -> bool {
+/// True if the text of a time may begin like this.
+pub(crate) fn has_form(text: &str) -> bool {
     let fits =
         |(c, form): (u8, u8)| if form.is_ascii_digit() { c.is_ascii_digit() } else { c == form };
     text.len() <= FIRST.len() && text.bytes().zip(FIRST.bytes()).all(fits)
@@ -48,9 +49,4 @@ pub(crate) fn first_from(text: &str) -> Option<i64> {
     let nanos = whole[20..].parse::<i32>().ok()? * 1_000;
     let time = DateTime::new(year, two(5)?, two(8)?, two(11)?, two(14)?, two(17)?, nanos).ok()?;
     Some(Offset::UTC.to_timestamp(time).ok()?.as_microsecond())
-}
-
-/// True for a text in lower case such as `2026-12-29t16:12`, which does not sort like the tables' times.
-pub(crate) fn has_letter_t(text: &str) -> bool {
-    text.split_once('t').is_some_and(|(day, _)| day.len() == 10 && has_form(day))
 }
