@@ -1,11 +1,12 @@
 //! Measures the delays of this node's disk and processor. [`HealthMonitor`] decides whether they make it slow.
 
-use std::{io::Write, path::PathBuf, time::Duration};
+use std::{io::Write, path::PathBuf, sync::Arc, time::Duration};
 
 use everspan_admin::faults;
 use everspan_peers::{DelaySample, HealthMonitor, Peers, SlowCause};
 use everspan_replication::Handle;
 use everspan_types::{Time, wire::SLOW_NODES};
+use parking_lot::Mutex;
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep},
@@ -52,18 +53,38 @@ impl DiskProbe {
     }
 }
 
+/// Starts a thread that only sleeps, and records its longest oversleep. It ends when the result is dropped.
+fn watch_scheduler() -> Arc<Mutex<Duration>> {
+    let longest = Arc::new(Mutex::new(Duration::ZERO));
+    let shared = Arc::downgrade(&longest);
+    let watch = move || {
+        while let Some(longest) = shared.upgrade() {
+            let due = Instant::now() + SAMPLE_INTERVAL;
+            std::thread::sleep(SAMPLE_INTERVAL);
+            let mut longest = longest.lock();
+            *longest = due.elapsed().max(*longest);
+        }
+    };
+    if let Err(error) = std::thread::Builder::new().name("health".into()).spawn(watch) {
+        warn!(%error, "this node will not notice a starved processor");
+    }
+    longest
+}
+
 /// Keeps the health that this node reports up to date, and never returns. `dir` has the log.
 pub(crate) async fn follow(peers: Peers, log: Handle, dir: PathBuf, threshold: Duration) {
     let (mut monitor, mut probe) =
         (HealthMonitor::new(threshold), DiskProbe { dir, running: None });
     let (began, mut slow) = (Instant::now(), None);
+    let oversleep = watch_scheduler();
     loop {
         let due = Instant::now() + SAMPLE_INTERVAL;
         sleep(SAMPLE_INTERVAL).await;
         if peers.protocol() < SLOW_NODES {
             continue;
         }
-        let sample = DelaySample { disk: probe.take_delay(), processor: due.elapsed() };
+        let processor = std::mem::take(&mut *oversleep.lock());
+        let sample = DelaySample { disk: probe.take_delay(), processor, queueing: due.elapsed() };
         let others = peers.watched_health();
         let health = monitor.review(Time::ZERO + began.elapsed(), sample, &others);
         peers.set_health(health);

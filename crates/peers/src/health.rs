@@ -14,6 +14,8 @@ const WINDOW_SECONDS: usize = 7;
 const SECOND: Duration = Duration::from_secs(1);
 /// A slow node's delay exceeds that of others by this factor.
 const SLOW_FACTOR: u32 = 5;
+/// Most times that a heartbeat waits behind the node's own work.
+const HEARTBEAT_TURNS: u32 = 8;
 /// Fast nodes that a slow one needs. With fewer, each commit waits for a slow node, whoever leads.
 const FAST_PEERS_MIN: usize = 2;
 /// How long a node must be the slowest. If all become slow at once, the others report that meanwhile.
@@ -25,7 +27,7 @@ const RELAPSE_WITHIN: Duration = Duration::from_secs(1_800);
 
 /// The longest delay in each of the last seconds. A single pause, however long, counts as one second.
 #[derive(Clone, Debug, Default)]
-pub struct DelayWindow {
+pub(crate) struct DelayWindow {
     seconds: VecDeque<Duration>,
     /// When the current second began, and its longest delay so far.
     current: Option<(Time, Duration)>,
@@ -33,7 +35,7 @@ pub struct DelayWindow {
 
 impl DelayWindow {
     /// Adds a sample.
-    pub fn record(&mut self, now: Time, delay: Duration) {
+    pub(crate) fn record(&mut self, now: Time, delay: Duration) {
         let (began, longest) = self.current.get_or_insert((now, delay));
         *longest = delay.max(*longest);
         if now.since(*began) >= SECOND {
@@ -44,11 +46,19 @@ impl DelayWindow {
     }
 
     /// The delay that most of the seconds reached; `None` while there are too few.
-    #[must_use]
-    pub fn typical(&self) -> Option<Duration> {
+    fn typical(&self) -> Option<Duration> {
+        self.reached_in(WINDOW_SECONDS / 2 + 1)
+    }
+
+    /// The same for round trips. A lossy link has many seconds in which none of the few heartbeats is hit.
+    pub(crate) fn frequent(&self) -> Option<Duration> {
+        self.reached_in(WINDOW_SECONDS / 2)
+    }
+
+    fn reached_in(&self, seconds: usize) -> Option<Duration> {
         let mut sorted = Vec::from(self.seconds.clone());
         sorted.sort_unstable();
-        sorted.into_iter().nth_back(WINDOW_SECONDS / 2)
+        sorted.into_iter().nth_back(seconds - 1)
     }
 }
 
@@ -56,7 +66,7 @@ impl DelayWindow {
 #[derive(Clone, Copy, Debug)]
 pub struct PeerHealth {
     pub health: Health,
-    /// The typical round trip of heartbeats to it.
+    /// A round trip that heartbeats to it often take.
     pub round_trip: Option<Duration>,
 }
 
@@ -65,8 +75,10 @@ pub struct PeerHealth {
 pub struct DelaySample {
     /// How long a small write and its sync take.
     pub disk: Duration,
-    /// How late a timer fired.
+    /// How late the system woke a thread that has no other work.
     pub processor: Duration,
+    /// How long a task waited behind the node's own work, on the threads that send heartbeats.
+    pub queueing: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -82,6 +94,7 @@ pub struct HealthMonitor {
     threshold: Duration,
     disk: DelayWindow,
     processor: DelayWindow,
+    queueing: DelayWindow,
     state: HealthState,
     reviewed_at: Time,
     recovered_at: Option<Time>,
@@ -96,6 +109,7 @@ impl HealthMonitor {
             threshold,
             disk: DelayWindow::default(),
             processor: DelayWindow::default(),
+            queueing: DelayWindow::default(),
             state: HealthState::Well { evidence: Duration::ZERO },
             reviewed_at: Time::ZERO,
             recovered_at: None,
@@ -113,10 +127,15 @@ impl HealthMonitor {
     pub fn review(&mut self, now: Time, sample: DelaySample, peers: &[PeerHealth]) -> Health {
         self.disk.record(now, sample.disk);
         self.processor.record(now, sample.processor);
+        self.queueing.record(now, sample.queueing);
         // One good link shows that the fault is elsewhere.
         let network = peers.iter().filter_map(|peer| peer.round_trip).min();
         let [processor, disk, network] =
             [self.processor.typical(), self.disk.typical(), network].map(Option::unwrap_or_default);
+        // A busy node is no fast example for others. But it is not slow either: its work would slow the next one.
+        let reported = processor.max(disk).max(network);
+        let network =
+            network.saturating_sub(self.queueing.frequent().unwrap_or_default() * HEARTBEAT_TURNS);
         let delay = processor.max(disk).max(network);
         // A starved processor delays the other two as well.
         let cause = if processor >= delay / 2 {
@@ -129,7 +148,7 @@ impl HealthMonitor {
         self.state = self.next_state(now, cause, delay, peers);
         self.reviewed_at = now;
         Health {
-            delay_ms: u32::try_from(delay.as_millis()).unwrap_or(u32::MAX),
+            delay_ms: u32::try_from(reported.as_millis()).unwrap_or(u32::MAX),
             cause: match self.state {
                 HealthState::Well { .. } => None,
                 HealthState::Slow { cause, .. } => Some(cause.into()),
@@ -245,18 +264,23 @@ mod tests {
 
     #[test]
     fn the_network_is_slow_only_if_all_links_are() {
-        let verdict = |processor: u64, trips: [u64; 2]| {
+        let verdict = |processor: u64, queueing: u64, trips: [u64; 2]| {
             let millis = Duration::from_millis;
             let mut monitor = HealthMonitor::new(millis(100));
             let peers = trips
                 .map(|ms| PeerHealth { health: Health::default(), round_trip: Some(millis(ms)) });
-            let sample = DelaySample { processor: millis(processor), ..DelaySample::default() };
+            let sample = DelaySample {
+                processor: millis(processor),
+                queueing: millis(queueing),
+                ..DelaySample::default()
+            };
             (0..20).fold(None, |_, at| {
                 monitor.review(Time::from_millis(at * 1_000), sample, &peers).slow()
             })
         };
-        assert_eq!(verdict(1, [200, 200]), Some(SlowCause::Network));
-        assert_eq!(verdict(1, [200, 1]), None);
-        assert_eq!(verdict(300, [1, 1]), Some(SlowCause::Processor));
+        assert_eq!(verdict(1, 1, [200, 200]), Some(SlowCause::Network));
+        assert_eq!(verdict(1, 1, [200, 1]), None);
+        assert_eq!(verdict(1, 130, [400, 400]), None, "it is only busy");
+        assert_eq!(verdict(300, 300, [1, 1]), Some(SlowCause::Processor));
     }
 }

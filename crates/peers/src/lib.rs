@@ -58,7 +58,7 @@ mod stubs {
 pub use cuts::{Cut, CutSwitch};
 pub use error::{AnswerError, PeersError};
 pub use handler::{RawAnswer, Service};
-pub use health::{DelaySample, DelayWindow, HealthMonitor, PeerHealth};
+pub use health::{DelaySample, HealthMonitor, PeerHealth};
 pub use links::{LineRuntimes, PeerOptions, Peers, presence::Presence};
 pub use messages::{Health, MemoryUsage, NodeUsage, SlowCause, StopStage, Topic};
 pub use nodes::{FixedNodes, Nodes, PlantedBug};

@@ -231,7 +231,10 @@ impl PeerTable {
     pub(crate) fn watched_health(&self, now: Time) -> Vec<PeerHealth> {
         let there = self.watched(now).filter(|(_, peer)| peer.is_open && peer.is_reachable(now));
         let health = |(_, peer): (u64, &Peer)| {
-            Some(PeerHealth { health: peer.status.health?, round_trip: peer.round_trips.typical() })
+            Some(PeerHealth {
+                health: peer.status.health?,
+                round_trip: peer.round_trips.frequent(),
+            })
         };
         there.filter_map(health).collect()
     }

@@ -70,6 +70,14 @@ impl ClusterModel {
 }
 
 #[test]
+fn a_slow_node_keeps_its_replicas_and_leads_nothing() {
+    let mut cluster = ClusterModel::new(3, 12);
+    cluster.nodes.entry(2).and_modify(|facts| facts.is_slow = true);
+    cluster.settle();
+    assert_eq!((cluster.replicas(2), [1, 2, 3].map(|node| cluster.leads(node))), (12, [6, 0, 6]));
+}
+
+#[test]
 fn nothing_is_done_where_all_is_well() {
     assert_eq!(ClusterModel::new(3, 12).settle(), 0);
     let mut alone = ClusterModel::new(1, 4);

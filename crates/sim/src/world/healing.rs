@@ -110,8 +110,11 @@ impl Simulation {
         let (now, is_blind) =
             (self.sched.now, self.setup.mutation == Some(Mutation::IgnorePeerDelays));
         let lag = |of| self.sched.network.gray.lag(node, of, now);
-        let sample =
-            DelaySample { disk: lag(SlowCause::Disk), processor: lag(SlowCause::Processor) };
+        let sample = DelaySample {
+            disk: lag(SlowCause::Disk),
+            processor: lag(SlowCause::Processor),
+            queueing: Duration::ZERO,
+        };
         let peer = |other| PeerHealth {
             health: if is_blind { Health::default() } else { self.health(other) },
             round_trip: self.round_trip(node, other),
