@@ -1,10 +1,14 @@
 //! Faults. To add one, add a row to [`FAULTS`] with a function that causes it.
 
 use everspan_meta::GROUP;
-use everspan_shard::message::{Input, ShardRequest};
+use everspan_shard::message::{Input, SelfMessage, ShardRequest};
 
 use super::{Simulation, slots};
-use crate::{message::ShardCaller, node::Machine, sched::SimEvent};
+use crate::{
+    message::ShardCaller,
+    node::Machine,
+    sched::{NodeEvent, SimEvent},
+};
 
 /// A row of [`FAULTS`].
 #[derive(Debug)]
@@ -204,8 +208,14 @@ fn clock_jumps(world: &mut Simulation, _: u64) {
     for machine in &mut world.machines {
         machine.clock_ahead += by;
     }
-    // The timers that nodes have set do not follow the jump.
-    world.record.task_waits.disturb(world.sched.now + by);
+    // Each server notices the jump, and wakes its shards.
+    for node in world.setup.nodes() {
+        let (machine, mut cx) = world.at(node);
+        for shard in machine.up.iter().flat_map(|up| up.shards.keys()) {
+            let wait = cx.sched.rng.millis(1, 1_000);
+            cx.after(wait, NodeEvent::FromSelf(*shard, Box::new(SelfMessage::Wake)));
+        }
+    }
     world.record.jump(world.sched.now, by);
 }
 
