@@ -9,11 +9,13 @@ import shutil
 import subprocess
 
 import pytest
+from families import FAMILY, family
 from temporalio.client import Client
 from temporalio.common import Priority
 
 import harness
 from concurrency_limits import Limits
+from helpers import await_event, kinds, working
 from nodes import Node
 from nodes import cluster as make
 from polling import until
@@ -23,11 +25,25 @@ pytestmark = pytest.mark.everspan
 
 ENVIRONMENT = {"EVERSPAN_CLUSTER_REPLACE_AFTER_MS": "1000"}
 KEYS = [f"customer-{n}" for n in range(16)]
+# So many that the lost shard has a child of another shard's parent.
+FAMILIES = 64
 
 
 def recover(node: Node, *arguments: str) -> subprocess.CompletedProcess:
     """The command, for a node that is stopped."""
     return harness.run_everspan("recover", "--config", str(node.config), *arguments)
+
+
+async def parents_learn_of_lost_children(client: Client) -> None:
+    kept = {run.id async for run in client.list_workflows("TaskQueue = 'families'")}
+    parents = {name for name in kept if not name.endswith("-child")}
+    childless = {name for name in parents if f"{name}-child" not in kept}
+    assert childless
+    ended = "CHILD_WORKFLOW_EXECUTION_TERMINATED"
+    for name in childless:
+        await await_event(client.get_workflow_handle(name), ended)
+    for name in parents - childless:
+        assert ended not in await kinds(client.get_workflow_handle(name))
 
 
 async def test_one_of_three_goes_on(tmp_path: pathlib.Path) -> None:
@@ -100,6 +116,10 @@ async def test_a_shard_without_any_replica_begins_anew(tmp_path: pathlib.Path) -
             await client.start_workflow("Limited", id=key + name, task_queue="q", priority=priority)
         for key in KEYS:
             await asyncio.to_thread(limits.await_gate, 1, 1, key, **scope)
+        async with working(client, "families", FAMILY):
+            await asyncio.gather(
+                *(family(client, f"family-{n}", "families") for n in range(FAMILIES))
+            )
         # Where a node was slow to start, shards have moved since: which one is lost is to be seen.
         await asyncio.to_thread(cluster.await_settled, {1: 3, 2: 3, 3: 3, 4: 3})
         shards = cluster.look()["shards"]
@@ -147,6 +167,7 @@ async def test_a_shard_without_any_replica_begins_anew(tmp_path: pathlib.Path) -
             holders = min(kept.count(key), 1)
             waiters = kept.count(key) - holders
             await asyncio.to_thread(limits.await_gate, holders, waiters, key, **scope)
+        await parents_learn_of_lost_children(client)
         new = Load([client])
         async with new.running():
             await asyncio.to_thread(until, lambda: len(new.started) > 50, "no load")

@@ -16,6 +16,7 @@ from datetime import timedelta
 from typing import Any, Awaitable, Callable
 
 import pytest
+from temporalio import workflow
 from temporalio.api.command.v1 import message_pb2 as command
 from temporalio.api.common.v1 import WorkflowExecution, WorkflowType
 from temporalio.api.enums.v1 import command_type_pb2 as command_type
@@ -24,11 +25,13 @@ from temporalio.api.schedule.v1 import message_pb2 as schedule
 from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflow.v1 import NewWorkflowExecutionInfo
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
-from temporalio.client import Client
+from temporalio.client import Client, WithStartWorkflowOperation
+from temporalio.common import WorkflowIDConflictPolicy
 from temporalio.service import RPCError, RPCStatusCode
 
+from helpers import working
 from polling import eventually
-from rpcs import create_worker_endpoint
+from rpcs import create_worker_endpoint, reset_request
 
 # How often each call is tried, and how much may happen before it comes again.
 TRIES = 6
@@ -507,3 +510,111 @@ async def test_a_late_copy_of_its_request_does_not_revive_a_schedule(
     assert refused.value.status == RPCStatusCode.FAILED_PRECONDITION
     with pytest.raises(RPCError, match="schedule not found"):
         await handle.describe()
+
+
+async def replace_often(subject: Subject) -> None:
+    """More runs follow than any search among the last ones would cover."""
+    for _ in range(20):
+        request = api.StartWorkflowExecutionRequest(
+            namespace="default",
+            workflow_id_conflict_policy=policies.WORKFLOW_ID_CONFLICT_POLICY_TERMINATE_EXISTING,
+            **subject.start_fields(),
+        )
+        await subject.call("StartWorkflowExecution", request)
+
+
+async def assert_once(subject: Subject, method: str, fields: dict[str, Any], between: Step) -> None:
+    request = getattr(api, f"{method}Request")(namespace="default", request_id="asked", **fields)
+    first = await subject.call(method, request)
+    await between(subject)
+    so = await subject.described()
+    second = await subject.call(method, request)
+    assert await subject.described() == so
+    assert getattr(second, "run_id", None) == getattr(first, "run_id", None)
+    await subject.close()
+
+
+@pytest.mark.everspan
+@pytest.mark.parametrize("method", [m for m in CASES if m.endswith("WorkflowExecution")])
+async def test_a_request_is_known_after_many_runs(client: Client, name: str, method: str) -> None:
+    subject = Subject(client, name, random.Random(1))
+    before, make, _ = CASES[method]
+    await before(subject)
+    await assert_once(subject, method, make(subject), replace_often)
+
+
+@pytest.mark.everspan
+async def test_a_cancel_that_found_its_run_closed_spares_the_next(
+    client: Client, name: str
+) -> None:
+    subject = Subject(client, name, random.Random())
+    await subject.begin()
+    await subject.close()
+    await assert_once(subject, "RequestCancelWorkflowExecution", of_run(subject), Subject.begin)
+
+
+@pytest.mark.everspan
+async def test_a_start_that_attached_before_a_reset(client: Client, name: str) -> None:
+    subject = Subject(client, name, random.Random())
+    await subject.begin()
+    base = (await subject.described()).workflow_execution_info.execution
+    await subject.close()
+    await subject.begin()
+
+    async def reset(s: Subject) -> None:
+        await s.call("ResetWorkflowExecution", reset_request(name, 4, workflow_execution=base))
+
+    attaches = subject.start_fields() | {
+        "workflow_id_conflict_policy": policies.WORKFLOW_ID_CONFLICT_POLICY_USE_EXISTING,
+        "on_conflict_options": {"attach_request_id": True},
+    }
+    await assert_once(subject, "StartWorkflowExecution", attaches, reset)
+
+
+@pytest.mark.everspan
+async def test_an_activity_is_reset_once(client: Client, name: str) -> None:
+    """A second reset would end the pause."""
+    subject = Subject(client, name, random.Random())
+    await subject.begin()
+
+    async def pause_activity(s: Subject) -> None:
+        request = api.PauseActivityExecutionRequest(namespace="default", **of_activity(s))
+        await s.call("PauseActivityExecution", request)
+
+    await assert_once(subject, "ResetActivityExecution", of_activity(subject), pause_activity)
+
+
+@workflow.defn
+class Countdown:
+    """Takes an update in its first run, and ends five runs later."""
+
+    def __init__(self) -> None:
+        self.is_updated = False
+
+    @workflow.run
+    async def run(self, left: int) -> None:
+        await workflow.wait_condition(lambda: self.is_updated or left < 5)
+        if left:
+            workflow.continue_as_new(left - 1)
+
+    @workflow.update
+    def run_id(self) -> str:
+        self.is_updated = True
+        return workflow.info().run_id
+
+
+@pytest.mark.everspan
+async def test_an_update_with_start_does_not_restart_its_chain(client: Client, name: str) -> None:
+    async def send() -> str:
+        policy = WorkflowIDConflictPolicy.USE_EXISTING
+        start = WithStartWorkflowOperation(
+            Countdown.run, 5, id=name, task_queue=name, id_conflict_policy=policy
+        )
+        return await client.execute_update_with_start_workflow(
+            Countdown.run_id, id="asked", start_workflow_operation=start
+        )
+
+    async with working(client, name, [Countdown]):
+        first = await send()
+        await client.get_workflow_handle(name).result()
+        assert await send() == first

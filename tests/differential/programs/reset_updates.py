@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 from google.protobuf.field_mask_pb2 import FieldMask
@@ -282,6 +283,13 @@ def reset_with_child_gone(t: Tape) -> None:
         t.complete(t.poll(), c.complete("done"))
         t.await_event("WORKFLOW_EXECUTION_COMPLETED")
     _reset(t, 9)
+    # The real server lets this time pass.
+    end = time.monotonic() + 15
+    closed = "child_workflow_execution_completed_event_attributes"
+    t.await_condition(
+        lambda: time.monotonic() > end or any(e.HasField(closed) for e in t.events()),
+        "the child's end",
+    )
     t.complete(t.poll())
     t.signal("s")
     t.complete(t.poll())

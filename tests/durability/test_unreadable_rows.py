@@ -1,0 +1,105 @@
+"""On a single node, one damaged row holds up no other run's timers or messages."""
+
+from __future__ import annotations
+
+import contextlib
+import pathlib
+import sqlite3
+import struct
+import uuid
+import zlib
+from collections.abc import Iterator
+from datetime import timedelta
+
+import pytest
+from families import FAMILY, Ward, family, result
+from temporalio.client import Client
+
+import harness
+from helpers import await_event, working
+from polling import until
+
+pytestmark = pytest.mark.everspan
+
+SHARD = (1).to_bytes(4, "big")
+
+
+@pytest.fixture
+def own(tmp_path: pathlib.Path) -> harness.Process:
+    return harness.process(tmp_path, tmp_path / "data", ["--shards=1"])
+
+
+@contextlib.contextmanager
+def stopped(server: harness.Process) -> Iterator[sqlite3.Connection]:
+    assert server.data_dir
+    server.stop()
+    with contextlib.closing(sqlite3.connect(server.data_dir / "store" / "rows.db")) as db, db:
+        yield db
+    server.start()
+
+
+def flip(db: sqlite3.Connection, prefix: bytes, column: str = "v", skip: int = 0) -> None:
+    """Damages a row with a prefix. A second call repairs it."""
+    first = f"SELECT k, {column} FROM rows WHERE k >= ? ORDER BY k LIMIT 1 OFFSET {skip}"
+    key, old = db.execute(first, [SHARD + prefix]).fetchone()
+    assert key.startswith(SHARD + prefix)
+    db.execute(f"UPDATE rows SET {column} = ? WHERE k = ?", [old[:-1] + bytes([old[-1] ^ 1]), key])
+
+
+async def damaged_parent(server: harness.Process, name: str) -> bytes:
+    """Ends the child of a parent with an unreadable row, and returns the row's prefix."""
+    client = await Client.connect(server.address)
+    async with working(client, "q", FAMILY, max_cached_workflows=0):
+        parent, child = await family(client, name, "q")
+    prefix = b"r" + uuid.UUID((await parent.describe()).run_id).bytes
+    with stopped(server) as db:
+        flip(db, prefix)
+    await child.terminate()
+    return prefix
+
+
+async def test_a_message_to_an_unreadable_run_is_set_aside(own: harness.Process) -> None:
+    with own:
+        prefix = await damaged_parent(own, "damaged")
+        client = await Client.connect(own.address)
+        async with working(client, "q", FAMILY):
+            parent, child = await family(client, "healthy", "q")
+            await child.signal(Ward.hear, "done")
+            assert await result(parent) == "done"
+        with stopped(own) as db:
+            flip(db, prefix)
+        await await_event(
+            client.get_workflow_handle("damaged"), "CHILD_WORKFLOW_EXECUTION_TERMINATED"
+        )
+
+
+async def test_an_unreadable_message_is_asked_for_again(own: harness.Process) -> None:
+    with own:
+        prefix = await damaged_parent(own, "order")
+        until(lambda: "is set aside" in own.log.read_text(), "the report is not set aside")
+        with stopped(own) as db:
+            flip(db, prefix)
+            # The report goes back into the outbox, where only its key matches its checksums.
+            [sent] = db.execute("SELECT v FROM rows WHERE k = ?", [SHARD + b"O"]).fetchone()
+            key = SHARD + b"o" + SHARD + (int.from_bytes(sent, "big") + 1).to_bytes(8, "big")
+            [sums] = struct.unpack(">q", struct.pack(">II", zlib.crc32(key), 0))
+            move = "UPDATE rows SET k = ?, sums = ? WHERE k = ?"
+            assert db.execute(move, [key, sums, SHARD + b"p" + bytes(8)]).rowcount == 1
+        client = await Client.connect(own.address)
+        await await_event(
+            client.get_workflow_handle("order"), "CHILD_WORKFLOW_EXECUTION_TERMINATED"
+        )
+
+
+async def test_all_timers_fire_despite_a_damaged_one(own: harness.Process) -> None:
+    with own:
+        client = await Client.connect(own.address)
+        timeout = timedelta(seconds=3)
+        runs = [
+            await client.start_workflow(Ward.run, id=name, task_queue="q", run_timeout=timeout)
+            for name in "abc"
+        ]
+        with stopped(own) as db:
+            flip(db, b"t", "k", skip=1)
+        for run in runs:
+            await await_event(run, "WORKFLOW_EXECUTION_TIMED_OUT")

@@ -1,0 +1,37 @@
+"""A parent and its child find each other, whenever their files were written and imported."""
+
+from __future__ import annotations
+
+import pathlib
+
+import pytest
+from families import FAMILY, Ward, family, result
+from test_file_runs import export
+from test_files import bring, namespace
+
+from harness import Server
+from helpers import working
+
+pytestmark = pytest.mark.everspan
+
+
+@pytest.mark.parametrize("is_closed", [False, True], ids=["open", "closed"])
+@pytest.mark.parametrize("order", [1, -1], ids=["parent-first", "child-first"])
+async def test_a_parent_gets_the_result(
+    server: Server, tmp_path: pathlib.Path, order: int, is_closed: bool
+) -> None:
+    """Both get new run IDs, since the originals are on the same server."""
+    old, new = await namespace(server), await namespace(server)
+    async with working(old, "q", FAMILY):
+        parent, child = await family(old, "order", "q")
+        files = [export(old, tmp_path / "parent.json", "-w", parent.id)]
+        if is_closed:
+            await child.signal(Ward.hear, "done")
+            await result(child)
+        files.append(export(old, tmp_path / "child.json", "-w", child.id))
+    for file in files[::order]:
+        bring(new, file, "--begin")
+    async with working(new, "q", FAMILY):
+        if not is_closed:
+            await new.get_workflow_handle(child.id).signal(Ward.hear, "done")
+        assert await result(new.get_workflow_handle(parent.id)) == "done"

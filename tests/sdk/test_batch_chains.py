@@ -1,0 +1,83 @@
+"""A batch job acts once on each workflow, whichever run it is in by then."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+from families import Ward
+from temporalio.api.batch.v1 import (
+    BatchOperationCancellation,
+    BatchOperationReset,
+    BatchOperationTermination,
+)
+from temporalio.client import Client
+from temporalio.common import WorkflowIDConflictPolicy
+from test_batch import SIGNAL, counted, described, done, ended, start
+
+from helpers import await_event, working
+from polling import eventually
+
+pytestmark = pytest.mark.everspan
+
+PAGE = 100
+RESET = BatchOperationReset(options={"first_workflow_task": {}})
+
+
+@pytest.mark.parametrize(
+    ("operation", "event"),
+    [
+        ({"signal_operation": SIGNAL}, "SIGNALED"),
+        ({"cancellation_operation": BatchOperationCancellation()}, "CANCEL_REQUESTED"),
+        ({"termination_operation": BatchOperationTermination()}, "TERMINATED"),
+    ],
+    ids=["signal", "cancel", "terminate"],
+)
+async def test_a_job_follows_continue_as_new(
+    client: Client, name: str, operation: dict[str, Any], event: str
+) -> None:
+    """One workflow is last on the job's first page, and one is not listed yet."""
+    ids = [f"{name}-{number}" for number in range(PAGE + 1)]
+    for id in ids[:2]:
+        await client.start_workflow(
+            Ward.run, id=id, task_queue=name, start_signal="hear", start_signal_args=["continue"]
+        )
+    await asyncio.gather(
+        *(client.start_workflow(Ward.run, id=id, task_queue="nobody") for id in ids[2:])
+    )
+    job = await start(client, name, "job", max_operations_per_second=40, **operation)
+
+    async def has_listed() -> bool:
+        return (await described(client, job)).total_operation_count > 0
+
+    await eventually(has_listed, "the first page")
+    async with working(client, name, [Ward]):
+        over = await ended(client, job)
+    assert (over.complete_operation_count, over.failure_operation_count) == (len(ids), 0)
+    for id in ids[:2]:
+        listed = client.list_workflows(f"WorkflowId = '{id}'")
+        runs = [client.get_workflow_handle(id, run_id=run.run_id) async for run in listed]
+        assert sum(await counted(runs, f"WORKFLOW_EXECUTION_{event}")) == 1 + (event == "SIGNALED")
+
+
+async def test_a_job_resets_only_the_latest_run(client: Client, name: str) -> None:
+    replace = WorkflowIDConflictPolicy.TERMINATE_EXISTING
+    async with working(client, name, [Ward]):
+        for _ in range(3):
+            latest = await client.start_workflow(
+                Ward.run, id=name, task_queue=name, id_conflict_policy=replace
+            )
+            await await_event(latest, "WORKFLOW_TASK_COMPLETED")
+    runs = f"WorkflowId = '{name}'"
+    earlier = f"{runs} AND ExecutionStatus = 'Terminated'"
+    over = await ended(
+        client,
+        await start(client, name, "earlier", visibility_query=earlier, reset_operation=RESET),
+    )
+    assert (over.complete_operation_count, over.failure_operation_count) == (0, 1)
+    assert (await client.count_workflows(runs)).count == 3
+
+    await done(client, name, "all", 1, visibility_query=runs, reset_operation=RESET)
+    assert (await client.count_workflows(runs)).count == 4
+    assert (await latest.describe()).raw_info.first_run_id == latest.first_execution_run_id
