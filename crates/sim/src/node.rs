@@ -89,6 +89,7 @@ pub(crate) struct NodeProcess {
     /// See `DiskIdentity::has_forgotten`.
     has_forgotten: bool,
     log_failed: bool,
+    pub(crate) log_hangs_until: Time,
     /// True if the last checkpoint could not be written.
     pub(crate) rows_fail: bool,
     /// The next proposal is refused because the log's queue is full.
@@ -118,6 +119,11 @@ impl NodeProcess {
         event: NodeEvent,
     ) -> Result<bool, String> {
         match event {
+            NodeEvent::Dispatch(Addr::Log) | NodeEvent::LogTick | NodeEvent::LogRetry
+                if cx.sched.now < self.log_hangs_until =>
+            {
+                cx.after(self.log_hangs_until.since(cx.sched.now), event);
+            }
             NodeEvent::Dispatch(Addr::Log) => return Ok(self.dispatch_log(cx)),
             NodeEvent::Dispatch(Addr::Checkpoint) => {
                 if let Some(MailboxMessage::Checkpoint(id, checkpoint)) =

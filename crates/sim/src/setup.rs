@@ -79,6 +79,8 @@ pub(crate) struct Setup {
     pub(crate) turmoil: Duration,
     /// Longest time between two faults, in milliseconds.
     pub(crate) fault_every_ms: u64,
+    /// Most faults of the seed.
+    pub(crate) faults_max: u32,
     /// Names of the faults that strike. None for all.
     pub(crate) faults: Option<&'static [&'static str]>,
     /// True if one gray fault is all that goes wrong, so that the cluster must heal in time.
@@ -96,6 +98,8 @@ pub(crate) struct Setup {
     pub(crate) workers: usize,
     /// Tasks that workers drop without an answer, of a hundred.
     pub(crate) laziness: u32,
+    /// How much longer workers take for a query than for other tasks.
+    pub(crate) query_delay: Duration,
     /// Whether clients also make the calls of `MEDDLING`.
     pub(crate) meddles: bool,
     /// Names of calls and commands that are more frequent than their weights say.
@@ -112,6 +116,8 @@ pub(crate) struct Setup {
     pub(crate) kept_bytes_max: usize,
     /// Longest pause between two of its cuts, in milliseconds.
     pub(crate) cut_every_ms: u64,
+    /// Surveys after which its coordinator pauses for seconds, of a hundred.
+    pub(crate) backup_pauses: u32,
     /// Whether an operator sets and changes concurrency limits.
     pub(crate) has_concurrency_limits: bool,
     /// True if the only limit is one on all workflows, which never changes.
@@ -189,6 +195,9 @@ impl Setup {
             turmoil: rng.millis(10_000, 60_000),
             fault_every_ms: rng.between(500, 20_000),
             faults: None,
+            faults_max: u32::MAX,
+            backup_pauses: 10,
+            query_delay: Duration::ZERO,
             calls: None,
             has_lone_fault: false,
             loss: [0, 2, 15][rng.below(3)],

@@ -198,7 +198,7 @@ impl Workers {
             self.sticky_queries.insert(task_token.clone(), moment);
         }
         let id = execution.workflow_id;
-        cx.respond(self.by(worker), &calls::ANSWER_QUERY, &id, wait, |_| {
+        cx.respond(self.by(worker), &calls::ANSWER_QUERY, &id, wait + cx.setup.query_delay, |_| {
             Call::RespondQueryTaskCompleted(Box::new(api::RespondQueryTaskCompletedRequest {
                 task_token,
                 completed_type: QueryResultType::Answered as i32,

@@ -134,6 +134,10 @@ pub(crate) struct Simulation {
     pub(crate) deployments: Deployments,
     backup: CutCoordinator,
     role: FreezeOrder,
+    /// Faults so far.
+    faults: u32,
+    /// The last step of the settlement in which all shards had leaders.
+    led_step: u32,
     pub(crate) is_calm: bool,
     /// True at the end, when clients and workers stop.
     pub(crate) is_over: bool,
@@ -200,6 +204,8 @@ impl Simulation {
             deployments,
             backup: CutCoordinator::default(),
             role: FreezeOrder::default(),
+            faults: 0,
+            led_step: 0,
             is_calm,
             is_over,
         })
@@ -517,9 +523,10 @@ impl Simulation {
         }
         let is_chosen = |name| self.setup.faults.is_none_or(|names| names.contains(&name));
         let chosen: Vec<_> = FAULTS.iter().filter(|fault| is_chosen(fault.name)).collect();
-        if chosen.is_empty() {
+        if chosen.is_empty() || self.faults == self.setup.faults_max {
             return;
         }
+        self.faults += 1;
         let kind = self.sched.rng.weighted(&chosen, |f| f.weight);
         let node = self.pick_node();
         self.sched.log(|| format!("fault: {}, {node}", kind.name));

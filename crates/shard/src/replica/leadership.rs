@@ -233,9 +233,11 @@ impl<D: Driver> Replica<D> {
             self.shard.usage.clear();
             self.report_usage();
         }
-        for (run, loaded) in std::mem::take(&mut self.runs).iter() {
-            let (number, input) = (loaded.number, RunInput::Abandon);
-            self.act(Action::SendToRun { run, number, input });
+        if !at.driver.has(ReplicaBug::KeepRuns) {
+            for (run, loaded) in std::mem::take(&mut self.runs).iter() {
+                let (number, input) = (loaded.number, RunInput::Abandon);
+                self.act(Action::SendToRun { run, number, input });
+            }
         }
         if at.driver.has(ReplicaBug::KeepWakes) {
             self.shard.table.discard_staged();

@@ -138,6 +138,7 @@ impl Machine {
             log_retries: false,
             has_forgotten: self.identity.has_forgotten,
             log_failed: false,
+            log_hangs_until: Time::ZERO,
             rows_fail: false,
             drops_proposal: false,
             takes_any_term: cx.mutated(Mutation::AnyTerm),

@@ -45,7 +45,7 @@ mutations! {
     /// A worker gets an activity before its start is recorded.
     ForgetStarts: [TaskOnce], |s| s.seconds(5).faults(1_000, &["a proposal finds no room"]);
     /// A deposed leader answers reads.
-    StaleReads: [Linearizability], |s| s.isolation().one_id().calls(&["signal-with-start", "describe"]);
+    StaleReads: [Linearizability], |s| s.hanging_logs().crowd(6).calls(&["start", "describe"]).favor(&["describe"]);
     /// A new leader treats workflow IDs as unused if it has not seen them itself.
     ForgetWorkflowIds: [OneOpenRun], |s| s.crashes();
     /// A schedule applies a repeated patch twice.
@@ -59,7 +59,7 @@ mutations! {
     /// A termination that a node retries mistakes another caller's termination for its own.
     AnyTermination: [Acknowledged], |s| s.lost_answers().one_id().calls(&["start", "terminate"]);
     /// A worker's answer to a query without history counts, although the run has changed since.
-    TrustCaches: [Linearizability], |s| s.one_id().slow_steps().calls(&["signal-with-start", "query"]);
+    TrustCaches: [Linearizability], |s| s.late_queries();
     /// A node acknowledges some calls of each kind, and drops them.
     IgnoreCalls: [Acknowledged, Linearizability], |s| s.meddling().favor(&["activity-cancel", "operation-cancel"]).with(|s| s.keepers = 1);
     /// A node acknowledges deletions, and drops them.
@@ -129,11 +129,12 @@ mutations! {
 
     // Queues.
     /// Brokers are not notified that a shard has a new leader.
-    ForgetOffers: [Matching], |s| s.refusals().seconds(5);
+    ForgetOffers: [Matching], |s| s.backlog().refusals().seconds(2).with(|s| s.think_ms = 50);
     /// When slots move, the tasks of their runs are not offered again.
     ForgetAdopted: [Matching], |s| s.moving_slots().backlog();
     /// A node that others could not reach is not notified of that afterwards.
-    ForgetAbsence: [Matching], |s| s.cluster().backlog().faults(4_000, &["a node is paused"]);
+    ForgetAbsence: [Matching],
+        |s| s.cluster().backlog().faults(3_000, &["a node is paused"]).with(|s| s.faults_max = 1);
     /// Partitions of a queue do not learn which others have tasks but no polls.
     ForgetWants: [Matching], |s| s.partitions(0.3).seconds(15).with(|s| (s.workers, s.shards) = (1, 6));
     /// Tasks that wait for a queue's rate limit count as load.
@@ -165,11 +166,11 @@ mutations! {
     /// A shard thaws only in its leader's memory.
     LoseThaws: [Frozen], |s| s.backup().seconds(40);
     /// Shards do not propagate a backup's cut.
-    IgnoreCuts: [CutMessages], |s| s.slow_steps().faults(200, &["a backup"]);
+    IgnoreCuts: [CutMessages], |s| s.messages().faults(200, &["a backup"]);
     /// A shard that is held for a cut still replies.
     ReplyWhileHeld: [HeldCuts], |s| s.backup();
     /// A deposed leader confirms that it held its shard.
-    ReleaseWithoutLease: [HeldCuts], |s| s.backup().isolation().with(|s| s.cut_every_ms = 10);
+    ReleaseWithoutLease: [HeldCuts], |s| s.backup().hanging_logs().with(|s| s.backup_pauses = 100);
     /// A cut counts although a shard went on before all were held.
     TrustBrokenHolds: [HeldCuts], |s| s.backup();
     /// A base counts at a cut that is older than some of its rows.
@@ -197,27 +198,27 @@ mutations! {
     /// The store's flush does nothing, but the log is truncated anyway.
     SkipFlush: [NodeFailures], |s| s.crashes();
     /// Damaged rows count as missing.
-    SkipChecksums: [NodeFailures], |s| s.damage();
+    SkipChecksums: [Redundancy], |s| s.damage().seconds(3);
     /// Changes that were refused stay in the shard's table.
     KeepStaged: [RowInvariants], |s| s.refusals();
     /// Wake-ups keep the times that refused changes gave them.
     KeepWakes: [WakeUps], |s| s.refusals().with(|s| s.workflow_ids = 30);
     /// Loaded runs are kept when their term ends.
-    KeepRuns: [RowInvariants], |s| s.refusals().slow_steps().with(|s| s.log_delay_us = 200);
+    KeepRuns: [RowInvariants], |s| s.refusals();
     /// The log accepts proposals from any term.
-    AnyTerm: [HistoryShape], |s| s.refusals().slow_steps();
+    AnyTerm: [RowInvariants], |s| s.refusals().slow_steps();
     /// Some wake-ups are lost.
     ForgetWakes: [WakeUps], |s| s.seconds(10);
     /// A new leader does not load due timers.
     ForgetTimers: [WakeUps], |s| s.refusals();
     /// A new leader forgets messages to other shards that its predecessor did not deliver.
-    ForgetMessages: [Progress], |s| s.refusals().seconds(3);
+    ForgetMessages: [Progress], |s| s.refusals().messages();
     /// A shard that sent messages is not notified that they may be lost.
-    ForgetReceipts: [Progress], |s| s.refusals().seconds(10).with(|s| (s.shards, s.workflow_ids) = (4, 30));
+    ForgetReceipts: [Progress], |s| s.refusals().messages();
     /// A replica is removed before the shard has moved.
-    LeaveEarly: [Progress], |s| s.moving_replicas();
+    LeaveEarly: [Progress], |s| s.double_move();
     /// A shard that moves several times needs a quorum of all nodes that ever had it.
-    CountAllMoves: [Refusals], |s| s.moving_replicas();
+    CountAllMoves: [Refusals], |s| s.double_move();
     /// A node still counts the usage of namespaces on shards that it no longer leads.
     KeepUsage: [Usage], |s| s.cluster().faults(2_000, &["leaders move"]);
     /// A node sometimes misses a change of the meta group's state.

@@ -62,7 +62,7 @@ impl Setup {
 
     /// Tasks pile up in the queues.
     pub(super) fn backlog(&mut self) -> &mut Self {
-        (self.queue_rate, self.workflow_ids, self.think_ms) = (Some(1.0), 20, 1_000);
+        (self.queue_rate, self.workflow_ids, self.think_ms) = (Some(1.0), 100, 1_500);
         self.calls(&["start"])
     }
 
@@ -103,14 +103,32 @@ impl Setup {
     }
 
     /// Leaders are deposed without knowing it.
-    pub(super) fn isolation(&mut self) -> &mut Self {
-        self.cluster().seconds(20).faults(8_000, &["a node is cut off"])
+    pub(super) fn hanging_logs(&mut self) -> &mut Self {
+        self.cluster().seconds(15).faults(6_000, &["a log hangs"])
     }
 
-    pub(super) fn moving_replicas(&mut self) -> &mut Self {
-        (self.nodes, self.drives, self.replace_after) = (5, true, Duration::from_secs(1));
-        (self.clients, self.think_ms) = (1, 1_000);
-        self.seconds(40).faults(2_000, &["replicas move", "crash", "a node is cut off"])
+    /// So many shards and clients.
+    pub(super) fn crowd(&mut self, count: u32) -> &mut Self {
+        (self.shards, self.clients) = (count, count as usize);
+        self.workflow_ids = 2 * self.clients;
+        self
+    }
+
+    /// Few messages take each way between two shards, so that no later one repairs a loss.
+    pub(super) fn messages(&mut self) -> &mut Self {
+        self.crowd(8).seconds(3).calls(&["start"]).favor(&["signal-other", "cancel-other"])
+    }
+
+    /// Runs go on while workers have their queries.
+    pub(super) fn late_queries(&mut self) -> &mut Self {
+        (self.query_delay, self.clients, self.think_ms) = (Duration::from_secs(3), 8, 2_000);
+        self.laziness = 0;
+        self.seconds(25).calls(&["signal-with-start", "query"])
+    }
+
+    pub(super) fn double_move(&mut self) -> &mut Self {
+        (self.nodes, self.shards) = (5, 1);
+        self.calls(&["describe"]).faults(3_000, &["a shard moves twice"])
     }
 
     pub(super) fn moving_slots(&mut self) -> &mut Self {

@@ -130,7 +130,7 @@ impl Simulation {
             self.finish_bases(&survey);
             self.backup.survey = Some(survey);
         }
-        let pause = if self.sched.rng.chance(10) { 4_000 } else { 5 };
+        let pause = if self.sched.rng.chance(self.setup.backup_pauses) { 4_000 } else { 5 };
         let wait = self.sched.rng.millis(0, pause);
         self.sched.after(wait, SimEvent::Backup(BackupEvent::Hold));
     }

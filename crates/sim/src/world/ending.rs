@@ -41,6 +41,11 @@ impl Simulation {
             }
         }
         let settled_for = SETTLE_STEP * step;
+        if self.leaders().is_some() {
+            self.led_step = step;
+        } else if SETTLE_STEP * (step - self.led_step) > SETTLED * 2 {
+            return self.record.fail(Check::Progress, "a shard stays without a leader");
+        }
         let open = self.open_runs();
         let is_done = open.as_ref().is_some_and(Vec::is_empty) && !self.has_waiting_calls();
         let is_done = is_done && !self.shells().any(|(_, shell)| shell.replica.is_damaged());

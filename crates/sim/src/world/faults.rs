@@ -45,6 +45,8 @@ pub(crate) const FAULTS: &[Fault] = &[
     Fault { name: "all nodes are slow", weight: 2, strike: Simulation::all_are_slow },
     Fault { name: "a broker dies after a start", weight: 6, strike: Simulation::broker_dies },
     Fault { name: "a node is paused", weight: 12, strike: pause },
+    Fault { name: "a log hangs", weight: 8, strike: log_hangs },
+    Fault { name: "a shard moves twice", weight: 4, strike: Simulation::shard_moves_twice },
     Fault { name: "leaders move", weight: 15, strike: leaders_move },
     Fault { name: "replicas move", weight: 15, strike: Simulation::replicas_move },
     Fault { name: "a backup", weight: 15, strike: back_up },
@@ -86,6 +88,15 @@ fn slow_way(world: &mut Simulation, node: u64) {
 fn pause(world: &mut Simulation, node: u64) {
     let until = world.sched.now + world.sched.rng.millis(100, 8_000);
     world.at(node).0.paused_until = until;
+}
+
+/// The log's thread stands still, as on a disk that hangs. Its shards go on, and do not learn that they are deposed.
+fn log_hangs(world: &mut Simulation, node: u64) {
+    let until = world.sched.now + world.sched.rng.millis(2_000, 8_000);
+    world.record.task_waits.disturb(until);
+    if let Some(up) = &mut world.at(node).0.up {
+        up.log_hangs_until = until;
+    }
 }
 
 /// The node hands over all that it leads, as on a shutdown.

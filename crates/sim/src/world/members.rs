@@ -7,6 +7,7 @@ use everspan_replication::GroupStatus;
 use everspan_types::ShardId;
 
 use super::Simulation;
+use crate::sched::SimEvent;
 
 impl Simulation {
     /// Standings of all replicas, from the nodes that answer this one.
@@ -55,6 +56,23 @@ impl Simulation {
         }
         if !settled.is_empty() {
             self.request_change(node, None, Change::RecordSettled(settled));
+        }
+    }
+
+    /// Moves two replicas of a shard in a row. Then their new nodes crash, and so does one of the old ones.
+    pub(crate) fn shard_moves_twice(&mut self, _: u64) {
+        let (id, mut others) = (ShardId(1), self.setup.nodes());
+        let placed = self.placed(id);
+        others.retain(|node| !placed.wanted.contains(node));
+        let leader = self.meta_leader().filter(|_| !self.setup.drives && placed.before.is_empty());
+        let (Some(leader), &[a, b, c], &[d, e]) = (leader, &placed.wanted[..], &others[..]) else {
+            return;
+        };
+        self.request_change(leader, None, Change::Place(id, vec![a, b, c], vec![a, b, d]));
+        self.request_change(leader, None, Change::Place(id, vec![a, b, d], vec![a, e, d]));
+        for node in [c, d, e] {
+            let (at, wait) = (self.at(node).0.at(), self.sched.rng.millis(200, 600));
+            self.sched.after(wait, SimEvent::PowerOff(at));
         }
     }
 
