@@ -26,9 +26,9 @@ const WAITERS_MAX: usize = 100;
 /// The low bits of a permit's number are its key in [`State::permits`].
 const OWNER_BITS: u32 = 32;
 /// Version of a row without a [`PermitStanding`].
-const PLAIN: u8 = 1;
+const PLAIN: u8 = 2;
 /// Version of a row with one.
-const DECLARED: u8 = 2;
+const DECLARED: u8 = 3;
 
 /// A run's record that it has requested or holds a place.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
