@@ -11,6 +11,8 @@ use crate::DataDir;
 
 /// Delay between two attempts while a node does not support concurrency limits.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// How long the start of a recovered node waits for the meta group to close the gates.
+const RECOUNT_WAIT: Duration = Duration::from_secs(10);
 
 /// Creates the configuration's limits that these namespaces lack. While a node does not support them, the attempts go
 /// on in the background.
@@ -66,11 +68,12 @@ async fn create(meta: &MetaHandle, namespaces: &[String], limits: &[DeclaredLimi
     Ok(())
 }
 
-/// After `everspan recover`, gates and runs may disagree. This has all limits count again, in the background.
-pub(crate) fn recount_after_recovery(meta: &MetaHandle, data: &DataDir) {
+/// After `everspan recover`, gates and runs may disagree. This has all limits count again. Call it before the shards
+/// open, so that their gates grant nothing meanwhile.
+pub(crate) async fn recount_after_recovery(meta: &MetaHandle, data: &DataDir) {
     let Some(recovery) = data.pending_recovery() else { return };
     let meta = meta.clone();
-    tokio::spawn(async move {
+    let recount = tokio::spawn(async move {
         let recovered_at = || recovery.has_meta_group.then(everspan_clock::now);
         while let Err(error) = meta.recount_concurrency(recovered_at()).await {
             debug!(%error, "the concurrency limits cannot count again yet");
@@ -81,4 +84,6 @@ pub(crate) fn recount_after_recovery(meta: &MetaHandle, data: &DataDir) {
             info!(%error, "the next start repeats that");
         }
     });
+    // The attempts go on in the background.
+    let _ = tokio::time::timeout(RECOUNT_WAIT, recount).await;
 }

@@ -135,7 +135,7 @@ impl Node {
         };
         crate::declared::apply(&meta, config).await.map_err(state)?;
         standby::check_ownership(&start.threads.grpc, &meta, &backup, facts).await?;
-        crate::concurrency::recount_after_recovery(&meta, data);
+        crate::concurrency::recount_after_recovery(&meta, data).await;
         let joined = JoinedCluster { network, log, database, meta, nodes_up };
 
         let limits = Arc::new(config.limits());
