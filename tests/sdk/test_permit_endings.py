@@ -13,6 +13,7 @@ from temporalio.api.workflowservice import v1 as api
 from temporalio.client import ActivityHandle, Client, WorkflowHandle
 from temporalio.common import RetryPolicy, WorkflowIDConflictPolicy
 from temporalio.exceptions import ApplicationError
+from temporalio.service import RPCError
 
 from concurrency_limits import Limits
 from harness import Process, process
@@ -106,6 +107,7 @@ RETRIES_LATE = RetryPolicy(initial_interval=HOUR)
 OF_WORKFLOWS = {
     **OF_RUNS,
     **{name: Ending(ending.act, (HOLDER,)) for name, ending in BY_ITS_CODE.items()},
+    "canceled": Ending(OF_RUNS["canceled"].act, (HOLDER,)),
     "paused": PAUSED_RUN,
     "failed with a retry": Ending(
         BY_ITS_CODE["failed"].act, (HOLDER,), {"retry_policy": RETRIES_LATE}
@@ -160,15 +162,41 @@ OF_ACTIVITIES = {
     "start-to-close": Ending(None, (HOLDER,), {"start_to_close_timeout": SHORT}),
     "heartbeat": Ending(None, (HOLDER,), {"heartbeat_timeout": SHORT}),
 }
+
+
+def then_reply(ending: Ending) -> Ending:
+    """Closes the run. A running attempt keeps its place until its reply, which is refused."""
+
+    async def act(s: Subject) -> None:
+        run = s.standalone or s.client.get_workflow_handle(
+            s.name, run_id=(await s.run.describe()).run_id
+        )
+        await ending.act(s)
+
+        async def is_closed() -> bool:
+            return (await run.describe()).close_time is not None
+
+        await eventually(is_closed, "the close", every=0.1)
+        if s.name in ATTEMPTS:
+            with pytest.raises(RPCError):
+                await s.task().complete()
+
+    return Ending(act)
+
+
 OF_WORKFLOWS_ACTIVITIES = {
     **OF_ACTIVITIES,
-    **{f"workflow {name}": ending for name, ending in {**OF_RUNS, **BY_ITS_CODE}.items()},
+    **{
+        f"workflow {name}": then_reply(ending)
+        for name, ending in {**OF_RUNS, **BY_ITS_CODE}.items()
+    },
+    "workflow deleted": OF_RUNS["deleted"],
     "workflow paused": PAUSED_RUN,
-    "workflow reset": Ending(lambda s: reset(s.client, s.run)),
+    "workflow reset": then_reply(Ending(lambda s: reset(s.client, s.run))),
 }
 OF_STANDALONE_ACTIVITIES = {
     **OF_ACTIVITIES,
-    "terminated": Ending(lambda s: s.standalone.terminate()),
+    "terminated": then_reply(Ending(lambda s: s.standalone.terminate())),
     "deleted": Ending(lambda s: s.call("delete_activity_execution", activity_id=s.name)),
 }
 

@@ -20,11 +20,10 @@ from temporalio.client import (
     ScheduleSpec,
     WithStartWorkflowOperation,
     WorkflowExecutionStatus,
-    WorkflowFailureError,
     WorkflowHandle,
 )
 from temporalio.common import Priority, RetryPolicy, WorkflowIDConflictPolicy
-from temporalio.exceptions import ApplicationError, CancelledError
+from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 from temporalio.workflow import ParentClosePolicy
@@ -210,22 +209,6 @@ async def test_a_query_is_refused_and_an_update_waits(customer: Customer) -> Non
     assert await update == "hello"
 
 
-async def test_a_canceled_waiter_closes_without_a_worker(customer: Customer) -> None:
-    await customer.running("holder")
-    waiter = await customer.start("waiter")
-    await waiter.cancel()
-    with pytest.raises(WorkflowFailureError) as failed:
-        await waiter.result()
-    assert isinstance(failed.value.cause, CancelledError)
-    assert not await has_begun(waiter)
-    parent = await customer.running("parent", search_attributes=None)
-    child = await customer.child(parent, "child", customer.key)
-    await customer.has("holder", "child")
-    await child.cancel()
-    await await_event(parent, "CHILD_WORKFLOW_EXECUTION_CANCELED")
-    await customer.has("holder")
-
-
 async def test_a_terminated_waiter_replays(idle: Customer) -> None:
     await idle.start("holder")
     waiter = await idle.start("waiter")
@@ -382,21 +365,25 @@ async def test_descendants_run_within_the_place_of_their_ancestor(customer: Cust
     await begins(grandchild)
     await reset(customer.client, grandchild)
     assert await grandchild.query(Holder.pending) == 0
-    await customer.has("parent", "waiter")
+    await customer.has("parent grandchild", "waiter")
     assert not await has_begun(waiter)
     await order(parent, "complete")
     await customer.has("waiter")
 
 
-async def test_a_child_that_outlives_its_parent_claims_a_place(customer: Customer) -> None:
+async def test_a_child_that_outlives_its_parent_keeps_the_place(customer: Customer) -> None:
     parent = await customer.running("parent")
     abandon = {"parent_close_policy": ParentClosePolicy.ABANDON}
     child = await customer.child(parent, "child", customer.key, **abandon)
     await begins(child)
     await customer.start("waiter")
-    await customer.has("parent", "waiter")
+    await customer.has("parent child", "waiter")
+    await next_run(parent, "continue")
     await order(parent, "complete")
     await customer.has("child", "waiter")
+    await reset(customer.client, parent)
+    await customer.has("parent child", "waiter")
+    await order(parent, "complete")
     await order(child, "complete")
     await customer.has("waiter")
 
@@ -422,7 +409,7 @@ async def test_a_new_limit_counts_what_runs_and_holds_back_the_rest(customer: Cu
     await asyncio.to_thread(customer.limits.set, 1, **scope)
     async with working(customer.client, unserved["task_queue"], [Holder]):
         await begins(child)
-        await customer.has("parent", "queued", **scope)
+        await customer.has("parent child", "queued", **scope)
         assert not await has_begun(queued)
         await asyncio.to_thread(customer.limits.remove, **scope)
         await begins(queued)
@@ -504,8 +491,11 @@ async def test_a_new_limit_counts_attempts_and_empties_the_backlog(idle: Custome
         await attempt(idle.id("queued"))
 
 
-async def test_a_new_limit_on_a_queue_keeps_the_order_of_its_backlog(idle: Customer) -> None:
-    names, options = [f"a{n}" for n in range(12)], activity_options("", {})
+@pytest.mark.parametrize("key", ["", "customer"])
+async def test_a_new_limit_on_a_queue_keeps_the_order_of_its_backlog(
+    idle: Customer, key: str
+) -> None:
+    names, options = [f"a{n}" for n in range(12)], activity_options(key, {})
     for name in names:
         await idle.client.start_activity(hold, id=idle.id(name), task_queue=idle.key, **options)
     await asyncio.to_thread(idle.limits.set, 1, task_queue=idle.key)
@@ -531,8 +521,8 @@ async def test_imported_runs_claim_or_wait_and_a_crash_keeps_their_places(
     customer: Customer, server: Process, durable_server: Process, tmp_path: pathlib.Path
 ) -> None:
     holder = await customer.running("holder")
-    canceled = await customer.start("canceled")
-    await canceled.cancel()
+    ended = await customer.start("ended")
+    await ended.terminate()
     files = tmp_path / "histories"
     await customer.start("waiter")
     await begins(await customer.child(holder, "child", customer.key))
@@ -544,10 +534,10 @@ async def test_imported_runs_claim_or_wait_and_a_crash_keeps_their_places(
     there.limits.set(1, **BY_CUSTOMER)
     command = [binary(), "import", "--begin", files, "--to", durable_server.address]
     await asyncio.to_thread(subprocess.run, command, check=True)
-    await there.has("holder", "waiter")
+    await there.has("holder child", "waiter")
     durable_server.kill9()
     durable_server.start()
-    await there.has("holder", "waiter")
+    await there.has("holder child", "waiter")
     async with working(client, there.key, [Holder]):
         await order(there.handle("holder"), "complete")
         await begins(there.handle("waiter"))

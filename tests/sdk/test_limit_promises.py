@@ -1,0 +1,316 @@
+"""Ordinary set-ups of concurrency limits: no excess, no idle place, and the order of the line."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import pathlib
+import subprocess
+from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
+from typing import Any, AsyncIterator
+
+import pytest
+import pytest_asyncio
+from temporalio import activity, workflow
+from temporalio.api.workflowservice import v1 as api
+from temporalio.client import (
+    Client,
+    Schedule,
+    ScheduleActionStartWorkflow,
+    ScheduleBackfill,
+    ScheduleIntervalSpec,
+    ScheduleOverlapPolicy,
+    ScheduleSpec,
+    ScheduleState,
+    WorkflowFailureError,
+    WorkflowHandle,
+)
+from temporalio.common import PinnedVersioningOverride, Priority, WorkerDeploymentVersion
+from temporalio.service import RPCError
+from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
+
+from concurrency_limits import Limits
+from harness import binary, process
+from helpers import await_event, working
+from permit_holders import HOUR, Gate, Holder, attempt, begins, has_begun, hold, of_customer, order
+from polling import eventually
+
+pytestmark = pytest.mark.everspan
+
+QUEUE = "q"
+BY_KEY = {"by_fairness_key": True}
+JOBS = {"workflow_type": "Job"}
+# The worker's own record of what it ran.
+BEGAN: list[str] = []
+
+
+@activity.defn
+async def note(name: str) -> None:
+    BEGAN.append(name)
+
+
+@workflow.defn
+class Job:
+    @workflow.run
+    async def run(self, count: int = 1) -> None:
+        name = workflow.info().workflow_id
+        await asyncio.gather(
+            *(
+                workflow.execute_activity(note, name, start_to_close_timeout=HOUR)
+                for _ in range(count)
+            )
+        )
+
+
+@workflow.defn
+class Parent:
+    """Runs the children that a signal names."""
+
+    children: tuple[str, int] | None = None
+
+    @workflow.signal
+    def spawn(self, kind: str, count: int) -> None:
+        self.children = kind, count
+
+    @workflow.run
+    async def run(self) -> None:
+        await workflow.wait_condition(lambda: self.children is not None)
+        (kind, count), name = self.children, workflow.info().workflow_id
+        await asyncio.gather(
+            *[workflow.execute_child_workflow(kind, id=f"{name}/{n}") for n in range(count)]
+        )
+
+
+@workflow.defn
+class Ship:
+    @workflow.run
+    async def run(self) -> None:
+        try:
+            await workflow.wait_condition(lambda: False)
+        except asyncio.CancelledError:
+            await workflow.execute_activity(note, "give back", start_to_close_timeout=HOUR)
+            raise
+
+
+@workflow.defn
+class Reserve:
+    @workflow.run
+    async def run(self) -> None:
+        workflow.continue_as_new(workflow=Ship.run)
+
+
+@dataclass
+class Shop:
+    client: Client
+    limits: Limits
+
+    async def limit(self, places: int, **scope: Any) -> Gate:
+        await asyncio.to_thread(self.limits.set, places, **scope)
+        return Gate(self.limits, "a" if "by_fairness_key" in scope else "", scope)
+
+    async def start(
+        self, kind: str, name: str, key: str = "a", priority: int = 3, **options: Any
+    ) -> WorkflowHandle:
+        options = {"task_queue": QUEUE, "priority": Priority(priority, key), **options}
+        await self.client.start_workflow(kind, id=name, **options)
+        return self.client.get_workflow_handle(name)
+
+    async def running(self, kind: str, name: str, **options: Any) -> WorkflowHandle:
+        handle = await self.start(kind, name, **options)
+        await begins(handle)
+        return handle
+
+
+@pytest_asyncio.fixture
+async def shop(tmp_path: pathlib.Path) -> AsyncIterator[Shop]:
+    """A server without limits, and a worker. A line counts as standing at once."""
+    BEGAN.clear()
+    server = process(tmp_path)
+    server.environment = {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0"}
+    with server:
+        client = await Client.connect(server.address)
+        async with working(client, QUEUE, [Job, Parent, Ship, Reserve, Holder], [note, hold]):
+            yield Shop(client, Limits(server.http))
+
+
+async def counts(gate: Gate, holders: int, waiters: int) -> dict[str, Any]:
+    return await asyncio.to_thread(gate.limits.await_gate, holders, waiters, gate.key, **gate.scope)
+
+
+async def ran(count: int) -> None:
+    await eventually(lambda: len(BEGAN) >= count, f"{count} activities")
+
+
+@pytest.mark.parametrize("step", [1, -1])
+async def test_two_limits_lock_no_customer_out(shop: Shop, step: int) -> None:
+    for places, scope in [(1, JOBS), (3, {})][::step]:
+        await shop.limit(places, **scope, **BY_KEY)
+    parents = [await shop.running("Parent", f"order-{n}") for n in range(3)]
+    await shop.start("Job", "alone")
+    await counts(Gate(shop.limits, "a", BY_KEY), 3, 1)
+    for parent in parents:
+        await parent.signal(Parent.spawn, args=["Job", 1])
+    await ran(4)
+
+
+async def test_an_attempt_of_a_canceled_workflow_keeps_its_place(shop: Shop) -> None:
+    gate = await shop.limit(1, task_queue=QUEUE, **BY_KEY)
+    names = ["export-0", "export-1", "export-2"]
+    runs = [await shop.running("Holder", name) for name in names]
+    for n, run in enumerate(runs):
+        await order(run, "activities", [run.id], "a", {})
+        await counts(gate, 1, n)
+    # The first replies. The second learns of the end by a heartbeat, and stops without a reply.
+    for n, report in enumerate(["complete", "heartbeat"]):
+        task = shop.client.get_async_activity_handle(task_token=await attempt(names[n]))
+        await runs[n].cancel()
+        await await_event(runs[n], "WORKFLOW_EXECUTION_CANCELED")
+        await gate.has([names[n]], names[n + 1 :])
+        with pytest.raises(RPCError, match="already completed"):
+            await getattr(task, report)()
+    await attempt(names[2])
+
+
+async def test_a_limit_on_a_type_keeps_fairness_and_priority(shop: Shop) -> None:
+    await shop.limit(2, **JOBS, **BY_KEY)
+    whole = await shop.limit(0, **JOBS)
+    for n in range(30):
+        await shop.start("Job", f"large-{n}", "abc"[n % 3])
+    await shop.start("Job", "small", "small")
+    await shop.start("Job", "urgent", priority=1)
+    await counts(whole, 0, 8)
+    await shop.limit(1, **JOBS)
+    await ran(8)
+    assert BEGAN[0] == "urgent" and "small" in BEGAN[:8]
+
+
+async def test_a_parent_lends_its_place_to_one_child_at_a_time(shop: Shop) -> None:
+    gate = await shop.limit(2, **BY_KEY)
+    parent = await shop.running("Parent", "root")
+    await parent.signal(Parent.spawn, args=["Holder", 12])
+    for waiters in range(10, -1, -2):
+        holders = {one["workflowId"] for one in (await counts(gate, 2, waiters))["holders"]}
+        assert len(holders) == 3
+        for name in holders - {"root"}:
+            child = shop.client.get_workflow_handle(name)
+            await order(child, "complete")
+            await child.result()
+    await parent.result()
+
+
+async def test_a_canceled_waiter_compensates_and_replays(shop: Shop) -> None:
+    gate = await shop.limit(1, workflow_type="Ship")
+    holder, waiter = await shop.running("Ship", "holder"), await shop.start("Reserve", "waiter")
+    await gate.has(["holder"], ["waiter"])
+    await waiter.cancel()
+    await holder.terminate()
+    with pytest.raises(WorkflowFailureError):
+        await waiter.result()
+    assert BEGAN == ["give back"]
+    replayer = Replayer(workflows=[Ship], workflow_runner=UnsandboxedWorkflowRunner())
+    await replayer.replay_workflow(await waiter.fetch_history())
+
+
+async def test_a_throttled_customer_leaves_the_places_to_others(shop: Shop) -> None:
+    async def set_rate(rate: float) -> None:
+        request = api.UpdateTaskQueueConfigRequest(
+            namespace="default",
+            task_queue=QUEUE,
+            task_queue_type="TASK_QUEUE_TYPE_ACTIVITY",
+            update_fairness_key_rate_limit_default={"rate_limit": {"requests_per_second": rate}},
+        )
+        await shop.client.workflow_service.update_task_queue_config(request)
+
+    await shop.limit(3, task_queue=QUEUE)
+    await set_rate(0.001)
+    await shop.start("Job", "large", arg=10)
+    await ran(1)
+    await shop.start("Job", "small", "small")
+    await eventually(lambda: "small" in BEGAN, "the other customer's activity")
+    await set_rate(1_000)
+    await ran(11)
+
+
+async def test_a_version_without_workers_leaves_the_places_to_others(shop: Shop) -> None:
+    await shop.limit(1, **JOBS)
+    options = {
+        "deployment_name": "shop",
+        "build_id": "1",
+        "worker_versioning_mode": "WORKER_VERSIONING_MODE_VERSIONED",
+    }
+    poll = api.PollWorkflowTaskQueueRequest(
+        namespace="default", task_queue={"name": QUEUE}, deployment_options=options
+    )
+    # The version's only poll.
+    await shop.client.workflow_service.poll_workflow_task_queue(poll, timeout=timedelta(seconds=3))
+    pinned = PinnedVersioningOverride(WorkerDeploymentVersion("shop", "1"))
+    for n in range(3):
+        await shop.start("Job", f"pinned-{n}", versioning_override=pinned)
+    await shop.start("Job", "current")
+    await ran(1)
+    assert BEGAN == ["current"]
+
+
+async def test_no_holder_starts_without_places(shop: Shop) -> None:
+    gate = await shop.limit(1, **JOBS)
+    job = await shop.start("Job", "job", task_queue="later")
+    await gate.has(["job"])
+    await shop.limit(0, **JOBS)
+    async with working(shop.client, "later", [Job], [note]):
+        await gate.has([], ["job"])
+        assert not await has_begun(job)
+        await shop.limit(1, **JOBS)
+        await ran(1)
+
+
+async def test_children_and_backfills_keep_their_order(shop: Shop) -> None:
+    # The gate is closed at first, so that the test does not depend on the speed of messages.
+    gate = await shop.limit(0, **JOBS)
+    await shop.start("Parent", "child", start_signal="spawn", start_signal_args=["Job", 8])
+    await counts(gate, 0, 8)
+    action = ScheduleActionStartWorkflow(
+        "Job", id="hour", task_queue=QUEUE, priority=Priority(3, "a")
+    )
+    spec, start = (
+        ScheduleSpec(intervals=[ScheduleIntervalSpec(HOUR)]),
+        datetime(2020, 1, 1, 0, 1, tzinfo=timezone.utc),
+    )
+    backfill = ScheduleBackfill(start, start + 8 * HOUR, ScheduleOverlapPolicy.ALLOW_ALL)
+    await shop.client.create_schedule(
+        "hours", Schedule(action, spec, state=ScheduleState(paused=True)), backfill=[backfill]
+    )
+    await counts(gate, 0, 16)
+    await shop.limit(1, **JOBS)
+    await ran(16)
+    assert BEGAN == sorted(BEGAN)
+
+
+async def test_stuck_names_the_holders_of_a_circle(shop: Shop) -> None:
+    async def reports(**wanted: tuple[str, str]) -> None:
+        async def does() -> bool:
+            command = [
+                binary(),
+                "stuck",
+                "--json",
+                "--address",
+                shop.client.service_client.config.target_host,
+            ]
+            found = json.loads(
+                (await asyncio.to_thread(subprocess.run, command, capture_output=True)).stdout
+            )
+            lines = found.get("groups", []) + found.get("delays", [])
+            lines = [one for one in lines if one["cause"] in ("deadlock", "places_held")]
+            return {one["subject"][2:]: (one["cause"], one["detail"]) for one in lines} == wanted
+
+        await eventually(does, f"{wanted}")
+
+    await shop.limit(1, by_attribute="EverspanKeyword")
+    one = await shop.running("Holder", "one", search_attributes=of_customer("a"))
+    two = await shop.running("Holder", "two", search_attributes=of_customer("b"))
+    await order(one, "child", "of one", "b", {})
+    await reports(b=("places_held", "two"))
+    await order(two, "child", "of two", "a", {})
+    await reports(a=("deadlock", "one"), b=("deadlock", "two"))
+    await two.terminate()
+    await reports()
