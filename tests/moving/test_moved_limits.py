@@ -92,7 +92,7 @@ async def check_workflows(limits: Limits) -> None:
     "kills",
     [
         [],
-        [("TerminateWorkflowExecution", 1), ("ListConcurrencyLimits", 2)],
+        [("TerminateWorkflowExecution", 1), ("ListConcurrencyLimits", 3)],
         [("SetConcurrencyLimit", 1), ("RemoveConcurrencyLimit", 2)],
     ],
     ids=["at once", "killed while it copies", "killed while it counts"],
@@ -149,3 +149,14 @@ async def test_the_files_of_waiters_begin_last(move: Move, tmp_path: pathlib.Pat
     bring(move.new, "--begin", *files)
 
     await check_workflows(limits)
+
+
+async def test_the_limits_of_the_old_server_come_along(move: Move) -> None:
+    old, new = Limits(move.pair.old.http, move.namespace), limits_of(move, BY_KEY)
+    old.set(1, **BY_CUSTOMER)
+    old.set(5, **BY_KEY)
+
+    await move.run()
+
+    assert [one["places"] for one in new.all()] == [1, 1]
+    await check_workflows(new)

@@ -24,6 +24,7 @@
 
 mod admission;
 mod claims;
+mod concurrency;
 mod destination;
 mod displaced;
 mod error;

@@ -148,6 +148,7 @@ impl Migration {
             report.settings.push(self.make_namespace(is_plan).await?);
         }
         self.make_search_attributes(is_plan, on_target.is_some(), &mut report.settings).await?;
+        self.make_concurrency_limits(is_plan, on_target.is_some(), &mut report.settings).await?;
         self.make_endpoints(is_plan, &mut report).await?;
         Ok(report)
     }

@@ -5,7 +5,7 @@ use everspan_admin_api::{
 };
 
 use super::{Copying, IDENTITY, ReportItem};
-use crate::error::Result;
+use crate::{concurrency::copy_of, error::Result};
 
 const UNFINISHED: &str = "it gets its places when the restore from a backup ends";
 
@@ -44,16 +44,7 @@ impl Copying<'_> {
             self.record(|report| report.warn(item));
         }
         for limit in limits {
-            let request = SetConcurrencyLimitRequest {
-                namespace: self.to.namespace.into(),
-                scope: limit.scope,
-                places: limit.places,
-                unlimited: limit.places.is_none(),
-                overrides: limit.overrides,
-                reason: limit.reason,
-                identity: limit.identity,
-                ..Default::default()
-            };
+            let request = copy_of(limit, self.to.namespace);
             self.to.remote.set_concurrency_limit(request).await?;
         }
         Ok(())
