@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use everspan_proto::enums::WorkflowExecutionStatus as Status;
 use everspan_types::{TaskRef, Time};
 
 use super::plan::PermitPlan;
@@ -55,6 +56,10 @@ impl PermitPlan<'_> {
     /// Until when the owner keeps its places in a closed run. None if it keeps none.
     pub(super) fn lingers_until(&self) -> Option<Time> {
         self.state.info.close_time.filter(|_| self.declares && !self.next.permits.is_empty())?;
+        // A standalone activity keeps its entry after the end of its attempt.
+        if self.state.is_standalone() && self.state.info.status != Status::Terminated as i32 {
+            return None;
+        }
         let activity = self.state.activities.get(&self.owner).filter(|a| a.started.is_some())?;
         let until = match self.next.standing.phase {
             PermitPhase::Lingering { until } => until,
