@@ -450,7 +450,7 @@ fn golden_declared_permit_rows() {
     }
     let rows: Rows = sample.take_changed_rows().into_iter().map(|(k, v)| (k, v.unwrap())).collect();
     let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "declared-permit-rows");
-    RecordKind { manifest_dir, name, version: 2 }.check(&sample, &rows, |rows| {
+    RecordKind { manifest_dir, name, version: 3 }.check(&sample, &rows, |rows| {
         State::from_rows(rows.iter().map(|(k, v)| (k.as_slice(), v.as_slice())))
     });
 }
