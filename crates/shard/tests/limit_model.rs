@@ -71,6 +71,7 @@ struct Work {
 }
 
 struct Model {
+    seed: u64,
     random: u64,
     server: Family,
     limits: Vec<Limit>,
@@ -83,9 +84,9 @@ struct Model {
 
 impl Model {
     fn new(seed: u64) -> Self {
-        println!("seed {seed}");
         let server = Family::new(KnownLimits::None);
         let mut model = Self {
+            seed,
             random: seed,
             server,
             limits: Vec::new(),
@@ -394,6 +395,22 @@ impl Model {
         let id = (!running.is_empty()).then(|| self.pick(&running))?;
         self.end(id);
         Some(self.rest())
+    }
+}
+
+impl Drop for Model {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        println!(
+            "seed {} at {:?}: {:?}, {:?} throttled",
+            self.seed, self.server.now, self.limits, self.throttled
+        );
+        self.work.iter().enumerate().for_each(|(id, work)| println!("{id} {work:?}"));
+        for run in &self.server.runs {
+            run.state().permits.iter().for_each(|own| println!("{} {own:?}", run.workflow_id()));
+        }
     }
 }
 

@@ -146,13 +146,18 @@ impl Family {
         }
     }
 
-    /// Advances the clock to the next wake-up. Returns false if there is none so soon.
+    /// Advances the clock to the next deadline of a permit or a first task. Returns false if there is none so soon.
     pub(crate) fn wake_next(&mut self, within: Duration) -> bool {
-        let wakes = self
-            .runs
-            .iter()
-            .enumerate()
-            .filter_map(|(at, run)| Some((run.state().info.wake_at?, at)));
+        let wakes = self.runs.iter().enumerate().filter_map(|(at, run)| {
+            Some((
+                run.state()
+                    .permit_deadline()
+                    .into_iter()
+                    .chain(run.state().info.first_task_at)
+                    .min()?,
+                at,
+            ))
+        });
         let Some((time, at)) = wakes.min().filter(|(time, _)| *time < self.now + within) else {
             return false;
         };

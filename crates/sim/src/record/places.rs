@@ -68,8 +68,8 @@ pub(crate) struct PlaceLedger {
     /// The chain of each run, and the latest chain of each workflow ID.
     chain_of: BTreeMap<RunId, RunId>,
     latest_chains: BTreeMap<String, RunId>,
-    /// When a node first showed each limit as active.
-    activated: BTreeMap<u64, Time>,
+    /// When a node first showed each limit as active, and how many workflows were open then.
+    activated: BTreeMap<u64, (Time, usize)>,
     /// Families from before this time may share one place among all children, as the previous protocol does.
     upgraded: Time,
     /// The closed runs whose attempts hold places, with their shards.
@@ -87,7 +87,7 @@ impl PlaceLedger {
         let revision = limits.revision;
         for limit in limits.limits.values().filter(|limit| limit.state == ConcurrencyState::Active)
         {
-            self.activated.entry(limit.number).or_insert(now);
+            self.activated.entry(limit.number).or_insert((now, self.work.len()));
         }
         let old = self.shown.insert(node, limits).filter(|old| old.revision != revision);
         self.replaced.extend(old.map(|old| (now, old)));
@@ -237,10 +237,7 @@ impl PlaceLedger {
         for limit in limits.filter(|limit| limit.state == ConcurrencyState::Active) {
             let Some(key) = work.key(limit) else { continue };
             let origin = self.chain(work).filter(|_| work.may_inherit).map(|chain| chain.origin);
-            // What ran before a limit has claimed its place, even beyond the limit, and passes it on.
-            if origin.is_some_and(|at| {
-                at < self.upgraded || Some(&at) <= self.activated.get(&limit.number)
-            }) {
+            if origin.is_some_and(|at| at < self.upgraded) {
                 continue;
             }
             let Places::AtMost(places) =
@@ -251,7 +248,13 @@ impl PlaceLedger {
             let count =
                 self.running(limit, key).1.iter().filter(|other| !self.is_old_child(other)).count();
             self.last_places += u64::from(count == places as usize);
-            if count > places as usize {
+            // What ran before a limit has claimed its place, even beyond the limit, and passes it on.
+            let activation = self
+                .activated
+                .get(&limit.number)
+                .filter(|(at, _)| origin.is_some_and(|origin| origin <= *at));
+            let claimed = activation.map_or(0, |(_, workflows)| *workflows);
+            if count > claimed.max(places as usize) {
                 faults.push(format!(
                     "{count} run at a time, but limit {} ({}) has {places} places for {key:?}: {id:?} of run {run} started",
                     limit.number, limit.scope

@@ -121,9 +121,9 @@ mutations! {
     /// A new concurrency limit does not count what runs already.
     IgnoreClaims: [Permits], |s| s.concurrency();
     /// All children run within their parent's place.
-    LendToAll: [Concurrency], |s| s.concurrency().with(|s| s.limits_only_workflows = true);
+    LendToAll: [Concurrency], |s| s.families();
     /// A child waits for the place of its parent, which waits for the child.
-    LendToNone: [IdlePlaces], |s| s.concurrency().with(|s| s.limits_only_workflows = true);
+    LendToNone: [IdlePlaces], |s| s.families();
     /// Gates lose some releases.
     IgnoreReleases: [Permits], |s| s.concurrency();
 

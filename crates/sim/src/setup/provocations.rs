@@ -204,6 +204,12 @@ impl Setup {
         self
     }
 
+    pub(super) fn families(&mut self) -> &mut Self {
+        (self.has_concurrency_limits, self.limits_only_workflows, self.workflow_ids) =
+            (true, true, 1);
+        self.seconds(30).calls(&["start", "terminate"]).favor(&["child"])
+    }
+
     pub(super) fn concurrency(&mut self) -> &mut Self {
         (self.has_concurrency_limits, self.workflow_ids) = (true, 5);
         self.seconds(30)

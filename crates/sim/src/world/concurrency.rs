@@ -47,7 +47,7 @@ impl Simulation {
         }
         if self.setup.limits_only_workflows {
             let scope = ConcurrencyScope::Workflows { workflow_type: WORKFLOW_TYPE.to_owned() };
-            return self.change_limit(node, scope, ConcurrencyAction::set(Places::AtMost(2)));
+            return self.change_limit(node, scope, ConcurrencyAction::set(Places::AtMost(1)));
         }
         let rng = &mut self.sched.rng;
         let (task_queue, workflow_type) = (QUEUE.to_owned(), WORKFLOW_TYPE.to_owned());
