@@ -111,10 +111,11 @@ impl<D: Driver> Replica<D> {
         self.act(Action::Refresh { is_adopted: false });
         self.act(Action::SetLeader(self.options.me));
         info!(shard = %self.shard.id, term, "this node leads the shard");
-        if !at.driver.has(ReplicaBug::ForgetTimers) {
-            self.wake_due(at);
-            self.rearm(at);
+        if at.driver.has(ReplicaBug::ForgetTimers) {
+            drop(self.shard.wakes.take_due(&self.shard.table, at.now + LEAD_AGAIN, usize::MAX));
         }
+        self.wake_due(at);
+        self.rearm(at);
         // Continue what the last leader began.
         self.go_on_giving(at);
         self.resume_scan(BackgroundScan::Gates);

@@ -45,7 +45,7 @@ mutations! {
     /// A worker gets an activity before its start is recorded.
     ForgetStarts: [TaskOnce], |s| s.seconds(5).faults(1_000, &["a proposal finds no room"]);
     /// A deposed leader answers reads.
-    StaleReads: [Linearizability], |s| s.hanging_logs().crowd(6).calls(&["start", "describe"]).favor(&["describe"]);
+    StaleReads: [Linearizability], |s| s.hanging_logs().crowd(6).mostly_reads();
     /// A new leader treats workflow IDs as unused if it has not seen them itself.
     ForgetWorkflowIds: [OneOpenRun], |s| s.crashes();
     /// A schedule applies a repeated patch twice.
@@ -129,7 +129,7 @@ mutations! {
 
     // Queues.
     /// Brokers are not notified that a shard has a new leader.
-    ForgetOffers: [Matching], |s| s.backlog().refusals().seconds(2).with(|s| s.think_ms = 50);
+    ForgetOffers: [Matching], |s| s.cluster().backlog().refusals().seconds(3).with(|s| s.think_ms = 50);
     /// When slots move, the tasks of their runs are not offered again.
     ForgetAdopted: [Matching], |s| s.moving_slots().backlog();
     /// A node that others could not reach is not notified of that afterwards.
@@ -218,7 +218,7 @@ mutations! {
     /// A replica is removed before the shard has moved.
     LeaveEarly: [Progress], |s| s.double_move();
     /// A shard that moves several times needs a quorum of all nodes that ever had it.
-    CountAllMoves: [Refusals], |s| s.double_move();
+    CountAllMoves: [Refusals], |s| s.double_move().with(|s| (s.answer_loss, s.clients) = (50, 10));
     /// A node still counts the usage of namespaces on shards that it no longer leads.
     KeepUsage: [Usage], |s| s.cluster().faults(2_000, &["leaders move"]);
     /// A node sometimes misses a change of the meta group's state.

@@ -1,6 +1,6 @@
 //! Changes of a seed's parameters that make planted bugs show within few seeds.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use everspan_broker::PartitionLimits;
 
@@ -114,6 +114,12 @@ impl Setup {
         self
     }
 
+    /// Leaders rarely have a proposal for which their reads must wait.
+    pub(super) fn mostly_reads(&mut self) -> &mut Self {
+        (self.workflow_ids, self.think_ms, self.laziness) = (self.clients, 500, 100);
+        self.calls(&["signal-with-start", "describe", "history"]).favor(&["describe", "history"])
+    }
+
     /// Few messages take each way between two shards, so that no later one repairs a loss.
     pub(super) fn messages(&mut self) -> &mut Self {
         self.crowd(8).seconds(3).calls(&["start"]).favor(&["signal-other", "cancel-other"])
@@ -122,8 +128,8 @@ impl Setup {
     /// Runs go on while workers have their queries.
     pub(super) fn late_queries(&mut self) -> &mut Self {
         (self.query_delay, self.clients, self.think_ms) = (Duration::from_secs(3), 8, 2_000);
-        self.laziness = 0;
-        self.seconds(25).calls(&["signal-with-start", "query"])
+        (self.laziness, self.workers, self.limits) = (0, 3, Arc::default());
+        self.seconds(25).calls(&["signal-with-start", "query"]).favor(&["marker", "timer"])
     }
 
     pub(super) fn double_move(&mut self) -> &mut Self {
