@@ -180,6 +180,7 @@ def test_two_empty_disks_make_no_empty_cluster(own: Cluster, reminders: int) -> 
     assert own.look(two)["id"] == founded
 
 
+@pytest.mark.long
 def test_a_second_process_does_not_displace_a_node(own: Cluster, tmp_path: pathlib.Path) -> None:
     (tmp_path / "twin").mkdir()
     address = f"127.0.0.1:{harness.free_port()}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import pathlib
+import shutil
 
 import pytest
 from temporalio.client import Client
@@ -23,10 +24,11 @@ async def test_nodes_take_only_those_of_their_authority(tmp_path: pathlib.Path) 
     other = node_files(tmp_path / "other")
     cluster = make(tmp_path, environment={"EVERSPAN_CLUSTER_TLS": str(own)})
     one, two, three = cluster.nodes
-    three.environment = {"EVERSPAN_CLUSTER_TLS": str(other)}
     try:
-        cluster.nodes = [one, two]
         cluster.start()
+        three.stop()
+        shutil.rmtree(three.data)
+        three.environment = {"EVERSPAN_CLUSTER_TLS": str(other)}
         three.spawn()
         load = Load([await Client.connect(node.address) for node in (one, two)])
         async with load.running():
@@ -52,11 +54,9 @@ async def test_nodes_take_only_those_of_their_authority(tmp_path: pathlib.Path) 
                     await asyncio.to_thread(
                         until, lambda: waits in three.log.read_text(), three.tail
                     )
-            cluster.nodes = [one, two, three]
             await asyncio.to_thread(cluster.await_settled, {1: 4, 2: 4, 3: 4})
         await load.finish(load.clients[0])
     finally:
-        cluster.nodes = [one, two, three]
         cluster.stop()
 
 
