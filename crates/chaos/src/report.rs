@@ -98,7 +98,7 @@ impl fmt::Display for ChaosReport {
             )?;
             writeln!(
                 f,
-                "  {:<10} {:>5} {:>8} {:>8}  SUFFERED",
+                "  {:<11} {:>5} {:>8} {:>8}  SUFFERED",
                 "FAULT", "TIMES", "MEDIAN", "LONGEST"
             )?;
         }
@@ -108,7 +108,7 @@ impl fmt::Display for ChaosReport {
             let (name, times, longest) = (kind.name(), waits.len(), longest.to_string());
             let suffered =
                 Seconds(self.suffered.get(kind).copied().unwrap_or_default()).to_string();
-            writeln!(f, "  {name:<10} {times:>5} {median:>8} {longest:>8} {suffered:>9}")?;
+            writeln!(f, "  {name:<11} {times:>5} {median:>8} {longest:>8} {suffered:>9}")?;
         }
         if !self.repetitions.is_empty() {
             writeln!(f, "Activities that ran again:")?;
@@ -152,7 +152,7 @@ mod tests {
         let repetition = Repetition { activity: "charge".into(), reason: "no answer".into() };
         report.repetitions.insert(repetition, 2);
         let text = report.to_string();
-        assert!(text.contains("  kill           3      2 s      3 s       4 s\n"), "{text}");
+        assert!(text.contains("  kill            3      2 s      3 s       4 s\n"), "{text}");
         assert!(text.contains("  charge, 2 times: no answer\n"), "{text}");
         assert!(text.ends_with("Acknowledged: nothing. All of it is there.\n"), "{text}");
         assert_eq!(report.verdict(), None);
