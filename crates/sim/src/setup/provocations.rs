@@ -137,6 +137,23 @@ impl Setup {
         self.calls(&["describe"]).faults(3_000, &["a shard moves twice"])
     }
 
+    /// Disks are lost one after the other, while leaders and members change.
+    pub(crate) fn lose_disks(&mut self) {
+        (self.nodes, self.upgrade) = (self.nodes.max(3), None);
+        (self.clients, self.keepers, self.think_ms) = (1, 0, 1_000);
+        let faults = &[
+            "a disk is lost",
+            "a log is damaged",
+            "a disk goes back",
+            "a way is cut",
+            "a node is paused",
+            "leaders move",
+            "replicas move",
+            "crash",
+        ];
+        self.seconds(50).faults(3_000, faults);
+    }
+
     pub(super) fn moving_slots(&mut self) -> &mut Self {
         (self.moves_slots, self.spare_shards) = (true, 1);
         self.faults(2_000, &["slots move"])
