@@ -326,6 +326,9 @@ impl Model {
 
     /// Lets one thing happen. Returns false if nothing can.
     fn advance(&mut self) -> bool {
+        if self.server.wake_next(Duration::ZERO) {
+            return true;
+        }
         for run in 0..self.server.runs.len() {
             let server = &mut self.server;
             if let Some(out) = server.runs[run].continue_held_start(&mut server.shard, server.now) {

@@ -158,7 +158,7 @@ impl Family {
                 at,
             ))
         });
-        let Some((time, at)) = wakes.min().filter(|(time, _)| *time < self.now + within) else {
+        let Some((time, at)) = wakes.min().filter(|(time, _)| *time <= self.now + within) else {
             return false;
         };
         self.now = self.now.max(time);

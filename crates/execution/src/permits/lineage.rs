@@ -42,7 +42,13 @@ impl Transaction<'_> {
         let state = &*self.state;
         let own = state.permits.get(&WORKFLOW).filter(|own| own.is_declared());
         let Some(own) = own.filter(|_| !state.children.is_empty()) else { return };
-        let itself = own.all().next().map(|_| state.chain());
+        // A run that closes may have passed its places on within its chain.
+        let may_lend = |chain: &u64| {
+            own.all().next().is_some()
+                || self.next.is_some()
+                || own.standing.sent_lineage.contains(chain)
+        };
+        let itself = Some(state.chain()).filter(may_lend);
         let lineage = itself.into_iter().chain(own.standing.ancestors.iter().copied());
         let lineage: Vec<u64> = lineage.take(ANCESTORS_MAX).collect();
         if lineage.is_empty() {
