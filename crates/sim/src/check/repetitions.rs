@@ -13,7 +13,7 @@ use crate::{
     record::{Issuer, Observations},
 };
 
-/// Runs before the latest whose requests the previous protocol knows.
+/// Runs before the latest whose starts and resets the previous protocol knows.
 const REMEMBERED_RUNS: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,10 +88,14 @@ pub(super) fn request_ids(_: &Observations, histories: &Histories, wrong: &mut V
             let earlier: Vec<&Run> = earlier
                 .filter(|run| (first.created..second.created).contains(&run.created))
                 .collect();
+            let is_known_to_release = match kind {
+                EffectKind::Start | EffectKind::Reset => earlier.len() <= REMEMBERED_RUNS,
+                _ => [&second.id, &second.follows, &second.first_run].contains(&&first.id),
+            };
             // "repeated requests" in compatibility.md: only the deletion of that run, or of the latest, forgets.
             let is_remembered = again <= first.deleted
                 && earlier.iter().all(|run| run.replaced < run.deleted)
-                && !(histories.was_upgraded && earlier.len() > REMEMBERED_RUNS);
+                && (!histories.was_upgraded || is_known_to_release);
             let is_in_scope = match kind {
                 // TerminateWorkflowExecutionRequest has no request ID.
                 EffectKind::Termination => false,

@@ -111,6 +111,7 @@ pub(super) fn check(record: &Observations, histories: &Histories) -> Vec<Violati
         let mut report = |check: Check, what: String| {
             found.push(Violation { check, what: format!("schedule {id}: {what}") });
         };
+        let runs = taken.remove(id).unwrap_or_default();
         if let [first, second, ..] =
             histories.of(&ops[0].request.workflow_id).collect::<Vec<_>>()[..]
         {
@@ -122,7 +123,6 @@ pub(super) fn check(record: &Observations, histories: &Histories) -> Vec<Violati
             continue;
         }
         refusals(&ops, histories, &mut |what| report(Check::TrueRefusals, what));
-        let runs = taken.remove(id).unwrap_or_default();
         ScheduleTimeline::new(&ops, record).check(id, &runs, histories, &mut report);
     }
     let unknown = taken.keys().map(|id| format!("schedule {id} has actions, and nobody made it"));
