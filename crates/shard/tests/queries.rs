@@ -13,7 +13,7 @@ use everspan_proto::{
 };
 use everspan_shard::{
     CallId, Effect, Outcome, Run, Shard, ShardMap, StartParams,
-    call::{Call, ShardCall},
+    call::{Call, Reply, ShardCall},
 };
 use everspan_storage::{MemStore, Table};
 use everspan_types::{
@@ -125,6 +125,23 @@ fn a_task_that_is_told_again_takes_no_later_queries() {
     assert!(signaled(&next.history.unwrap().events));
     // The worker did not answer the first query, so it is sent again.
     assert_eq!(next.queries.len(), 2);
+}
+
+/// No task brings the signal to the worker, so an answer would lack it.
+#[test]
+fn a_pause_rejects_a_query_that_waits_for_a_signal() {
+    let mut life = Life::new();
+    let task_token = life.poll("one").task_token;
+    life.call(10, api::SignalWorkflowExecutionRequest::default().into_call());
+    life.query(11);
+    life.call(12, api::PauseWorkflowExecutionRequest::default().into_call());
+    let done = api::RespondWorkflowTaskCompletedRequest { task_token, ..Default::default() };
+    let out = life.run.handle(&mut life.shard, NOW, CallId(13), done.into_call(), LATER);
+    let is_rejection = |effect: &Effect| match effect {
+        Effect::Reply(CallId(11), Ok(Reply::QueryWorkflow(r))) => r.query_rejected.is_some(),
+        _ => false,
+    };
+    assert!(out.effects.iter().any(is_rejection), "{:?}", out.effects);
 }
 
 /// The worker that has the run in its cache may have an outdated version.

@@ -44,20 +44,9 @@ impl Run {
             }
             _ => false,
         };
-        if is_rejected {
-            return Ok(Some(Reply::QueryWorkflow(Box::new(api::QueryWorkflowResponse {
-                query_rejected: Some(QueryRejected { status: info.status }),
-                link: Some(workflow_link(info)),
-                ..Default::default()
-            }))));
-        }
-        if self.state.is_paused() {
-            // As in the Temporal server, regardless of the reject condition.
-            return Ok(Some(Reply::QueryWorkflow(Box::new(api::QueryWorkflowResponse {
-                query_rejected: Some(QueryRejected { status: Status::Paused as i32 }),
-                link: Some(workflow_link(info)),
-                ..Default::default()
-            }))));
+        // As in the Temporal server, a paused run rejects regardless of the condition.
+        if is_rejected || self.state.is_paused() {
+            return Ok(Some(rejection(info)));
         }
         let has_completed_task = info.previous_started_event_id > 0;
         if !is_running && !has_completed_task {
@@ -124,6 +113,11 @@ impl Run {
         out: &mut Outcome,
     ) {
         let info = &self.state.info;
+        if self.state.is_paused() {
+            // The pause has withdrawn the task with the signals that the query must see.
+            let query = self.queries.open.remove(&query_id);
+            return out.effects.extend(query.map(|q| Effect::Reply(q.call, Ok(rejection(info)))));
+        }
         let stays = self.state.is_running() && self.state.stays(&shard.routing);
         let avoids_cache = self.queries.open.get(&query_id).is_some_and(|q| q.avoids_cache);
         let sticky = info.sticky.clone().filter(|_| stays && !avoids_cache);
@@ -311,6 +305,14 @@ impl Run {
         }
         Ok(Reply::RespondQueryTaskCompleted(Box::default()))
     }
+}
+
+fn rejection(info: &Info) -> Reply {
+    Reply::QueryWorkflow(Box::new(api::QueryWorkflowResponse {
+        query_rejected: Some(QueryRejected { status: info.status }),
+        link: Some(workflow_link(info)),
+        ..Default::default()
+    }))
 }
 
 fn closed_before_first_task() -> Error {
