@@ -12,7 +12,7 @@ use everspan_proto::{
     nexus_api::{Request, StartOperationRequest, request::Variant},
     worker::{CancelActivityCommand, WorkerCommand, worker_command},
 };
-use everspan_types::{CancelCommand, QueueKey};
+use everspan_types::{CancelCommand, NamespaceId, QueueKey};
 use tokio::{runtime::Handle, sync::mpsc, task::JoinSet};
 use tracing::debug;
 
@@ -28,6 +28,34 @@ const WAITING_MAX: usize = 50_000;
 const WORKERS_MAX: usize = 5_000;
 /// Most commands in one call.
 const BATCH_MAX: usize = 1_000;
+
+/// Places of which a namespace holds no more than are still free, so that others always find some.
+struct SharedPlaces {
+    free: usize,
+    held: HashMap<NamespaceId, usize>,
+}
+
+impl SharedPlaces {
+    fn new(free: usize) -> Self {
+        Self { free, held: HashMap::new() }
+    }
+
+    fn take(&mut self, namespace: NamespaceId) -> bool {
+        let has_room = self.held.get(&namespace).copied().unwrap_or(0) < self.free;
+        if has_room {
+            *self.held.entry(namespace).or_default() += 1;
+            self.free -= 1;
+        }
+        has_room
+    }
+
+    fn release(&mut self, namespace: NamespaceId, count: usize) {
+        self.free += count;
+        if let Some(held) = self.held.remove(&namespace).filter(|held| *held > count) {
+            self.held.insert(namespace, held - count);
+        }
+    }
+}
 
 /// What a node needs to call workers.
 #[derive(Clone, Debug)]
@@ -51,17 +79,15 @@ impl WorkerCommands {
         // Each worker with a call in progress, and the tokens for its next ones.
         let mut workers: HashMap<QueueKey, Vec<Bytes>> = HashMap::new();
         let mut calls: JoinSet<QueueKey> = JoinSet::new();
-        let mut waiting = 0;
+        let (mut waiting, mut called) =
+            (SharedPlaces::new(WAITING_MAX), SharedPlaces::new(WORKERS_MAX));
         loop {
             tokio::select! {
                 command = commands.recv() => {
                     let Some(CancelCommand { queue, task_token }) = command else { return };
                     match workers.get_mut(&queue) {
-                        Some(tokens) if waiting < WAITING_MAX => {
-                            tokens.push(task_token);
-                            waiting += 1;
-                        }
-                        None if calls.len() < WORKERS_MAX => {
+                        Some(tokens) if waiting.take(queue.namespace) => tokens.push(task_token),
+                        None if called.take(queue.namespace) => {
                             workers.insert(queue.clone(), Vec::new());
                             calls.spawn(self.clone().deliver(queue, vec![task_token]));
                         }
@@ -70,9 +96,11 @@ impl WorkerCommands {
                 }
                 Some(Ok(queue)) = calls.join_next() => {
                     let mut tokens = workers.remove(&queue).unwrap_or_default();
-                    if !tokens.is_empty() {
+                    if tokens.is_empty() {
+                        called.release(queue.namespace, 1);
+                    } else {
                         let later = tokens.split_off(tokens.len().min(BATCH_MAX));
-                        waiting -= tokens.len();
+                        waiting.release(queue.namespace, tokens.len());
                         workers.insert(queue.clone(), later);
                         calls.spawn(self.clone().deliver(queue, tokens));
                     }
@@ -114,4 +142,19 @@ fn request(tokens: Vec<Bytes>) -> Request {
         ..StartOperationRequest::default()
     };
     Request { variant: Some(Variant::StartOperation(start)), ..Request::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_namespace_takes_all_places() {
+        let [loud, quiet] = [1, 2].map(|n| NamespaceId(uuid::Uuid::from_u128(n)));
+        let mut places = SharedPlaces::new(100);
+        assert_eq!((0..100).filter(|_| places.take(loud)).count(), 50);
+        assert!(places.take(quiet));
+        places.release(loud, 50);
+        assert_eq!((places.free, places.held.len()), (99, 1));
+    }
 }
