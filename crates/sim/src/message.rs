@@ -28,7 +28,7 @@ pub(crate) struct PollId {
 
 /// A process on a machine: the machine's number, and how often it crashed before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Incarnation {
+pub(crate) struct NodeLife {
     /// Its number, from 1.
     pub(crate) node: u64,
     pub(crate) life: u64,
@@ -60,7 +60,7 @@ pub(crate) enum PeerMessage {
 /// Identifies a question and the process that sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct QuestionId {
-    pub(crate) at: Incarnation,
+    pub(crate) at: NodeLife,
     pub(crate) number: u64,
     /// The client's call that caused the question.
     pub(crate) attempt: Option<Attempt>,

@@ -35,7 +35,7 @@ pub(crate) use self::{
     mailboxes::{LogMessage, MailboxMessage, Mailboxes},
 };
 use crate::{
-    message::{Incarnation, Packet, ShardCaller},
+    message::{NodeLife, Packet, ShardCaller},
     record::Observations,
     sched::{Addr, NodeEvent, Scheduler, SimEvent},
     setup::{Mutation, Setup},
@@ -52,7 +52,7 @@ pub(crate) struct NodeContext<'a> {
     pub(crate) sched: &'a mut Scheduler,
     pub(crate) record: &'a mut Observations,
     pub(crate) setup: &'a Setup,
-    pub(crate) at: Incarnation,
+    pub(crate) at: NodeLife,
     /// By how much the node's clock is ahead of true time.
     pub(crate) clock_ahead: Duration,
 }

@@ -6,7 +6,7 @@ use everspan_shard::{HeldAt, HoldStep, call::Reply, message::SelfMessage};
 use everspan_types::{Error, QueueKey, Result, StartedTask, Time};
 
 use crate::{
-    message::{Attempt, Incarnation, Packet, PeerMessage, PollId, ShardCaller},
+    message::{Attempt, NodeLife, Packet, PeerMessage, PollId, ShardCaller},
     network::Network,
     rng::Rng,
     trace::SeedTrace,
@@ -88,7 +88,7 @@ pub(crate) enum BackupEvent {
 #[derive(Debug)]
 pub(crate) enum SimEvent {
     /// An event within a node, if this process still runs.
-    Node(Incarnation, NodeEvent),
+    Node(NodeLife, NodeEvent),
     /// A packet reaches a node.
     Arrive(u64, Box<Packet>),
     /// A message reaches another node.
@@ -100,7 +100,7 @@ pub(crate) enum SimEvent {
     /// A node probes which other nodes are reachable.
     Probe(u64),
     /// A node searches the task of a poll: the number of its question, and its request ID.
-    FindTask(Incarnation, u64, String),
+    FindTask(NodeLife, u64, String),
     /// Decisions of the meta group are carried out.
     Place,
     /// A client lists all runs.
@@ -128,9 +128,9 @@ pub(crate) enum SimEvent {
     /// A machine's disks are repaired.
     Repair(u64),
     /// A machine restarts, if it has not done so since this crash.
-    Restart(Incarnation),
+    Restart(NodeLife),
     /// The power fails, if this process still runs.
-    PowerOff(Incarnation),
+    PowerOff(NodeLife),
     /// The faults stop, or the next step of the settlement begins.
     Settle(u32),
 }

@@ -15,7 +15,7 @@ use super::{
     snapshot::SharedSnapshot,
 };
 use crate::{
-    message::Incarnation,
+    message::NodeLife,
     sched::{Addr, NodeEvent, Scheduler},
     setup::{Mutation, Setup},
     store::SimStore,
@@ -69,8 +69,8 @@ impl Machine {
         })
     }
 
-    pub(crate) fn at(&self) -> Incarnation {
-        Incarnation { node: self.id, life: self.life }
+    pub(crate) fn at(&self) -> NodeLife {
+        NodeLife { node: self.id, life: self.life }
     }
 
     /// Directory of the machine's files.
@@ -157,7 +157,7 @@ impl Machine {
         self.fs.crash(sched.rng.next());
         let kept = sched.rng.below(self.store.unflushed() + 1);
         self.store.crash_keeping(kept);
-        let Incarnation { node, life } = self.at();
+        let NodeLife { node, life } = self.at();
         sched.log(|| format!("node {node} is down; life {life} is to come"));
     }
 }

@@ -25,7 +25,7 @@ use everspan_visibility::{ListPage, Query};
 use super::{MailboxMessage, Mailboxes, NodeContext, meta::PendingChange};
 use crate::{
     message::{
-        Attempt, Incarnation, NodeReply, PeerMessage, PollId, Question, QuestionId, ReplyResult,
+        Attempt, NodeLife, NodeReply, PeerMessage, PollId, Question, QuestionId, ReplyResult,
         ShardCaller,
     },
     sched::{Addr, NodeEvent},
@@ -134,7 +134,7 @@ pub(crate) struct Questions {
     next: u64,
     open: BTreeMap<u64, PendingQuestion>,
     /// Polls that wait at this node's broker: their partition and poll ID.
-    polls: BTreeMap<(Incarnation, u64), (PartitionKey, u64)>,
+    polls: BTreeMap<(NodeLife, u64), (PartitionKey, u64)>,
 }
 
 /// Converts a deadline for another node's clock. On the wire it is the remaining time.
