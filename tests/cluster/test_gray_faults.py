@@ -15,6 +15,7 @@ from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 
 import harness
+from certificates import node_files
 from nodes import PATIENCE, Cluster, Node
 from nodes import cluster as make
 from polling import becomes, until
@@ -28,7 +29,7 @@ LASTS_MS = 600_000
 @pytest.fixture
 def breakable(tmp_path: pathlib.Path) -> Iterator[Cluster]:
     """A cluster whose nodes were started for this, and speak their newest protocol."""
-    own = make(tmp_path)
+    own = make(tmp_path, environment={"EVERSPAN_CLUSTER_TLS": str(node_files(tmp_path / "tls"))})
     for node in own.nodes:
         node.arguments = ["--chaos", str(tmp_path / f"node-{node.number}.acknowledged")]
     with own:
