@@ -92,7 +92,7 @@ pub(crate) struct NodeProcess {
     pub(crate) log_hangs_until: Time,
     /// True if the last checkpoint could not be written.
     pub(crate) rows_fail: bool,
-    /// The next proposal is refused because the log's queue is full.
+    /// One of the next proposals is refused because the log's queue is full.
     pub(crate) drops_proposal: bool,
     /// Accepts proposals from any term. This is a planted bug.
     takes_any_term: bool,

@@ -54,12 +54,15 @@ impl NodeProcess {
     fn log_action(&mut self, cx: &mut NodeContext<'_>, shard: u32, action: LogAction) {
         let group = u64::from(shard);
         let forgets_notes = cx.mutated(crate::setup::Mutation::ForgetStartNotes);
+        // Earlier proposals may wait for the same write.
+        let drops = self.drops_proposal && cx.sched.rng.chance(40);
         let mut refuse = |post: &mut Mailboxes, seq, reason: String| {
             post.report(cx, shard, vec![LogEvent::Refused { seq, reason }]);
         };
         match action {
             LogAction::Propose { term, seq, data } => {
-                let taken = if std::mem::take(&mut self.drops_proposal) {
+                let taken = if drops {
+                    self.drops_proposal = false;
                     self.log.fence(group);
                     Err(LogError::Refused("too much waits for the log".into()))
                 } else if self.takes_any_term {

@@ -129,12 +129,13 @@ mutations! {
 
     // Queues.
     /// Brokers are not notified that a shard has a new leader.
-    ForgetOffers: [Matching], |s| s.cluster().backlog().refusals().seconds(3).with(|s| s.think_ms = 50);
+    ForgetOffers: [Matching],
+        |s| s.backlog().refusals().seconds(1).with(|s| (s.shards, s.clients, s.think_ms) = (1, 6, 100));
     /// When slots move, the tasks of their runs are not offered again.
     ForgetAdopted: [Matching], |s| s.moving_slots().backlog();
     /// A node that others could not reach is not notified of that afterwards.
     ForgetAbsence: [Matching],
-        |s| s.cluster().backlog().faults(3_000, &["a node is paused"]).with(|s| s.faults_max = 1);
+        |s| s.cluster().backlog().faults(5_000, &["a broker is paused"]).with(|s| s.faults_max = 1);
     /// Partitions of a queue do not learn which others have tasks but no polls.
     ForgetWants: [Matching], |s| s.partitions(0.3).seconds(15).with(|s| (s.workers, s.shards) = (1, 6));
     /// Tasks that wait for a queue's rate limit count as load.

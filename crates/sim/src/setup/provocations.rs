@@ -62,8 +62,10 @@ impl Setup {
 
     /// Tasks pile up in the queues.
     pub(super) fn backlog(&mut self) -> &mut Self {
-        (self.queue_rate, self.workflow_ids, self.think_ms) = (Some(1.0), 100, 1_500);
-        self.calls(&["start"])
+        (self.queue_rate, self.workflow_ids, self.think_ms) = (Some(1.0), 100, 2_000);
+        // A queue reads its backlog again if it is divided, or dropped in a second with little memory.
+        self.partitions.max = 1;
+        self.seconds(11).calls(&["start"])
     }
 
     /// Replicas read their damaged rows soon.

@@ -1,13 +1,16 @@
 //! Faults. To add one, add a row to [`FAULTS`] with a function that causes it.
 
+use everspan_broker::PartitionKey;
 use everspan_meta::GROUP;
 use everspan_shard::message::{Input, SelfMessage, ShardRequest};
+use everspan_types::{QueueKey, TaskKind};
 
 use super::{Simulation, slots};
 use crate::{
     message::ShardCaller,
     node::Machine,
     sched::{NodeEvent, SimEvent},
+    setup::{NAMESPACE, QUEUE},
 };
 
 /// A row of [`FAULTS`].
@@ -45,6 +48,7 @@ pub(crate) const FAULTS: &[Fault] = &[
     Fault { name: "all nodes are slow", weight: 2, strike: Simulation::all_are_slow },
     Fault { name: "a broker dies after a start", weight: 6, strike: Simulation::broker_dies },
     Fault { name: "a node is paused", weight: 12, strike: pause },
+    Fault { name: "a broker is paused", weight: 4, strike: pause_broker },
     Fault { name: "a log hangs", weight: 8, strike: log_hangs },
     Fault { name: "a shard moves twice", weight: 4, strike: Simulation::shard_moves_twice },
     Fault { name: "leaders move", weight: 15, strike: leaders_move },
@@ -88,6 +92,15 @@ fn slow_way(world: &mut Simulation, node: u64) {
 fn pause(world: &mut Simulation, node: u64) {
     let until = world.sched.now + world.sched.rng.millis(100, 8_000);
     world.at(node).0.paused_until = until;
+}
+
+/// Pauses the owner of the workflow tasks, for so long that another node takes over.
+fn pause_broker(world: &mut Simulation, node: u64) {
+    let queue = QueueKey { namespace: NAMESPACE, kind: TaskKind::Workflow, name: QUEUE.into() };
+    let Some(up) = &world.at(node).0.up else { return };
+    let owner = up.post.owners.elsewhere(&PartitionKey { queue, number: 0 }).unwrap_or(node);
+    let until = world.sched.now + world.sched.rng.millis(4_000, 6_000);
+    world.at(owner).0.paused_until = until;
 }
 
 /// The log's thread stands still, as on a disk that hangs. Its shards go on, and do not learn that they are deposed.
@@ -206,7 +219,7 @@ fn rows_are_damaged(world: &mut Simulation, node: u64) {
     }
 }
 
-/// Drops the next proposal. The group is fenced then, and its shard restarts from the committed entries.
+/// Drops a proposal soon. The group is fenced then, and its shard restarts from the committed entries.
 fn proposal_dropped(world: &mut Simulation, node: u64) {
     if let Some(up) = &mut world.at(node).0.up {
         up.drops_proposal = true;
