@@ -115,8 +115,17 @@ impl Shards {
         let peers = self.routes().peers();
         let mut views = peers.watch();
         while views.wait_for(|view| view.is_slow(peers.me())).await.is_ok() {
-            self.log().resign(meta);
-            // Two slow nodes must not pass a shard back and forth.
+            // Two slow nodes must not pass a group back and forth.
+            let (log, view) = (self.log().clone(), peers.view());
+            self.log().statuses(move |all| {
+                let of_meta = all.iter().find(|status| status.group == meta);
+                // Only a leader knows who has caught up.
+                let mut successors =
+                    of_meta.into_iter().flat_map(|s| s.voters.intersection(&s.caught_up));
+                if let Some(to) = successors.find(|node| view.is_fit(**node)) {
+                    log.transfer(meta, *to);
+                }
+            });
             self.hand_over_among(|_| true, View::is_fit).await;
             tokio::time::sleep(SUCCESSOR_CHECK_INTERVAL).await;
         }
