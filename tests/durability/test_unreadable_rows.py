@@ -8,7 +8,7 @@ import sqlite3
 import struct
 import uuid
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 
 import pytest
@@ -73,18 +73,29 @@ async def test_a_message_to_an_unreadable_run_is_set_aside(own: harness.Process)
         )
 
 
-async def test_an_unreadable_message_is_asked_for_again(own: harness.Process) -> None:
+def in_outbox(db: sqlite3.Connection) -> None:
+    """The report goes back into the outbox, where only its key matches its checksums."""
+    [sent] = db.execute("SELECT v FROM rows WHERE k = ?", [SHARD + b"O"]).fetchone()
+    key = SHARD + b"o" + SHARD + (int.from_bytes(sent, "big") + 1).to_bytes(8, "big")
+    [sums] = struct.unpack(">q", struct.pack(">II", zlib.crc32(key), 0))
+    move = "UPDATE rows SET k = ?, sums = ? WHERE k = ?"
+    assert db.execute(move, [key, sums, SHARD + b"p" + bytes(8)]).rowcount == 1
+
+
+def set_aside(db: sqlite3.Connection) -> None:
+    flip(db, b"p")
+
+
+@pytest.mark.parametrize("damage", [in_outbox, set_aside])
+async def test_an_unreadable_message_is_asked_for_again(
+    own: harness.Process, damage: Callable[[sqlite3.Connection], None]
+) -> None:
     with own:
         prefix = await damaged_parent(own, "order")
         until(lambda: "is set aside" in own.log.read_text(), "the report is not set aside")
         with stopped(own) as db:
             flip(db, prefix)
-            # The report goes back into the outbox, where only its key matches its checksums.
-            [sent] = db.execute("SELECT v FROM rows WHERE k = ?", [SHARD + b"O"]).fetchone()
-            key = SHARD + b"o" + SHARD + (int.from_bytes(sent, "big") + 1).to_bytes(8, "big")
-            [sums] = struct.unpack(">q", struct.pack(">II", zlib.crc32(key), 0))
-            move = "UPDATE rows SET k = ?, sums = ? WHERE k = ?"
-            assert db.execute(move, [key, sums, SHARD + b"p" + bytes(8)]).rowcount == 1
+            damage(db)
         client = await Client.connect(own.address)
         await await_event(
             client.get_workflow_handle("order"), "CHILD_WORKFLOW_EXECUTION_TERMINATED"

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
-use everspan_execution::{State, import::InTransit};
+use everspan_execution::{State, import::InTransit, message::Message};
 use everspan_storage::Batch;
 use everspan_types::{Error, Result, RunId, ShardId};
 
@@ -52,7 +52,7 @@ impl TransitScan {
                     None => {}
                 }
             }
-            let is_wanted = matches!(key.first(), Some(b'o' | b'i'))
+            let is_wanted = matches!(key.first(), Some(b'o' | b'i' | b'p'))
                 || key == keys::SLOT_RECORD
                 || buffered_for(&key).is_some();
             if is_wanted {
@@ -78,6 +78,10 @@ impl TransitScan {
     /// If a row does not decode.
     pub fn finish(self) -> Result<InTransit> {
         let (mut buffered, mut messages) = (HashMap::<_, Vec<_>>::new(), Vec::new());
+        // Parked messages are older than those that their senders still have.
+        for (_, value) in self.rows.iter().filter(|((_, key), _)| key.starts_with(keys::PARKED)) {
+            messages.push(Message::from_bytes(value).map_err(damaged)?);
+        }
         let mut has_moving_runs = false;
         for ((shard, key), value) in &self.rows {
             if let Some(run) = buffered_for(key) {

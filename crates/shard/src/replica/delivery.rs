@@ -22,7 +22,7 @@ use crate::{
     shard::{
         Shard,
         outbox::{Delivery, Outbox, Receipt},
-        parked::PARKING,
+        parked::{PARKING, is_lasting},
         route::CallRoute,
         scans::{BackgroundScan, ScanStep},
     },
@@ -62,7 +62,9 @@ impl<D: Driver> Replica<D> {
     pub(super) fn send_messages(&mut self, to: ShardId) {
         let Some(term) = self.term().filter(|_| !self.shard.is_halted()) else { return };
         let next = match self.outbox.next(&self.shard, to) {
-            Err(error) if self.is_lasting(&error) && self.shard.checks_waits() => {
+            Err(error)
+                if is_lasting(&error, self.options.is_alone) && self.shard.checks_waits() =>
+            {
                 error!(shard = %self.shard.id, %error, "messages cannot be read");
                 self.outbox.next_past_damage(&self.shard, to)
             }
@@ -78,12 +80,6 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// True if neither time nor another replica will make a row readable.
-    fn is_lasting(&self, error: &Error) -> bool {
-        matches!(error, Error::Internal(_))
-            || (matches!(error, Error::Damaged(_)) && self.options.is_alone)
-    }
-
     /// Begins a round in which each receiver of parked messages takes as many as it can.
     pub(super) fn retry_parked(&mut self, at: &ReplicaContext<'_, D>) -> Result<Option<ScanStep>> {
         let Some(first) = self.shard.mail.parked.keys().next().cloned() else { return Ok(None) };
@@ -97,13 +93,19 @@ impl<D: Driver> Replica<D> {
 
     /// Queues the next parked message of the round, or ends the round.
     fn queue_parked(&mut self, at: &ReplicaContext<'_, D>) {
+        let (mut lost, is_alone) = (Outcome::default(), self.options.is_alone);
         if let Some(start) = self.inbox.retried.take()
             && self.refusal(at).is_none()
-            && let Ok(Some((last, message))) = self.shard.next_parked(&start)
+            && let Ok(Some((last, message))) =
+                self.shard.next_parked(&start, is_alone, &mut lost.batch)
         {
             self.inbox.retried = Some((message.namespace, message.workflow_id.clone()));
             let messages = VecDeque::from([(last, Letter::Message(message))]);
             self.inbox.waiting.push_back(Incoming { from: PARKING, messages, last, caller: None });
+        }
+        if !lost.batch.is_empty() {
+            self.submit(at, lost);
+            self.resume_scan(BackgroundScan::Waits);
         }
     }
 
@@ -124,7 +126,7 @@ impl<D: Driver> Replica<D> {
 
     /// Handles a message that its receiver could not take.
     fn park_or_refuse(&mut self, at: &ReplicaContext<'_, D>, from: ShardId, error: Error) {
-        if self.is_lasting(&error) && self.park(at, from) {
+        if is_lasting(&error, self.options.is_alone) && self.park(at, from) {
             error!(shard = %self.shard.id, %from, %error, "a message is set aside: its receiver cannot be read");
         } else {
             self.not_now(from, error);

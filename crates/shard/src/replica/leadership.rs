@@ -131,7 +131,7 @@ impl<D: Driver> Replica<D> {
         self.shard.wakes.load(&self.shard.table, at.now)?;
         self.load_outbox(at)?;
         self.shard.load_wait_sweep()?;
-        self.shard.load_parked()?;
+        self.shard.load_parked(self.options.is_alone)?;
         self.shard.load_rewind(at.now)
     }
 

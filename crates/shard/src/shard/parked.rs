@@ -5,11 +5,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use everspan_execution::message::Message;
-use everspan_types::{Error, NamespaceId, Result, ShardId};
+use everspan_storage::Batch;
+use everspan_types::{Error, NamespaceId, Result, ShardId, Slots, slot};
+use uuid::Uuid;
 
 use crate::{
     outcome::Outcome,
-    rows::{ReadRows, keys},
+    rows::{ReadRows, keys, rewind::SweepCause},
     shard::Shard,
 };
 
@@ -21,6 +23,14 @@ const PARKED_MAX: usize = 100_000;
 /// The sequences of parked messages by receiver. The first ones may have been taken since.
 pub(crate) type ParkedMessages = BTreeMap<(NamespaceId, String), VecDeque<u64>>;
 
+/// Stands for the receiver of a parked message that is unreadable itself.
+const UNKNOWN_RECEIVER: (NamespaceId, String) = (NamespaceId(Uuid::nil()), String::new());
+
+/// True if neither time nor another replica will make a row readable.
+pub(crate) fn is_lasting(error: &Error, is_alone: bool) -> bool {
+    matches!(error, Error::Internal(_)) || (is_alone && matches!(error, Error::Damaged(_)))
+}
+
 fn receiver(message: &Message) -> (NamespaceId, String) {
     (message.namespace, message.workflow_id.clone())
 }
@@ -31,33 +41,36 @@ fn sequence_in(key: &[u8]) -> u64 {
 
 impl Shard {
     /// Loads the receivers of parked messages.
-    pub(crate) fn load_parked(&mut self) -> Result<()> {
+    pub(crate) fn load_parked(&mut self, is_alone: bool) -> Result<()> {
         self.mail.parked.clear();
         let (mut start, end) = (keys::PARKED.to_vec(), keys::past(keys::PARKED));
         loop {
             let key = match self.table.next_key(&start, &end) {
                 Ok(Some(key)) => key,
-                Ok(None) | Err(Error::Damaged(_)) => return Ok(()),
+                Ok(None) => return Ok(()),
+                // A damaged key beside this range must not keep the shard from leading.
+                Err(error) if is_lasting(&error, is_alone) => return Ok(()),
                 Err(error) => return Err(error),
             };
-            if let Some(message) = self.parked_message(sequence_in(&key))? {
-                self.mail
-                    .parked
-                    .entry(receiver(&message))
-                    .or_default()
-                    .push_back(sequence_in(&key));
-            }
+            let to = match self.parked_message(sequence_in(&key)) {
+                Ok(Some(message)) => receiver(&message),
+                Err(error) if !is_lasting(&error, is_alone) => return Err(error),
+                _ => UNKNOWN_RECEIVER,
+            };
+            self.mail.parked.entry(to).or_default().push_back(sequence_in(&key));
             start = keys::past(&key);
         }
     }
 
-    /// None if it was taken, or is unreadable itself.
+    /// None if it was taken.
     fn parked_message(&self, sequence: u64) -> Result<Option<Message>> {
-        match self.get(&keys::parked(sequence)) {
-            Ok(raw) => Ok(raw.and_then(|raw| Message::from_bytes(&raw).ok())),
-            Err(Error::Damaged(_)) => Ok(None),
-            Err(error) => Err(error),
-        }
+        let message = self.get(&keys::parked(sequence))?.map(|raw| Message::from_bytes(&raw));
+        message.transpose().map_err(|e| Error::internal(format!("parked message {sequence}: {e}")))
+    }
+
+    /// True if a message to one of these slots is parked. They cannot move then, or later messages would overtake it.
+    pub(super) fn has_parked(&self, slots: Slots) -> bool {
+        self.mail.parked.keys().any(|(namespace, id)| slots.has(slot(*namespace, id)))
     }
 
     /// True if a message must wait behind a parked one.
@@ -68,7 +81,8 @@ impl Shard {
     /// Sets a message aside. None if it must stay with its sender.
     pub(crate) fn park(&mut self, message: &Message) -> Option<Outcome> {
         let count: usize = self.mail.parked.values().map(VecDeque::len).sum();
-        if count >= PARKED_MAX || !self.checks_waits() {
+        let is_leaving = self.slots.quiet.has(slot(message.namespace, &message.workflow_id));
+        if count >= PARKED_MAX || is_leaving || !self.checks_waits() {
             return None;
         }
         let last = self.mail.parked.values().filter_map(VecDeque::back).max();
@@ -79,10 +93,12 @@ impl Shard {
         Some(out)
     }
 
-    /// The next parked message of the first receiver from `start` on.
+    /// The next parked message of the first receiver from `start` on. `batch` drops those that stay unreadable.
     pub(crate) fn next_parked(
         &mut self,
         start: &(NamespaceId, String),
+        is_alone: bool,
+        batch: &mut Batch,
     ) -> Result<Option<(u64, Message)>> {
         while let Some((to, sequences)) = self.mail.parked.range(start.clone()..).next() {
             let to = to.clone();
@@ -90,8 +106,14 @@ impl Shard {
                 self.mail.parked.remove(&to);
                 continue;
             };
-            if let Some(message) = self.parked_message(sequence)? {
-                return Ok(Some((sequence, message)));
+            match self.parked_message(sequence) {
+                Ok(Some(message)) => return Ok(Some((sequence, message))),
+                Ok(None) => {}
+                Err(error) if is_lasting(&error, is_alone) => {
+                    batch.delete(keys::parked(sequence));
+                    self.sweep_waits(SweepCause::OwnLoss, batch);
+                }
+                Err(error) => return Err(error),
             }
             self.mail.parked.entry(to).or_default().pop_front();
         }

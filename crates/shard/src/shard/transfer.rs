@@ -164,6 +164,9 @@ impl Shard {
                 self.id
             )));
         }
+        if self.has_parked(left) {
+            return Ok(TransferStep::Wait);
+        }
         if let Some(step) = self.end_ways(to) {
             return Ok(step);
         }
