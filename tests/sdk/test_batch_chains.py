@@ -12,12 +12,15 @@ from temporalio.api.batch.v1 import (
     BatchOperationReset,
     BatchOperationTermination,
 )
+from temporalio.api.workflowservice.v1 import SignalWorkflowExecutionRequest
 from temporalio.client import Client
 from temporalio.common import WorkflowIDConflictPolicy
+from temporalio.service import RPCStatusCode
 from test_batch import SIGNAL, counted, described, done, ended, start
 
 from helpers import await_event, working
 from polling import eventually
+from rpcs import raises_status
 
 pytestmark = pytest.mark.everspan
 
@@ -81,3 +84,18 @@ async def test_a_job_resets_only_the_latest_run(client: Client, name: str) -> No
     await done(client, name, "all", 1, visibility_query=runs, reset_operation=RESET)
     assert (await client.count_workflows(runs)).count == 4
     assert (await latest.describe()).raw_info.first_run_id == latest.first_execution_run_id
+
+
+async def test_the_signal_of_a_job_spares_another_chain(client: Client, name: str) -> None:
+    first = await client.start_workflow(Ward.run, id=name, task_queue=name)
+    await first.terminate()
+    await client.start_workflow(Ward.run, id=name, task_queue=name)
+    control = f"everspan-if-first-run:{first.first_execution_run_id}"
+    request = SignalWorkflowExecutionRequest(
+        namespace=client.namespace,
+        workflow_execution={"workflow_id": name},
+        signal_name="s",
+        control=control,
+    )
+    with raises_status(RPCStatusCode.NOT_FOUND):
+        await client.workflow_service.signal_workflow_execution(request)

@@ -173,7 +173,6 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         let mut job = Job::new(now(), pace, (*progress).clone());
         let mut calls: JoinSet<(u64, AttemptOutcome)> = JoinSet::new();
         let job_id = name.job_id.as_str();
-        let follows = follows_chains(&order) && self.shards.has_request_index();
         let mut seen = SeenWorkflows::default();
         progress.pending.iter().for_each(|target| _ = seen.insert(target));
         info!(job_id, done = progress.done, "a batch operation starts or continues");
@@ -191,7 +190,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                 JobStep::Find(place) => match self.find_while_wanted(&name, &order, &place).await {
                     None => job.not_found(now()),
                     Some(Ok(mut page)) => {
-                        if follows {
+                        if follows_chains(&order) {
                             follow_page(&order, &place, &mut page, &mut seen);
                         }
                         job.found(now(), page.targets, page.next, page.total);
@@ -223,7 +222,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                     let (meta, namespace, creator) =
                         (self.meta.clone(), name.namespace, creator.clone());
                     calls.spawn(async move {
-                        let answer = operate(&rpcs, &order, creator, &target, follows).await;
+                        let answer = operate(&rpcs, &order, creator, &target).await;
                         if !meta.snapshot().mode_of(namespace).rules().advances {
                             // The call may have been refused for that. It is repeated after a restore.
                             return (id, AttemptOutcome::Later);

@@ -7,6 +7,7 @@ pub(crate) mod attempt;
 pub(crate) mod import;
 pub(crate) mod multi_operation;
 pub(crate) mod named_run;
+pub mod signal_guard;
 pub(crate) mod standalone;
 pub(crate) mod start;
 

@@ -155,7 +155,10 @@ impl Frontend {
         self.check_time_skipping_by(r.operation.as_mut())?;
         validate::blob(Some(&r), self.limits())?;
         let name = BatchName { namespace: namespace.id, job_id: r.job_id.clone() };
-        let order = BatchOrder { id: Uuid::new_v4(), start_time: cx.now, request: Box::new(r) };
+        // The version of the ID records that the job follows chains: see `follows_chains` in the crate `jobs`.
+        let follows_chains = self.peers().protocol() >= everspan_types::wire::REQUEST_INDEX;
+        let id = if follows_chains { Uuid::now_v7() } else { Uuid::new_v4() };
+        let order = BatchOrder { id, start_time: cx.now, request: Box::new(r) };
         let creator = self.principal(&cx).as_deref().cloned();
         self.meta().start_batch(name, order, self.limits().batches_max, creator).await?;
         Ok(api::StartBatchOperationResponse {})

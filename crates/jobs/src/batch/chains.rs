@@ -22,17 +22,19 @@ use super::targets::{LOOKUP_MAX, PAGE, SEARCH_MAX, TargetPage};
 /// Most workflow IDs that a job remembers, at 16 bytes each.
 const SEEN_MAX: usize = 500_000;
 
-/// True if an operation is for a workflow, whichever run it is in.
+/// True if an operation is for a workflow, whichever run it is in. A job that began before protocol 14
+/// must keep its request IDs to its end. Only later jobs have IDs of version 7.
 pub(super) fn follows_chains(order: &BatchOrder) -> bool {
-    matches!(
-        order.request.operation,
-        Some(
-            Operation::SignalOperation(_)
-                | Operation::CancellationOperation(_)
-                | Operation::TerminationOperation(_)
-                | Operation::ResetOperation(_)
+    order.id.get_version_num() == 7
+        && matches!(
+            order.request.operation,
+            Some(
+                Operation::SignalOperation(_)
+                    | Operation::CancellationOperation(_)
+                    | Operation::TerminationOperation(_)
+                    | Operation::ResetOperation(_)
+            )
         )
-    )
 }
 
 /// True if the caller chose this very run.

@@ -14,13 +14,13 @@ use everspan_proto::{
     },
 };
 use everspan_rpcs::{Rpcs, Sender};
-use everspan_shard::call::activity_reset;
+use everspan_shard::call::{activity_reset, signal_guard};
 use everspan_types::Principal;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::{
-    chains::{ChainEnds, is_named_run},
+    chains::{ChainEnds, follows_chains, is_named_run},
     job::AttemptOutcome,
     reset::reset,
     standalone::operate_on_standalone,
@@ -52,7 +52,7 @@ pub(super) fn request_id(order: &BatchOrder, target: &BatchTarget) -> String {
     uuid::Builder::from_custom_bytes(hash.to_be_bytes()).into_uuid().to_string()
 }
 
-/// Applies a job's operation to one execution, or to its chain if the job `follows` chains.
+/// Applies a job's operation to one execution, or to its chain if the job follows chains.
 ///
 /// # Errors
 /// The status of the call that failed.
@@ -61,9 +61,8 @@ pub(super) async fn operate<R: Rpcs>(
     order: &BatchOrder,
     creator: Option<Arc<Principal>>,
     target: &BatchTarget,
-    follows: bool,
 ) -> Result<(), Status> {
-    let attempt = attempt(rpcs, Sender::job(ATTEMPT_MAX, creator), order, target, follows);
+    let attempt = attempt(rpcs, Sender::job(ATTEMPT_MAX, creator), order, target);
     let late = |_| Err(Status::deadline_exceeded("context deadline exceeded"));
     timeout(ATTEMPT_MAX, attempt).await.unwrap_or_else(late)
 }
@@ -73,7 +72,6 @@ async fn attempt<R: Rpcs>(
     server: Sender,
     order: &BatchOrder,
     target: &BatchTarget,
-    follows: bool,
 ) -> Result<(), Status> {
     let request = &order.request;
     let namespace = request.namespace.clone();
@@ -89,7 +87,9 @@ async fn attempt<R: Rpcs>(
         return rpcs.call(&call, &server).await.map(drop);
     };
     let (mut once, mut first_execution_run_id) = (request_id(order, target), String::new());
-    if follows && !matches!(operation, Operation::ResetOperation(_)) && !is_named_run(order, target)
+    if follows_chains(order)
+        && !matches!(operation, Operation::ResetOperation(_))
+        && !is_named_run(order, target)
     {
         let chain = ChainEnds::of(rpcs, &server, &namespace, target).await?;
         if chain.latest.is_none() {
@@ -132,7 +132,7 @@ async fn attempt<R: Rpcs>(
                 header: o.header,
                 identity: o.identity,
                 request_id: once,
-                ..Default::default()
+                ..signal_guard::request(&first_execution_run_id)
             };
             rpcs.call(&call, &server).await.map(drop)
         }
@@ -141,7 +141,7 @@ async fn attempt<R: Rpcs>(
                 api::DeleteWorkflowExecutionRequest { namespace, workflow_execution: execution };
             rpcs.call(&call, &server).await.map(drop)
         }
-        Operation::ResetOperation(o) => reset(rpcs, &server, order, target, o, follows).await,
+        Operation::ResetOperation(o) => reset(rpcs, &server, order, target, o).await,
         Operation::UpdateWorkflowOptionsOperation(o) => {
             let call = api::UpdateWorkflowExecutionOptionsRequest {
                 namespace,

@@ -9,7 +9,7 @@ use everspan_meta::{BatchOrder, BatchTarget};
 use everspan_proto::{
     batch::BatchOperationReset,
     common::{WorkflowExecution, reset_options::Target},
-    enums::{ResetType, WorkflowExecutionStatus as RunStatus},
+    enums::ResetType,
     workflowservice as api,
 };
 use everspan_rpcs::{Rpcs, Sender};
@@ -17,7 +17,7 @@ use everspan_types::{Time, reset_guard};
 use tonic::{Code, Status};
 
 use super::{
-    chains::{ChainEnds, is_named_run},
+    chains::{ChainEnds, follows_chains, is_named_run},
     operation::request_id,
 };
 
@@ -34,7 +34,6 @@ pub(super) async fn reset<R: Rpcs>(
     order: &BatchOrder,
     target: &BatchTarget,
     operation: BatchOperationReset,
-    follows: bool,
 ) -> Result<(), Status> {
     let request = &order.request;
     let mut run = ResetRun {
@@ -55,18 +54,16 @@ pub(super) async fn reset<R: Rpcs>(
         _ => Target::FirstWorkflowTask(()),
     });
     let mut once = request_id(order, target);
-    if follows && !is_named_run(order, target) {
+    if follows_chains(order) && !is_named_run(order, target) {
         let chain =
             ChainEnds::of(rpcs, server, &request.namespace, target).await.map_err(no_history)?;
         once = request_id(order, &chain.first(target));
-        // An earlier attempt may have terminated the run.
-        let goes_on = chain.listed.close_time.as_ref().is_none_or(|closed| {
-            Time::from_proto(closed) >= order.start_time
-                && matches!(
-                    chain.listed.status(),
-                    RunStatus::ContinuedAsNew | RunStatus::Terminated
-                )
-        });
+        // Only a chain that was open during the job can be found twice, so its request ID never has the condition.
+        let goes_on = chain
+            .listed
+            .close_time
+            .as_ref()
+            .is_none_or(|closed| Time::from_proto(closed) >= order.start_time);
         match chain.latest.filter(|_| goes_on) {
             // An event ID means nothing in another run.
             Some(_) if matches!(to, Target::WorkflowTaskId(_)) => {}

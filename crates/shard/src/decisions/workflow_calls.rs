@@ -10,7 +10,7 @@ use everspan_proto::{
 };
 
 use crate::{
-    call::Reply,
+    call::{Reply, signal_guard},
     decisions::calls::{CallCx, CallResult},
     run::Run,
 };
@@ -29,6 +29,7 @@ impl Run {
         cx: CallCx<'_>,
         r: api::SignalWorkflowExecutionRequest,
     ) -> CallResult {
+        self.check_first_run(signal_guard::first_run_id(&r))?;
         self.change(cx.shard, cx.now, cx.out, |t| t.signal((&r).into()))?;
         let event = WorkflowEvent { run_id: self.id().to_string(), ..Default::default() };
         let link = Some(Link { variant: Some(Variant::WorkflowEvent(event)) });

@@ -164,12 +164,6 @@ impl<'a> PageSearch<'a> {
 }
 
 impl Shards {
-    /// True if shards recognize a repeated request in any later run of its workflow ID.
-    #[must_use]
-    pub fn has_request_index(&self) -> bool {
-        self.routes().peers().protocol() >= everspan_types::wire::REQUEST_INDEX
-    }
-
     /// A page of a list over all shards. It is empty only if nothing after `after` matches, and has
     /// no next position then. That may take as long as reading all records: drop the future to end
     /// the search.

@@ -1,0 +1,23 @@
+//! Signals that reach the latest run only if it belongs to a certain chain.
+//!
+//! The API has no field for that, so the deprecated `control` carries it, which no event records.
+
+#![allow(deprecated)]
+
+use everspan_proto::workflowservice::SignalWorkflowExecutionRequest;
+
+const PREFIX: &str = "everspan-if-first-run:";
+
+/// An empty request with the condition. An empty `first_run_id` allows any chain.
+#[must_use]
+pub fn request(first_run_id: &str) -> SignalWorkflowExecutionRequest {
+    SignalWorkflowExecutionRequest {
+        control: format!("{PREFIX}{first_run_id}"),
+        ..Default::default()
+    }
+}
+
+/// The first run that a request expects; empty for any.
+pub(crate) fn first_run_id(request: &SignalWorkflowExecutionRequest) -> &str {
+    request.control.strip_prefix(PREFIX).unwrap_or("")
+}
