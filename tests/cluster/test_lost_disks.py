@@ -138,6 +138,7 @@ def test_an_older_copy_makes_no_majority_with_a_node_that_lags(own: Cluster) -> 
     two.spawn()
     until(lambda: LOST in two.messages(), two.tail)
     own.stop()
+    assert "Leave this node out" in recover(two, "--left", "2,3", "--accept-loss").stderr
     two.spawn()
     three.spawn()
     until(lambda: two.messages().count(LOST) == 2, two.tail)
@@ -189,6 +190,10 @@ def test_a_second_process_does_not_displace_a_node(own: Cluster, tmp_path: pathl
     twin.spawn()
     try:
         assert twin.ends() == 1 and "another process runs as node 2" in twin.tail()
+        own.nodes[1].kill9()
+        until(lambda: not any(own.look(n)["nodes"][1]["is_there"] for n in own.running), "there")
+        twin.spawn()
+        until(lambda: "node 2 may return at" in twin.tail(), twin.tail)
     finally:
         if twin.running:
             twin.kill9()
@@ -206,6 +211,33 @@ def test_the_only_founder_returns_to_the_cluster_that_has_grown(tmp_path: pathli
         heals(one)
         two.kill9()
         assert_kept(three, ids)
+        cluster.stop()
+        shutil.rmtree(one.data)
+        one.log.write_text("")
+        one.environment = {"EVERSPAN_CLUSTER_SEEDS": f"2=127.0.0.1:{harness.free_port()}"}
+        one.spawn()
+        until(lambda: one.tail().count("waiting for all founders") == 2, one.tail)
+
+
+@pytest.mark.long
+def test_unmounted_disks_stay_valid_while_a_shard_needs_them(tmp_path: pathlib.Path) -> None:
+    """The meta group keeps its majority."""
+    with make(tmp_path, 5) as cluster:
+        cluster.await_settled({})
+        ids = start_some(cluster.nodes[0])
+        both = [cluster.nodes[n - 1] for n in cluster.look()["shards"][0]["voters"][:2]]
+        for node in both:
+            node.kill9()
+        for node in both:
+            node.data.rename(node.data.with_suffix(".unmounted"))
+            node.spawn()
+        until(lambda: all("has no majority without" in n.tail() for n in both), both[0].tail)
+        for node in both:
+            empty(node)
+            node.data.with_suffix(".unmounted").rename(node.data)
+        for node in both:
+            heals(node, 0)
+        assert_kept(both[0], ids)
 
 
 def test_the_patrol_repairs_rows_that_no_call_reads(own: Cluster) -> None:

@@ -383,11 +383,15 @@ impl MetaHandle {
         }
     }
 
-    /// Answers a question from another node.
+    /// Answers a question from another node. `check_spare` fails if a shard may still need a node's old log.
     ///
     /// # Errors
     /// If the bytes do not decode.
-    pub async fn answer(&self, question: Bytes) -> RawAnswer {
+    pub async fn answer(
+        &self,
+        question: Bytes,
+        check_spare: impl FnOnce(u64) -> futures::future::BoxFuture<'static, Result<()>>,
+    ) -> RawAnswer {
         let question: MetaQuestion = wire::from_bytes(&question)?;
         Ok(match question {
             // A new node knows only the founders, and the leader may be another node.
@@ -397,7 +401,7 @@ impl MetaHandle {
             MetaQuestion::Change(change) => wire::to_bytes(&self.decide_locally(change).await),
             MetaQuestion::Rows(index, from) => wire::to_bytes(&self.local_rows(index, from).await),
             MetaQuestion::Reincarnate(node, dir, address) => {
-                wire::to_bytes(&self.grant_incarnation(node, dir, address).await)
+                wire::to_bytes(&self.grant_incarnation(node, dir, address, check_spare(node)).await)
             }
             MetaQuestion::AwaitIndex(index) => {
                 let mut status = self.status.clone();

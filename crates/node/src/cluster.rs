@@ -108,6 +108,7 @@ pub(crate) fn options(
 pub(crate) struct NodeServices {
     pub(crate) log: Arc<OnceLock<Handle>>,
     pub(crate) meta: Arc<OnceLock<MetaHandle>>,
+    pub(crate) placement: Arc<OnceLock<everspan_placement::Placement>>,
     pub(crate) shards: Arc<OnceLock<Shards>>,
     pub(crate) brokers: Arc<OnceLock<Brokers>>,
     pub(crate) frontend: Arc<OnceLock<Frontend>>,
@@ -131,7 +132,17 @@ impl Service for NodeServices {
             Topic::Brokers => {
                 answer(&self.brokers, |part| async move { part.answer(question).await })
             }
-            Topic::Meta => answer(&self.meta, |part| async move { part.answer(question).await }),
+            Topic::Meta => {
+                let placement = self.placement.clone();
+                let check_spare = move |node: u64| {
+                    async move {
+                        let starting = || Error::unavailable("the other nodes are starting");
+                        placement.get().ok_or_else(starting)?.check_spare(node).await
+                    }
+                    .boxed()
+                };
+                answer(&self.meta, |part| async move { part.answer(question, check_spare).await })
+            }
             Topic::Frontend => answer(&self.frontend, |part| async move { part.answer(&question) }),
             Topic::Page => answer(&self.page, |part| async move { part.answer(question).await }),
             Topic::Backup => {
@@ -159,13 +170,16 @@ fn answer<P: Clone, F: Future<Output = RawAnswer> + Send + 'static>(
 /// If the cluster refuses the node, or the directory cannot be written.
 pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Result<(), String> {
     let founders = config.cluster.node_ids();
-    let nodes = founders.len();
+    // Seeds have the data of a cluster that has grown.
+    let seeds = config.cluster.seeds.iter().map(|seed| seed.id).filter(|id| !founders.contains(id));
+    let awaited: Vec<u64> = seeds.chain(founders.iter().copied()).collect();
+    let nodes = awaited.len();
     let founds = founders.contains(&peers.me());
     let address = config.cluster.own_address();
     let mut checks = 0;
     let began = tokio::time::Instant::now();
     let mut advised = began;
-    let mut watch = FounderWatch::new(&founders);
+    let mut watch = FounderWatch::new(&awaited);
     while !data.has_joined() {
         let waited = began.elapsed();
         if founds && checks % PROBE == PROBE - 1 {

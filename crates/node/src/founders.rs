@@ -1,6 +1,6 @@
 //! Decides whether the founders create a cluster.
 //!
-//! All of them must answer. A silent one may have the only data of a cluster whose other nodes have lost their disks.
+//! All of them must answer, and the seeds too. A silent one may have the only data of a cluster that lost disks.
 //! One that listens and does not accept this node may serve it already, with other founders, shards or certificates.
 
 use std::{collections::BTreeSet, time::Duration};

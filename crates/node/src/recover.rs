@@ -30,6 +30,10 @@ pub enum RecoverError {
     NotLeft(u64),
     #[error("this node never took part in its cluster: there is nothing to recover")]
     NeverJoined,
+    #[error(
+        "{0}. Leave this node out of --left, and recover the others. Name it only if no other node is left"
+    )]
+    Amnesia(String),
     #[error(transparent)]
     DataDir(#[from] crate::data_dir::Error),
     #[error(transparent)]
@@ -52,6 +56,10 @@ pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<Strin
     data.take(cluster::membership(config).as_ref())?;
     if !data.has_joined() {
         return Err(RecoverError::NeverJoined);
+    }
+    // Beside other nodes, it would vote again in groups that rely on what it has forgotten.
+    if let Some(reason) = data.amnesia().reason().filter(|_| left.len() > 1) {
+        return Err(RecoverError::Amnesia(reason));
     }
     let log = LogConfig {
         node_id: data.identity().replica_id(),

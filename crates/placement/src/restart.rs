@@ -165,6 +165,17 @@ impl RestartMemory {
     }
 }
 
+/// The first of these shards that has no leader or no majority among the other nodes that answered.
+pub(crate) fn first_in_need_of(
+    node: u64,
+    mut shards: impl Iterator<Item = ShardId>,
+    statuses: &Statuses,
+) -> Option<ShardId> {
+    let leaders = leaders(statuses);
+    let helps = |voter| voter != node && statuses.contains_key(&voter);
+    shards.find(|shard| leaders.get(shard).is_none_or(|(_, s)| !is_majority(&s.voters, helps)))
+}
+
 /// The shards in which the requesting node votes, with their voters. The leader knows them best.
 fn own_shards(report: &RestartReport) -> BTreeMap<ShardId, &BTreeSet<u64>> {
     let own = report.statuses.get(&report.me).into_iter().flatten();

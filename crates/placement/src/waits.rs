@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use everspan_peers::StopStage;
-use everspan_types::incarnation::former;
+use everspan_types::{Error, Result, incarnation::former};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use crate::{
     driver::Placement,
-    restart::{MetaReport, Obstacles, RestartMemory, RestartReport},
+    restart::{MetaReport, Obstacles, RestartMemory, RestartReport, first_in_need_of},
 };
 
 /// Interval between two rounds of questions.
@@ -51,6 +51,18 @@ fn shown(obstacles: &Obstacles) -> String {
 }
 
 impl Placement {
+    /// Checks that all shards can do without a node's log. One that is only unmounted is void after a new incarnation.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` names a shard that cannot.
+    pub async fn check_spare(&self, node: u64) -> Result<()> {
+        let statuses = self.statuses().await;
+        let shards = self.routes.shards().filter(|id| self.routes.replicas(*id).contains(&node));
+        first_in_need_of(node, shards, &statuses).map_or(Ok(()), |shard| {
+            Err(Error::unavailable(format!("shard {shard} has no majority without node {node}")))
+        })
+    }
+
     /// Waits until this node's replicas have caught up, and the other nodes reach it. That requires a quorum of
     /// the meta group.
     pub async fn await_caught_up(&self) {

@@ -5,7 +5,7 @@ use everspan_types::{Error, Result, wire};
 use uuid::Uuid;
 
 use super::{CHANGE_MAX, MetaHandle};
-use crate::{change::Change, wire::MetaQuestion};
+use crate::{change::Change, state::members::MemberState, wire::MetaQuestion};
 
 impl MetaHandle {
     /// Asks the reachable nodes for the incarnation of this node with the new directory `dir`.
@@ -36,22 +36,32 @@ impl MetaHandle {
         node: u64,
         dir: Uuid,
         address: String,
+        is_spare: impl Future<Output = Result<()>>,
     ) -> Result<u32> {
-        // A second process with the same number must not displace a node that works.
+        // A second process with the same number must not displace a node that works, or only restarts.
+        let state = self.snapshot.load_full();
+        let elsewhere = state.members.get(&node).filter(|member| member.address != address);
         let has_log =
             self.peers.statuses().get(&node).is_some_and(|status| !status.founded.is_empty());
         if has_log || node == self.peers.me() {
             let reason =
                 format!("another process runs as node {node}: give this node another number");
             // At the same address, it may be the last heartbeat of the process before.
-            let is_elsewhere =
-                self.snapshot().members.get(&node).is_some_and(|m| m.address != address);
-            return Err(if is_elsewhere {
-                Error::FailedPrecondition(reason)
-            } else {
-                Error::unavailable(reason)
+            return Err(match elsewhere {
+                Some(_) => Error::FailedPrecondition(reason),
+                None => Error::unavailable(reason),
             });
         }
+        if let Some(member) = elsewhere
+            && member.state == MemberState::Up
+            && !state.lost.contains(&node)
+        {
+            let known = &member.address;
+            return Err(Error::unavailable(format!(
+                "node {node} may return at {known}, until it is drained or cluster.replace_after_ms has passed"
+            )));
+        }
+        is_spare.await?;
         self.change_here(Change::Reincarnate(node, dir, address)).await?;
         let snapshot = self.snapshot();
         if snapshot.nodes.get(&node) != Some(&dir) {

@@ -142,6 +142,7 @@ impl Node {
         let (brokers, placement) = start.open_shards(&joined, &limits).await?;
         start.follow_cluster(&brokers, &placement, joined.log.handle()).await?;
         standby::take_first_role(config, &placement).await?;
+        let _ = start.parts.placement.set(placement.clone());
         let drills = DrillMember::new(placement.clone(), joined.log.handle());
         let _ = start.parts.drills.set(drills.clone());
         let backup = backup::start(&start.threads.grpc, &placement, backup);
