@@ -80,6 +80,8 @@ struct Model {
     throttled: Option<&'static str>,
     /// What has started since the last rest.
     started: Vec<usize>,
+    /// What workers have asked for since then. Several workers race for the places.
+    asked: Vec<usize>,
 }
 
 impl Model {
@@ -93,6 +95,7 @@ impl Model {
             work: Vec::new(),
             throttled: None,
             started: Vec::new(),
+            asked: Vec::new(),
         };
         let kinds = TYPES.into_iter().chain([ACTIVITY]);
         let mut scopes: Vec<_> = kinds
@@ -338,8 +341,9 @@ impl Model {
         }
         let count = self.server.messages.len();
         if (count == 0 || self.below(4) == 0)
-            && let Some((run, _, task)) = self.next_task()
+            && let Some((run, id, task)) = self.next_task()
         {
+            self.asked.push(id);
             let server = &mut self.server;
             let out = server.runs[run].start_task(
                 &mut server.shard,
@@ -364,6 +368,7 @@ impl Model {
         assert!((0..20_000).any(|_| !self.advance()), "no rest under {:?}", self.limits);
         self.server.now = self.server.now + Duration::from_secs(2);
         let started = std::mem::take(&mut self.started);
+        let asked = std::mem::take(&mut self.asked);
         for id in (0..self.work.len()).filter(|id| self.wants_to_start(*id)).collect::<Vec<_>>() {
             let (gates, own) = (self.gates(id), &self.work[id]);
             let is_held_back = gates.iter().any(|(limit, running, working)| {
@@ -375,6 +380,7 @@ impl Model {
                 let other = &self.work[**n];
                 (other.kind, other.key, other.parent) == (own.kind, own.key, own.parent)
                     && (other.priority, **n) > (own.priority, id)
+                    && !asked.contains(&id)
             };
             let passed = own.passed + started.iter().filter(passes).count();
             // Several places go to siblings as they arrive. Under several limits, some are at the last one already.

@@ -33,6 +33,8 @@ struct LimitedWork {
     fairness_key: String,
     /// The first run of a workflow's chain. None for an activity.
     chain: Option<RunId>,
+    /// The first runs of its pending children.
+    children: Vec<String>,
     /// When an entry first had it. It got its places later, unless it inherits them.
     seen: Time,
     is_running: bool,
@@ -225,8 +227,10 @@ impl PlaceLedger {
             return false;
         };
         let (count, working) = self.running(limit, key);
+        // An orphan may never have learned of its ancestors.
+        let id = work.chain.map(|id| id.to_string()).unwrap_or_default();
         let has_lender =
-            working.iter().any(|other| self.descends(work, other)) && !self.is_old_child(work);
+            working.iter().any(|other| other.children.contains(&id)) && !self.is_old_child(work);
         !has_lender && !limit.places_of(key).admits(count as u64)
     }
 
@@ -291,6 +295,7 @@ fn work_of(state: &State, seen: Time) -> Vec<(WorkId, LimitedWork)> {
             seen,
             is_running: activity.started.is_some(),
             chain: None,
+            children: Vec::new(),
             may_inherit: false,
         };
         ((*id, activity.attempt), work)
@@ -304,6 +309,7 @@ fn work_of(state: &State, seen: Time) -> Vec<(WorkId, LimitedWork)> {
         seen,
         is_running: state.started_workflow_task().is_some() || (has_run && !is_reset),
         chain: Some(info.first_run_id),
+        children: state.children.values().map(|child| child.run_id.clone()).collect(),
         may_inherit: info.parent.is_some() || info.first_run_id != info.run_id || has_run,
     });
     activities.chain(workflow.map(|work| ((0, 0), work))).collect()

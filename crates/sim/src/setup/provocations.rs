@@ -231,8 +231,9 @@ impl Setup {
 
     pub(super) fn families(&mut self) -> &mut Self {
         (self.has_concurrency_limits, self.limits_only_workflows, self.workflow_ids) =
-            (true, true, 1);
-        self.seconds(30).calls(&["start", "terminate"]).favor(&["child"])
+            (true, true, 3);
+        (self.clients, self.think_ms, self.laziness) = (2, 4_000, 0);
+        self.seconds(30).calls(&["start"]).favor(&["child"])
     }
 
     pub(super) fn concurrency(&mut self) -> &mut Self {
