@@ -166,7 +166,10 @@ async def test_the_released_build_shares_plain_and_compressed_rows(
         ("", BEFORE_COMPRESSION, "pear"),
         (RELEASED, {}, "plum"),
     ]
-    for release, environment, name in [*turns, ("", {}, "cherry")]:
+    for release, environment, name in [
+        *turns,
+        ("", {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}, "cherry"),
+    ]:
         server.release, server.environment = pathlib.Path(release) if release else None, environment
         server.restart()
         results += await send(server.address, "one", name, count=4 * STEPS)
@@ -184,6 +187,13 @@ async def test_the_released_build_shares_plain_and_compressed_rows(
     restored.start()
     command(restored, "restore", "--from", str(tmp_path / "backup"))
     assert await checked_history(restored.address, "one") == history
+
+    # Without the setting, this build writes rows that the release would take for damaged.
+    server.release, server.environment = None, {}
+    server.restart()
+    server.release = pathlib.Path(RELEASED)
+    with pytest.raises(pytest.fail.Exception, match="protocol"):
+        server.restart()
 
 
 async def test_a_cluster_compresses_once_all_nodes_can_read_it(tmp_path: pathlib.Path) -> None:

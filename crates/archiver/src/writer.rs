@@ -45,8 +45,6 @@ pub struct WriterContext {
     pub interval: Duration,
     /// How long the bytes of deleted and expired runs stay.
     pub grace_period: Duration,
-    /// False if `cluster.protocol_max` keeps a downgrade possible. The protocol of a single node does not show that.
-    pub may_upgrade: bool,
 }
 
 impl WriterContext {

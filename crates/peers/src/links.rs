@@ -217,6 +217,12 @@ impl Peers {
     /// The peers of a node that forms a single-node cluster.
     #[must_use]
     pub fn alone() -> Self {
+        Self::alone_up_to(PROTOCOL)
+    }
+
+    /// Like [`Self::alone`], but the node uses no later protocol.
+    #[must_use]
+    pub fn alone_up_to(speaks: u8) -> Self {
         metrics::register();
         let (me, cluster) = (1, String::new());
         let mut table = PeerTable::new(me, []);
@@ -236,8 +242,8 @@ impl Peers {
             is_old: false,
             usage: Mutex::default(),
             stop: Mutex::default(),
-            speaks: PROTOCOL,
-            protocol: AtomicU8::new(PROTOCOL),
+            speaks,
+            protocol: AtomicU8::new(speaks),
             watch: Mutex::new(table),
             view: watch::Sender::new(view),
             wakes: watch::Sender::default(),

@@ -77,7 +77,7 @@ fn policy(cx: &WriterContext, archive: &NamespaceArchive) -> ArchivePolicy {
     let namespace = cx.meta.snapshot().by_id.get(&archive.namespace).map(|n| n.name.clone());
     ArchivePolicy {
         namespace_id: archive.namespace.to_string(),
-        may_upgrade: cx.may_upgrade && cx.meta.knows_erasures(),
+        may_upgrade: cx.meta.knows_erasures(),
         namespace: namespace.unwrap_or_default(),
         retention: archive.retention,
         grace_period: cx.grace_period,

@@ -5,7 +5,6 @@ use everspan_config::Config;
 use everspan_meta::MetaHandle;
 use everspan_placement::Placement;
 use everspan_shard::{Archival, ArchivalLookup};
-use everspan_types::wire;
 use tokio::runtime::Handle;
 
 use super::Error;
@@ -39,9 +38,5 @@ pub(super) fn start(
 ) -> ArchiveWriter {
     let (meta, shards) = (placement.meta.clone(), placement.shards.clone());
     let (interval, grace_period) = (config.archive.interval_ms, config.archive.grace_period.get());
-    let may_upgrade = config.cluster.speaks() >= wire::ERASURES;
-    ArchiveWriter::start(
-        runtime,
-        WriterContext { meta, shards, stores, interval, grace_period, may_upgrade },
-    )
+    ArchiveWriter::start(runtime, WriterContext { meta, shards, stores, interval, grace_period })
 }

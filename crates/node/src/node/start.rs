@@ -181,7 +181,13 @@ impl StartContext<'_> {
     async fn connect(&self, log: &Runner, is_old: bool) -> Result<Network, Error> {
         let (config, data) = (self.config, self.data);
         if !config.cluster.is_set() {
-            return Ok(Network { peers: Peers::alone(), listening: None, founders: vec![1] });
+            // Single nodes of 0.4.0 used all of its protocols, whatever the setting said.
+            let speaks = config.cluster.speaks().max(everspan_types::wire::STORE_OWNERS - 1);
+            return Ok(Network {
+                peers: Peers::alone_up_to(speaks),
+                listening: None,
+                founders: vec![1],
+            });
         }
         let mut options = cluster::options(config, data, is_old).map_err(Error::State)?;
         let questions = self.threads.calls.clone();
@@ -245,6 +251,15 @@ impl StartContext<'_> {
             )));
         }
         let _ = self.parts.meta.set(meta.clone());
+        // Older releases then refuse the directory, instead of failing on single rows.
+        if network.peers.is_alone()
+            && speaks >= everspan_types::wire::STORE_OWNERS
+            && protocol < speaks
+        {
+            let meta = meta.clone();
+            let raising = async move { meta.raise_protocol(speaks).await };
+            run_on(&self.threads.grpc, raising).await?.map_err(state)?;
+        }
         Ok(meta)
     }
 
