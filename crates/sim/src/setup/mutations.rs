@@ -45,7 +45,7 @@ mutations! {
     /// A worker gets an activity before its start is recorded.
     ForgetStarts: [TaskOnce], |s| s.seconds(5).faults(1_000, &["a proposal finds no room"]);
     /// A deposed leader answers reads.
-    StaleReads: [Linearizability], |s| s.hanging_logs().crowd(6).mostly_reads();
+    StaleReads: [TrueRefusals], |s| s.hanging_logs().crowd(6).mostly_reads();
     /// A new leader treats workflow IDs as unused if it has not seen them itself.
     ForgetWorkflowIds: [OneOpenRun], |s| s.crashes();
     /// A schedule applies a repeated patch twice.
@@ -132,7 +132,7 @@ mutations! {
     ForgetOffers: [Matching],
         |s| s.backlog().refusals().seconds(1).with(|s| (s.shards, s.clients, s.think_ms) = (1, 6, 100));
     /// When slots move, the tasks of their runs are not offered again.
-    ForgetAdopted: [Matching], |s| s.moving_slots().backlog();
+    ForgetAdopted: [Matching], |s| s.moving_slots().backlog().partitions(0.3).seconds(11);
     /// A node that others could not reach is not notified of that afterwards.
     ForgetAbsence: [Matching],
         |s| s.cluster().backlog().faults(5_000, &["a broker is paused"]).with(|s| s.faults_max = 1);

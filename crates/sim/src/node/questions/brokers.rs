@@ -14,6 +14,7 @@ use crate::{
     message::{NodeReply, PeerMessage, PollId, Question, QuestionId},
     node::{MailboxMessage, Mailboxes, NodeContext, api_bugs},
     sched::{Addr, NodeEvent},
+    setup::Mutation,
 };
 
 /// Time limit for answers to anything but polls.
@@ -65,6 +66,12 @@ impl Mailboxes {
     }
 
     fn post(&mut self, cx: &mut NodeContext<'_>, letter: OutgoingQuestion) {
+        // The node that had the queue meanwhile notifies its owner too.
+        if cx.mutated(Mutation::ForgetAbsence)
+            && matches!(letter.question, BrokerQuestion::ToPartition { .. })
+        {
+            return;
+        }
         let (node, question) = (letter.node, Question::Broker(letter.question.clone()));
         let question_id = self.open(cx, PendingQuestion::OutgoingQuestion(letter), None);
         self.request_node(cx, node, question_id, question, ANSWER_MAX);
