@@ -164,7 +164,7 @@ impl Transaction<'_> {
         self.check_first_run(&request.first_execution_run_id)?;
         let id = &request.request_id;
         if id.is_empty() || *id != self.state.info.cancel_request_id {
-            self.check_parent(sender, child_only)?;
+            self.check_parent(sender, child_only && request.first_execution_run_id.is_empty())?;
         }
         // A close policy has no initiating event.
         let event_id = if answer { sender.initiated_event_id } else { 0 };
@@ -177,7 +177,8 @@ impl Transaction<'_> {
     /// `NOT_FOUND` if the run is closed or is another child.
     pub fn terminate_from(&mut self, sender: &Parent, first_run_id: &str) -> Result<()> {
         self.check_first_run(first_run_id)?;
-        self.check_parent(sender, true)?;
+        // The first run identifies the child, even if a reset has given it another run as its parent.
+        self.check_parent(sender, first_run_id.is_empty())?;
         self.terminate(&TerminateWorkflowExecutionRequest {
             reason: CLOSED_BY_PARENT.into(),
             identity: SERVER_IDENTITY.into(),

@@ -44,6 +44,8 @@ struct ReapplyRules {
     signals: bool,
     updates: bool,
     nexus: bool,
+    /// Answers of children and other workflows. Those to a later run name its events, not the base's.
+    answers: bool,
 }
 
 /// The state of a run at a point of its history, for a new run to start from.
@@ -263,13 +265,15 @@ impl ResetState {
         let excluded = excluded(request);
         if !excludes_all(&excluded) {
             let takes = |exclude: Exclude| !excluded.contains(&(exclude as i32));
-            let takes = ReapplyRules {
+            let mut takes = ReapplyRules {
                 signals: takes(Exclude::Signal),
                 updates: takes(Exclude::Update),
                 nexus: takes(Exclude::Nexus),
+                answers: true,
             };
             for event in after {
                 tx.without_principal(|tx| tx.reapply(event, takes));
+                takes.answers &= event.event_type() != EventType::WorkflowExecutionContinuedAsNew;
             }
         }
         // Use the priority after the repeated events. Operations offer the activities again if they change
@@ -358,6 +362,24 @@ impl Transaction<'_> {
                 takes.signals
             }
             Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(_) => true,
+            Attributes::NexusOperationStartedEventAttributes(a) => {
+                let operation = self.state.nexus.get(&a.scheduled_event_id);
+                let operation = operation.filter(|o| o.request_id == a.request_id);
+                takes.nexus && operation.is_some_and(|o| o.started_time.is_none())
+            }
+            Attributes::NexusOperationCompletedEventAttributes(a) => {
+                takes.nexus && self.has_operation(a.scheduled_event_id, &a.request_id)
+            }
+            Attributes::NexusOperationFailedEventAttributes(a) => {
+                takes.nexus && self.has_operation(a.scheduled_event_id, &a.request_id)
+            }
+            Attributes::NexusOperationCanceledEventAttributes(a) => {
+                takes.nexus && self.has_operation(a.scheduled_event_id, &a.request_id)
+            }
+            Attributes::NexusOperationTimedOutEventAttributes(a) => {
+                takes.nexus && self.has_operation(a.scheduled_event_id, &a.request_id)
+            }
+            _ if !takes.answers => false,
             Attributes::StartChildWorkflowExecutionFailedEventAttributes(a) => {
                 a.workflow_task_completed_event_id = 0;
                 self.child_started_event(a.initiated_event_id).is_some()
@@ -391,23 +413,6 @@ impl Transaction<'_> {
             }
             Attributes::RequestCancelExternalWorkflowExecutionFailedEventAttributes(a) => {
                 self.state.external_cancels.get(&a.initiated_event_id).is_some()
-            }
-            Attributes::NexusOperationStartedEventAttributes(a) => {
-                let operation = self.state.nexus.get(&a.scheduled_event_id);
-                let operation = operation.filter(|o| o.request_id == a.request_id);
-                takes.nexus && operation.is_some_and(|o| o.started_time.is_none())
-            }
-            Attributes::NexusOperationCompletedEventAttributes(a) => {
-                takes.nexus && self.has_operation(a.scheduled_event_id, &a.request_id)
-            }
-            Attributes::NexusOperationFailedEventAttributes(a) => {
-                takes.nexus && self.has_operation(a.scheduled_event_id, &a.request_id)
-            }
-            Attributes::NexusOperationCanceledEventAttributes(a) => {
-                takes.nexus && self.has_operation(a.scheduled_event_id, &a.request_id)
-            }
-            Attributes::NexusOperationTimedOutEventAttributes(a) => {
-                takes.nexus && self.has_operation(a.scheduled_event_id, &a.request_id)
             }
             _ => false,
         };

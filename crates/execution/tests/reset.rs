@@ -8,13 +8,17 @@ use std::time::Duration;
 
 use common::{NOW, begin, ctx};
 use everspan_execution::{
-    Ctx, State, Transaction, reset::ResetState, state::ResetTo, update::UpdateStatus,
+    Ctx, State, Transaction,
+    reset::ResetState,
+    state::{Parent, ResetTo},
+    update::UpdateStatus,
 };
 use everspan_proto::{
     common::{Callback, callback},
     enums::{CallbackState, EventType, ResetReapplyExcludeType},
     history::{
-        HistoryEvent, WorkflowExecutionUpdateAcceptedEventAttributes, history_event::Attributes,
+        ExternalWorkflowExecutionSignaledEventAttributes, HistoryEvent,
+        WorkflowExecutionUpdateAcceptedEventAttributes, history_event::Attributes,
     },
     update, workflowservice as api,
 };
@@ -266,4 +270,59 @@ fn what_a_worker_says_of_an_admitted_update_counts_after_a_failed_task_too() {
         t.complete_workflow_task(&token, &request).unwrap();
     });
     assert_eq!(base.state.update_status("u"), Some(UpdateStatus::Accepted));
+}
+
+#[test]
+fn an_answer_to_a_later_run_is_not_taken_for_one_to_the_base() {
+    let event = |kind: EventType, attributes| HistoryEvent {
+        event_id: 4,
+        event_type: kind as i32,
+        attributes: Some(attributes),
+        ..HistoryEvent::default()
+    };
+    let mut base = Base::new();
+    base.events.push(event(
+        EventType::SignalExternalWorkflowExecutionInitiated,
+        Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(Default::default()),
+    ));
+    let continued = event(
+        EventType::WorkflowExecutionContinuedAsNew,
+        Attributes::WorkflowExecutionContinuedAsNewEventAttributes(Default::default()),
+    );
+    let answer = ExternalWorkflowExecutionSignaledEventAttributes {
+        initiated_event_id: 4,
+        ..Default::default()
+    };
+    let answer = event(
+        EventType::ExternalWorkflowExecutionSignaled,
+        Attributes::ExternalWorkflowExecutionSignaledEventAttributes(answer),
+    );
+    for (after, waits) in [([&answer, &continued], false), ([&continued, &answer], true)] {
+        let begun = ResetState::new(base.ctx(), &base.state, NEW, &base.events, 0).unwrap();
+        let (state, _) = begun.begin(base.ctx(), &Default::default(), after, &[]);
+        assert_eq!(state.external_signals.contains(&4), waits);
+    }
+}
+
+#[test]
+fn the_close_policy_of_a_reset_parent_reaches_a_child_that_names_the_base() {
+    let mut child = Base::new();
+    let parent = Parent {
+        namespace: child.state.info.namespace,
+        namespace_name: String::new(),
+        workflow_id: "parent".into(),
+        run_id: NEW,
+        initiated_event_id: 5,
+    };
+    child.state.info.parent =
+        Some(Parent { run_id: RunId(uuid::Uuid::from_u128(3)), ..parent.clone() });
+    let first = child.state.info.first_run_id.to_string();
+    let cancel = api::RequestCancelWorkflowExecutionRequest {
+        first_execution_run_id: first.clone(),
+        ..Default::default()
+    };
+    child.transact(|t| t.cancel_from(&parent, &cancel, true, false).unwrap());
+    child.transact(|t| assert!(t.terminate_from(&parent, "").is_err()));
+    child.transact(|t| t.terminate_from(&parent, &first).unwrap());
+    assert!(child.state.info.cancel_requested && !child.state.is_running());
 }
