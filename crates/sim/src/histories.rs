@@ -38,8 +38,6 @@ pub(crate) struct Histories {
     /// Stored runs that no entry has created.
     pub(crate) invented: Vec<RunId>,
     pub(crate) retention: Duration,
-    /// True if the cluster began with the previous protocol.
-    pub(crate) was_upgraded: bool,
 }
 
 /// The name of the call or command that sent a signal.
@@ -216,7 +214,6 @@ impl Histories {
             quiet,
             invented: stored.into_keys().collect(),
             retention: setup.retention,
-            was_upgraded: setup.upgrade.is_some(),
             ..Self::default()
         };
         for run in runs {
@@ -278,6 +275,11 @@ impl Histories {
         runs.peek().is_none_or(|first| span.from <= first.created.at)
             || runs
                 .any(|run| run.deleted < run.replaced && span.overlaps(run.deleted, run.replaced))
+    }
+
+    /// True if a run, or a later one of its workflow ID, was deleted before a commit.
+    pub(crate) fn is_deleted_since(&self, run: &Run, by: Commit) -> bool {
+        self.of(&run.workflow_id).any(|other| other.created >= run.created && other.deleted < by)
     }
 
     /// Checks the success of a cancel request. RequestCancelWorkflowExecution: "It returns success if the requested

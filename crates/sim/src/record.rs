@@ -239,6 +239,11 @@ impl Observations {
         at + ahead.map_or(Duration::ZERO, |(_, ahead)| *ahead)
     }
 
+    /// True if a node may have had the previous protocol when its clock showed this time.
+    pub(crate) fn is_before_upgrade(&self, node_time: Time) -> bool {
+        self.old_protocol_until.is_some_and(|until| node_time <= until)
+    }
+
     pub(crate) fn is_waiting(&self, attempt: Attempt) -> bool {
         self.waiting.has(attempt)
     }

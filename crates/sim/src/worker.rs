@@ -391,7 +391,9 @@ impl Workers {
             {
                 self.cancel_requested.insert(r.task_token.to_vec());
             }
-            (Call::StartWorkflowExecution(r), _) => self.begun(cx, worker, &r.workflow_id),
+            (Call::StartWorkflowExecution(r), Reply::StartWorkflowExecution(reply)) => {
+                self.begun(cx, worker, &r.workflow_id, &reply.run_id)
+            }
             (_, Reply::RespondWorkflowTaskCompleted(reply)) => {
                 if let Some(task) = &reply.workflow_task {
                     self.take_workflow_task(cx, worker, task);

@@ -35,9 +35,16 @@ pub(super) fn requested(run: &Run, _: &Observations, histories: &Histories) -> C
     if request(parent, *initiated)?.workflow_id != run.workflow_id {
         return Err(format!("its parent {} asked for another workflow ID", parent.id));
     }
-    let mut others =
-        histories.of(&run.workflow_id).filter(|other| other.first_run != run.first_run);
-    match others.find(|other| is_child(other, parent, *initiated, histories)) {
+    let mut earlier = histories.of(&run.workflow_id).filter(|other| {
+        // "repeated requests" in compatibility.md: a deletion forgets the start, which a reset parent repeats.
+        let is_forgotten =
+            || parent.reset.is_some() && histories.is_deleted_since(other, run.created);
+        run.is_first_of_chain()
+            && other.is_first_of_chain()
+            && other.created < run.created
+            && !is_forgotten()
+    });
+    match earlier.find(|other| is_child(other, parent, *initiated, histories)) {
         Some(twin) => Err(format!("run {} is the same child", twin.id)),
         None => Ok(()),
     }
@@ -79,7 +86,12 @@ pub(super) fn reports(run: &Run, _: &Observations, histories: &Histories) -> Che
             return Err(format!("event {id} tells of run {}, which is not that child", child.id));
         }
         let has_ended = child.closed <= run.commit_of(id) && child.next_run().is_none();
-        if answer.is_last && !(has_ended && child.status == status as i32) {
+        // "resets" in compatibility.md: "A deleted child counts as terminated."
+        let is_deleted = run.reset.is_some()
+            && status == Status::Terminated
+            && histories.is_deleted_since(child, run.commit_of(id));
+        let is_true = is_deleted || (has_ended && child.status == status as i32);
+        if answer.is_last && !is_true {
             return Err(format!("event {id} tells of run {}, which did not end so", child.id));
         }
     }
@@ -87,13 +99,24 @@ pub(super) fn reports(run: &Run, _: &Observations, histories: &Histories) -> Che
 }
 
 /// Once the messages of a run's close have arrived, its pending children have ended or were asked to cancel.
-pub(super) fn close_policies(run: &Run, _: &Observations, histories: &Histories) -> CheckResult {
+pub(super) fn close_policies(
+    run: &Run,
+    record: &Observations,
+    histories: &Histories,
+) -> CheckResult {
     let heir = histories.of(&run.workflow_id).find(|next| next.created == run.closed);
     if heir.and_then(|heir| heir.reset.as_ref()).is_some_and(|reset| reset.base == run.id) {
         // As in the Temporal server, a run that ends by its own reset leaves all its children running.
         return Ok(());
     }
-    for (initiated, _) in run.state.children.iter().filter(|_| run.closed != Commit::NEVER) {
+    for (initiated, pending) in run.state.children.iter().filter(|_| run.closed != Commit::NEVER) {
+        if *initiated <= run.copied_up_to
+            && pending.run_id.is_empty()
+            && record.is_before_upgrade(run.started_at)
+        {
+            // upgrades.md: "A reset run asks its children" only once all nodes are upgraded.
+            continue;
+        }
         let request = request(run, *initiated)?;
         let (id, policy) = (&request.workflow_id, request.parent_close_policy());
         let child = histories.of(id).find(|child| is_child(child, run, *initiated, histories));
@@ -110,7 +133,8 @@ pub(super) fn close_policies(run: &Run, _: &Observations, histories: &Histories)
             let has_ended = !state.is_running() || latest.first_run != child.first_run;
             latest.created >= child.created && (is_asked || has_ended)
         });
-        if !is_applied && !(child.created < from && histories.lacks(id, "", span)) {
+        let is_deleted = child.created < from && histories.lacks(id, "", span);
+        if !is_applied && !is_deleted {
             return Err(format!(
                 "its child {} of event {initiated} escaped the policy {policy:?}",
                 child.id

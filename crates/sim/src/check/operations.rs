@@ -22,7 +22,7 @@ struct OpenOperation<'a> {
     is_started: bool,
 }
 
-pub(super) fn check(run: &Run, _: &Observations, histories: &Histories) -> CheckResult {
+pub(super) fn check(run: &Run, record: &Observations, histories: &Histories) -> CheckResult {
     let mut open = BTreeMap::new();
     for event in &run.events {
         let id = event.event_id;
@@ -60,7 +60,19 @@ pub(super) fn check(run: &Run, _: &Observations, histories: &Histories) -> Check
         if !operation.is_due(event) {
             return Err(format!("event {id} is an early timeout"));
         }
-        if ends.any(|end| histories.delivered(end.closed.max(run.created)) < timed_out) {
+        let started = run
+            .states
+            .iter()
+            .find(|(_, state)| state.started_operations().any(|id| id == scheduled));
+        let arrival = |end: &Run| {
+            if run.created < end.closed {
+                return Some(histories.delivered(end.closed));
+            }
+            // A reset run asks for an earlier outcome, once it knows of the start.
+            let asked = started.filter(|_| !record.is_before_upgrade(run.started_at))?.0;
+            Some(histories.delivered(asked)).filter(|arrival| *arrival < end.deleted)
+        };
+        if ends.filter_map(arrival).any(|arrival| arrival < timed_out) {
             return Err(format!(
                 "event {id} is a timeout, because the outcome of {workflow_id} was lost"
             ));

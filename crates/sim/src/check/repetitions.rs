@@ -1,6 +1,6 @@
 //! Checks that a request takes effect once, however often its client or a node repeats it.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use everspan_proto::{
     enums::WorkflowExecutionStatus as Status, history::history_event::Attributes,
@@ -15,6 +15,7 @@ use crate::{
 
 /// Runs before the latest whose starts and resets the previous protocol knows.
 const REMEMBERED_RUNS: usize = 16;
+const UPDATES_KNOWN_FOR: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum EffectKind {
@@ -80,7 +81,7 @@ fn effect_of(attributes: &Attributes) -> Option<(String, EffectKind)> {
 }
 
 /// One request ID has one effect.
-pub(super) fn request_ids(_: &Observations, histories: &Histories, wrong: &mut Vec<String>) {
+pub(super) fn request_ids(record: &Observations, histories: &Histories, wrong: &mut Vec<String>) {
     for ((name, kind), effects) in effects(histories) {
         for pair in effects.windows(2) {
             let ((first, _), (second, again)) = (pair[0], pair[1]);
@@ -95,11 +96,17 @@ pub(super) fn request_ids(_: &Observations, histories: &Histories, wrong: &mut V
             // "repeated requests" in compatibility.md: only the deletion of that run, or of the latest, forgets.
             let is_remembered = again <= first.deleted
                 && earlier.iter().all(|run| run.replaced < run.deleted)
-                && (!histories.was_upgraded || is_known_to_release);
+                && (!record.is_before_upgrade(first.started_at) || is_known_to_release);
             let is_in_scope = match kind {
                 // TerminateWorkflowExecutionRequest has no request ID.
                 EffectKind::Termination => false,
                 // "repeated updates" in compatibility.md: only continue-as-new extends the scope of an update's ID.
+                EffectKind::Update
+                    if record.clock(again.at).since(record.clock(first.closed.min(again).at))
+                        >= UPDATES_KNOWN_FOR - record.skew =>
+                {
+                    false
+                }
                 EffectKind::Update => earlier
                     .iter()
                     .all(|run| run.status == Status::ContinuedAsNew as i32 && again <= run.deleted),

@@ -1,10 +1,10 @@
 //! Workers that handle Nexus operations. Some handlers answer at once;
 //! others start a workflow, whose close completes the operation.
 
-use everspan_execution::nexus::{callback::SYSTEM_URL, handler_error};
+use everspan_execution::nexus::{callback::SYSTEM_URL, handler_error, link};
 use everspan_proto::{
     common::{Callback, Payload, WorkflowExecution, WorkflowType, callback},
-    enums::WorkflowIdConflictPolicy as Conflict,
+    enums::{EventType, WorkflowIdConflictPolicy as Conflict},
     nexus_api::{
         CancelOperationResponse, Response, StartOperationRequest, StartOperationResponse,
         request::Variant as Request,
@@ -147,7 +147,13 @@ impl Workers {
     }
 
     /// Notifies the caller that the operation's workflow has started.
-    pub(crate) fn begun(&mut self, cx: &mut WorkerContext<'_>, worker: usize, workflow_id: &str) {
+    pub(crate) fn begun(
+        &mut self,
+        cx: &mut WorkerContext<'_>,
+        worker: usize,
+        workflow_id: &str,
+        run_id: &str,
+    ) {
         let Some(token) = self.beginning.remove(workflow_id) else { return };
         let Ok(caller) = NexusToken::from_bytes(&token) else { return };
         if cx.is_lazy() {
@@ -155,8 +161,16 @@ impl Workers {
         }
         let (by, wait) = (self.by(worker), cx.think());
         let operation_token = workflow_id.to_owned();
+        let link = link::to_event(
+            "simulated",
+            workflow_id,
+            run_id,
+            1,
+            EventType::WorkflowExecutionStarted,
+        );
+        let links = link::to_nexus(&link).into_iter().collect();
         cx.respond(by, &calls::ANSWER_REQUEST, &caller.workflow_id, wait, |name| {
-            let begun = Async { operation_token, ..Async::default() };
+            let begun = Async { operation_token, links, ..Async::default() };
             answered(token, name, started(Outcome::AsyncSuccess(begun)))
         });
     }

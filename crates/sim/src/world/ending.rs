@@ -82,7 +82,7 @@ impl Simulation {
                 .old_protocol_until
                 .is_some_and(|at| state.wall_clock(i.start_time) <= at)
                 && i.original_start_time.is_some()
-                && !state.children.is_empty();
+                && !(state.children.is_empty() && state.nexus.is_empty());
             let has_no_end = !i.cron_schedule.is_empty() || is_reset_by_old_node;
             let (id, run_id) = (i.workflow_id.clone(), run.to_string());
             if i.paused.is_some() {

@@ -16,7 +16,7 @@ impl Simulation {
     pub(super) fn upgrade(&mut self) {
         let Some(duration) = self.setup.upgrade else { return };
         if !self.is_upgraded() {
-            self.record.old_protocol_until = Some(self.sched.now + MARGIN);
+            self.record.old_protocol_until = Some(self.record.clock(self.sched.now) + MARGIN);
         }
         if let Some(&node) = self.record.old_nodes.first() {
             if self.is_calm || self.sched.now >= BEGIN + duration * node as u32 / self.setup.nodes {
