@@ -140,6 +140,11 @@ impl Gates {
         self.has_work
     }
 
+    /// True if any namespace has a concurrency limit.
+    pub(crate) fn has_limits(&self) -> bool {
+        self.concurrency.all().iter().any(|all| !all.limits.is_empty())
+    }
+
     fn gate_limit(&self, (namespace, number): LimitId) -> GateLimit {
         let KnownLimits::Some(limits) = self.limits(namespace) else {
             return GateLimit::Unknown;
