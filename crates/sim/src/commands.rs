@@ -238,6 +238,13 @@ fn activity(d: &mut CommandDraft<'_>) -> Option<Command> {
     )
 }
 
+/// Two children for a run that has none. It then only waits for them.
+pub(crate) fn family(rng: &mut Rng, view: &RunView, name: &str) -> Vec<Command> {
+    let count = if view.others.is_empty() { 2 } else { 0 };
+    let draft = |n| child(&mut CommandDraft { rng, view, name: format!("{name}.{n}.family") });
+    (0..count).filter_map(draft).collect()
+}
+
 /// More activities for a run that has few, so that some wait for the places of concurrency limits.
 pub(crate) fn crowd(rng: &mut Rng, view: &RunView, name: &str) -> Vec<Command> {
     let count = if view.activities.len() < 3 { rng.below(4) } else { 0 };

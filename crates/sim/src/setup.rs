@@ -120,7 +120,7 @@ pub(crate) struct Setup {
     pub(crate) backup_pauses: u32,
     /// Whether an operator sets and changes concurrency limits.
     pub(crate) has_concurrency_limits: bool,
-    /// True if the only limit is one on all workflows, which never changes.
+    /// True if the only limit is one on all workflows, which never changes. Workflows of clients only run children.
     pub(crate) limits_only_workflows: bool,
 }
 

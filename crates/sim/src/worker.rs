@@ -270,7 +270,12 @@ impl Workers {
         let updates = updates::decide(&mut rng, task, decided, calm);
         cx.respond(by, &calls::COMPLETE_TASK, &execution.workflow_id, wait, |name| {
             let mut commands = updates.commands;
-            let more: Vec<Command> = if !calm && !ends_soon {
+            let more: Vec<Command> = if !calm
+                && setup.limits_only_workflows
+                && execution.workflow_id.starts_with("workflow")
+            {
+                commands::family(&mut rng, decided, name)
+            } else if !calm && !ends_soon {
                 let crowd =
                     if has_limits { commands::crowd(&mut rng, decided, name) } else { Vec::new() };
                 [crowd, commands::draw(&mut rng, setup, decided, name)].concat()

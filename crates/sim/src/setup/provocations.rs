@@ -233,7 +233,7 @@ impl Setup {
         (self.has_concurrency_limits, self.limits_only_workflows, self.workflow_ids) =
             (true, true, 3);
         (self.clients, self.think_ms, self.laziness) = (2, 4_000, 0);
-        self.seconds(30).calls(&["start"]).favor(&["child"])
+        self.seconds(20).calls(&["start"])
     }
 
     pub(super) fn concurrency(&mut self) -> &mut Self {
