@@ -54,6 +54,7 @@ def kubelet(release: HelmRelease, tmp_path: pathlib.Path) -> Iterator[Kubelet]:
 
 def test_a_rollback_to_too_few_nodes_is_refused(release: HelmRelease, kubelet: Kubelet) -> None:
     release.install(SINGLE)
+    kubelet.await_nodes("up")
     release.upgrade({"nodes": 3}, "--no-hooks")
     kubelet.await_nodes("up", "up", "up")
     release.rollback(1, code=1)
@@ -84,6 +85,19 @@ def test_nodes_leave_and_come_back(release: HelmRelease, kubelet: Kubelet) -> No
 
 
 @pytest.mark.long
+def test_the_only_founder_loses_its_volume(release: HelmRelease, kubelet: Kubelet) -> None:
+    release.install(SINGLE | {"nodes": 3})
+    kubelet.await_nodes("up", "up", "up")
+    lost = kubelet.ready["everspan-1"]
+    lost.execute(*START, "kept")
+    lost.execute("cluster", "rebalance")
+    release.call("DELETE", "persistentvolumeclaims/data-everspan-1")
+    release.call("DELETE", "pods/everspan-1")
+    until(lambda: kubelet.ready.get("everspan-1", lost) is not lost, kubelet.logs, timeout=180)
+    kubelet.ready["everspan-1"].execute("workflow", "describe", "-w", "kept")
+
+
+@pytest.mark.long
 def test_pods_that_never_ran_and_pods_of_kubectl(release: HelmRelease, kubelet: Kubelet) -> None:
     kubelet.pending = {"everspan-1", "everspan-2"}
     release.install(SINGLE)
@@ -92,8 +106,10 @@ def test_pods_that_never_ran_and_pods_of_kubectl(release: HelmRelease, kubelet: 
     release.rollback(1, code=1)
     # Helm leaves a refused rollback pending until the next one.
     release.rollback(2)
+    release.upgrade({"nodes": 1}, "--no-hooks")
     kubelet.pending = {"everspan-2"}
     until(lambda: kubelet.ready, kubelet.logs)
+    release.upgrade({"nodes": 2})
     release.upgrade({"nodes": 1})
     kubelet.await_nodes("up")
     kubelet.pending = set()
