@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import pathlib
+import re
 import shutil
 import uuid
 from collections.abc import Iterator
@@ -198,6 +199,20 @@ def test_a_second_process_does_not_displace_a_node(own: Cluster, tmp_path: pathl
         if twin.running:
             twin.kill9()
     heals(own.nodes[1], 0)
+
+
+def test_an_empty_node_with_fewer_founders_creates_no_cluster(own: Cluster) -> None:
+    one = own.nodes[0]
+    ids, usual = start_some(one), one.environment
+    empty(one)
+    [address] = re.findall(r'"(1=[^"]+)"', one.config.read_text())
+    one.environment = usual | {"EVERSPAN_CLUSTER_NODES": address}
+    one.spawn()
+    until(lambda: "one of this name calls this node" in one.tail(), one.tail)
+    one.kill9()
+    one.environment = usual
+    heals(one)
+    assert_kept(one, ids)
 
 
 @pytest.mark.long

@@ -40,6 +40,8 @@ use everspan_config::Config;
 
 /// Interval between checks of the reachable nodes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a call from another cluster of the same name keeps a founder waiting.
+const CALLER_MEMORY: Duration = Duration::from_secs(30);
 /// Checks between two log lines of a waiting node.
 const REMIND: u32 = 100;
 /// Checks between two probes of the silent founders.
@@ -190,7 +192,10 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
         let founded: Vec<u64> = known.map(|(node, _)| *node).collect();
         let is_new = !there.values().any(|status| status.is_old);
         watch.record_answers(there.keys().copied().chain([peers.me()]));
-        if founds && founded.is_empty() && is_new && watch.are_enough(waited) {
+        let name = config.cluster.name.as_str();
+        let caller =
+            peers.other_caller(CALLER_MEMORY).filter(|c| crate::founding::parse(c, name).is_some());
+        if founds && founded.is_empty() && is_new && caller.is_none() && watch.are_enough(waited) {
             data.join("").map_err(|e| e.to_string())?;
         } else if !founded.is_empty() {
             check_clock(peers, there.len() + 1).await?;
@@ -208,6 +213,12 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
         }
         if checks % REMIND == 1 {
             let there: Vec<u64> = there.into_keys().collect();
+            if let Some(cluster) = caller {
+                warn!(
+                    cluster,
+                    "not creating a cluster: one of this name calls this node; give cluster.nodes its founders"
+                );
+            }
             if !watch.refusing.is_empty() {
                 warn!(
                     founders = ?watch.refusing,

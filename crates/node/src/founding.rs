@@ -18,7 +18,7 @@ pub(crate) fn describe(name: &str, shards: u32, founders: &[u64]) -> String {
 }
 
 /// The shards and the founders in a description, if its cluster has this name.
-fn parse(description: &str, name: &str) -> Option<(u32, Vec<u64>)> {
+pub(crate) fn parse(description: &str, name: &str) -> Option<(u32, Vec<u64>)> {
     let rest = description.strip_prefix(name)?.strip_prefix(" with ")?;
     let (shards, founders) = rest.split_once(" shards on nodes ")?;
     let founders: Option<Vec<u64>> = founders.split(',').map(|id| id.parse().ok()).collect();

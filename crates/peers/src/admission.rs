@@ -51,6 +51,9 @@ impl Peers {
         self.check_protocol(caller)?;
         let Introduction { cluster, founded, .. } = caller;
         if cluster != self.cluster() {
+            if !founded.is_empty() {
+                self.record_other_caller(cluster);
+            }
             return Err(format!(
                 "this node belongs to the cluster {}, but the calling node to {cluster}",
                 self.cluster()

@@ -116,6 +116,8 @@ struct PeersInner {
     /// See [`Peers::open`].
     is_open: AtomicBool,
     founded: Mutex<String>,
+    /// The last founded cluster with another description that has called this node, and when.
+    other_caller: Mutex<Option<(String, std::time::Instant)>>,
     is_old: bool,
     usage: Mutex<Option<NodeUsage>>,
     stop: Mutex<StopStage>,
@@ -239,6 +241,7 @@ impl Peers {
             line_runtimes: None,
             is_open: AtomicBool::new(true),
             founded: Mutex::default(),
+            other_caller: Mutex::default(),
             is_old: false,
             usage: Mutex::default(),
             stop: Mutex::default(),
@@ -290,6 +293,7 @@ impl Peers {
             line_runtimes,
             is_open: AtomicBool::new(false),
             founded: Mutex::new(founded.unwrap_or_default()),
+            other_caller: Mutex::default(),
             is_old,
             usage: Mutex::default(),
             stop: Mutex::default(),
@@ -448,6 +452,17 @@ impl Peers {
     /// Sets what this node reports about its machine.
     pub fn set_usage(&self, usage: NodeUsage) {
         *self.inner.usage.lock() = Some(usage);
+    }
+
+    pub(crate) fn record_other_caller(&self, cluster: &str) {
+        *self.inner.other_caller.lock() = Some((cluster.to_owned(), std::time::Instant::now()));
+    }
+
+    /// The [`cluster`](PeerOptions::cluster) of a node that serves another one, and has called within this time.
+    #[must_use]
+    pub fn other_caller(&self, within: std::time::Duration) -> Option<String> {
+        let (cluster, called_at) = self.inner.other_caller.lock().clone()?;
+        (called_at.elapsed() < within).then_some(cluster)
     }
 
     pub(crate) fn founded(&self) -> String {
