@@ -222,6 +222,9 @@ def test_damage_is_given_up(site: ArchiveSite, folder: str, losses: str, is_miss
     [path] = (site.store / shop.id).glob(f"{folder}/*/*")
     other = shop.echo()
     shop.await_archived(2)
+    if is_missing:
+        site.clock.jump()
+        becomes(shop.live, 0)
     day = path.parent.name
     assert "Nothing of" in shop.command("give-up", day, "--accept-loss").stdout
     assert "has no day" in shop.command("give-up", "yesterday").stderr
@@ -234,8 +237,9 @@ def test_damage_is_given_up(site: ArchiveSite, folder: str, losses: str, is_miss
     assert site.objects(shop) == before
     done = shop.command("give-up", day, "--accept-loss")
     assert done.returncode == 0, done.stderr
-    listed = [other] if folder == "workflows" else [hit, other]
+    # What the shards still have comes back.
+    listed = [other] if is_missing and folder == "workflows" else [hit, other]
     becomes(shop.archived, sorted(run.run_id for run in listed))
-    with_history = listed if folder == "activities" else [other]
-    assert sorted(run_ids_in(site.objects(shop))) == sorted(run.run_id for run in with_history)
+    with_history = [other] if is_missing and folder == "histories" else listed
+    becomes(lambda: sorted(run_ids_in(site.objects(shop))), sorted(r.run_id for r in with_history))
     assert "Nothing of" in shop.command("give-up", day).stdout

@@ -44,7 +44,8 @@ pub async fn reencrypt(
     let newest = first.iter().rfind(|name| name.starts_with(names::MANIFESTS));
     if !any_has_first_key(store, records.iter().chain(newest)).await? {
         return Err(StoreError::Invalid(format!(
-            "no cluster writes with key {key} yet, so nothing was changed. Make it the first key on all nodes"
+            "no cluster writes with key {key} yet, so nothing was changed. Make it the first key on all nodes, \
+             and wait ten seconds"
         )));
     }
     records.extend(store.list(standby_record::FOLDER).await?);

@@ -15,6 +15,9 @@ use crate::{
     rewrite::{self, FileRows},
 };
 
+/// Attempts to read a day that keeps changing.
+const SURVEYS_MAX: usize = 8;
+
 /// What is damaged in a day, and what is lost with it.
 #[derive(Debug, Default)]
 pub struct DayDamage {
@@ -52,12 +55,19 @@ impl ArchiveSession {
     /// # Errors
     /// If the store fails, the day's catalogue is damaged, or the day changes meanwhile.
     pub async fn survey_damage(&mut self, day: Day) -> Result<DayDamage> {
-        self.read_root().await?;
-        let entry = self.root.day(day).copied();
-        let damage = self.damage_in(day, &self.catalogue(day).await?).await?;
-        self.read_root().await?;
-        let is_certain = damage.objects.is_empty() || self.root.day(day) == entry.as_ref();
-        if is_certain { Ok(damage) } else { Err(WriteError::Overtaken) }
+        for _ in 0..SURVEYS_MAX {
+            self.read_root().await?;
+            let entry = self.root.day(day).copied();
+            let found = async { self.damage_in(day, &self.catalogue(day).await?).await }.await;
+            self.read_root().await?;
+            // The writer deletes the objects that it replaces.
+            if found.as_ref().is_ok_and(|damage| damage.objects.is_empty())
+                || self.root.day(day) == entry.as_ref()
+            {
+                return found;
+            }
+        }
+        Err(WriteError::Overtaken)
     }
 
     async fn readable_rows(&self, day: Day, file: TableFile) -> Result<Option<FileRows>> {

@@ -377,8 +377,17 @@ impl Meta {
                 None
             }
             ArchiveChange::OrderDone(done) => {
-                self.edit_archive_orders(id, &mut batch, |all| all.retain(|o| o.id != *done))?;
-                None
+                let mut has_given_up = false;
+                self.edit_archive_orders(id, &mut batch, |all| {
+                    for order in all.extract_if(.., |order| order.id == *done) {
+                        has_given_up = matches!(
+                            order.kind,
+                            super::archive_orders::ArchiveOrderKind::GiveUp { .. }
+                        );
+                    }
+                })?;
+                let known = known(self).ok().filter(|_| has_given_up);
+                known.map(|known| NamespaceArchive { generation: known.generation + 1, ..known })
             }
             ArchiveChange::Move(place) if place.root < known(self)?.promised_root => {
                 return Err(Error::invalid("the archive has changed meanwhile: copy it again"));

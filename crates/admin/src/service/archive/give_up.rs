@@ -26,7 +26,9 @@ pub(in crate::service) async fn give_up(
     let archive = meta.snapshot().archives.get(&namespace).cloned();
     let archive = archive.ok_or_else(|| failed(format!("the namespace {name} has no archive")))?;
     let folders = service.frontend.archive_stores().folders(&archive).map_err(failed)?;
-    let root = newest_root(&folders.tables).await.map_err(failed)?.unwrap_or_default();
+    let root = newest_root(&folders.tables).await.map_err(failed)?;
+    let root =
+        root.ok_or_else(|| failed("the store shows no archive: see `everspan archive status`"))?;
     let day = root.days.iter().map(|entry| entry.day).find(|day| day.to_string() == request.day);
     let day = day.ok_or_else(|| {
         Error::not_found(format!(
