@@ -8,7 +8,7 @@ use std::{
 use everspan_proto::{
     deployment::WorkerDeploymentVersion,
     enums::VersioningBehavior,
-    history::{HistoryEvent, history_event::Attributes},
+    history::{HistoryEvent, MarkerRecordedEventAttributes, history_event::Attributes},
     workflow::versioning_override::Override,
 };
 
@@ -55,6 +55,9 @@ impl WorkflowPath {
                     let payloads = details.values().flat_map(|detail| &detail.payloads);
                     payloads.for_each(|payload| payload.data.hash(&mut steps));
                 }
+                Some(Attributes::MarkerRecordedEventAttributes(a)) => {
+                    local_activity_type(a).hash(&mut steps)
+                }
                 _ => {}
             }
         }
@@ -66,6 +69,16 @@ impl WorkflowPath {
         let names = |v: &WorkerDeploymentVersion| (v.deployment_name.clone(), v.build_id.clone());
         Self { pinned_to: version.map(names), steps: steps.finish(), ..path }
     }
+}
+
+/// Java records the type by itself, and the other SDKs within JSON.
+fn local_activity_type(marker: &MarkerRecordedEventAttributes) -> Option<&[u8]> {
+    let detail = |name: &str| Some(&marker.details.get(name)?.payloads.first()?.data[..]);
+    detail("type").or_else(|| {
+        let mut texts = detail("data")?.split(|byte| *byte == b'"');
+        texts.find(|text| *text == b"activity_type" || *text == b"ActivityType")?;
+        texts.nth(1)
+    })
 }
 
 /// The name that workflow code gives to an event's step or message.
@@ -84,4 +97,25 @@ pub(crate) fn name_in(event: &HistoryEvent) -> Option<&str> {
         }
         _ => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use everspan_proto::common::{Payload, Payloads};
+
+    use super::*;
+
+    #[test]
+    fn local_activities_differ_by_their_types_alone() {
+        let path = |kind: &str, time: u8| {
+            let data = format!(r#"{{"activity_type":"{kind}","complete_time":{time}}}"#).into();
+            let payloads = vec![Payload { data, ..Payload::default() }];
+            let details = [("data".to_owned(), Payloads { payloads })].into();
+            let marker = MarkerRecordedEventAttributes { details, ..Default::default() };
+            let attributes = Some(Attributes::MarkerRecordedEventAttributes(marker));
+            WorkflowPath::of(&[HistoryEvent { attributes, ..Default::default() }])
+        };
+        assert_eq!(path("pay", 1), path("pay", 2));
+        assert_ne!(path("pay", 1), path("check", 1));
+    }
 }

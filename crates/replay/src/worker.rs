@@ -80,6 +80,7 @@ impl WorkerProcess {
             }
         }
         command.args(arguments).envs(ADDRESSES.map(|name| (name, &address)));
+        command.env("NO_COLOR", "1");
         // Profiles have keys too.
         command
             .env("TEMPORAL_CONFIG_FILE", "/dev/null")
