@@ -50,6 +50,8 @@ const ELECTION_STEP: usize = 3;
 const ELECTION_PLACES: [usize; 6] = [1, 2, 4, 5, 7, 8];
 /// Ticks between a leader's heartbeats.
 pub(crate) const HEARTBEAT_TICKS: usize = 3;
+/// Ticks within which all reachable nodes answer a leader.
+pub(crate) const COUNTED_TICKS: usize = ELECTION_TICKS - 2;
 /// Entries per tick that make a group busy. A busy group's leader sends the commit index with the next
 /// entries or the next heartbeat, because a message for each commit would double what followers read and
 /// answer. In other groups, followers learn it at once. Groups that allow holding count their entries together, so
@@ -115,6 +117,9 @@ pub(crate) struct RaftGroup {
     pub(crate) behind: Option<Snapshot>,
     /// Replicas that fetch rows: the index of the rows, and ticks since the last sign.
     pub(crate) fetching: BTreeMap<u64, (u64, usize)>,
+    /// Replicas that answered a heartbeat within [`COUNTED_TICKS`], and the ticks since. raft-rs forgets all answers at
+    /// each quorum check.
+    pub(crate) answered: BTreeMap<u64, usize>,
     /// The log does not have the group yet. The first write includes the membership.
     pub(crate) is_new: bool,
     /// Whether the group sleeps.
@@ -217,6 +222,7 @@ impl RaftGroup {
             is_old: !is_new,
             behind: None,
             fetching: BTreeMap::new(),
+            answered: BTreeMap::new(),
             is_silent: false,
             is_damaged: false,
             is_fenced: false,
@@ -339,6 +345,10 @@ impl RaftGroup {
         let entries = if self.allows_holding { held_entries } else { self.new_entries() };
         self.ticked_index = self.raw.raft.raft_log.last_index();
         self.raw.skip_bcast_commit(entries >= BUSY_ENTRIES);
+        self.answered.retain(|_, age| {
+            *age += 1;
+            *age < COUNTED_TICKS
+        });
         let raft = &mut self.raw.raft;
         let leads = raft.state == StateRole::Leader;
         // A random part keeps two damaged replicas apart.

@@ -45,7 +45,7 @@ fn is_caught_up(group: &RaftGroup, node: u64) -> bool {
     }
     // It also needs the entry that made it a learner. A replica that was removed earlier may not vote before
     // that.
-    progress.recent_active
+    (progress.recent_active || group.answered.contains_key(&node))
         && progress.matched + CLOSE >= raft.raft_log.committed
         && progress.matched >= group.raw.store().conf_index()
 }

@@ -147,7 +147,7 @@ impl<F: FileSystem> RaftNode<F> {
     fn step(&mut self, id: u64, message: Message) -> Result<()> {
         self.keep_awake_for(id, &message);
         let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
-        let from = message.from;
+        let (from, kind) = (message.from, message.get_msg_type());
         // raft-rs panics if a leader does not know what this replica has acknowledged.
         let stepped = catch_unwind(AssertUnwindSafe(|| group.raw.step(message)));
         match stepped {
@@ -157,6 +157,9 @@ impl<F: FileSystem> RaftNode<F> {
                 // may be compacted there.
                 if let Some(progress) = group.raw.raft.mut_prs().get_mut(from) {
                     progress.next_idx = progress.next_idx.max(progress.matched + 1);
+                    if kind == MessageType::MsgHeartbeatResponse && progress.recent_active {
+                        group.answered.insert(from, 0);
+                    }
                 }
                 // For example, an answer to a former leader.
                 stepped.map_err(Error::from)

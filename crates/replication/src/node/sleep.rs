@@ -36,7 +36,7 @@ use super::RaftNode;
 use crate::{
     beat::{Beat, GroupSet},
     error::Error,
-    group::{ELECTION_TICKS, HEARTBEAT_TICKS, RaftGroup, Sleep},
+    group::{COUNTED_TICKS, ELECTION_TICKS, HEARTBEAT_TICKS, RaftGroup, Sleep},
     members::{MemberStep, Members, next_step},
     witness::Witness,
 };
@@ -46,8 +46,6 @@ const FOLLOWER_TICKS: usize = ELECTION_TICKS - 1;
 /// Ticks without a beat of a follower's node after which a leader's clock runs again. Nobody waits for that,
 /// and a slow node should not have to answer thousands of heartbeats.
 const LEADER_TICKS: usize = 5 * ELECTION_TICKS;
-/// Ticks since the leader's last quorum check after which all reachable nodes have answered.
-const COUNTED_TICKS: usize = ELECTION_TICKS - 2;
 
 /// Another node that shares sleeping groups with this one.
 #[derive(Debug, Default)]

@@ -85,3 +85,22 @@ fn members_change_whatever_happens() {
     assert!(removals > 300, "{removals} replicas removed");
     assert!(copies > 50, "{copies} copies of rows");
 }
+
+#[test]
+fn a_replica_counts_as_caught_up_for_as_long_as_it_answers() {
+    let mut world = World::new(0);
+    world.run(0).unwrap();
+    let counts = |world: &mut World, ticks: usize| -> Vec<usize> {
+        let count = |_| {
+            world.network.iter_mut().for_each(|(arrival, ..)| *arrival = 0);
+            world.tick().unwrap();
+            let nodes = world.replicas.iter().filter_map(|r| r.node.as_ref());
+            nodes.flat_map(RaftNode::statuses).map(|s| s.caught_up.len()).sum::<usize>()
+        };
+        (0..ticks).map(count).collect()
+    };
+    assert_eq!(counts(&mut world, 60)[20..], [3; 40]);
+    let follower = world.replicas.iter_mut().find(|r| r.leads.is_none()).unwrap();
+    (follower.node, follower.returns_at) = (None, u64::MAX);
+    assert_eq!(counts(&mut world, 100)[80..], [2; 20]);
+}
