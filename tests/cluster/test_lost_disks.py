@@ -265,3 +265,29 @@ def test_the_patrol_repairs_rows_that_no_call_reads(own: Cluster) -> None:
     two.environment = {"EVERSPAN_STORAGE_PATROL_INTERVAL_MS": "100"}
     two.spawn()
     until(lambda: "all damaged rows are repaired" in two.messages(), two.tail)
+
+
+def test_empty_disks_beside_a_backup_take_no_call(tmp_path: pathlib.Path) -> None:
+    store = tmp_path / "store"
+    store.mkdir()
+    with make(tmp_path, environment={"EVERSPAN_BACKUP_TO": str(store)}) as cluster:
+        start_some(cluster.nodes[0])
+        until(lambda: any(store.glob("manifests/*/" + "[0-9]" * 12)), cluster.nodes[0].tail)
+        for node in cluster.nodes:
+            empty(node)
+            node.log.write_text("")
+        for node in cluster.nodes:
+            node.spawn()
+        body = {"workflowType": {"name": "Lost"}, "taskQueue": {"name": "nobody"}}
+
+        def is_blocked(node: Node) -> bool:
+            try:
+                answer = requests.post(url(node, "early"), json=body, timeout=30)
+            except requests.ConnectionError:
+                return False
+            assert not answer.ok
+            return "this cluster is empty" in answer.text
+
+        until(lambda: sum(map(is_blocked, cluster.nodes)) == 3, cluster.nodes[0].tail)
+        before_shards = [n.log.read_text().split("everspan_shard")[0] for n in cluster.nodes]
+        assert any("the cluster is blocked" in log for log in before_shards)

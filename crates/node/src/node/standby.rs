@@ -7,10 +7,41 @@ use everspan_backup::{
 };
 use everspan_config::Config;
 use everspan_meta::MetaHandle;
+use everspan_peers::Peers;
 use everspan_placement::Placement;
-use tokio::runtime::Handle;
+use everspan_replication::TICK;
+use everspan_types::wire::STORE_OWNERS;
+use tokio::{runtime::Handle, time::sleep};
 
 use super::{Error, state, threads::run_on};
+
+/// How long a new cluster waits to learn the protocols of its nodes, in ticks.
+const GREETING_TICKS: usize = 30;
+
+/// Raises a new cluster's protocol if all nodes know claims. Placement would do that only once the cluster serves.
+pub(super) async fn enable_claims(
+    meta: &MetaHandle,
+    peers: &Peers,
+    founders: &[u64],
+) -> Result<(), Error> {
+    for _ in 0..GREETING_TICKS {
+        if peers.protocol() >= STORE_OWNERS {
+            break;
+        }
+        let (there, members) = (peers.statuses(), meta.snapshot().states(founders));
+        let mut others = members.into_keys().filter(|node| *node != peers.me());
+        match others.try_fold(peers.speaks(), |all, node| Some(all.min(there.get(&node)?.speaks))) {
+            Some(all) if all < STORE_OWNERS => break,
+            Some(all) => {
+                let raise = async || meta.raise_protocol(all).await;
+                meta.retry_until_answered(raise).await.map_err(state)?;
+                peers.raise_protocol(all);
+            }
+            None => sleep(TICK).await,
+        }
+    }
+    Ok(())
+}
 
 /// Fences a primary that another cluster has replaced. The shards must not be open yet. Returns why the store
 /// did not answer, if so.

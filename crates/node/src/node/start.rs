@@ -121,20 +121,35 @@ impl Node {
             calls: Calls::default(),
         };
         let log = open_log(config, data, &start.memory).await?;
+        let is_first_start = !log.has_entries(META_GROUP) && data.identity().incarnation == 0;
         let (log, network) = start.run_log(log).await?;
         let meta = start.open_meta_group(&network, &log, &database).await?;
         let nodes_up = start.join_cluster(&network, &meta).await?;
         if config.cluster.speaks() >= everspan_types::wire::STORE_OWNERS {
             meta.require_heartbeats();
         }
+        let founds_with_store = is_first_start
+            && backup.store.is_some()
+            && config.cluster.is_set()
+            && network.founders.contains(&network.peers.me());
+        if founds_with_store {
+            standby::enable_claims(&meta, &network.peers, &network.founders).await?;
+        }
+        // Another founder may have created the namespaces already.
+        let is_empty = meta.snapshot().by_id.is_empty()
+            || founds_with_store && !meta.snapshot().has_stored_role();
         let facts = everspan_backup::ownership::StartFacts {
             store_failure: standby::check_fence(&start.threads.grpc, &meta, &backup).await?,
-            is_new: meta.snapshot().by_id.is_empty() && meta.snapshot().restore.is_none(),
+            is_new: is_empty && meta.snapshot().restore.is_none(),
             is_recovered: data.pending_recovery().is_some(),
             peers: network.peers.clone(),
         };
         crate::declared::apply(&meta, config).await.map_err(state)?;
         standby::check_ownership(&start.threads.grpc, &meta, &backup, facts).await?;
+        if founds_with_store {
+            // A founder that serves already has made the check for this one.
+            meta.retry_until_answered(async || meta.catch_up().await).await.map_err(state)?;
+        }
         crate::concurrency::recount_after_recovery(&meta, data).await;
         let joined = JoinedCluster { network, log, database, meta, nodes_up };
 
