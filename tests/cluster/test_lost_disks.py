@@ -150,6 +150,33 @@ def test_an_older_copy_makes_no_majority_with_a_node_that_lags(own: Cluster) -> 
     assert_kept(three, ids)
 
 
+@pytest.mark.long
+def test_diverged_replicas_say_so_and_one_history_can_be_kept(own: Cluster) -> None:
+    one, two, three = own.nodes
+    own.await_settled({1: 4, 2: 4, 3: 4})
+    three.kill9()
+    older = snapshot(one)
+    ids = start_some(two)
+    two.kill9()
+    empty(one)
+    older.rename(one.data)
+    three.spawn()
+    heals(one, 0)
+    two.spawn()
+    until(lambda: "the replicas have diverged" in two.log.read_text(), two.tail)
+    two.kill9()
+    empty(one)
+    empty(three)
+    assert "replicas-have-diverged" in recover(two, "--left", "2,3").stdout
+    done = recover(two, "--left", "2", "--accept-loss")
+    assert done.returncode == 0, done.stderr
+    two.spawn()
+    three.spawn()
+    heals(one)
+    heals(three)
+    assert_kept(three, ids)
+
+
 @pytest.mark.parametrize("reminders", [1, pytest.param(5, marks=pytest.mark.long)])
 def test_two_empty_disks_make_no_empty_cluster(own: Cluster, reminders: int) -> None:
     """Neither without the third node nor beside it. The last resort is then one command."""

@@ -71,7 +71,8 @@ pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<Strin
     let found = log.recover(&left, META_GROUP, false)?;
     if found.is_empty() {
         return Ok(
-            "every replica here has a majority among these nodes: there is nothing to do".into()
+            "every replica here has a majority among these nodes: there is nothing to do. If a node has \
+             served from an older copy, see docs/operations/repair.md#replicas-have-diverged".into()
         );
     }
     let known = log.known_nodes()?;

@@ -148,6 +148,18 @@ impl<F: FileSystem> RaftNode<F> {
         self.keep_awake_for(id, &message);
         let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
         let (from, kind) = (message.from, message.get_msg_type());
+        if kind == MessageType::MsgAppend
+            && let Some(index) = group.diverges_at(&message)
+        {
+            let why = format!(
+                "group {id}: the replicas have diverged: node {} has another entry {index} than was committed \
+                 here. Stop all nodes, and see docs/operations/repair.md#replicas-have-diverged",
+                node_of(from)
+            );
+            group.broken = Some(why.clone());
+            self.touched.insert(id);
+            return Err(Error::Corrupt(why));
+        }
         // raft-rs panics if a leader does not know what this replica has acknowledged.
         let stepped = catch_unwind(AssertUnwindSafe(|| group.raw.step(message)));
         match stepped {
