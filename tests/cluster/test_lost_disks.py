@@ -143,6 +143,7 @@ def test_an_older_copy_makes_no_majority_with_a_node_that_lags(own: Cluster) -> 
     two.spawn()
     three.spawn()
     until(lambda: two.messages().count(LOST) == 2, two.tail)
+    until(lambda: "has lost its data" in own.command("status", node=two).stderr, two.tail)
     assert incarnation(two) == 0 and not (two.data / "set-aside").exists()
     one.spawn()
     heals(two)

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use everspan_admin::faults;
 use everspan_config::Config;
+use everspan_listen::Tls;
 use everspan_meta::GROUP as META_GROUP;
 use everspan_replication::{Config as LogConfig, Error as LogError, RaftNode as Log, TICK};
 use everspan_storage::dirs;
@@ -21,6 +22,7 @@ pub(super) async fn open_log(
     config: &Config,
     data: &DataDir,
     memory: &MemoryPlan,
+    tls: Option<&Tls>,
 ) -> Result<Log, Error> {
     let reason = match data.amnesia().reason() {
         Some(reason) => reason,
@@ -37,7 +39,10 @@ pub(super) async fn open_log(
     let options = cluster::options(config, data, true).map_err(Error::State)?;
     let connected = reincarnation::connect(options, config, NodeServices::default()).await;
     let (peers, _listener) = connected.map_err(|e| Error::Listen(e.to_string()))?;
-    match reincarnation::reincarnate(&peers, data, config, &reason).await.map_err(Error::State)? {}
+    tokio::select! {
+        ended = reincarnation::reincarnate(&peers, data, config, &reason) => match ended.map_err(Error::State)? {},
+        never = everspan_gateway::refuse_while_forming(&config.grpc.address, tls) => match never {},
+    }
 }
 
 fn open(config: &Config, data: &DataDir, memory: &MemoryPlan) -> Result<Log, LogError> {

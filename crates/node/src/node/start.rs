@@ -120,7 +120,7 @@ impl Node {
             parts: NodeServices::default(),
             calls: Calls::default(),
         };
-        let log = open_log(config, data, &start.memory).await?;
+        let log = open_log(config, data, &start.memory, ports.tls.as_ref()).await?;
         let is_first_start = !log.has_entries(META_GROUP) && data.identity().incarnation == 0;
         let (log, network) = start.run_log(log).await?;
         let meta = start.open_meta_group(&network, &log, &database).await?;
