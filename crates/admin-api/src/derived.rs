@@ -1,6 +1,32 @@
 //! Values that both the commands and the web page derive from the responses.
 
-use crate::{NewNode, Node};
+use crate::{Cluster, NewNode, Node, Shard};
+
+impl Cluster {
+    /// The nodes, except those that are removed, or drained and stopped.
+    pub fn members(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|node| match node.state.as_str() {
+            "removed" => false,
+            "draining" => node.is_there || self.needs(node),
+            _ => true,
+        })
+    }
+
+    /// True if the meta group or a shard counts on a node.
+    #[must_use]
+    pub fn needs(&self, node: &Node) -> bool {
+        node.is_meta_voter || self.shards.iter().any(|shard| shard.needs(node.id))
+    }
+}
+
+impl Shard {
+    /// True if it should have a replica on a node, or still needs the vote of the one that it has there. A lost node
+    /// does not report its replicas, so only the shard's leader knows.
+    #[must_use]
+    pub fn needs(&self, node: u64) -> bool {
+        self.wanted.contains(&node) || self.voters.contains(&node)
+    }
+}
 
 impl Node {
     /// The used part of the disk, in percent. `None` if the node does not report it.

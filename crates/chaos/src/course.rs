@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use everspan_admin_api::{Cluster, Node, Shard};
+use everspan_admin_api::{Cluster, Shard};
 
 use crate::{
     draw::Draw,
@@ -18,10 +18,6 @@ const CLOCK_AHEAD_S: (u64, u64) = (2, 15);
 /// Bounds of the time that a fault lasts, in parts of a hundred of the time between two faults.
 const LASTS_PERCENT: (u64, u64) = (30, 70);
 
-fn members(cluster: &Cluster) -> impl Iterator<Item = &Node> {
-    cluster.nodes.iter().filter(|node| node.state != "removed")
-}
-
 /// True if every node answers, and every shard has a leader and all of its replicas.
 #[must_use]
 pub fn is_whole(cluster: &Cluster) -> bool {
@@ -32,7 +28,7 @@ pub fn is_whole(cluster: &Cluster) -> bool {
     };
     cluster.meta_leader != 0
         && !cluster.shards.is_empty()
-        && members(cluster).all(|node| node.is_there)
+        && cluster.members().all(|node| node.is_there)
         && cluster.shards.iter().all(has_all)
 }
 
@@ -44,7 +40,7 @@ pub fn survives(cluster: &Cluster, lost: &BTreeSet<u64>) -> bool {
         left * 2 > voters.len()
     };
     let voters: Vec<u64> =
-        members(cluster).filter(|node| node.is_meta_voter).map(|node| node.id).collect();
+        cluster.members().filter(|node| node.is_meta_voter).map(|node| node.id).collect();
     let is_there = |id: &u64| cluster.nodes.iter().any(|node| node.id == *id && node.is_there);
     has_majority(&voters, &is_there)
         && cluster
@@ -91,7 +87,7 @@ impl Course {
         }
         let kind = self.due.pop()?;
         // The same draws for each kind, so that the next fault does not depend on the state of the cluster.
-        let nodes: Vec<u64> = members(cluster).map(|node| node.id).collect();
+        let nodes: Vec<u64> = cluster.members().map(|node| node.id).collect();
         let mut node = *self.draw.one_of(&nodes)?;
         let percent = self.draw.within(LASTS_PERCENT.0..=LASTS_PERCENT.1);
         let delay = self.draw.within(SYNC_DELAY_MS.0..=SYNC_DELAY_MS.1);
@@ -143,6 +139,8 @@ impl Course {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use everspan_admin_api::Node;
+
     use super::*;
 
     /// A cluster in which all is well.

@@ -110,7 +110,7 @@ impl Drill {
     /// # Errors
     /// Why not.
     pub fn check(&self, cluster: &Cluster, me: u64) -> Result<(), DrillRefusal> {
-        let members = || cluster.nodes.iter().filter(|node| node.state != "removed");
+        let members = || cluster.members();
         if let Some(unknown) = self.nodes.iter().find(|id| members().all(|node| node.id != **id)) {
             return Err(DrillRefusal::UnknownNode(*unknown));
         }
@@ -285,6 +285,9 @@ mod tests {
         };
         assert!(refused(&stop, &whole, 1).contains("drills.enabled is not set on these nodes: 1"));
         whole.nodes.iter_mut().for_each(|node| node.is_breakable = true);
+        let drained =
+            everspan_admin_api::Node { id: 4, state: "draining".into(), ..Default::default() };
+        whole.nodes.push(drained);
         assert_eq!(stop.check(&whole, 1), Ok(()));
         assert!(refused(&stop, &whole, 2).contains("another node"));
         assert!(refused(&drill(DrillKind::Stop, &[9]), &whole, 1).contains("no node 9"));

@@ -297,20 +297,14 @@ fn can_spare(cluster: &Cluster, node: u64) -> (bool, bool) {
     (left * 2 > voters().count(), voters().all(|n| n.is_there))
 }
 
-/// True if a shard should have a replica on a node, or still needs the vote of the one that it has there. A lost node
-/// does not report its replicas, so only the shard's leader knows.
-fn needs(shard: &Shard, node: u64) -> bool {
-    shard.wanted.contains(&node) || shard.voters.contains(&node)
-}
-
 /// Waits until no shard has a replica on a node, and the meta group does not need its vote, and shows the progress.
 async fn drained(args: &ClusterArgs, client: &mut Client, node: u64) -> Result<(), String> {
     let mut progress = ProgressLog::of(args);
     let (mut polls, mut leaderless) = (0, LeaderlessShards::default());
     loop {
         let cluster = fetch_cluster(client).await?;
-        leaderless.check(cluster.shards.iter().filter(|s| needs(s, node)))?;
-        let wanted = cluster.shards.iter().filter(|s| needs(s, node)).count();
+        leaderless.check(cluster.shards.iter().filter(|s| s.needs(node)))?;
+        let wanted = cluster.shards.iter().filter(|s| s.needs(node)).count();
         let found = cluster.nodes.iter().find(|n| n.id == node);
         let (replicas, leads) = found.map_or((0, 0), |n| (n.replicas, n.leads));
         if wanted == 0 && replicas == 0 {
@@ -482,9 +476,9 @@ mod tests {
             voters: voters.to_vec(),
             ..Shard::default()
         };
-        assert!(needs(&shard(&[1, 2, 3], &[1, 2, 3]), 1));
-        assert!(needs(&shard(&[2, 3, 4], &[1, 2, 3]), 1), "the new replica is not complete");
-        assert!(!needs(&shard(&[2, 3, 4], &[2, 3, 4]), 1));
+        assert!(shard(&[1, 2, 3], &[1, 2, 3]).needs(1));
+        assert!(shard(&[2, 3, 4], &[1, 2, 3]).needs(1), "the new replica is not complete");
+        assert!(!shard(&[2, 3, 4], &[2, 3, 4]).needs(1));
     }
 
     #[test]

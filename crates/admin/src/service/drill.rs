@@ -40,8 +40,7 @@ const WAITING_MAX: usize = 16;
 pub(crate) type ProgressStream = BoxStream<'static, Result<DrillProgress, Status>>;
 
 fn members(cluster: &Cluster) -> BTreeSet<u64> {
-    let members = cluster.nodes.iter().filter(|node| node.state != "removed");
-    members.map(|node| node.id).collect()
+    cluster.members().map(|node| node.id).collect()
 }
 
 /// The drill that a request describes.
@@ -67,10 +66,7 @@ fn requested(
     };
     let nodes: BTreeSet<u64> = match request.zone.as_str() {
         "" => [request.node].into(),
-        zone => {
-            let nodes = cluster.nodes.iter().filter(|node| node.zone == zone);
-            nodes.filter(|node| node.state != "removed").map(|node| node.id).collect()
-        }
+        zone => cluster.members().filter(|node| node.zone == zone).map(|node| node.id).collect(),
     };
     // Replicas of a node that is away for longer move to other nodes.
     let lasts_max = LASTS_MAX.min(replace_after / 2);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use everspan_admin_api::{Cluster, Node};
 
-use super::tables::{is_needed, list};
+use super::tables::list;
 
 /// Voters that the meta group keeps once the cluster has had as many nodes.
 const META_VOTERS_MIN: usize = 3;
@@ -31,7 +31,7 @@ pub(super) fn plan(cluster: &Cluster, wanted: &BTreeSet<u64>) -> Result<Membersh
     let undrain = ids(&|node| stays(node) && node.state == "draining");
     let drain = ids(&|node| leaves(node) && node.state == "up");
     // A shard without a leader reports no voters, so the node's own count matters too.
-    let awaited = ids(&|node| leaves(node) && (node.replicas > 0 || is_needed(cluster, node)));
+    let awaited = ids(&|node| leaves(node) && (node.replicas > 0 || cluster.needs(node)));
     if drain.is_empty() && awaited.is_empty() {
         return Ok(MembershipPlan { undrain, drain, awaited });
     }

@@ -11,8 +11,7 @@ pub(super) fn list(nodes: &[u64]) -> String {
 
 pub(super) fn status(cluster: &Cluster) -> String {
     let count = |what: &dyn Fn(&Shard) -> bool| cluster.shards.iter().filter(|s| what(s)).count();
-    let has_left = |n: &Node| n.state == "removed" || !n.is_there && state(cluster, n) == "drained";
-    let members = || cluster.nodes.iter().filter(|n| !has_left(n));
+    let members = || cluster.members();
     let there = members().filter(|n| n.is_there).count();
     let led = count(&|s| s.leader != 0);
     let moving = count(&|s| s.leader != 0 && !s.is_settled);
@@ -129,16 +128,11 @@ fn or_dash<T>(figure: Option<T>, shown: impl FnOnce(T) -> String) -> String {
     figure.map_or_else(|| "-".to_owned(), shown)
 }
 
-/// True if a node has a vote in any group, or should get one.
-pub(super) fn is_needed(cluster: &Cluster, node: &Node) -> bool {
-    node.is_meta_voter || cluster.shards.iter().any(|shard| super::needs(shard, node.id))
-}
-
 /// What the operator has set, unless the facts say more.
 fn state<'a>(cluster: &Cluster, node: &'a Node) -> &'a str {
     match node.state.as_str() {
         "up" if !node.is_there => "down",
-        "draining" if !is_needed(cluster, node) => "drained",
+        "draining" if !cluster.needs(node) => "drained",
         set => set,
     }
 }
