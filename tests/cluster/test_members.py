@@ -130,6 +130,7 @@ async def test_what_cannot_be_is_refused(tmp_path: pathlib.Path) -> None:
         await asyncio.to_thread(cluster.await_leaders)
         text = cluster.command("nodes").stdout + cluster.command("shards").stdout
         assert "PLACED ON" in text and "ADDRESS" in text
+        assert cluster.command("set-nodes", "0,1,2,3").returncode == 2
         assert "needs 3 nodes or more" in refused("set-nodes", "1,2")
         assert {node["state"] for node in cluster.look()["nodes"]} == {"up"}
         assert "too few other nodes" in refused("drain", "2")

@@ -222,7 +222,7 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
             if !watch.refusing.is_empty() {
                 warn!(
                     founders = ?watch.refusing,
-                    advice = "to join it, use an empty data directory and `everspan cluster add-node`",
+                    advice = "compare cluster.tls with theirs; to join it, use an empty data directory and `everspan cluster add-node`",
                     "not creating a cluster: these founders do not accept this node, and may serve one already"
                 );
             }

@@ -18,6 +18,7 @@ use super::{
 pub(crate) struct SetNodesArgs {
     /// Numbers of all nodes that the cluster is to have, including those that have yet to join
     #[arg(value_name = "NODE,…", value_delimiter = ',', required = true)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     nodes: Vec<u64>,
     /// File with the list so far, if it exists. Unless one of its nodes leaves, a cluster that is down is no error
     #[arg(long, value_name = "FILE")]
