@@ -157,6 +157,21 @@ async def test_a_reset_takes_signals_over(client: Client, name: str) -> None:
         assert await new.result() == ["one", "two"]
 
 
+@pytest.mark.everspan
+async def test_another_reset_keeps_what_came_since(client: Client, name: str) -> None:
+    async with working(client, name, [Collect]):
+        first = await client.start_workflow(Collect.run, id=name, task_queue=name)
+        runs, latest, sent = [first.result_run_id], client.get_workflow_handle(name), []
+        for number, base in enumerate([0, 0, 0, 1]):
+            await latest.execute_update(Collect.put, f"update {number}")
+            await latest.signal(Collect.add, "signal")
+            sent += [f"update {number}", "signal"]
+            request = reset_request(name, 3, namespace=client.namespace)
+            request.workflow_execution.run_id = runs[base]
+            runs.append((await client.workflow_service.reset_workflow_execution(request)).run_id)
+            assert sorted(await latest.query(Collect.all)) == sorted(sent)
+
+
 async def test_a_reset_takes_updates_over(client: Client, name: str) -> None:
     """The workflow is given them again, in their order, and their callers find the answers."""
     async with working(client, name, [Collect]):

@@ -1,13 +1,15 @@
 //! ResetWorkflowExecution: ends the current run and starts a new one from a point in its history,
 //! or in that of an earlier run, all in one change.
 
+use std::collections::BTreeMap;
+
 use everspan_execution::{
     PassedPlaces,
     reset::{ResetState, excluded, excludes_all, operations_after},
-    state::ResetTo,
+    state::{Info, ResetTo},
 };
 use everspan_proto::{
-    enums::EventType,
+    enums::{EventType, WorkflowExecutionStatus as Status},
     history::{History, HistoryEvent, history_event::Attributes},
     workflowservice as api,
 };
@@ -101,6 +103,10 @@ impl Run {
         } else {
             shard.history_after(self.key().with_run(base_id), from)?
         };
+        let mut branch = match last {
+            Some(last) if last != self.id() => shard.messages_of_branch(info, &base.info)?,
+            _ => None,
+        };
 
         let is_of_other_chain = base.info.first_run_id != self.state.info.first_run_id;
         let begun = begun.with_places(if base_id == self.id() {
@@ -132,6 +138,8 @@ impl Run {
             shard.index_requests(&self.state, &mut out.batch);
             if last == Some(self.id()) {
                 after.extend(self.written(out));
+            } else if let Some(branch) = &mut branch {
+                branch.extend(self.written(out).into_iter().filter(is_message));
             }
         } else if own_to.is_some() {
             self.state.info.reset_to = own_to;
@@ -140,6 +148,10 @@ impl Run {
         if let Some(base) = &mut other {
             base.state.info.reset_to = Some(to);
             base.record_rows(shard, out);
+        }
+        if let Some(mut branch) = branch {
+            drop_known_signals(&mut branch, events.iter().chain(&after));
+            after.extend(branch);
         }
         for (first_event_id, raw) in rows {
             out.batch.put(keys::history(new_run, first_event_id), raw);
@@ -206,6 +218,37 @@ impl Shard {
         Ok((rows, events, i64::try_from(bytes).unwrap_or(i64::MAX)))
     }
 
+    /// The signals and updates of the branch that earlier resets began: the runs that lead by continue-as-new from
+    /// `base`, or from another copy of its start, to `latest`. None if no stored runs do.
+    fn messages_of_branch(&self, latest: &Info, base: &Info) -> Result<Option<Vec<HistoryEvent>>> {
+        if latest.first_run_id != base.first_run_id {
+            return Ok(None);
+        }
+        let (mut runs, mut previous) = (vec![latest.run_id], latest.continued_run_id.clone());
+        while previous != base.continued_run_id {
+            let Ok(id) = previous.parse().map(RunId) else { return Ok(None) };
+            match self.head(RunKey::of(latest).with_run(id))? {
+                Some(head)
+                    if head.status == Status::ContinuedAsNew as i32 && runs.len() < CHAIN_MAX =>
+                {
+                    previous = head.continued_run_id;
+                }
+                _ => return Ok(None),
+            }
+            runs.push(id);
+        }
+        let mut messages = Vec::new();
+        for run in runs.into_iter().rev() {
+            let mut next = Some(1);
+            while let Some(first) = next {
+                let page = self.events(run, first..i64::MAX, PAGE)?;
+                next = page.last().map(|last| last.event_id + 1);
+                messages.extend(page.into_iter().filter(is_message));
+            }
+        }
+        Ok(Some(messages))
+    }
+
     /// Events to reapply: those of a run from event `from` on, and those of its continue-as-new
     /// successors. Also returns the last of these runs.
     fn history_after(
@@ -239,6 +282,38 @@ impl Shard {
             "more than {CHAIN_MAX} runs followed the run to reset"
         )))
     }
+}
+
+fn is_message(event: &HistoryEvent) -> bool {
+    matches!(
+        event.event_type(),
+        EventType::WorkflowExecutionSignaled
+            | EventType::WorkflowExecutionUpdateAdmitted
+            | EventType::WorkflowExecutionUpdateAccepted
+    )
+}
+
+/// Drops one copy of each known signal. Equal signals without a request ID may have been sent several times.
+fn drop_known_signals<'a>(
+    events: &mut Vec<HistoryEvent>,
+    known: impl Iterator<Item = &'a HistoryEvent>,
+) {
+    let key = |event: &HistoryEvent| match &event.attributes {
+        Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) => {
+            let payloads = a.input.iter().flat_map(|input| &input.payloads);
+            let data: Vec<_> = payloads.map(|payload| payload.data.clone()).collect();
+            Some((a.request_id.clone(), a.signal_name.clone(), data))
+        }
+        _ => None,
+    };
+    let mut copies = BTreeMap::<_, usize>::new();
+    known.filter_map(key).for_each(|key| *copies.entry(key).or_default() += 1);
+    events.retain(|event| {
+        let left = key(event).and_then(|key| copies.get_mut(&key)).filter(|left| **left > 0);
+        let Some(left) = left else { return true };
+        *left -= 1;
+        false
+    });
 }
 
 fn reply(run: RunId) -> Reply {
