@@ -9,6 +9,7 @@ import pytest
 from families import Ward
 from temporalio.api.batch.v1 import (
     BatchOperationCancellation,
+    BatchOperationDeletion,
     BatchOperationReset,
     BatchOperationTermination,
 )
@@ -28,18 +29,7 @@ PAGE = 100
 RESET = BatchOperationReset(options={"first_workflow_task": {}})
 
 
-@pytest.mark.parametrize(
-    ("operation", "event"),
-    [
-        ({"signal_operation": SIGNAL}, "SIGNALED"),
-        ({"cancellation_operation": BatchOperationCancellation()}, "CANCEL_REQUESTED"),
-        ({"termination_operation": BatchOperationTermination()}, "TERMINATED"),
-    ],
-    ids=["signal", "cancel", "terminate"],
-)
-async def test_a_job_follows_continue_as_new(
-    client: Client, name: str, operation: dict[str, Any], event: str
-) -> None:
+async def continued_during_job(client: Client, name: str, **operation: Any) -> list[str]:
     """One workflow is last on the job's first page, and one is not listed yet."""
     ids = [f"{name}-{number}" for number in range(PAGE + 1)]
     for id in ids[:2]:
@@ -58,7 +48,30 @@ async def test_a_job_follows_continue_as_new(
     async with working(client, name, [Ward]):
         over = await ended(client, job)
     assert (over.complete_operation_count, over.failure_operation_count) == (len(ids), 0)
-    for id in ids[:2]:
+    return ids[:2]
+
+
+async def test_a_deletion_follows_continue_as_new(client: Client, name: str) -> None:
+    running = f"WorkflowId STARTS_WITH '{name}' AND ExecutionStatus = 'Running'"
+    await continued_during_job(
+        client, name, visibility_query=running, deletion_operation=BatchOperationDeletion()
+    )
+    assert (await client.count_workflows(running)).count == 0
+
+
+@pytest.mark.parametrize(
+    ("operation", "event"),
+    [
+        ({"signal_operation": SIGNAL}, "SIGNALED"),
+        ({"cancellation_operation": BatchOperationCancellation()}, "CANCEL_REQUESTED"),
+        ({"termination_operation": BatchOperationTermination()}, "TERMINATED"),
+    ],
+    ids=["signal", "cancel", "terminate"],
+)
+async def test_a_job_follows_continue_as_new(
+    client: Client, name: str, operation: dict[str, Any], event: str
+) -> None:
+    for id in await continued_during_job(client, name, **operation):
         listed = client.list_workflows(f"WorkflowId = '{id}'")
         runs = [client.get_workflow_handle(id, run_id=run.run_id) async for run in listed]
         assert sum(await counted(runs, f"WORKFLOW_EXECUTION_{event}")) == 1 + (event == "SIGNALED")

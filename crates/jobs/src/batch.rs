@@ -131,10 +131,15 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
             };
             return archived::find(&self.rpcs, order, token, is_pending).await;
         }
-        if let BatchCursor::Continued(token) = place {
-            return chains::find_continued(&self.rpcs, order, token).await;
-        }
-        let mut page = targets::find(&self.rpcs, order, place).await?;
+        let mut page = if let BatchCursor::Continued(token) = place {
+            chains::find_continued(&self.rpcs, order, token).await?
+        } else {
+            let mut page = targets::find(&self.rpcs, order, place).await?;
+            if page.next == BatchCursor::End && chains::deletes_successors(order) {
+                page.next = BatchCursor::Continued(Bytes::new());
+            }
+            page
+        };
         let has_filter = !order.request.visibility_query.is_empty();
         if page.next == BatchCursor::End && has_filter && self.erases(name, order) {
             page.next = BatchCursor::Archived(Bytes::new());

@@ -1,4 +1,4 @@
-//! Follows workflows that continue in another run while a job signals, cancels, terminates or resets them.
+//! Follows workflows that continue in another run while a job signals, cancels, terminates, resets or deletes them.
 //!
 //! A listed run may close before its turn: the call then goes to the latest run of its chain. A run may also close
 //! before it is listed, and its successor is at the top of the list, which the job has passed. So the job ends with a
@@ -14,10 +14,16 @@ use everspan_proto::{
     workflowservice::{self as api, start_batch_operation_request::Operation},
 };
 use everspan_rpcs::{Rpcs, Sender, batch};
+use everspan_types::Time;
 use tonic::{Code, Status};
 use uuid::Uuid;
 
-use super::targets::{LOOKUP_MAX, PAGE, SEARCH_MAX, TargetPage};
+use super::{
+    archived::is_deletion,
+    job::AttemptOutcome,
+    operation::outcome,
+    targets::{LOOKUP_MAX, PAGE, SEARCH_MAX, TargetPage},
+};
 
 /// Most workflow IDs that a job remembers, at 16 bytes each.
 const SEEN_MAX: usize = 500_000;
@@ -35,6 +41,99 @@ pub(super) fn follows_chains(order: &BatchOrder) -> bool {
                     | Operation::ResetOperation(_)
             )
         )
+}
+
+/// True for a deletion by filter that began under protocol 14. It counts runs, not workflows.
+pub(super) fn deletes_successors(order: &BatchOrder) -> bool {
+    order.id.get_version_num() == 7
+        && is_deletion(order)
+        && !order.request.visibility_query.trim().is_empty()
+}
+
+/// Deletes a run, and those that have continued it since the job began and match the filter.
+///
+/// # Errors
+/// The status of the call that failed.
+pub(super) async fn delete_with_successors<R: Rpcs>(
+    rpcs: &R,
+    server: &Sender,
+    order: &BatchOrder,
+    target: &BatchTarget,
+) -> Result<(), Status> {
+    let namespace = &order.request.namespace;
+    let BatchTarget { workflow_id, run_id } = target.clone();
+    let execution = Some(WorkflowExecution { workflow_id, run_id });
+    let call = api::DescribeWorkflowExecutionRequest {
+        namespace: namespace.clone(),
+        execution: execution.clone(),
+    };
+    let listed = match rpcs.call(&call, server).await {
+        Ok(described) => described.workflow_execution_info.unwrap_or_default(),
+        Err(error) if outcome(&Err(error.clone())) == AttemptOutcome::Later => return Err(error),
+        Err(_) => return delete(rpcs, server, namespace, execution).await,
+    };
+    let closed = listed.close_time.as_ref().map(Time::from_proto);
+    // The listed run goes last, so that another attempt still finds the chain.
+    if closed.is_some_and(|at| at >= order.start_time) {
+        delete_successors(rpcs, server, order, target, &listed.first_run_id).await?;
+    }
+    delete(rpcs, server, namespace, execution).await?;
+    if closed.is_none() {
+        // It may have continued since its description.
+        delete_successors(rpcs, server, order, target, &listed.first_run_id).await?;
+    }
+    Ok(())
+}
+
+async fn delete_successors<R: Rpcs>(
+    rpcs: &R,
+    server: &Sender,
+    order: &BatchOrder,
+    target: &BatchTarget,
+    first_run_id: &str,
+) -> Result<(), Status> {
+    let (request, began) = (&order.request, order.start_time.to_proto());
+    let (filter, id) = (&request.visibility_query, quoted_ids(std::slice::from_ref(target)));
+    let call = api::ListWorkflowExecutionsRequest {
+        namespace: request.namespace.clone(),
+        query: format!("({filter}) AND WorkflowId = {id} AND StartTime >= '{began}'"),
+        ..Default::default()
+    };
+    loop {
+        let mut is_done = true;
+        for run in rpcs.call(&call, server).await?.executions {
+            // Lists do not name a run's chain.
+            let describe = api::DescribeWorkflowExecutionRequest {
+                namespace: request.namespace.clone(),
+                execution: run.execution,
+            };
+            let info = match rpcs.call(&describe, server).await {
+                Err(error) if error.code() == Code::NotFound => None,
+                described => described?.workflow_execution_info,
+            };
+            if info.is_some_and(|info| info.first_run_id == first_run_id) {
+                delete(rpcs, server, &request.namespace, describe.execution).await?;
+                is_done = false;
+            }
+        }
+        if is_done {
+            return Ok(());
+        }
+    }
+}
+
+async fn delete<R: Rpcs>(
+    rpcs: &R,
+    server: &Sender,
+    namespace: &str,
+    workflow_execution: Option<WorkflowExecution>,
+) -> Result<(), Status> {
+    let call =
+        api::DeleteWorkflowExecutionRequest { namespace: namespace.to_owned(), workflow_execution };
+    match rpcs.call(&call, server).await {
+        Err(error) if error.code() != Code::NotFound => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// True if the caller chose this very run.

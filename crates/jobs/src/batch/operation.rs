@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::{
-    chains::{ChainEnds, follows_chains, is_named_run},
+    chains::{ChainEnds, delete_with_successors, deletes_successors, follows_chains, is_named_run},
     job::AttemptOutcome,
     reset::reset,
     standalone::operate_on_standalone,
@@ -135,6 +135,9 @@ async fn attempt<R: Rpcs>(
                 ..signal_guard::request(&first_execution_run_id)
             };
             rpcs.call(&call, &server).await.map(drop)
+        }
+        Operation::DeletionOperation(_) if deletes_successors(order) => {
+            delete_with_successors(rpcs, &server, order, target).await
         }
         Operation::DeletionOperation(_) => {
             let call =
