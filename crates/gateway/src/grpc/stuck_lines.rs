@@ -49,16 +49,18 @@ impl Frontend {
 
     async fn standing_lines(&self, namespace: NamespaceId) -> Vec<StandingLine> {
         let snapshot = self.meta().snapshot();
-        let limits: Vec<u64> =
-            snapshot.concurrency_limits_of(namespace).map(|limit| limit.number).collect();
+        let limits: Vec<_> = snapshot.concurrency_limits_of(namespace).cloned().collect();
         let mut gates = Vec::new();
-        for limit in limits {
+        for rule in limits {
+            let limit = rule.number;
             // Each further limit would wait for the same shard.
             let Ok(sums) = self.shards().busiest_gates(namespace, limit, 0).await else { break };
             if sums.waiter_count > 0
                 && let Ok(busiest) = self.shards().busiest_gates(namespace, limit, LINES_MAX).await
             {
                 let loads = busiest.gates.into_iter().filter(|load| load.waiter_count > 0);
+                // A line without places stands on purpose.
+                let loads = loads.filter(|load| rule.places_of(&load.key).admits(0));
                 gates.extend(
                     loads.map(|load| (Reverse(load.waiter_count), GateId { limit, key: load.key })),
                 );
