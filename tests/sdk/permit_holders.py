@@ -72,6 +72,8 @@ class Holder:
                     workflow.continue_as_new()
                 case ["continue", key]:
                     workflow.continue_as_new(search_attributes=of_customer(key))
+                case ["move", queue]:
+                    workflow.continue_as_new(task_queue=queue)
                 case ["become", key]:
                     workflow.upsert_search_attributes([CUSTOMER.value_set(key)])
                 case ["child", name, key, options]:

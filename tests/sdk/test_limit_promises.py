@@ -252,6 +252,18 @@ async def test_a_version_without_workers_leaves_the_places_to_others(shop: Shop)
     assert BEGAN == ["current"]
 
 
+async def test_a_move_to_a_queue_without_workers_yields_the_place(shop: Shop) -> None:
+    gate = await shop.limit(1, workflow_type="Holder")
+    moved = await shop.running("Holder", "moved")
+    await order(moved, "move", "later")
+    other = await shop.running("Holder", "other")
+    async with working(shop.client, "later", [Holder]):
+        await gate.has(["other"], ["moved"])
+        assert not await has_begun(moved)
+        await other.terminate()
+        await begins(moved)
+
+
 async def test_no_holder_starts_without_places(shop: Shop) -> None:
     gate = await shop.limit(1, **JOBS)
     job = await shop.start("Job", "job", task_queue="later")

@@ -24,6 +24,8 @@ pub struct PassedPlaces {
     ancestors: Vec<u64>,
     /// True if the new run goes on with the work of a run that has begun. Its keys are then fixed already.
     has_begun: bool,
+    /// True if the new run yields the places unless a worker takes its first task.
+    pub(crate) is_provisional: bool,
 }
 
 impl State {
@@ -122,7 +124,7 @@ impl Transaction<'_> {
 
     /// Takes over places in the first change of a run. Its end releases those that the run does not need.
     pub(crate) fn take_passed_places(&mut self, passed: PassedPlaces, is_reset: bool) {
-        let PassedPlaces { held, inherited, ancestors, has_begun } = passed;
+        let PassedPlaces { held, inherited, ancestors, has_begun, is_provisional } = passed;
         if has_begun {
             // The review for a new limit may be on its way to the previous run.
             self.review_permits();
@@ -132,6 +134,9 @@ impl Transaction<'_> {
         let is_successor = !held.is_empty();
         let mut own = Permits { inherited, is_successor, is_reset, ..Permits::default() };
         own.standing.ancestors = ancestors;
+        if is_provisional && is_successor {
+            own.admitted_time = self.wall_clock();
+        }
         let number = Permit::number(self.state.info.transitions, WORKFLOW);
         // The same change may request a place at one of these gates, with the next number.
         self.state.info.transitions += i64::from(is_successor);

@@ -109,8 +109,11 @@ impl PermitPlan<'_> {
     pub(super) fn enter_phase(&mut self, limits: Option<&ConcurrencyLimits>) {
         let (now, request, own) = (self.now, self.pending_request(), &mut self.next);
         let phase = own.standing.phase;
-        // The places of the previous run are not provisional: the workflow has begun.
-        let is_handed_over = own.is_successor && own.admitted_time == Time::ZERO;
+        // The places of the previous run are not provisional: the workflow has begun. After a wait or on another
+        // task queue, they are once it has a task.
+        let has_task =
+            self.state.info.workflow_task.as_ref().is_some_and(|task| !task.is_speculative);
+        let is_handed_over = own.is_successor && (own.admitted_time == Time::ZERO || !has_task);
         let is_closed =
             |gate: &GateId| limits.and_then(|all| gate.places(all)) == Some(Places::AtMost(0));
         own.standing.phase = if own.waiting().is_some() {
