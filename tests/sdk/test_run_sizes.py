@@ -12,7 +12,7 @@ from temporalio.service import RPCStatusCode
 
 from harness import Process, process
 from helpers import await_event, kinds
-from rpcs import raises_status
+from rpcs import raises_status, reset_request
 
 pytestmark = pytest.mark.everspan
 
@@ -126,3 +126,14 @@ async def test_a_run_that_is_larger_already_goes_on(tmp_path: pathlib.Path) -> N
         worker.client = await Client.connect(own.address)
         await heartbeat(worker, second, 1_000)
         assert (await worker.handle.describe()).status == WorkflowExecutionStatus.RUNNING
+
+
+async def test_a_reset_that_does_not_fit_changes_nothing(client: Client, name: str) -> None:
+    handle = await client.start_workflow("Any", id=name, task_queue=name)
+    for _ in range(17):
+        await handle.signal("s")
+    request = reset_request(name, 3, namespace=client.namespace)
+    with raises_status(INVALID, match="nothing was reset"):
+        await client.workflow_service.reset_workflow_execution(request)
+    latest = await handle.describe()
+    assert (latest.run_id, latest.close_time) == (handle.result_run_id, None)

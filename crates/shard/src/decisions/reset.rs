@@ -103,10 +103,21 @@ impl Run {
         } else {
             shard.history_after(self.key().with_run(base_id), from)?
         };
-        let mut branch = match last {
+        let branch = match last {
             Some(last) if last != self.id() => shard.messages_of_branch(info, &base.info)?,
             _ => None,
         };
+        let has_branch = branch.is_some();
+        if let Some(mut branch) = branch {
+            drop_known_signals(&mut branch, events.iter().chain(&after));
+            after.extend(branch);
+        }
+        // A trial, since the real start comes after this run's end.
+        if !begun.clone().begin(ctx, r, &after, &operations).0.is_running() {
+            let reason = "the new run would exceed a size limit, so nothing was reset: \
+                          choose another point, or exclude signals and updates";
+            return Err(Error::invalid(reason));
+        }
 
         let is_of_other_chain = base.info.first_run_id != self.state.info.first_run_id;
         let begun = begun.with_places(if base_id == self.id() {
@@ -138,8 +149,8 @@ impl Run {
             shard.index_requests(&self.state, &mut out.batch);
             if last == Some(self.id()) {
                 after.extend(self.written(out));
-            } else if let Some(branch) = &mut branch {
-                branch.extend(self.written(out).into_iter().filter(is_message));
+            } else if has_branch {
+                after.extend(self.written(out).into_iter().filter(is_message));
             }
         } else if own_to.is_some() {
             self.state.info.reset_to = own_to;
@@ -148,10 +159,6 @@ impl Run {
         if let Some(base) = &mut other {
             base.state.info.reset_to = Some(to);
             base.record_rows(shard, out);
-        }
-        if let Some(mut branch) = branch {
-            drop_known_signals(&mut branch, events.iter().chain(&after));
-            after.extend(branch);
         }
         for (first_event_id, raw) in rows {
             out.batch.put(keys::history(new_run, first_event_id), raw);
