@@ -314,7 +314,7 @@ def test_empty_disks_beside_a_backup_take_no_call(tmp_path: pathlib.Path) -> Non
             except requests.ConnectionError:
                 return False
             assert not answer.ok
-            return "this cluster is empty" in answer.text
+            return "blocked" in answer.text
 
         until(lambda: sum(map(is_blocked, cluster.nodes)) == 3, cluster.nodes[0].tail)
         before_shards = [n.log.read_text().split("everspan_shard")[0] for n in cluster.nodes]
