@@ -150,7 +150,7 @@ impl TableCopy {
     /// Stores a page. It ignores any page but the next one.
     ///
     /// # Errors
-    /// If the table cannot be read. The caller may retry with the same page.
+    /// If the table cannot be read. The caller may retry with the same page after a checkpoint.
     pub fn take(&mut self, table: &mut Table, page: Page) -> Result<()> {
         let expected = if self.next.is_empty() { ROWS.0 } else { &self.next[..] };
         if self.is_done() || page.from != expected {
@@ -162,7 +162,12 @@ impl TableCopy {
         // Delete rows that only this table has.
         let mut start = page.from;
         loop {
-            let own = table.keys(&start, &end, CHUNK)?;
+            let own = table.keys(&start, &end, CHUNK).inspect_err(|_| {
+                // The store repairs itself at its next write, which an idle table would never make.
+                let mut nothing = Batch::default();
+                nothing.set(Bytes::from_static(ROWS.1), None);
+                table.apply(0, nothing);
+            })?;
             for key in &own {
                 if page.rows.binary_search_by(|(k, _)| k.cmp(key)).is_err() {
                     batch.set(key.clone(), None);
@@ -349,6 +354,40 @@ mod tests {
             apply(&mut ahead, &mut copying, log.len());
             prop_assert_eq!(rows(&table), rows(&ahead));
         }
+    }
+
+    #[test]
+    fn a_damaged_key_holds_up_neither_a_copy_nor_a_removal() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = crate::open_store(&dir.path().join("store"), None, 1 << 20).unwrap();
+        let write = |table: &mut Table| {
+            table.begin_checkpoint().unwrap().write(&*store, 7).unwrap();
+            table.end_checkpoint(true);
+        };
+        let mut table = Table::open(ShardId(3), store.clone()).unwrap();
+        let mut whole = Table::open(ShardId(3), Arc::<MemStore>::default()).unwrap();
+        for table in [&mut table, &mut whole] {
+            table.apply(1, batch(&vec![(1, Some(1)), (2, Some(2)), (3, Some(3))]));
+        }
+        write(&mut table);
+        let flip_a_key = || {
+            let db = rusqlite::Connection::open(dir.path().join("store/rows.db")).unwrap();
+            let flip = "UPDATE rows SET k = x'000000036303' WHERE k = x'000000036302'";
+            assert_eq!(db.execute(flip, []).unwrap(), 1);
+        };
+
+        flip_a_key();
+        let (mut copying, page) = (TableCopy::over_damage(), whole.page(&[], 200).unwrap());
+        assert!(copying.take(&mut table, page.clone()).is_err());
+        write(&mut table);
+        copying.take(&mut table, page).unwrap();
+        write(&mut table);
+        table.forget_damage().unwrap();
+        assert_eq!(rows(&table), rows(&whole));
+
+        flip_a_key();
+        remove_rows(&*store, ShardId(3)).unwrap();
+        assert_eq!(store.keys(&[0], &[1], 9, false), Ok(vec![]));
     }
 
     /// Rows of a table on sled, one with a wrong checksum.

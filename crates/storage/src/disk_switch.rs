@@ -125,6 +125,10 @@ impl Store for SwitchedStore {
         self.store.scrub(position)
     }
 
+    fn request_rebuild(&self) {
+        self.store.request_rebuild();
+    }
+
     fn restored(&self, start: &[u8], end: &[u8]) -> Result<()> {
         self.check_room()?;
         self.store.restored(start, end)

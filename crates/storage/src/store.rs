@@ -107,6 +107,9 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         Ok(None)
     }
 
+    /// Makes the next write rebuild the database first. Only that removes a damaged key or page.
+    fn request_rebuild(&self) {}
+
     /// Records that all rows with `start <= key < end` were rewritten, so damage hides none of them any more.
     ///
     /// # Errors

@@ -80,7 +80,14 @@ pub fn remove_rows(store: &dyn Store, shard: ShardId) -> Result<()> {
     let (start, end) = (prefixed(shard, &[]), prefixed(ShardId(shard.0.saturating_add(1)), &[]));
     // In descending order, because the applied index has the lowest key.
     loop {
-        let keys = store.keys(&start, &end, REMOVE_BATCH, true)?;
+        let keys = match store.keys(&start, &end, REMOVE_BATCH, true) {
+            Err(Error::Corrupt(_)) => {
+                store.request_rebuild();
+                store.write(&[])?;
+                store.keys(&start, &end, REMOVE_BATCH, true)?
+            }
+            keys => keys?,
+        };
         if keys.is_empty() {
             store.flush()?;
             return store.restored(&start, &end);
@@ -276,11 +283,14 @@ impl Table {
     }
 
     /// Keys of the first `limit` committed rows with `start <= key < end`. Includes damaged rows, and
-    /// possibly some deleted ones.
+    /// possibly some deleted ones. If damage hides keys, the next checkpoint rebuilds the store.
     pub(crate) fn keys(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Bytes>> {
         let (first, last) = (prefixed(self.shard, start), prefixed(self.shard, end));
-        let stored = self.store.keys(&first, &last, limit, false)?;
-        let mut keys: BTreeSet<Bytes> = stored.into_iter().map(|key| key.slice(4..)).collect();
+        let stored = self.store.keys(&first, &last, limit, false);
+        if let Err(Error::Corrupt(_)) = stored {
+            self.store.request_rebuild();
+        }
+        let mut keys: BTreeSet<Bytes> = stored?.into_iter().map(|key| key.slice(4..)).collect();
         let bounds = (Bound::Included(start), Bound::Excluded(end));
         for rows in [Some(&self.committed), self.frozen.as_ref().map(|f| &*f.rows)] {
             let rows = rows.into_iter().flat_map(|rows| rows.range::<[u8], _>(bounds));

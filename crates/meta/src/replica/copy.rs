@@ -89,6 +89,7 @@ impl<C> Replica<C> {
             }
             PageOutcome::Unstored(error) => {
                 error!(%error, "copied rows cannot be stored; requesting them again");
+                self.checkpoint();
                 self.act(MetaAction::After(TAKE_AGAIN, MetaSelfMessage::Fetch));
             }
             PageOutcome::More(_) => self.fetch(),

@@ -90,6 +90,7 @@ impl<D: Driver> Replica<D> {
             }
             PageOutcome::Unstored(error) => {
                 error!(%shard, %error, "copied rows cannot be stored; requesting them again");
+                self.act(Action::SendToSelf(SelfMessage::Checkpoint));
                 self.act(Action::After(TAKE_AGAIN, SelfMessage::Fetch));
             }
             PageOutcome::More(bytes) => {

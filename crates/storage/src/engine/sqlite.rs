@@ -542,6 +542,10 @@ impl Store for SqliteStore {
         })
     }
 
+    fn request_rebuild(&self) {
+        self.is_torn.store(true, Ordering::SeqCst);
+    }
+
     fn restored(&self, start: &[u8], end: &[u8]) -> Result<()> {
         let _changes = self.changes.lock();
         self.with(|db| {
