@@ -20,6 +20,7 @@ from nodes import PATIENCE, Cluster, Node
 from nodes import cluster as make
 from polling import becomes, until
 from rpcs import start_request
+from waiting_polls import waiting_poll
 
 pytestmark = pytest.mark.everspan
 
@@ -141,8 +142,14 @@ def test_nothing_moves_if_all_disks_are_slow(breakable: Cluster) -> None:
     assert not any("node is slow" in line for node in breakable.nodes for line in node.messages())
 
 
-def test_a_poll_gets_its_task_although_broker_and_leader_die(breakable: Cluster) -> None:
-    """The leader dies in its own sync, when both followers have the start."""
+@pytest.mark.parametrize("polls_first", [False, True])
+def test_a_poll_gets_its_task_although_broker_and_leader_die(
+    breakable: Cluster, polls_first: bool
+) -> None:
+    """The leader dies in its own sync, when both followers have the start.
+
+    If the poll comes first, the same entry schedules the task.
+    """
 
     def queue_beside_its_leader() -> tuple[str, Node] | None:
         queue = str(uuid.uuid4())
@@ -153,11 +160,33 @@ def test_a_poll_gets_its_task_although_broker_and_leader_die(breakable: Cluster)
 
     queue, owner = until(queue_beside_its_leader, "no broker is beside a leader")
     others, entries = breakable.others(owner), "everspan_log_batch_entries_sum"
-    break_node(owner, lasts_ms=LASTS_MS, sync_delay_ms=1_000)
-    before = [(node, node.metric(entries)) for node in others]
     with service(others[0]) as stub:
         request = api.PollWorkflowTaskQueueRequest(namespace="default", task_queue={"name": queue})
-        poll = stub.PollWorkflowTaskQueue.future(request, timeout=30)
+        if polls_first:
+            first = stub.PollWorkflowTaskQueue(request, timeout=30)
+            stub.RespondWorkflowTaskCompleted(
+                api.RespondWorkflowTaskCompletedRequest(
+                    namespace="default", task_token=first.task_token
+                )
+            )
+            poll = waiting_poll(stub, request.task_queue)
+        break_node(owner, lasts_ms=LASTS_MS, sync_delay_ms=1_000)
+        before = [(node, node.metric(entries)) for node in others]
+        if polls_first:
+            signal = api.SignalWorkflowExecutionRequest(
+                namespace="default",
+                workflow_execution=first.workflow_execution,
+                signal_name="go",
+                request_id="go",
+            )
+            sent = stub.SignalWorkflowExecution.future(signal, timeout=30)
+        else:
+            poll = stub.PollWorkflowTaskQueue.future(request, timeout=30)
         until(lambda: all(node.metric(entries) > n for node, n in before), owner.tail, every=0.01)
         owner.kill9()
-        assert (poll.result().attempt, poll.result().started_event_id) == (1, 3)
+        assert (poll.result().attempt, poll.result().started_event_id) == (
+            1,
+            7 if polls_first else 3,
+        )
+        if polls_first:
+            sent.result()

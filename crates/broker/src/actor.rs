@@ -1,6 +1,7 @@
 //! The actors for a node's brokers. Each adds a mailbox and a clock to one [`Broker`].
 
 pub(crate) mod dispatcher;
+pub(crate) mod handle;
 
 use std::sync::Arc;
 
@@ -10,7 +11,10 @@ use everspan_memory::{Account, Fill, Pool, budget};
 use everspan_types::{NamespaceId, QueueKey, ShardId, Time, wire};
 use tokio::sync::oneshot;
 
-use self::dispatcher::Dispatcher;
+use self::{
+    dispatcher::Dispatcher,
+    handle::{BrokerHandle, SharedBroker},
+};
 use crate::{
     broker::{
         Broker, MEASURE,
@@ -94,7 +98,7 @@ impl Driver for NodeDriver {
 }
 
 pub(crate) struct BrokerActor {
-    broker: Broker<PollReplySender>,
+    broker: Arc<SharedBroker>,
     node: NodeDriver,
     /// Sends the next [`Input::Tick`].
     timer: Option<SpawnHandle>,
@@ -102,13 +106,15 @@ pub(crate) struct BrokerActor {
 }
 
 impl BrokerActor {
-    pub(crate) fn new(node: NodeDriver, rate_max: f64, limits: PartitionLimits) -> Self {
+    /// Starts an actor on the current arbiter.
+    pub(crate) fn spawn(node: NodeDriver, rate_max: f64, limits: PartitionLimits) -> BrokerHandle {
         let memory = budget().account(Pool::Queues);
-        Self { broker: Broker::new(now(), rate_max, limits), node, timer: None, memory }
+        let shared = Arc::new(SharedBroker::new(Broker::new(now(), rate_max, limits)));
+        let actor = Self { broker: shared.clone(), node, timer: None, memory };
+        BrokerHandle { addr: actor.start(), shared }
     }
 
     fn act(&mut self, at: Time, actions: Vec<Action<PollReplySender>>, ctx: &mut Context<Self>) {
-        self.memory.set(self.broker.memory_bytes());
         let NodeDriver { source, dispatcher, .. } = &self.node;
         let owners = &dispatcher.owners;
         for action in actions {
@@ -172,8 +178,11 @@ impl Handler<BrokerInput> for BrokerActor {
     type Result = ();
 
     fn handle(&mut self, input: BrokerInput, ctx: &mut Self::Context) {
+        let mut broker = self.broker.lock_for(&input);
         let at = now();
-        let actions = self.broker.handle(Moment { now: at, driver: &self.node }, input);
+        let actions = broker.handle(Moment { now: at, driver: &self.node }, input);
+        self.memory.set(broker.memory_bytes());
+        drop(broker);
         self.act(at, actions, ctx);
     }
 }
@@ -186,9 +195,11 @@ impl Handler<DescribePartition> for BrokerActor {
         DescribePartition { partition, tx }: DescribePartition,
         ctx: &mut Self::Context,
     ) {
+        let mut broker = self.broker.lock();
         let at = now();
-        let (status, actions) =
-            self.broker.describe(Moment { now: at, driver: &self.node }, &partition);
+        let (status, actions) = broker.describe(Moment { now: at, driver: &self.node }, &partition);
+        self.memory.set(broker.memory_bytes());
+        drop(broker);
         if let Some(status) = status {
             // The caller may have gone away.
             let _ = tx.send(status);
@@ -201,7 +212,7 @@ impl Handler<IsHandingOut> for BrokerActor {
     type Result = bool;
 
     fn handle(&mut self, _: IsHandingOut, _: &mut Self::Context) -> bool {
-        self.broker.is_handing_out()
+        self.broker.lock().is_handing_out()
     }
 }
 
@@ -209,6 +220,6 @@ impl Handler<ListPolled> for BrokerActor {
     type Result = Vec<PolledQueue>;
 
     fn handle(&mut self, ListPolled(namespace): ListPolled, _: &mut Self::Context) -> Self::Result {
-        self.broker.polled(now(), namespace)
+        self.broker.lock().polled(now(), namespace)
     }
 }

@@ -17,7 +17,7 @@ use std::{
 use everspan_types::{NamespaceId, Offer, Poller, QueueKey, ShardId, TaskKind, Time, plain_queue};
 
 use self::{
-    message::{Action, Broadcast, Input, Moment},
+    message::{Action, Broadcast, Input, Moment, ReservedPoll},
     stopped_workers::StoppedWorkers,
 };
 use crate::{
@@ -62,6 +62,17 @@ struct Slot {
     scale: Scale,
     /// Time of the partition's last input.
     used: Time,
+}
+
+impl Slot {
+    fn count_offer(&mut self, is_sticky: bool) {
+        if is_sticky {
+            self.is_sticky = true;
+        } else {
+            self.offered += 1;
+            self.has_metric = true;
+        }
+    }
 }
 
 /// Some of a node's partitions. `C` identifies the caller of a poll. `S` hashes queue names, which clients
@@ -208,6 +219,22 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         }
     }
 
+    /// Reserves a poll: see [`Queue::reserve`]. Do not call it while an input that
+    /// [precedes reservations](Input::precedes_reservations) is in the broker's mailbox.
+    pub fn reserve(
+        &mut self,
+        now: Time,
+        partition: PartitionKey,
+        offer: &Offer,
+    ) -> Option<ReservedPoll> {
+        let slot = self.slots.get_mut(&partition).filter(|slot| !slot.is_leaving)?;
+        let (match_id, poller) = slot.partition.queue.reserve(now, offer)?;
+        slot.used = now;
+        slot.count_offer(offer.sticky);
+        slot.given += u32::from(!offer.sticky);
+        Some(ReservedPoll { partition: Arc::new(partition), match_id, poller })
+    }
+
     /// True if any queue is handing out tasks.
     #[must_use]
     pub fn is_handing_out(&self) -> bool {
@@ -251,13 +278,8 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         }
         let is_sticky = offer.sticky;
         self.with(at, partition, |queue, now| queue.offer(now, offer));
-        match self.slots.get_mut(partition) {
-            Some(slot) if is_sticky => slot.is_sticky = true,
-            Some(slot) => {
-                slot.offered += 1;
-                slot.has_metric = true;
-            }
-            None => {}
+        if let Some(slot) = self.slots.get_mut(partition) {
+            slot.count_offer(is_sticky);
         }
     }
 

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use actix::{Actor, Addr, ArbiterHandle};
+use actix::ArbiterHandle;
 use bytes::Bytes;
 use everspan_clock::unskipped as now;
 use everspan_peers::{AnswerError, PeerRequestError, Peers, RawAnswer, SearchLimit};
@@ -21,10 +21,10 @@ use tokio::sync::{oneshot, watch};
 use crate::{
     actor::{
         BrokerActor, BrokerInput, DescribePartition, IsHandingOut, ListPolled, NodeDriver,
-        dispatcher::Dispatcher,
+        dispatcher::Dispatcher, handle::BrokerHandle,
     },
     backlog::BacklogCounts,
-    broker::message::Broadcast,
+    broker::message::{Broadcast, ReservedPoll},
     config::QueueConfigs,
     owners::{BrokerMessage, IncomingQuestion, OutgoingQuestion, Owners, came_back},
     plans::PartitionKey,
@@ -32,7 +32,7 @@ use crate::{
     polled::PolledQueue,
     queue::QueueStatus,
     scale::PartitionLimits,
-    source::{TaskSource, count},
+    source::{StartError, TaskSource, count},
     wire::{BrokerQuestion, PollReply},
 };
 
@@ -55,20 +55,20 @@ pub struct Brokers {
 
 impl std::fmt::Debug for Brokers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Brokers").field("actors", &self.dispatcher.addrs().len()).finish()
+        f.debug_struct("Brokers").field("actors", &self.dispatcher.handles().len()).finish()
     }
 }
 
 /// Cancels a poll when its caller goes away.
 struct PollGuard {
-    addr: Addr<BrokerActor>,
+    handle: BrokerHandle,
     cancel: Option<(PartitionKey, u64)>,
 }
 
 impl Drop for PollGuard {
     fn drop(&mut self) {
         if let Some((partition, poll_id)) = self.cancel.take() {
-            self.addr.do_send(BrokerInput::Cancel { partition, poll_id });
+            self.handle.send(BrokerInput::Cancel { partition, poll_id });
         }
     }
 }
@@ -92,19 +92,18 @@ impl Brokers {
         partitions: PartitionLimits,
     ) -> Result<Self> {
         let dispatcher = Dispatcher::new(peers);
-        let mut addrs = Vec::new();
+        let mut handles = Vec::new();
         for (thread, arbiter) in arbiters.iter().enumerate() {
             let (tx, rx) = oneshot::channel();
             let (source, configs) = (source.clone(), configs.clone());
             let dispatcher = dispatcher.clone();
             arbiter.spawn_fn(move || {
                 let node = NodeDriver { source, configs, dispatcher, thread };
-                let actor = BrokerActor::new(node, rate_max, partitions);
-                let _ = tx.send(actor.start());
+                let _ = tx.send(BrokerActor::spawn(node, rate_max, partitions));
             });
-            addrs.push(rx.await.map_err(|_| Error::internal("an arbiter thread has stopped"))?);
+            handles.push(rx.await.map_err(|_| Error::internal("an arbiter thread has stopped"))?);
         }
-        dispatcher.set_addrs(addrs);
+        dispatcher.set_handles(handles);
         Ok(Self { dispatcher, source, next_poll: Arc::default(), released: Arc::default() })
     }
 
@@ -136,6 +135,31 @@ impl Brokers {
         for offer in offers {
             self.dispatcher.send(self.owners().offer(offer));
         }
+    }
+
+    /// Reserves a poll that waits on this node, for a workflow task that is not committed yet. Returns its worker, and
+    /// the callback that must get the result of the task's start.
+    #[must_use]
+    pub fn reserve(
+        &self,
+        offer: &Offer,
+    ) -> Option<(Poller, impl FnOnce(Result<StartedTask, StartError>) + Send + use<>)> {
+        let partition = self.owners().local_partition(offer)?;
+        let handle = self.dispatcher.handle(&partition)?;
+        let ReservedPoll { partition, match_id, poller } = handle.reserve(partition, offer)?;
+        let handle = handle.clone();
+        let report =
+            move |outcome| handle.send(BrokerInput::Started { partition, match_id, outcome });
+        let has_peers = !self.owners().nodes.is_alone();
+        let retry = has_peers.then(|| (self.source.clone(), offer.clone(), poller.clone()));
+        let done = move |outcome: Result<StartedTask, StartError>| match (outcome, retry) {
+            // The start may be committed although the shard lost its leader. The next leader knows.
+            (Err(StartError::Unavailable(_)), Some((source, offer, poller))) => {
+                source.start(offer, poller, Box::new(report));
+            }
+            (outcome, _) => report(outcome),
+        };
+        Some((poller, done))
     }
 
     /// Waits up to `wait` for a task. Dropping the future cancels the poll.
@@ -178,13 +202,13 @@ impl Brokers {
         poller: &Poller,
         wait: Duration,
     ) -> Result<PollReply> {
-        let addr = self.dispatcher.addr(&partition).ok_or_else(gone)?;
+        let handle = self.dispatcher.handle(&partition).ok_or_else(gone)?;
         let poll_id = self.next_poll.fetch_add(1, Ordering::Relaxed);
         let (caller, answer) = oneshot::channel();
         let cancel = Some((partition.clone(), poll_id));
-        let mut guard = PollGuard { addr: addr.clone(), cancel };
+        let mut guard = PollGuard { handle: handle.clone(), cancel };
         let poller = poller.clone();
-        addr.do_send(BrokerInput::Poll { partition, poll_id, poller, wait, caller });
+        handle.send(BrokerInput::Poll { partition, poll_id, poller, wait, caller });
         let answer = answer.await;
         guard.cancel = None;
         answer.map_err(|_| gone())
@@ -292,8 +316,8 @@ impl Brokers {
 
     async fn describe_locally(&self, partition: PartitionKey) -> Result<QueueStatus> {
         let (tx, rx) = oneshot::channel();
-        let addr = self.dispatcher.addr(&partition).ok_or_else(gone)?;
-        addr.do_send(DescribePartition { partition, tx });
+        let handle = self.dispatcher.handle(&partition).ok_or_else(gone)?;
+        handle.addr.do_send(DescribePartition { partition, tx });
         rx.await.map_err(|_| gone())
     }
 
@@ -323,14 +347,15 @@ impl Brokers {
     }
 
     async fn polled_locally(&self, namespace: NamespaceId) -> Vec<PolledQueue> {
-        let requests = self.dispatcher.addrs().iter().map(|addr| addr.send(ListPolled(namespace)));
+        let requests =
+            self.dispatcher.handles().iter().map(|handle| handle.addr.send(ListPolled(namespace)));
         join_all(requests).await.into_iter().flatten().flatten().collect()
     }
 
     /// True if any queue of this node has a task on its way to a worker, or one that only a rate limit delays.
     pub async fn are_handing_out(&self) -> bool {
-        for addr in self.dispatcher.addrs() {
-            if addr.send(IsHandingOut).await.unwrap_or(false) {
+        for handle in self.dispatcher.handles() {
+            if handle.addr.send(IsHandingOut).await.unwrap_or(false) {
                 return true;
             }
         }

@@ -14,6 +14,8 @@
 //!                    ▼
 //!          TaskSource::start ─▶ shard records the start ─▶ StartedTask ─▶ the poll's answer
 //!
+//! shard ─ reserve ─▶ Queue: a waiting poll, if no other task comes first; the shard commits task and start together
+//!
 //! Brokers on another node ─ Question ─▶ Brokers::answer: the owner of the queue
 //!
 //! Queue = waiting (tasks in memory, in order) + unread (where the shards have more)

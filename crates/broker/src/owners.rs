@@ -127,6 +127,12 @@ impl<N: Nodes> Owners<N> {
         PartitionKey { queue: offer.queue.clone(), number }
     }
 
+    /// The partition that a task goes to, if this node owns it.
+    #[must_use]
+    pub fn local_partition(&self, offer: &Offer) -> Option<PartitionKey> {
+        Some(self.partition(offer)).filter(|partition| self.elsewhere(partition).is_none())
+    }
+
     /// Offers a task to the partition that is responsible for its shard.
     #[must_use]
     pub fn offer<C>(&self, offer: Offer) -> BrokerMessage<C> {

@@ -1,6 +1,7 @@
 //! The pure matcher of one task queue, or of one partition.
 
 mod part;
+mod reserve;
 
 use std::{sync::Arc, time::Duration};
 
@@ -129,6 +130,9 @@ struct PendingStart {
     priority: Priority,
     weight: u32,
     is_sync: bool,
+    /// True if the shard reserved the poll. Its task may never be committed, so it is not in `known`: it must not hide
+    /// the offer of a later task with the same key.
+    is_reserved: bool,
     offer: Offer,
 }
 
@@ -308,7 +312,8 @@ impl Queue {
         let Some(start) = self.starting.remove(&match_id) else {
             return Vec::new();
         };
-        let offered_by = self.known.remove(&start.task).unwrap_or(start.shard);
+        let known = if start.is_reserved { None } else { self.known.remove(&start.task) };
+        let offered_by = known.unwrap_or(start.shard);
         let mut actions = Vec::new();
         match outcome {
             StartOutcome::Task(mut task) => {
@@ -540,6 +545,7 @@ impl Queue {
             priority: offer.priority.clone(),
             weight,
             is_sync: false,
+            is_reserved: false,
             offer: offer.clone(),
         };
         self.starting.insert(self.next_match, start);

@@ -10,11 +10,12 @@ mod shard;
 mod skipping;
 mod spans;
 
-use std::{fmt, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
-use everspan_broker::StartError;
+use everspan_broker::{Brokers, StartError};
+use everspan_clock::counted;
 use everspan_memory::{Claim, Fill, Pool, Pressure, budget};
-use everspan_types::{Result, StartedTask};
+use everspan_types::{Offer, Poller, Result, StartedTask};
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
@@ -27,6 +28,7 @@ pub(crate) use self::{
 use crate::{
     replica::message::{Answer, Driver, FromAnswer, Input, RunInput},
     turns::TurnTicket,
+    usage::load::LoadMeter,
 };
 
 /// The caller that waits for a shard's answer.
@@ -110,6 +112,8 @@ impl Caller {
 pub(crate) struct Server {
     /// See [`Driver::is_shared`].
     is_shared: bool,
+    brokers: Brokers,
+    load: Arc<LoadMeter>,
 }
 
 impl Driver for Server {
@@ -145,6 +149,12 @@ impl Driver for Server {
 
     fn is_shared(&self) -> bool {
         self.is_shared
+    }
+
+    fn reserve_poll(&self, offer: &Offer) -> Option<(Poller, Caller)> {
+        let (poller, done) = self.brokers.reserve(offer)?;
+        self.load.record_call(counted());
+        Some((poller, Caller::starts(done)))
     }
 
     fn traces(&self) -> bool {

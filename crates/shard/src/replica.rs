@@ -26,6 +26,7 @@ pub(crate) mod memory;
 pub mod message;
 pub(crate) mod pipeline;
 mod refusals;
+mod reservations;
 mod scans;
 mod skipping;
 mod slot_transfer;

@@ -63,6 +63,12 @@ fn a_seed_replays_exactly() {
     }
 }
 
+#[test]
+fn shards_reserve_polls() {
+    let reserves = |seed| run(seed, None, true).lines.iter().any(|l| l.contains("reserves a poll"));
+    assert!((0..20).any(reserves));
+}
+
 /// Seeds within which a planted bug must be found. Every change of the code changes all seeds, so a bug's
 /// provocation should work in one seed of ten or more.
 const PROVOKED_SEEDS_MAX: u64 = 200;

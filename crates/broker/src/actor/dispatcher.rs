@@ -7,13 +7,12 @@ use std::{
     time::Duration,
 };
 
-use actix::Addr;
 use everspan_peers::{PeerRequestError, Peers, Topic};
 use everspan_types::{Error, Offer, Result, ShardId, wire};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::{self, error::TrySendError};
 
-use super::{BrokerActor, BrokerInput, PollReplySender};
+use super::{BrokerInput, PollReplySender, handle::BrokerHandle};
 use crate::{
     broker::message::Broadcast,
     owners::{BrokerMessage, OutgoingQuestion, Owners, RETRY_PAUSE},
@@ -33,7 +32,7 @@ const OFFERS_AT_ONCE: usize = 512;
 pub(crate) struct Dispatcher {
     pub(crate) owners: Owners<Peers>,
     /// The actors of this node. Empty while the node is starting.
-    addrs: Arc<OnceLock<Vec<Addr<BrokerActor>>>>,
+    handles: Arc<OnceLock<Vec<BrokerHandle>>>,
     lanes: Arc<Mutex<BTreeMap<u64, OfferBuffer>>>,
 }
 
@@ -51,18 +50,18 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Dispatcher {
     pub(crate) fn new(peers: Peers) -> Self {
-        Self { owners: Owners::new(peers), addrs: Arc::default(), lanes: Arc::default() }
+        Self { owners: Owners::new(peers), handles: Arc::default(), lanes: Arc::default() }
     }
 
     /// Sets the actors of this node.
-    pub(crate) fn set_addrs(&self, addrs: Vec<Addr<BrokerActor>>) {
+    pub(crate) fn set_handles(&self, handles: Vec<BrokerHandle>) {
         // The actors start only once, so this cannot fail.
-        let _ = self.addrs.set(addrs);
+        let _ = self.handles.set(handles);
     }
 
     /// The actors of this node.
-    pub(crate) fn addrs(&self) -> &[Addr<BrokerActor>] {
-        self.addrs.get().map_or(&[], Vec::as_slice)
+    pub(crate) fn handles(&self) -> &[BrokerHandle] {
+        self.handles.get().map_or(&[], Vec::as_slice)
     }
 
     /// The index of the actor for a partition, if this node owns it. The partitions of a queue are spread over
@@ -78,7 +77,7 @@ impl Dispatcher {
                 None => number / peers.view().count().max(1),
             },
         };
-        let count = self.addrs().len().max(1);
+        let count = self.handles().len().max(1);
         (usize::try_from(hash % count as u64).unwrap_or(0) + round) % count
     }
 
@@ -88,14 +87,14 @@ impl Dispatcher {
     }
 
     /// The actor for a partition, if this node owns it. None while the node is starting.
-    pub(crate) fn addr(&self, partition: &PartitionKey) -> Option<&Addr<BrokerActor>> {
-        self.addrs().get(self.thread(partition))
+    pub(crate) fn handle(&self, partition: &PartitionKey) -> Option<&BrokerHandle> {
+        self.handles().get(self.thread(partition))
     }
 
     /// Sends a message to all actors of this node.
     pub(crate) fn send_all(&self, broadcast: &Broadcast) {
-        for addr in self.addrs() {
-            addr.do_send(BrokerInput::Broadcast(broadcast.clone()));
+        for handle in self.handles() {
+            handle.send(BrokerInput::Broadcast(broadcast.clone()));
         }
     }
 
@@ -112,8 +111,9 @@ impl Dispatcher {
             BrokerMessage::Local(input) => {
                 // While the node is starting, no poll waits. The first poll makes the queue read all shards'
                 // backlogs.
-                if let Some(addr) = input.partition().and_then(|partition| self.addr(partition)) {
-                    addr.do_send(input);
+                if let Some(handle) = input.partition().and_then(|partition| self.handle(partition))
+                {
+                    handle.send(input);
                 }
             }
             BrokerMessage::AllLocal(broadcast) => self.send_all(&broadcast),

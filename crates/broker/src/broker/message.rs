@@ -2,7 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use everspan_types::{Error, Offer, Poller, QueueKey, Result, ShardId, StartedTask, Time};
+use everspan_types::{
+    Error, Offer, Poller, QueueKey, Result, ShardId, StartedTask, TaskKind, Time,
+};
 
 use crate::{
     backlog::{BacklogPage, BacklogRequest},
@@ -138,6 +140,24 @@ impl<C> Input<C> {
             _ => None,
         }
     }
+
+    /// True if no reservation may overtake this input. It may bring an earlier workflow task, end a poll or set a limit.
+    #[must_use]
+    pub fn precedes_reservations(&self) -> bool {
+        match self {
+            Input::Broadcast(_) => true,
+            Input::Poll { .. } => false,
+            other => other.partition().is_some_and(|key| key.queue.kind == TaskKind::Workflow),
+        }
+    }
+}
+
+/// A poll that a shard has taken for a task. It waits for [`Input::Started`] with this partition and match.
+#[derive(Debug)]
+pub struct ReservedPoll {
+    pub partition: Arc<PartitionKey>,
+    pub match_id: u64,
+    pub poller: Poller,
 }
 
 /// A message to all brokers of a node.

@@ -83,6 +83,7 @@ pub(crate) type Shared = Rc<RefCell<Host>>;
 
 pub(crate) struct Host {
     pub(super) replica: Replica<Server>,
+    pub(super) server: Server,
     log: Handle,
     brokers: Brokers,
     worker_commands: Sender<CancelCommand>,
@@ -109,17 +110,14 @@ pub(crate) struct Host {
 macro_rules! now_of {
     ($host:ident, $is_shared:expr) => {{
         let id = $host.replica.shard.id;
+        $host.server.is_shared = $is_shared;
         let moment = ReplicaContext {
             now: now(),
             counted: counted(),
             stalled: $host.log.stalled(),
             is_congested: $host.log.is_congested(),
             leader: $host.routes.leader(id),
-            driver: if $is_shared {
-                &Server { is_shared: true }
-            } else {
-                &Server { is_shared: false }
-            },
+            driver: &$host.server,
         };
         (&mut $host.replica, moment)
     }};
@@ -157,6 +155,7 @@ impl Host {
         } = parts;
         Self {
             replica: Replica::new(shard, options, counted()),
+            server: Server { is_shared: false, brokers: brokers.clone(), load: load.clone() },
             log,
             brokers,
             worker_commands,

@@ -13,7 +13,6 @@ use everspan_types::{NamespaceId, RunId, Time};
 
 use crate::{
     actors::{
-        Server,
         host::{Host, Shared},
         shard::ShardActor,
     },
@@ -114,9 +113,8 @@ impl Host {
     fn skip(&mut self, shared: &Shared, is_handing_out: bool) -> SkipDecision {
         let now = now();
         let awaiting = self.activity.awaited.values().flatten();
-        let awaiting = awaiting
-            .filter(|call| self.replica.is_waiting(&Server { is_shared: false }, **call))
-            .count();
+        let awaiting =
+            awaiting.filter(|call| self.replica.is_waiting(&self.server, **call)).count();
         skipping::record(|skipping| skipping.record_waits(awaiting, counted()));
         if is_handing_out || !self.replica.is_at_rest() || !self.activity.are_over(now) {
             return SkipDecision::Stays;

@@ -28,19 +28,44 @@ impl Run {
         task: &TaskRef,
         poller: &Poller,
     ) -> Outcome {
-        let start = |shard: &mut Shard| self.hand_out(shard, now, id, task, poller);
-        shard.on_behalf_of(poller.principal.clone(), start)
+        self.start_task_after(Outcome::default(), shard, now, id, task, poller)
     }
 
-    fn hand_out(
+    /// Like [`Run::start_task`], in the outcome of an earlier change.
+    pub(crate) fn start_task_after(
         &mut self,
+        earlier: Outcome,
         shard: &mut Shard,
         now: Time,
         id: CallId,
         task: &TaskRef,
         poller: &Poller,
     ) -> Outcome {
-        let mut out = Outcome::default();
+        let start = |shard: &mut Shard| self.hand_out(earlier, shard, now, id, task, poller);
+        shard.on_behalf_of(poller.principal.clone(), start)
+    }
+
+    /// True if this is the run's stored workflow task, and its start needs neither permits nor an eviction first.
+    pub(crate) fn is_ready_to_start(&self, shard: &Shard, now: Time, task: &TaskRef) -> bool {
+        let (state, info) = (&self.state, &self.state.info);
+        let TaskRef::Workflow { stamp, .. } = task else { return false };
+        info.workflow_task.as_ref().is_some_and(|own| own.stamp == *stamp && !own.is_speculative)
+            && state.is_running()
+            && self.held_starts.is_empty()
+            && state.confirmation_deadline(task).is_none()
+            && state.is_permitted(&shard.gates.limits(info.namespace), task, now)
+            && !shard.rewinds.last.is_some_and(|rewind| rewind.affects(now, self.id()))
+    }
+
+    fn hand_out(
+        &mut self,
+        mut out: Outcome,
+        shard: &mut Shard,
+        now: Time,
+        id: CallId,
+        task: &TaskRef,
+        poller: &Poller,
+    ) -> Outcome {
         let mut taking = TaskCx { shard, now, poller, out: &mut out };
         if let Err(error) = self.require_permits(&mut taking, task) {
             out.effects.push(Effect::Task(id, Err(error)));

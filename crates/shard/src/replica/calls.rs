@@ -107,7 +107,8 @@ impl<D: Driver> Replica<D> {
     fn start(&mut self, at: &ReplicaContext<'_, D>, id: CallId, request: &Request) -> Result<()> {
         self.shard.usage.admission().check(at.now, request.namespace, StartEffect::Another)?;
         let start = |shard: &mut Shard| shard.start(starting(at, id, request), &request.call);
-        let (run, outcome) = self.shard.on_behalf_of(request.principal.clone(), start)?;
+        let (mut run, mut outcome) = self.shard.on_behalf_of(request.principal.clone(), start)?;
+        self.start_scheduled_task(at, &mut run, &mut outcome);
         self.submit(at, outcome);
         self.load_run(run);
         Ok(())
@@ -151,7 +152,7 @@ impl<D: Driver> Replica<D> {
     }
 
     /// If the broker is on this node and the poll is not, no survivor would know which task the poll took.
-    fn start_note(&self, offer: &Offer, poller: &Poller) -> Option<EntryNote> {
+    pub(super) fn start_note(&self, offer: &Offer, poller: &Poller) -> Option<EntryNote> {
         if !poller.is_remote || self.shard.protocol.get() < wire::START_NOTES {
             return None;
         }

@@ -43,6 +43,7 @@ impl<D: Driver> Replica<D> {
         if self.shard.is_frozen() {
             self.keep_frozen(at, &mut outcome);
         }
+        self.start_first_task(at, &mut outcome);
         self.propose(at, outcome);
     }
 

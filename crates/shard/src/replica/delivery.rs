@@ -30,6 +30,8 @@ use crate::{
 
 /// Delay before a failed delivery is tried again.
 const RETRY: Duration = Duration::from_millis(200);
+/// Waiting messages that are searched for those of one receiver.
+const LOOKAHEAD: usize = 16;
 
 /// Incoming deliveries in order. The first message of the first one is being handled.
 #[derive(Debug)]
@@ -54,6 +56,13 @@ struct Incoming<C> {
 impl<C> Default for Inbox<C> {
     fn default() -> Self {
         Self { waiting: VecDeque::new(), is_busy: false, forwarded: Vec::new(), retried: None }
+    }
+
+    /// True if one of the messages right after the current one is for this workflow ID.
+    pub(super) fn has_more_for(&self, workflow_id: &str) -> bool {
+        let letters = self.waiting.iter().flat_map(|incoming| &incoming.messages);
+        let mut next = letters.skip(1).take(LOOKAHEAD).filter_map(|(_, letter)| letter.message());
+        next.any(|message| message.workflow_id == workflow_id)
     }
 }
 

@@ -204,8 +204,15 @@ impl<D: Driver> Replica<D> {
             let outcome = self.decide(at, &mut execution.run, input);
             return self.propose(at, outcome.unwrap_or_default());
         }
+        // The events of inputs that already wait should join the task.
+        let may_start =
+            matches!(input, RunInput::Call(..) | RunInput::Wake | RunInput::Receive { .. })
+                && self.loaded(execution).is_some_and(|loaded| loaded.pending == 0);
         if let Some(mut outcome) = self.decide(at, &mut execution.run, input) {
             execution.run.release_queries(&self.shard, at.now, &mut outcome);
+            if may_start {
+                self.start_scheduled_task(at, &mut execution.run, &mut outcome);
+            }
             self.submit(at, outcome);
         }
         if !execution.run.held_starts.is_empty() {
@@ -217,7 +224,7 @@ impl<D: Driver> Replica<D> {
     }
 
     /// Drops calls whose callers have disconnected.
-    fn prune(&mut self, at: &ReplicaContext<'_, D>, run: &mut Run) {
+    pub(super) fn prune(&mut self, at: &ReplicaContext<'_, D>, run: &mut Run) {
         let gone: Vec<CallId> =
             run.waiting().into_iter().filter(|id| self.is_gone(at, *id)).collect();
         if !gone.is_empty() {

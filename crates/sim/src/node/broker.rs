@@ -1,7 +1,9 @@
 //! A node's broker: the [`Broker`] that the server runs, on virtual time.
 
 use std::{
+    cell::RefCell,
     hash::{BuildHasherDefault, DefaultHasher},
+    rc::Rc,
     sync::Arc,
     time::Duration,
 };
@@ -74,10 +76,16 @@ impl Driver for SimBrokerDriver<'_> {
     }
 }
 
-/// The broker and its clock.
+/// A node's broker. Its shards reserve polls in it.
+pub(super) type SimBroker = Rc<RefCell<Broker<QuestionId, BuildHasherDefault<DefaultHasher>>>>;
+
+pub(super) fn new_broker(cx: &NodeContext<'_>) -> SimBroker {
+    Rc::new(RefCell::new(Broker::new(cx.now(), QUEUE_RATE_MAX, cx.setup.partitions)))
+}
+
+/// Gives the broker its inputs and its clock.
 #[derive(Debug)]
 pub(crate) struct BrokerShell {
-    broker: Broker<QuestionId, BuildHasherDefault<DefaultHasher>>,
     /// Number of the latest timer; earlier ones are ignored.
     timer: u64,
     /// True while the seed's rate limit applies to queues.
@@ -87,8 +95,7 @@ pub(crate) struct BrokerShell {
 impl BrokerShell {
     pub(crate) fn new(cx: &mut NodeContext<'_>) -> Self {
         cx.after(MEASURE, NodeEvent::Measure);
-        let broker = Broker::new(cx.now(), QUEUE_RATE_MAX, cx.setup.partitions);
-        Self { broker, timer: 0, is_limited: Self::is_limited(cx) }
+        Self { timer: 0, is_limited: Self::is_limited(cx) }
     }
 
     /// The rate limit applies until the faults stop, so that all runs can end afterwards.
@@ -110,7 +117,8 @@ impl BrokerShell {
             is_limited: self.is_limited,
             now: cx.now(),
         };
-        let actions = self.broker.handle(Moment { now: cx.now(), driver: &node }, input);
+        let actions =
+            post.broker.borrow_mut().handle(Moment { now: cx.now(), driver: &node }, input);
         for action in actions {
             self.act(post, cx, action);
         }

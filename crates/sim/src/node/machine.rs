@@ -8,7 +8,7 @@ use everspan_types::{Time, incarnation::replica_id};
 
 use super::{
     LOG_TICK, LogMessage, MailboxMessage, Mailboxes, NodeContext, NodeProcess, PURGE_EVERY,
-    broker::BrokerShell,
+    broker::{BrokerShell, new_broker},
     disk::DiskIdentity,
     members::{DepartingReplicas, Placements},
     meta::MetaShell,
@@ -116,7 +116,7 @@ impl Machine {
         let log = self.open_log(setup);
         let mut log = log.map_err(|e| format!("the log does not open after a crash: {e}"))?;
         log.set_waiting_bytes_max(setup.waiting_bytes_max);
-        let mut post = Mailboxes::new(self.id, setup, self.versions.clone());
+        let mut post = Mailboxes::new(self.id, setup, self.versions.clone(), new_broker(cx));
         post.routes.set_placed(placing);
         if !post.nodes.is_alone() {
             cx.after(LOG_TICK, NodeEvent::LogTick);

@@ -17,6 +17,7 @@ use everspan_storage::Checkpoint;
 
 use super::{
     NodeContext,
+    broker::SimBroker,
     meta::{META, MetaMessage, MetaStatus},
     nodes::SimNodes,
     questions::Questions,
@@ -60,6 +61,7 @@ pub(crate) struct Mailboxes {
     pub(crate) nodes: SimNodes,
     pub(crate) routes: Routes<SimNodes>,
     pub(crate) owners: Owners<SimNodes>,
+    pub(super) broker: SimBroker,
     /// Shards with a replica on this node.
     pub(crate) local_shards: BTreeSet<u32>,
     /// Which shard owns which slots, as far as the node knows.
@@ -75,13 +77,14 @@ pub(crate) struct Mailboxes {
 }
 
 impl Mailboxes {
-    pub(super) fn new(me: u64, setup: &Setup, shown: SharedSnapshot) -> Self {
+    pub(super) fn new(me: u64, setup: &Setup, shown: SharedSnapshot, broker: SimBroker) -> Self {
         let nodes = SimNodes::new(me, setup);
         Self {
             boxes: BTreeMap::new(),
             questions: Questions::default(),
             routes: Routes::new(nodes.clone(), setup.nodes(), setup.all_shards()),
             owners: Owners::new(nodes.clone()),
+            broker,
             nodes,
             local_shards: BTreeSet::new(),
             map: ShardMap::founded(setup.shards),
@@ -159,6 +162,13 @@ impl Mailboxes {
         }
         cx.record.journal.record(cx.sched.now, group, &events);
         self.send(cx, Addr::Shard(group), MailboxMessage::Shard(Input::LogEvents(events)));
+    }
+
+    /// True if the broker's mailbox has nothing that must precede a reservation.
+    pub(super) fn allows_reservations(&self) -> bool {
+        !self.boxes.get(&Addr::Broker).into_iter().flatten().any(|message| {
+            matches!(message, MailboxMessage::Broker(input) if input.precedes_reservations())
+        })
     }
 
     /// Number of messages in a mailbox.

@@ -3,6 +3,7 @@
 
 mod brokers;
 mod lost_tasks;
+pub(super) mod reservations;
 mod shards;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

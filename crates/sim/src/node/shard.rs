@@ -14,10 +14,13 @@ use everspan_shard::{
     },
 };
 use everspan_storage::Batch;
-use everspan_types::{Error, NamespaceId, Result, SlotMove, Time, Usage};
+use everspan_types::{Error, NamespaceId, Offer, Poller, Result, SlotMove, Time, Usage};
 use uuid::{Builder, Uuid};
 
-use super::{LogMessage, MailboxMessage, Mailboxes, NodeContext, api_bugs, questions::Purpose};
+use super::{
+    LogMessage, MailboxMessage, Mailboxes, NodeContext, api_bugs,
+    questions::{Purpose, reservations::PollReservations},
+};
 use crate::{
     message::{NodeReply, PeerMessage, ShardCaller},
     record::WaitingCalls,
@@ -40,6 +43,7 @@ pub(crate) struct SimReplicaDriver {
     now: Time,
     /// The number of the next proposal, if the seed records proposals.
     proposal: Option<u64>,
+    reservations: Option<PollReservations>,
     dice: RefCell<Rng>,
     suspicions: RefCell<Vec<String>>,
 }
@@ -62,6 +66,10 @@ impl Driver for SimReplicaDriver {
     fn fill(&self, pool: Pool) -> Fill {
         let is_short = pool == Pool::Runs && self.now.since(Time::ZERO).as_secs().is_multiple_of(4);
         if is_short { Fill::Full } else { Fill::Low }
+    }
+
+    fn reserve_poll(&self, offer: &Offer) -> Option<(Poller, ShardCaller)> {
+        self.reservations.as_ref()?.reserve(offer)
     }
 
     fn traces(&self) -> bool {
@@ -165,7 +173,12 @@ impl ShardShell {
     }
 
     /// The driver for the next input. If `is_early` and the bug is planted, its clock is ahead.
-    fn player(&mut self, cx: &mut NodeContext<'_>, is_early: bool) -> SimReplicaDriver {
+    fn player(
+        &mut self,
+        post: &Mailboxes,
+        cx: &mut NodeContext<'_>,
+        is_early: bool,
+    ) -> SimReplicaDriver {
         // Wall time, but never backwards.
         self.last_now = self.last_now.max(cx.now());
         let is_ahead = is_early && cx.mutated(Mutation::EarlyTimers);
@@ -174,6 +187,7 @@ impl ShardShell {
             waiting: cx.record.waiting.clone(),
             now: self.last_now + if is_ahead { EARLY } else { Duration::ZERO },
             proposal: cx.setup.has_backup().then(|| cx.record.ledger.next_proposal()),
+            reservations: PollReservations::begin(post, cx),
             dice: RefCell::new(Rng::new(cx.sched.rng.next())),
             suspicions: RefCell::default(),
         }
@@ -234,7 +248,7 @@ impl ShardShell {
                 }
             }
         }
-        let player = self.player(cx, false);
+        let player = self.player(post, cx, false);
         let at = self.moment(post, cx, &player);
         let actions = self.replica.handle(&at, input);
         self.act(post, cx, &player, actions);
@@ -266,7 +280,7 @@ impl ShardShell {
                 _ => {}
             }
         }
-        let player = self.player(cx, matches!(input, RunInput::Wake | RunInput::Timer));
+        let player = self.player(post, cx, matches!(input, RunInput::Wake | RunInput::Timer));
         let at = self.moment(post, cx, &player);
         let output = self.replica.handle_run(&at, &mut loaded.execution, input);
         if !output.is_over {
@@ -315,6 +329,9 @@ impl ShardShell {
         player: &SimReplicaDriver,
         actions: Vec<Action<ShardCaller>>,
     ) {
+        if let Some(reservations) = &player.reservations {
+            reservations.open(post, cx);
+        }
         if let Some(broken) = self.replica.shard.alarm.take() {
             cx.record.fail(Check::ChangeInvariants, broken);
         }

@@ -2,7 +2,7 @@
 
 use std::{fmt::Debug, time::Duration};
 
-use everspan_types::{Error, Time};
+use everspan_types::{Error, Offer, Poller, Time};
 use uuid::Uuid;
 
 /// Runs a replica: the actors of a server, or the simulator. It supplies what a replica cannot
@@ -37,6 +37,13 @@ pub trait Driver {
     #[inline]
     fn is_shared(&self) -> bool {
         false
+    }
+
+    /// Takes a waiting poll for a workflow task, if its queue would hand the task out at once. The returned caller must
+    /// get an answer, as if it had requested the task's start.
+    #[inline]
+    fn reserve_poll(&self, _: &Offer) -> Option<(Poller, Self::Caller)> {
+        None
     }
 
     /// True if some calls are traced.
