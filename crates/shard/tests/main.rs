@@ -18,6 +18,7 @@ mod permits;
 mod queries;
 mod query_moments;
 mod repetitions;
+mod resting;
 mod run_keys;
 mod stuck;
 mod unreadable;

@@ -185,9 +185,10 @@ impl Run {
         }
     }
 
-    /// Keeps one wake-up row for the run. If a deadline moves back, the row stays: the wake-up
-    /// finds nothing due and sets the next one. That is cheaper than a row for each deadline that
-    /// never fires. A closed run wakes up to be deleted, or to retry a callback.
+    /// Keeps one wake-up row for the run. While the run has tasks, the row stays if a deadline moves back: the
+    /// wake-up finds nothing due and sets the next one. That is cheaper than a row for each deadline that never fires,
+    /// and the checks of activities' workers rely on it. Without tasks the row moves, since the run may rest for long.
+    /// A closed run wakes up to be deleted, or to retry a callback.
     pub(crate) fn record_wake(
         &mut self,
         shard: &mut Shard,
@@ -198,7 +199,11 @@ impl Run {
         let wanted = if self.state.is_running() {
             let next =
                 execution::next_deadline(&self.state).into_iter().chain(next_worker_check).min();
+            let is_resting = self.state.info.workflow_task.is_none()
+                && self.state.activities.is_empty()
+                && self.state.schedule.is_none();
             match (stored, next) {
+                _ if is_resting => next,
                 (Some(at), None) => Some(at),
                 (Some(at), Some(next)) if at <= next => Some(at),
                 (_, next) => next,
