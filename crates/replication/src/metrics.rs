@@ -12,6 +12,12 @@ pub(crate) static PROPOSALS: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
     register_int_counter!("everspan_proposals_total", "Proposals to Raft groups").ok()
 });
 
+/// Their bytes.
+pub(crate) static PROPOSED_BYTES: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
+    let help = "Bytes of proposals to Raft groups, before the log compresses them";
+    register_int_counter!("everspan_proposed_bytes_total", help).ok()
+});
+
 /// Time of one write and its fsync.
 pub(crate) static WRITE_SECONDS: LazyLock<Option<Histogram>> = LazyLock::new(|| {
     let buckets = exponential_buckets(0.000_05, 2.0, 16).ok()?;
@@ -91,6 +97,7 @@ static STALLED: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
 /// Registers all metrics, so they are visible from the start.
 pub(crate) fn register() {
     LazyLock::force(&PROPOSALS);
+    LazyLock::force(&PROPOSED_BYTES);
     LazyLock::force(&SENT_MESSAGES);
     LazyLock::force(&WRITE_SECONDS);
     LazyLock::force(&BATCH_ENTRIES);

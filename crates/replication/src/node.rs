@@ -376,6 +376,7 @@ impl<F: FileSystem> RaftNode<F> {
             self.fence(group);
             return Err(Error::Refused("this replica does not lead".into()));
         }
+        let bytes = data.len() as u64;
         let entry = Entry { data, context, ..Entry::default() };
         let mut message = Message { from: self.id, ..Message::default() };
         message.set_msg_type(MessageType::MsgPropose);
@@ -388,6 +389,9 @@ impl<F: FileSystem> RaftNode<F> {
         self.touched.insert(group);
         if let Some(counter) = metrics::PROPOSALS.as_ref() {
             counter.inc();
+        }
+        if let Some(counter) = metrics::PROPOSED_BYTES.as_ref() {
+            counter.inc_by(bytes);
         }
         Ok(())
     }
