@@ -111,6 +111,24 @@ tests:
           - exp_labels: {severity: warning, job: everspan, instance: a}
             exp_annotations: {summary: A sync on node a takes 20ms on average}
 
+  - name: single failures of workflows, also the first of a type, and the first after a restart
+    interval: 1m
+    input_series:
+      - {series: 'everspan_closed_workflows_total{job="everspan", instance="a", workflow_type="sound", status="Completed"}', values: 0+9x90}
+      - {series: 'everspan_closed_workflows_total{job="everspan", instance="a", workflow_type="earlier", status="Failed"}', values: 4x34 stale _ 4x53}
+      - {series: 'everspan_closed_workflows_total{job="everspan", instance="a", workflow_type="first", status="TimedOut"}', values: _x45 1x45}
+      - {series: 'everspan_closed_workflows_total{job="everspan", instance="a", workflow_type="again", status="Failed"}', values: 4x45 5x45}
+      - {series: 'everspan_closed_workflows_total{job="everspan", instance="b", workflow_type="restarted", status="Failed"}', values: 1x42 stale _ 1x45}
+      - {series: 'everspan_proposals_total{job="everspan", instance="b"}', values: 0+9x42 0+9x47}
+    promql_expr_test:
+      - eval_time: 50m
+        expr: count by (workflow_type) (ALERTS{alertname="EverspanWorkflowsFail", alertstate="firing"})
+        exp_samples:
+          - {labels: '{workflow_type="again"}', value: 1}
+          - {labels: '{workflow_type="first"}', value: 1}
+          - {labels: '{workflow_type="restarted"}', value: 1}
+      - {eval_time: 80m, expr: 'ALERTS{alertstate="firing"}'}
+
   - name: figures move to another node, and a queue gets its first task
     interval: 1m
     input_series:

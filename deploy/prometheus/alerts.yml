@@ -236,6 +236,21 @@ groups:
         annotations:
           summary: "{{ $value }} executions of namespace {{ $labels.namespace }} are stuck: {{ $labels.cause }}"
 
+      - alert: EverspanWorkflowsFail
+        # A series begins with its first failure, which `increase` misses. So a new series counts as a whole, and so does
+        # that of a node that has restarted.
+        expr: >-
+          sum by (job, namespace, workflow_type) (
+            everspan_closed_workflows_total{status=~"Failed|TimedOut"}
+              unless last_over_time(everspan_closed_workflows_total[15m] offset 15m)
+            or everspan_closed_workflows_total{status=~"Failed|TimedOut"}
+              and on (job, instance) resets(everspan_proposals_total[30m]) > 0
+            or increase(everspan_closed_workflows_total{status=~"Failed|TimedOut"}[15m])
+          ) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Workflows of type {{ $labels.workflow_type }} in namespace {{ $labels.namespace }} fail or time out"
+
       - alert: EverspanListCutOff
         expr: max by (job, namespace, list) (last_over_time(everspan_cut_off[2m])) > 0
         for: 15m

@@ -21,7 +21,7 @@
 //! | 11 | runs have rows for failures in a row, shards report long attempts and what holds up a single run, and nodes report the polls of workers, [`VERDICTS`] |
 //! | 12 | rows of histories may be compressed, [`COMPRESSED_HISTORIES`]; a node merges the lists of its shards, [`MERGED_LISTS`]; nodes report the sizes of their shards, [`SHARD_SIZES`]; shards report the runs with several obstacles, [`STUCK_OVERLAPS`]; idle nodes send heartbeats and usage to few others, [`RESTING_PEERS`]; shards hold their replies for a cut, and nodes ship their logs, [`CONTINUOUS_BACKUPS`]; a cluster may be frozen or a standby, [`CLUSTER_ROLES`] |
 //! | 13 | concurrency limits; archives, [`ARCHIVES`]; soft deletions of namespaces; principals |
-//! | 14 | owners of stores, [`STORE_OWNERS`]; grace periods and erasures, [`ERASURES`]; nodes return without their logs, [`INCARNATIONS`]; workers drop stale runs, [`CACHE_EVICTIONS`]; [`CROSS_NAMESPACE_COMMANDS`]; [`WORKER_COMMANDS`]; [`SCHEDULE_FILTERS`]; [`START_NOTES`]; [`RELAYS`]; [`PROVISIONAL_PERMITS`]; [`SLOW_NODES`]; runs check their waits, [`WAIT_CHECKS`]; the index of requests, [`REQUEST_INDEX`] |
+//! | 14 | owners of stores, [`STORE_OWNERS`]; grace periods and erasures, [`ERASURES`]; nodes return without their logs, [`INCARNATIONS`]; workers drop stale runs, [`CACHE_EVICTIONS`]; [`CROSS_NAMESPACE_COMMANDS`]; [`WORKER_COMMANDS`]; [`SCHEDULE_FILTERS`]; [`START_NOTES`]; [`RELAYS`]; [`FAILURE_RECORDS`]; [`PROVISIONAL_PERMITS`]; [`SLOW_NODES`]; runs check their waits, [`WAIT_CHECKS`]; the index of requests, [`REQUEST_INDEX`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -135,6 +135,8 @@ pub const ERASURES: u8 = 14;
 pub const WAIT_CHECKS: u8 = 14;
 /// First protocol in which shards index the requests of earlier runs, and batch operations follow chains.
 pub const REQUEST_INDEX: u8 = 14;
+/// First protocol in which failed runs have a record of their failure, and shards report stuck runs by error.
+pub const FAILURE_RECORDS: u8 = 14;
 /// First protocol in which logs count their writes, and a node that lost its log returns as a new incarnation.
 pub const INCARNATIONS: u8 = 14;
 /// First protocol in which workers are made to drop runs that they cached before the cluster went back in time.

@@ -47,6 +47,7 @@ mod endpoints;
 mod errors;
 mod execution_options;
 mod external;
+mod failure_record;
 mod field_mask;
 mod finish;
 pub mod fold;
@@ -86,6 +87,7 @@ pub use activity::{
 };
 pub use cron::validate as validate_cron;
 pub use describe::{describe, visibility_status};
+pub use failure_record::failure_record;
 pub use in_flight::{InFlightTasks, TAKEN_WITHIN};
 pub use permits::{PassedPlaces, add_tickets};
 pub use responses::WorkflowTaskCompletion;
@@ -93,7 +95,7 @@ pub use start::{Chain, Start, may_repeat, start};
 pub use state::State;
 pub use stuck::{
     FailingPart, LongAttempt, RunDependency, RunObstacles, SkippingSchedule, StuckReason,
-    long_attempts, skipping_schedule, stuck_reasons,
+    long_attempts, skipping_schedule, stuck_errors, stuck_reasons,
 };
 pub use timers::next_deadline;
 pub use transaction::{

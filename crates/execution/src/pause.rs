@@ -67,7 +67,6 @@ impl Transaction<'_> {
             self.withdraw_workflow_task();
             let cause = WorkflowTaskFailedCause::WorkflowPauseRequestedBeforeTaskStarted;
             self.fail_workflow_task(cause, None, SERVER_IDENTITY, "");
-            self.state.info.workflow_task_attempt = 1;
         }
         self.update_pause_attribute();
         Ok(())

@@ -158,6 +158,28 @@ pub fn stuck_reasons(state: &State) -> Vec<StuckReason> {
     failing_code(state).into_iter().chain(activities).chain(operations).collect()
 }
 
+/// The first of a run's [`stuck_reasons`] for each part and name, with the cause of its error. Leaves out those that no
+/// filter finds, since an earlier release has marked the run.
+#[must_use]
+pub fn stuck_errors<'a>(
+    state: &State,
+    reasons: &'a [StuckReason],
+) -> Vec<(&'a StuckReason, String)> {
+    if reasons.is_empty() {
+        return Vec::new();
+    }
+    let (mut activities, mut operations) = (state.activity_causes(), state.operation_causes());
+    let errors = reasons.iter().filter_map(|reason| {
+        let cause = match reason.part {
+            FailingPart::Activity => activities.remove(&reason.name),
+            FailingPart::Operation => operations.remove(&reason.name),
+            FailingPart::WorkflowCode => state.code_cause(),
+        }?;
+        state.has_problem(&format!("{}{cause}", failing::ERROR)).then_some((reason, cause))
+    });
+    errors.collect()
+}
+
 fn failing_code(state: &State) -> Option<StuckReason> {
     let task = state.info.workflow_task.as_ref().filter(|_| state.is_code_failing())?;
     let streak = state.code_streak();

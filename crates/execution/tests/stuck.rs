@@ -252,6 +252,17 @@ fn one_timeout_and_an_unhandled_command_are_no_fault_of_the_code() {
 }
 
 #[test]
+fn many_unhandled_commands_are_no_fault_of_the_code() {
+    let mut work = Work::begin();
+    let signal = api::SignalWorkflowExecutionRequest::default();
+    for _ in 0..7 {
+        work.fail_workflow_task(WorkflowTaskFailedCause::UnhandledCommand, None);
+        work.change(|t| t.signal((&signal).into()));
+        assert!(stuck_reasons(&work.state).is_empty() && !work.is_reported());
+    }
+}
+
+#[test]
 fn failures_count_from_the_last_completed_task_whatever_comes_between() {
     let mut work = Work::begin();
     let signal = api::SignalWorkflowExecutionRequest::default();

@@ -3,6 +3,7 @@
 //! [`sightings`] records the polls and heartbeats that one node sees. [`presence`] joins those of all nodes, and knows
 //! which workers are there. [`verdict`] joins that with the facts of the shards.
 
+mod errors;
 pub(crate) mod lines;
 pub(crate) mod presence;
 pub(crate) mod sightings;

@@ -482,6 +482,7 @@ fn golden_shard_questions() {
             shard,
             call: crate::ObstaclesCall { namespace, workflow_id: "order".into(), run_id: None },
         }])
+        .and([ShardQuestion::StuckErrors { shard, namespace: Some(namespace) }])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 
@@ -515,6 +516,7 @@ fn golden_shard_answers() {
         runs: 3,
         since,
     });
+    let errors = vec![crate::ErrorRuns { runs: failing[0].clone(), cause: "c".into() }];
     let waiting = vec![WaitingRuns { queue: queue(), runs: 4, since }];
     let backlog = QueueBacklog { queue: queue(), tasks: 4, oldest: Some(since) };
     let stuck = StuckReport { failing: failing.into(), waiting };
@@ -653,5 +655,6 @@ fn golden_shard_answers() {
         ))])
         .and([Ok::<_, Error>((Slots::ALL, 4u64))])
         .and(archive::answers().map(Ok::<_, Error>))
+        .and([Ok::<_, Error>(StuckFacts { errors, ..StuckFacts::default() }.into_sent())])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-answers");
 }

@@ -37,6 +37,7 @@
 mod actors;
 mod backup;
 pub mod call;
+mod closed_workflows;
 mod decisions;
 #[cfg(test)]
 mod golden;
@@ -70,6 +71,7 @@ pub use call::{
     import::{ImportCall, ImportProgress, ImportStep, ScheduleImportCall},
     named_run::reset_base,
 };
+pub use closed_workflows::ClosedWorkflow;
 pub use decisions::start::StartParams;
 pub use metrics::{PermitCounts, permit_counts};
 pub use node::{
@@ -120,7 +122,9 @@ pub use shard::{
     route::CallRoute,
     rules::WorkflowRules,
     scans::{BackgroundScan, ScanStep},
-    stuck::{FailingRuns, ObstaclesCall, StuckFacts, StuckReport, StuckSurvey, WorkerRuns},
+    stuck::{
+        ErrorRuns, FailingRuns, ObstaclesCall, StuckFacts, StuckReport, StuckSurvey, WorkerRuns,
+    },
     suspensions::{RESUME_INTERVAL, Suspensions},
     transfer::TransferStep,
     usage::Ledger,

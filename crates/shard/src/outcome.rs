@@ -7,6 +7,7 @@ use everspan_types::{CancelCommand, Error, Offer, Result, ShardId, StartedTask};
 
 use crate::{
     call::{CallId, Reply, Request, import::ImportProgress},
+    closed_workflows::ClosedWorkflow,
     rows::keys,
     run::Run,
 };
@@ -26,6 +27,8 @@ pub enum Effect {
     Offer(Offer),
     /// Tell a worker to cancel an attempt.
     CancelAttempt(CancelCommand),
+    /// Count a workflow that has closed, and log its failure.
+    Closed(ClosedWorkflow),
     /// Deliver the messages to this shard, up to this sequence.
     Deliver(ShardId, u64),
     /// Runs arrived with their slots: offer their tasks, and wake them.

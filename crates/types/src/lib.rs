@@ -6,6 +6,7 @@
 
 pub mod concurrency;
 mod error;
+pub mod failure;
 mod fair;
 mod limits;
 mod placed;

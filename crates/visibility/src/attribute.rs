@@ -120,6 +120,12 @@ const OWN: &[(&str, AttributeType)] = &[
     ("EverspanReportedProblems", AttributeType::KeywordList),
     (WAITS_IN_QUEUE, AttributeType::Keyword),
     ("EverspanWaitsFor", AttributeType::KeywordList),
+    ("EverspanFailedStep", AttributeType::Keyword),
+    ("EverspanErrorType", AttributeType::Keyword),
+    ("EverspanErrorMessage", AttributeType::Keyword),
+    ("EverspanFailureCause", AttributeType::Keyword),
+    ("EverspanRunningSteps", AttributeType::KeywordList),
+    ("EverspanRunningStepCount", AttributeType::Int),
 ];
 
 const PREFIX: &str = "Temporal";

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use everspan_proto::common::Callback;
+use everspan_types::failure;
 
 use crate::state::{
     Child, ExternalRequest, State, UserTimer, failing, pause, priority, problems,
@@ -37,6 +38,7 @@ pub fn durable(state: &State) -> Durable {
                 !["BuildIds", failing::ATTRIBUTE, pause::ATTRIBUTE, problems::ATTRIBUTE]
                     .contains(&k.as_str())
                     && !priority::ATTRIBUTES.contains(&k.as_str())
+                    && !failure::ATTRIBUTES.contains(&k.as_str())
             })
             .map(|(k, v)| format!("{k}={v:?}"))
             .collect::<std::collections::BTreeSet<_>>()

@@ -1,15 +1,23 @@
 //! The rule for what keeps failing, and the search attribute `EverspanReportedProblems`. With it, lists and new leaders
 //! find the runs that may be stuck. The Temporal server has no such attribute, so only filters know it.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use everspan_proto::{common::SearchAttributes, failure::failure::FailureInfo};
-use everspan_types::Time;
+use everspan_proto::{
+    common::SearchAttributes,
+    failure::{Failure, failure::FailureInfo},
+};
+use everspan_types::{
+    Time,
+    failure::{self, FailureRecord},
+};
 
 use super::{
     Activity, State, Streak,
     nexus::{Operation, Phase, UNANSWERED},
-    problems,
 };
 use crate::convert::{json_string, keyword_list};
 
@@ -33,6 +41,8 @@ pub const OPERATION: &str = "operation=";
 pub const WORKER: &str = "worker=";
 /// Most values of each of these three sorts.
 const NAMES_MAX: usize = 50;
+/// Start of the values with the cause of an error: one for each type, each operation and the code.
+pub const ERROR: &str = "error=";
 /// Failures in a row that count however quickly they come.
 const FAILURES_MAX: u32 = 5;
 /// How long two to four failures in a row must hold a run up to count.
@@ -96,8 +106,31 @@ impl State {
     /// timeout is not: a worker may have stopped.
     pub(crate) fn is_code_failing(&self) -> bool {
         let is_failing = |s: &Streak| s.count >= if s.summary.is_empty() { 2 } else { 1 };
-        self.code_streak().is_some_and(is_failing)
-            || self.info.search_attributes.indexed_fields.contains_key(problems::ATTRIBUTE)
+        self.code_streak().is_some_and(is_failing) || self.reports_faulty_code()
+    }
+
+    /// The types of the activities that keep failing, each with the cause of the first one's error.
+    pub(crate) fn activity_causes(&self) -> BTreeMap<String, String> {
+        let failing = self.activities.values().filter(|a| self.failing_since(a).is_some());
+        first_causes(
+            failing.filter_map(|a| Some((a.activity_type.as_str(), a.last_failure.as_ref()?))),
+        )
+    }
+
+    /// The same for Nexus operations.
+    pub(crate) fn operation_causes(&self) -> BTreeMap<String, String> {
+        let failing = self.nexus.values().filter(|o| o.failing_since().is_some());
+        first_causes(
+            failing.filter_map(|o| Some((o.full_name(), o.request()?.last_failure.as_ref()?))),
+        )
+    }
+
+    /// The cause of the error in the workflow's code, if that fails.
+    pub(crate) fn code_cause(&self) -> Option<String> {
+        self.is_code_failing().then(|| {
+            let summary = self.code_streak().map(|streak| streak.summary.as_str());
+            failure::cause_of("", "", summary.or_else(|| self.reported_cause()).unwrap_or(""))
+        })
     }
 
     /// True if the attribute has this value.
@@ -134,17 +167,18 @@ impl State {
                 words.extend((!names.is_empty()).then(|| category.to_owned()));
                 words.extend(names.iter().take(NAMES_MAX).map(|name| format!("{start}{name}")));
             };
-            let failing = self.activities.values().filter(|a| self.failing_since(a).is_some());
-            add(CATEGORY, TYPE, failing.map(|a| a.activity_type.as_str()).collect());
-            let failing = self.nexus.values().filter(|o| o.failing_since().is_some());
-            let names: Vec<String> = failing.map(Operation::full_name).collect();
-            add(OPERATIONS, OPERATION, names.iter().map(String::as_str).collect());
+            let (activities, operations) = (self.activity_causes(), self.operation_causes());
+            add(CATEGORY, TYPE, activities.keys().map(String::as_str).collect());
+            add(OPERATIONS, OPERATION, operations.keys().map(String::as_str).collect());
             let long = self.activities.values().filter(|activity| is_long(activity));
             let workers: BTreeSet<&str> = long.filter_map(worker).collect();
             let is_new = |a: &&Activity| worker(a).is_some_and(|name| !workers.contains(name));
             next = self.activities.values().filter(is_new).filter_map(long_at).min();
             add(LONG_ATTEMPTS, WORKER, workers);
-            words.extend(self.is_code_failing().then(|| CODE.to_owned()));
+            let code = self.code_cause();
+            words.extend(code.is_some().then(|| CODE.to_owned()));
+            let causes = activities.values().chain(operations.values()).chain(&code);
+            words.extend(causes.map(|cause| format!("{ERROR}{cause}")));
         }
         self.set_problems(&words);
         next.map(|at| self.wall_clock(at))
@@ -188,12 +222,28 @@ impl State {
     pub(crate) fn shown_attributes(&self) -> SearchAttributes {
         let mut shown = self.info.search_attributes.clone();
         // A description has the priority itself.
-        for name in super::priority::ATTRIBUTES.into_iter().chain([ATTRIBUTE]) {
+        for name in
+            super::priority::ATTRIBUTES.into_iter().chain([ATTRIBUTE]).chain(failure::ATTRIBUTES)
+        {
             shown.indexed_fields.remove(name);
         }
         self.show_waiters(&mut shown);
         shown
     }
+}
+
+/// The cause of the first failure under each name. So a run is in one line for each of its failing steps.
+fn first_causes<'a, N: Ord + AsRef<str>>(
+    failures: impl Iterator<Item = (N, &'a Failure)>,
+) -> BTreeMap<String, String> {
+    let mut first = BTreeMap::new();
+    for (name, failure) in failures {
+        first.entry(name).or_insert(failure);
+    }
+    let named = first.into_iter().take(NAMES_MAX).map(|(name, failure)| {
+        (name.as_ref().to_owned(), FailureRecord::of_step(name.as_ref(), failure).cause)
+    });
+    named.collect()
 }
 
 /// The worker that has an attempt of the activity.

@@ -16,11 +16,22 @@ const FAILURES: i32 = 5;
 const MARK: &str = "failed-workflow-task/";
 
 /// Why a workflow task failed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Problem {
     Failed(WorkflowTaskFailedCause),
     TimedOut(TimeoutType),
 }
+
+/// What is no fault of the workflow's code. The server ends such tasks for reasons of its own.
+pub(super) const HARMLESS: [Problem; 7] = [
+    Problem::TimedOut(TimeoutType::ScheduleToStart),
+    Problem::Failed(WorkflowTaskFailedCause::UnhandledCommand),
+    Problem::Failed(WorkflowTaskFailedCause::ResetStickyTaskQueue),
+    Problem::Failed(WorkflowTaskFailedCause::ForceCloseCommand),
+    Problem::Failed(WorkflowTaskFailedCause::FailoverCloseCommand),
+    Problem::Failed(WorkflowTaskFailedCause::ResetWorkflow),
+    Problem::Failed(WorkflowTaskFailedCause::WorkflowPauseRequestedBeforeTaskStarted),
+];
 
 impl Problem {
     /// Category and cause, as in the search attribute.
@@ -54,6 +65,13 @@ impl State {
             let payload = keyword_list(&problem.words());
             info.search_attributes.indexed_fields.insert(ATTRIBUTE.to_owned(), payload);
         }
+    }
+
+    /// True if the attribute is set, and its cause may be a fault of the workflow's code.
+    pub(super) fn reports_faulty_code(&self) -> bool {
+        self.info.search_attributes.indexed_fields.get(ATTRIBUTE).is_some_and(|reported| {
+            HARMLESS.iter().all(|problem| keyword_list(&problem.words()).data != reported.data)
+        })
     }
 
     /// The cause in the attribute, such as `NonDeterministicError`. `None` if a client set another value.

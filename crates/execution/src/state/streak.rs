@@ -1,19 +1,20 @@
 //! Failures in a row: when they began, and how many there were. Only a run that fails has such rows.
 
 use everspan_proto::{
-    enums::{ApplicationErrorCategory, TimeoutType, WorkflowTaskFailedCause},
+    enums::{ApplicationErrorCategory, TimeoutType},
     failure::{Failure, failure::FailureInfo},
 };
-use everspan_types::Time;
+use everspan_types::{Time, failure::headline};
 use serde::{Deserialize, Serialize};
 
-use super::{Activity, State, problems::Problem};
+use super::{
+    Activity, State,
+    problems::{HARMLESS, Problem},
+};
 use crate::convert::camel;
 
 /// Key of the streak of workflow tasks. No event has this ID.
 const WORKFLOW_TASKS: i64 = 0;
-/// Most characters of a failure in its summary.
-const SUMMARY_MAX: usize = 200;
 
 /// Failures in a row of one activity or of a run's workflow tasks, or the starts that a schedule skipped behind one
 /// workflow. Since [`everspan_types::wire::VERDICTS`].
@@ -39,17 +40,8 @@ impl State {
         problem: Problem,
         failure: Option<&Failure>,
     ) {
-        use WorkflowTaskFailedCause as Cause;
         let summary = match problem {
-            // None of these is a fault of the workflow's code.
-            Problem::TimedOut(TimeoutType::ScheduleToStart)
-            | Problem::Failed(
-                Cause::UnhandledCommand
-                | Cause::ResetStickyTaskQueue
-                | Cause::ForceCloseCommand
-                | Cause::FailoverCloseCommand
-                | Cause::ResetWorkflow,
-            ) => return,
+            _ if HARMLESS.contains(&problem) => return,
             Problem::TimedOut(_) => None,
             Problem::Failed(cause) => Some(match failure.map(summary) {
                 Some(text) if !text.is_empty() => text,
@@ -116,28 +108,13 @@ fn is_benign(failure: &Failure) -> bool {
 
 /// A failure in a few words: "KeyError: 'customer'".
 pub(crate) fn summary(failure: &Failure) -> String {
-    // A failure that was too large for the state is the cause of another one, which says so.
-    let is_wrapped = matches!(failure.failure_info, Some(FailureInfo::ServerFailureInfo(_)));
-    let failure = failure.cause.as_deref().filter(|_| is_wrapped).unwrap_or(failure);
-    let message = failure.message.lines().next().unwrap_or_default();
-    let kind = match &failure.failure_info {
-        Some(FailureInfo::TimeoutFailureInfo(info)) => match info.timeout_type() {
-            TimeoutType::StartToClose => return "its attempts time out".to_owned(),
-            TimeoutType::Heartbeat => return "its heartbeats time out".to_owned(),
-            _ => "",
-        },
-        Some(FailureInfo::ApplicationFailureInfo(info)) => info.r#type.as_str(),
-        _ => "",
+    let timeout = match &failure.failure_info {
+        Some(FailureInfo::TimeoutFailureInfo(info)) => Some(info.timeout_type()),
+        _ => None,
     };
-    let is_telling = !message.starts_with(kind)
-        && !matches!(kind, "Error" | "Exception" | "wrapError" | "errorString" | "fundamental");
-    let parts = match (is_telling, message) {
-        (true, "") => [kind, "", ""],
-        (true, _) => [kind, ": ", message],
-        (false, _) => ["", "", message],
-    };
-    let mut letters = parts.into_iter().flat_map(str::chars);
-    let mut summary: String = letters.by_ref().take(SUMMARY_MAX).collect();
-    summary.extend(letters.next().map(|_| '…'));
-    summary
+    match timeout {
+        Some(TimeoutType::StartToClose) => "its attempts time out".to_owned(),
+        Some(TimeoutType::Heartbeat) => "its heartbeats time out".to_owned(),
+        _ => headline(failure),
+    }
 }

@@ -46,7 +46,10 @@ impl Transaction<'_> {
                 }),
             );
         }
-        self.next_attempt(true);
+        // No worker has attempted a task that a pause ends.
+        self.next_attempt(
+            cause != WorkflowTaskFailedCause::WorkflowPauseRequestedBeforeTaskStarted,
+        );
         self.state.report_problem(Problem::Failed(cause));
     }
 

@@ -20,7 +20,11 @@ use everspan_types::{
 use futures::{FutureExt, future::BoxFuture};
 use serde::{Deserialize, Serialize};
 
-use super::{CallContext, Frontend, message::FramedMessage, visibility::info};
+use super::{
+    CallContext, Frontend,
+    message::FramedMessage,
+    visibility::{info, shows_failures},
+};
 
 const TOKEN_VERSION: u8 = 1;
 /// Longest search for a page's first run. After it, the client gets an empty page with a token.
@@ -204,6 +208,7 @@ impl Frontend {
         let token = token.transpose()?;
         let now = token.as_ref().map_or(cx.now, |token| token.now);
         let query = self.parse_at(&namespace, &r.query, now)?;
+        let with_failure = shows_failures(&query);
         let checksum = query.checksum();
         if token.as_ref().is_some_and(|token| token.query != checksum) {
             return Err(Error::invalid("the page token belongs to another query"));
@@ -230,8 +235,9 @@ impl Frontend {
             page.rows.truncate(size);
             page.next = page.rows.last().and_then(|row| table.key(row));
         }
-        let listed =
-            |row: &Vec<_>| Ok(info(record_of(namespace.id, row).map_err(damaged)?, &namespace));
+        let listed = |row: &Vec<_>| {
+            Ok(info(record_of(namespace.id, row).map_err(damaged)?, &namespace, with_failure))
+        };
         let next = page.next.map(|before| ArchiveListToken { query: checksum, now, before });
         Ok(api::ListArchivedWorkflowExecutionsResponse {
             executions: page.rows.iter().map(listed).collect::<Result<_>>()?,

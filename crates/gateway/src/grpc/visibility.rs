@@ -6,7 +6,7 @@ use bytes::Bytes;
 use everspan_clock::now;
 use everspan_meta::Namespace;
 use everspan_proto::{workflow::WorkflowExecutionInfo, workflowservice as api};
-use everspan_types::{Error, Result, Time, wire::GROUPED_COUNTS};
+use everspan_types::{Error, Result, Time, failure, wire::GROUPED_COUNTS};
 use everspan_visibility::{
     AttributeType, PageToken, Query, Record, closed_query, count_response, open_query,
 };
@@ -21,15 +21,30 @@ fn custom_type(namespace: &Namespace, name: &str) -> Option<AttributeType> {
     AttributeType::from_name(crate::validate::type_name(*namespace.attributes.get(name)?)?)
 }
 
+/// True if a list shows the records of failures. The Temporal server has none, so the filter must name them.
+pub(super) fn shows_failures(query: &Query) -> bool {
+    query.names().iter().any(|name| failure::ATTRIBUTES.contains(name))
+}
+
 /// A run in the API's form. Its search attributes have their registered types, whichever its clients gave.
-pub(super) fn info(mut record: Record, namespace: &Namespace) -> WorkflowExecutionInfo {
+pub(super) fn info(
+    mut record: Record,
+    namespace: &Namespace,
+    with_failure: bool,
+) -> WorkflowExecutionInfo {
     for (name, value) in &mut record.search_attributes {
         let other = custom_type(namespace, name).filter(|kind| *kind != value.kind());
         if let Some(registered) = other.and_then(|kind| value.as_kind(kind)) {
             *value = registered;
         }
     }
-    record.to_info()
+    let mut info = record.to_info();
+    if let Some(shown) = info.search_attributes.as_mut().filter(|_| with_failure) {
+        let field =
+            |name: &str| Some((name.to_owned(), record.search_attributes.get(name)?.to_payload()));
+        shown.indexed_fields.extend(failure::ATTRIBUTES.into_iter().filter_map(field));
+    }
+    info
 }
 
 /// The time of `NOW()` in a list: that of its first page.
@@ -89,6 +104,7 @@ impl Frontend {
             }
             Some(token.cursor)
         };
+        let with_failure = shows_failures(&query);
         let page = self.inner.shards.list(namespace.id, Arc::new(query), after, size);
         let page = tokio::time::timeout(cx.wait().saturating_sub(SEARCH_MARGIN), page).await;
         let page = page.map_err(|_| {
@@ -97,7 +113,8 @@ impl Frontend {
             Error::DeadlineExceeded(why.into())
         })??;
         let next = page.next.map(|cursor| PageToken { query: checksum, cursor, now }.to_bytes());
-        let infos = page.records.into_iter().map(|record| info(record, namespace)).collect();
+        let infos =
+            page.records.into_iter().map(|record| info(record, namespace, with_failure)).collect();
         Ok((infos, next.unwrap_or_default()))
     }
 

@@ -8,7 +8,7 @@ use std::{
 
 use everspan_broker::PolledQueue;
 use everspan_execution::{FailingPart, LongAttempt, RunObstacles, state::failing};
-use everspan_shard::{FailingRuns, StuckFacts, TASKS_READ, WorkerRuns};
+use everspan_shard::{ErrorRuns, FailingRuns, StuckFacts, TASKS_READ, WorkerRuns};
 use everspan_types::{
     FairShare, NamespaceId, QueueKey, RESERVED_QUEUE, TaskKind, Time, UNVERSIONED, Version,
     plain_queue,
@@ -16,6 +16,7 @@ use everspan_types::{
 };
 
 use super::{
+    errors,
     presence::WorkerPresence,
     sightings::POLL_MAX,
     similar::similar,
@@ -45,6 +46,7 @@ pub(crate) struct LateQueue {
 #[derive(Debug, Default)]
 pub(crate) struct NamespaceFacts {
     pub(crate) failing: Vec<FailingRuns>,
+    errors: Vec<ErrorRuns>,
     /// The oldest first.
     pub(crate) late: Vec<LateQueue>,
     pub(crate) workers: Vec<WorkerRuns>,
@@ -77,6 +79,9 @@ pub(crate) fn by_namespace<'a>(
         }
         for failing in &facts.report.failing {
             all.entry(failing.namespace).or_default().failing.push(failing.clone());
+        }
+        for error in &facts.errors {
+            all.entry(error.runs.namespace).or_default().errors.push(error.clone());
         }
         for worker in &facts.workers {
             all.entry(worker.namespace).or_default().workers.push(worker.clone());
@@ -164,7 +169,7 @@ impl Verdicts {
         let is_estimate = groups.iter().any(|group| group.is_estimate)
             || (facts.lacks_shared && groups.len() > 1);
         let listing = StuckListing {
-            groups,
+            groups: errors::split(groups, facts.errors),
             total,
             is_estimate,
             delays,
@@ -286,7 +291,7 @@ pub(crate) fn is_of_users(queue: &str) -> bool {
     ![SYSTEM_QUEUE, RESERVED_QUEUE, "temporal-sys/"].iter().any(|start| queue.starts_with(start))
 }
 
-fn cause_of(part: FailingPart) -> StuckCause {
+pub(super) fn cause_of(part: FailingPart) -> StuckCause {
     match part {
         FailingPart::Activity => StuckCause::ActivityFails,
         FailingPart::Operation => StuckCause::OperationFails,
@@ -349,7 +354,7 @@ fn summed(groups: impl Iterator<Item = StuckGroup>) -> Vec<StuckGroup> {
     all
 }
 
-fn problem(start: &str, name: &str) -> String {
+pub(super) fn problem(start: &str, name: &str) -> String {
     format!("{} = {}", failing::ATTRIBUTE, quoted(&format!("{start}{name}")))
 }
 

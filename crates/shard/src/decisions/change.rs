@@ -8,10 +8,15 @@ use everspan_execution::{
 };
 use everspan_proto::history::HistoryEvent;
 use everspan_storage::Batch;
-use everspan_types::{Offer, Result, Time, Usage, wire::SCHEDULE_FILTERS};
+use everspan_types::{
+    Offer, Result, Time, Usage,
+    failure::FailureRecord,
+    wire::{FAILURE_RECORDS, SCHEDULE_FILTERS},
+};
 use everspan_visibility as visibility;
 
 use crate::{
+    closed_workflows::ClosedWorkflow,
     decisions::{offers::Offers, warnings},
     outcome::{Effect, Outcome},
     rows::{history, keys, list_record},
@@ -85,6 +90,10 @@ impl Run {
             }
             return offers.put(out);
         }
+        if t.closed && !self.state.is_standalone() {
+            let failure = self.record_failure(shard, &t.events);
+            out.effects.push(Effect::Closed(ClosedWorkflow::new(&self.state.info, failure)));
+        }
         // Most changes have no more rows.
         out.batch.ops.reserve(12);
         self.largest_events_bytes = self.largest_events_bytes.max(t.history.len());
@@ -121,6 +130,20 @@ impl Run {
             shard.record_close(&self.state, &mut out.batch);
             shard.mark_pending(&self.state, &mut out.batch);
         }
+    }
+
+    /// Gives the run the record of its failure, if these events have one. Call it before the rows are written.
+    pub(crate) fn record_failure(
+        &mut self,
+        shard: &Shard,
+        events: &[HistoryEvent],
+    ) -> Option<FailureRecord> {
+        let record = execution::failure_record(&self.state, events)?;
+        // Earlier releases would show the attributes to all clients.
+        if shard.protocol.get() >= FAILURE_RECORDS {
+            record.add_to(&mut self.state.info.search_attributes);
+        }
+        Some(record)
     }
 
     /// Writes the changed parts of the run's state.

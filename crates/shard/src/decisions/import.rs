@@ -247,6 +247,7 @@ impl Run {
         let before = usage::of_run(&self.state.info).open;
         self.state.import_events(&events, raw.len(), &shard.limits)?;
         shard.open_runs.delta += usage::of_run(&self.state.info).open - before;
+        self.record_failure(shard, &events);
         let mut rest = events;
         while !rest.is_empty() {
             let end = rest.iter().skip(1).position(begins_batch).map_or(rest.len(), |at| at + 1);

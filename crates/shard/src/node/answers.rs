@@ -94,6 +94,11 @@ impl Shards {
                     (facts, overlaps)
                 }))
             }
+            ShardQuestion::StuckErrors { shard, namespace } => {
+                let facts =
+                    self.request_local::<StuckFacts>(shard, ShardRequest::Stuck(namespace)).await;
+                wire::to_bytes(&facts.map(StuckFacts::into_sent))
+            }
             ShardQuestion::Backlogs { shard, namespace } => {
                 let survey = self
                     .request_local::<BacklogSurvey>(shard, ShardRequest::Backlogs(Some(namespace)))

@@ -5,7 +5,10 @@ use std::time::Duration;
 use everspan_execution::{RunDependency, RunObstacles};
 use everspan_types::{
     Error, NamespaceId, Result, ShardId,
-    wire::{PROVISIONAL_PERMITS, QUEUE_LISTS, STUCK_OVERLAPS, STUCK_REPORTS, SURVEYS, VERDICTS},
+    wire::{
+        FAILURE_RECORDS, PROVISIONAL_PERMITS, QUEUE_LISTS, STUCK_OVERLAPS, STUCK_REPORTS, SURVEYS,
+        VERDICTS,
+    },
 };
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
@@ -18,7 +21,7 @@ use crate::{
     shard::{
         overlaps::RunOverlaps,
         queue_sums::{BacklogSurvey, QueueBacklog},
-        stuck::{ObstaclesCall, StuckFacts, StuckReport, StuckSurvey},
+        stuck::{ObstaclesCall, SentFacts, StuckFacts, StuckReport, StuckSurvey},
     },
 };
 
@@ -36,6 +39,10 @@ impl Shards {
     ) -> Result<Vec<(ShardId, Option<StuckFacts>)>> {
         self.check_protocol(STUCK_REPORTS, "does not know what is stuck")?;
         let ask = ShardRequest::Stuck(namespace);
+        if self.speaks(FAILURE_RECORDS) {
+            let question = |shard| ShardQuestion::StuckErrors { shard, namespace };
+            return self.request_from_leaders::<_, SentFacts>(&ask, question).await;
+        }
         if self.speaks(STUCK_OVERLAPS) {
             let question = |shard| ShardQuestion::StuckOverlaps { shard, namespace };
             return self

@@ -272,6 +272,11 @@ pub(crate) enum ShardQuestion {
         shard: ShardId,
         call: ObstaclesCall,
     },
+    /// Like `StuckOverlaps`, with the errors: `SentFacts`. Since [`wire::FAILURE_RECORDS`].
+    StuckErrors {
+        shard: ShardId,
+        namespace: Option<NamespaceId>,
+    },
 }
 
 impl ShardQuestion {
@@ -357,6 +362,7 @@ impl ShardQuestion {
             }
             ShardQuestion::Stuck { shard, namespace }
             | ShardQuestion::SurveyStuck { shard, namespace }
+            | ShardQuestion::StuckErrors { shard, namespace }
             | ShardQuestion::StuckOverlaps { shard, namespace }
             | ShardQuestion::StuckFacts { shard, namespace } => {
                 (shard, ShardRequest::Stuck(namespace))

@@ -265,6 +265,7 @@ impl<D: Driver> Replica<D> {
                     self.outbox.committed(to, sequence);
                     lanes.insert(to);
                 }
+                Effect::Closed(workflow) => workflow.report(at.now),
                 Effect::Adopt => self.adopt(),
                 Effect::Filled => {
                     if let Some(term) = self.term() {

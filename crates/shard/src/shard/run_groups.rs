@@ -113,6 +113,16 @@ impl<K: Ord + Clone, V> RunGroups<K, V> {
         group.into_iter().flat_map(|group| &group.runs).map(|(_, run)| *run)
     }
 
+    /// The keys of a namespace's groups, from `first` on.
+    pub(super) fn keys_from<'a>(
+        &'a self,
+        namespace: NamespaceId,
+        first: &'a K,
+    ) -> impl Iterator<Item = &'a K> {
+        let groups = self.groups.get(&namespace).into_iter();
+        groups.flat_map(move |groups| groups.range::<K, _>(first..)).map(|(key, _)| key)
+    }
+
     /// True if a run of this namespace found no room.
     pub(super) fn is_cut(&self, namespace: NamespaceId) -> bool {
         self.cut.contains(&namespace)

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use everspan_execution::{
     FailingPart, LongAttempt, RunDependency, RunObstacles, SkippingSchedule, State, long_attempts,
-    skipping_schedule, state::failing, stuck_reasons, waiting_tasks,
+    skipping_schedule, state::failing, stuck_errors, stuck_reasons, waiting_tasks,
 };
 use everspan_types::{NamespaceId, QueueKey, Result, RunId, TaskKind, Time, plain_queue};
 use everspan_visibility as visibility;
@@ -30,6 +30,8 @@ use crate::{
 const RUNS_STEP: usize = 64;
 /// Most reasons for failures in a report.
 const REASONS_MAX: usize = 1_000;
+/// Most errors of one step that a shard tells apart. Messages with names in them would each be a group.
+const ERRORS_MAX: usize = 200;
 /// Most pairs of a worker and a queue with long attempts in a report.
 const WORKERS_MAX: usize = 20_000;
 /// Most schedules in a report.
@@ -63,6 +65,14 @@ pub struct FailingRuns {
     pub runs: u64,
     /// Since when the first of them fails.
     pub since: Time,
+}
+
+/// Those of some [`FailingRuns`] that have the same error. Since [`everspan_types::wire::FAILURE_RECORDS`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ErrorRuns {
+    pub runs: FailingRuns,
+    /// See [`everspan_types::failure::cause_of`].
+    pub cause: String,
 }
 
 /// What a shard knows of its stuck runs.
@@ -105,6 +115,18 @@ pub struct StuckFacts {
     /// None from nodes of earlier releases. Later ones send it beside the facts.
     #[serde(skip)]
     pub overlaps: Option<RunOverlaps>,
+    /// Only in the facts of a single namespace. Sent like `overlaps`.
+    #[serde(skip)]
+    pub errors: Vec<ErrorRuns>,
+}
+
+/// Facts as nodes send them, with the fields that their own encoding skips.
+pub(crate) type SentFacts = (StuckFacts, Option<RunOverlaps>, Vec<ErrorRuns>);
+
+impl From<SentFacts> for StuckFacts {
+    fn from((facts, overlaps, errors): SentFacts) -> Self {
+        Self { overlaps, errors, ..facts }
+    }
 }
 
 impl From<(StuckFacts, Option<RunOverlaps>)> for StuckFacts {
@@ -126,6 +148,11 @@ impl From<StuckReport> for StuckFacts {
 }
 
 impl StuckFacts {
+    pub(crate) fn into_sent(mut self) -> SentFacts {
+        let (overlaps, errors) = (self.overlaps.take(), std::mem::take(&mut self.errors));
+        (self, overlaps, errors)
+    }
+
     /// The part that nodes of earlier releases can read.
     pub(crate) fn into_survey(mut self) -> StuckSurvey {
         self.report.failing.retain(|failing| failing.part != FailingPart::Operation);
@@ -158,6 +185,8 @@ enum StuckSearch {
 pub(crate) struct StuckRuns {
     /// By what fails, with the time of the first failure, and one of the last failures.
     failing: RunGroups<(FailingPart, String), String>,
+    /// The same runs, also by the cause of their error.
+    errors: RunGroups<(FailingPart, String, String), String>,
     /// By worker and queue, with the deadline, and the attempt that had the latest sign.
     workers: RunGroups<(String, String), LongAttempt>,
     /// Each schedule is a group of its own.
@@ -176,7 +205,13 @@ impl StuckRuns {
             let found = skipping_schedule(state).map(|found| (run.1, found.since, found));
             return self.schedules.record(run, found.into_iter().collect(), |old, new| *old = new);
         }
-        let failing = stuck_reasons(state).into_iter();
+        let reasons = stuck_reasons(state);
+        let errors = stuck_errors(state, &reasons).into_iter().map(|(reason, cause)| {
+            ((reason.part, reason.name.clone(), cause), reason.since, reason.detail.clone())
+        });
+        let errors = errors.filter(|(key, ..)| self.has_room_for(run.0, key)).collect();
+        self.errors.record(run, errors, |old, new| *old = new);
+        let failing = reasons.into_iter();
         let failing =
             failing.map(|reason| ((reason.part, reason.name), reason.since, reason.detail));
         self.failing.record(run, failing.collect(), |old, new| *old = new);
@@ -185,6 +220,30 @@ impl StuckRuns {
         self.workers.record(run, attempts.collect(), |old, new| {
             *old = LongAttempt { last_sign: new.last_sign.max(old.last_sign), ..new };
         });
+    }
+
+    /// True if an error has a group, or its step has fewer than [`ERRORS_MAX`].
+    fn has_room_for(&self, namespace: NamespaceId, error: &(FailingPart, String, String)) -> bool {
+        if self.errors.members(namespace, error).next().is_some() {
+            return true;
+        }
+        let first = (error.0, error.1.clone(), String::new());
+        let last = self.errors.keys_from(namespace, &first).nth(ERRORS_MAX - 1);
+        last.is_none_or(|(part, name, _)| *part != error.0 || *name != error.1)
+    }
+
+    /// The largest errors of a namespace. Each step keeps its largest before any keeps a second.
+    fn errors(&self, namespace: NamespaceId) -> Vec<ErrorRuns> {
+        let (all, _) = self.errors.heaviest(Some(namespace), usize::MAX, |group| group.runs);
+        let mut steps = BTreeSet::new();
+        let (first, further): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|group| steps.insert((group.key.0, group.key.1.as_str())));
+        let kept = first.into_iter().chain(further).take(2 * REASONS_MAX).map(|group| {
+            let ((part, name, cause), detail) = (group.key.clone(), group.value.clone());
+            let (runs, since) = (group.runs, group.first);
+            ErrorRuns { runs: FailingRuns { namespace, part, name, detail, runs, since }, cause }
+        });
+        kept.collect()
     }
 
     /// Drops everything, since runs changed without notice. The next question begins a new search.
@@ -223,6 +282,7 @@ impl StuckRuns {
             workers: workers.collect(),
             schedules: schedules.into_iter().flatten().map(|group| group.value.clone()).collect(),
             overlaps: None,
+            errors: namespace.map(|namespace| self.errors(namespace)).unwrap_or_default(),
         }
     }
 

@@ -1,7 +1,8 @@
-//! Sorts failed runs by their causes. No list has the cause, so this reads the last event of each run.
+//! Sorts failed runs by the causes in the records of their failures.
 
 use std::collections::HashMap;
 
+use everspan_types::failure::{FailureRecord, WITH_RECORDS};
 use futures::{StreamExt, stream};
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -48,15 +49,19 @@ pub(crate) struct FailureScan {
 async fn cause(
     visit: &Visit,
     run: &RunName,
-    workflow_type: &str,
+    workflow_type: String,
+    mut record: Option<FailureRecord>,
 ) -> Result<Option<FailureCause>, Status> {
     match latest_run(visit, run).await {
         Ok(latest) if run_id(&latest) == run.run => {}
         Err(status) if status.code() != Code::NotFound => return Err(status),
         _ => return Ok(None),
     }
-    let last = reader::latest(visit, run, 1).await?;
-    Ok(last.first().and_then(|last| FailureCause::of(workflow_type, last)))
+    if record.is_none() {
+        // It closed under an earlier release.
+        record = reader::latest(visit, run, 1).await?.first().and_then(FailureRecord::of_close);
+    }
+    Ok(record.map(|record| FailureCause { workflow_type, record }))
 }
 
 impl FailureScan {
@@ -68,6 +73,7 @@ impl FailureScan {
     ) -> Result<Self, Status> {
         let filter =
             Search { state: StateChoice::Failed, ..Search::default() }.whole(filter, visit.now);
+        let filter = format!("{filter} AND {WITH_RECORDS}");
         let found =
             lists::recent(visit, ExecutionKind::Workflow, (namespace, &filter), count).await?;
         Ok(Self { is_cut: !found.next.is_empty(), listed: found.rows, ..Self::default() })
@@ -87,7 +93,9 @@ impl FailureScan {
                 run: row.run.clone(),
             };
             let workflow_type = row.name.clone();
-            async move { (cause(visit, &run, &workflow_type).await, run) }
+            let attributes = row.info.as_ref().and_then(|info| info.search_attributes.as_ref());
+            let record = attributes.and_then(FailureRecord::from_attributes);
+            async move { (cause(visit, &run, workflow_type, record).await, run) }
         };
         let causes = stream::iter(&self.listed[self.read..]).map(read).buffered(AT_ONCE);
         let causes: Vec<_> = causes.take_until(tokio::time::sleep_until(until)).collect().await;

@@ -83,7 +83,11 @@ pub(super) fn causes(
                 @for (n, group) in shown.iter().enumerate() {
                     li {
                         (Mark::Failed.silent())
-                        p { (group.cause.line()) }
+                        @let running = &group.cause.record.running;
+                        p {
+                            (group.cause.line())
+                            @if !running.is_empty() { span.soft { " (still running: " (running.join(", ")) ")" } }
+                        }
                         b.n { (text::number(group.runs.len())) }
                         @if visit.may_write(namespace) {
                             @let to = address(namespace, filter).with("cause", &group.key).get();

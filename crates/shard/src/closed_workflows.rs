@@ -1,0 +1,143 @@
+//! Counts the workflows that close on this node's shards, and logs those that fail. Users choose the names in the
+//! labels, so their number has bounds.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::LazyLock,
+    time::Duration,
+};
+
+use everspan_execution::state::Info;
+use everspan_types::{
+    AllowedRate, RateLimiter, RunId, Time,
+    failure::{FailureRecord, shortened},
+};
+use everspan_visibility::status_name;
+use parking_lot::Mutex;
+use prometheus::{IntCounterVec, register_int_counter_vec};
+use tracing::warn;
+
+/// The value of a label beyond the bounds.
+const OTHERS: &str = "(others)";
+/// Most namespaces with labels of their own.
+const NAMESPACES_MAX: usize = 1_000;
+/// Most workflow types of a namespace, and most of its errors.
+const NAMES_MAX: usize = 100;
+/// The same once all namespaces together have [`NAMES_SHARED`].
+const NAMES_OF_EACH: usize = 5;
+const NAMES_SHARED: usize = 5_000;
+/// The rate of a namespace's lines in the log, and how long it may save them up.
+const LOG_RATE: AllowedRate = AllowedRate::Every(Duration::from_secs(10));
+const LOG_BURST: Duration = Duration::from_secs(90);
+
+static CLOSED: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
+    let help = "Runs of workflows that closed on this node's shards";
+    let labels = ["namespace", "workflow_type", "status"];
+    register_int_counter_vec!("everspan_closed_workflows_total", help, &labels).ok()
+});
+
+static FAILURES: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
+    let help = "Runs of workflows that failed or timed out on this node's shards";
+    let labels = ["namespace", "workflow_type", "step", "error_type"];
+    register_int_counter_vec!("everspan_workflow_failures_total", help, &labels).ok()
+});
+
+static REPORTED: LazyLock<Mutex<ReportedNames>> = LazyLock::new(Mutex::default);
+
+#[derive(Default)]
+struct ReportedNames {
+    namespaces: BTreeMap<String, NamespaceNames>,
+    /// The types and errors of all namespaces.
+    count: usize,
+}
+
+#[derive(Default)]
+struct NamespaceNames {
+    types: BTreeSet<String>,
+    errors: BTreeSet<[String; 3]>,
+    log: RateLimiter,
+    /// Failures since the last line in the log.
+    omitted: u64,
+}
+
+impl NamespaceNames {
+    /// The number of failures that had no line, if this one may have one.
+    fn take_line(&mut self, now: Time) -> Option<u64> {
+        if self.log.ready(LOG_RATE) > now {
+            self.omitted += 1;
+            return None;
+        }
+        self.log.take(LOG_RATE, LOG_BURST, now);
+        Some(std::mem::take(&mut self.omitted))
+    }
+}
+
+/// True if a name has a series of its own, or gets one now.
+fn admit<N: Ord + Clone>(names: &mut BTreeSet<N>, name: &N, count: &mut usize) -> bool {
+    if names.contains(name) {
+        return true;
+    }
+    let max = if *count < NAMES_SHARED { NAMES_MAX } else { NAMES_OF_EACH };
+    let is_added = names.len() < max && names.insert(name.clone());
+    *count += usize::from(is_added);
+    is_added
+}
+
+/// A run of a workflow that has closed.
+#[derive(Debug)]
+pub struct ClosedWorkflow {
+    namespace: String,
+    workflow_type: String,
+    status: i32,
+    run_id: RunId,
+    /// With the workflow's ID.
+    failure: Option<Box<(String, FailureRecord)>>,
+}
+
+impl ClosedWorkflow {
+    pub(crate) fn new(info: &Info, failure: Option<FailureRecord>) -> Self {
+        Self {
+            namespace: info.namespace_name.clone(),
+            workflow_type: shortened(&info.workflow_type),
+            status: info.status,
+            run_id: info.run_id,
+            failure: failure.map(|record| Box::new((info.workflow_id.clone(), record))),
+        }
+    }
+
+    /// Counts the run, and logs its failure. The log gets no message of an error, since an erasure does not reach it.
+    pub(crate) fn report(&self, now: Time) {
+        let mut reported = REPORTED.lock();
+        let ReportedNames { namespaces, count } = &mut *reported;
+        let has_room =
+            namespaces.len() < NAMESPACES_MAX || namespaces.contains_key(&self.namespace);
+        let namespace = if has_room { self.namespace.as_str() } else { OTHERS };
+        let names = match namespaces.get_mut(namespace) {
+            Some(names) => names,
+            None => namespaces.entry(namespace.to_owned()).or_default(),
+        };
+        let is_named = admit(&mut names.types, &self.workflow_type, count);
+        let workflow_type = if is_named { self.workflow_type.as_str() } else { OTHERS };
+        let status = status_name(self.status);
+        if let Some(closed) = CLOSED.as_ref() {
+            closed.with_label_values(&[namespace, workflow_type, status]).inc();
+        }
+        let Some((workflow_id, record)) = self.failure.as_deref() else { return };
+        let (step, error_type) = (record.step.as_str(), record.error_type.as_str());
+        let error = [workflow_type, step, error_type].map(str::to_owned);
+        let labels = match admit(&mut names.errors, &error, count) {
+            true => [namespace, workflow_type, step, error_type],
+            false => [namespace, workflow_type, OTHERS, OTHERS],
+        };
+        let line = names.take_line(now);
+        drop(reported);
+        if let Some(failures) = FAILURES.as_ref() {
+            failures.with_label_values(&labels).inc();
+        }
+        if let Some(omitted) = line {
+            warn!(namespace = self.namespace.as_str(), workflow_type = self.workflow_type.as_str(),
+                workflow_id = workflow_id.as_str(), run_id = %self.run_id, status, step, error_type,
+                cause = record.cause.as_str(), omitted, "a workflow failed");
+        }
+    }
+}
