@@ -108,6 +108,8 @@ CASES = {
     "parallel": Case(
         [["beside", [ship_after("pack")], [do("charge"), do("pack", **HANGS)]]],
         {AGAIN: ["ship", "pack"], KEPT: ["charge"]},
+        "repeats pack, which had begun and may have taken effect",
+        is_warned=True,
     ),
     "fails-twice": Case(
         [do("charge"), SHIP],
@@ -117,6 +119,8 @@ CASES = {
     "child-completed-beside": Case(
         [["beside", [ship_after("pack")], [["child", "bill", [do("bill")]], do("pack", **HANGS)]]],
         {AGAIN: ["ship", "pack"], KEPT: ["child bill"]},
+        "ship runs with its old input and options",
+        is_warned=True,
     ),
     "child-terminated-beside": Case(
         [["beside", [ship_after("bill")], [["child", "bill", [do("bill", **HANGS)]]]]],
@@ -213,6 +217,7 @@ CASES = {
         [do("ship", **HANGS)],
         {AGAIN: ["ship"]},
         "timeout counts from the retry",
+        is_warned=True,
         options={"run_timeout": timedelta(seconds=12)},
     ),
 }

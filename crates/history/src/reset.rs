@@ -9,7 +9,7 @@ mod warning;
 
 use std::collections::{BTreeMap, HashMap};
 
-use everspan_proto::enums::ParentClosePolicy;
+use everspan_proto::{enums::ParentClosePolicy, workflow::PendingActivityInfo};
 use everspan_types::Time;
 
 pub use self::{
@@ -56,6 +56,8 @@ pub struct ResetBase<'b> {
     pub is_open: bool,
     /// Whether children still run, by the events that began them. Those that were not described are missing.
     pub children: &'b HashMap<i64, bool>,
+    /// From the run's description. The history does not show whether a worker took an open activity.
+    pub pending: &'b [PendingActivityInfo],
     pub now: Time,
 }
 

@@ -1,6 +1,6 @@
 //! Reads histories page by page.
 
-use everspan_history::HistoryPager;
+use everspan_history::{HistoryPager, RunSteps};
 use everspan_proto::{
     common::WorkflowExecution, enums::HistoryEventFilterType, history::HistoryEvent,
 };
@@ -76,4 +76,18 @@ pub(super) async fn close_event(
     event.ok_or_else(|| {
         WorkflowError::Outcome("the server sent no event that closes the run".into())
     })
+}
+
+/// The steps of a run, and its last event.
+pub(super) async fn steps(
+    session: &Session<'_>,
+    run: &WorkflowExecution,
+) -> Result<(RunSteps, Option<HistoryEvent>)> {
+    let (mut steps, mut last) = (RunSteps::default(), None);
+    let mut pages = HistoryPages::new(session, run, HistoryOrder::Forward);
+    while let Some(mut events) = pages.next().await? {
+        events.iter().for_each(|event| steps.fold(event));
+        last = events.pop().or(last);
+    }
+    Ok((steps, last))
 }

@@ -3,15 +3,14 @@
 use std::collections::HashMap;
 
 use everspan_history::{
-    RunSteps, StepKind,
+    StepKind,
     reset::{ResetBase, ResetEffect, RetryPlan, unfinished_children},
 };
 use everspan_proto::common::WorkflowExecution;
 
 use super::{
     error::Result,
-    history::{HistoryOrder, HistoryPages},
-    printer,
+    history, printer,
     session::{self, Session},
 };
 
@@ -22,13 +21,10 @@ pub(super) async fn print_for_run(
     was_open: bool,
     point: i64,
 ) -> Result<()> {
-    let info = session.info(run).await?;
-    let (mut steps, mut last, mut children) = (RunSteps::default(), None, HashMap::new());
-    let mut pages = HistoryPages::new(session, run, HistoryOrder::Forward);
-    while let Some(mut events) = pages.next().await? {
-        events.iter().for_each(|event| steps.fold(event));
-        last = events.pop().or(last);
-    }
+    let described = session.describe(run).await?;
+    let info = described.workflow_execution_info.unwrap_or_default();
+    let (steps, last) = history::steps(session, run).await?;
+    let mut children = HashMap::new();
     for (event, id) in unfinished_children(&steps) {
         // An open run has missed no child's end. The new run may have started later children again by now.
         if !was_open && event < point {
@@ -36,8 +32,8 @@ pub(super) async fn print_for_run(
             children.insert(event, child.is_some_and(|child| session::is_open(child.status())));
         }
     }
-    let now = everspan_clock::now();
-    let base = ResetBase { steps: &steps, is_open: was_open, children: &children, now };
+    let (pending, now) = (&described.pending_activities, everspan_clock::now());
+    let base = ResetBase { steps: &steps, is_open: was_open, children: &children, pending, now };
     let repeated = steps.all.iter().filter(|step| {
         matches!(step.kind, StepKind::Activity | StepKind::LocalActivity | StepKind::Child)
             && base.effect(step, point, None) == Some(ResetEffect::RunsTwice)

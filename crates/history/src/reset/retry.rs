@@ -4,9 +4,10 @@ use everspan_proto::{
     enums::WorkflowExecutionStatus as Status,
     failure::Failure,
     history::{HistoryEvent, history_event::Attributes},
+    workflow::WorkflowExecutionInfo,
 };
 
-use super::{ResetBase, ResetEffect, ends_with_parent};
+use super::{ResetBase, ResetEffect, ResetWarning, WarningSubject, ends_with_parent};
 use crate::{
     failure,
     fold::RunSteps,
@@ -93,6 +94,22 @@ fn latest_point(steps: &RunSteps, step: &RunStep) -> Option<i64> {
     Some(reset::point(steps, Some(before))?.event)
 }
 
+/// The point from which the workflow's code begins a step again, so that a fix of its input or options counts. If
+/// that loses other work, the latest point.
+fn best_point(base: &ResetBase<'_>, step: &RunStep) -> Option<i64> {
+    let steps = base.steps;
+    let (start, latest) =
+        (reset::point(steps, Some(step.first))?.event, latest_point(steps, step)?);
+    let is_lost = |other: &RunStep| {
+        let is_waiting = other.kind == StepKind::Timer && (other.is_open() || other.last > latest);
+        !other.is_message()
+            && !is_waiting
+            && base.effect(other, start, None) != base.effect(other, latest, None)
+    };
+    let loses_cancel = steps.cancel_event.is_some_and(|event| (start..latest).contains(&event));
+    Some(if loses_cancel || steps.all.iter().any(is_lost) { latest } else { start })
+}
+
 impl<'l> RetryPlan<'l> {
     /// Plans the retry of a run that closed with the event `last`. `None` if it neither failed nor timed out, or if
     /// it has no point to reset to.
@@ -107,7 +124,7 @@ impl<'l> RetryPlan<'l> {
             _ => return None,
         };
         let point = match failed.step() {
-            Some(step) => latest_point(steps, step)?,
+            Some(step) => best_point(base, step)?,
             None => reset::point(steps, None)?.event,
         };
         let has_ended =
@@ -119,5 +136,50 @@ impl<'l> RetryPlan<'l> {
             None => point,
         };
         Some(Self { failed, point, restarted_child })
+    }
+
+    /// Says so if the failed step runs again as the old code began it.
+    pub fn kept_input(&self) -> Option<ResetWarning> {
+        let step = self.failed.step().filter(|step| step.first < self.point)?;
+        Some(ResetWarning::of_step(
+            "To keep the work beside it, ",
+            step,
+            " runs with its old input and options. If you changed those, go back to its start.",
+        ))
+    }
+
+    /// Warns if the retry repeats work that had completed.
+    pub fn repetition_warnings(&self, base: &ResetBase<'_>) -> Vec<ResetWarning> {
+        let mut effects = base.effects(self.point, self.failed.step());
+        let Some(steps) = effects.remove(&ResetEffect::RunsTwice) else { return Vec::new() };
+        let why = self.restarted_child.map(|child| {
+            ResetWarning::of_step(
+                "The retry goes back to the start of ",
+                child,
+                ", which ended with the run.",
+            )
+        });
+        let repeats = ResetWarning {
+            before: "The retry repeats steps that had completed: ",
+            subject: WarningSubject::Steps(steps),
+            after: ".",
+        };
+        why.into_iter().chain([repeats]).collect()
+    }
+
+    /// All reasons why somebody should look at the run before its retry.
+    pub fn warnings(
+        &self,
+        base: &ResetBase<'_>,
+        info: &WorkflowExecutionInfo,
+    ) -> Vec<ResetWarning> {
+        let mut warnings = base.warnings(self.point, self.failed.step());
+        if let FailedStep::Likely(step) = self.failed {
+            let before = "Its error names no step. It would go back to the last that failed: ";
+            warnings.push(ResetWarning::of_step(before, step, "."));
+        }
+        warnings.extend(self.repetition_warnings(base));
+        warnings.extend(base.origin_warnings(info));
+        warnings
     }
 }

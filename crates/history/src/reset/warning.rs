@@ -1,6 +1,6 @@
 //! The safety rules of resets.
 
-use std::fmt;
+use std::{collections::HashSet, fmt};
 
 use everspan_proto::{
     common::WorkflowExecution,
@@ -9,7 +9,7 @@ use everspan_proto::{
 };
 
 use super::{ResetBase, ResetEffect, StepCounts, counted, ends_with_parent};
-use crate::step::{RunStep, StepEnd, StepKind};
+use crate::step::{RunStep, StepEnd, StepKind, StepOutcome};
 
 /// Most names in the text of a warning.
 const NAMES_MAX: usize = 8;
@@ -37,6 +37,11 @@ impl ResetWarning {
     fn plain(before: &'static str) -> Self {
         Self { before, subject: WarningSubject::Nothing, after: "" }
     }
+
+    pub(super) fn of_step(before: &'static str, step: &RunStep, after: &'static str) -> Self {
+        let steps = vec![(step.kind, step.name.to_string(), 1)];
+        Self { before, subject: WarningSubject::Steps(steps), after }
+    }
 }
 
 impl fmt::Display for ResetWarning {
@@ -52,6 +57,18 @@ impl fmt::Display for ResetWarning {
             }
         };
         write!(f, "{}{subject}{}", self.before, self.after)
+    }
+}
+
+/// True if a step may have done its work although the history lacks a result. `untaken` has the IDs of the open
+/// activities that no worker ever took.
+fn is_in_doubt(step: &RunStep, untaken: &HashSet<&str>) -> bool {
+    match (step.kind, step.outcome) {
+        (_, Some(StepOutcome::Completed | StepOutcome::Failed)) => false,
+        (StepKind::Activity, None) => !untaken.contains(&*step.id),
+        (StepKind::Activity, Some(_)) => step.started.is_some(),
+        (StepKind::Operation | StepKind::SentSignal, _) => true,
+        _ => false,
     }
 }
 
@@ -93,6 +110,17 @@ impl ResetBase<'_> {
                 "After the failure, the workflow ran ",
                 ". If that undid earlier steps, go back to the first of them.",
             ),
+        );
+        let untaken =
+            self.pending.iter().filter(|a| a.last_started_time.is_none() && a.attempt <= 1);
+        let untaken: HashSet<&str> = untaken.map(|a| a.activity_id.as_str()).collect();
+        warn(
+            &[E::RunsAgain],
+            &|step| {
+                failed.is_none_or(|failed| failed.first != step.first)
+                    && is_in_doubt(step, &untaken)
+            },
+            ("The new run repeats ", ", which had begun and may have taken effect."),
         );
         warn(
             &[E::EndedSince],

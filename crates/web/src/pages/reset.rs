@@ -80,7 +80,9 @@ async fn screen(
     event: Option<i64>,
     refused: &str,
 ) -> Result<Screen, Problem> {
-    let info = watch::describe(visit, run).await?.workflow_execution_info.unwrap_or_default();
+    let described = watch::describe(visit, run).await?;
+    let info = described.workflow_execution_info.unwrap_or_default();
+    let pending = &described.pending_activities;
     // The cache has histories by their run IDs.
     let run = &RunName { run: run_id(&info).to_owned(), ..run.clone() };
     let shared = reader::all_lanes(visit, run, info.history_length).await?;
@@ -92,7 +94,8 @@ async fn screen(
     )?;
     let read = shared.get();
     let is_open = state::is_open(info.status());
-    let base = ResetBase { steps: &read.lanes, is_open, children: &children, now: visit.now };
+    let base =
+        ResetBase { steps: &read.lanes, is_open, children: &children, pending, now: visit.now };
     let plan = last.first().and_then(|last| RetryPlan::new(&base, last));
     let point = match (event, plan) {
         (None, Some(plan)) => Some(plan.point),
@@ -105,26 +108,14 @@ async fn screen(
     let failed = plan.and_then(|plan| plan.failed.step());
     let warnings = sentences(run, base.warnings(point, failed));
     let mut preview = ResetPreview { effects: base.effects(point, failed), warnings };
-    preview
-        .warnings
-        .extend(plan.filter(|_| event.is_none()).and_then(|plan| repetition_warning(&base, &plan)));
+    if let Some(plan) = plan.filter(|_| event.is_none()) {
+        preview.warnings.extend(sentences(run, plan.repetition_warnings(&base)));
+    }
     preview.warnings.extend(sentences(run, base.origin_warnings(&info)));
     preview.warnings.extend(later_run_warning(run, &latest));
     let cause = (!is_open).then(|| state::closed(&info, &last).line);
     let form = ResetForm { run, base, plan, event, point, latest: run_id(&latest), cause, preview };
     Ok(form.screen(visit, refused))
-}
-
-/// Warns if a retry repeats work that had completed.
-pub(super) fn repetition_warning(base: &ResetBase<'_>, plan: &RetryPlan<'_>) -> Option<Sentence> {
-    let steps = base.effects(plan.point, plan.failed.step()).remove(&ResetEffect::RunsTwice)?;
-    let line = match plan.restarted_child {
-        Some(child) => Sentence::new("The retry goes back to the start of ")
-            .and(step_name(child.kind, &child.name))
-            .plain(", which ended with the run. So it"),
-        None => Sentence::new("The retry"),
-    };
-    Some(line.plain(" repeats steps that had completed: ").and(step_names(&steps)).plain("."))
 }
 
 /// The planner's warnings, with names and links.
@@ -285,6 +276,7 @@ impl ResetForm<'_> {
         let run = self.run;
         let execution = paths::run(&run.namespace, &run.id, &run.run, "");
         let to = format!("{execution}/reset");
+        let kept_input = self.plan.filter(|_| self.event.is_none()).and_then(|p| p.kept_input());
         let question = ChangeQuestion {
             back: back(ExecutionKind::Workflow, run),
             title: &self.title(),
@@ -294,6 +286,7 @@ impl ResetForm<'_> {
                     "A new run takes over the history up to the step below, and goes on from there."
                     @if self.base.is_open { " The present run is terminated." }
                     @if let Some(remark) = self.remark() { " " (remark) }
+                    @for remark in sentences(run, Vec::from_iter(kept_input)) { " " (remark) }
                 }
                 (self.choices())
                 (effects(&self.preview.effects))
@@ -374,7 +367,13 @@ async fn repeats_more(
     let shared = reader::all_lanes(visit, run, info.history_length).await?;
     let read = shared.get();
     let is_open = state::is_open(info.status());
-    let base = ResetBase { steps: &read.lanes, is_open, children: &HashMap::new(), now: visit.now };
+    let base = ResetBase {
+        steps: &read.lanes,
+        is_open,
+        children: &HashMap::new(),
+        pending: &[],
+        now: visit.now,
+    };
     Ok(base.repeated_names(point) > seen)
 }
 

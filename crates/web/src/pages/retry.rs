@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use super::{
     failures,
     question::{ChangeQuestion, Weight},
-    reset::{effects, repetition_warning, sentences},
+    reset::{effects, sentences},
 };
 use crate::{
     answer,
@@ -39,10 +39,7 @@ use crate::{
         text,
     },
     problem::{self, Problem},
-    run::{
-        RunName,
-        reset::{ResetPreview, step_name},
-    },
+    run::{RunName, reset::ResetPreview},
     visit::Visit,
 };
 
@@ -79,6 +76,8 @@ struct PlannedRetry {
     preview: ResetPreview,
     /// True if no step failed, but the workflow's code.
     is_code: bool,
+    /// True if the failed step runs again as the old code began it.
+    keeps_input: bool,
 }
 
 impl PlannedRetry {
@@ -140,27 +139,24 @@ async fn screen(
 
 /// Plans the retry of one run. `None` if it has no point to reset to.
 async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Status> {
-    let info = watch::describe(visit, run).await?.workflow_execution_info.unwrap_or_default();
+    let described = watch::describe(visit, run).await?;
+    let info = described.workflow_execution_info.unwrap_or_default();
+    let pending = &described.pending_activities;
     let (lanes, last) = reader::closed_lanes(visit, run).await?;
     let children = reset::unfinished_children(&lanes);
     let children = fetch::reset::running_children(visit, &run.namespace, children).await?;
-    let base = ResetBase { steps: &lanes, is_open: false, children: &children, now: visit.now };
+    let base =
+        ResetBase { steps: &lanes, is_open: false, children: &children, pending, now: visit.now };
     let Some(plan) = last.and_then(|last| RetryPlan::new(&base, &last)) else { return Ok(None) };
-    let mut preview = ResetPreview {
+    let preview = ResetPreview {
         effects: base.effects_by_type(plan.point, plan.failed.step()),
-        warnings: sentences(run, base.warnings(plan.point, plan.failed.step())),
+        warnings: sentences(run, plan.warnings(&base, &info)),
     };
-    if let FailedStep::Likely(step) = plan.failed {
-        let line =
-            Sentence::new("Its error names no step. It would go back to the last that failed: ");
-        preview.warnings.push(line.and(step_name(step.kind, &step.name)).plain("."));
-    }
-    preview.warnings.extend(repetition_warning(&base, &plan));
-    preview.warnings.extend(sentences(run, base.origin_warnings(&info)));
     Ok(Some(PlannedRetry {
         point: plan.point,
         preview,
         is_code: matches!(plan.failed, FailedStep::Code),
+        keeps_input: plan.kept_input().is_some(),
     }))
 }
 
@@ -227,6 +223,11 @@ async fn question(
                 "Each goes on in a new run, which takes over the history up to its failed step."
                 @if ready.iter().any(|(_, plan)| plan.is_code) {
                     " Where the workflow's own code failed, it fails again unless you have changed it."
+                }
+                @let kept = ready.iter().chain(&warned).filter(|(_, plan)| plan.keeps_input).count();
+                @if kept > 0 {
+                    " In " (text::many(kept, "workflow")) ", the step runs with its old input and options, to keep \
+                     the work beside it."
                 }
             }
             @if !ready.is_empty() {

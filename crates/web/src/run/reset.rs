@@ -71,8 +71,13 @@ mod tests {
             scheduled(16, 3_600_030, "ReserveStock"),
             signal(17, 4_000_000, "address-changed"),
         ]);
-        let base =
-            ResetBase { steps: &lanes, is_open: true, children: &HashMap::new(), now: at(0) };
+        let base = ResetBase {
+            steps: &lanes,
+            is_open: true,
+            children: &HashMap::new(),
+            pending: &[],
+            now: at(0),
+        };
         let lines = |event| -> Vec<String> {
             let effects = base.effects(point(&lanes, event).unwrap().event, None);
             effects
@@ -99,8 +104,13 @@ mod tests {
             completed(7, 10, 5),
             scheduled(11, 20, "Refund"),
         ]);
-        let base =
-            ResetBase { steps: &lanes, is_open: false, children: &HashMap::new(), now: at(0) };
+        let base = ResetBase {
+            steps: &lanes,
+            is_open: false,
+            children: &HashMap::new(),
+            pending: &[],
+            now: at(0),
+        };
         let warning = base.warnings(4, lanes.by_event(5))[0].to_string();
         assert!(warning.starts_with("After the failure, the workflow ran activity Refund. If"));
     }
