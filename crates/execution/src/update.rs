@@ -42,6 +42,16 @@ use crate::{
 /// From this attempt of a workflow task on, updates are refused. They would only wait for a workflow that
 /// keeps failing. As in the Temporal server.
 const ATTEMPT_MAX: i32 = 3;
+/// The update by which readers of the SDKs' workflow streams wait for items.
+const STREAM_POLL: &str = "__temporal_workflow_stream_poll";
+/// Polls of streams leave this fraction of a run's updates to others.
+const RESERVE_DIVISOR: usize = 20;
+
+/// True for a poll of a workflow stream. It stays in flight after its reader has left, so limits count it apart.
+#[must_use]
+pub fn is_stream_poll(request: &Request) -> bool {
+    request.input.as_ref().is_some_and(|input| input.name == STREAM_POLL)
+}
 
 /// The current status of an update.
 #[derive(Clone, Debug, PartialEq)]
@@ -80,12 +90,13 @@ impl State {
 
 impl Transaction<'_> {
     /// Admits an update. The call is idempotent for an update ID. The caller gets the result from
-    /// [`State::update_status`].
+    /// [`State::update_status`]. `accepted_polls` of the open updates are polls of streams; the number matters only
+    /// if the updates in flight have reached their limit.
     ///
     /// # Errors
     /// `NOT_FOUND` on a closed run, `FAILED_PRECONDITION` while the workflow keeps failing or after too many
     /// updates, `RESOURCE_EXHAUSTED` while too many are in flight.
-    pub fn admit_update(&mut self, request: &Request) -> Result<()> {
+    pub fn admit_update(&mut self, request: &Request, accepted_polls: usize) -> Result<()> {
         let id = request.meta.as_ref().map_or("", |m| m.update_id.as_str());
         let is_known = self.state.update_status(id).is_some();
         if !self.state.is_running() {
@@ -115,7 +126,7 @@ impl Transaction<'_> {
                     "Workflow is paused. Cannot update the workflow.".into(),
                 ));
             }
-            self.check_update_limits(id, request)?;
+            self.check_update_limits(id, request, accepted_polls)?;
             self.state.registry.admit(id.to_owned(), Some(request.clone()), self.ctx.now);
             if self.state.info.workflow_task.is_none() {
                 self.schedule_speculative_workflow_task();
@@ -185,20 +196,31 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn check_update_limits(&self, id: &str, request: &Request) -> Result<()> {
+    fn check_update_limits(
+        &self,
+        id: &str,
+        request: &Request,
+        accepted_polls: usize,
+    ) -> Result<()> {
         let limits = self.ctx.limits;
         let exhausted = |message: String| Error::ResourceExhausted {
             cause: ResourceExhaustedCause::ConcurrentLimit,
             scope: ResourceExhaustedScope::Namespace,
             message,
         };
-        if self.state.updates_in_flight() >= limits.updates_in_flight_max {
+        let admitted = self.state.registry.alive().filter_map(|(_, p)| p.request.as_ref());
+        let polls = accepted_polls + admitted.filter(|request| is_stream_poll(request)).count();
+        let (in_flight, reserve) = match is_stream_poll(request) {
+            true => (polls, limits.updates_max / RESERVE_DIVISOR),
+            false => (self.state.updates_in_flight().saturating_sub(polls), 0),
+        };
+        if in_flight >= limits.updates_in_flight_max {
             return Err(exhausted(format!(
                 "limit on number of concurrent in-flight updates has been reached ({})",
                 limits.updates_in_flight_max
             )));
         }
-        self.check_updates_total()?;
+        self.check_updates_total(reserve)?;
         self.check_update_callbacks(request.completion_callbacks.len())?;
         let bytes = self.state.registry.bytes() + id.len() + request.encoded_len();
         if bytes >= limits.updates_in_flight_bytes_max {
@@ -210,8 +232,8 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    pub(crate) fn check_updates_total(&self) -> Result<()> {
-        let max = self.ctx.limits.updates_max;
+    pub(crate) fn check_updates_total(&self, reserve: usize) -> Result<()> {
+        let max = self.ctx.limits.updates_max - reserve;
         if self.state.updates_total() >= max {
             return Err(Error::FailedPrecondition(format!(
                 "The limit on the total number of distinct updates in this workflow has been \

@@ -328,7 +328,7 @@ impl Model {
                     }),
                     ..Default::default()
                 };
-                if self.transact(|t| t.admit_update(&r)).is_some() {
+                if self.transact(|t| t.admit_update(&r, 0)).is_some() {
                     assert!(self.state.update_status(&format!("u{n}")).is_some());
                 }
             }

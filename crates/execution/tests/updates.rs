@@ -48,7 +48,7 @@ impl Life {
     fn request_update(&mut self, id: &str) -> Result<Transition> {
         let meta = Some(update::Meta { update_id: id.into(), ..Default::default() });
         let request = update::Request { meta, ..Default::default() };
-        Ok(self.transact(|t| t.admit_update(&request))?.1)
+        Ok(self.transact(|t| t.admit_update(&request, 0))?.1)
     }
 
     fn take(&mut self) -> Transition {

@@ -7,7 +7,7 @@ pub(crate) mod query;
 pub(crate) mod recent_events;
 pub(crate) mod waiters;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use everspan_execution::{self as execution, State};
 use everspan_proto::history::HistoryEvent;
@@ -44,6 +44,8 @@ pub struct Run {
     /// The first event, once loaded.
     pub(crate) started: Option<Arc<HistoryEvent>>,
     pub(crate) update_waiters: Vec<UpdateWaiter>,
+    /// Whether open updates are polls of streams, by the events that accepted them, as far as those were read.
+    pub(crate) stream_polls: BTreeMap<i64, bool>,
     pub(crate) describers: Vec<Describer>,
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) held_starts: Vec<HeldStart>,
@@ -68,6 +70,7 @@ impl Run {
             recent_events: RecentEvents::default(),
             started: None,
             update_waiters: Vec::new(),
+            stream_polls: BTreeMap::new(),
             describers: Vec::new(),
             watchers: Vec::new(),
             held_starts: Vec::new(),

@@ -145,7 +145,7 @@ fn resurrect(
         tx.state.registry.admit(id.to_owned(), None, tx.ctx.now);
         return Ok(());
     }
-    tx.check_updates_total().map_err(CommandError::Call)?;
+    tx.check_updates_total(0).map_err(CommandError::Call)?;
     let request: Option<&Request> = match body {
         Some(UpdateBody::Acceptance(a)) => a.accepted_request.as_ref(),
         Some(UpdateBody::Rejection(r)) => r.rejected_request.as_ref(),

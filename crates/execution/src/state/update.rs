@@ -53,7 +53,8 @@ impl State {
     }
 
     /// Number of updates that are admitted or accepted, but not completed.
-    pub(crate) fn updates_in_flight(&self) -> usize {
+    #[must_use]
+    pub fn updates_in_flight(&self) -> usize {
         let accepted = self.updates.unfinished().filter(|u| u.is_open()).count();
         self.registry.len() + accepted
     }

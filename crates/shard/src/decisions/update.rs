@@ -3,11 +3,11 @@
 //! A caller waits for a stage ([`UpdateWaiter`]). If the run closes before it accepts an update, a
 //! call that can start another run is routed again ([`Effect::Route`]).
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use everspan_execution::{
     Transition,
-    update::{UpdateEvent, UpdateStatus},
+    update::{UpdateEvent, UpdateStatus, is_stream_poll},
 };
 use everspan_proto::{
     common::{Link, WorkflowExecution},
@@ -61,7 +61,8 @@ impl Run {
         let request = request.ok_or_else(|| Error::internal("no update in the request"))?;
         let earlier = update.map_or(Ok(None), |r| self.find_acceptor(shard, now, r))?;
         if earlier.is_none() {
-            self.change(shard, now, out, |t| t.admit_update(&request))?;
+            let polls = self.accepted_polls(shard, out)?;
+            self.change(shard, now, out, |t| t.admit_update(&request, polls))?;
         }
         let update_id = request.meta.unwrap_or_default().update_id;
         let until = now + WAIT_MAX;
@@ -86,6 +87,40 @@ impl Run {
         // That run is closed, so the update has its outcome.
         let reached = earlier.update_reached(shard, out, &waiter.update_id);
         earlier.update_reply(&waiter, reached).map(Some)
+    }
+
+    /// The number of open updates that poll a stream. Only the history has their names, so it is 0 below the limit.
+    fn accepted_polls(&mut self, shard: &Shard, out: &Outcome) -> Result<usize> {
+        if self.state.updates_in_flight() < shard.limits.updates_in_flight_max {
+            return Ok(0);
+        }
+        let mut polls = BTreeMap::new();
+        for update in self.state.updates.unfinished().filter(|update| update.is_open()) {
+            let event_id = update.accepted_event_id;
+            let known = self.stream_polls.get(&event_id).copied();
+            polls.insert(
+                event_id,
+                known.map_or_else(|| self.accepts_poll(shard, out, event_id), Ok)?,
+            );
+        }
+        self.stream_polls = polls;
+        Ok(self.stream_polls.values().filter(|is_poll| **is_poll).count())
+    }
+
+    fn accepts_poll(&self, shard: &Shard, out: &Outcome, event_id: i64) -> Result<bool> {
+        let read = |id| shard.event_with(&out.batch, self.id(), id).map(|event| event.attributes);
+        let Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a)) = read(event_id)?
+        else {
+            return Ok(false);
+        };
+        if let Some(request) = &a.accepted_request {
+            return Ok(is_stream_poll(request));
+        }
+        // A reset carried it over. The worker names the event with its request.
+        let admitted = a.accepted_request_sequencing_event_id;
+        Ok((1..event_id).contains(&admitted)
+            && matches!(read(admitted)?, Some(Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(a))
+                if a.request.as_ref().is_some_and(is_stream_poll)))
     }
 
     /// Waits for an update that was already sent.
