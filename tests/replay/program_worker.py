@@ -14,6 +14,7 @@ from datetime import timedelta
 from temporalio import activity, workflow
 from temporalio.client import Client, WorkflowHistory
 from temporalio.common import VersioningBehavior, WorkerDeploymentVersion
+from temporalio.exceptions import ApplicationError
 from temporalio.worker import Replayer, Worker, WorkerDeploymentConfig
 
 PROGRAMS = json.loads(os.environ["PROGRAMS"])
@@ -50,6 +51,14 @@ class Program:
                     await workflow.execute_activity(check, **OPTIONS)
             elif step == "random":
                 await workflow.execute_child_workflow("Program", "empty", id=str(workflow.uuid4()))
+            elif step == "stumble":
+                PROGRAMS[name].remove(step)
+                raise RuntimeError("only the first time")
+            elif step == "fail":
+                raise ApplicationError("no stock")
+            elif step == "patched-end":
+                if workflow.patched("end"):
+                    return
             elif step == "wait":
                 self.is_waiting = True
                 await workflow.wait_condition(lambda: False)

@@ -95,6 +95,10 @@ def generated_changes(count: int) -> tuple[Programs, Programs]:
         "ended": ["pay", "pay", "wait"],
     }
     new = {"renamed": ["check", "wait"], "last-local": ["pay", "local", "wait"], "ended": ["pay"]}
+    for step in ("pay", "local"):
+        ends = {"returns": [], "fails": ["fail"], "same": ["wait"], "patched": ["patched-end", "wait"]}
+        for kind, end in ends.items():
+            old[f"{kind}-{step}"], new[f"{kind}-{step}"] = [step, "wait"], [step, *end]
     for number in range(count):
         steps = rng.choices(STEPS, k=rng.randint(1, 4))
         at, step = rng.randrange(len(steps)), rng.choice(STEPS)
@@ -129,7 +133,9 @@ async def test_it_agrees_with_the_sdks_replayer(app: Application, sdk: str, coun
     assert not [name for name in reasons if name.startswith(("same", "patched"))]
     files = [*map(str, saved.iterdir())]
     said = call([*app.worker, *files], saved, RUN_TIMEOUT, **app.variables(new, "replayer"))
-    assert set(reasons) == set(re.findall(rf"BROKEN \S+{app.queue}_([\w-]+)", said))
+    # Most replayers pass code that ends where a run waits.
+    ending = {name for name in new if name.startswith(("returns", "fails"))}
+    assert set(reasons) == ending | set(re.findall(rf"BROKEN \S+{app.queue}_([\w-]+)", said))
     assert RENAMED.endswith(reasons["renamed"])
 
 
@@ -145,6 +151,8 @@ async def test_a_sample_finds_and_counts_all_of_a_path(app: Application) -> None
     assert "1 of 1 closed" in app.replay({"closed": ["pay", "pay"]}, "--closed", code=3)
 
     assert "Replayed 6 of 6 histories" in app.replay(old, "--from", saved, code=0)
+    ending = old | {f"pay{n}": ["stumble", "pay"] for n in range(5)}
+    assert "the new code ends the workflow" in app.replay(ending, "--from", saved, code=3)
     (saved / "cut.json").write_text('{"events": [')
     assert "cut.json: it is cut off" in app.replay(old, "--from", saved, code=1)
 

@@ -11,19 +11,22 @@ use everspan_import::{
     Remote,
     files::{RunHistory, RunList},
 };
-use everspan_proto::common::WorkflowExecution;
+use everspan_proto::{common::WorkflowExecution, workflowservice::PollWorkflowTaskQueueResponse};
 use futures::{FutureExt, StreamExt, TryStreamExt, future::LocalBoxFuture, stream};
 
 use crate::{
     ReplayError,
     path::WorkflowPath,
-    reason::reason_of,
+    reason::{NONDETERMINISM, reason_of},
     report::{ReplayReport, RunGroups},
     server::ReplayServer,
+    task::{TaskReply, probe},
 };
 
 /// Histories that are read or replayed at a time.
 const AT_ONCE: usize = 16;
+/// Tries of a probe that fails for another reason, such as the deadlock detector of a worker that has just started.
+const PROBES_MAX: usize = 3;
 /// A program's further workers get this fraction of the timeout to arrive.
 const ARRIVAL_GAP_DIVISOR: u32 = 6;
 
@@ -189,7 +192,7 @@ impl<'a> ReplaySession<'a> {
             skip("another file has the same run");
             return Ok(());
         }
-        let Some(reply) = self.server.run_task(queue, task, timeout).await else {
+        let Some(reply) = self.run_with_probe(queue, task).await else {
             skip("the worker did not answer within --timeout");
             let mut tally = self.tally.borrow_mut();
             tally.silences_in_a_row += 1;
@@ -213,6 +216,28 @@ impl<'a> ReplaySession<'a> {
             }
         }
         Ok(())
+    }
+
+    /// None if the worker does not reply in time.
+    async fn run_with_probe(
+        &self,
+        queue: &str,
+        task: PollWorkflowTaskQueueResponse,
+    ) -> Option<TaskReply> {
+        let run = |task| self.server.run_task(queue, task, self.options.timeout);
+        let Some(probe) = probe(&task) else { return run(task).await };
+        let mut error = String::new();
+        for _ in 0..PROBES_MAX {
+            // Only after a failure does the worker drop the run from its cache.
+            error = match run(probe.clone()).await? {
+                TaskReply::Failed(error) => error,
+                reply => return Some(reply),
+            };
+            if error.contains(NONDETERMINISM) {
+                break;
+            }
+        }
+        Some(run(task).await?.with_probe(&error))
     }
 
     /// False if the sample of the run's path is full.

@@ -1,6 +1,6 @@
 //! Turns an SDK's error into a short reason, which the runs that break in the same way share.
 //!
-//! No verdict depends on this: an error in unknown words is shown by its first line.
+//! No verdict depends on a reason: an error in unknown words is shown by its first line.
 
 use everspan_import::files::RunHistory;
 use everspan_proto::{enums::EventType, history::HistoryEvent};
@@ -8,7 +8,7 @@ use everspan_proto::{enums::EventType, history::HistoryEvent};
 use crate::{path::name_in, task::END_MARK};
 
 /// All SDKs mark nondeterminism with this code.
-const CODE: &str = "[TMPRL1100]";
+pub(crate) const NONDETERMINISM: &str = "[TMPRL1100]";
 /// Longest reason, in characters.
 const CHARS_MAX: usize = 200;
 /// What precedes the ID of the event: twice in the errors of Python and TypeScript, then of Java, and then of Go.
@@ -32,10 +32,14 @@ const COMMANDS: [(&str, [&str; 2]); 4] = [
 /// The event at which a run breaks, if the error shows it, and the reason.
 pub(crate) fn reason_of(error: &str, run: &RunHistory) -> (Option<i64>, String) {
     let error = error.replace(&run.execution.run_id, "RUN");
-    let explained = error.contains(CODE).then(|| explain(&error, &run.events)).flatten();
+    let explained = error.contains(NONDETERMINISM).then(|| explain(&error, &run.events)).flatten();
     explained.unwrap_or_else(|| {
         let cause = error.rsplit("\nCaused by: ").next().unwrap_or_default();
-        let line = cause.lines().next().unwrap_or("the worker names no reason").replace(CODE, "");
+        let line = cause
+            .lines()
+            .next()
+            .unwrap_or("the worker names no reason")
+            .replace(NONDETERMINISM, "");
         (None, line.trim().chars().take(CHARS_MAX).collect())
     })
 }

@@ -3,6 +3,9 @@
 //! Most SDKs check a history when they replay it for a query. The Go SDK compares commands only in a workflow task,
 //! after which it would run local activities. So its history ends with an event that no code causes. The task then
 //! always fails, and the first difference that it reports tells whether the real events matched.
+//!
+//! A query ignores commands beyond the history's end. So a *probe* comes first: the same query with that event, whose
+//! error names the next command. If that command closes the run, the run could hang.
 
 use everspan_execution::fold::closing_status;
 use everspan_import::files::RunHistory;
@@ -23,6 +26,18 @@ use crate::path::WorkflowPath;
 const QUERY: &str = "__stack_trace";
 /// The memo's key in the event that no code causes.
 pub(crate) const END_MARK: &str = "everspan-end-of-history";
+
+/// How errors name a command that closes the run: those of SDKs on the Rust core, and those of Java.
+const CLOSING_COMMANDS: [&str; 8] = [
+    "Complete workflow machine does not handle",
+    "Fail workflow machine does not handle",
+    "Cancel workflow machine does not handle",
+    "Continue as new workflow machine does not handle",
+    "type COMMAND_TYPE_COMPLETE_WORKFLOW_EXECUTION",
+    "type COMMAND_TYPE_FAIL_WORKFLOW_EXECUTION",
+    "type COMMAND_TYPE_CANCEL_WORKFLOW_EXECUTION",
+    "type COMMAND_TYPE_CONTINUE_AS_NEW_WORKFLOW_EXECUTION",
+];
 
 /// How a worker is made to check a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +98,26 @@ impl CheckMethod {
     }
 }
 
+/// The probe for a task. None if the task needs none.
+pub(crate) fn probe(task: &PollWorkflowTaskQueueResponse) -> Option<PollWorkflowTaskQueueResponse> {
+    let last = task.history.as_ref()?.events.last()?;
+    if task.query.is_none() || closing_status(last.event_type()).is_some() {
+        return None;
+    }
+    let mark =
+        HistoryEvent { event_id: last.event_id + 1, event_time: last.event_time, ..end_mark() };
+    let mut probe = task.clone();
+    probe.history.as_mut()?.events.push(mark);
+    Some(probe)
+}
+
 impl TaskReply {
+    /// Adds the error of the task's probe. An error in unknown words blames no code.
+    pub(crate) fn with_probe(self, error: &str) -> Self {
+        let closes = CLOSING_COMMANDS.iter().any(|words| error.contains(words));
+        if closes && matches!(self, Self::Answered) { Self::Completed } else { self }
+    }
+
     /// Why the history does not replay, if it does not.
     pub(crate) fn failure(self) -> Option<String> {
         match self {
@@ -133,21 +167,28 @@ fn is_of_command(kind: EventType) -> bool {
     )
 }
 
-/// Appends the event that no code causes, and a started workflow task. Returns the ID of its start.
-fn append_failing_task(events: &mut Vec<HistoryEvent>) -> Option<i64> {
+/// The event that no code causes.
+fn end_mark() -> HistoryEvent {
     let mark = WorkflowPropertiesModifiedEventAttributes {
         upserted_memo: Some(Memo { fields: [(END_MARK.to_owned(), Payload::default())].into() }),
         ..Default::default()
     };
-    let mark = HistoryEvent {
+    HistoryEvent {
         event_type: EventType::WorkflowPropertiesModified.into(),
         attributes: Some(Attributes::WorkflowPropertiesModifiedEventAttributes(mark)),
         ..Default::default()
-    };
+    }
+}
+
+/// Appends the event that no code causes, and a started workflow task. Returns the ID of its start.
+fn append_failing_task(events: &mut Vec<HistoryEvent>) -> Option<i64> {
     // Copies of the last task's events show the workflow no later time.
     let last = |kind| events.iter().rfind(|event| event.event_type() == kind).cloned();
-    let new =
-        [mark, last(EventType::WorkflowTaskScheduled)?, last(EventType::WorkflowTaskStarted)?];
+    let new = [
+        end_mark(),
+        last(EventType::WorkflowTaskScheduled)?,
+        last(EventType::WorkflowTaskStarted)?,
+    ];
     let ids = events.last()?.event_id + 1..;
     events.extend(ids.zip(new).map(|(event_id, event)| HistoryEvent { event_id, ..event }));
     Some(events.last()?.event_id)

@@ -36,6 +36,12 @@ func Program(ctx workflow.Context, name string) error {
 		case "random":
 			// The ID of a child comes from the run ID.
 			must(workflow.ExecuteChildWorkflow(ctx, Program, "empty").Get(ctx, nil))
+		case "fail":
+			return fmt.Errorf("no stock")
+		case "patched-end":
+			if workflow.GetVersion(ctx, "end", workflow.DefaultVersion, 1) == 1 {
+				return nil
+			}
 		case "wait":
 			waits = true
 			must(workflow.Await(ctx, func() bool { return false }))

@@ -18,6 +18,10 @@ export async function Program(name: string): Promise<void> {
       if (workflow.patched('patch')) await workflow.scheduleActivity('check', [], options);
     } else if (step === 'random') {
       await workflow.executeChild(Program, { args: ['empty'], workflowId: workflow.uuid4() });
+    } else if (step === 'fail') {
+      throw workflow.ApplicationFailure.create({ message: 'no stock' });
+    } else if (step === 'patched-end') {
+      if (workflow.patched('end')) return;
     } else if (step === 'wait') {
       waits = true;
       await workflow.condition(() => false);

@@ -9,6 +9,7 @@ import io.temporal.activity.LocalActivityOptions;
 import io.temporal.client.WorkflowClient;
 import io.temporal.client.WorkflowClientOptions;
 import io.temporal.common.converter.EncodedValues;
+import io.temporal.failure.ApplicationFailure;
 import io.temporal.serviceclient.WorkflowServiceStubs;
 import io.temporal.serviceclient.WorkflowServiceStubsOptions;
 import io.temporal.testing.WorkflowReplayer;
@@ -57,6 +58,12 @@ public class Programs {
             }
           }
           case "random" -> Workflow.newChildWorkflowStub(Program.class).run("empty");
+          case "fail" -> throw ApplicationFailure.newFailure("no stock", "Stock");
+          case "patched-end" -> {
+            if (Workflow.getVersion("end", Workflow.DEFAULT_VERSION, 1) == 1) {
+              return;
+            }
+          }
           case "wait" -> {
             waits = true;
             Workflow.await(() -> false);
