@@ -48,6 +48,7 @@ IN_NAMESPACE = {
     "workflow query": "-w w --name q",
     "workflow reset": "-w w --reason r -t FirstWorkflowTask",
     "workflow result": "-w w",
+    "workflow retry": "-w w",
     "workflow show": "-w w",
     "workflow signal": "-w w --name s",
     "workflow stack": "-w w",
@@ -99,7 +100,7 @@ DESTROYS_NO_WORK = {
     "operator cluster": "health",
     "server": "start-dev",
     "worker deployment": "set-current-version",
-    "workflow": "count describe execute list query result show stack start",
+    "workflow": "count describe execute list query result retry show stack start",
 }
 
 

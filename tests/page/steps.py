@@ -10,7 +10,7 @@ from datetime import timedelta
 from typing import Any
 
 from temporalio import activity, workflow
-from temporalio.common import RawValue, WorkflowIDReusePolicy
+from temporalio.common import RawValue, RetryPolicy, WorkflowIDReusePolicy
 from temporalio.exceptions import ActivityError, ApplicationError
 from temporalio.workflow import ParentClosePolicy
 
@@ -72,6 +72,18 @@ class Steps:
             start_to_close_timeout=2 * HOUR,
             heartbeat_timeout=timedelta(minutes=10) if "beat" in options else None,
             summary=options.get("summary"),
+        )
+
+    async def miscall(self, name: str, options: dict[str, Any]) -> None:
+        """Until the repair, the code passes options with which the activity always fails."""
+        is_fixed = root_of(workflow.info().workflow_id) in REPAIRED
+        await self.do(name, {} if is_fixed else options | {"error": "no zip", "always": True})
+
+    async def elsewhere(self, name: str, queue: str, attempts_max: int = 0) -> None:
+        """An activity on a queue without a worker. Its attempts are an hour apart."""
+        policy = RetryPolicy(initial_interval=HOUR, maximum_attempts=attempts_max)
+        await workflow.execute_activity(
+            name, task_queue=queue, start_to_close_timeout=HOUR, retry_policy=policy
         )
 
     async def local(self, name: str, options: dict[str, Any] | None = None) -> None:

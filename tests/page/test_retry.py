@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import html
+import json
 import re
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -26,7 +27,7 @@ from temporalio.common import VersioningBehavior, WorkerDeploymentVersion
 from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker, WorkerDeploymentConfig
 
-from harness import Process, admin_key_setting, process
+from harness import Process, admin_key_setting, process, run_everspan
 from polling import until
 from shop import Shop
 from steps import QUEUE, RAN, REPAIRED, Step, Steps, act
@@ -159,6 +160,10 @@ CASES = {
         ],
         {AGAIN: ["ship"], ARRIVES: ["signal approve", "update amend"]},
     ),
+    "fixed-input": Case(
+        [do("charge"), ["miscall", "ship", {"after": "signal"}], ["receive", "approve"]],
+        {AGAIN: ["ship"], ARRIVES: ["signal approve"], KEPT: ["charge"]},
+    ),
     "compensated": Case(
         [do("charge"), ["catch", [SHIP]], ["if_caught", [do("refund")]], ["throw", "quoted"]],
         {AGAIN: ["ship"], FOLLOWED: ["refund"], KEPT: ["charge"]},
@@ -257,6 +262,12 @@ def shop(shown: Process) -> Iterator[Shop]:
     own.close()
 
 
+def retry(server: Process, *flags: str, code: int, answer: str = "") -> Any:
+    done = run_everspan("workflow", "retry", "--address", server.address, *flags, input=answer)
+    assert done.returncode == code, done.stdout + done.stderr
+    return done
+
+
 def previewed(tab: Page, workflow_id: str) -> dict[str, list[str]]:
     """The steps of each line of a preview."""
     lines = (line.split(": ", 1) for line in tab.locator(".diff li").all_inner_texts())
@@ -284,12 +295,20 @@ def since_reset(shop: Shop, workflow_id: str) -> list[str]:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_a_retry_does_what_its_preview_says(shop: Shop, tab: Page, name: str) -> None:
+def test_a_retry_does_what_its_preview_says(
+    shown: Process, shop: Shop, tab: Page, name: str
+) -> None:
     case, handle = CASES[name], shop.client.get_workflow_handle(name)
     if name == "messages":
         until(lambda: has_event(shop, name, "activity_task_failed"), "the step fails")
         shop.do(handle.signal("approve"))
         shop.do(handle.execute_update("amend"))
+    if name == "fixed-input":
+        until(lambda: "ship" in RAN[name], "the step runs")
+        shop.do(handle.signal("approve"))
+        kind = "workflow_task_completed_event_attributes"
+        until(lambda: events(shop, name)[-1].HasField(kind), "the code gets the signal")
+        RAN[name].append("signal")
     assert closed(shop, name) in (Status.FAILED, Status.TIMED_OUT)
     if case.fails_twice:
         tab.goto(f"{LIST}/{name}/{run_id(shop, name)}/reset")
@@ -309,6 +328,12 @@ def test_a_retry_does_what_its_preview_says(shop: Shop, tab: Page, name: str) ->
     preview = previewed(tab, name)
     assert preview == case.preview
     assert (tab.locator(".ask .strip").count() > 0) == case.is_warned
+    if not case.choice:
+        is_skipped = case.is_warned or name == "unrelated-error"
+        [entry] = json.loads(
+            retry(shown, "-w", name, "--dry-run", "--json", code=int(is_skipped)).stdout
+        )
+        assert entry["eventId"] == int(fields_of(tab.content())["point"])
 
     before = len(RAN[name])
     REPAIRED.add(name)
@@ -496,6 +521,57 @@ def test_a_group_with_one_cause(shown: Process, shop: Shop, tab: Page) -> None:
     assert {name: run_id(shop, name) for name in untouched} == untouched
     assert "Retried 1 of 4" in send(include="on")
     assert closed(shop, "group-refunded") == Status.COMPLETED
+
+
+def test_the_command_retries_a_filter(shown: Process, shop: Shop) -> None:
+    """Like the page, it skips a run whose charge had begun, but not if that only waited."""
+    programs = {
+        "many-plain\x1b": [do("charge"), SHIP],
+        "many-begun": [["beside", [ship_after("charge")], [do("charge", **HANGS)]]],
+        "many-waited": [["beside", [SHIP], [["elsewhere", "charge", "nobody"]]]],
+        "many-replaced": [SHIP],
+        "many-completed": [],
+    }
+    for name, steps in programs.items():
+        start(shop, name, steps)
+        closed(shop, name)
+    replaced = run_id(shop, "many-replaced")
+    start(shop, "many-replaced", [["receive", "approve"]])
+    REPAIRED.update(programs)
+    before = {name: run_id(shop, name) for name in programs}
+
+    def changed() -> list[str]:
+        return [name for name in programs if run_id(shop, name) != before[name]]
+
+    query = "WorkflowId STARTS_WITH 'many-' AND EverspanFailedStep = 'ship'"
+    url = f"http://{shown.http}/ui/default/retry"
+    [cause] = re.findall(r"cause=([\w-]+)", requests.get(url, {"query": query}, timeout=30).text)
+    form = fields_of(requests.get(url, {"query": query, "cause": cause}, timeout=30).text)
+    assert [run[0] for run in json.loads(form["warned"])] == ["many-begun"]
+
+    for flags, words in [
+        (["-q", query], "Retry 2 workflows, and skip 1, in the namespace default"),
+        (["-q", query, "--dry-run", "-y"], "would retry 2 of 3"),
+        (["-q", query, "--json"], "needs --yes"),
+        (["-q", "Nonsense = 1", "-y"], "Nonsense"),
+        (["-w", "many-completed"], "only if it failed"),
+        (["-w", "many-replaced", "-r", replaced], "only the latest run"),
+        (["-w", "many-begun", "-y"], "retried 0 of 1"),
+    ]:
+        assert words in retry(shown, *flags, code=1).stderr
+    assert changed() == []
+
+    said = retry(shown, "-q", query, code=1, answer="y\n").stdout
+    assert r"Retried many-plain\u{1b} at ship (Refused: address unknown)" in said
+    assert "repeats activity charge, which had begun" in said
+    assert changed() == ["many-plain\x1b", "many-waited"]
+    assert closed(shop, "many-plain\x1b") == Status.COMPLETED
+    assert RAN["many-plain\x1b"] == ["charge", "ship", "ship"]
+    [entry] = json.loads(
+        retry(shown, "-q", query, "-y", "--include-warned", "--json", code=0).stdout
+    )
+    assert (entry["status"], entry["newRunId"]) == ("retried", run_id(shop, "many-begun"))
+    assert "nothing to retry" in retry(shown, "-q", query, code=0).stderr
 
 
 def test_a_reader_cannot_retry(tmp_path: Path) -> None:

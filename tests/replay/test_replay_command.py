@@ -96,7 +96,12 @@ def generated_changes(count: int) -> tuple[Programs, Programs]:
     }
     new = {"renamed": ["check", "wait"], "last-local": ["pay", "local", "wait"], "ended": ["pay"]}
     for step in ("pay", "local"):
-        ends = {"returns": [], "fails": ["fail"], "same": ["wait"], "patched": ["patched-end", "wait"]}
+        ends = {
+            "returns": [],
+            "fails": ["fail"],
+            "same": ["wait"],
+            "patched": ["patched-end", "wait"],
+        }
         for kind, end in ends.items():
             old[f"{kind}-{step}"], new[f"{kind}-{step}"] = [step, "wait"], [step, *end]
     for number in range(count):

@@ -147,6 +147,8 @@ pub const PROVISIONAL_PERMITS: u8 = 14;
 pub const CROSS_NAMESPACE_COMMANDS: u8 = 14;
 /// First protocol in which polls and runs name the control queues of workers.
 pub const WORKER_COMMANDS: u8 = 14;
+/// First protocol in which shards check the attempt that a request to retry it names.
+pub const LOST_ATTEMPTS: u8 = 14;
 /// First protocol in which the list record of a schedule has its next action and its open workflows.
 pub const SCHEDULE_FILTERS: u8 = 14;
 /// First protocol in which the entry that starts a task may have a note for the node with the poll.

@@ -16,6 +16,7 @@ mod printer;
 mod query;
 mod reset;
 mod reset_warnings;
+mod retry;
 mod session;
 mod show;
 mod start;
@@ -67,6 +68,8 @@ enum WorkflowCommand {
     Terminate(flags::TargetFlags),
     /// Run a workflow again from an earlier point, or all that match a filter
     Reset(reset::ResetFlags),
+    /// Retry a workflow from its failed step, or all that match a filter. Exit code 1: one was not retried
+    Retry(retry::RetryFlags),
     /// Delete a run, or all that match a filter. The archive keeps its copy hidden for a grace period
     Delete(delete::DeleteFlags),
     /// Erase runs at once and for good, also deleted ones that the archive still has
@@ -115,6 +118,7 @@ async fn dispatch(session: &Session<'_>, command: &WorkflowCommand) -> Result<()
         WorkflowCommand::Cancel(flags) => changes::cancel(session, flags).await,
         WorkflowCommand::Terminate(flags) => changes::terminate(session, flags).await,
         WorkflowCommand::Reset(flags) => reset::reset(session, flags).await,
+        WorkflowCommand::Retry(flags) => retry::retry(session, flags).await,
         WorkflowCommand::Delete(flags) => delete::delete(session, flags).await,
         WorkflowCommand::Erase(flags) => erase::erase(session, flags).await,
     }

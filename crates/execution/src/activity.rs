@@ -1,5 +1,6 @@
 //! Activities after their scheduling: started, completed, failed, cancelled, timed out, retried.
 
+mod lost_attempt;
 mod options;
 mod standalone;
 mod standalone_status;

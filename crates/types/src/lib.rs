@@ -9,6 +9,7 @@ mod error;
 pub mod failure;
 mod fair;
 mod limits;
+pub mod lost_attempt;
 mod placed;
 mod polled_task;
 mod principal;

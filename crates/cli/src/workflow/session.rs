@@ -69,6 +69,7 @@ requests! {
     QueryWorkflowRequest => QueryWorkflowResponse,
     RequestCancelWorkflowExecutionRequest => RequestCancelWorkflowExecutionResponse,
     ResetWorkflowExecutionRequest => ResetWorkflowExecutionResponse,
+    RespondActivityTaskFailedByIdRequest => RespondActivityTaskFailedByIdResponse,
     SignalWorkflowExecutionRequest => SignalWorkflowExecutionResponse,
     StartBatchOperationRequest => StartBatchOperationResponse,
     StartWorkflowExecutionRequest => StartWorkflowExecutionResponse,

@@ -19,8 +19,9 @@ use everspan_proto::{
 use everspan_rpcs::CallerIdentity;
 use everspan_shard::call::ShardCall;
 use everspan_types::{
-    Error, NamespaceId, QueryToken, QueueKey, Result, TaskKind, TaskToken, rpc::Request,
-    wire::COMPLETION_PAGES,
+    Error, NamespaceId, QueryToken, QueueKey, Result, TaskKind, TaskToken, lost_attempt,
+    rpc::Request,
+    wire::{COMPLETION_PAGES, LOST_ATTEMPTS},
 };
 use tonic::Code;
 
@@ -372,6 +373,15 @@ impl Frontend {
         cx: CallContext,
         mut r: api::RespondActivityTaskFailedByIdRequest,
     ) -> Result<api::RespondActivityTaskFailedByIdResponse> {
+        let peers = &self.inner.peers;
+        if lost_attempt::started(&r).is_some()
+            && !peers.is_alone()
+            && peers.protocol() < LOST_ATTEMPTS
+        {
+            return Err(Error::FailedPrecondition(format!(
+                "the retry of an attempt needs protocol {LOST_ATTEMPTS} on all nodes"
+            )));
+        }
         check_retry_delay(r.failure.as_ref())?;
         let failures = self.cut_failure(&mut r.failure, &mut r.last_heartbeat_details);
         let (name, workflow, activity) =

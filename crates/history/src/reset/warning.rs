@@ -111,8 +111,9 @@ impl ResetBase<'_> {
                 ". If that undid earlier steps, go back to the first of them.",
             ),
         );
-        let untaken =
-            self.pending.iter().filter(|a| a.last_started_time.is_none() && a.attempt <= 1);
+        let untaken = self.pending.iter().filter(|a| {
+            a.last_started_time.is_none() && a.last_worker_identity.is_empty() && a.attempt <= 1
+        });
         let untaken: HashSet<&str> = untaken.map(|a| a.activity_id.as_str()).collect();
         warn(
             &[E::RunsAgain],

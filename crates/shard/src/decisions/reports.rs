@@ -2,7 +2,7 @@
 
 use everspan_execution::{ActivityRef, nexus};
 use everspan_proto::{command::command::Attributes, workflowservice as api};
-use everspan_types::{CallbackToken, Error, NexusToken, TaskToken};
+use everspan_types::{CallbackToken, Error, NexusToken, TaskToken, lost_attempt};
 
 use crate::{
     call::Reply,
@@ -123,6 +123,9 @@ impl Run {
         r: api::RespondActivityTaskFailedByIdRequest,
     ) -> CallResult {
         self.change(cx.shard, cx.now, cx.out, |t| {
+            if let Some((started, failure)) = lost_attempt::started(&r).zip(r.failure.as_ref()) {
+                return t.retry_lost_attempt(&r.activity_id, started, failure);
+            }
             let (which, last) = (ActivityRef::Id(&r.activity_id), r.last_heartbeat_details);
             t.fail_activity(which, r.failure, last, &r.identity, None)
         })?;

@@ -2,12 +2,12 @@
 
 use actix_web::{HttpResponse, web};
 use everspan_proto::{activity::activity_execution_outcome::Value, workflowservice as api};
-use everspan_types::rpc::RpcSubject;
+use everspan_types::{Time, rpc::RpcSubject, stuck::StuckCause};
 use maud::{Markup, html};
 use tonic::Status;
 use uuid::Uuid;
 
-use super::{progress, question::back};
+use super::{change, progress, question::back};
 use crate::{
     answer,
     extract::Change,
@@ -58,16 +58,25 @@ impl View for Activity {
         let state = standalone::activity(&info, found.outcome.as_ref(), visit.now);
         let state = places::of_activity(visit, &run, info.search_attributes.as_ref(), state).await;
         let state = watch::judged(visit, RpcSubject::Activity, &run, state).await;
-        let page = parts.keep("page", draw(visit, &run, &found, &state));
+        let is_lost = state.mark == Mark::Stuck && is_worker_gone(visit, &run).await;
+        let lost_start = time::read(info.last_started_time.as_ref()).filter(|_| is_lost);
+        let page = parts.keep("page", draw(visit, &run, &found, &state, lost_start));
         Ok(Screen::new(&run.id, Place::Executions, page).live(parts))
     }
 }
 
+async fn is_worker_gone(visit: &Visit, run: &RunName) -> bool {
+    let verdicts = visit.run_verdicts(&run.namespace, RpcSubject::Activity, (&run.id, &run.run));
+    verdicts.await.iter().any(|verdict| verdict.group.cause == StuckCause::WorkerGone)
+}
+
+/// `lost_start` is the start of an attempt whose worker is gone.
 fn draw(
     visit: &Visit,
     run: &RunName,
     found: &api::DescribeActivityExecutionResponse,
     state: &RunState,
+    lost_start: Option<Time>,
 ) -> Markup {
     let info = found.info.clone().unwrap_or_default();
     let may_change = is_open(activity_status(info.status())) && visit.may_write(&run.namespace);
@@ -92,6 +101,10 @@ fn draw(
                 }
                 @if may_change {
                     @if state.mark == Mark::Paused { (button("Let it go on", "unpause")) }
+                    @else if let Some(started) = lost_start {
+                        (button("Pause", "pause"))
+                        (change::retry_now(visit, &format!("{address}/try"), [(run.id.as_str(), started)].into_iter()))
+                    }
                     @else { (button("Pause", "pause")) (button("Try now", "try")) }
                     a.button href=(address.clone() + "/cancel") { "Cancel…" }
                     a."button fail" href=(address.clone() + "/terminate") { "Terminate…" }
@@ -146,8 +159,14 @@ fn draw(
     }
 }
 
-async fn press(run: RunName, Change { visit, .. }: Change, button: &str) -> HttpResponse {
-    match call(&visit, &run, button).await {
+async fn press(run: RunName, Change { visit, sent }: Change, button: &str) -> HttpResponse {
+    let outcome = match (button, sent.get("attempts")) {
+        ("try", attempts) if !attempts.is_empty() => {
+            change::retry_lost_attempts(&visit, &run, "", attempts).await
+        }
+        _ => call(&visit, &run, button).await,
+    };
+    match outcome {
         Ok(()) => {
             answer::redirect(&ExecutionKind::Activity.address(&run.namespace, &run.id, &run.run))
         }

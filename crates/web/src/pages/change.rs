@@ -1,10 +1,12 @@
-//! Buttons that change something at once, and can be taken back: pauses, and tries of activities.
+//! Buttons that change something at once: pauses, and tries of activities.
 
 use actix_web::{HttpResponse, web};
 use everspan_proto::workflowservice::{
     self as api, pause_activity_request, reset_activity_request, unpause_activity_request,
 };
-use tonic::Status;
+use everspan_types::{Time, lost_attempt};
+use maud::Markup;
+use tonic::{Code, Status};
 use uuid::Uuid;
 
 use crate::{
@@ -12,11 +14,14 @@ use crate::{
     extract::Change,
     frame::Frame,
     paths::{self, ROOT},
+    pieces::form,
     problem::Problem,
     run::RunName,
     visit::Visit,
 };
 
+/// Most attempts that one form ends. The button stays for the others.
+const ATTEMPTS_MAX: usize = 200;
 /// The buttons by the last segment of their address.
 const BUTTONS: [&str; 5] =
     ["pause", "unpause", "pause-activity", "unpause-activity", "try-activity"];
@@ -30,13 +35,67 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 }
 
 async fn press(run: RunName, Change { visit, sent }: Change, button: &str) -> HttpResponse {
-    match call(&visit, &run, button, sent.get("activity").to_owned()).await {
+    let outcome = match (button, sent.get("attempts")) {
+        ("try-activity", attempts) if !attempts.is_empty() => {
+            retry_lost_attempts(&visit, &run, &run.id, attempts).await
+        }
+        _ => call(&visit, &run, button, sent.get("activity").to_owned()).await,
+    };
+    match outcome {
         Ok(()) => answer::redirect(&paths::run(&run.namespace, &run.id, &run.run, "")),
         Err(status) => {
             let frame = Frame::read(&visit, Some(&run.namespace)).await;
             answer::page(&visit, &frame, &Problem::from(status).screen())
         }
     }
+}
+
+/// The button that ends these attempts of a lost worker: the IDs of their activities, and their starts.
+pub(super) fn retry_now<'a>(
+    visit: &Visit,
+    to: &str,
+    attempts: impl Iterator<Item = (&'a str, Time)>,
+) -> Markup {
+    let attempts: Vec<_> =
+        attempts.take(ATTEMPTS_MAX).map(|(id, at)| (id, at.as_nanos())).collect();
+    if attempts.is_empty() {
+        return Markup::default();
+    }
+    let attempts = serde_json::json!(attempts).to_string();
+    form::button("Retry now", to, &visit.form_token, &[("attempts", &attempts)])
+}
+
+/// Handles the field of [`retry_now`]. `workflow_id` is empty for an activity without a workflow.
+pub(super) async fn retry_lost_attempts(
+    visit: &Visit,
+    run: &RunName,
+    workflow_id: &str,
+    attempts: &str,
+) -> Result<(), Status> {
+    let attempts = serde_json::from_str::<Vec<(String, u64)>>(attempts)
+        .ok()
+        .filter(|attempts| attempts.len() <= ATTEMPTS_MAX)
+        .ok_or_else(|| {
+            Status::invalid_argument("The form's list of attempts is not understood.")
+        })?;
+    let mut outcome = Ok(());
+    for (activity_id, started) in attempts {
+        let request = api::RespondActivityTaskFailedByIdRequest {
+            namespace: run.namespace.clone(),
+            workflow_id: workflow_id.to_owned(),
+            run_id: run.run.clone(),
+            activity_id,
+            ..lost_attempt::request(&visit.identity(), Time::from_nanos(started))
+        };
+        let Err(status) = visit.call(&request).await else { continue };
+        match status.code() {
+            // The form may have come before.
+            Code::NotFound => {}
+            Code::FailedPrecondition => outcome = Err(status),
+            _ => return Err(status),
+        }
+    }
+    outcome
 }
 
 async fn call(visit: &Visit, run: &RunName, button: &str, activity: String) -> Result<(), Status> {

@@ -1,12 +1,13 @@
 //! One trouble on a workflow's page, with its remedies.
 
-use everspan_types::Time;
+use everspan_types::{Time, lost_attempt, stuck::StuckCause};
 use maud::{Markup, html};
 
 use super::Shown;
 use crate::{
+    pages::change,
     paths,
-    pieces::{form, line::Sentence, mark::Mark},
+    pieces::{form, line::Sentence, mark::Mark, time},
     run::trouble::{FailingActivity, Obstacle, Trouble},
     stuck,
     visit::Visit,
@@ -17,6 +18,10 @@ impl Shown<'_> {
         let calm = if self.is_open { Mark::Waits } else { Mark::Failed };
         let mark = if trouble.is_stuck { Mark::Stuck } else { calm };
         let (line, hint, trace, acts) = match &trouble.obstacle {
+            Obstacle::Workers(group) if group.cause == StuckCause::WorkerGone && may_write => {
+                let (remark, acts) = self.lost_attempts(&group.subject, visit);
+                (stuck::line(group, visit.now), stuck::hint(group).plain(remark), "", acts)
+            }
             Obstacle::Workers(group) => (
                 stuck::linked(&self.run.namespace, group, visit.now),
                 stuck::hint(group),
@@ -64,6 +69,21 @@ impl Shown<'_> {
                 span.acts { (acts) }
             }
         }
+    }
+
+    /// A remark on the attempts of a lost worker, and their button.
+    fn lost_attempts(&self, worker: &str, visit: &Visit) -> (String, Markup) {
+        let all = self.described.pending_activities.iter();
+        let lost = all.filter(|activity| activity.last_worker_identity == worker);
+        let lost = lost.filter_map(|a| Some((a, time::read(a.last_started_time.as_ref())?)));
+        let refused = lost.clone().find_map(|(activity, _)| {
+            let (name, why) =
+                (&activity.activity_type.as_ref()?.name, lost_attempt::obstacle(activity)?);
+            Some(format!(". You cannot retry {name} now: it {why}"))
+        });
+        let ready = lost.filter(|(activity, _)| lost_attempt::obstacle(activity).is_none());
+        let ready = ready.map(|(activity, started)| (activity.activity_id.as_str(), started));
+        (refused.unwrap_or_default(), change::retry_now(visit, &self.page("try-activity"), ready))
     }
 
     fn acts(&self, failing: &FailingActivity, visit: &Visit) -> Markup {

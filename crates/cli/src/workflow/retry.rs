@@ -1,0 +1,223 @@
+//! `everspan workflow retry`: plans all retries, asks, and then makes them one by one.
+
+mod attempts;
+mod entry;
+mod failed;
+
+use std::{collections::HashSet, time::Duration};
+
+use clap::{ArgGroup, Args};
+use everspan_proto::{common::WorkflowExecution, workflowservice as api};
+use futures::{StreamExt, stream};
+use tokio::time::MissedTickBehavior;
+use tonic::Code;
+
+use self::{
+    attempts::LostWorkers,
+    entry::{RetryEntry, RetryStatus},
+};
+use super::{
+    error::{Result, WorkflowError},
+    flags::{self, not_blank},
+    printer,
+    session::Session,
+};
+
+/// Runs that are read at a time.
+const AT_ONCE: usize = 8;
+const PAGE_SIZE: i32 = 1_000;
+/// Planned retries after which the command reads no further page.
+const ENTRIES_MAX: usize = 100_000;
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("target").required(true).args(["workflow_id", "query"])))]
+pub(super) struct RetryFlags {
+    /// Workflow ID
+    #[arg(long, short = 'w', value_name = "ID", value_parser = not_blank)]
+    workflow_id: Option<String>,
+    /// Run ID [default: the latest run]
+    #[arg(long, short = 'r', value_name = "ID", value_parser = not_blank, conflicts_with = "query")]
+    run_id: Option<String>,
+    /// Retry all failed and timed-out workflows that match this filter
+    #[arg(long, short = 'q', value_name = "FILTER", value_parser = not_blank)]
+    query: Option<String>,
+    /// Also retry workflows with a warning, such as a step that would run twice
+    #[arg(long, conflicts_with = "now")]
+    include_warned: bool,
+    /// In open workflows instead: end the attempts of activities whose worker is gone, and start the next
+    #[arg(long)]
+    now: bool,
+    /// For --now: a worker that you know is gone. Repeatable [default: those of `everspan stuck`]
+    #[arg(long, value_name = "IDENTITY", value_parser = not_blank, requires = "now")]
+    #[arg(conflicts_with_all = ["include_warned", "reason"])]
+    worker: Vec<String>,
+    /// Show what would be retried, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Reason that the server records
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true, conflicts_with = "now")]
+    reason: Option<String>,
+    /// Most retries in a second
+    #[arg(long, value_name = "N", default_value = "50")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    rps: u32,
+    /// Retry the workflows of a filter without confirmation
+    #[arg(long, short = 'y')]
+    yes: bool,
+}
+
+pub(super) async fn retry(session: &Session<'_>, flags: &RetryFlags) -> Result<()> {
+    if flags.query.is_some() && session.out.is_json() && !flags.yes && !flags.dry_run {
+        return Err(WorkflowError::Input("with JSON output, a filter needs --yes".into()));
+    }
+    let lost =
+        if flags.now { Some(LostWorkers::find(session, &flags.worker).await?) } else { None };
+    let (mut entries, is_cut) = match &flags.query {
+        Some(query) => plan_all(session, query, lost.as_ref()).await?,
+        None => (plan_one(session, flags, lost.as_ref()).await?, false),
+    };
+    for entry in entries.iter_mut().filter(|e| !e.warnings.is_empty() && !flags.include_warned) {
+        entry.skip("it has a warning; --include-warned retries it");
+    }
+    let ready = entries.iter().filter(|entry| entry.status == RetryStatus::Planned).count();
+    let (noun, plural) =
+        (if flags.now { "attempt" } else { "workflow" }, if ready == 1 { "" } else { "s" });
+    let action = match entries.len() - ready {
+        0 => format!("Retry {ready} {noun}{plural}"),
+        skipped => format!("Retry {ready} {noun}{plural}, and skip {skipped},"),
+    };
+    match flags.query {
+        _ if entries.is_empty() => printer::warn("the filter matches nothing to retry"),
+        _ if flags.dry_run || ready == 0 => {}
+        Some(_) => session.confirm(&action, flags.yes).await?,
+        None => session.announce(&action),
+    }
+    let outcome = retry_all(session, flags, &mut entries).await;
+    let wanted = if flags.dry_run { RetryStatus::Planned } else { RetryStatus::Retried };
+    let done = entries.iter().filter(|entry| entry.status == wanted).count();
+    let verb = if flags.dry_run { "would retry" } else { "retried" };
+    let summary = format!("{verb} {done} of {}", entries.len());
+    Err(WorkflowError::Outcome(match outcome {
+        Err(error) => format!("{summary}, and then stopped: {error}"),
+        Ok(()) if is_cut || lost.is_some_and(|lost| lost.is_cut) => {
+            format!("{summary}. There may be more: run the command again, or narrow it")
+        }
+        Ok(()) if done < entries.len() => summary,
+        Ok(()) => return Ok(()),
+    }))
+}
+
+/// The retries that a run needs: of its lost attempts, or else of its failed step.
+async fn plan(
+    session: &Session<'_>,
+    run: &WorkflowExecution,
+    lost: Option<&LostWorkers>,
+) -> Result<Vec<RetryEntry>> {
+    match lost {
+        Some(lost) => attempts::plan(session, run, lost).await,
+        None => failed::plan(session, run).await.map(Vec::from_iter),
+    }
+}
+
+async fn plan_one(
+    session: &Session<'_>,
+    flags: &RetryFlags,
+    lost: Option<&LostWorkers>,
+) -> Result<Vec<RetryEntry>> {
+    let run = WorkflowExecution {
+        workflow_id: flags.workflow_id.clone().unwrap_or_default(),
+        run_id: flags.run_id.clone().unwrap_or_default(),
+    };
+    let entries = plan(session, &run, lost).await?;
+    let why = match lost {
+        _ if !entries.is_empty() => return Ok(entries),
+        Some(_) => {
+            "the workflow has no attempt whose worker is known to be gone; --worker names such a worker"
+        }
+        None => {
+            "only the latest run of a workflow can be retried, and only if it failed or timed out"
+        }
+    };
+    Err(WorkflowError::Outcome(why.into()))
+}
+
+/// The retries of a filter, and whether it has more.
+async fn plan_all(
+    session: &Session<'_>,
+    query: &str,
+    lost: Option<&LostWorkers>,
+) -> Result<(Vec<RetryEntry>, bool)> {
+    let mut request = api::ListWorkflowExecutionsRequest {
+        namespace: session.namespace(),
+        page_size: 1,
+        query: query.to_owned(),
+        ..Default::default()
+    };
+    // The user's own filter goes first, so that an error points into it.
+    session.call(&request).await?;
+    request.query = format!("({query}) AND {}", lost.map_or(failed::FILTER, LostWorkers::filter));
+    request.page_size = PAGE_SIZE;
+    let (mut entries, mut planned) = (Vec::new(), HashSet::new());
+    loop {
+        let page = session.call(&request).await?;
+        let runs = stream::iter(page.executions.into_iter().filter_map(|info| info.execution));
+        let plans = runs.map(|run| async move { (plan(session, &run, lost).await, run) });
+        let mut plans = plans.buffered(AT_ONCE);
+        while let Some((found, run)) = plans.next().await {
+            let found = match found {
+                Err(WorkflowError::Call(status)) if status.code() == Code::NotFound => continue,
+                Err(error) if is_of_one_run(&error) => {
+                    let mut entry = RetryEntry::new(&run);
+                    entry.skip(&format!("it cannot be read: {error}"));
+                    vec![entry]
+                }
+                found => found?,
+            };
+            if !found.is_empty() && planned.insert(run.run_id) {
+                entries.extend(found);
+            }
+        }
+        if page.next_page_token.is_empty() || entries.len() >= ENTRIES_MAX {
+            return Ok((entries, !page.next_page_token.is_empty()));
+        }
+        request.next_page_token = page.next_page_token;
+    }
+}
+
+/// True if a call had no effect, and calls for other runs may succeed.
+fn is_of_one_run(error: &WorkflowError) -> bool {
+    use Code::{DataLoss, FailedPrecondition, InvalidArgument, NotFound};
+    matches!(error, WorkflowError::Call(status)
+        if matches!(status.code(), DataLoss | FailedPrecondition | InvalidArgument | NotFound))
+}
+
+/// Makes the planned retries, and prints each entry.
+async fn retry_all(
+    session: &Session<'_>,
+    flags: &RetryFlags,
+    entries: &mut [RetryEntry],
+) -> Result<()> {
+    let reason = flags.reason.as_deref().unwrap_or("Retry from the failed step");
+    let reason = format!("{}: {reason}", flags::user());
+    let mut turns = tokio::time::interval(Duration::from_secs(1) / flags.rps);
+    turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut json = session.out.json_list();
+    for entry in entries {
+        if entry.status == RetryStatus::Planned && !flags.dry_run {
+            turns.tick().await;
+            let outcome = match flags.now {
+                true => attempts::retry(session, entry).await,
+                false => failed::retry(session, entry, &reason).await,
+            };
+            match outcome {
+                Err(error) if is_of_one_run(&error) => entry.skip(&error.to_string()),
+                outcome => outcome?,
+            }
+        }
+        entry.lines().iter().try_for_each(|line| session.out.line(line))?;
+        if session.out.is_json() {
+            json.print(&serde_json::to_string(entry)?)?;
+        }
+    }
+    json.finish()
+}

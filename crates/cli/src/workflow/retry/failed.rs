@@ -1,0 +1,92 @@
+//! Retries a run from its failed step.
+
+use std::collections::HashMap;
+
+use everspan_history::reset::{self, FailedStep, ResetBase, RetryPlan};
+use everspan_proto::{common::WorkflowExecution, workflowservice as api};
+use everspan_types::{failure::FailureRecord, reset_guard};
+
+use super::entry::{RetryEntry, RetryStatus};
+use crate::workflow::{
+    error::Result,
+    history,
+    session::{self, Session},
+};
+
+pub(super) const FILTER: &str = "(ExecutionStatus = 'Failed' OR ExecutionStatus = 'TimedOut')";
+
+/// A reset would terminate a later run.
+async fn is_latest(session: &Session<'_>, run: &WorkflowExecution) -> Result<bool> {
+    let latest = session.latest(&run.workflow_id).await?;
+    Ok(latest.is_some_and(|info| info.execution.as_ref() == Some(run)))
+}
+
+/// None if the run has not failed, or if its workflow went on in another run.
+pub(super) async fn plan(
+    session: &Session<'_>,
+    run: &WorkflowExecution,
+) -> Result<Option<RetryEntry>> {
+    let described = session.describe(run).await?;
+    let info = described.workflow_execution_info.unwrap_or_default();
+    let run = info.execution.as_ref().unwrap_or(run);
+    let was_reset = described.workflow_extended_info.is_some_and(|i| !i.reset_run_id.is_empty());
+    if !reset::is_failed(info.status()) || was_reset || !is_latest(session, run).await? {
+        return Ok(None);
+    }
+    let (steps, last) = history::steps(session, run).await?;
+    let mut children = HashMap::new();
+    for (event, id) in reset::unfinished_children(&steps) {
+        let child = session.latest(&id).await?;
+        children.insert(event, child.is_some_and(|child| session::is_open(child.status())));
+    }
+    let (pending, now) = (&described.pending_activities, everspan_clock::now());
+    let base = ResetBase { steps: &steps, is_open: false, children: &children, pending, now };
+    let error = last.as_ref().and_then(FailureRecord::of_close).map(|record| record.headline());
+    let mut entry = RetryEntry { error, ..RetryEntry::new(run) };
+    let Some(plan) = last.and_then(|last| RetryPlan::new(&base, &last)) else {
+        entry.skip("it has no workflow task to go back to");
+        return Ok(Some(entry));
+    };
+    Ok(Some(RetryEntry {
+        step: plan.failed.step().map(|step| step.name.to_string()),
+        event_id: Some(plan.point),
+        warnings: plan.warnings(&base, &info).iter().map(ToString::to_string).collect(),
+        note: note(&base, &plan),
+        ..entry
+    }))
+}
+
+fn note(base: &ResetBase<'_>, plan: &RetryPlan<'_>) -> Option<String> {
+    if matches!(plan.failed, FailedStep::Code) {
+        return Some(
+            "The workflow's own code failed. It fails again unless you have changed it.".into(),
+        );
+    }
+    let start = reset::point(base.steps, Some(plan.failed.step()?.first))?.event;
+    Some(format!("{} `reset --event-id {start}` does that.", plan.kept_input()?))
+}
+
+pub(super) async fn retry(
+    session: &Session<'_>,
+    entry: &mut RetryEntry,
+    reason: &str,
+) -> Result<()> {
+    let (run, point) = (entry.run(), entry.event_id.unwrap_or_default());
+    // Other servers ignore the guard in the request ID.
+    if !is_latest(session, &run).await? {
+        entry.skip("its workflow has a later run");
+        return Ok(());
+    }
+    let request = api::ResetWorkflowExecutionRequest {
+        namespace: session.namespace(),
+        request_id: reset_guard::request_id(&run.run_id, &point.to_string()),
+        workflow_execution: Some(run),
+        reason: reason.to_owned(),
+        workflow_task_finish_event_id: point,
+        identity: session.identity(),
+        ..Default::default()
+    };
+    entry.new_run_id = Some(session.call(&request).await?.run_id);
+    entry.status = RetryStatus::Retried;
+    Ok(())
+}

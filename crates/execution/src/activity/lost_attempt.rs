@@ -1,0 +1,38 @@
+//! An operator ends the attempt of a lost worker before its timeout.
+
+use everspan_proto::{enums::TimeoutType, failure::Failure};
+use everspan_types::{Error, Result, Time};
+
+use super::ActivityRef;
+use crate::{convert::timeout_failure, retry::is_retryable, transaction::Transaction};
+
+impl Transaction<'_> {
+    /// Ends the attempt that began at `started`, and schedules the next. It never closes the activity.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` if that attempt has ended; `FAILED_PRECONDITION` if no other would follow its timeout.
+    pub fn retry_lost_attempt(
+        &mut self,
+        activity_id: &str,
+        started: Time,
+        failure: &Failure,
+    ) -> Result<()> {
+        let activity = self.reported(ActivityRef::Id(activity_id), true)?;
+        if activity.started.as_ref().is_none_or(|attempt| attempt.time != started) {
+            return Err(Error::not_found("that attempt has ended"));
+        }
+        let refusal = |why: &str| Error::FailedPrecondition(format!("the activity {why}"));
+        if activity.cancel_requested || activity.paused.is_some() {
+            return Err(refusal("is paused or being canceled"));
+        }
+        let has_heartbeats = !activity.heartbeat.is_zero();
+        let timeout =
+            if has_heartbeats { TimeoutType::Heartbeat } else { TimeoutType::StartToClose };
+        if !is_retryable(&timeout_failure("", timeout), &activity.retry.non_retryable_error_types) {
+            return Err(refusal("has a retry policy that forbids an attempt after a timeout"));
+        }
+        let id = activity.scheduled_event_id;
+        self.retry_activity(id, failure, false)
+            .map_err(|_| refusal("has no attempt left in its retry policy"))
+    }
+}

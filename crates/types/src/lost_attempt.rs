@@ -1,0 +1,53 @@
+//! Requests that end the attempt of a lost worker, so that the next attempt starts at once.
+//!
+//! Such a request reports a failure by the activity's ID. The API has no field that names the attempt, so the identity
+//! carries the time of its start. Since [`crate::wire::LOST_ATTEMPTS`].
+
+use everspan_proto::{
+    enums::PendingActivityState,
+    failure::{ApplicationFailureInfo, Failure, failure::FailureInfo},
+    workflow::PendingActivityInfo,
+    workflowservice::RespondActivityTaskFailedByIdRequest,
+};
+
+use crate::Time;
+
+const SEPARATOR: &str = " everspan-attempt:";
+
+/// The request for the attempt that began at `started`. The caller adds the namespace and the IDs.
+#[must_use]
+pub fn request(caller: &str, started: Time) -> RespondActivityTaskFailedByIdRequest {
+    let info = ApplicationFailureInfo {
+        r#type: "WorkerGone".into(),
+        next_retry_delay: Some(prost_types::Duration::default()),
+        ..Default::default()
+    };
+    RespondActivityTaskFailedByIdRequest {
+        identity: format!("{caller}{SEPARATOR}{}", started.as_nanos()),
+        failure: Some(Failure {
+            message: format!("{caller} ended the attempt, since its worker is gone"),
+            failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),
+            ..Failure::default()
+        }),
+        ..Default::default()
+    }
+}
+
+/// The start of the attempt that a request names. None for a worker's own report.
+#[must_use]
+pub fn started(request: &RespondActivityTaskFailedByIdRequest) -> Option<Time> {
+    request.identity.rsplit_once(SEPARATOR)?.1.parse().ok().map(Time::from_nanos)
+}
+
+/// Why no attempt would follow the present one, as far as a description shows it.
+#[must_use]
+pub fn obstacle(activity: &PendingActivityInfo) -> Option<&'static str> {
+    match activity.state() {
+        PendingActivityState::CancelRequested => Some("is being canceled"),
+        _ if activity.paused => Some("is paused"),
+        _ if (1..=activity.attempt).contains(&activity.maximum_attempts) => {
+            Some("has no attempt left in its retry policy")
+        }
+        _ => None,
+    }
+}
