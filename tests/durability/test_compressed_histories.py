@@ -129,6 +129,7 @@ async def test_histories_survive_a_kill_a_reset_and_a_restore(
     servers: list[harness.Process], tmp_path: pathlib.Path
 ) -> None:
     first, restored, limited = servers
+    first.environment = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}
     first.start()
     results = await send(first.address, "one", "apple")
     first.restart()
@@ -191,6 +192,9 @@ async def test_the_released_build_shares_plain_and_compressed_rows(
     # Without the setting, this build writes rows that the release would take for damaged.
     server.release, server.environment = None, {}
     server.restart()
+    command(server, "backup", "--to", str(tmp_path / "newer"))
+    with pytest.raises(AssertionError, match="the backup needs protocol 14"):
+        command(restored, "restore", "--from", str(tmp_path / "newer"))
     server.release = pathlib.Path(RELEASED)
     with pytest.raises(pytest.fail.Exception, match="protocol"):
         server.restart()

@@ -157,7 +157,7 @@ impl Copier {
         self.parts.send(Ok(part)).await.map_err(|_| gone())
     }
 
-    /// Sends rows and deletions in parts. Histories leave uncompressed, so that a cluster of any protocol can restore
+    /// Sends rows and deletions in parts. Histories leave uncompressed, so that a cluster without compression can restore
     /// them.
     async fn send_rows(&mut self, rows: Batch) -> Result<()> {
         let (mut part, mut size) = (Batch::default(), 0);

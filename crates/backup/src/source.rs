@@ -9,7 +9,7 @@ use everspan_clock::now;
 use everspan_meta::Snapshot;
 use everspan_placement::Placement;
 use everspan_shard::VoidCut;
-use everspan_types::{Error, Result, ShardId, Time};
+use everspan_types::{Error, Result, ShardId, Time, wire};
 use futures::{
     future::try_join_all,
     stream::{self, BoxStream, StreamExt},
@@ -129,6 +129,7 @@ impl Backup {
         };
         self.send(BackupPart { begins: true, rows, ..BackupPart::default() }).await?;
         let count = u32::try_from(self.shards.len()).unwrap_or(u32::MAX);
+        let protocol = self.placement.peers.protocol();
         let info = BackupInfo {
             id: Uuid::new_v4().to_string(),
             cluster: std::mem::take(&mut self.name),
@@ -137,7 +138,7 @@ impl Backup {
             shards: count,
             taken_at: taken_at.to_proto().to_string(),
             version: env!("CARGO_PKG_VERSION").into(),
-            protocol: 0,
+            protocol: if protocol >= wire::VERSIONED_BACKUPS { protocol.into() } else { 0 },
         };
         info!(backup = info.id, shards = count, took = ?began.elapsed(), "a backup is complete");
         self.send(BackupPart { info: Some(info), ..BackupPart::default() }).await?;

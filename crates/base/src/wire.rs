@@ -129,6 +129,8 @@ pub const OPERATION_BATCHES: u8 = 13;
 pub const GROUPED_COUNTS: u8 = 13;
 /// First protocol in which the meta group records whether the cluster owns its stores.
 pub const STORE_OWNERS: u8 = 14;
+/// First protocol that a cluster must speak to restore a one-time backup that was taken under it.
+pub const VERSIONED_BACKUPS: u8 = 14;
 /// First protocol in which a deletion from an archive has a grace period, and differs from an erasure.
 pub const ERASURES: u8 = 14;
 /// First protocol in which runs ask children and operations for their state, and shards set messages aside.
