@@ -135,6 +135,8 @@ pub const VERSIONED_BACKUPS: u8 = 14;
 pub const ERASURES: u8 = 14;
 /// First protocol in which runs ask children and operations for their state, and shards set messages aside.
 pub const WAIT_CHECKS: u8 = 14;
+/// First protocol in which an open run may have the fields that rarely change in a row of their own.
+pub const SPLIT_HEADS: u8 = 14;
 /// First protocol in which shards index the requests of earlier runs, and batch operations follow chains.
 pub const REQUEST_INDEX: u8 = 14;
 /// First protocol in which failed runs have a record of their failure, and shards report stuck runs by error.

@@ -12,6 +12,7 @@ mod entries;
 mod external_payloads;
 pub mod failing;
 mod foreign;
+mod head;
 pub mod import;
 mod info;
 pub mod nexus;
@@ -42,6 +43,7 @@ pub use self::{
     control_queue::ControlQueue,
     external_payloads::ExternalPayloads,
     foreign::ForeignNamespace,
+    head::{RunHead, StoredDetails},
     info::{AttachedRequest, Info, Parent, ResetPoint, ResetTo, Root},
     rows::Row,
     streak::Streak,

@@ -14,8 +14,8 @@ use everspan_execution::{
     standalone::LongPollToken,
     state::{
         Activity, ActivityStarted, AttachedRequest, BufferedEvent, Child, ExternalPayloads,
-        ExternalRequest, Info, Parent, ResetPoint, Root, Sticky, Streak, UserTimer, VERSION,
-        WorkflowTask,
+        ExternalRequest, Info, Parent, ResetPoint, Root, Sticky, StoredDetails, Streak, UserTimer,
+        VERSION, WorkflowTask,
         callback::{CompletionCallback, Delivery},
         import::{Import, ImportStage},
         nexus::{Cancel, HandlerRequest, Operation, Phase},
@@ -249,6 +249,19 @@ fn golden_state_rows() {
     kind.check(&sample, &rows, |rows| {
         State::from_rows(rows.iter().map(|(k, v)| (k.as_slice(), v.as_slice())))
     });
+}
+
+#[test]
+fn golden_split_head_rows() {
+    let mut sample =
+        State { info: Info { status: 1, transitions: 99, ..info() }, ..State::default() };
+    let rows =
+        sample.take_split_rows(everspan_types::wire::SPLIT_HEADS, &mut StoredDetails::default());
+    let rows: Rows = rows.into_iter().map(|(k, v)| (k, v.unwrap())).collect();
+    let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "split-head-rows");
+    let read = |rows: &Rows| State::from_rows(rows.iter().map(|(k, v)| (&k[..], &v[..])));
+    RecordKind { manifest_dir, name, version: rows[0].1[0] }.check(&sample, &rows, read);
+    assert!(rows.into_iter().all(|row| read(&vec![row]).is_err()), "one row is no run");
 }
 
 /// The rows that a run has while something in it fails.

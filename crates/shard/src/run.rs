@@ -9,7 +9,7 @@ pub(crate) mod waiters;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use everspan_execution::{self as execution, State};
+use everspan_execution::{self as execution, State, state::StoredDetails};
 use everspan_proto::history::HistoryEvent;
 use everspan_types::{Error, Result, RunId, Time, Usage};
 use everspan_visibility as visibility;
@@ -36,6 +36,7 @@ const ENTRY_BYTES: usize = 512;
 #[derive(Debug)]
 pub struct Run {
     pub(crate) state: State,
+    pub(crate) details: StoredDetails,
     /// The list record as last written.
     pub(crate) record: Option<visibility::Record>,
     pub(crate) queries: Queries,
@@ -64,6 +65,7 @@ impl Run {
     pub(crate) fn new(state: State) -> Self {
         Self {
             state,
+            details: StoredDetails::default(),
             record: None,
             queries: Queries::default(),
             waiters: Vec::new(),
@@ -82,9 +84,10 @@ impl Run {
         }
     }
 
-    pub(crate) fn loaded(state: State) -> Self {
+    pub(crate) fn loaded(state: State, head_row: &[u8]) -> Self {
+        let details = StoredDetails::loaded(head_row, &state.info);
         let record = Some(list_record::record(&state));
-        Self { record, counted: usage::of_run(&state.info), ..Self::new(state) }
+        Self { details, record, counted: usage::of_run(&state.info), ..Self::new(state) }
     }
 
     /// The run ID.

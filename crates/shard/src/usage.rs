@@ -8,7 +8,7 @@ pub(crate) mod load;
 pub(crate) mod sums;
 pub(crate) mod tally;
 
-use everspan_execution::state::Info;
+use everspan_execution::state::{Info, RunHead};
 use everspan_proto::enums::WorkflowExecutionStatus as Status;
 use everspan_types::{EnvelopeError, RunId, Usage, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -17,8 +17,17 @@ const VERSION: u8 = 1;
 
 /// A run's part of its namespace's usage.
 pub(crate) fn of_run(info: &Info) -> Usage {
-    let is_open = info.status == Status::Running as i32 || info.status == Status::Paused as i32;
-    Usage { open: i64::from(is_open), bytes: info.history_bytes }
+    of(info.status, info.history_bytes)
+}
+
+/// Like [`of_run`], from the head row alone.
+pub(crate) fn of_head(head: &RunHead) -> Usage {
+    of(head.status, head.history_bytes)
+}
+
+fn of(status: i32, bytes: i64) -> Usage {
+    let is_open = status == Status::Running as i32 || status == Status::Paused as i32;
+    Usage { open: i64::from(is_open), bytes }
 }
 
 /// The runs that the sums include.

@@ -20,6 +20,7 @@ mod query_moments;
 mod repetitions;
 mod resting;
 mod run_keys;
+mod split_heads;
 mod stuck;
 mod unreadable;
 mod usage;

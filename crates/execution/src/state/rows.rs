@@ -3,11 +3,11 @@
 use everspan_proto::history::HistoryEvent;
 use everspan_types::{
     EnvelopeError, decode, encode,
-    wire::{ATTACHED_REQUESTS, PRINCIPALS, PROTOCOL, VERDICTS, WORKER_COMMANDS},
+    wire::{ATTACHED_REQUESTS, PRINCIPALS, PROTOCOL, SPLIT_HEADS, VERDICTS, WORKER_COMMANDS},
 };
 
 use super::{
-    BufferedEvent, Info, State, VERSION,
+    BufferedEvent, Info, RunHead, State, StoredDetails, VERSION,
     import::{Import, ImportStage},
     permits::Permits,
     registry::Registry,
@@ -60,6 +60,13 @@ const CLEAN_CACHES: u8 = 32;
 const FOREIGN: u8 = 40;
 /// Since protocol 14: see [`WORKER_COMMANDS`].
 const CONTROL_QUEUE: u8 = 41;
+/// Since protocol 14: see [`SPLIT_HEADS`].
+const DETAILS: u8 = 50;
+
+/// A run keeps one row for its head record up to this many changes and bytes. A second row would cost a run with one
+/// activity or one long timer more than it saves.
+const WHOLE_TRANSITIONS_MAX: i64 = 6;
+const WHOLE_BYTES_MAX: usize = 1 << 10;
 
 /// A row of a run: its key within the run, and its new value, or none to delete it.
 pub type Row = (Vec<u8>, Option<Vec<u8>>);
@@ -83,7 +90,32 @@ impl State {
 
     /// Like [`State::take_changed_rows`], for nodes that speak `protocol`.
     pub fn take_changed_rows_for(&mut self, protocol: u8) -> Vec<Row> {
-        let mut rows = vec![(row_key(INFO, &[]), Some(self.encoded_info(protocol)))];
+        let head = (row_key(INFO, &[]), Some(self.encoded_info(protocol)));
+        self.add_changed_entries(protocol, vec![head])
+    }
+
+    /// Like [`State::take_changed_rows_for`], but an open run may split its head record. It updates `stored`, so
+    /// either write the rows, or load the run again.
+    pub fn take_split_rows(&mut self, protocol: u8, stored: &mut StoredDetails) -> Vec<Row> {
+        let whole = if protocol < SPLIT_HEADS || !self.is_running() {
+            Some(self.encoded_info(protocol))
+        } else if stored.has_row() || self.info.transitions > WHOLE_TRANSITIONS_MAX {
+            None
+        } else {
+            Some(self.encoded_info(protocol)).filter(|row| row.len() <= WHOLE_BYTES_MAX)
+        };
+        let (head, details) = match whole {
+            Some(whole) => (whole, std::mem::take(stored).has_row().then_some(None)),
+            None => (self.info.split_head(), stored.update(&self.info).map(Some)),
+        };
+        // Most changes have no more rows.
+        let mut rows = Vec::with_capacity(4);
+        rows.push((row_key(INFO, &[]), Some(head)));
+        rows.extend(details.map(|row| (row_key(DETAILS, &[]), row)));
+        self.add_changed_entries(protocol, rows)
+    }
+
+    fn add_changed_entries(&mut self, protocol: u8, mut rows: Vec<Row>) -> Vec<Row> {
         self.activities.take_changed(ACTIVITY, &mut rows);
         self.timers.take_changed(TIMER, |k| k.as_bytes().to_vec(), &mut rows);
         self.signal_requests.take_changed(SIGNAL_REQUEST, |k| k.as_bytes().to_vec(), &mut rows);
@@ -203,6 +235,12 @@ impl State {
         vec![INFO]
     }
 
+    /// Key of the rest of a split head record within the run.
+    #[must_use]
+    pub fn details_row() -> Vec<u8> {
+        vec![DETAILS]
+    }
+
     /// The state as decoded from its rows, without data that is only in memory.
     #[must_use]
     pub fn stored(&self) -> State {
@@ -212,15 +250,15 @@ impl State {
         state
     }
 
-    /// Decodes only the head record of a run, its first row.
+    /// Decodes only the head row of a run, its first.
     ///
     /// # Errors
     /// If the row is damaged, of a newer version, or no head record.
-    pub fn head_of(row: &[u8], value: &[u8]) -> Result<Info, EnvelopeError> {
+    pub fn head_of(row: &[u8], value: &[u8]) -> Result<RunHead, EnvelopeError> {
         if row != [INFO] {
             return Err(EnvelopeError::Body("no head record".into()));
         }
-        decode(VERSION, value)
+        RunHead::from_row(value)
     }
 
     /// Decodes a run from its rows, in any order.
@@ -232,17 +270,15 @@ impl State {
     ) -> Result<State, EnvelopeError> {
         let bad = || EnvelopeError::Body("unexpected key".into());
         let mut state = State::default();
-        let mut has_info = false;
+        let (mut head, mut details) = (None, None);
         for (key, value) in rows {
             let (kind, key) = key.split_first().ok_or_else(bad)?;
             let text = || String::from_utf8(key.to_vec()).map_err(|_| bad());
             let event = || Ok(i64::from_be_bytes(key.try_into().map_err(|_| bad())?));
             let number = || Ok(u64::from_be_bytes(key.try_into().map_err(|_| bad())?));
             match *kind {
-                INFO => {
-                    state.info = decode(VERSION, value)?;
-                    has_info = true;
-                }
+                INFO => head = Some(value),
+                DETAILS => details = Some(value),
                 ACTIVITY => state.activities.load(event()?, decode(VERSION, value)?),
                 CHILD => state.children.load(event()?, decode(VERSION, value)?),
                 EXTERNAL_SIGNAL => {
@@ -279,9 +315,8 @@ impl State {
                 _ => return Err(bad()),
             }
         }
-        if !has_info {
-            return Err(EnvelopeError::Body("no head record".into()));
-        }
+        let head = head.ok_or_else(|| EnvelopeError::Body("no head record".into()))?;
+        state.info = Info::from_rows(head, details)?;
         // The next change gives them rows.
         for (id, request) in std::mem::take(&mut state.info.attached_requests) {
             state.attached_requests.insert(id, request);

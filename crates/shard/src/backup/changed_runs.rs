@@ -9,7 +9,7 @@ use bytes::Bytes;
 use everspan_execution::{
     State, schedule,
     standalone::{self, StandaloneKind},
-    state::Info,
+    state::RunHead,
 };
 use everspan_storage::Batch;
 use everspan_types::{Error, NamespaceId, Result, RunId, Time};
@@ -37,8 +37,8 @@ pub struct ChangedRun {
 }
 
 impl ChangedRun {
-    fn of(info: Info, change: RunChange) -> Self {
-        let Info { namespace, workflow_id, run_id, .. } = info;
+    fn of(head: RunHead, change: RunChange) -> Self {
+        let RunHead { namespace, workflow_id, run_id, .. } = head;
         Self { namespace, workflow_id, run_id, change }
     }
 
@@ -60,7 +60,7 @@ fn run_of_head(key: &[u8]) -> Option<RunId> {
     keys::parse_run(key).filter(|run| key == keys::run_row(*run, &State::head_row()))
 }
 
-fn head(run: RunId, raw: &[u8]) -> Result<Info> {
+fn head(run: RunId, raw: &[u8]) -> Result<RunHead> {
     State::head_of(&State::head_row(), raw).map_err(|e| Error::internal(format!("run {run}: {e}")))
 }
 

@@ -20,7 +20,7 @@ use crate::{
         freezing::{FreezeOrder, Freezing},
     },
     slots::{PostingMap, SlotRecord},
-    usage::of_run,
+    usage::of_head,
 };
 
 /// Most rows that one step deletes.
@@ -213,8 +213,12 @@ impl Shard {
             self.lists.record_change(old.as_ref(), new.as_ref());
         }
         for (old, new) in &heads {
-            old.iter().for_each(|info| self.usage.record(info, of_run(info), Usage::default()));
-            new.iter().for_each(|info| self.usage.record(info, Usage::default(), of_run(info)));
+            if let Some(head) = old {
+                self.usage.record(head.namespace, head.run_id, of_head(head), Usage::default());
+            }
+            if let Some(head) = new {
+                self.usage.record(head.namespace, head.run_id, Usage::default(), of_head(head));
+            }
         }
         let mut batch = Batch::default();
         batch.ops.extend(rows);

@@ -150,7 +150,7 @@ impl Run {
     pub(crate) fn record_rows(&mut self, shard: &mut Shard, out: &mut Outcome) {
         let run_id = self.id();
         self.charge(shard, usage::of_run(&self.state.info));
-        let mut rows = self.state.take_changed_rows_for(shard.protocol.get());
+        let mut rows = self.state.take_split_rows(shard.protocol.get(), &mut self.details);
         // The same protocol version introduced both.
         if shard.routing.is_on() {
             self.state.take_changed_external_payloads(&mut rows);
@@ -163,7 +163,7 @@ impl Run {
     /// Charges the run's current usage to its namespace.
     pub(crate) fn charge(&mut self, shard: &mut Shard, now: Usage) {
         let before = std::mem::replace(&mut self.counted, now);
-        shard.usage.record(&self.state.info, before, now);
+        shard.usage.record(self.state.info.namespace, self.id(), before, now);
     }
 
     /// Writes and deletes the rows of waiting tasks, and offers new ones.

@@ -2,7 +2,10 @@
 //! open ones.
 
 use bytes::Bytes;
-use everspan_execution::{State, state::Info};
+use everspan_execution::{
+    State,
+    state::{Info, RunHead},
+};
 use everspan_proto::enums::WorkflowExecutionStatus as Status;
 use everspan_storage::Batch;
 use everspan_types::{Error, NamespaceId, Result, RunId};
@@ -98,7 +101,7 @@ impl Shard {
         Ok(self.load_any(key.run_id)?.filter(|run| run.key() == key))
     }
 
-    /// The head row of a run, if one has this key.
+    /// The head record of a run, if one has this key.
     pub(crate) fn head(&self, key: RunKey<'_>) -> Result<Option<Info>> {
         Ok(self.any_head(key.run_id)?.filter(|head| RunKey::of(head) == key))
     }
@@ -109,14 +112,13 @@ impl Shard {
         Ok(self.any_head(key.run_id)?.is_some_and(|head| RunKey::of(&head) != key))
     }
 
-    /// The head row of a run by its ID alone; see [`Shard::load_any`].
+    /// The head record of a run by its ID alone; see [`Shard::load_any`].
     pub(super) fn any_head(&self, run: RunId) -> Result<Option<Info>> {
-        let row = State::head_row();
-        let raw = self.get(&keys::run_row(run, &row))?;
-        raw.map(|raw| {
-            State::head_of(&row, &raw).map_err(|e| Error::internal(format!("run {run}: {e}")))
-        })
-        .transpose()
+        let read = |row: Vec<u8>| self.get(&keys::run_row(run, &row));
+        let Some(head) = read(State::head_row())? else { return Ok(None) };
+        let details = if RunHead::is_split(&head) { read(State::details_row())? } else { None };
+        let info = Info::from_rows(&head, details.as_deref());
+        info.map(Some).map_err(|e| Error::internal(format!("run {run}: {e}")))
     }
 
     /// A row of a run, if one has this key.
@@ -133,14 +135,12 @@ impl Shard {
     pub fn load_any(&self, run: RunId) -> Result<Option<Run>> {
         let prefix = keys::run(run);
         let rows = self.scan(&prefix, &keys::past(&prefix), usize::MAX)?;
-        if rows.is_empty() {
-            return Ok(None);
-        }
+        let Some((_, head)) = rows.first() else { return Ok(None) };
         let state = State::from_rows(
             rows.iter().map(|(key, value)| (&key[prefix.len()..], value.as_ref())),
         )
         .map_err(|e| Error::internal(format!("run {run} on shard {}: {e}", self.id)))?;
-        Ok(Some(Run::loaded(state)))
+        Ok(Some(Run::loaded(state, head)))
     }
 
     /// Number of open runs, for metrics.

@@ -67,9 +67,8 @@ pub(crate) struct RunIndex {
 }
 
 impl RunIndex {
-    fn record(&mut self, info: &Info) {
-        let slot = slot(info.namespace, &info.workflow_id);
-        if !self.slots.has(slot) || !self.runs.entry(slot).or_default().insert(info.run_id) {
+    fn record(&mut self, slot: u16, run: RunId) {
+        if !self.slots.has(slot) || !self.runs.entry(slot).or_default().insert(run) {
             return;
         }
         self.count += 1;
@@ -214,7 +213,7 @@ impl Shard {
             let prefix = keys::run(run);
             let info = State::head_of(&key[prefix.len()..], &head)
                 .map_err(|e| Error::internal(format!("run {run}: {e}")))?;
-            index.record(&info);
+            index.record(slot(info.namespace, &info.workflow_id), run);
             index.next = Some(keys::past(&prefix));
         }
         self.slots.index = Some(index);
@@ -224,7 +223,7 @@ impl Shard {
     /// Adds a run to the index.
     pub(crate) fn index_run(&mut self, info: &Info) {
         if let Some(index) = &mut self.slots.index {
-            index.record(info);
+            index.record(slot(info.namespace, &info.workflow_id), info.run_id);
         }
     }
 
@@ -344,7 +343,7 @@ impl Shard {
         let mut open_runs = 0;
         for info in &given {
             let usage = usage::of_run(info);
-            self.usage.record(info, usage, Usage::default());
+            self.usage.record(info.namespace, info.run_id, usage, Usage::default());
             open_runs += usage.open;
         }
         self.open_runs.delta -= open_runs;

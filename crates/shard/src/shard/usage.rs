@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, hash_map::Entry};
 
-use everspan_execution::{State, state::Info};
+use everspan_execution::State;
 use everspan_storage::{Batch, Table};
 use everspan_types::{Error, NamespaceId, Result, RunId, ShardId, Usage};
 use foldhash::HashMap;
@@ -23,7 +23,7 @@ use crate::{
     outcome::Outcome,
     rows::{ReadRows, keys},
     shard::scans::ScanStep,
-    usage::{CountedRuns, admission::Admission, of_run, sum_from_bytes, sum_to_bytes},
+    usage::{CountedRuns, admission::Admission, of_head, sum_from_bytes, sum_to_bytes},
 };
 
 /// Sums read in one step.
@@ -141,11 +141,11 @@ impl Ledger {
     }
 
     /// Records a change of a run's usage.
-    pub(crate) fn record(&mut self, info: &Info, before: Usage, now: Usage) {
+    pub(crate) fn record(&mut self, namespace: NamespaceId, run: RunId, before: Usage, now: Usage) {
         let mut change = -before;
         change += now;
-        if !change.is_none() && self.covers(info.run_id) {
-            self.change(info.namespace, change);
+        if !change.is_none() && self.covers(run) {
+            self.change(namespace, change);
         }
     }
 
@@ -164,7 +164,9 @@ impl Ledger {
             }
         }
         // Nothing fails from here on.
-        heads.iter().for_each(|info| self.record(info, Usage::default(), of_run(info)));
+        for head in &heads {
+            self.record(head.namespace, head.run_id, Usage::default(), of_head(head));
+        }
         Ok(())
     }
 
@@ -286,7 +288,7 @@ impl Ledger {
             last = keys::parse_run(&key).ok_or_else(|| Error::internal("a run's key"))?;
             let info = State::head_of(&key[keys::run(last).len()..], &head)
                 .map_err(|e| Error::internal(format!("run {last}: {e}")))?;
-            found.push((info.namespace, of_run(&info)));
+            found.push((info.namespace, of_head(&info)));
         }
         // Nothing fails from here on.
         for (namespace, usage) in found {
