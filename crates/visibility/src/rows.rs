@@ -124,16 +124,21 @@ fn key_start(prefix: &[u8], namespace: NamespaceId, kind: u8, rest: usize) -> Ve
 /// The key of an index row, before SORT.
 pub(crate) fn index(prefix: &[u8], namespace: NamespaceId, tag: u8, value: &[u8]) -> Vec<u8> {
     let mut key = index_from(prefix, namespace, tag, value);
-    key.extend(VALUE_END);
+    key.extend_from_slice(&VALUE_END);
     key
 }
 
 /// The key prefix of all index rows whose values start with `value`.
 pub(crate) fn index_from(prefix: &[u8], namespace: NamespaceId, tag: u8, value: &[u8]) -> Vec<u8> {
-    let zeros = value.iter().filter(|byte| **byte == 0).count();
+    let zeros =
+        if value.contains(&0) { value.iter().filter(|byte| **byte == 0).count() } else { 0 };
     let rest = 1 + value.len() + zeros + VALUE_END.len() + SORT;
     let mut key = key_start(prefix, namespace, b'i', rest);
     key.push(tag);
+    if zeros == 0 {
+        key.extend_from_slice(value);
+        return key;
+    }
     for byte in value {
         key.push(*byte);
         if *byte == 0 {
@@ -170,13 +175,13 @@ pub(crate) fn keyword(name: &str, value: &str) -> Vec<u8> {
 pub fn rows(prefix: &[u8], record: &Record) -> Vec<(Bytes, Bytes)> {
     let sort = sort(record);
     let mut main = primary(prefix, record.namespace);
-    main.extend(sort);
+    main.extend_from_slice(&sort);
     let mut rows = Vec::with_capacity(ROWS_MIN + record.search_attributes.len());
     rows.push((Bytes::from(main), Bytes::from(record.to_bytes())));
     let is_hidden = record.search_attributes.contains_key(DIVISION);
     let mut add = |tag: u8, value: &[u8]| {
         let mut key = index(prefix, record.namespace, tag, value);
-        key.extend(sort);
+        key.extend_from_slice(&sort);
         rows.push((Bytes::from(key), Bytes::from_static(if is_hidden { HIDDEN } else { &[] })));
     };
     add(WORKFLOW_ID, record.workflow_id.as_bytes());
@@ -207,7 +212,7 @@ pub fn extra_rows(prefix: &[u8], record: &Record) -> Vec<(Bytes, Bytes)> {
     let is_hidden = record.search_attributes.contains_key(DIVISION);
     let row = |tag: u8, value: &[u8], shown: &'static [u8]| {
         let mut key = index(prefix, record.namespace, tag, value);
-        key.extend(sort);
+        key.extend_from_slice(&sort);
         (Bytes::from(key), Bytes::from_static(if is_hidden { HIDDEN } else { shown }))
     };
     let ancestors = [
@@ -235,7 +240,7 @@ pub fn change(
 ) -> Vec<(Bytes, Option<Bytes>)> {
     let rows = |record: Option<&Record>| record.map(|r| rows(prefix, r)).unwrap_or_default();
     let mut ops = Vec::new();
-    add_difference(&rows(old), rows(new), &mut ops);
+    add_difference(rows(old), rows(new), &mut ops);
     ops
 }
 
@@ -247,16 +252,21 @@ pub fn extra_change(
     ops: &mut Vec<(Bytes, Option<Bytes>)>,
 ) {
     let rows = |record: Option<&Record>| record.map(|r| extra_rows(prefix, r)).unwrap_or_default();
-    add_difference(&rows(old), rows(new), ops);
+    add_difference(rows(old), rows(new), ops);
 }
 
 fn add_difference(
-    old: &[(Bytes, Bytes)],
-    new: Vec<(Bytes, Bytes)>,
+    old: Vec<(Bytes, Bytes)>,
+    mut new: Vec<(Bytes, Bytes)>,
     ops: &mut Vec<(Bytes, Option<Bytes>)>,
 ) {
-    let gone = old.iter().filter(|(key, _)| !new.iter().any(|(k, _)| k == key));
     ops.reserve(old.len() + new.len());
-    ops.extend(gone.map(|(key, _)| (key.clone(), None)));
-    ops.extend(new.into_iter().filter(|row| !old.contains(row)).map(|(k, v)| (k, Some(v))));
+    for (key, value) in old {
+        match new.iter().position(|(other, _)| *other == key) {
+            Some(at) if new[at].1 == value => drop(new.remove(at)),
+            Some(_) => {}
+            None => ops.push((key, None)),
+        }
+    }
+    ops.extend(new.into_iter().map(|(key, value)| (key, Some(value))));
 }
