@@ -95,7 +95,7 @@ async fn start(client: &mut Client, id: u64, attributes: usize, closes: bool) ->
 async fn beside_a_count(client: &Client) -> Result {
     let request = api::CountWorkflowExecutionsRequest {
         namespace: NAMESPACE.into(),
-        query: "TaskQueue = 'none'".into(),
+        query: "TaskQueue IS NULL".into(),
     };
     let (mut counter, mut client, began) = (client.clone(), client.clone(), Instant::now());
     let count =

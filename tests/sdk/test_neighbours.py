@@ -97,7 +97,8 @@ async def test_scans_in_short_steps_miss_nothing(node: Process) -> None:
     noisy, quiet = await clients(node)
     await asyncio.gather(*(start(noisy, "rare" if n % 40 == 0 else "other") for n in range(600)))
     await start(quiet)
-    query = "TaskQueue = 'rare'"
+    # No index serves it.
+    query = "TaskQueue BETWEEN 'rare' AND 'rare'"
 
     async def listed(size: int) -> list[str]:
         return [found.id async for found in noisy.list_workflows(query, page_size=size)]

@@ -143,6 +143,8 @@ pub const REQUEST_INDEX: u8 = 14;
 pub const FAILURE_RECORDS: u8 = 14;
 /// First protocol in which logs count their writes, and a node that lost its log returns as a new incarnation.
 pub const INCARNATIONS: u8 = 14;
+/// First protocol in which shards index task queues, and custom attributes that are numbers or times.
+pub const VALUE_INDEX: u8 = 14;
 /// First protocol in which workers are made to drop runs that they cached before the cluster went back in time.
 pub const CACHE_EVICTIONS: u8 = 14;
 /// First protocol in which permits yield their places, are lent to descendants, and outlast their runs.

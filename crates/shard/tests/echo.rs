@@ -47,9 +47,10 @@ const LOGGED: &[(char, usize)] = &[
     ('u', 6),
     ('v', 16),
     ('x', 1),
+    ('y', 3),
 ];
 /// Rows that the database writes or deletes for it, if it ends between two checkpoints.
-const STORED: usize = 26;
+const STORED: usize = 28;
 /// Allocations of its shard, and of this test for the calls.
 const ALLOCATIONS: u64 = 465;
 /// Ticks after which an open run leaves memory.

@@ -81,7 +81,8 @@ impl Life {
     /// Another release uses the data from now on.
     fn change_release(self, era: u128, keeps_sums: bool) -> Self {
         let admission = Admission::default().since(Uuid::from_u128(era));
-        let eras = ListEras { sums: Uuid::from_u128(era), extra_index: Uuid::from_u128(era) };
+        let era = Uuid::from_u128(era);
+        let eras = ListEras { sums: era, extra_index: era, value_index: era };
         let shard = self.shard.with_admission(admission).with_list_eras(eras);
         let mut life = Self { shard, keeps_sums, ..self };
         life.lead();
@@ -259,8 +260,8 @@ proptest! {
         before.into_iter().for_each(|step| life.take(step));
         prop_assert!(life.shard.compare_usage().unwrap().0.is_empty(), "others could not read it");
         prop_assert!(life.shard.table.scan(b"L", b"M", 1, false).unwrap().is_empty(), "nor keep it");
-        prop_assert!(life.shard.table.scan(b"X", b"Y", 1, false).unwrap().is_empty());
-        prop_assert!(life.shard.table.scan(b"x", b"y", 1, false).unwrap().is_empty());
+        prop_assert!(life.shard.table.scan(b"X", b"Z", 1, false).unwrap().is_empty());
+        prop_assert!(life.shard.table.scan(b"x", b"z", 1, false).unwrap().is_empty());
         is_on.store(true, Ordering::Relaxed);
         for step in after {
             life.take(step);

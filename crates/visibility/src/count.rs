@@ -12,7 +12,7 @@ use crate::{
     groups::{Counts, limit_groups},
     index::{CHUNK, Cursor, Search, SearchPosition, Stream, following, walk},
     plan::{NEVER, OPEN, Window},
-    rows::{self, DURATION, HIDDEN, STATUS},
+    rows::{self, DURATION, DerivedIndexes, HIDDEN, STATUS},
 };
 
 /// Index rows that can be counted in the time of reading one record.
@@ -47,8 +47,8 @@ pub struct CountCursor {
     index: usize,
     /// How far that index is counted.
     position: SearchPosition,
-    /// True if the count uses the extra index.
-    has_extra: bool,
+    /// The indexes that the count began with.
+    derived: DerivedIndexes,
 }
 
 impl CountCursor {
@@ -69,10 +69,12 @@ pub fn count_part(
     (from, mut reads): (CountCursor, usize),
     counts: &mut Counts,
 ) -> Result<Option<CountCursor>> {
-    // The extra index may become complete between two parts. The position would mean something else with it.
-    let extra_prefix = search.extra_prefix.filter(|_| from.has_extra || from.is_at_start());
-    let (search, has_extra) = (Search { extra_prefix, ..search }, extra_prefix.is_some());
-    let query = search.query;
+    // An index may become complete between two parts. The position would mean something else with it.
+    let extra_prefix = search.extra_prefix.filter(|_| from.derived.has_extra || from.is_at_start());
+    let value_prefix =
+        search.value_prefix.filter(|_| from.derived.has_values || from.is_at_start());
+    let search = Search { extra_prefix, value_prefix, ..search };
+    let (query, derived) = (search.query, search.indexes());
     let Some(indexes) = counted_indexes(search)? else {
         let from = (from.position, (reads / ROWS_PER_READ).max(1));
         let end = walk(search, from, CHUNK, |record| {
@@ -80,7 +82,7 @@ pub fn count_part(
             true
         })?;
         limit_groups(counts);
-        return Ok(end.map(|position| CountCursor { index: 0, position, has_extra }));
+        return Ok(end.map(|position| CountCursor { index: 0, position, derived }));
     };
     // Rows of these queries contain the status and the start of their run. Those of other queries all match.
     let is_checked = query.is_about_start();
@@ -105,7 +107,7 @@ pub fn count_part(
             reads = reads.saturating_sub(reads_per_row);
             if reads == 0 {
                 let position = Some(Cursor(sort)).into();
-                return Ok(Some(CountCursor { index: number, position, has_extra }));
+                return Ok(Some(CountCursor { index: number, position, derived }));
             }
             next = following(sort);
         }
@@ -124,7 +126,7 @@ struct CountedIndex<'a> {
 
 /// The index rows that are enough to count a query. None if the count needs records.
 fn counted_indexes(search: Search<'_>) -> Result<Option<Vec<CountedIndex<'_>>>> {
-    let (query, plan, has_extra) = (search.query, search.plan(), search.extra_prefix.is_some());
+    let (query, plan, derived) = (search.query, search.plan(), search.indexes());
     if query.groups_by_keyword() {
         return Ok(None);
     }
@@ -137,7 +139,7 @@ fn counted_indexes(search: Search<'_>) -> Result<Option<Vec<CountedIndex<'_>>>> 
     if let Some(statuses) = query.statuses() {
         return Ok(Some(statuses.into_iter().enumerate().map(by_status(plan.window)).collect()));
     }
-    if has_extra && query.is_about_start() {
+    if derived.has_extra && query.is_about_start() {
         let open = by_status(Window { closed: NEVER, ..plan.window });
         let closed = search.durations(&plan)?.into_iter().map(|(class, window)| CountedIndex {
             number: OPEN.len() + usize::from(class),
@@ -151,7 +153,7 @@ fn counted_indexes(search: Search<'_>) -> Result<Option<Vec<CountedIndex<'_>>>> 
         stream: search.stream(tag, &value, plan.window, CHUNK),
         status: None,
     };
-    Ok(query.exact(has_extra).map(|values| values.into_iter().enumerate().map(by_value).collect()))
+    Ok(query.exact(derived).map(|values| values.into_iter().enumerate().map(by_value).collect()))
 }
 
 /// Merges the counts of several shards.

@@ -1,5 +1,5 @@
 //! Scans index rows in list order. A scan covers one value, the union of several values, or the intersection of
-//! several conditions. Only the rows of a prefix need sorting.
+//! several conditions. Only the rows of a prefix or a range need sorting.
 
 use std::{
     cmp::Reverse,
@@ -12,9 +12,12 @@ use everspan_types::{Error, NamespaceId, Result, RunId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AttributeType, Query, Record,
+    AttributeType, Query, Record, numbers,
     plan::{IndexSet, NEVER, OPEN, Plan, Span, Window},
-    rows::{self, DURATION, HIDDEN, SORT, STATUS, Sort},
+    rows::{
+        self, DURATION, DerivedIndexes, HIDDEN, NUMBER, PARENT_WORKFLOW_ID, SORT, STATUS, Sort,
+        TASK_QUEUE,
+    },
 };
 
 /// Most rows read at a time from one stream.
@@ -29,6 +32,8 @@ const CHUNK_FIRST: usize = 32;
 const CHUNK_BYTES: usize = 1 << 20;
 /// Most index rows that are sorted in memory. If values with a prefix have more, the query does not use them.
 const PREFIX_ROWS_MAX: usize = 16_384;
+/// The same for a range of numbers. It is lower, since many ranges match most runs.
+const RANGE_ROWS_MAX: usize = 1_024;
 /// Steps in the index that take as long as reading one record.
 const STEPS_PER_READ: usize = 8;
 /// Steps in the index that take as long as reading the state of a run.
@@ -47,9 +52,11 @@ impl Query {
     pub fn resumes_cheaply(&self) -> bool {
         let is_cheap = |set: &IndexSet| match set {
             IndexSet::Values(values) => values.len() <= STREAMS_CHEAP_MAX,
+            // It has few rows, or only the first part reads it.
+            IndexSet::Range(..) => true,
             IndexSet::Prefixes(_) | IndexSet::Starts => false,
         };
-        !self.names_queues() && self.plan(true).sets.iter().all(is_cheap)
+        !self.names_queues() && self.plan(DerivedIndexes::ALL).sets.iter().all(is_cheap)
     }
 
     /// The number of conditions on a Text.
@@ -90,11 +97,13 @@ pub struct SearchPosition {
     pub after: Option<Cursor>,
     /// True if too many rows have a prefix of the query.
     has_long_prefix: bool,
+    /// True if too many rows are in each range of the query.
+    has_wide_ranges: bool,
 }
 
 impl From<Option<Cursor>> for SearchPosition {
     fn from(after: Option<Cursor>) -> Self {
-        Self { after, has_long_prefix: false }
+        Self { after, ..Self::default() }
     }
 }
 
@@ -113,18 +122,32 @@ pub struct Search<'a> {
     pub prefix: &'a [u8],
     /// The prefix of the extra index, if it has all records: see [`crate::extra_rows`].
     pub extra_prefix: Option<&'a [u8]>,
+    /// The same for the value index: see [`crate::value_rows`].
+    pub value_prefix: Option<&'a [u8]>,
     pub namespace: NamespaceId,
     pub query: &'a Query,
 }
 
 impl<'a> Search<'a> {
     pub(crate) fn plan(&self) -> Plan {
-        self.query.plan(self.extra_prefix.is_some())
+        self.query.plan(self.indexes())
     }
 
-    /// The prefix of the index rows with a tag. A plan has tags of the extra index only if there is one.
+    pub(crate) fn indexes(&self) -> DerivedIndexes {
+        DerivedIndexes {
+            has_extra: self.extra_prefix.is_some(),
+            has_values: self.value_prefix.is_some(),
+        }
+    }
+
+    /// The prefix of the index rows with a tag. A plan has tags of a derived index only if it is complete.
     fn prefix_of(&self, tag: u8) -> &'a [u8] {
-        self.extra_prefix.filter(|_| rows::is_extra(tag)).unwrap_or(self.prefix)
+        let derived = match tag {
+            ..PARENT_WORKFLOW_ID => None,
+            PARENT_WORKFLOW_ID..TASK_QUEUE => self.extra_prefix,
+            TASK_QUEUE.. => self.value_prefix,
+        };
+        derived.unwrap_or(self.prefix)
     }
 
     /// The index rows of a value within a window.
@@ -318,11 +341,16 @@ fn duration_classes(rows: &dyn Rows, prefix: &[u8], namespace: NamespaceId) -> R
     Ok(classes)
 }
 
-/// Index rows of all values with a prefix, sorted in the order of lists. None if there are too many.
-fn prefixed<'a>(rows: &'a dyn Rows, base: &[u8]) -> Result<Option<Stream<'a>>> {
-    let end = [base, &[0xFF]].concat();
-    let found = rows.scan(base, &end, PREFIX_ROWS_MAX + 1)?;
-    if found.len() > PREFIX_ROWS_MAX {
+/// Index rows from one key prefix to another, both included, in the order of lists. None if there are more than `most`.
+fn sorted<'a>(
+    rows: &'a dyn Rows,
+    first: &[u8],
+    last: &[u8],
+    most: usize,
+) -> Result<Option<Stream<'a>>> {
+    let end = [last, &[0xFF]].concat();
+    let found = if first <= last { rows.scan(first, &end, most + 1)? } else { Vec::new() };
+    if found.len() > most {
         return Ok(None);
     }
     let mut read = Vec::with_capacity(found.len());
@@ -410,6 +438,7 @@ fn sets_of<'a>(
 ) -> Result<Vec<Merged<'a>>> {
     let chunk = |streams: usize| (wanted.min(CHUNK) / streams.max(1)).max(CHUNK_MIN);
     let mut sets = Vec::with_capacity(plan.sets.len());
+    let mut has_narrow_range = false;
     for set in &plan.sets {
         match set {
             IndexSet::Values(values) => {
@@ -423,11 +452,23 @@ fn sets_of<'a>(
             IndexSet::Prefixes(prefixes) => {
                 let streams = prefixes.iter().map(|(tag, value)| {
                     let prefix = search.prefix_of(*tag);
-                    prefixed(search.rows, &rows::index_from(prefix, search.namespace, *tag, value))
+                    let base = rows::index_from(prefix, search.namespace, *tag, value);
+                    sorted(search.rows, &base, &base, PREFIX_ROWS_MAX)
                 });
                 match streams.collect::<Result<Option<_>>>()? {
                     Some(streams) => sets.push(Merged::new(streams)),
                     None => position.has_long_prefix = true,
+                }
+            }
+            IndexSet::Range(..) if position.has_wide_ranges => {}
+            IndexSet::Range(name, range) => {
+                let [first, last] = [range.start(), range.end()].map(|ordinal| {
+                    let value = numbers::indexed(name, *ordinal);
+                    rows::index_from(search.prefix_of(NUMBER), search.namespace, NUMBER, &value)
+                });
+                if let Some(stream) = sorted(search.rows, &first, &last, RANGE_ROWS_MAX)? {
+                    sets.push(Merged::new(vec![stream]));
+                    has_narrow_range = true;
                 }
             }
             IndexSet::Starts => {
@@ -441,6 +482,7 @@ fn sets_of<'a>(
             }
         }
     }
+    position.has_wide_ranges = !has_narrow_range;
     Ok(sets)
 }
 

@@ -14,6 +14,7 @@
 //! v NAMESPACE p SORT            ─▶ Record        every run, in the order of lists
 //! v NAMESPACE i ATTR VALUE SORT ─▶ (nothing)     one row for each indexed attribute
 //! x NAMESPACE i ATTR VALUE SORT ─▶ (nothing)     the extra index: parents, roots, and start times of closed runs
+//! y NAMESPACE i ATTR VALUE SORT ─▶ (nothing)     the value index: task queues, and custom numbers and times
 //!
 //! text ─ lex ─ syntax ─ parse ─▶ Query ─ plan ─▶ rows to read ─ index ─▶ page, count
 //!                                  └──── eval (does a record match?) ────┘
@@ -37,6 +38,7 @@ mod legacy;
 mod lex;
 mod merge;
 mod now;
+mod numbers;
 mod page;
 mod parse;
 mod plan;
@@ -67,7 +69,10 @@ pub use page::{
 };
 pub use parse::{QUERY_BYTES_MAX, Query};
 pub use record::Record;
-pub use rows::{change, closed_keys, closed_run, extra_change, extra_rows, rows, run_in_id_key};
+pub use rows::{
+    change, closed_keys, closed_run, extra_change, extra_rows, rows, run_in_id_key, value_change,
+    value_rows,
+};
 pub use rules::{RuleQuery, RuleSubject};
 pub use sums::{Sum, count_sums, is_record_key, record_key, records_after};
 pub use value::{Value, attributes, is_several_keywords, is_valid, keeps_type};

@@ -12,10 +12,11 @@ use crate::{
     AttributeType, Query,
     attribute::{DIVISION, Field, STATUSES},
     eval::{Comparison, Constant, Expr, Op, Test},
+    numbers,
     parse::Grouping,
     rows::{
-        self, KEYWORD, PARENT_RUN_ID, PARENT_WORKFLOW_ID, ROOT_RUN_ID, ROOT_WORKFLOW_ID, RUN_ID,
-        STATUS, WORKFLOW_ID, WORKFLOW_TYPE,
+        self, DerivedIndexes, KEYWORD, NUMBER, PARENT_RUN_ID, PARENT_WORKFLOW_ID, ROOT_RUN_ID,
+        ROOT_WORKFLOW_ID, RUN_ID, STATUS, TASK_QUEUE, WORKFLOW_ID, WORKFLOW_TYPE,
     },
     starts::shortest,
     waiting,
@@ -36,6 +37,8 @@ pub(crate) enum IndexSet {
     Values(IndexValues),
     /// Rows whose values have any of these prefixes.
     Prefixes(IndexValues),
+    /// Rows of an attribute whose ordinals are in this range: see [`numbers`].
+    Range(String, RangeInclusive<u64>),
     /// Rows of the runs that started in the plan's span: see [`crate::starts`].
     Starts,
 }
@@ -108,15 +111,15 @@ impl Plan {
 }
 
 impl Query {
-    /// `has_extra` is true if the plan may use the extra index.
-    pub(crate) fn plan(&self, has_extra: bool) -> Plan {
+    pub(crate) fn plan(&self, indexes: DerivedIndexes) -> Plan {
         let all = Window { open: ALWAYS, closed: ALWAYS };
         let window = self.filter.as_ref().map_or(all, window);
         let started = self.filter.as_ref().map_or(ALWAYS, started);
-        let mut ranked = self.filter.as_ref().map(|f| sets(f, has_extra)).unwrap_or_default();
+        let mut ranked = self.filter.as_ref().map(|f| sets(f, indexes)).unwrap_or_default();
         ranked.retain(|(_, set)| !is_whole(set, window));
+        intersect_ranges(&mut ranked);
         // The window alone limits the starts of open runs.
-        if has_extra && started != ALWAYS && !window.closed.is_empty() {
+        if indexes.has_extra && started != ALWAYS && !window.closed.is_empty() {
             ranked.push((BY_START, IndexSet::Starts));
         }
         ranked.sort_by_key(|(rank, _)| *rank);
@@ -126,14 +129,18 @@ impl Query {
     }
 
     /// The index values whose rows match the query exactly, if there are any. Counts then need no records.
-    pub(crate) fn exact(&self, has_extra: bool) -> Option<IndexValues> {
+    pub(crate) fn exact(&self, indexes: DerivedIndexes) -> Option<IndexValues> {
         let Some(Expr::Test(test)) = &self.filter else { return None };
         // A run has one value of each, and its index row has the same text that a filter compares.
         let is_one = matches!(
             test.field,
-            Field::WorkflowId | Field::WorkflowType | Field::ParentWorkflowId | Field::ParentRunId
+            Field::WorkflowId
+                | Field::WorkflowType
+                | Field::TaskQueue
+                | Field::ParentWorkflowId
+                | Field::ParentRunId
         );
-        match test_set(test, has_extra) {
+        match test_set(test, indexes) {
             Some((_, IndexSet::Values(values))) if is_one && self.grouping == Grouping::None => {
                 Some(values)
             }
@@ -194,9 +201,11 @@ impl Query {
     #[must_use]
     pub fn workflow_ids(&self) -> Option<Vec<String>> {
         let id = |(tag, value)| String::from_utf8(value).ok().filter(|_| tag == WORKFLOW_ID);
-        sets(self.filter.as_ref()?, false).into_iter().find_map(|(_, set)| match set {
-            IndexSet::Values(values) => values.into_iter().map(id).collect(),
-            IndexSet::Prefixes(_) | IndexSet::Starts => None,
+        sets(self.filter.as_ref()?, DerivedIndexes::default()).into_iter().find_map(|(_, set)| {
+            match set {
+                IndexSet::Values(values) => values.into_iter().map(id).collect(),
+                IndexSet::Prefixes(_) | IndexSet::Range(..) | IndexSet::Starts => None,
+            }
         })
     }
 }
@@ -239,17 +248,17 @@ const BY_START: Rank = 6;
 const BY_STATUS: Rank = 7;
 
 /// The sets that each contain all matches of a condition.
-fn sets(expr: &Expr, has_extra: bool) -> Vec<(Rank, IndexSet)> {
+fn sets(expr: &Expr, indexes: DerivedIndexes) -> Vec<(Rank, IndexSet)> {
     match expr {
         expr if is_about_status(expr) => vec![status_set(&[expr])],
         Expr::And(all) => {
             let (statuses, others): (Vec<_>, Vec<_>) =
                 all.iter().partition(|part| is_about_status(part));
             let status = (!statuses.is_empty()).then(|| status_set(&statuses));
-            others.into_iter().flat_map(|part| sets(part, has_extra)).chain(status).collect()
+            others.into_iter().flat_map(|part| sets(part, indexes)).chain(status).collect()
         }
-        Expr::Or(all) => either(all, has_extra).into_iter().collect(),
-        Expr::Test(test) => test_set(test, has_extra).into_iter().collect(),
+        Expr::Or(all) => either(all, indexes).into_iter().collect(),
+        Expr::Test(test) => test_set(test, indexes).into_iter().collect(),
     }
 }
 
@@ -260,12 +269,12 @@ fn status_set(conditions: &[&Expr]) -> (Rank, IndexSet) {
 }
 
 /// The runs for which any condition holds, if an index serves each of them.
-fn either(all: &[Expr], has_extra: bool) -> Option<(Rank, IndexSet)> {
+fn either(all: &[Expr], indexes: DerivedIndexes) -> Option<(Rank, IndexSet)> {
     let (mut highest, mut merged) = (0, IndexValues::new());
     for part in all {
-        let values = sets(part, has_extra).into_iter().filter_map(|(rank, set)| match set {
+        let values = sets(part, indexes).into_iter().filter_map(|(rank, set)| match set {
             IndexSet::Values(values) => Some((rank, values)),
-            IndexSet::Prefixes(_) | IndexSet::Starts => None,
+            IndexSet::Prefixes(_) | IndexSet::Range(..) | IndexSet::Starts => None,
         });
         let (rank, values) = values.min_by_key(|(rank, _)| *rank)?;
         highest = highest.max(rank);
@@ -277,7 +286,7 @@ fn either(all: &[Expr], has_extra: bool) -> Option<(Rank, IndexSet)> {
     Some((highest, IndexSet::Values(merged)))
 }
 
-fn test_set(test: &Test, has_extra: bool) -> Option<(Rank, IndexSet)> {
+fn test_set(test: &Test, indexes: DerivedIndexes) -> Option<(Rank, IndexSet)> {
     if test.is_negated || waiting::named_queues(test).is_some() {
         return None;
     }
@@ -291,9 +300,14 @@ fn test_set(test: &Test, has_extra: bool) -> Option<(Rank, IndexSet)> {
         Field::RootWorkflowId => (&[ROOT_WORKFLOW_ID, WORKFLOW_ID], 2),
         Field::RootRunId => (&[ROOT_RUN_ID, RUN_ID], 2),
         Field::WorkflowType => (&[WORKFLOW_TYPE], 5),
+        Field::TaskQueue => (&[TASK_QUEUE], 5),
+        Field::Attribute(
+            name,
+            AttributeType::Int | AttributeType::Double | AttributeType::Datetime,
+        ) if indexes.has(NUMBER) && numbers::is_indexed(name) => return number_set(name, &test.op),
         _ => return None,
     };
-    if !has_extra && tags.iter().copied().any(rows::is_extra) {
+    if !tags.iter().all(|tag| indexes.has(*tag)) {
         return None;
     }
     let value = |tag: u8, text: &str| match &test.field {
@@ -319,6 +333,31 @@ fn test_set(test: &Test, has_extra: bool) -> Option<(Rank, IndexSet)> {
         }
         _ => None,
     }
+}
+
+fn number_set(name: &str, op: &Op) -> Option<(Rank, IndexSet)> {
+    let constants = match op {
+        Op::Compare(Comparison::Equal, constant) => from_ref(constant),
+        Op::In(all) if all.len() <= MERGED_MAX => all.as_slice(),
+        _ => return Some((4, IndexSet::Range(name.to_owned(), numbers::range(op)?))),
+    };
+    let value = |constant| Some((NUMBER, numbers::indexed(name, numbers::of_constant(constant)?)));
+    Some((2, IndexSet::Values(constants.iter().map(value).collect::<Option<_>>()?)))
+}
+
+/// Leaves one range for each attribute. A lower and an upper bound may each match most runs.
+fn intersect_ranges(ranked: &mut Vec<(Rank, IndexSet)>) {
+    ranked.sort_by_cached_key(|(_, set)| match set {
+        IndexSet::Range(name, _) => Some(name.clone()),
+        _ => None,
+    });
+    ranked.dedup_by(|(_, next), (_, kept)| match (next, kept) {
+        (IndexSet::Range(other, next), IndexSet::Range(name, kept)) if other == name => {
+            *kept = *kept.start().max(next.start())..=*kept.end().min(next.end());
+            true
+        }
+        _ => false,
+    });
 }
 
 const RUNNING: i32 = 1;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use everspan_types::{NamespaceId, RunId, Time};
 use uuid::Uuid;
 
-use crate::{Record, Value, attribute::DIVISION, eval::micros_of, starts};
+use crate::{Record, Value, attribute::DIVISION, eval::micros_of, numbers, starts};
 
 /// Size of SORT in bytes: inverted close time (zero if open), inverted start time, both in microseconds, and
 /// the run ID.
@@ -32,10 +32,28 @@ pub(crate) const ROOT_WORKFLOW_ID: u8 = 8;
 pub(crate) const ROOT_RUN_ID: u8 = 9;
 /// Closed runs by the class of their duration: see [`starts`].
 pub(crate) const DURATION: u8 = 10;
+/// Tags of the value index. All attributes in [`numbers`] share the second.
+pub(crate) const TASK_QUEUE: u8 = 11;
+pub(crate) const NUMBER: u8 = 12;
 
-/// True if rows with this tag are in the extra index.
-pub(crate) fn is_extra(tag: u8) -> bool {
-    tag >= PARENT_WORKFLOW_ID
+/// Which of the indexes that a shard derives from its records are complete.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DerivedIndexes {
+    pub(crate) has_extra: bool,
+    pub(crate) has_values: bool,
+}
+
+impl DerivedIndexes {
+    pub(crate) const ALL: Self = Self { has_extra: true, has_values: true };
+
+    /// True if all rows with this tag exist.
+    pub(crate) fn has(self, tag: u8) -> bool {
+        match tag {
+            ..PARENT_WORKFLOW_ID => true,
+            PARENT_WORKFLOW_ID..TASK_QUEUE => self.has_extra,
+            TASK_QUEUE.. => self.has_values,
+        }
+    }
 }
 
 /// The value of index rows for runs in a namespace division. It lets counts skip these runs without reading
@@ -229,6 +247,38 @@ pub fn extra_rows(prefix: &[u8], record: &Record) -> Vec<(Bytes, Bytes)> {
         row(DURATION, &[class], status.unwrap_or(&STATUS_VALUES[0]))
     });
     ancestors.chain(duration).collect()
+}
+
+/// The rows of a record in the value index, which earlier releases do not write.
+#[must_use]
+pub fn value_rows(prefix: &[u8], record: &Record) -> Vec<(Bytes, Bytes)> {
+    let sort = sort(record);
+    let is_hidden = record.search_attributes.contains_key(DIVISION);
+    let row = |tag: u8, value: &[u8]| {
+        let mut key = index(prefix, record.namespace, tag, value);
+        key.extend_from_slice(&sort);
+        (Bytes::from(key), Bytes::from_static(if is_hidden { HIDDEN } else { &[] }))
+    };
+    let mut rows = vec![row(TASK_QUEUE, record.task_queue.as_bytes())];
+    for (name, value) in &record.search_attributes {
+        if let Some(ordinal) = numbers::of_value(value)
+            && numbers::is_indexed(name)
+        {
+            rows.push(row(NUMBER, &numbers::indexed(name, ordinal)));
+        }
+    }
+    rows
+}
+
+/// Like [`change`], for the value index. Appends to `ops`.
+pub fn value_change(
+    prefix: &[u8],
+    old: Option<&Record>,
+    new: Option<&Record>,
+    ops: &mut Vec<(Bytes, Option<Bytes>)>,
+) {
+    let rows = |record: Option<&Record>| record.map(|r| value_rows(prefix, r)).unwrap_or_default();
+    add_difference(rows(old), rows(new), ops);
 }
 
 /// The puts and deletes that change the rows of `old` to those of `new`. Unchanged rows are not written.

@@ -123,7 +123,10 @@ mod tests {
         let matches = |text, queue: &str| {
             let query = Query::parse(text, &|_| None).unwrap();
             let query = query.with_waiting_runs(|_| Ok(None)).unwrap().unwrap();
-            assert!(query.plan(true).sets.is_empty(), "no index has the attribute");
+            assert!(
+                query.plan(crate::rows::DerivedIndexes::ALL).sets.is_empty(),
+                "no index has the attribute"
+            );
             query.matches_waiting(&Record { status: 1, ..Record::default() }, &[queue.into()])
         };
         let either = "EverspanWaitsInQueue IN ('mail', 'cards') AND ExecutionStatus = 'Running'";

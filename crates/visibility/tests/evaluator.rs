@@ -392,7 +392,14 @@ proptest! {
 
 /// Searches a table for a query.
 fn search<'a>(rows: &'a Table, query: &'a Query) -> Search<'a> {
-    Search { rows, prefix: b"v", extra_prefix: None, namespace: NAMESPACE, query }
+    Search {
+        rows,
+        prefix: b"v",
+        extra_prefix: None,
+        value_prefix: None,
+        namespace: NAMESPACE,
+        query,
+    }
 }
 
 /// Counts in parts of three rows. The result must equal a count in one part.

@@ -10,12 +10,13 @@ use everspan_types::{
     golden::{MessageSamples, RecordKind, Rows as GoldenRows},
 };
 use everspan_visibility::{
-    CountGroup, Counts, ListPage, PageToken, Query, Record, Rows, Search, Value, extra_rows, list,
-    rows,
+    AttributeType, CountGroup, Counts, ListPage, PageToken, Query, Record, Rows, Search, Value,
+    extra_rows, list, rows, value_rows,
 };
 use uuid::Uuid;
 
 const EXTRA: &[u8] = b"x";
+const VALUES: &[u8] = b"y";
 const PREFIX: &[u8] = b"v";
 const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
 
@@ -75,7 +76,14 @@ fn all(table: &Table, limit: usize) -> Result<everspan_visibility::ListPage> {
 }
 
 fn search<'a>(rows: &'a Table, query: &'a Query) -> Search<'a> {
-    Search { rows, prefix: PREFIX, extra_prefix: Some(EXTRA), namespace: NAMESPACE, query }
+    Search {
+        rows,
+        prefix: PREFIX,
+        extra_prefix: Some(EXTRA),
+        value_prefix: Some(VALUES),
+        namespace: NAMESPACE,
+        query,
+    }
 }
 
 /// The rows have no version of their own. The first one is a record.
@@ -93,6 +101,19 @@ fn golden_extra_index() {
         "ParentRunId = 'parent-run' AND RootWorkflowId = 'root' AND StartTime < 9000000000";
     kind.check(&sample, &rows, |rows| {
         let query = Query::parse(filter, &|_| None)?;
+        list(search(&table(rows), &query), None, 10).map(|page| page.records)
+    });
+}
+
+#[test]
+fn golden_value_index() {
+    let sample = vec![record(2, None)];
+    let all = rows(PREFIX, &sample[0]).into_iter().take(1).chain(value_rows(VALUES, &sample[0]));
+    let rows: GoldenRows = all.map(|(k, v)| (k.to_vec(), v.to_vec())).collect();
+    let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "list-value-index");
+    let filter = "TaskQueue = 'orders' AND `Int` = -7 AND `Double` > 0 AND `Datetime` < 0";
+    RecordKind { manifest_dir, name, version: rows[0].1[0] }.check(&sample, &rows, |rows| {
+        let query = Query::parse(filter, &AttributeType::from_name)?;
         list(search(&table(rows), &query), None, 10).map(|page| page.records)
     });
 }

@@ -104,7 +104,7 @@ proptest! {
             expected.extend((!is_filtered || queue == 0).then_some(record));
         }
         expected.sort_by_key(|record| (record.close_time.is_some(), Reverse(record.start_time)));
-        let query = query(if is_filtered { "TaskQueue = 'rare'" } else { "" });
+        let query = query(if is_filtered { "TaskQueue != 'common'" } else { "" });
         let all_fast = !kinds.iter().any(|kind| matches!(kind, ShardKind::Slow(_)));
         let nodes: Vec<usize> = kinds.chunks(per_node).map(<[_]>::len).collect();
         let node_page = |request: SourceRequest| {

@@ -18,14 +18,14 @@ use everspan_types::{Error, NamespaceId, RunId, Time};
 use everspan_visibility::{
     AttributeType, CountCursor, CountGroup, Counts, ListPage, PageToken, Query, Record, Search,
     Value, closed_query, count, count_part, count_response, extra_rows, lagging_pages, list,
-    list_part, merge_counts, merge_pages, open_query, page_of, page_until, rows,
+    list_part, merge_counts, merge_pages, open_query, page_of, page_until, rows, value_rows,
 };
 use proptest::{
     prelude::*,
     sample::select,
     test_runner::{Config, RngSeed},
 };
-use table::{EXTRA, NAMESPACE, PREFIX, Table, search};
+use table::{EXTRA, NAMESPACE, PREFIX, Table, VALUES, search};
 use uuid::Uuid;
 
 fn custom(name: &str) -> Option<AttributeType> {
@@ -85,7 +85,7 @@ fn run_id(n: u8) -> String {
 
 fn record() -> impl Strategy<Value = Record> {
     (
-        (any::<u8>(), 0u8..20, select(IDS), select(IDS), select(vec!["q", "r"])),
+        (any::<u8>(), 0u8..20, select(IDS), select(IDS), select(IDS)),
         (1i32..=8, TIMES, TIMES, TIMES, 0i64..4),
         prop::collection::btree_map("[ab]", Just(()), 0..1),
         prop::collection::vec(value(), 0..4),
@@ -220,8 +220,8 @@ proptest! {
         let wanted = naive(&records, &query);
         prop_assert_eq!(&table.pages(&query, &sizes), &wanted, "{}", filter);
 
-        // A shard that has no extra index yet.
-        let plain = Search { extra_prefix: None, ..search(&table, &query) };
+        // A shard that has no derived indexes yet.
+        let plain = Search { extra_prefix: None, value_prefix: None, ..search(&table, &query) };
         prop_assert_eq!(&list(plain, None, 99).unwrap().records, &wanted, "{}", filter);
 
         let counts = count(search(&table, &query)).unwrap();
@@ -252,7 +252,8 @@ proptest! {
             table.change(last.as_ref(), state.as_ref());
             last = state;
         }
-        let wanted = last.iter().flat_map(|r| [rows(PREFIX, r), extra_rows(EXTRA, r)].concat()).collect();
+        let all = |r| [rows(PREFIX, r), extra_rows(EXTRA, r), value_rows(VALUES, r)].concat();
+        let wanted = last.iter().flat_map(all).collect();
         prop_assert_eq!(table.rows, wanted);
     }
 
@@ -453,6 +454,53 @@ fn few_rows_are_read() {
     }
 }
 
+fn with_attribute(n: u128, name: &str, value: Value) -> Record {
+    let (run_id, search_attributes) =
+        (RunId(Uuid::from_u128(n)), [(name.to_owned(), value)].into());
+    Record { namespace: NAMESPACE, run_id, status: 1, search_attributes, ..Record::default() }
+}
+
+#[test]
+fn numbers_and_task_queues_are_found_without_a_scan() {
+    let record = |n: u32| {
+        let mut record = with_attribute(n.into(), "MyInt", Value::Int(n.into()));
+        record.search_attributes.insert("MyDatetime".into(), Value::Datetime((n * 1_000).into()));
+        Record { task_queue: format!("q{}", n / 2), ..record }
+    };
+    let table = Table::of(&(0..3_000).map(record).collect::<Vec<_>>());
+    for (filter, results) in [
+        ("MyInt = 7", 1),
+        ("MyInt IN (7, 8, -1) OR TaskQueue = 'q9'", 4),
+        ("MyInt >= 1500 AND MyInt < 1510", 10),
+        ("MyInt BETWEEN 9 AND 3", 0),
+        ("MyInt > 0", 2_999),
+        ("MyDatetime = 7000", 1),
+        ("MyDatetime < 7000", 7),
+        ("TaskQueue = 'q7'", 2),
+    ] {
+        assert_eq!(table.pages(&parse(filter), &[3_000]).len(), results, "{filter}");
+        let reads = table.reads.replace(0);
+        assert!(reads <= 2 * results, "{filter}: {reads} reads");
+    }
+}
+
+#[test]
+fn the_index_misses_no_number_that_a_float_rounds() {
+    let near = [i64::MIN + 2, -(1 << 53), 0, 256, 1 << 53, i64::MAX - 1];
+    let whole: Vec<i64> = near.into_iter().flat_map(|n| n - 1..=n + 1).collect();
+    let floats = [-1e300, -0.5, -0.0, 5e-324, 1.0, 9_007_199_254_740_992.0, 1e19];
+    let values = whole.iter().copied().map(Value::Int).chain(floats.map(Value::Double));
+    let records: Vec<_> =
+        (0..).zip(values).map(|(n, value)| with_attribute(n, "MyInt", value)).collect();
+    let table = Table::of(&records);
+    for constant in whole.iter().map(i64::to_string).chain(floats.map(|n| format!("{n:?}"))) {
+        for comparison in ["=", "<", "<=", ">", ">="] {
+            let query = parse(&format!("MyInt {comparison} {constant}"));
+            assert_eq!(table.pages(&query, &[9]), naive(&records, &query), "{query:?}");
+        }
+    }
+}
+
 /// A run starts each minute, and lasts a millisecond, an hour, or until all end together. Every other run is a child
 /// of the one before it.
 #[test]
@@ -515,7 +563,7 @@ fn a_costly_filter_looks_at_fewer_records_in_a_part() {
         };
         std::iter::from_fn(&mut part).count()
     };
-    assert_eq!(parts("TaskQueue = 'none'"), 2);
+    assert_eq!(parts("TaskQueue != ''"), 2);
     assert!(parts(&["MyText = 'none'"; 5].join(" OR ")) > 50);
 }
 

@@ -5,12 +5,13 @@ use std::{cell::Cell, collections::BTreeMap, ops::Bound};
 use bytes::Bytes;
 use everspan_types::{NamespaceId, Result};
 use everspan_visibility::{
-    Cursor, PageToken, Query, Record, Rows, Search, change, extra_change, list,
+    Cursor, PageToken, Query, Record, Rows, Search, change, extra_change, list, value_change,
 };
 use uuid::Uuid;
 
 pub(crate) const PREFIX: &[u8] = b"v";
 pub(crate) const EXTRA: &[u8] = b"x";
+pub(crate) const VALUES: &[u8] = b"y";
 pub(crate) const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(7));
 
 #[derive(Default)]
@@ -48,6 +49,7 @@ impl Table {
     pub(crate) fn change(&mut self, old: Option<&Record>, new: Option<&Record>) {
         let mut ops = change(PREFIX, old, new);
         extra_change(EXTRA, old, new, &mut ops);
+        value_change(VALUES, old, new, &mut ops);
         for (key, value) in ops {
             match value {
                 Some(value) => assert_ne!(self.rows.insert(key, value.clone()), Some(value)),
@@ -73,5 +75,12 @@ impl Table {
 
 /// Searches a table for a query.
 pub(crate) fn search<'a>(rows: &'a Table, query: &'a Query) -> Search<'a> {
-    Search { rows, prefix: PREFIX, extra_prefix: Some(EXTRA), namespace: NAMESPACE, query }
+    Search {
+        rows,
+        prefix: PREFIX,
+        extra_prefix: Some(EXTRA),
+        value_prefix: Some(VALUES),
+        namespace: NAMESPACE,
+        query,
+    }
 }

@@ -280,7 +280,12 @@ impl Listed {
             records
                 .iter()
                 .flat_map(|record| {
-                    [rows(b"v", record), everspan_visibility::extra_rows(b"x", record)].concat()
+                    [
+                        rows(b"v", record),
+                        everspan_visibility::extra_rows(b"x", record),
+                        everspan_visibility::value_rows(b"y", record),
+                    ]
+                    .concat()
                 })
                 .collect(),
         )
@@ -324,6 +329,7 @@ fn read_list(listed: &Listed, token: Option<&PageToken>, text: &str) {
         rows: listed,
         prefix: b"v",
         extra_prefix: Some(b"x"),
+        value_prefix: Some(b"y"),
         namespace: NAMESPACE,
         query: &query,
     };

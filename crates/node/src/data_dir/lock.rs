@@ -27,6 +27,8 @@ pub struct Eras {
     pub lists: Uuid,
     /// Of the index of parents, roots and start times.
     pub extra_index: Uuid,
+    /// Of the index of task queues, numbers and times.
+    pub value_index: Uuid,
 }
 
 /// Locks a directory. Another process that uses it gets the time `wait` to end, and `waits` is called if
@@ -70,9 +72,9 @@ pub(super) fn lock(
     }
     // Each release writes only the eras of the rows that it maintains.
     let mut era = || content.next().and_then(|era| era.parse().ok()).unwrap_or_else(Uuid::new_v4);
-    let eras = Eras { usage: era(), lists: era(), extra_index: era() };
-    let Eras { usage, lists, extra_index } = eras;
-    let lines = format!("{}\n{usage}\n{lists}\n{extra_index}\n", std::process::id());
+    let eras = Eras { usage: era(), lists: era(), extra_index: era(), value_index: era() };
+    let Eras { usage, lists, extra_index, value_index } = eras;
+    let lines = format!("{}\n{usage}\n{lists}\n{extra_index}\n{value_index}\n", std::process::id());
     file.set_len(0)
         .and_then(|()| file.rewind())
         .and_then(|()| file.write_all(lines.as_bytes()))

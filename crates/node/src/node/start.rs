@@ -363,7 +363,11 @@ impl StartContext<'_> {
             )
             .since(eras.usage),
             tally,
-            list_eras: ListEras { sums: eras.lists, extra_index: eras.extra_index },
+            list_eras: ListEras {
+                sums: eras.lists,
+                extra_index: eras.extra_index,
+                value_index: eras.value_index,
+            },
             recovered_at: self.data.recovery_times().map_err(state)?,
             compression: crate::compression::permit(config, self.data),
             limits: limits.clone(),

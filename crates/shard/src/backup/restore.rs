@@ -14,12 +14,13 @@ use crate::{
 };
 
 /// Most rows of a shard that was never used.
-const NEW_ROWS_MAX: usize = 8;
+const NEW_ROWS_MAX: usize = 9;
 
-/// True for the rows that record which runs the sums and the extra index include. A new shard writes them if it leads
+/// True for the rows that record which runs the sums and the indexes include. A new shard writes them if it leads
 /// before its cluster has agreed on a protocol.
 fn is_extent(key: &[u8]) -> bool {
-    [keys::SUMMED, keys::INDEXED].contains(&key) || key.starts_with(keys::COUNTED)
+    [keys::SUMMED, keys::INDEXED, keys::VALUES_INDEXED].contains(&key)
+        || key.starts_with(keys::COUNTED)
 }
 
 /// A step of filling a shard. Every step is idempotent.
@@ -177,7 +178,7 @@ pub fn is_local_row(key: &[u8]) -> bool {
     let is_of_limits = key.starts_with(gate::MARKS);
     own.contains(&key)
         || key.starts_with(keys::LIST_SUMS)
-        || keys::is_extra_index(key)
+        || keys::is_derived_index(key)
         || is_of_limits
 }
 

@@ -13,6 +13,8 @@
 //! | `L` | | which records these sums include |
 //! | `x` | see `everspan_visibility` | list index of parents, roots and start times; since protocol 9 |
 //! | `X` | | which records this index includes |
+//! | `y` | see `everspan_visibility` | list index of task queues, numbers and times; since protocol 14 |
+//! | `Y` | | which records this index includes |
 //! | `o` | receiving shard, sequence | an undelivered message: `execution::message` |
 //! | `O` | | sequence of the last message sent |
 //! | `i` | sending shard | sequence of the last message taken from it |
@@ -116,10 +118,18 @@ pub(crate) const EXTRA_INDEX: &[u8] = b"x";
 /// Key of the extent of this index.
 pub(crate) const INDEXED: &[u8] = b"X";
 
-/// True for rows of the extra index of lists. Backups leave them out: an earlier release would restore them, and then
+/// Prefix of the value index of lists.
+pub(crate) const VALUE_INDEX: &[u8] = b"y";
+
+/// Key of the extent of this index.
+pub(crate) const VALUES_INDEXED: &[u8] = b"Y";
+
+/// True for rows of these two indexes. Backups leave them out: an earlier release would restore them, and then
 /// not maintain them.
-pub(crate) fn is_extra_index(key: &[u8]) -> bool {
-    key.starts_with(EXTRA_INDEX) || key == INDEXED
+pub(crate) fn is_derived_index(key: &[u8]) -> bool {
+    key.starts_with(EXTRA_INDEX)
+        || key.starts_with(VALUE_INDEX)
+        || [INDEXED, VALUES_INDEXED].contains(&key)
 }
 
 /// The length of the part of a key after which newer rows have greater keys: run IDs ascend, and so do the times

@@ -1,4 +1,4 @@
-//! Rows that a shard derives from its list records: the sums, and the extra index.
+//! Rows that a shard derives from its list records: the sums, the extra index, and the value index.
 //!
 //! A change of a record writes them in the same batch. They never leave the shard: the shard that
 //! gets a record derives them itself.
@@ -34,21 +34,24 @@ const STEP: usize = 500;
 pub struct ListEras {
     pub sums: Uuid,
     pub extra_index: Uuid,
+    pub value_index: Uuid,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DerivedKind {
     Sums,
     ExtraIndex,
+    ValueIndex,
 }
 
 impl DerivedKind {
-    const ALL: [Self; 2] = [Self::Sums, Self::ExtraIndex];
+    const ALL: [Self; 3] = [Self::Sums, Self::ExtraIndex, Self::ValueIndex];
 
     fn prefix(self) -> &'static [u8] {
         match self {
             Self::Sums => keys::LIST_SUMS,
             Self::ExtraIndex => keys::EXTRA_INDEX,
+            Self::ValueIndex => keys::VALUE_INDEX,
         }
     }
 
@@ -56,6 +59,7 @@ impl DerivedKind {
         match self {
             Self::Sums => keys::SUMMED,
             Self::ExtraIndex => keys::INDEXED,
+            Self::ValueIndex => keys::VALUES_INDEXED,
         }
     }
 
@@ -64,6 +68,7 @@ impl DerivedKind {
         match self {
             Self::Sums => wire::LIST_SUMS,
             Self::ExtraIndex => wire::EXTRA_INDEX,
+            Self::ValueIndex => wire::VALUE_INDEX,
         }
     }
 
@@ -71,6 +76,7 @@ impl DerivedKind {
         match self {
             Self::Sums => eras.sums,
             Self::ExtraIndex => eras.extra_index,
+            Self::ValueIndex => eras.value_index,
         }
     }
 }
@@ -110,7 +116,8 @@ pub(crate) struct DerivedRows {
     pub(super) summed: Extent,
     sums: ListSums,
     pub(super) indexed: Extent,
-    /// Changes of the extra index by the current decision.
+    pub(super) values_indexed: Extent,
+    /// Changes of the indexes by the current decision.
     index_changes: Vec<(Bytes, Option<Bytes>)>,
     /// True if the current decision changes a record.
     has_changes: bool,
@@ -133,6 +140,9 @@ impl DerivedRows {
             DerivedKind::ExtraIndex => {
                 visibility::extra_change(keys::EXTRA_INDEX, old, new, &mut self.index_changes);
             }
+            DerivedKind::ValueIndex => {
+                visibility::value_change(keys::VALUE_INDEX, old, new, &mut self.index_changes);
+            }
         }
     }
 
@@ -140,12 +150,13 @@ impl DerivedRows {
         match kind {
             DerivedKind::Sums => &mut self.summed,
             DerivedKind::ExtraIndex => &mut self.indexed,
+            DerivedKind::ValueIndex => &mut self.values_indexed,
         }
     }
 
     /// True if all kinds of rows include all records.
     pub(crate) fn are_complete(&self) -> bool {
-        self.summed.is_complete() && self.indexed.is_complete()
+        self.summed.is_complete() && self.indexed.is_complete() && self.values_indexed.is_complete()
     }
 }
 
@@ -200,7 +211,7 @@ impl Shard {
                 error!(shard = %self.id, %error, "the sums of lists cannot be read; the shard adds them up again");
                 self.lists.sums = ListSums::default();
             }
-            DerivedKind::ExtraIndex => {
+            DerivedKind::ExtraIndex | DerivedKind::ValueIndex => {
                 error!(shard = %self.id, %error, "an index of lists cannot be read; the shard builds it again");
             }
         }
@@ -271,27 +282,33 @@ impl Shard {
         if kind == DerivedKind::ExtraIndex && reached == Some(IncludedRecords::All) {
             info!(shard = %self.id, "the shard has indexed parents, roots and start times");
         }
+        if kind == DerivedKind::ValueIndex && reached == Some(IncludedRecords::All) {
+            info!(shard = %self.id, "the shard has indexed task queues, numbers and times");
+        }
         self.lists.extent(kind).records = reached;
         self.write_extent(kind, &mut out.batch);
         Ok(Some(ScanStep::write(out)))
     }
 
-    /// Keys of the extra index that are missing or left over, or have a wrong value. For checks: it
+    /// Keys of the indexes that are missing or left over, or have a wrong value. For checks: it
     /// reads every record.
     ///
     /// # Errors
     /// If rows cannot be read.
     pub fn wrong_index_rows(&self) -> Result<Vec<Bytes>> {
-        if !self.lists.indexed.is_valid() {
-            return Ok(Vec::new());
-        }
         let records = visibility::records_after(&Rows(self), keys::VISIBILITY, &[], usize::MAX)?;
-        let included = records.iter().filter(|record| self.lists.indexed.includes(record));
-        let real: BTreeSet<_> =
-            included.flat_map(|record| visibility::extra_rows(keys::EXTRA_INDEX, record)).collect();
-        let stored = self.scan(keys::EXTRA_INDEX, &keys::past(keys::EXTRA_INDEX), usize::MAX)?;
-        let stored = BTreeSet::from_iter(stored);
-        Ok(real.symmetric_difference(&stored).map(|(key, _)| key.clone()).collect())
+        let indexes: [(_, _, fn(&[u8], &Record) -> Vec<(Bytes, Bytes)>); 2] = [
+            (&self.lists.indexed, keys::EXTRA_INDEX, visibility::extra_rows),
+            (&self.lists.values_indexed, keys::VALUE_INDEX, visibility::value_rows),
+        ];
+        let mut wrong = Vec::new();
+        for (extent, prefix, rows) in indexes.into_iter().filter(|(extent, ..)| extent.is_valid()) {
+            let included = records.iter().filter(|record| extent.includes(record));
+            let real: BTreeSet<_> = included.flat_map(|record| rows(prefix, record)).collect();
+            let stored = BTreeSet::from_iter(self.scan(prefix, &keys::past(prefix), usize::MAX)?);
+            wrong.extend(real.symmetric_difference(&stored).map(|(key, _)| key.clone()));
+        }
+        Ok(wrong)
     }
 
     /// Namespaces whose stored sums differ from their records. For checks: it reads every record.

@@ -93,7 +93,15 @@ fn search<'a>(
     query: &'a visibility::Query,
 ) -> visibility::Search<'a> {
     let extra_prefix = rows.0.lists.indexed.is_complete().then_some(keys::EXTRA_INDEX);
-    visibility::Search { rows, prefix: keys::VISIBILITY, extra_prefix, namespace, query }
+    let value_prefix = rows.0.lists.values_indexed.is_complete().then_some(keys::VALUE_INDEX);
+    visibility::Search {
+        rows,
+        prefix: keys::VISIBILITY,
+        extra_prefix,
+        value_prefix,
+        namespace,
+        query,
+    }
 }
 
 /// The list index's access to the shard's rows.

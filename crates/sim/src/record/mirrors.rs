@@ -14,9 +14,9 @@ use uuid::Uuid;
 use super::{Observations, compatibility, entries::empty_shard};
 use crate::{setup::Setup, violation::Check};
 
-/// First bytes of the keys that a frozen shard may change: its own state, cuts, marks, and the sums and the index that
+/// First bytes of the keys that a frozen shard may change: its own state, cuts, marks, and the sums and the indexes that
 /// it derives from its runs.
-const BOOKKEEPING_ROWS: &[u8] = b"FbmuUlLxX";
+const BOOKKEEPING_ROWS: &[u8] = b"FbmuUlLxXyY";
 
 /// The committed rows of all shards.
 #[derive(Debug, Default)]
