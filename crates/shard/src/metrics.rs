@@ -132,6 +132,7 @@ pub(crate) fn register() {
     for gauge in [&OPEN_EXECUTIONS, &EXECUTION_ACTORS, &SHARD_ACTORS] {
         LazyLock::force(gauge);
     }
+    LazyLock::force(&CHECKPOINT_SECONDS);
     LazyLock::force(&DAMAGED_ROWS);
     LazyLock::force(&BROKEN_INVARIANTS);
     LazyLock::force(&EVICTION_TASKS);

@@ -11,6 +11,7 @@ mod calls;
 mod catch_up;
 mod changes;
 mod checkpoint;
+mod checkpoint_timer;
 mod damage;
 mod delivery;
 pub(crate) mod execution;
@@ -46,6 +47,7 @@ use crate::{
     replica::{
         attempts::LatestAttempts,
         changes::{LeaseWaiter, PendingRead},
+        checkpoint_timer::CheckpointTimer,
         delivery::Inbox,
         frozen::FrozenReads,
         hold::Hold,
@@ -130,6 +132,7 @@ pub struct Replica<D: Driver> {
     /// Time of the first wake-up, as last sent to the driver.
     armed: Time,
     last_checkpoint: Duration,
+    checkpoint_timer: CheckpointTimer,
     is_writing: bool,
     /// True if the last checkpoint was not written.
     has_checkpoint_failed: bool,
@@ -145,6 +148,7 @@ impl<D: Driver> Replica<D> {
     /// Creates a follower. `counted` is the boot-time clock.
     #[must_use]
     pub fn new(shard: Shard, options: ReplicaOptions, counted: Duration) -> Self {
+        let checkpoint_timer = CheckpointTimer::new(counted, options.checkpoint_every);
         let lease = Lease::new(options.is_alone);
         Self {
             shard,
@@ -175,6 +179,7 @@ impl<D: Driver> Replica<D> {
             is_ticking: false,
             armed: Time::MAX,
             last_checkpoint: counted,
+            checkpoint_timer,
             is_writing: false,
             has_checkpoint_failed: false,
             scheduled_scans: Vec::new(),

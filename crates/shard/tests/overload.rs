@@ -45,6 +45,7 @@ struct SlowLeader {
     store: Arc<MemStore>,
     checkpoint: Option<Checkpoint>,
     index: u64,
+    counted: Duration,
 }
 
 impl SlowLeader {
@@ -67,7 +68,8 @@ impl SlowLeader {
             rows_at_once: 100,
         };
         let replica = Replica::new(shard, options, Duration::ZERO);
-        let mut leader = Self { replica, store, checkpoint: None, index: 0 };
+        let mut leader =
+            Self { replica, store, checkpoint: None, index: 0, counted: Duration::ZERO };
         leader.handle(Input::LogEvents(vec![LogEvent::Leader { term: 1 }]));
         leader
     }
@@ -76,7 +78,7 @@ impl SlowLeader {
     fn handle(&mut self, input: Input<()>) -> Option<String> {
         let at = ReplicaContext {
             now: Time::from_millis(1_000),
-            counted: Duration::ZERO,
+            counted: self.counted,
             stalled: None,
             is_congested: false,
             leader: 1,
@@ -172,6 +174,26 @@ fn checkpoints_of_many_bytes_wait_for_no_tick() {
     leader.fill(LARGE);
     leader.write_checkpoints();
     assert_eq!(leader.replica.shard.table.memory_bytes(), 0);
+}
+
+#[test]
+fn a_checkpoint_waits_for_enough_changes_or_for_their_end() {
+    // Seconds until the checkpoint, with a start in each of the first ones.
+    let seconds = |starts: u64, payload_bytes: usize| {
+        let mut leader = SlowLeader::new(TABLE_BYTES_MAX);
+        (1..100).find(|second| {
+            leader.counted = Duration::from_secs(*second);
+            if *second <= starts {
+                assert_eq!(leader.start(payload_bytes), None);
+            }
+            leader.handle(Input::FromSelf(SelfMessage::Tick));
+            leader.checkpoint.is_some()
+        })
+    };
+    assert_eq!(seconds(99, 10), Some(60));
+    assert_eq!(seconds(3, 10), Some(13));
+    assert_eq!(seconds(99, 64 << 10), Some(8));
+    assert_eq!(seconds(1, 600 << 10), Some(4));
 }
 
 #[test]

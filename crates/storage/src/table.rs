@@ -222,6 +222,13 @@ impl Table {
         self.committed_size.bytes + self.frozen.as_ref().map_or(0, |f| f.size.bytes)
     }
 
+    /// Approximate size of the committed changes that no checkpoint has, in bytes. A row counts each time it is
+    /// written, as it does in the log.
+    #[must_use]
+    pub fn changed_bytes(&self) -> usize {
+        self.committed_size.added_bytes
+    }
+
     /// The part of [`Table::memory_bytes`] in rows of [`LARGE_ROW_BYTES`] or more.
     #[must_use]
     pub fn large_bytes(&self) -> usize {

@@ -12,26 +12,27 @@ use crate::{
     metrics,
     replica::{
         Replica,
+        checkpoint_timer::CheckpointTimer,
         message::{Action, Answer, Driver, ReplicaContext},
     },
 };
 
-/// How many times longer a follower may go without a checkpoint. Its rows on disk are not urgent,
-/// and rows deleted meanwhile are never written. The cost is a longer replay after a restart, which
-/// [`crate::replica::ReplicaOptions::checkpoint_bytes`] limits.
-const FOLLOWER_INTERVAL_FACTOR: u32 = 4;
 /// Fewest bytes of rows that are worth an early checkpoint when the node is short of memory.
 const EARLY_BYTES_MIN: usize = 128 << 10;
 
 impl<D: Driver> Replica<D> {
     pub(super) fn checkpoint_if_due(&mut self, at: &ReplicaContext<'_, D>) {
         let bytes = self.shard.table.memory_bytes();
-        let factor = if self.term().is_some() { 1 } else { FOLLOWER_INTERVAL_FACTOR };
-        let every = self.options.checkpoint_every * factor;
+        self.checkpoint_timer.observe(at.counted, self.shard.table.changed_bytes());
+        let is_short = |pool| at.driver.fill(pool) >= Fill::Half;
+        let is_urgent = self.has_checkpoint_failed || is_short(Pool::Tables) || is_short(Pool::Log);
+        let is_leader = self.term().is_some();
+        let is_time =
+            self.checkpoint_timer.is_due(at.counted, self.last_checkpoint, is_leader, is_urgent);
         let is_due = self.stopping.is_some()
             || self.copy.as_ref().is_some_and(RowCopy::is_done)
             || self.is_table_large(at)
-            || (bytes > 0 && at.counted.saturating_sub(self.last_checkpoint) >= every);
+            || (bytes > 0 && is_time);
         if self.is_writing || !is_due || self.closing.is_some() {
             return;
         }
@@ -40,6 +41,7 @@ impl<D: Driver> Replica<D> {
         };
         self.is_writing = true;
         self.last_checkpoint = at.counted;
+        self.checkpoint_timer = CheckpointTimer::new(at.counted, self.options.checkpoint_every);
         self.act(Action::Checkpoint(checkpoint));
     }
 

@@ -18,11 +18,14 @@ pub(super) struct LayerSize {
     pub(super) bytes: usize,
     /// The part of `bytes` that large rows take.
     pub(super) large_bytes: usize,
+    /// Also counts the rows that were replaced or removed.
+    pub(super) added_bytes: usize,
 }
 
 impl LayerSize {
     pub(super) fn add_row(&mut self, bytes: usize) {
         self.bytes += bytes;
+        self.added_bytes += bytes;
         if bytes >= LARGE_ROW_BYTES {
             self.large_bytes += bytes;
         }

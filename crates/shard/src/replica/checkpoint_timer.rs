@@ -1,0 +1,58 @@
+//! Decides when a shard with few rows in memory writes a checkpoint.
+//!
+//! A checkpoint writes each page that it changes twice, and one run has rows in a dozen pages. So a shard waits until
+//! enough changes share those pages, or until no more come.
+
+use std::time::Duration;
+
+/// Changes that are worth a checkpoint, in bytes: those of about 40 short workflows.
+const WORTHWHILE_BYTES: usize = 512 << 10;
+/// The shortest interval is this part of the longest one, but not below [`SHORTEST_MIN`].
+const SHORTEST_DIVISOR: u32 = 15;
+const SHORTEST_MIN: Duration = Duration::from_secs(2);
+/// A shard is quiet after this part of the longest interval without a change.
+const QUIET_DIVISOR: u32 = 6;
+/// How many times longer a follower may go without a checkpoint. Its rows on disk are not urgent,
+/// and rows deleted meanwhile are never written. The cost is a longer replay after a restart, which
+/// [`crate::replica::ReplicaOptions::checkpoint_bytes`] limits.
+const FOLLOWER_FACTOR: u32 = 4;
+
+/// Its times are of the boot-time clock.
+#[derive(Debug)]
+pub(super) struct CheckpointTimer {
+    longest: Duration,
+    last_change: Duration,
+    changed_bytes: usize,
+}
+
+impl CheckpointTimer {
+    /// Starts after a checkpoint, with the longest interval of a leader.
+    pub(super) fn new(now: Duration, longest: Duration) -> Self {
+        Self { longest, last_change: now, changed_bytes: 0 }
+    }
+
+    /// Records the size of all changes since the last checkpoint.
+    pub(super) fn observe(&mut self, now: Duration, changed_bytes: usize) {
+        if changed_bytes != self.changed_bytes {
+            (self.last_change, self.changed_bytes) = (now, changed_bytes);
+        }
+    }
+
+    /// An urgent checkpoint waits only for the shortest interval.
+    pub(super) fn is_due(
+        &self,
+        now: Duration,
+        last_checkpoint: Duration,
+        is_leader: bool,
+        is_urgent: bool,
+    ) -> bool {
+        let is_quiet = now.saturating_sub(self.last_change) >= self.longest / QUIET_DIVISOR;
+        let interval = if is_urgent || is_quiet || self.changed_bytes >= WORTHWHILE_BYTES {
+            (self.longest / SHORTEST_DIVISOR).max(SHORTEST_MIN).min(self.longest)
+        } else {
+            self.longest
+        };
+        let factor = if is_leader { 1 } else { FOLLOWER_FACTOR };
+        now.saturating_sub(last_checkpoint) >= interval * factor
+    }
+}
