@@ -149,6 +149,8 @@ pub const VALUE_INDEX: u8 = 14;
 pub const CACHE_EVICTIONS: u8 = 14;
 /// First protocol in which permits yield their places, are lent to descendants, and outlast their runs.
 pub const PROVISIONAL_PERMITS: u8 = 14;
+/// First protocol in which the rows of a closed run's history may be compressed together.
+pub const SEALED_HISTORIES: u8 = 14;
 /// First protocol in which runs have rows for their commands to other namespaces.
 pub const CROSS_NAMESPACE_COMMANDS: u8 = 14;
 /// First protocol in which polls and runs name the control queues of workers.

@@ -96,7 +96,7 @@ pub use replica::{
 pub use routes::{Routes, leader_search, slot_search::SlotSearch};
 pub use rows::{
     gate::GateMember,
-    history::{Token as HistoryToken, decompressed},
+    history::{Token as HistoryToken, decompressed, seal, unsealed},
     letter::Letter,
 };
 pub use run::Run;

@@ -28,6 +28,7 @@ pub(crate) mod rules;
 mod run_groups;
 pub(crate) mod runs;
 pub(crate) mod scans;
+mod sealing;
 pub(crate) mod slots;
 mod sources;
 pub(crate) mod stuck;
@@ -44,7 +45,7 @@ use everspan_broker::{BacklogPage, BacklogRequest};
 use everspan_execution::{Ctx, nexus::Endpoints};
 use everspan_storage::{ScanPart, Table};
 use everspan_types::{
-    Limits, NamespaceId, Principal, QueueKey, Result, Routing, ShardId, Time,
+    Limits, NamespaceId, Principal, QueueKey, Result, Routing, RunId, ShardId, Time,
     concurrency::{ConcurrencyLookup, KnownLimits},
 };
 
@@ -117,6 +118,7 @@ pub struct Shard {
     pub(crate) open_runs: OpenRuns,
     pub(crate) protocol: SpokenProtocol,
     compression: CompressionPermit,
+    runs_to_seal: Vec<RunId>,
     pub usage: Ledger,
     pub(crate) backlog: TaskBacklog,
     pub(crate) stuck: StuckRuns,
@@ -161,6 +163,7 @@ impl Shard {
             open_runs: OpenRuns::default(),
             protocol: SpokenProtocol::default(),
             compression: CompressionPermit::default(),
+            runs_to_seal: Vec::new(),
             usage: Ledger::new(id),
             backlog: TaskBacklog::default(),
             stuck: StuckRuns::default(),

@@ -10,7 +10,7 @@ use everspan_proto::{
     history::{History, HistoryEvent},
     sdk::UserMetadata,
 };
-use everspan_shard::{CompressionPermit, Shard, ShardMap, decompressed};
+use everspan_shard::{CompressionPermit, Shard, ShardMap, decompressed, seal, unsealed};
 use everspan_storage::{Batch, MemStore, Table};
 use everspan_types::{Limits, RunId, ShardId, golden::RecordKind, wire::COMPRESSED_HISTORIES};
 use prost::Message;
@@ -67,6 +67,16 @@ fn golden_compressed_history() {
         &rows,
         |rows| decompressed(&rows[0].0, &rows[0].1.clone().into()),
     );
+}
+
+#[test]
+fn golden_sealed_history() {
+    let pair = |id| (Bytes::from(key(id)), row(&[event(id, text(900)), event(id + 1, Vec::new())]));
+    let sample = vec![pair(3), pair(5), pair(7)];
+    let rows = vec![(key(3), seal(sample.iter()).unwrap().to_vec())];
+    let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "sealed-history");
+    let kind = RecordKind { manifest_dir, name, version: rows[0].1[0] };
+    kind.check(&sample, &rows, |rows| unsealed(&rows[0].0, &rows[0].1.clone().into()));
 }
 
 #[test]

@@ -20,6 +20,7 @@ mod query_moments;
 mod repetitions;
 mod resting;
 mod run_keys;
+mod sealing;
 mod split_heads;
 mod stuck;
 mod unreadable;

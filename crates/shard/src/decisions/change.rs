@@ -126,6 +126,7 @@ impl Run {
         shard.stuck.record(&self.state);
         warnings::check(shard, &self.state.info, t);
         if t.closed {
+            shard.seal_later(&self.state.info);
             self.recent_events.forget_earlier();
             shard.record_close(&self.state, &mut out.batch);
             shard.mark_pending(&self.state, &mut out.batch);

@@ -193,14 +193,14 @@ impl Shard {
     /// Its batches equal ours, with one exception: a speculative workflow task, which is written to
     /// history only when it ends. There the event that ended it starts another batch.
     fn begins_batch(&self, run: RunId, id: i64) -> Result<bool> {
-        if self.get(&keys::history(run, id))?.is_some() {
+        if history::begins_row(&self.table, run, id)? {
             // Large batches have several rows.
             return Ok(!history::schedules_task(&self.event(run, id)?));
         }
         Ok(self.event(run, id - 1)?.event_type() == EventType::WorkflowTaskStarted)
     }
 
-    /// A run's history before event `end`: rows as they are stored, events, and their plain size in bytes.
+    /// A run's history before event `end`: rows as its changes wrote them, events, and their plain size in bytes.
     fn history_before(&self, run: RunId, end: i64) -> Result<(Rows, Vec<HistoryEvent>, i64)> {
         let (mut rows, mut events, mut bytes): (Rows, Vec<HistoryEvent>, usize) =
             Default::default();
@@ -210,7 +210,11 @@ impl Shard {
             if page.is_empty() {
                 return Err(Error::internal(format!("event {next} of run {run} is missing")));
             }
-            for (_, mut raw) in page {
+            let page = page.iter().map(|(_, row)| history::unseal(row));
+            for mut raw in page.collect::<Result<Vec<_>>>()?.into_iter().flatten() {
+                if next >= end {
+                    break;
+                }
                 let mut batch = history::decode_row(&raw)?;
                 if batch.last().is_some_and(|e| e.event_id >= end) {
                     batch.retain(|e| e.event_id < end);

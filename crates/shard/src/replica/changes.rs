@@ -80,6 +80,7 @@ impl<D: Driver> Replica<D> {
         self.shard.count_open_runs(&mut outcome.batch);
         self.shard.usage.write_changes(&self.shard.table, &mut outcome.batch);
         self.shard.add_derived_rows(&mut outcome.batch);
+        self.shard.seal_histories(&mut outcome.batch);
         self.shard.compress_histories(&mut outcome.batch);
         self.report_usage();
         // A sum that could not be read is counted again.

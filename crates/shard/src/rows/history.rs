@@ -1,6 +1,7 @@
 //! Reads a run's history from its rows. A stored row may be compressed, so only this module reads its content.
 
 mod compression;
+mod sealed;
 
 use std::ops::Range;
 
@@ -14,8 +15,9 @@ use everspan_types::{Error, Result, RunId, decode, encode};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::compression::{
-    compress, is_compressed, is_worth_compressing, plain, plain_len,
+pub(crate) use self::{
+    compression::{compress, is_compressed, is_worth_compressing},
+    sealed::{plain, plain_len, unseal},
 };
 use crate::rows::{bookmark::Bookmark, keys, unreadable};
 
@@ -239,12 +241,56 @@ pub(crate) fn decode_row(row: &Bytes) -> Result<Vec<HistoryEvent>> {
     decode_batch(&plain(row)?)
 }
 
-/// The value of any row of a shard in the form that every release reads.
+/// One sealed row in place of these rows, which come with their keys. None if it gains too little, or if
+/// [`unsealed`] would not return the same keys and events.
+pub fn seal<'a>(rows: impl Iterator<Item = &'a (Bytes, Bytes)>) -> Option<Bytes> {
+    let (mut batches, mut stored_bytes, mut next) = (Vec::new(), 0, None);
+    for (key, row) in rows {
+        let (first, batch) = (keys::first_event(key)?, plain(row).ok()?);
+        if sealed::is_sealed(row) || next.is_some_and(|next| next != first) {
+            return None;
+        }
+        next = Some(end_of(first, &batch).ok()?);
+        stored_bytes += key.len() + row.len();
+        batches.push(batch);
+    }
+    sealed::seal(&batches, stored_bytes)
+}
+
+/// The plain rows that changes wrote, with their keys, from a history row of any form.
+///
+/// # Errors
+/// If the row is damaged.
+pub fn unsealed(key: &[u8], row: &Bytes) -> Result<Vec<(Bytes, Bytes)>> {
+    let run = keys::parse_run(key).ok_or_else(|| damaged("its key"))?;
+    let (mut rows, mut next) = (Vec::new(), first_event(key)?);
+    for row in unseal(row)? {
+        let (key, batch) = (keys::history(run, next), plain(&row)?);
+        next = end_of(next, &batch)?;
+        rows.push((key.into(), batch));
+    }
+    Ok(rows)
+}
+
+/// The ID after the last event of a plain row.
+fn end_of(first: i64, batch: &Bytes) -> Result<i64> {
+    let (last, _) = events_in(first, batch).last().ok_or_else(|| damaged("an empty row"))??;
+    Ok(last + 1)
+}
+
+/// True if a change wrote a row that begins with event `id`.
+pub(crate) fn begins_row(table: &Table, run: RunId, id: i64) -> Result<bool> {
+    let Some((key, row)) = batch_of(table, run, id)? else { return Ok(false) };
+    Ok(unsealed(&key, &row)?.iter().any(|(key, _)| keys::first_event(key) == Some(id)))
+}
+
+/// The value of any row of a shard, for a cluster without compression. A sealed row stays as it is: one plain row
+/// would lose its reset points.
 ///
 /// # Errors
 /// If it is a compressed row of a history, and damaged.
 pub fn decompressed(key: &[u8], value: &Bytes) -> Result<Bytes> {
-    if keys::is_history(key) { plain(value) } else { Ok(value.clone()) }
+    if keys::is_history(key) { compression::plain(value) } else { Ok(value.clone()) }
 }
 
 /// The events of an encoded `History`, which is never compressed. For stored rows, see [`decode_row`].

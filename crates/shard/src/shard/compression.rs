@@ -21,6 +21,10 @@ impl CompressionPermit {
     pub fn new(is_granted: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(is_granted))
     }
+
+    pub(super) fn is_granted(&self) -> bool {
+        (self.0)()
+    }
 }
 
 impl Default for CompressionPermit {
@@ -47,7 +51,7 @@ impl Shard {
     pub(crate) fn check_compressed(&self, batch: &Batch) -> Result<()> {
         let mut histories = batch.ops.iter().filter(|(key, _)| keys::is_history(key));
         if histories.any(|(_, row)| row.as_deref().is_some_and(history::is_compressed))
-            && !(self.protocol.get() >= COMPRESSED_HISTORIES && (self.compression.0)())
+            && !(self.protocol.get() >= COMPRESSED_HISTORIES && self.compression.is_granted())
         {
             return Err(Error::FailedPrecondition(
                 "the backup has compressed histories, which a node of this cluster cannot store now".into(),
@@ -63,7 +67,7 @@ impl Shard {
                 && history::is_worth_compressing(row)
                 && keys::is_history(key)
                 && self.protocol.get() >= COMPRESSED_HISTORIES
-                && (self.compression.0)()
+                && self.compression.is_granted()
                 && let Some(compressed) = history::compress(row)
             {
                 *row = compressed;

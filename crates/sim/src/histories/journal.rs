@@ -7,7 +7,7 @@ use bytes::Bytes;
 use everspan_execution::State;
 use everspan_proto::history::{History, HistoryEvent};
 use everspan_replication::LogEvent;
-use everspan_shard::decompressed;
+use everspan_shard::unsealed;
 use everspan_storage::Batch;
 use everspan_types::Time;
 use prost::Message;
@@ -61,7 +61,7 @@ pub(super) struct JournaledRun {
 
 impl JournaledRun {
     pub(super) fn events(&self) -> Vec<HistoryEvent> {
-        let rows = self.history.iter().filter_map(|(key, row)| decompressed(key, row).ok());
+        let rows = self.history.values().cloned();
         rows.filter_map(|row| History::decode(row).ok()).flat_map(|row| row.events).collect()
     }
 
@@ -113,7 +113,8 @@ impl Journal {
                         changed.insert(id);
                     }
                     (Some(b'h'), Some(row)) => {
-                        runs.entry(key.slice(1..RUN_PREFIX)).or_default().history.insert(key, row);
+                        let run = runs.entry(key.slice(1..RUN_PREFIX)).or_default();
+                        run.history.extend(unsealed(&key, &row).unwrap_or_default());
                     }
                     (Some(b'o'), Some(_)) => _ = messages.insert((*shard, key)),
                     (Some(b'o'), None) => _ = messages.remove(&(*shard, key)),

@@ -48,6 +48,7 @@ pub(super) fn new_row(batch: &Batch) -> Option<String> {
             (b'r', version) => {
                 version == Some(&2) && matches!(key.get(17)?, 0..=7 | 10..=24 | 30 | 31)
             }
+            (b'h', form) => matches!(form, Some(0x0a | 2)),
             (b'g', version) => version == Some(&1) && *key.get(1)? <= 6,
             (b'o', Some(1)) => return new_message(&Letter::from_bytes(row).ok()?),
             (b'c' | b'q' | b'o', version) => version == Some(&1),

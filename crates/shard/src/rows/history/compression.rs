@@ -1,4 +1,4 @@
-//! The two forms of a history row.
+//! The two forms in which a change writes a history row. [`super::sealed`] has a third.
 //!
 //! | first byte | rest |
 //! |---|---|
@@ -59,7 +59,7 @@ pub(crate) fn compress(row: &[u8]) -> Option<Bytes> {
 ///
 /// # Errors
 /// If a compressed row is damaged.
-pub(crate) fn plain(row: &Bytes) -> Result<Bytes> {
+pub(super) fn plain(row: &Bytes) -> Result<Bytes> {
     let Some((&COMPRESSED, frame)) = row.split_first() else { return Ok(row.clone()) };
     let mut plain = Vec::with_capacity(content_size(frame)?);
     // Zstandard checks that the content has the size that the frame names.
@@ -73,7 +73,7 @@ pub(crate) fn plain(row: &Bytes) -> Result<Bytes> {
 ///
 /// # Errors
 /// If the header of a compressed row is damaged.
-pub(crate) fn plain_len(row: &[u8]) -> Result<usize> {
+pub(super) fn plain_len(row: &[u8]) -> Result<usize> {
     match row.split_first() {
         Some((&COMPRESSED, frame)) => content_size(frame),
         _ => Ok(row.len()),

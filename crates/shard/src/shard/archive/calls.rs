@@ -110,12 +110,13 @@ impl HistoryRows {
         self.rows.iter().map(|row| history::plain_len(row).unwrap_or(row.len())).sum()
     }
 
-    /// Each row as an encoded `History`.
+    /// Each row that a change wrote, as an encoded `History`.
     ///
     /// # Errors
     /// If a row is damaged.
     pub fn into_plain(self) -> Result<Vec<Bytes>> {
-        self.rows.into_iter().map(|row| history::plain(&row)).collect()
+        let rows = self.rows.iter().map(history::unseal).collect::<Result<Vec<_>>>()?;
+        rows.iter().flatten().map(history::plain).collect()
     }
 }
 

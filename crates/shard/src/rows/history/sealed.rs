@@ -1,0 +1,69 @@
+//! Sealed rows: consecutive rows of a closed run's history, compressed together under the key of the first.
+//!
+//! To a reader of events, a sealed row is one long row. It also keeps the lengths of the original rows, since a reset
+//! may only cut a history between two changes.
+
+use bytes::Bytes;
+use everspan_types::{Result, decode, encode};
+use serde::{Deserialize, Serialize};
+
+use super::{compression, damaged};
+
+/// The first byte of a sealed row, which no other form has.
+const SEALED: u8 = 3;
+/// Rows are sealed only if they shrink by this factor, because the log gets their events a second time.
+const RATIO_MIN: usize = 2;
+
+#[derive(Serialize, Deserialize)]
+struct SealedRow {
+    /// Plain sizes of the original rows, in bytes.
+    lengths: Vec<usize>,
+    /// A compressed row with all of their events.
+    events: Bytes,
+}
+
+impl SealedRow {
+    /// None for a row of another form.
+    fn of(row: &[u8]) -> Result<Option<Self>> {
+        let sealed = is_sealed(row).then(|| decode(SEALED, row));
+        sealed.transpose().map_err(|e| damaged(&format!("a sealed row: {e}")))
+    }
+}
+
+pub(super) fn is_sealed(row: &[u8]) -> bool {
+    row.first() == Some(&SEALED)
+}
+
+/// Seals plain rows that take `stored_bytes` now. None if that gains too little.
+pub(super) fn seal(rows: &[Bytes], stored_bytes: usize) -> Option<Bytes> {
+    let events = compression::compress(&rows.concat())?;
+    let row = encode(SEALED, &SealedRow { lengths: rows.iter().map(Bytes::len).collect(), events });
+    (row.len() * RATIO_MIN <= stored_bytes).then(|| row.into())
+}
+
+/// The original rows of a sealed row, plain. Any other row is returned as it is.
+pub(crate) fn unseal(row: &Bytes) -> Result<Vec<Bytes>> {
+    let Some(SealedRow { lengths, events }) = SealedRow::of(row)? else {
+        return Ok(vec![row.clone()]);
+    };
+    let mut rest = compression::plain(&events)?;
+    let next = |length: usize| (1..=rest.len()).contains(&length).then(|| rest.split_to(length));
+    let rows: Option<Vec<Bytes>> = lengths.into_iter().map(next).collect();
+    rows.filter(|_| rest.is_empty()).ok_or_else(|| damaged("a sealed row: its lengths"))
+}
+
+/// The encoded `History` in a row of any form.
+pub(crate) fn plain(row: &Bytes) -> Result<Bytes> {
+    match SealedRow::of(row)? {
+        Some(sealed) => compression::plain(&sealed.events),
+        None => compression::plain(row),
+    }
+}
+
+/// The length of [`plain`]'s result, without decompressing the row.
+pub(crate) fn plain_len(row: &[u8]) -> Result<usize> {
+    match SealedRow::of(row)? {
+        Some(sealed) => compression::plain_len(&sealed.events),
+        None => compression::plain_len(row),
+    }
+}
