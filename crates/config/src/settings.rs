@@ -666,7 +666,7 @@ settings! {
         stored_bytes_max: u64 = Limits::default().stored_bytes_max, in 0..=1_000_000 * GIB;
         /// Calls that each namespace may have in progress at a node's shards without waiting for its turn. More give
         /// a busy namespace more throughput beside a quiet one, and the quiet one more latency. 0: two for each
-        /// thread of the shards, and at least four.
+        /// thread of the shards, and at least four; all namespaces together may then have twelve times as many.
         calls_without_turn: usize = 0, in 0..=1_000_000;
         /// Tasks per second of one task queue. A queue's own limit can only be lower.
         queue_tasks_per_second_max: usize =

@@ -41,6 +41,11 @@ impl Turns {
         Self(Arc::new(Mutex::new(CallTurns::new(floor.get()))))
     }
 
+    /// The default for a node with so many threads for shards.
+    pub(crate) fn for_threads(threads: usize) -> Self {
+        Self(Arc::new(Mutex::new(CallTurns::new(2 * threads.max(2)).with_batching())))
+    }
+
     /// Records a request of a namespace. Returns true if it has to take turns with another namespace.
     pub(crate) fn record_request(&self, now: Duration, namespace: NamespaceId) -> bool {
         self.0.lock().record_request(now, namespace)

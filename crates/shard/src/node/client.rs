@@ -132,7 +132,7 @@ impl Shards {
             map: ShardMap::founded(count),
             routes,
             addrs: RwLock::default(),
-            turns: Turns::new(services.calls_without_turn()),
+            turns: services.turns(),
             services,
             checkpoints,
             leaving: LeavingReplicas::default(),

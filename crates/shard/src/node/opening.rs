@@ -24,6 +24,7 @@ use crate::{
         retention::Retention,
         rules::WorkflowRules,
     },
+    turns::Turns,
     usage::{admission::Admission, tally::Tally},
 };
 
@@ -89,9 +90,9 @@ pub struct ReplicaServices {
 
 impl ReplicaServices {
     /// See [`ShardOptions::calls_without_turn`].
-    pub(super) fn calls_without_turn(&self) -> NonZeroUsize {
-        let by_threads = NonZeroUsize::new(2 * self.arbiters.len().max(2));
-        self.options.calls_without_turn.or(by_threads).unwrap_or(NonZeroUsize::MIN)
+    pub(super) fn turns(&self) -> Turns {
+        let by_threads = || Turns::for_threads(self.arbiters.len());
+        self.options.calls_without_turn.map_or_else(by_threads, Turns::new)
     }
 }
 

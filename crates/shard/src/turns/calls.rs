@@ -17,6 +17,9 @@ const PROTECTED: Duration = Duration::from_secs(2);
 /// A namespace with more than this many times the floor in progress or waiting is busy, for [`BUSY_FOR`].
 const BUSY_FLOORS: usize = 2;
 const BUSY_FOR: Duration = Duration::from_secs(1);
+/// Smallest window beside a quiet namespace, as a multiple of the default floor. A batch of the log costs about as much
+/// as six calls, so a narrower one would cost a busy namespace over a tenth of its rate.
+const BATCHING_FLOORS: usize = 12;
 /// Smallest window among busy namespaces, as a multiple of the floor. It keeps the batches of the log large.
 const WIDE_FLOORS: usize = 32;
 /// Share of their time that calls may wait for threads, in percent: beside a quiet namespace, and among busy ones.
@@ -122,6 +125,11 @@ impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
             rotation: VecDeque::new(),
             sweep_at: Duration::ZERO,
         }
+    }
+
+    /// Keeps the batches of a busy namespace large beside a quiet one, whose calls then wait behind one such batch.
+    pub(super) fn with_batching(self) -> Self {
+        Self { narrow: CallWindow::new(self.floor * BATCHING_FLOORS, QUEUED_NARROW), ..self }
     }
 
     /// Records a request. Returns false if its namespace is alone, so that a call needs no turn.

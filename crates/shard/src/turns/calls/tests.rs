@@ -157,3 +157,19 @@ fn floods_get_equal_shares_whatever_their_callers_and_costs() {
         assert!(shares[0] + shares[1] >= 98, "{shares:?}");
     }
 }
+
+#[test]
+fn by_default_a_flood_keeps_its_batches_beside_a_quiet_caller() {
+    let mut turns = CallTurns::new(FLOOR).with_batching();
+    turns.record_request(T0, 1);
+    turns.record_request(T0, 2);
+    (0..1_000).for_each(|_| _ = turns.arrive(T0, 1, 1, ()));
+    let only_queued = Some(CallDelay { queued: WORK, total: WORK });
+    for _ in 0..500 {
+        assert_eq!(turns.arrive(T0, 2, 1, ()), TurnOffer::Now);
+        turns.finish(T0, 2, 1, only_queued);
+        turns.finish(T0, 1, 1, only_queued);
+        while turns.next(T0).is_some() {}
+        assert_eq!(turns.in_progress, 48);
+    }
+}
