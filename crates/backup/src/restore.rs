@@ -24,7 +24,7 @@ use tonic::{Status, Streaming};
 use tracing::info;
 use uuid::Uuid;
 
-use crate::buffers::buffer_bytes;
+use crate::buffers::{BufferAccount, buffer_bytes};
 use crate::layout::SourceLayout;
 
 /// Most parts that wait or are being written.
@@ -171,6 +171,7 @@ struct RestoreAttempt<'a> {
     writes: FuturesUnordered<BoxFuture<'a, Result<(ShardId, usize)>>>,
     buffered_parts: usize,
     buffered_bytes: usize,
+    memory: BufferAccount,
 }
 
 impl<'a> RestoreAttempt<'a> {
@@ -184,6 +185,7 @@ impl<'a> RestoreAttempt<'a> {
             writes: FuturesUnordered::new(),
             buffered_parts: 0,
             buffered_bytes: 0,
+            memory: BufferAccount::default(),
         }
     }
 
@@ -223,6 +225,7 @@ impl<'a> RestoreAttempt<'a> {
     fn write(&mut self, shard: ShardId, rows: Bytes) {
         self.buffered_parts += 1;
         self.buffered_bytes += rows.len();
+        self.memory.set(self.buffered_bytes);
         self.shards.entry(shard).or_default().waiting.push_back(rows);
         self.send_next(shard);
     }
@@ -245,6 +248,7 @@ impl<'a> RestoreAttempt<'a> {
         let (shard, bytes) = written?;
         self.buffered_parts -= 1;
         self.buffered_bytes -= bytes;
+        self.memory.set(self.buffered_bytes);
         self.shards.entry(shard).or_default().is_writing = false;
         self.send_next(shard);
         Ok(())

@@ -21,6 +21,8 @@ pub enum Pool {
     Log,
     /// What the archive's writer works on, and the cache of its readers.
     Archive,
+    /// Rows on their way into a backup, or from one into a restored cluster or a standby.
+    Backup,
 }
 
 /// How close a node is to its budget.
@@ -50,7 +52,7 @@ pub enum Fill {
 
 impl Pool {
     /// All pools, in the order of their numbers.
-    pub const ALL: [Pool; 9] = [
+    pub const ALL: [Pool; 10] = [
         Pool::Calls,
         Pool::Requests,
         Pool::Reads,
@@ -60,6 +62,7 @@ impl Pool {
         Pool::Tables,
         Pool::Log,
         Pool::Archive,
+        Pool::Backup,
     ];
 
     /// The pool's label in metrics.
@@ -75,6 +78,7 @@ impl Pool {
             Pool::Tables => "tables",
             Pool::Log => "log",
             Pool::Archive => "archive",
+            Pool::Backup => "backup",
         }
     }
 
@@ -82,12 +86,13 @@ impl Pool {
     /// may use what the others leave.
     pub(crate) fn share(self, budget: usize, pressure: Pressure) -> usize {
         let (ample, scarce, from) = match self {
-            Pool::Runs => (35, 5, Pressure::Evict),
+            Pool::Runs => (35, 4, Pressure::Evict),
             Pool::Queues => (25, 4, Pressure::Evict),
             Pool::Requests | Pool::Responses => (8, 4, Pressure::Throttle),
             Pool::Reads => (4, 2, Pressure::Throttle),
             Pool::Tables | Pool::Log => (6, 3, Pressure::Throttle),
             Pool::Archive => (8, 3, Pressure::Throttle),
+            Pool::Backup => (6, 1, Pressure::Throttle),
             Pool::Calls => (50, 5, Pressure::Refuse),
         };
         budget / 100 * if pressure >= from { scarce } else { ample }

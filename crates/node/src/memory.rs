@@ -10,6 +10,8 @@ use tracing::{info, warn};
 const UNKNOWN_MACHINE: usize = 4 << 30;
 /// Intervals between two measurements, while the node's use of memory changes and while it does not.
 const EVERY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// Size of a block that gets a page of its own from the allocator.
+const LONE_BLOCK_BYTES: usize = 1 << 20;
 
 /// What a node's settings become within its budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +73,12 @@ pub fn memory_budget(config: &Config) -> usize {
     MemoryPlan::of(config, machine::limit()).budget
 }
 
+/// Lets the allocator return the memory that has been free for a second. mimalloc looks for that only when it gives up a
+/// page, which a calm node may not do for hours. Its own function for this needs unsafe code.
+fn return_free_memory() {
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(LONE_BLOCK_BYTES)));
+}
+
 fn measure() {
     let (mut before, mut has_reported) = (0, false);
     while let Some(resident) = machine::resident() {
@@ -87,6 +95,7 @@ fn measure() {
         let is_changing = resident.abs_diff(before) > budget().limit() / 1_000;
         let is_calm = !is_changing && pressure == Pressure::None;
         before = resident;
+        return_free_memory();
         std::thread::sleep(EVERY.0);
         if is_calm {
             budget().wait_for_growth(EVERY.1);

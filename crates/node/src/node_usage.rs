@@ -39,7 +39,7 @@ fn memory() -> MemoryUsage {
         runs_bytes: sum(&[Pool::Runs]),
         queues_bytes: sum(&[Pool::Queues]),
         changes_bytes: sum(&[Pool::Tables, Pool::Log]),
-        other_bytes: budget().other() as u64 + sum(&[Pool::Archive]),
+        other_bytes: budget().other() as u64 + sum(&[Pool::Archive, Pool::Backup]),
     }
 }
 

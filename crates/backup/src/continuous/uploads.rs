@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use everspan_backup_format::{BaseOrder, LogPosition, Segment, SegmentPart, ShippedRange, names};
+use everspan_memory::budget;
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_shard::{RangeError, is_local_row};
 use everspan_storage::Batch;
@@ -18,7 +19,7 @@ use super::{
     metrics::ObjectKind,
     questions::{BackupQuestion, RangeOrder, StoredParts, UploadOrder, UploadWork, Uploaded},
 };
-use crate::moments::Timeline;
+use crate::{buffers::upload_claim, moments::Timeline};
 
 /// How long a question waits for an upload.
 const POLL_MAX: Duration = Duration::from_secs(3);
@@ -157,6 +158,9 @@ async fn upload_segment(
         }
     }
     if !shipped.is_empty() {
+        // A segment does not wait: a node has one at a time, and it frees the memory of the log.
+        let bytes = segment.parts.iter().map(|part| part.rows.len()).sum();
+        let _memory = budget().force(upload_claim(bytes));
         let body = tokio::task::spawn_blocking(move || segment.to_bytes());
         let body = body.await.map_err(unavailable)?.into();
         Context::put(store, ObjectKind::Segment, name, body).await.map_err(unavailable)?;
@@ -173,7 +177,11 @@ async fn upload_base(
     let (shards, me) = (&context.placement.shards, context.placement.peers.me());
     let mut copied = StoredParts { parts: 0, bytes: 0 };
     let (mut next, mut part, mut part_bytes) = (Some(bytes::Bytes::new()), Batch::default(), 0);
+    let (full_bytes, mut memory) = (context.options.object_bytes / 2, None);
     while let Some(from) = next {
+        if memory.is_none() {
+            memory = Some(budget().reserve(upload_claim(full_bytes)).await);
+        }
         let until = Instant::now() + LAG_MAX;
         let page = loop {
             match shards.page(me, order.shard, order.index, from.clone()).await {
@@ -188,7 +196,11 @@ async fn upload_base(
             part_bytes += key.len() + value.len();
             part.put(key, value);
         }
-        if part_bytes >= context.options.object_bytes / 2 || (next.is_none() && !part.is_empty()) {
+        if part_bytes >= full_bytes || (next.is_none() && !part.is_empty()) {
+            let mut memory = memory.take();
+            if let Some(memory) = &mut memory {
+                memory.resize(upload_claim(part_bytes).bytes);
+            }
             let name = names::base_part(&order.name, copied.parts);
             put_part(store, &name, std::mem::take(&mut part)).await?;
             copied.parts += 1;

@@ -15,7 +15,7 @@ use super::{
     error::MomentError,
     timeline::{REQUESTS_MAX, Timeline},
 };
-use crate::buffers::buffer_bytes;
+use crate::buffers::{buffer_bytes, counted};
 
 /// The size to expect before any object has arrived.
 const FIRST_OBJECT_BYTES: usize = 8 << 20;
@@ -51,7 +51,7 @@ impl Fetcher {
             self.running.push_back(tokio::spawn(async move {
                 let body = timeline.get(&name).await?;
                 expected.fetch_max(body.len(), Relaxed);
-                Ok(body)
+                Ok(counted(body))
             }));
         }
         let Some(task) = self.running.front_mut() else { return Ok(Bytes::new()) };

@@ -19,7 +19,7 @@ use super::{
     fetch::Fetcher,
     timeline::{Timeline, decode_batch},
 };
-use crate::buffers::buffer_bytes;
+use crate::buffers::{BufferAccount, buffer_bytes};
 
 /// Changes of a shard are merged up to this size.
 const BATCH_BYTES: usize = 1 << 20;
@@ -123,6 +123,7 @@ fn size(key: &Bytes, value: Option<&Bytes>) -> usize {
 struct Merger {
     shards: BTreeMap<ShardId, MergedRows>,
     bytes: usize,
+    memory: BufferAccount,
     ready: VecDeque<(ShardId, Batch)>,
 }
 
@@ -171,6 +172,7 @@ struct RowStream {
 impl RowStream {
     async fn next(mut self) -> Result<Option<(ShardRows, Self)>, MomentError> {
         loop {
+            self.merger.memory.set(self.merger.bytes);
             if let Some((shard, batch)) = self.merger.ready.pop_front() {
                 return Ok(Some((
                     ShardRows { shard, batch, objects_read: self.objects_read },

@@ -22,7 +22,7 @@ use super::{
     head::{readable, succession},
 };
 use crate::{
-    buffers::buffer_bytes,
+    buffers::{BufferAccount, buffer_bytes},
     follower::Follower,
     moments::{Fault, MomentError, ShardRows, Timeline},
     store_head::{StoreHead, cluster_of},
@@ -101,6 +101,7 @@ async fn for_each_shard<F: Future<Output = Result<T, Error>> + Send, T: Send>(
 struct Wave {
     batches: BTreeMap<ShardId, Vec<Batch>>,
     is_last: bool,
+    memory: BufferAccount,
 }
 
 impl Wave {
@@ -117,6 +118,7 @@ impl Wave {
                 bytes += ROW_OVERHEAD + key.len() + value.as_ref().map_or(0, bytes::Bytes::len);
             }
             wave.batches.entry(shard).or_default().push(batch);
+            wave.memory.set(bytes);
         }
         Ok(wave)
     }

@@ -21,7 +21,7 @@ use super::Budget;
 use crate::{Fill, Pool};
 
 /// The pools in which claims may wait.
-const WAITING_POOLS: [Pool; 3] = [Pool::Requests, Pool::Reads, Pool::Responses];
+const WAITING_POOLS: [Pool; 4] = [Pool::Requests, Pool::Reads, Pool::Responses, Pool::Backup];
 /// Bytes of calls in progress up to which a connection counts as holding none.
 const FEW_CALLS_BYTES: usize = 512 << 10;
 /// Use of the budget, in percent, below which a node takes the calls of such connections, and the polls of workers.
