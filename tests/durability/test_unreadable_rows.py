@@ -111,6 +111,6 @@ async def test_all_timers_fire_despite_a_damaged_one(own: harness.Process) -> No
             for name in "abc"
         ]
         with stopped(own) as db:
-            flip(db, b"t", "k", skip=1)
+            flip(db, b"T", "k", skip=1)
         for run in runs:
             await await_event(run, "WORKFLOW_EXECUTION_TIMED_OUT")

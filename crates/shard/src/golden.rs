@@ -36,6 +36,7 @@ use crate::{
         history::Token,
         keys::{self, Backlog, Current},
         letter::Letter,
+        wake::{self, WakeRange},
     },
     shard::{
         filling::FillProgress,
@@ -93,12 +94,28 @@ fn golden_backlog() {
     });
 }
 
+#[test]
+fn golden_turn_rows() {
+    let (range, at) = (WakeRange::Of(NAMESPACE), (Time::from_millis(9), RUN));
+    let message = Message::review_permits(NAMESPACE, "order", RUN);
+    let early = Letter::Early { after: 3, message };
+    let rows: Rows = vec![
+        (range.key(at), Vec::new()),
+        (keys::taken_early(ShardId(2), 5), Vec::new()),
+        (Vec::new(), early.to_bytes()),
+    ];
+    kind("turn-rows", 1).check(&(Some((range, at)), Some((ShardId(2), 5)), early), &rows, |rows| {
+        let early = Letter::from_bytes(&rows[2].1)?;
+        Ok::<_, EnvelopeError>((wake::parse(&rows[0].0), keys::parse_outbox(&rows[1].0), early))
+    });
+}
+
 /// Keys have no version of their own. Changing them changes the format of the data directory.
 #[test]
 fn golden_keys() {
     let sample = Some((Time::from_millis(9), RUN));
     let rows: Rows = [
-        keys::timer(Time::from_millis(9), RUN),
+        WakeRange::Mixed.key((Time::from_millis(9), RUN)),
         keys::history(RUN, 12),
         keys::run_row(RUN, &[1, 2]),
         keys::current(NAMESPACE, "order"),
@@ -106,8 +123,9 @@ fn golden_keys() {
     .into_iter()
     .map(|key| (key, Vec::new()))
     .collect();
-    kind("keys", 1)
-        .check(&sample, &rows, |rows| Ok::<_, EnvelopeError>(keys::parse_timer(&rows[0].0)));
+    kind("keys", 1).check(&sample, &rows, |rows| {
+        Ok::<_, EnvelopeError>(wake::parse(&rows[0].0).map(|(_, wake)| wake))
+    });
 }
 
 #[test]

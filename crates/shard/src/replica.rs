@@ -131,6 +131,7 @@ pub struct Replica<D: Driver> {
     is_ticking: bool,
     /// Time of the first wake-up, as last sent to the driver.
     armed: Time,
+    wake_ration: Option<wakes::RationStart>,
     last_checkpoint: Duration,
     checkpoint_timer: CheckpointTimer,
     is_writing: bool,
@@ -178,6 +179,7 @@ impl<D: Driver> Replica<D> {
             tick: 0,
             is_ticking: false,
             armed: Time::MAX,
+            wake_ration: None,
             last_checkpoint: counted,
             checkpoint_timer,
             is_writing: false,

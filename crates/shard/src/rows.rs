@@ -11,6 +11,7 @@ pub(crate) mod list_record;
 pub(crate) mod request;
 pub(crate) mod rewind;
 pub(crate) mod roster;
+pub(crate) mod wake;
 
 use bytes::Bytes;
 use everspan_storage::{ScanPart, Table};

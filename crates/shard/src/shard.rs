@@ -5,6 +5,7 @@ pub(crate) mod backlog;
 pub(crate) mod compression;
 pub(crate) mod deleted_schedules;
 pub(crate) mod derived;
+mod early_messages;
 mod events;
 pub(crate) mod filling;
 pub(crate) mod freezing;

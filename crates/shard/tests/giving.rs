@@ -70,7 +70,7 @@ impl One {
     /// Number of rows that belong to runs.
     fn rows(&self) -> usize {
         let rows = self.shard.table.scan(&[1], &[u8::MAX], usize::MAX, false).unwrap();
-        rows.iter().filter(|(key, _)| b"crhtqvl".contains(&key[0])).count()
+        rows.iter().filter(|(key, _)| b"crhtTqvl".contains(&key[0])).count()
     }
 }
 

@@ -23,5 +23,6 @@ mod run_keys;
 mod sealing;
 mod split_heads;
 mod stuck;
+mod turns;
 mod unreadable;
 mod usage;

@@ -214,6 +214,7 @@ fn shard_rows(key: &[u8], value: &[u8]) {
         with(b'h', &[run, &one]),
         with(b'h', &[run, key]),
         with(b't', &[key]),
+        with(b'T', &[namespace, key]),
         with(b'q', &[namespace, &[1], &one, b"q", key]),
         with(b'v', &[namespace, b"p", key]),
         with(b'v', &[namespace, b"i", key]),

@@ -103,6 +103,7 @@ pub(crate) struct Host {
     pub(super) activity: RunActivity,
     runs_memory: Account,
     table_memory: Account,
+    feeds_memory: Account,
     is_over: bool,
 }
 
@@ -172,6 +173,7 @@ impl Host {
             activity: RunActivity::default(),
             runs_memory: budget().account(Pool::Runs),
             table_memory: budget().account(Pool::Tables),
+            feeds_memory: budget().account(Pool::Backup),
             is_over: false,
         }
     }
@@ -209,6 +211,7 @@ impl Host {
         self.load.record_open(replica.shard.open_runs());
         self.runs_memory.set(replica.runs_bytes());
         self.table_memory.set(replica.shard.table.memory_bytes());
+        self.feeds_memory.set(replica.feeds_bytes());
         self.act(shared, actions);
     }
 

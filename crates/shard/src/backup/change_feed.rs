@@ -49,6 +49,11 @@ impl Feeds {
         self.0.retain(|feed| feed.bytes <= BYTES_MAX);
     }
 
+    /// Bytes of the kept entries, which the feeds share.
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.iter().map(|feed| feed.bytes).max().unwrap_or(0)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

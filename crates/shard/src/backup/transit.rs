@@ -52,7 +52,7 @@ impl TransitScan {
                     None => {}
                 }
             }
-            let is_wanted = matches!(key.first(), Some(b'o' | b'i' | b'p'))
+            let is_wanted = matches!(key.first(), Some(b'o' | b'i' | b'I' | b'p'))
                 || key == keys::SLOT_RECORD
                 || buffered_for(&key).is_some();
             if is_wanted {
@@ -89,15 +89,17 @@ impl TransitScan {
                 buffered.entry(run).or_default().push(event);
             } else if key == keys::SLOT_RECORD {
                 has_moving_runs |= SlotRecord::from_bytes(value).map_err(damaged)?.giving.is_some();
-            } else if let Some((to, sequence)) = keys::parse_outbox(key)
+            } else if key.starts_with(b"o")
+                && let Some((to, sequence)) = keys::parse_outbox(key)
                 && sequence > self.taken(to, *shard)?
+                && !self.rows.contains_key(&(to, keys::taken_early(*shard, sequence)))
             {
                 match Letter::from_bytes(value).map_err(damaged)? {
                     Letter::Message(message) | Letter::Forwarded(_, message) => {
                         messages.push(message);
                     }
                     Letter::Rows { .. } | Letter::Slots(_) => has_moving_runs = true,
-                    Letter::CheckWaits | Letter::Unreadable => {}
+                    Letter::CheckWaits | Letter::Unreadable | Letter::Early { .. } => {}
                 }
             }
         }

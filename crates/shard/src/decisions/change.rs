@@ -239,8 +239,7 @@ impl Run {
             self.retention_wake(shard, next_worker_check).into_iter().chain(next).min()
         };
         if wanted != stored {
-            shard.wakes.set(self.id(), stored, wanted, batch);
-            self.state.info.wake_at = wanted;
+            shard.move_wake(&mut self.state.info, wanted, batch);
         }
     }
 

@@ -6,7 +6,7 @@ use everspan_execution::{
 };
 use everspan_types::{Error, Result};
 
-use crate::{outcome::Outcome, rows::keys, run::Run, shard::Shard, slots::Ownership};
+use crate::{outcome::Outcome, rows::wake::is_wake, run::Run, shard::Shard, slots::Ownership};
 
 impl Run {
     /// Checks a change that is in the state, but not recorded yet. After an error, the run is as it is stored.
@@ -36,7 +36,7 @@ impl Run {
         };
         // `Run::wake` takes back what it did to the wake-up. Nothing else of a decision can be undone alone.
         let is_alone =
-            shard.open_runs.delta == 0 && out.batch.ops.iter().all(|(key, _)| keys::is_timer(key));
+            shard.open_runs.delta == 0 && out.batch.ops.iter().all(|(key, _)| is_wake(key));
         match stored.filter(|_| is_alone) {
             Some(state) => self.state = state,
             None => shard.alarm.ends_term = true,

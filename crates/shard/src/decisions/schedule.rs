@@ -253,8 +253,8 @@ impl Run {
     /// Handles the schedule's wake-up: takes the actions that are due.
     pub(crate) fn wake_schedule(&mut self, shard: &mut Shard, now: Time, out: &mut Outcome) {
         // The wake-up row that fired is used up.
-        let at = self.state.info.wake_at.take();
-        shard.wakes.set(self.id(), at, None, &mut out.batch);
+        let at = self.state.info.wake_at;
+        shard.move_wake(&mut self.state.info, None, &mut out.batch);
         if let Err(error) = self.change_schedule(shard, now, out, |_| Ok(())) {
             // Only for a finished schedule that cannot be deleted. Its wake-up row stays and fires
             // again.

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Fewest bytes of rows that are worth an early checkpoint when the node is short of memory.
-const EARLY_BYTES_MIN: usize = 128 << 10;
+pub(super) const EARLY_BYTES_MIN: usize = 128 << 10;
 
 impl<D: Driver> Replica<D> {
     pub(super) fn checkpoint_if_due(&mut self, at: &ReplicaContext<'_, D>) {

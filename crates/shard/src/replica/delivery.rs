@@ -1,7 +1,10 @@
 //! Delivers messages between executions: outgoing deliveries, and one incoming message at a time.
 //! Their effects are in [`crate::shard::outbox`] and [`crate::decisions::receive`].
 
-use std::{collections::VecDeque, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
 
 use everspan_execution::message::{Body, Message};
 use everspan_types::{Error, NamespaceId, Result, RunId, ShardId};
@@ -20,8 +23,7 @@ use crate::{
     rows::letter::Letter,
     run_key::RunKey,
     shard::{
-        Shard,
-        outbox::{Delivery, Outbox, Receipt},
+        outbox::{DELIVERY_MAX, Delivery, Outbox, Receipt},
         parked::{PARKING, is_lasting},
         route::CallRoute,
         scans::{BackgroundScan, ScanStep},
@@ -42,6 +44,8 @@ pub(crate) struct Inbox<C> {
     forwarded: Vec<(ShardId, u64, C)>,
     /// During a round of retries: the receiver of the parked message that is being tried.
     retried: Option<(NamespaceId, String)>,
+    /// While the tables are full: the checkpoint during which each sender last delivered from a backlog.
+    rationed: BTreeMap<ShardId, Duration>,
 }
 
 #[derive(Debug)]
@@ -55,7 +59,21 @@ struct Incoming<C> {
 
 impl<C> Default for Inbox<C> {
     fn default() -> Self {
-        Self { waiting: VecDeque::new(), is_busy: false, forwarded: Vec::new(), retried: None }
+        Self {
+            waiting: VecDeque::new(),
+            is_busy: false,
+            forwarded: Vec::new(),
+            retried: None,
+            rationed: BTreeMap::new(),
+        }
+    }
+}
+
+impl<C> Inbox<C> {
+    /// True if the current message is an early copy.
+    fn is_early(&self) -> bool {
+        let current = self.waiting.front().and_then(|first| first.messages.front());
+        current.is_some_and(|(_, letter)| letter.is_early())
     }
 
     /// True if one of the messages right after the current one is for this workflow ID.
@@ -122,8 +140,8 @@ impl<D: Driver> Replica<D> {
     fn park(&mut self, at: &ReplicaContext<'_, D>, from: ShardId) -> bool {
         let first =
             self.inbox.waiting.front().filter(|first| first.from == from && from != PARKING);
-        let Some((sequence, Letter::Message(message) | Letter::Forwarded(_, message))) =
-            first.and_then(|first| first.messages.front())
+        let Some((sequence, Some(message))) =
+            first.and_then(|first| first.messages.front()).map(|(n, letter)| (n, letter.message()))
         else {
             return false;
         };
@@ -160,7 +178,7 @@ impl<D: Driver> Replica<D> {
         delivery: Delivery,
         caller: D::Caller,
     ) {
-        if let Some(error) = self.refusal(at) {
+        if let Some(error) = self.refusal(at).or_else(|| self.ration_delivery(at, &delivery)) {
             return self.act(Action::Answer(caller, Err(error)));
         }
         let Delivery { from, messages, cut } = delivery;
@@ -169,10 +187,23 @@ impl<D: Driver> Replica<D> {
             Ok(taken) => taken,
             Err(error) => return self.act(Action::Answer(caller, Err(error))),
         };
-        let last = messages.last().map_or(taken, |(n, _)| (*n).max(taken));
+        let last = messages.iter().rfind(|(_, letter)| !letter.is_early());
+        let last = last.map_or(taken, |(n, _)| (*n).max(taken));
         let messages = messages.into_iter().filter(|(n, _)| *n > taken).collect();
         self.inbox.waiting.push_back(Incoming { from, messages, last, caller: Some(caller) });
         self.next_message(at);
+    }
+
+    /// While the tables are full, a sender with a backlog gets one delivery for each checkpoint. Returns the refusal.
+    fn ration_delivery(
+        &mut self,
+        at: &ReplicaContext<'_, D>,
+        delivery: &Delivery,
+    ) -> Option<Error> {
+        let refusal =
+            self.refusal_of_rows(at).filter(|_| delivery.messages.len() >= DELIVERY_MAX)?;
+        let previous = self.inbox.rationed.insert(delivery.from, self.last_checkpoint);
+        (previous == Some(self.last_checkpoint)).then_some(refusal)
     }
 
     /// Handles the next message, unless one is being handled.
@@ -215,7 +246,8 @@ impl<D: Driver> Replica<D> {
         // The same delivery may arrive twice, and both copies wait.
         let is_taken = self.shard.is_taken(from, sequence);
         if let Ok(true) = is_taken {
-            return self.taken(at, from, sequence, None);
+            let ends_mark = !letter.is_early() && self.shard.mail.early.contains(&(from, sequence));
+            return self.taken(at, from, sequence, ends_mark.then(Outcome::default));
         }
         let taken = is_taken.and_then(|_| self.shard.take_letter(from, &letter));
         match (taken, letter) {
@@ -224,7 +256,12 @@ impl<D: Driver> Replica<D> {
                 at.driver.suspect(&error);
                 self.not_now(from, error);
             }
-            (Ok(None), Letter::Message(message) | Letter::Forwarded(_, message)) => {
+            (
+                Ok(None),
+                Letter::Message(message)
+                | Letter::Forwarded(_, message)
+                | Letter::Early { message, .. },
+            ) => {
                 self.take_up_message(at, from, sequence, message);
             }
             (
@@ -262,9 +299,11 @@ impl<D: Driver> Replica<D> {
                 match self.load(at, RunKey { namespace, workflow_id, run_id }) {
                     Ok(run) => {
                         self.inbox.is_busy = true;
-                        let message = Box::new(message);
-                        return self
-                            .send_to_run(run, RunInput::Receive { from, sequence, message });
+                        let (is_early, message) = (self.inbox.is_early(), Box::new(message));
+                        return self.send_to_run(
+                            run,
+                            RunInput::Receive { from, sequence, is_early, message },
+                        );
                     }
                     Err(Error::NotFound(_)) => Ok(self.shard.receive_without_run(&message)),
                     Err(error) => Err(error),
@@ -300,7 +339,7 @@ impl<D: Driver> Replica<D> {
         outcome: Option<Outcome>,
     ) {
         if let Some(mut outcome) = outcome {
-            Shard::take(from, sequence, &mut outcome.batch);
+            self.shard.record_taken((from, sequence), self.inbox.is_early(), &mut outcome.batch);
             self.submit(at, outcome);
             self.resume_scan(BackgroundScan::Gates);
             self.resume_scan(BackgroundScan::Waits);
@@ -350,8 +389,9 @@ impl<D: Driver> Replica<D> {
         if self.term() != Some(term) || self.shard.is_frozen() {
             return;
         }
-        if let Ok(Receipt { cut, .. }) = taken {
-            self.catch_up_with_cut(at, cut);
+        match &taken {
+            Ok(receipt) => self.catch_up_with_cut(at, receipt.cut),
+            Err(error) => self.outbox.record_failure(to, error),
         }
         let last = taken.as_ref().ok().map(|taken| taken.last);
         match self.outbox.delivered(&self.shard, to, last) {

@@ -286,8 +286,8 @@ impl<D: Driver> Replica<D> {
                 run.refresh(&self.shard);
                 return None;
             }
-            RunInput::Receive { from, sequence, message } => {
-                return self.receive(now, run, from, sequence, &message);
+            RunInput::Receive { from, sequence, is_early, message } => {
+                return self.receive(now, run, from, sequence, is_early, &message);
             }
             RunInput::Passivate | RunInput::Evict | RunInput::Abandon => return None,
         })
@@ -381,6 +381,7 @@ impl<D: Driver> Replica<D> {
         run: &mut Run,
         from: ShardId,
         sequence: u64,
+        is_early: bool,
         message: &Message,
     ) -> Option<Outcome> {
         let is_for_latest = message.run_id.is_none();
@@ -393,7 +394,7 @@ impl<D: Driver> Replica<D> {
         } else {
             match is_taken.and_then(|_| run.receive(&mut self.shard, now, message)) {
                 Ok(mut outcome) => {
-                    Shard::take(from, sequence, &mut outcome.batch);
+                    self.shard.record_taken((from, sequence), is_early, &mut outcome.batch);
                     (ReceiveOutcome::Taken { from, sequence }, Some(outcome))
                 }
                 Err(error) => (ReceiveOutcome::NotNow { from, error }, None),

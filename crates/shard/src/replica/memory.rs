@@ -8,6 +8,7 @@ use crate::{
     outcome::{Effect, Outcome},
     replica::{
         Replica,
+        checkpoint::EARLY_BYTES_MIN,
         message::{Action, Driver, ReplicaContext, RunInput},
         refusals::overloaded,
     },
@@ -44,6 +45,19 @@ impl<D: Driver> Replica<D> {
     #[must_use]
     pub fn runs_bytes(&self) -> usize {
         self.runs.bytes()
+    }
+
+    /// Bytes of the entries that the replica keeps for backups in progress.
+    #[must_use]
+    pub fn feeds_bytes(&self) -> usize {
+        self.feeds.bytes()
+    }
+
+    /// True if the shard's own work must slow down until a checkpoint has made room. That is long before it refuses calls.
+    pub(super) fn awaits_checkpoint(&self, at: &ReplicaContext<'_, D>) -> bool {
+        let bytes = self.shard.table.memory_bytes();
+        bytes > self.options.table_bytes_max / 2
+            || (bytes >= EARLY_BYTES_MIN && at.driver.fill(Pool::Tables) >= Fill::Half)
     }
 
     /// Why the shard takes no rows of a restore, a standby or an import now, if so. Its next checkpoint ends that.

@@ -186,6 +186,8 @@ pub enum RunInput {
         /// The sending shard.
         from: ShardId,
         sequence: u64,
+        /// True if the message overtakes earlier ones of other namespaces.
+        is_early: bool,
         message: Box<Message>,
     },
     /// Leave memory if idle.

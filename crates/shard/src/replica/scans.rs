@@ -21,6 +21,8 @@ use crate::{
 
 /// Delay while a scan's rows must wait for a checkpoint or for the log. A full table would refuse calls.
 const BUSY_DELAY: Duration = Duration::from_millis(20);
+/// Least delay between two steps while the node's tables wait for checkpoints.
+const SHORT_OF_MEMORY_DELAY: Duration = Duration::from_millis(100);
 
 impl<D: Driver> Replica<D> {
     /// Schedules the next step, unless one is scheduled or nothing is left to do.
@@ -86,7 +88,9 @@ impl<D: Driver> Replica<D> {
             self.report_usage();
         }
         if let Some(has_advanced) = has_advanced {
-            self.schedule_scan(scan, pace.delay(&has_advanced));
+            let least =
+                if self.awaits_checkpoint(at) { SHORT_OF_MEMORY_DELAY } else { Duration::ZERO };
+            self.schedule_scan(scan, pace.delay(&has_advanced).max(least));
         }
     }
 

@@ -5,7 +5,7 @@ use everspan_types::{Result, RunId, Time};
 use crate::{
     call::CallId,
     replica::{Replica, message::Driver},
-    rows::keys,
+    rows::wake::WakeRange,
 };
 
 /// Wake-ups read at a time.
@@ -27,17 +27,17 @@ impl<D: Driver> Replica<D> {
 
     /// When the next run is due, without those left out.
     pub(crate) fn next_due(&self, is_left_out: impl Fn(&RunId) -> bool) -> Result<Option<Time>> {
-        let (mut start, end) = (keys::timers_from(Time::ZERO), keys::timers_from(Time::MAX));
-        loop {
-            let rows = self.shard.scan(&start, &end, PAGE)?;
-            let mut wakes = rows.iter().filter_map(|(key, _)| keys::parse_timer(key));
-            if let Some((at, _)) = wakes.find(|(_, run)| !is_left_out(run)) {
-                return Ok(Some(at));
+        let mut due = Time::MAX;
+        for (range, first) in WakeRange::all(&self.shard.table)? {
+            let mut unread = Some(first);
+            while let Some(start) = unread.filter(|(at, _)| *at < due) {
+                let (wakes, next) = range.page(&self.shard.table, start, PAGE)?;
+                if let Some((at, _)) = wakes.into_iter().find(|(_, run)| !is_left_out(run)) {
+                    due = due.min(at);
+                }
+                unread = next;
             }
-            let Some((last, _)) = rows.last().filter(|_| rows.len() == PAGE) else {
-                return Ok(None);
-            };
-            start = [last.as_ref(), &[0]].concat();
         }
+        Ok((due < Time::MAX).then_some(due))
     }
 }

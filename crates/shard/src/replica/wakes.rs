@@ -1,5 +1,7 @@
 //! Wakes runs and schedules at their deadlines.
 
+use std::time::Duration;
+
 use everspan_types::RunId;
 use tracing::error;
 
@@ -13,9 +15,19 @@ use crate::{
 };
 
 /// Runs woken in one step. Calls wait meanwhile.
-const WAKES_AT_ONCE: usize = 256;
+const WAKES_AT_ONCE: usize = 64;
 /// The same while several namespaces share the node.
 const WAKES_AT_ONCE_SHARED: usize = 32;
+/// Runs of a namespace that may wake for each checkpoint, while rows wait for checkpoints. Each call adds one, so that
+/// clients who keep the tables full cannot starve timers.
+const WAKES_PER_CHECKPOINT: usize = 64;
+
+/// When the present ration of wake-ups began.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RationStart {
+    last_checkpoint: Duration,
+    last_call: u64,
+}
 
 impl<D: Driver> Replica<D> {
     /// True if runs may be woken. During a hand-over no new work starts; the next leader wakes
@@ -33,6 +45,7 @@ impl<D: Driver> Replica<D> {
             self.act(Action::Refresh { is_adopted: false });
             self.offer_soft();
         }
+        let is_new_ration = self.ration_wakes(at);
         let at_once = if at.driver.is_shared() { WAKES_AT_ONCE_SHARED } else { WAKES_AT_ONCE };
         let mut due = match self.shard.wakes.take_due(&self.shard.table, at.now, at_once) {
             Ok(due) => due,
@@ -40,14 +53,34 @@ impl<D: Driver> Replica<D> {
                 return error!(shard = %self.shard.id, %error, "wake-ups cannot be read");
             }
         };
-        if due.len() < at_once {
+        if is_new_ration {
             due.extend(self.shard.take_overdue(at.now));
+        } else {
+            self.shard.wakes.pause_overdue(at.now);
         }
         for run in due {
             if let Some(run) = self.runs.find_any(run).or_else(|| self.load_due(at, run)) {
                 self.send_to_run(run, RunInput::Wake);
             }
         }
+    }
+
+    /// Keeps wake-ups from filling the tables, which would refuse calls. Returns false while an earlier ration lasts.
+    fn ration_wakes(&mut self, at: &ReplicaContext<'_, D>) -> bool {
+        let Self { last_checkpoint, last_call, .. } = *self;
+        if !self.awaits_checkpoint(at) && !at.is_congested {
+            self.wake_ration = None;
+            self.shard.wakes.set_ration(None);
+            return true;
+        }
+        let earlier = self.wake_ration.filter(|start| start.last_checkpoint == last_checkpoint);
+        if earlier.is_none() {
+            self.wake_ration = Some(RationStart { last_checkpoint, last_call });
+            self.shard.wakes.renew_rations();
+        }
+        let calls = earlier.map_or(0, |start| last_call - start.last_call);
+        self.shard.wakes.set_ration(Some(WAKES_PER_CHECKPOINT + calls as usize));
+        earlier.is_none()
     }
 
     /// Loads a run whose wake-up is due, if it can be woken now.

@@ -6,7 +6,7 @@
 //! | `r` | run, row within the run | `everspan_execution::State` rows |
 //! | `h` | run, first event ID | a batch of events as an encoded `History`; large ones compressed, since protocol 12; several sealed into one, since 14 |
 //! | `k` | see [`super::request`] | nothing: an earlier run took the request; since protocol 14 |
-//! | `t` | time, run | nothing: a wake-up of the run, or its deletion once closed |
+//! | `T`, `t` | see [`super::wake`] | nothing: a wake-up of the run, or its deletion once closed |
 //! | `q` | queue, priority, lane, sequence, run, task | [`Backlog`]: a waiting task |
 //! | `v` | see `everspan_visibility` | list index |
 //! | `l` | see `everspan_visibility::Sum` | numbers of listed runs; since protocol 8 |
@@ -18,6 +18,7 @@
 //! | `o` | receiving shard, sequence | an undelivered message: `execution::message` |
 //! | `O` | | sequence of the last message sent |
 //! | `i` | sending shard | sequence of the last message taken from it |
+//! | `I` | sending shard, sequence | nothing: a later message that was taken early; since protocol 14 |
 //! | `M` | | the slot map by which messages are posted, unless it is the founding one |
 //! | `m` | | the last mark at which replicas compared their rows |
 //! | `g` | see [`super::gate`] | the gates of concurrency limits; like the next, since protocol 13 |
@@ -328,31 +329,6 @@ pub(crate) fn histories(run: RunId) -> Vec<u8> {
     key
 }
 
-pub(crate) fn timer(at: Time, run: RunId) -> Vec<u8> {
-    let mut key = Vec::with_capacity(25);
-    key.push(b't');
-    key.extend(at.as_nanos().to_be_bytes());
-    key.extend(run.0.as_bytes());
-    key
-}
-
-pub(crate) fn is_timer(key: &[u8]) -> bool {
-    key.first() == Some(&b't')
-}
-
-/// The first possible wake-up key at `at`.
-pub(crate) fn timers_from(at: Time) -> Vec<u8> {
-    let mut key = vec![b't'];
-    key.extend(at.as_nanos().to_be_bytes());
-    key
-}
-
-pub(crate) fn parse_timer(key: &[u8]) -> Option<(Time, RunId)> {
-    let nanos = u64::from_be_bytes(key.get(1..9)?.try_into().ok()?);
-    let run = Uuid::from_slice(key.get(9..25)?).ok()?;
-    Some((Time::from_nanos(nanos), RunId(run)))
-}
-
 pub(crate) fn queue(queue: &QueueKey) -> Vec<u8> {
     queue_key(queue.namespace, queue.kind, &queue.name, 0)
 }
@@ -512,6 +488,14 @@ pub(crate) fn parse_outbox(key: &[u8]) -> Option<(ShardId, u64)> {
 
 /// Key of the last sequence sent.
 pub(crate) const SENT: &[u8] = b"O";
+
+/// Prefix of the marks of messages that were taken early.
+pub(crate) const TAKEN_EARLY: &[u8] = b"I";
+
+/// Key of such a mark. [`parse_outbox`] reads it.
+pub(crate) fn taken_early(from: ShardId, sequence: u64) -> Vec<u8> {
+    [TAKEN_EARLY, &from.0.to_be_bytes(), &sequence.to_be_bytes()].concat()
+}
 
 /// Key of the last sequence taken from a shard.
 pub(crate) fn taken(from: ShardId) -> Vec<u8> {

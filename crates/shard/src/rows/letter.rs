@@ -27,6 +27,12 @@ pub enum Letter {
     CheckWaits,
     /// Stands for a letter whose row is unreadable. It is never stored.
     Unreadable,
+    /// A copy of a message that overtakes those of other namespaces. It is never stored. Since protocol 14.
+    Early {
+        /// The sequence of a message that the receiver must have taken before.
+        after: u64,
+        message: Message,
+    },
 }
 
 impl Letter {
@@ -44,11 +50,27 @@ impl Letter {
         decode(VERSION, raw)
     }
 
+    /// The message between executions that the letter carries.
+    pub(crate) fn message(&self) -> Option<&Message> {
+        match self {
+            Letter::Message(message)
+            | Letter::Forwarded(_, message)
+            | Letter::Early { message, .. } => Some(message),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_early(&self) -> bool {
+        matches!(self, Letter::Early { .. })
+    }
+
     /// A short description for logs.
     #[must_use]
     pub fn name(&self) -> String {
         match self {
-            Letter::Message(m) => format!("{} to {}", m.name(), m.workflow_id),
+            Letter::Message(m) | Letter::Early { message: m, .. } => {
+                format!("{} to {}", m.name(), m.workflow_id)
+            }
             Letter::Forwarded(_, m) => format!("{} to {}, forwarded", m.name(), m.workflow_id),
             Letter::Rows { rows, .. } => format!("{} bytes of rows", rows.len()),
             Letter::Slots(slots) => format!("slots {slots}"),

@@ -3,7 +3,11 @@
 use everspan_execution::{State, invariants::EntryScope, next_deadline, soft_task, waiting_tasks};
 use everspan_types::{Error, Result, RunId};
 
-use crate::{metrics, rows::keys, shard::Shard};
+use crate::{
+    metrics,
+    rows::{keys, wake::WakeRange},
+    shard::Shard,
+};
 
 /// What a leader still has to do about broken invariants.
 #[derive(Debug, Default)]
@@ -54,7 +58,9 @@ impl Shard {
             self.history_ends(run, info.next_event_id)?,
         );
         if let Some(at) = info.wake_at {
-            require("a wake-up has its row", self.get(&keys::timer(at, run))?.is_some());
+            let [own, mixed] =
+                WakeRange::both(info.namespace).map(|of| self.get(&of.key((at, run))));
+            require("a wake-up has its row", own?.or(mixed?).is_some());
         }
         if let Some(deadline) = next_deadline(state) {
             require("a run wakes by its deadline", info.wake_at.is_some_and(|at| at <= deadline));

@@ -3,16 +3,22 @@
 //! Shards send each other a [`Letter`]: a message between executions, or a part of the shard's own slots
 //! ([`crate::shard::transfer`]). Letters are numbered per sending shard, and the receiver applies each
 //! sender's letters in order. It stores the last sequence in the same change that applies the message. So a
-//! message takes effect exactly once, whatever crashes.
+//! message takes effect exactly once, whatever crashes. Behind a backlog, namespaces take turns: see [`overtaking`].
 
-use std::{collections::BTreeMap, time::Duration};
+mod overtaking;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use everspan_execution::message::Message;
 use everspan_storage::{Batch, ScanPart};
-use everspan_types::{Error, Result, ShardId, Time};
+use everspan_types::{Error, Result, ShardId, Time, wire::NAMESPACE_TURNS};
 use serde::{Deserialize, Serialize};
 
+use self::overtaking::Overtaking;
 use crate::{
     outcome::{Effect, Outcome},
     rows::{ReadRows, keys, letter::Letter},
@@ -25,8 +31,8 @@ use crate::{
 
 /// Largest clock difference between two nodes. A node that is further off does not start.
 const CLOCKS_APART: Duration = Duration::from_secs(60);
-/// Most messages in one delivery.
-const DELIVERY_MAX: usize = 256;
+/// Most messages in one delivery, without early copies.
+pub(crate) const DELIVERY_MAX: usize = 256;
 /// Bytes after which a delivery takes no more messages.
 const DELIVERY_BYTES: usize = 4 << 20;
 /// Messages read at a time. Each may have some megabytes.
@@ -37,7 +43,7 @@ const PAGE: usize = 16;
 pub struct Delivery {
     /// The sending shard.
     pub from: ShardId,
-    /// Sequences and letters, in order.
+    /// Sequences and letters, in order. Early copies follow the others.
     pub messages: Vec<(u64, Letter)>,
     /// The last cut of the sending shard; see [`Shard::cut_at`].
     pub cut: u64,
@@ -67,6 +73,8 @@ pub(crate) struct Mail {
     /// sequence.
     pub(crate) forwarded_of: BTreeMap<(ShardId, u16), (ShardId, u64)>,
     pub(crate) parked: ParkedMessages,
+    /// The senders and sequences of the messages that were taken early.
+    pub(crate) early: BTreeSet<(ShardId, u64)>,
 }
 
 /// State of the messages to one shard.
@@ -76,6 +84,7 @@ struct OutboxLane {
     committed: u64,
     /// True while a delivery is in flight.
     is_busy: bool,
+    overtaking: Overtaking,
 }
 
 /// Outgoing messages by receiving shard. The messages themselves are rows.
@@ -105,7 +114,7 @@ impl Outbox {
             let last = shard.last(&lane, &start)?;
             let last = last.as_deref().and_then(keys::parse_outbox);
             let committed = last.map_or(0, |(_, n)| n);
-            outbox.lanes.insert(to, OutboxLane { committed, is_busy: false });
+            outbox.lanes.insert(to, OutboxLane { committed, ..OutboxLane::default() });
         }
     }
 
@@ -152,6 +161,9 @@ impl Outbox {
                 .map_err(|e| Error::internal(format!("message {sequence}: {e}")))?;
             messages.push((sequence, message));
         }
+        if shard.protocol.get() >= NAMESPACE_TURNS {
+            lane.overtaking.add_copies(&shard.table, (to, lane.committed), &mut messages);
+        }
         lane.is_busy = true;
         Ok(Some(Delivery { from: shard.id, messages, cut: shard.cut }))
     }
@@ -186,11 +198,24 @@ impl Outbox {
         Ok(Some(Delivery { from: shard.id, messages, cut: shard.cut }))
     }
 
+    /// Records why a delivery failed. Call [`Outbox::delivered`] next.
+    pub(crate) fn record_failure(&mut self, to: ShardId, error: &Error) {
+        // An overloaded shard refuses a delivery unread.
+        if let Some(lane) = self.lanes.get_mut(&to)
+            && !matches!(error, Error::ResourceExhausted { .. })
+        {
+            lane.overtaking.start_over();
+        }
+    }
+
     /// Ends a delivery. With `taken`, the messages up to that sequence took effect and are deleted.
     pub fn delivered(&mut self, shard: &Shard, to: ShardId, taken: Option<u64>) -> Result<Outcome> {
         let mut out = Outcome::default();
         if let Some(lane) = self.lanes.get_mut(&to) {
             lane.is_busy = false;
+            if taken.is_some() {
+                lane.overtaking.confirm();
+            }
         }
         if let Some(taken) = taken {
             let start = keys::outbox(to);
@@ -284,10 +309,10 @@ impl Shard {
         if from == PARKING {
             return Ok(self.get(&keys::parked(sequence))?.is_none());
         }
-        Ok(sequence <= self.taken(from)?)
+        Ok(sequence <= self.taken(from)? || self.mail.early.contains(&(from, sequence)))
     }
 
-    /// Records a message as taken, in the change that applies it.
+    /// Records the messages up to this one as taken, in the change that applies it.
     pub fn take(from: ShardId, sequence: u64, batch: &mut Batch) {
         if from == PARKING {
             return batch.delete(keys::parked(sequence));

@@ -69,6 +69,11 @@ impl OverdueSearch {
         self.next_step.filter(|_| self.last.is_some() || self.has_more)
     }
 
+    /// Delays a step that is due.
+    pub(super) fn postpone(&mut self, now: Time, delay: Duration) {
+        self.next_step = self.next_step.map(|at| if at <= now { now + delay } else { at });
+    }
+
     /// Does the next step of the search if it is due. Returns the runs to wake.
     pub(super) fn step(
         &mut self,

@@ -25,7 +25,7 @@ use everspan_visibility as visibility;
 
 use crate::{
     outcome::{Effect, Outcome},
-    rows::{keys, letter::Letter},
+    rows::{keys, letter::Letter, wake::WakeRange},
     run::Run,
     shard::{
         Shard,
@@ -415,7 +415,9 @@ impl Shard {
         if current.is_some_and(|current| current.run_id == info.run_id) {
             found.push(keys::current(info.namespace, &info.workflow_id).into());
         }
-        found.extend(info.wake_at.map(|at| Bytes::from(keys::timer(at, info.run_id))));
+        for range in WakeRange::both(info.namespace) {
+            found.extend(info.wake_at.map(|at| Bytes::from(range.key((at, info.run_id)))));
+        }
         let listed = visibility::change(keys::VISIBILITY, run.record.as_ref(), None);
         found.extend(listed.into_iter().map(|(key, _)| key));
         let tasks = execution::waiting_tasks(&run.state);
@@ -433,13 +435,18 @@ impl Shard {
     /// `UNAVAILABLE` for a message whose slot is moving to or from this shard. The sender must
     /// retry.
     pub fn take_letter(&mut self, from: ShardId, letter: &Letter) -> Result<Option<Outcome>> {
+        if let Letter::Early { after, .. } = letter {
+            self.check_early(from, *after)?;
+        }
         match letter {
             Letter::Rows { rows, open_runs } => self.take_rows_of(rows, *open_runs).map(Some),
             Letter::Slots(slots) => self.take_slots(*slots).map(Some),
             Letter::CheckWaits | Letter::Unreadable => {
                 Ok(Some(self.take_report_of_loss(from, letter)))
             }
-            Letter::Message(message) | Letter::Forwarded(_, message) => {
+            Letter::Message(message)
+            | Letter::Forwarded(_, message)
+            | Letter::Early { message, .. } => {
                 match self.ownership_of_message(message.namespace, &message.workflow_id) {
                     Ownership::Owned if self.is_behind(from, message)? => Err(Error::unavailable(
                         "an earlier message was forwarded, and has to return first",

@@ -1,24 +1,29 @@
-//! Wake-ups of runs. Each run has at most one wake-up row, for its earliest timer. The wake-ups of
-//! the near future are also in memory.
+//! Wake-ups of runs. Each run has at most one wake-up row, for its earliest timer.
 //!
-//! Rows that were long overdue when the shard began to read have a cursor of their own, and only a share of each step.
-//! Those of a soft-deleted namespace stay, so each leader meets them again. They must not delay other namespaces.
+//! Each namespace has a *lane* with a cursor of its own, and the lanes with due runs take turns. So a crowd of
+//! timers, schedules or expired runs delays only its own namespace.
 
+mod lane;
 mod salvage;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, VecDeque},
     time::Duration,
 };
 
 use bytes::Bytes;
+use everspan_execution::state::Info;
 use everspan_storage::{Batch, Table};
-use everspan_types::{Error, NamespaceId, Result, RunId, Time};
+use everspan_types::{Error, NamespaceId, Result, RunId, Time, wire::NAMESPACE_TURNS};
 
-use self::salvage::WakeSalvage;
+use self::{
+    lane::{WakeLane, WakeSource},
+    salvage::WakeSalvage,
+};
 use crate::{
-    rows::{ReadRows, keys},
+    rows::wake::{Wake, WakeRange},
     shard::{
+        Shard,
         overdue::OverdueSearch,
         suspensions::{RESUME_INTERVAL, Suspensions},
     },
@@ -28,30 +33,35 @@ use crate::{
 const HORIZON: Duration = Duration::from_secs(60);
 /// Delay before unreadable rows are read again.
 const READ_AGAIN: Duration = Duration::from_secs(1);
-/// Most wake-ups read from the store at a time. Those at the last instant are always read
-/// completely.
-const PAGE: usize = 10_000;
-/// Old rows get at least one in this many wake-ups of a step, and all that the others leave.
-const OLD_SHARE: usize = 4;
+/// Delay before a lane that has used up its ration looks for a new one.
+const RATION_PAUSE: Duration = Duration::from_millis(20);
 
-/// The unread rows that were more than [`HORIZON`] overdue at the first read.
-#[derive(Debug)]
-struct OldWakes {
-    start: Vec<u8>,
-    end: Time,
-    /// When to read the next ones. Later than now only after an error.
-    read_at: Time,
+/// What a leader knows of the rows of wake-ups.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum WakeRows {
+    #[default]
+    Unread,
+    ByNamespace,
+    /// Some may be in [`WakeRange::Mixed`].
+    Mixed,
+    /// Until the horizon, the wake-ups come from the head rows of runs.
+    Damaged,
 }
 
 /// The wake-ups in memory.
 #[derive(Debug, Default)]
 pub struct Wakes {
-    /// All wake-ups before `horizon`, except those in `old`.
-    near: BTreeSet<(Time, RunId)>,
-    old: Option<OldWakes>,
+    rows: WakeRows,
+    lanes: BTreeMap<WakeSource, WakeLane>,
+    /// The lane that had the last turn.
+    last: Option<WakeSource>,
+    /// No lane is due before this time.
+    earliest: Option<Time>,
+    /// Most wake-ups of each lane until [`Self::renew_rations`].
+    ration: Option<usize>,
     salvage: Option<WakeSalvage>,
     horizon: Time,
-    /// After a read error: when to read the wake-ups past the horizon again.
+    /// After a read error: when to look for the lanes again.
     refill_from: Time,
     overdue: OverdueSearch,
     suspensions: Suspensions,
@@ -59,154 +69,195 @@ pub struct Wakes {
     skipped: BTreeMap<NamespaceId, Time>,
 }
 
+impl Shard {
+    /// Moves a run's wake-up, and its row.
+    pub(crate) fn move_wake(&mut self, info: &mut Info, new: Option<Time>, batch: &mut Batch) {
+        let own = WakeRange::Of(info.namespace);
+        if let Some(at) = std::mem::replace(&mut info.wake_at, new) {
+            self.wakes.delete(own, (at, info.run_id), batch);
+            if self.wakes.rows != WakeRows::ByNamespace {
+                self.wakes.delete(WakeRange::Mixed, (at, info.run_id), batch);
+            }
+        }
+        if let Some(at) = new {
+            let range = if self.protocol.get() >= NAMESPACE_TURNS { own } else { WakeRange::Mixed };
+            self.wakes.put(range, (at, info.run_id), batch);
+        }
+    }
+}
+
 impl Wakes {
     pub(super) fn with_suspensions(self, suspensions: Suspensions) -> Self {
         Self { suspensions, ..self }
     }
 
-    /// Moves a run's wake-up row.
-    pub(crate) fn set(
-        &mut self,
-        run: RunId,
-        old: Option<Time>,
-        new: Option<Time>,
-        batch: &mut Batch,
-    ) {
-        if let Some(at) = old {
-            batch.set(keys::timer(at, run), None);
-            self.near.remove(&(at, run));
-        }
-        if let Some(at) = new {
-            batch.put(keys::timer(at, run), Bytes::new());
-            if at < self.horizon {
-                self.near.insert((at, run));
+    fn delete(&mut self, range: WakeRange, wake: Wake, batch: &mut Batch) {
+        batch.delete(range.key(wake));
+        for source in [WakeSource::Rows(range), WakeSource::Memory] {
+            if let Some(lane) = self.lanes.get_mut(&source) {
+                lane.near.remove(&wake);
             }
         }
     }
 
-    /// Loads the wake-ups of the near future.
+    fn put(&mut self, range: WakeRange, wake: Wake, batch: &mut Batch) {
+        batch.put(range.key(wake), Bytes::new());
+        match self.rows {
+            WakeRows::Damaged if wake.0 < self.horizon => self.remember(wake),
+            WakeRows::Damaged | WakeRows::Unread => {}
+            WakeRows::ByNamespace | WakeRows::Mixed => {
+                if range == WakeRange::Mixed {
+                    self.rows = WakeRows::Mixed;
+                }
+                self.lanes.entry(WakeSource::Rows(range)).or_default().insert(wake, self.horizon);
+                self.wake_by(wake.0);
+            }
+        }
+    }
+
+    /// Adds a wake-up that no lane reads from its row.
+    fn remember(&mut self, wake: Wake) {
+        self.lanes.entry(WakeSource::Memory).or_default().near.insert(wake);
+        self.wake_by(wake.0);
+    }
+
+    fn wake_by(&mut self, at: Time) {
+        self.earliest = Some(self.earliest.map_or(at, |earliest| earliest.min(at)));
+    }
+
+    /// Finds the first wake-up of each namespace, unless they are known, and moves the horizon.
     ///
     /// # Errors
     /// If they cannot be read.
     pub fn load(&mut self, table: &Table, now: Time) -> Result<()> {
-        let loaded = self.load_page(table, now, PAGE);
-        self.salvage_if_damaged(loaded, now)
+        if now + HORIZON <= self.horizon {
+            return Ok(());
+        }
+        if matches!(self.rows, WakeRows::Unread | WakeRows::Damaged) {
+            match WakeRange::all(table) {
+                Err(Error::Damaged(_)) => self.begin_salvage(now),
+                ranges => self.open_lanes(ranges?, now - HORIZON),
+            }
+        }
+        self.horizon = self.horizon.max(now + HORIZON);
+        Ok(())
     }
 
-    fn salvage_if_damaged<T: Default>(&mut self, read: Result<T>, now: Time) -> Result<T> {
-        let Err(Error::Damaged(_)) = read else { return read };
+    fn open_lanes(&mut self, ranges: Vec<(WakeRange, Wake)>, old_until: Time) {
+        self.rows = WakeRows::ByNamespace;
+        for (range, first) in ranges {
+            if range == WakeRange::Mixed {
+                self.rows = WakeRows::Mixed;
+            }
+            if first.0 < old_until {
+                let old = WakeSource::OldRows(range, old_until);
+                self.lanes.insert(old, WakeLane::starting_at(first));
+            }
+            let recent = WakeLane::starting_at(first.max((old_until, RunId::FIRST)));
+            self.lanes.insert(WakeSource::Rows(range), recent);
+            self.wake_by(first.0);
+        }
+    }
+
+    fn begin_salvage(&mut self, now: Time) {
         self.horizon = self.horizon.max(now + salvage::HORIZON);
-        (self.old, self.salvage) = (None, Some(WakeSalvage::new(now)));
-        Ok(T::default())
+        (self.rows, self.salvage) = (WakeRows::Damaged, Some(WakeSalvage::new(now)));
+        self.lanes.values_mut().for_each(|lane| lane.unread = None);
     }
 
     fn continue_salvage(&mut self, table: &Table, now: Time) -> Result<()> {
-        let Self { salvage, near, horizon, .. } = self;
-        let keep = |at: Time, run: RunId| near.extend((at < *horizon).then_some((at, run)));
-        if let Some(search) = salvage.as_mut().filter(|search| search.read_at <= now)
-            && search.step(table, now, keep)?
-        {
-            *salvage = None;
-        }
-        Ok(())
-    }
-
-    fn load_page(&mut self, table: &Table, now: Time, page: usize) -> Result<()> {
-        let until = now + HORIZON;
-        if until <= self.horizon {
+        let Some(mut search) = self.salvage.take_if(|search| search.read_at <= now) else {
             return Ok(());
-        }
-        if self.horizon == Time::ZERO {
-            let (start, end) = (keys::timers_from(Time::ZERO).to_vec(), now - HORIZON);
-            if end > Time::ZERO && !table.rows(&start, &keys::timers_from(end), 1)?.is_empty() {
-                self.old = Some(OldWakes { start, end, read_at: Time::ZERO });
-                self.horizon = end;
+        };
+        let is_done = search.step(table, now, |at, run| {
+            if at < self.horizon {
+                self.remember((at, run));
             }
-        }
-        let start = keys::timers_from(self.horizon);
-        let mut rows = table.rows(&start, &keys::timers_from(until), page)?;
-        let mut horizon = until;
-        if let Some((last, _)) = rows.last().filter(|_| rows.len() >= page)
-            && let Some((at, _)) = keys::parse_timer(last)
-        {
-            // A full page may end between runs that are due at the same instant. There may be any
-            // number of them.
-            horizon = at + Duration::from_nanos(1);
-            let after = [last.as_ref(), &[0]].concat();
-            rows.extend(table.rows(&after, &keys::timers_from(horizon), usize::MAX)?);
-        }
-        self.horizon = horizon;
-        self.near.extend(rows.iter().filter_map(|(key, _)| keys::parse_timer(key)));
-        Ok(())
+        });
+        self.salvage = (is_done != Ok(true)).then_some(search);
+        is_done.map(drop)
     }
 
-    /// Takes up to `limit` runs that are due at `now`.
+    /// Takes up to `limit` runs that are due at `now`, one of each lane in turn.
     ///
     /// # Errors
-    /// If wake-ups cannot be read.
+    /// If wake-ups cannot be read, and none in memory is due.
     pub fn take_due(&mut self, table: &Table, now: Time, limit: usize) -> Result<Vec<RunId>> {
-        if now + HORIZON / 2 > self.horizon
-            && now >= self.refill_from
-            && let Err(error) = self.load(table, now)
+        let mut read = Ok(());
+        if now >= self.refill_at() {
+            read = self.load(table, now).inspect_err(|_| self.refill_from = now + READ_AGAIN);
+        }
+        read = read.and(self.continue_salvage(table, now));
+        let (mut turns, mut due) = (self.due_lanes(now), Vec::new());
+        while due.len() < limit
+            && let Some(source) = turns.pop_front()
+            && let Some(lane) = self.lanes.get_mut(&source)
         {
-            // Runs that are already in memory are still woken.
-            self.refill_from = now + READ_AGAIN;
-            if self.near.first().is_none_or(|(at, _)| *at > now) {
-                return Err(error);
+            if self.ration.is_some_and(|ration| lane.rationed >= ration) {
+                lane.paused_until = now + RATION_PAUSE;
+                continue;
+            }
+            match lane.take(source, table, (now, self.horizon)) {
+                Ok(None) => {}
+                Ok(Some(run)) => {
+                    lane.rationed += 1;
+                    due.push(run);
+                    turns.push_back(source);
+                    self.last = Some(source);
+                }
+                Err(Error::Damaged(_)) => self.begin_salvage(now),
+                Err(error) => (lane.paused_until, read) = (now + READ_AGAIN, Err(error)),
             }
         }
-        self.continue_salvage(table, now)?;
-        let has_old = self.old.as_ref().is_some_and(|old| old.read_at <= now);
-        let reserved = if has_old { limit / OLD_SHARE } else { 0 };
-        let mut due = Vec::new();
-        while due.len() < limit - reserved {
-            match self.near.first() {
-                Some((at, _)) if *at <= now => {}
-                _ => break,
-            }
-            due.extend(self.near.pop_first().map(|(_, run)| run));
-        }
-        if has_old && due.len() < limit {
-            let old = self.take_old(table, now, limit - due.len());
-            match self.salvage_if_damaged(old, now) {
-                Ok(old) => due.extend(old),
-                Err(error) if due.is_empty() => return Err(error),
-                // The next attempt reports it.
-                Err(_) => {}
-            }
-        }
-        Ok(due)
+        self.lanes.retain(|_, lane| lane.due_at().is_some());
+        self.earliest = self.lanes.values().filter_map(WakeLane::due_at).min();
+        if due.is_empty() { read.map(|()| due) } else { Ok(due) }
     }
 
-    fn take_old(&mut self, table: &Table, now: Time, limit: usize) -> Result<Vec<RunId>> {
-        let Some(old) = self.old.take() else { return Ok(Vec::new()) };
-        let rows = match table.rows(&old.start, &keys::timers_from(old.end), limit) {
-            Ok(rows) => rows,
-            Err(error) => {
-                self.old = Some(OldWakes { read_at: now + READ_AGAIN, ..old });
-                return Err(error);
+    /// The lanes that may have due runs, in the order of their turns. Drops those of namespaces that stand still.
+    fn due_lanes(&mut self, now: Time) -> VecDeque<WakeSource> {
+        let due = self.lanes.iter().filter(|(_, lane)| lane.due_at().is_some_and(|at| at <= now));
+        let mut turns: VecDeque<_> = due.map(|(source, _)| *source).collect();
+        turns.retain(|source| match source.range() {
+            Some(WakeRange::Of(namespace)) if self.postpones(namespace, now) => {
+                self.lanes.remove(source);
+                false
             }
-        };
-        if let Some((last, _)) = rows.last().filter(|_| rows.len() >= limit) {
-            self.old = Some(OldWakes { start: [last.as_ref(), &[0]].concat(), ..old });
-        }
-        Ok(rows.iter().filter_map(|(key, _)| Some(keys::parse_timer(key)?.1)).collect())
+            _ => true,
+        });
+        turns.rotate_left(turns.partition_point(|source| Some(*source) <= self.last));
+        turns
+    }
+
+    /// Limits the wake-ups of each lane since [`Self::renew_rations`].
+    pub(crate) fn set_ration(&mut self, ration: Option<usize>) {
+        self.ration = ration;
+    }
+
+    pub(crate) fn renew_rations(&mut self) {
+        self.lanes.values_mut().for_each(|lane| lane.rationed = 0);
+    }
+
+    /// Lets the search for overdue runs wait for the next ration.
+    pub(crate) fn pause_overdue(&mut self, now: Time) {
+        self.overdue.postpone(now, RATION_PAUSE);
     }
 
     /// Wakes a run again after it could not be read. Its row is still there, so nothing is written.
     pub fn wake_later(&mut self, run: RunId, now: Time) {
-        self.near.insert((now + READ_AGAIN, run));
+        self.remember((now + READ_AGAIN, run));
+    }
+
+    fn refill_at(&self) -> Time {
+        (self.horizon - HORIZON / 2).max(self.refill_from)
     }
 
     /// The latest time for the next call of [`Self::take_due`].
     #[must_use]
     pub fn next_wake(&self) -> Time {
-        let refill = (self.horizon - HORIZON / 2).max(self.refill_from);
-        let first = self.near.first().map(|(at, _)| *at);
-        let first = first.into_iter().chain(self.skipped.values().min().copied());
-        let first = first.chain(self.old.as_ref().map(|old| old.read_at));
+        let first = self.earliest.into_iter().chain(self.skipped.values().min().copied());
         let first = first.chain(self.salvage.as_ref().map(|search| search.read_at));
-        first.chain(self.overdue.next_step()).fold(refill, Time::min)
+        first.chain(self.overdue.next_step()).fold(self.refill_at(), Time::min)
     }
 
     /// The search for runs that have outlived their retention.
@@ -257,67 +308,5 @@ impl Wakes {
             self.read_again();
         }
         has_resumed
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use everspan_storage::MemStore;
-    use everspan_types::{Limits, ShardId};
-    use uuid::Uuid;
-
-    use super::*;
-    use crate::{shard::Shard, slots::ShardMap};
-
-    fn empty_shard() -> Shard {
-        let table = Table::open(ShardId(1), Arc::<MemStore>::default()).expect("a table");
-        Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1))
-    }
-
-    #[test]
-    fn old_rows_get_a_share_of_each_step() {
-        let mut shard = empty_shard();
-        let now = Time::ZERO + 10 * HORIZON;
-        let runs = |ids: &[u128]| ids.iter().map(|id| RunId(Uuid::from_u128(*id))).collect();
-        let (old, new): (Vec<_>, Vec<_>) = (runs(&[1, 2, 3, 4, 5]), runs(&[6, 7, 8, 9]));
-        let mut batch = Batch::default();
-        for (runs, at) in [(old, Time::ZERO + HORIZON), (new, now)] {
-            runs.into_iter().for_each(|run| shard.wakes.set(run, None, Some(at), &mut batch));
-        }
-        shard.table.stage(1, batch);
-
-        // The rows stay, as those of a soft-deleted namespace do.
-        for _ in 0..2 {
-            for step in [&[6, 7, 8, 1][..], &[9, 2, 3, 4], &[5]] {
-                assert!(shard.wakes.next_wake() <= now);
-                assert_eq!(shard.wakes.take_due(&shard.table, now, 4), Ok(runs(step)));
-            }
-            assert!(shard.wakes.next_wake() > now, "no spinning");
-            shard.wakes.read_again();
-        }
-    }
-
-    #[test]
-    fn a_crowd_of_one_instant_is_woken_to_the_last() {
-        let mut shard = empty_shard();
-        let at = Time::ZERO + Duration::from_secs(5);
-        let later = at + Duration::from_secs(1);
-        let mut batch = Batch::default();
-        for run in 1..=9 {
-            let at = if run == 9 { later } else { at };
-            shard.wakes.set(RunId(Uuid::from_u128(run)), None, Some(at), &mut batch);
-        }
-        shard.table.stage(1, batch);
-
-        shard.wakes.load_page(&shard.table, Time::ZERO, 3).expect("read");
-        assert_eq!(shard.wakes.near.len(), 8, "those of one instant stay together");
-        assert_eq!(shard.wakes.next_wake(), Time::ZERO, "the rest is read soon");
-        shard.wakes.load_page(&shard.table, Time::ZERO, 3).expect("read");
-        assert_eq!(shard.wakes.next_wake(), at);
-        assert_eq!(shard.wakes.take_due(&shard.table, at, 5).expect("read").len(), 5);
-        assert_eq!(shard.wakes.take_due(&shard.table, at, 5).expect("read").len(), 3);
-        assert_eq!(shard.wakes.next_wake(), later);
     }
 }

@@ -12,7 +12,9 @@ impl NodeContext<'_> {
     pub(super) fn tamper(&self, shard: u32, data: &mut Bytes) {
         let is_frozen = || self.record.mirrors.shard(shard).is_some_and(Shard::is_frozen);
         let is_lost: fn(&[u8], bool) -> bool = match self.setup.mutation {
-            Some(Mutation::LoseWakeRows) => |key, is_put| is_put && key.starts_with(b"t"),
+            Some(Mutation::LoseWakeRows) => {
+                |key, is_put| is_put && matches!(key.first(), Some(b't' | b'T'))
+            }
             Some(Mutation::KeepTaskRows) => |key, is_put| !is_put && key.starts_with(b"q"),
             Some(Mutation::KeepTimerRows) => {
                 |key, is_put| !is_put && key.starts_with(b"r") && key.get(17) == Some(&2)

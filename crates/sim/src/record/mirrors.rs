@@ -55,6 +55,7 @@ fn run_of(key: &[u8]) -> Option<RunId> {
     let start = match key.first()? {
         b'r' | b'h' => 1,
         b't' => 9,
+        b'T' => 25,
         b'q' => key.len().checked_sub(28)?,
         _ => return None,
     };

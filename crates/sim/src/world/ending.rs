@@ -319,7 +319,7 @@ impl Simulation {
                             format!("shard {shard} has a row of a gate left: {key}"),
                         );
                     }
-                    Some(b'c' | b't' | b'v' | b'x' | b'y') if !has_runs => {
+                    Some(b'c' | b't' | b'T' | b'v' | b'x' | b'y') if !has_runs => {
                         let what = format!("a row outlives its run: {}", key.escape_ascii());
                         self.record.fail(Check::Leftovers, what);
                     }

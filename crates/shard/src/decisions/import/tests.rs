@@ -149,7 +149,7 @@ fn a_run_stands_still_until_it_begins() {
     let arrived = importing.begin(7, part(1, &events[..1], false)).unwrap();
     assert_eq!((arrived.stage, arrived.next_event_id), (Some(ImportStage::Arriving), 2));
     assert_eq!(
-        (importing.shard.open_runs(), importing.rows(b"t"), importing.rows(b"q")),
+        (importing.shard.open_runs(), importing.rows(b"T"), importing.rows(b"q")),
         (1, 0, 0)
     );
     assert!(matches!(
@@ -176,7 +176,7 @@ fn a_run_stands_still_until_it_begins() {
     assert_eq!(importing.rows(b"q"), 0);
     assert!(!importing.step(ImportStep::Discard).unwrap().exists);
     assert_eq!(importing.shard.open_runs(), 0);
-    let left: usize = [b"c", b"h", b"r", b"t", b"v"].map(|kind| importing.rows(kind)).iter().sum();
+    let left: usize = [b"c", b"h", b"r", b"T", b"v"].map(|kind| importing.rows(kind)).iter().sum();
     assert_eq!(left, 0, "nothing is left of it");
 }
 
@@ -186,10 +186,10 @@ fn closed_runs_and_copies_leave_the_workflow_id_free() {
     importing.begin(7, part(1, &events(true), true)).unwrap();
     let kept = importing.step(ImportStep::Keep).unwrap();
     assert_eq!((kept.stage, kept.is_closed, importing.shard.open_runs()), (None, true, 0));
-    assert_eq!(importing.rows(b"t"), 1, "its retention");
+    assert_eq!(importing.rows(b"T"), 1, "its retention");
     importing.begin(8, part(1, &events(false), true)).unwrap();
     assert_eq!(importing.step(ImportStep::Keep).unwrap().stage, Some(ImportStage::Copy));
-    assert_eq!(importing.rows(b"t"), 1);
+    assert_eq!(importing.rows(b"T"), 1);
     importing.begin(9, part(1, &events(false), false)).unwrap();
     let refused = importing.begin(10, part(1, &events(false), false));
     assert!(matches!(refused, Err(Error::FailedPrecondition(why)) if why.contains("open run")));

@@ -1,0 +1,89 @@
+//! Wake-ups that fire in the order of their times. Only the first ones are in memory.
+
+use std::collections::BTreeSet;
+
+use everspan_storage::Table;
+use everspan_types::{Result, RunId, Time};
+
+use crate::rows::wake::{Wake, WakeRange};
+
+/// Wake-ups read from the store at a time.
+const PAGE: usize = 128;
+/// Most wake-ups of a lane in memory, if it can read the others again.
+const NEAR_MAX: usize = 1_024;
+
+/// Names a lane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum WakeSource {
+    Rows(WakeRange),
+    /// The rows before this time, which were long overdue when the shard began to read. They must not delay new timers.
+    OldRows(WakeRange, Time),
+    /// Retries, and the wake-ups of a shard whose rows of them are damaged.
+    Memory,
+}
+
+impl WakeSource {
+    pub(super) fn range(self) -> Option<WakeRange> {
+        match self {
+            Self::Rows(range) | Self::OldRows(range, _) => Some(range),
+            Self::Memory => None,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct WakeLane {
+    /// All wake-ups before `unread` that were not taken.
+    pub(super) near: BTreeSet<Wake>,
+    /// Where the rows begin that are only in the store.
+    pub(super) unread: Option<Wake>,
+    pub(super) paused_until: Time,
+    /// Wake-ups taken of the present ration.
+    pub(super) rationed: usize,
+}
+
+impl WakeLane {
+    pub(super) fn starting_at(first: Wake) -> Self {
+        Self { unread: Some(first), ..Self::default() }
+    }
+
+    /// Records a new row.
+    pub(super) fn insert(&mut self, wake: Wake, horizon: Time) {
+        if self.unread.is_some_and(|unread| unread <= wake) {
+            return;
+        }
+        if wake.0 >= horizon {
+            self.unread = Some(wake);
+        } else if self.near.insert(wake) && self.near.len() > NEAR_MAX {
+            self.unread = self.near.pop_last();
+        }
+    }
+
+    /// Nothing is due before this time. None if the lane is empty.
+    pub(super) fn due_at(&self) -> Option<Time> {
+        self.near.first().or(self.unread.as_ref()).map(|(at, _)| self.paused_until.max(*at))
+    }
+
+    /// Takes the first run if it is due. `horizon` is after `now`.
+    pub(super) fn take(
+        &mut self,
+        source: WakeSource,
+        table: &Table,
+        (now, horizon): (Time, Time),
+    ) -> Result<Option<RunId>> {
+        if self.near.is_empty()
+            && let Some(start) = self.unread.filter(|(at, _)| *at <= now)
+            && let Some(range) = source.range()
+        {
+            let is_own =
+                |(at, _): &Wake| !matches!(source, WakeSource::OldRows(_, end) if *at >= end);
+            let (wakes, next) = range.page(table, start, PAGE)?;
+            self.unread = next.filter(is_own);
+            wakes.into_iter().filter(is_own).for_each(|wake| self.insert(wake, horizon));
+        }
+        if self.near.first().is_none_or(|(at, _)| *at > now) {
+            return Ok(None);
+        }
+        Ok(self.near.pop_first().map(|(_, run)| run))
+    }
+}

@@ -1,0 +1,399 @@
+//! Namespaces take turns with their wake-ups and their messages, and both wait for checkpoints.
+
+#![allow(clippy::unwrap_used)]
+
+use std::{
+    cell::Cell,
+    collections::{BTreeSet, HashMap, VecDeque},
+    sync::{
+        Arc,
+        atomic::{AtomicU8, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use everspan_execution::message::Message;
+use everspan_memory::{Fill, Pool};
+use everspan_proto::{common::WorkflowType, workflowservice as api};
+use everspan_replication::{LogAction, LogEvent};
+use everspan_shard::{
+    Delivery, Execution, Letter, Receipt, Replica, ReplicaOptions, Shard, ShardMap, Suspensions,
+    call::{Request, ShardCall},
+    message::{Action, Answer, Driver, Input, ReplicaContext, RunInput, SelfMessage, ShardRequest},
+};
+use everspan_storage::{Batch, Checkpoint, MemStore, Table};
+use everspan_types::{
+    Error, Limits, NamespaceId, Result, RunId, ShardId, Time, wire::NAMESPACE_TURNS,
+};
+use proptest::{collection::vec, prelude::*};
+use uuid::Uuid;
+
+use crate::common::{queue, seconds};
+
+const SHARD: ShardId = ShardId(1);
+const NOW: Time = Time::from_millis(1_700_000_000_000);
+const SECOND: Duration = Duration::from_secs(1);
+
+fn namespace(number: u8) -> NamespaceId {
+    NamespaceId(Uuid::from_u128(number.into()))
+}
+
+fn run(number: usize) -> RunId {
+    RunId(Uuid::from_u128(number as u128))
+}
+
+fn shard_on(store: Arc<MemStore>) -> Shard {
+    let table = Table::open(SHARD, store).unwrap();
+    Shard::new(SHARD, table, Arc::new(Limits::default()), ShardMap::founded(1))
+}
+
+/// A shard with these wake-ups of runs 0, 1 and so on. Those of namespace 0 have the rows of release 0.4.
+fn shard_with(wakes: &[(u8, Time)]) -> Shard {
+    let (mut shard, mut batch) = (shard_on(Arc::default()), Batch::default());
+    for (number, (of, at)) in wakes.iter().enumerate() {
+        let mut key = match of {
+            0 => b"t".to_vec(),
+            _ => [&b"T"[..], namespace(*of).0.as_bytes()].concat(),
+        };
+        key.extend(at.as_nanos().to_be_bytes());
+        key.extend(run(number).0.as_bytes());
+        batch.put(key, Bytes::new());
+    }
+    shard.table.apply(1, batch);
+    shard
+}
+
+#[test]
+fn a_neighbour_wakes_second_behind_any_crowd() {
+    for (of, age) in [(1, 1), (3, 1), (1, 3_600), (0, 1), (0, 3_600)] {
+        let mut wakes = vec![(of, NOW - SECOND * age); 5_000];
+        wakes[0] = (2, NOW);
+        let mut shard = shard_with(&wakes);
+        // Also if each step takes one run.
+        let first = [1, 1].map(|limit| shard.wakes.take_due(&shard.table, NOW, limit).unwrap());
+        assert!(first.concat().contains(&run(0)), "behind namespace {of}, {age} s late");
+    }
+}
+
+#[test]
+fn long_overdue_rows_leave_turns_to_new_ones_of_their_range() {
+    for of in [0, 1] {
+        let old = (of, NOW - SECOND * 600);
+        let mut shard = shard_with(&[old, old, old, (of, NOW), (of, NOW)]);
+        assert_eq!(shard.wakes.take_due(&shard.table, NOW, 9).unwrap(), [3, 0, 4, 1, 2].map(run));
+    }
+}
+
+#[test]
+fn the_runs_of_a_namespace_that_stands_still_are_not_read() {
+    let mut shard = shard_with(&[(1, NOW), (2, NOW)])
+        .with_suspensions(Suspensions::new(|of| of == namespace(1)));
+    assert_eq!(shard.wakes.take_due(&shard.table, NOW, 9), Ok(vec![run(1)]));
+    assert!(shard.wakes.next_wake() > NOW);
+}
+
+struct Node {
+    tables: Fill,
+    runs: Cell<usize>,
+}
+
+impl Driver for Node {
+    type Caller = ();
+
+    fn is_gone(&self, (): &()) -> bool {
+        false
+    }
+
+    fn fresh_id(&self) -> Uuid {
+        self.runs.set(self.runs.get() + 1);
+        run(self.runs.get()).0
+    }
+
+    fn fill(&self, pool: Pool) -> Fill {
+        if pool == Pool::Tables { self.tables } else { Fill::Low }
+    }
+}
+
+/// A leader whose log commits at once. Its checkpoints, and its deliveries to itself, wait for the test.
+struct TurnLeader {
+    replica: Replica<Node>,
+    node: Node,
+    protocol: Arc<AtomicU8>,
+    store: Arc<MemStore>,
+    runs: HashMap<u64, Execution>,
+    now: Time,
+    term: u64,
+    index: u64,
+    checkpoint: Option<Checkpoint>,
+    delivery: Option<Delivery>,
+    answer: Option<Result<Answer>>,
+    woken: Vec<RunId>,
+    /// The sequences of the messages that reached runs.
+    received: Vec<u64>,
+}
+
+impl TurnLeader {
+    fn new(protocol: u8) -> Self {
+        let (store, protocol) = (Arc::<MemStore>::default(), Arc::new(AtomicU8::new(protocol)));
+        let spoken = protocol.clone();
+        let shard = shard_on(store.clone()).with_protocol(move || spoken.load(Relaxed));
+        let options = ReplicaOptions {
+            me: 1,
+            is_alone: true,
+            checkpoint_every: SECOND * 86_400,
+            checkpoint_bytes: 1 << 30,
+            table_bytes_max: 1 << 30,
+            idle_ticks: 10,
+            page_bytes: 1 << 20,
+            records_at_once: 100,
+            rows_at_once: 100,
+        };
+        let mut leader = Self {
+            replica: Replica::new(shard, options, Duration::ZERO),
+            node: Node { tables: Fill::Low, runs: Cell::default() },
+            protocol,
+            store,
+            runs: HashMap::new(),
+            now: NOW,
+            term: 0,
+            index: 0,
+            checkpoint: None,
+            delivery: None,
+            answer: None,
+            woken: Vec::new(),
+            received: Vec::new(),
+        };
+        leader.lead_again();
+        leader
+    }
+
+    fn lead_again(&mut self) {
+        self.term += 1;
+        self.handle(Input::LogEvents(vec![LogEvent::Lost, LogEvent::Leader { term: self.term }]));
+    }
+
+    fn handle(&mut self, input: Input<()>) {
+        let (now, counted, driver) = (self.now, self.now.since(NOW), &self.node);
+        let at =
+            ReplicaContext { now, counted, stalled: None, is_congested: false, leader: 1, driver };
+        let mut actions = VecDeque::from(self.replica.handle(&at, input));
+        while let Some(action) = actions.pop_front() {
+            match action {
+                Action::Answer((), answer) => self.answer = Some(answer),
+                Action::Log(LogAction::Propose { term, seq, data }) => {
+                    self.index += 1;
+                    let event =
+                        LogEvent::Committed { index: self.index, term, seq: Some(seq), data };
+                    actions.extend(self.replica.handle(&at, Input::LogEvents(vec![event])));
+                }
+                Action::Load(run) => drop(self.runs.insert(run.number(), *run)),
+                Action::SendToRun { run, number, input } => {
+                    match &input {
+                        RunInput::Wake => self.woken.push(run),
+                        RunInput::Receive { sequence, .. } => self.received.push(*sequence),
+                        _ => {}
+                    }
+                    let run = self.runs.get_mut(&number).unwrap();
+                    actions.extend(self.replica.handle_run(&at, run, input).actions);
+                }
+                Action::SendToSelf(own) => {
+                    actions.extend(self.replica.handle(&at, Input::FromSelf(own)))
+                }
+                Action::Checkpoint(checkpoint) => self.checkpoint = Some(checkpoint),
+                Action::Deliver { delivery, .. } => self.delivery = Some(delivery),
+                _ => {}
+            }
+        }
+    }
+
+    /// Starts the next run, from 1 on. Its workflow ID is that number.
+    fn start(&mut self, of: u8, timeout_seconds: i64) -> RunId {
+        let workflow_id = (self.node.runs.get() + 1).to_string();
+        let call = api::StartWorkflowExecutionRequest {
+            workflow_id: workflow_id.clone(),
+            workflow_type: Some(WorkflowType { name: "W".into() }),
+            task_queue: queue("q"),
+            workflow_run_timeout: seconds(timeout_seconds),
+            ..Default::default()
+        }
+        .into_call();
+        let (namespace, deadline) = (namespace(of), self.now + SECOND);
+        let request =
+            Request { namespace, workflow_id, call, deadline, attempt: None, principal: None };
+        self.handle(Input::Request(ShardRequest::Call(request), ()));
+        self.answer.take().unwrap().unwrap();
+        run(self.node.runs.get())
+    }
+
+    /// Lets time pass, and returns the runs that woke.
+    fn pass(&mut self, time: Duration) -> Vec<RunId> {
+        let until = self.now + time;
+        while self.replica.shard.wakes.next_wake() <= until {
+            self.now = self.now.max(self.replica.shard.wakes.next_wake());
+            self.handle(Input::FromSelf(SelfMessage::Wake));
+        }
+        self.now = until;
+        std::mem::take(&mut self.woken)
+    }
+
+    fn write_checkpoint(&mut self) {
+        self.checkpoint.take().unwrap().write(&*self.store, usize::MAX).unwrap();
+        self.handle(Input::CheckpointDone { outcome: Ok(()), took: Duration::ZERO });
+    }
+
+    fn rows(&self, kind: u8) -> usize {
+        self.replica.shard.table.scan(&[kind], &[kind + 1], usize::MAX, false).unwrap().len()
+    }
+
+    /// A leader with a message to each of these namespaces, 1 to 3, in its outbox. Their sequences begin at 1.
+    fn with_messages(protocol: u8, namespaces: &[u8]) -> Self {
+        let (mut leader, mut batch) = (Self::new(protocol), Batch::default());
+        let runs = [1, 2, 3].map(|of| leader.start(of, 3_600));
+        for (sequence, of) in (1_u64..).zip(namespaces) {
+            let run = runs[usize::from(*of) - 1];
+            let message = Message::review_permits(namespace(*of), &of.to_string(), run);
+            let key = [&b"o"[..], &SHARD.0.to_be_bytes(), &sequence.to_be_bytes()].concat();
+            batch.put(key, Letter::Message(message).to_bytes());
+        }
+        leader.index += 1;
+        leader.replica.shard.table.apply(leader.index, batch);
+        leader.lead_again();
+        leader
+    }
+
+    fn receive(&mut self, delivery: Delivery) -> Result<Receipt> {
+        self.handle(Input::Request(ShardRequest::Deliver(delivery), ()));
+        match self.answer.take().unwrap()? {
+            Answer::Taken(receipt) => Ok(receipt),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn end_delivery(&mut self, taken: Result<Receipt>) {
+        self.handle(Input::Delivered { to: SHARD, term: self.term, taken });
+        self.handle(Input::FromSelf(SelfMessage::Send(vec![SHARD])));
+    }
+
+    /// Returns false if the next delivery is refused.
+    fn deliver(&mut self) -> bool {
+        let delivery = self.delivery.take().unwrap();
+        let taken = self.receive(delivery);
+        self.end_delivery(taken.clone());
+        taken.is_ok()
+    }
+}
+
+#[test]
+fn a_crowd_waits_for_checkpoints_and_its_neighbour_does_not() {
+    let mut leader = TurnLeader::new(NAMESPACE_TURNS);
+    // More than a lane keeps in memory.
+    let crowd: Vec<_> = (0..1_100).map(|_| leader.start(1, 1)).collect();
+    let neighbour = leader.start(2, 3);
+    leader.node.tables = Fill::Half;
+    let mut woken = leader.pass(SECOND * 2);
+    assert_eq!(woken.len(), 128, "one ration before the checkpoint begins, and one after");
+    assert_eq!(leader.pass(SECOND * 2), [neighbour]);
+    leader.start(2, 3_600);
+    woken.extend(leader.pass(SECOND));
+    assert_eq!(woken.len(), 129, "wake-ups keep pace with calls");
+    leader.write_checkpoint();
+    woken.extend(leader.pass(SECOND));
+    assert!((193..400).contains(&woken.len()), "{}", woken.len());
+    leader.node.tables = Fill::Low;
+    woken.extend(leader.pass(SECOND));
+    assert_eq!(woken, crowd);
+}
+
+#[test]
+fn wake_ups_of_both_formats_fire_and_leave_no_rows() {
+    for has_new_leader in [false, true] {
+        let mut leader = TurnLeader::new(NAMESPACE_TURNS - 1);
+        let [first, third] = [1, 300].map(|timeout| leader.start(1, timeout));
+        leader.protocol.store(NAMESPACE_TURNS, Relaxed);
+        let [second, fourth] = [2, 400].map(|timeout| leader.start(1, timeout));
+        assert_eq!((leader.rows(b't'), leader.rows(b'T')), (2, 2));
+        if has_new_leader {
+            leader.lead_again();
+        }
+        assert_eq!(leader.pass(SECOND * 400), [first, second, third, fourth]);
+        assert_eq!((leader.rows(b't'), leader.rows(b'T')), (0, 0));
+    }
+}
+
+#[test]
+fn a_message_overtakes_a_backlog_once_all_nodes_know_that() {
+    let namespaces = [vec![1; 2_000], vec![2]].concat();
+    for (protocol, early) in [(NAMESPACE_TURNS, &[2_001][..]), (NAMESPACE_TURNS - 1, &[])] {
+        let mut leader = TurnLeader::with_messages(protocol, &namespaces);
+        assert!(leader.deliver());
+        assert_eq!(&leader.received[256..], early);
+    }
+}
+
+#[test]
+fn a_backlog_of_messages_waits_for_checkpoints() {
+    let mut leader = TurnLeader::with_messages(NAMESPACE_TURNS, &[1; 12_000]);
+    leader.node.tables = Fill::Full;
+    assert!(leader.deliver() && !leader.deliver());
+    leader.write_checkpoint();
+    assert!(leader.deliver());
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn each_wake_up_fires_once_and_in_time(
+        crowds in vec((0..4_u8, 0..400_u32, 1..300_usize), 1..8),
+        limit in 1..100_usize,
+    ) {
+        let begin = NOW - SECOND * 150;
+        let wakes = crowds.iter().flat_map(|(of, at, count)| vec![(*of, begin + SECOND * *at); *count]);
+        let wakes: Vec<_> = wakes.collect();
+        let (mut shard, mut now, mut woken) = (shard_with(&wakes), NOW, BTreeSet::new());
+        while now < NOW + SECOND * 300 {
+            let due = shard.wakes.take_due(&shard.table, now, limit).unwrap();
+            for run in &due {
+                prop_assert!(woken.insert(*run));
+                prop_assert_eq!(wakes[run.0.as_u128() as usize].1.max(NOW), now);
+            }
+            prop_assert!(due.len() == limit || shard.wakes.next_wake() > now, "it spins");
+            now = now.max(shard.wakes.next_wake());
+        }
+        prop_assert_eq!(woken.len(), wakes.len());
+    }
+
+    #[test]
+    fn each_message_takes_effect_once_and_in_the_order_of_its_namespace(
+        bursts in vec((1..=3_u8, 1..400_usize), 3..8),
+        faults in vec((0..8, 1..512_usize), 0..10),
+    ) {
+        let namespaces: Vec<_> = bursts.iter().flat_map(|(of, count)| vec![*of; *count]).collect();
+        let mut leader = TurnLeader::with_messages(NAMESPACE_TURNS, &namespaces);
+        let (mut faults, mut late) = (faults.into_iter(), Vec::new());
+        while let Some(mut delivery) = leader.delivery.take() {
+            let (fault, letters) = faults.next().unwrap_or((9, 0));
+            late.push(delivery.clone());
+            if fault < 3 {
+                // With fault 2, the sender takes the receipt of a shorter delivery for that of this one.
+                delivery.messages.truncate(letters);
+            }
+            let taken = leader.receive(delivery);
+            match fault {
+                0 => leader.end_delivery(Err(Error::unavailable("the receipt is lost"))),
+                1 => leader.lead_again(),
+                _ => leader.end_delivery(taken),
+            }
+            if fault == 3 {
+                drop(leader.receive(late[letters % late.len()].clone()));
+            }
+        }
+        let mut wanted: Vec<_> = (1..=namespaces.len() as u64).collect();
+        for sequences in [&mut wanted, &mut leader.received] {
+            sequences.sort_by_key(|sequence| namespaces[*sequence as usize - 1]);
+        }
+        prop_assert_eq!(&leader.received, &wanted);
+        prop_assert_eq!((leader.rows(b'o'), leader.rows(b'I')), (0, 0));
+    }
+}
