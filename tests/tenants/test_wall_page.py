@@ -22,7 +22,7 @@ pytestmark = pytest.mark.everspan
 FORM = {"content-type": "application/x-www-form-urlencoded", "cookie": "everspan-form=t"}
 # What changes with time: clocks, durations, the number of stuck executions, and of a new limit.
 MOMENT = re.compile(
-    r'data-live="\d+"|name="seen" value="[^"]*"|<time.*?</time>|"n end">[^<]*'
+    r'data-live="\d+"|name="(?:seen|form-id)" value="[^"]*"|<time.*?</time>|"n end">[^<]*'
     r'|<span class="n \w+">\d+</span>|(?<=/concurrency/)\d+'
 )
 # The kind of identifier that follows a segment of a path.

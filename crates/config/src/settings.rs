@@ -186,6 +186,11 @@ settings! {
         /// URL of a codec server, such as "https://codec.example.com". Readers' browsers ask it to decode payloads that
         /// the server cannot read, and to encode what they type. It must allow the page's address (CORS).
         codec_url: WebUrl = WebUrl::default();
+        /// Whether browsers send the codec server the reader's token or API key, in the header `Authorization`. The
+        /// codec server can then act as that reader.
+        codec_pass_token: bool = false;
+        /// Whether browsers send the codec server their cookies for its address. It must then allow credentials (CORS).
+        codec_include_credentials: bool = false;
         /// URL at which browsers reach this port, such as "https://example.com/temporal", if a proxy adds a path or does
         /// not pass on the host. The proxy takes the path away again.
         public_url: WebUrl = WebUrl::default();

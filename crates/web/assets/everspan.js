@@ -11,13 +11,13 @@ const patch = (old, next) => {
     if (old.data !== next.data) old.data = next.data;
     return;
   }
-  // The codec decoded it, and its encoded form is still the same.
-  if (next.dataset?.encoded && old.dataset.encoded === next.dataset.encoded) return;
+  if (old.hasAttribute("data-scripted")) return;
   const isOurs = name => name !== "open" && name !== "checked";
   for (const { name, value } of next.attributes)
     if (isOurs(name) && old.getAttribute(name) !== value) old.setAttribute(name, value);
   for (const { name } of [...old.attributes])
     if (isOurs(name) && !next.hasAttribute(name)) old.removeAttribute(name);
+  if (codec.keepsContent(old)) return;
   const [had, has] = [[...old.childNodes], [...next.childNodes]];
   has.forEach((child, n) => n < had.length ? patch(had[n], child) : old.append(child));
   had.slice(has.length).forEach(child => child.remove());
@@ -34,6 +34,8 @@ const isSelected = element => {
   const selection = getSelection();
   return !selection.isCollapsed && selection.containsNode(element, true);
 };
+
+const showPayloads = () => codec.show().then(workflowStream.update);
 
 // Changes come by one stream. Hidden pages have none, because a browser has few connections to a server.
 let stream, since, retry;
@@ -62,7 +64,7 @@ const follow = () => {
       const old = document.getElementById(id);
       if (old && !isSelected(old)) patch(old, parsed(html));
     }
-    decode();
+    showPayloads();
   };
   stream.onopen = () => lost("");
   // The server looks again at who reads. It may renew the session meanwhile.
@@ -88,7 +90,7 @@ const swap = async address => {
   patch($("#main"), next.querySelector("#main"));
   page.live = next.body.dataset.live ?? "";
   follow();
-  decode();
+  showPayloads();
 };
 addEventListener("popstate", () => here() === shown || location.reload());
 
@@ -122,58 +124,48 @@ addEventListener("change", event => {
   if (form?.matches("[data-auto]") && event.target.matches("select, [type=checkbox]")) form.requestSubmit();
 });
 
-addEventListener("submit", async event => {
-  const form = event.target;
-  if (form.matches(".views form")) {
-    event.preventDefault();
-    save(form.elements.name.value);
-  } else if (form.method === "get") {
-    event.preventDefault();
-    if (form.matches("[data-swap]")) await swap(addressOf(form));
-    else location = addressOf(form);
-  } else if (page.codec && !form.dataset.encoded && form.querySelector("[data-encodes]")) {
-    event.preventDefault();
-    await encode(form);
-  }
+// A second click on the same form does nothing. The guard ends by itself, since a download leaves the page open.
+const REPEAT_MS = 10_000;
+let submitted;
+const isRepeated = form => {
+  const fields = [...form.elements].filter(field => !field.matches("[name=form-id], [data-encodes]"));
+  const content = JSON.stringify([form.getAttribute("action"), fields.map(field => [field.value, field.checked])]);
+  if (submitted?.content === content && Date.now() < submitted.until) return true;
+  submitted = { content, until: Date.now() + REPEAT_MS };
+  return false;
+};
+// A reader who goes back to a form means to send another one.
+addEventListener("pageshow", event => {
+  if (!event.persisted && performance.getEntriesByType("navigation")[0]?.type !== "back_forward") return;
+  submitted = undefined;
+  for (const field of document.querySelectorAll("[name=form-id]"))
+    field.value = crypto.getRandomValues(new Uint32Array(4)).join("-");
 });
 
-// The codec's address decodes what the server cannot read, and encodes what the reader types.
-const ask = async (what, payloads) => {
-  const answer = await fetch(page.codec.replace(/\/$/, "") + "/" + what, {
-    method: "POST",
-    headers: { "content-type": "application/json", "x-namespace": page.namespace },
-    body: JSON.stringify({ payloads }),
-  });
-  if (!answer.ok) throw new Error(`The codec answered ${answer.status}`);
-  return answer.json();
+const refuse = (form, reason) => {
+  submitted = undefined;
+  form.querySelector(".refused")?.remove();
+  const strip = parsed(`<p class="strip refused" role="alert"></p>`);
+  strip.textContent = `${reason}. Nothing was sent.`;
+  form.querySelector(".acts").before(strip);
 };
-const textOf = payload => new TextDecoder().decode(Uint8Array.from(atob(payload.data ?? ""), c => c.charCodeAt(0)));
-const pretty = text => { try { return JSON.stringify(JSON.parse(text), null, 2); } catch { return text; } };
-const decode = async () => {
-  const found = [...document.querySelectorAll("[data-encoded]:not([data-decoded])")];
-  if (!page.codec || !found.length) return;
-  found.forEach(element => element.dataset.decoded = "");
+
+addEventListener("submit", async event => {
+  const form = event.target;
+  const isPost = form.method === "post";
+  if (isPost && isRepeated(form)) return event.preventDefault();
+  if (isPost && !(page.codec && form.querySelector("[data-encodes]"))) return;
+  event.preventDefault();
+  if (form.matches(".views form")) return save(form.elements.name.value);
   try {
-    const { payloads } = await ask("decode", found.map(element => JSON.parse(element.dataset.encoded)));
-    found.forEach((element, n) => {
-      const text = pretty(textOf(payloads[n]));
-      element.textContent = "prose" in element.dataset && /^".*"$/.test(text) ? JSON.parse(text) : text;
-      element.classList.remove("soft");
-    });
+    await codec.encodeForm(form);
   } catch (error) {
-    found.forEach(element => element.title = error.message);
+    return refuse(form, error.message);
   }
-};
-const encode = async form => {
-  for (const field of form.querySelectorAll("[data-encodes]")) {
-    const text = form.elements[field.dataset.encodes].value.trim();
-    const bytes = String.fromCharCode(...new TextEncoder().encode(text));
-    const payload = { metadata: { encoding: btoa("json/plain") }, data: btoa(bytes) };
-    if (text) field.value = JSON.stringify(await ask("encode", [payload]));
-  }
-  form.dataset.encoded = "";
-  form.requestSubmit();
-};
+  if (isPost) form.submit();
+  else if (form.matches("[data-swap]")) await swap(addressOf(form));
+  else location = addressOf(form);
+});
 
 // Saved views are links, which this browser keeps for the namespace.
 const key = "everspan-views-" + page.namespace;
@@ -220,5 +212,5 @@ addEventListener("keydown", event => {
 });
 
 follow();
-decode();
+showPayloads();
 list();

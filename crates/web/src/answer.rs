@@ -14,6 +14,7 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use crate::{
     assets,
     frame::{self, Frame, Screen},
+    pieces::encoded,
     problem::Problem,
     session::SessionCookie,
     site::Site,
@@ -30,7 +31,11 @@ fn policy(connect: &str) -> String {
 }
 
 fn codec_origin(site: &Site) -> String {
-    site.options.codec.as_ref().map(|url| url.origin().ascii_serialization()).unwrap_or_default()
+    site.options
+        .codec
+        .as_ref()
+        .map(|codec| codec.url.origin().ascii_serialization())
+        .unwrap_or_default()
 }
 
 fn begun(visit: &Visit, status: StatusCode) -> HttpResponseBuilder {
@@ -59,11 +64,11 @@ fn sent(visit: &Visit, screen: &Screen, document: Markup) -> HttpResponse {
     if let Some(wait) = screen.refresh {
         answer.insert_header((header::REFRESH, wait.as_secs().to_string()));
     }
-    let answer = answer.content_type("text/html; charset=utf-8").body(document.into_string());
+    let answer = answer.content_type("text/html; charset=utf-8").body(visit.html(document));
     if !visit.is_new {
         return answer;
     }
-    with_cookies(answer, SessionCookie::Form.set(Some(&visit.form_token), visit.is_secure))
+    with_cookies(answer, SessionCookie::Form.set(Some(&visit.form_token.cookie), visit.is_secure))
 }
 
 /// A page within the frame.
@@ -96,10 +101,11 @@ pub(crate) fn growing(
     screen: &Screen,
     pieces: impl Stream<Item = Markup> + 'static,
 ) -> HttpResponse {
-    let document = frame::document(visit, frame, screen).into_string();
+    let document = visit.html(frame::document(visit, frame, screen));
     let (head, foot) = document.split_once(GROWS_HERE.0).unwrap_or((&document, ""));
     let one = |text: &str| stream::iter([Bytes::from(text.to_owned())]);
-    let pieces = pieces.map(|piece| Bytes::from(piece.into_string()));
+    let reader = visit.clone();
+    let pieces = pieces.map(move |piece| Bytes::from(reader.html(piece)));
     let body = one(head).chain(pieces).chain(one(foot)).map(Ok::<_, actix_web::Error>);
     begun(visit, screen.status)
         .content_type("text/html; charset=utf-8")
@@ -159,7 +165,7 @@ pub(crate) fn file(visit: &Visit, kind: &str, name: Option<&str>, text: String) 
     if let Some(name) = name {
         answer.insert_header(attached(name));
     }
-    answer.content_type(kind).body(text)
+    answer.content_type(kind).body(encoded::fallback(&text))
 }
 
 /// Makes browsers save an answer under a name.

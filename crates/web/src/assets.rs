@@ -10,7 +10,13 @@ use actix_web::{HttpResponse, http::header, web};
 use crate::paths::{Address, ROOT};
 
 const SHEET: &str = include_str!("../assets/everspan.css");
-const SCRIPT: &str = include_str!("../assets/everspan.js");
+/// Each file uses only those before it.
+const SCRIPT: &str = concat!(
+    include_str!("../assets/payloads.js"),
+    include_str!("../assets/codec.js"),
+    include_str!("../assets/stream.js"),
+    include_str!("../assets/everspan.js"),
+);
 const ICON: &str = include_str!("../assets/icon.svg");
 /// The icons, which each page has within itself.
 pub(crate) const ICONS: &str = include_str!("../assets/icons.svg");

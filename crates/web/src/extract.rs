@@ -74,7 +74,7 @@ fn verify_form(request: &HttpRequest, visit: Visit, body: FormBody) -> Result<Ch
         let problem = Problem::new(StatusCode::FORBIDDEN, "This form was not accepted", reason);
         reject(answer::plain(&visit, &problem.screen()))
     })?;
-    Ok(Change { visit, sent })
+    Ok(Change { visit: visit.with_form(&sent), sent })
 }
 
 impl FromRequest for Visit {

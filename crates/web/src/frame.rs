@@ -323,17 +323,25 @@ fn head(title: &str) -> Markup {
 /// A whole page.
 pub(crate) fn document(visit: &Visit, frame: &Frame, screen: &Screen) -> Markup {
     let live = screen.is_live.then(|| visit.now.as_nanos() / 1_000_000);
-    let codec = visit.site.options.codec.as_ref().map(url::Url::as_str);
+    let codec = visit.site.options.codec.as_ref();
+    let token = codec.filter(|codec| codec.passes_token).map(|_| &visit.form_token.cookie);
+    let credentials = codec.filter(|codec| codec.includes_credentials).map(|_| "include");
     html! {
         (DOCTYPE)
         html lang="en" {
             (head(&screen.title))
-            body data-live=[live] data-form=(screen.form) data-codec=[codec] data-namespace=(frame.namespace) {
+            body data-live=[live] data-form=(screen.form) data-namespace=(frame.namespace)
+                data-codec=[codec.map(|codec| codec.url.as_str())] data-codec-token=[token]
+                data-codec-credentials=[credentials] {
                 (PreEscaped(assets::ICONS))
                 a.skip href="#main" { "Skip to the page" }
                 (frame.side(visit, screen.place))
                 main #main {
                     p.strip #lost hidden { (Mark::Stuck.silent()) span {} }
+                    @if codec.is_some() {
+                        p.strip #codec hidden data-scripted { (Mark::Stuck.silent()) span {} }
+                        noscript data-scripted { p.strip { "Without JavaScript, what you type is stored without your codec" } }
+                    }
                     (crate::role::banner(visit))
                     (frame.faults)
                     (screen.main)

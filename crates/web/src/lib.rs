@@ -55,6 +55,7 @@ mod schedule;
 mod session;
 mod site;
 mod stuck;
+mod submissions;
 mod timeline;
 mod trends;
 mod visit;
@@ -64,8 +65,8 @@ use everspan_rpcs::HttpRoutes;
 use url::Url;
 
 pub use nodes::PageNodes;
-pub use site::PageOptions;
 use site::Site;
+pub use site::{CodecOptions, PageOptions};
 
 /// The page's routes on the HTTP port.
 #[must_use]

@@ -132,6 +132,9 @@ impl<V: View> Following<V> {
                 Ok(mut screen) => {
                     self.add_health(&visit, &mut screen).await;
                     screen.parts.keep(role::BANNER, role::banner(&visit));
+                    for (_, part) in &mut screen.parts.0 {
+                        part.0 = visit.html(std::mem::take(part));
+                    }
                     if let Some(news) = self.sent.news(&screen) {
                         return news;
                     }

@@ -6,6 +6,7 @@ mod attributes;
 mod batches;
 mod change;
 mod cluster;
+mod codec;
 mod collection;
 mod concurrency;
 mod cookies;
@@ -41,6 +42,7 @@ mod schedules;
 mod sign_in;
 mod signal;
 mod start;
+mod stream;
 mod workflow_type;
 
 use actix_web::{HttpResponse, web};
@@ -54,6 +56,7 @@ pub(crate) fn mount(config: &mut web::ServiceConfig) {
     sign_in::mount(config);
     openid::mount(config);
     cookies::mount(config);
+    codec::mount(config);
     start::mount(config);
     workflow_type::mount(config);
     batches::mount(config);
@@ -76,6 +79,7 @@ pub(crate) fn mount(config: &mut web::ServiceConfig) {
     deployment_orders::mount(config);
     signal::mount(config);
     query::mount(config);
+    stream::mount(config);
     reset::mount(config);
     retry::mount(config);
     ended::mount(config);

@@ -10,6 +10,7 @@ use url::Url;
 
 use crate::{
     backup_cache::BackupCache, counts::CountCache, nodes::PageNodes, run::cache::Histories,
+    submissions::Submissions,
 };
 
 /// Most streams at a time. Later pages stay as they were loaded.
@@ -20,8 +21,7 @@ const STREAMS_MAX: usize = 500;
 pub struct PageOptions {
     /// Name of the cluster; may be empty.
     pub cluster_name: String,
-    /// Address of a codec server. Readers' browsers ask it to decode payloads that the server cannot read.
-    pub codec: Option<Url>,
+    pub codec: Option<CodecOptions>,
     /// Where browsers reach the HTTP port, if requests do not say it.
     pub public_url: Option<Url>,
     /// Where readers can sign in without a key.
@@ -36,6 +36,16 @@ pub struct PageOptions {
     pub has_faults: bool,
 }
 
+/// A codec server. Readers' browsers call it for payloads that the server cannot read.
+#[derive(Clone, Debug)]
+pub struct CodecOptions {
+    pub url: Url,
+    /// True if browsers send it the reader's token or API key.
+    pub passes_token: bool,
+    /// True if browsers send it their cookies for its address.
+    pub includes_credentials: bool,
+}
+
 /// What all visits share.
 #[derive(Debug)]
 pub(crate) struct Site {
@@ -44,6 +54,7 @@ pub(crate) struct Site {
     pub(crate) counts: CountCache,
     pub(crate) backup: BackupCache,
     pub(crate) streams: StreamCount,
+    pub(crate) submissions: Submissions,
 }
 
 impl Site {
@@ -54,6 +65,7 @@ impl Site {
             counts: CountCache::default(),
             backup: BackupCache::default(),
             streams: StreamCount::default(),
+            submissions: Submissions::default(),
         }
     }
 }

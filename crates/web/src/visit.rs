@@ -13,11 +13,16 @@ use everspan_types::{
     rpc::{Needs, Request, RpcClass, RpcSubject},
     stuck::{RunVerdict, StuckListing},
 };
+use maud::Markup;
 use tonic::{Code, Status};
 use uuid::Uuid;
 
 use crate::{
     paths,
+    pieces::{
+        encoded,
+        form::{FormFields, FormToken},
+    },
     session::{self, SessionCookie},
     site::Site,
 };
@@ -40,7 +45,8 @@ pub(crate) struct Visit {
     /// Time of the request.
     pub(crate) now: Time,
     /// What forms of this page contain.
-    pub(crate) form_token: String,
+    pub(crate) form_token: FormToken,
+    request_id: Uuid,
     /// True if the browser does not have the cookie for forms yet.
     pub(crate) is_new: bool,
     pub(crate) is_secure: bool,
@@ -125,12 +131,48 @@ impl Visit {
             credentials,
             now: everspan_clock::now(),
             is_new: known.is_none(),
-            form_token: known.unwrap_or_else(|| Uuid::new_v4().simple().to_string()),
+            form_token: FormToken::new(known),
+            request_id: Uuid::new_v4(),
             is_secure: session::is_secure(request),
             address,
             host: host_name(request.connection_info().host()).to_owned(),
             live,
         })
+    }
+
+    /// The visit that sent this form.
+    pub(crate) fn with_form(self, sent: &FormFields) -> Self {
+        Self { request_id: sent.request_id(&self.address).unwrap_or(self.request_id), ..self }
+    }
+
+    /// The request ID for the change that a form makes. A form that arrives twice has the same one, on any node.
+    pub(crate) fn request_id(&self) -> String {
+        self.request_id.to_string()
+    }
+
+    /// The same visit, for showing a form again whose change may have happened. Sending it once more repeats nothing.
+    pub(crate) fn repeating(&self, sent: &FormFields) -> Self {
+        Self { form_token: self.form_token.repeating(sent), ..self.clone() }
+    }
+
+    /// Guards a change whose RPC has no request ID.
+    ///
+    /// # Errors
+    /// If this node got the form before.
+    pub(crate) fn check_first_submission(&self) -> Result<(), Status> {
+        const REPEATED: &str = "This form arrived twice, and only the first one counts. Check its result before you send another.";
+        let is_first = self.site.submissions.insert(self.request_id);
+        if is_first { Ok(()) } else { Err(Status::failed_precondition(REPEATED)) }
+    }
+
+    /// HTML as the reader's browser gets it.
+    pub(crate) fn html(&self, markup: Markup) -> String {
+        encoded::resolve(markup.into_string(), self.site.options.codec.is_some())
+    }
+
+    /// The reader's token or API key, as the value of a header.
+    pub(crate) fn authorization(&self) -> Option<&str> {
+        std::str::from_utf8(self.credentials.authorization.as_ref()?).ok()
     }
 
     /// Until when this visit waits for details that a stream of changes can bring later. A page waits for `wait`.

@@ -460,7 +460,11 @@ impl StartContext<'_> {
             self.parts.page.get_or_init(|| PageNodes::new(peers, self.ports.provider.clone()));
         everspan_web::routes(PageOptions {
             cluster_name: cluster.name.as_str().to_owned(),
-            codec: http.codec_url.get().cloned(),
+            codec: http.codec_url.get().map(|url| everspan_web::CodecOptions {
+                url: url.clone(),
+                passes_token: http.codec_pass_token,
+                includes_credentials: http.codec_include_credentials,
+            }),
             public_url: http.public_url.get().cloned(),
             provider: self.ports.provider.clone(),
             nodes: nodes.clone(),

@@ -6,7 +6,7 @@ use actix_rt::task::JoinHandle;
 use everspan_proto::workflowservice::DescribeWorkflowExecutionResponse;
 use everspan_types::Time;
 
-use super::handlers;
+use super::handlers::{self, CodeMetadata};
 use crate::{run::RunName, visit::Visit};
 
 /// How long a render waits for the query that it began. The stream of changes brings what comes later.
@@ -22,19 +22,14 @@ const FIRST_COMPLETION: i64 = 4;
 /// The details that a page has read. Code sets them in workflow tasks, so they are read again after new events.
 #[derive(Debug, Default)]
 pub(crate) struct CurrentDetails {
-    text: String,
+    pub(crate) metadata: CodeMetadata,
     /// Run ID and number of events at the latest query.
     read_at: (String, i64),
     next_query: Time,
-    query: Option<JoinHandle<Option<String>>>,
+    query: Option<JoinHandle<Option<CodeMetadata>>>,
 }
 
 impl CurrentDetails {
-    /// The details in Markdown; empty if there are none.
-    pub(crate) fn text(&self) -> &str {
-        &self.text
-    }
-
     /// Queries the workflow if it may have new details, and takes a reply that has come.
     pub(crate) async fn refresh(
         &mut self,
@@ -61,7 +56,7 @@ impl CurrentDetails {
         let Ok(reply) = tokio::time::timeout(wait, query).await else { return };
         self.query = None;
         match reply.ok().flatten() {
-            Some(metadata) => self.text = read(&metadata),
+            Some(metadata) => self.metadata = metadata,
             None => (self.read_at.1, self.next_query) = (0, visit.now + AFTER_FAILURE),
         }
     }
@@ -73,11 +68,4 @@ impl Drop for CurrentDetails {
             query.abort();
         }
     }
-}
-
-/// The details in a `WorkflowMetadata` as JSON.
-fn read(metadata: &str) -> String {
-    let value: serde_json::Value = serde_json::from_str(metadata).unwrap_or_default();
-    let details = value["currentDetails"].as_str().or(value["current_details"].as_str());
-    details.unwrap_or_default().trim().to_owned()
 }

@@ -3,41 +3,67 @@
 use std::time::Duration;
 
 use everspan_proto::{
-    common::Payloads,
+    common::{Payload, Payloads},
     query::WorkflowQuery,
     workflowservice::{QueryWorkflowRequest, QueryWorkflowResponse},
 };
+use maud::{Markup, html};
 use tonic::Status;
 
-use crate::{pieces::payload, run::RunName, visit::Visit};
+use crate::{
+    pieces::{encoded::PayloadFormat, payload},
+    run::RunName,
+    visit::Visit,
+};
 
 /// The query by which SDKs tell what a workflow answers to.
 const METADATA: &str = "__temporal_workflow_metadata";
 /// How long a form waits for these names. They are only suggestions.
 const WAIT: Duration = Duration::from_millis(300);
 
-/// Names of handlers.
-#[derive(Debug, Default, PartialEq)]
-pub(crate) struct Handlers {
-    pub(crate) queries: Vec<String>,
-    pub(crate) signals: Vec<String>,
-    pub(crate) updates: Vec<String>,
-}
+/// The lists of handlers in a `WorkflowMetadata`.
+pub(crate) const QUERIES: &str = "queryDefinitions";
+pub(crate) const SIGNALS: &str = "signalDefinitions";
+pub(crate) const UPDATES: &str = "updateDefinitions";
 
-impl Handlers {
-    /// Reads the answer of an SDK, which is a `WorkflowMetadata` as JSON.
-    fn read(text: &str) -> Self {
-        let value: serde_json::Value = serde_json::from_str(text).unwrap_or_default();
-        let names = |kind: &str| {
-            let all = value["definition"][kind].as_array().map_or(&[][..], Vec::as_slice);
-            let names = all.iter().filter_map(|one| Some(one["name"].as_str()?.to_owned()));
-            names.filter(|name| !name.starts_with("__")).collect()
-        };
-        Self {
-            queries: names("queryDefinitions"),
-            signals: names("signalDefinitions"),
-            updates: names("updateDefinitions"),
+/// An SDK's `WorkflowMetadata`, as JSON or encoded. Empty if no worker gave it.
+#[derive(Debug, Default)]
+pub(crate) struct CodeMetadata(Payload);
+
+impl CodeMetadata {
+    fn value(&self) -> serde_json::Value {
+        serde_json::from_slice(&self.0.data).unwrap_or_default()
+    }
+
+    fn names(&self, list: &str) -> Vec<String> {
+        let value = self.value();
+        let all = value["definition"][list].as_array().into_iter().flatten();
+        all.filter_map(|one| Some(one["name"].as_str()?.to_owned())).collect()
+    }
+
+    /// The application's own handlers in a list, as the options of a `datalist`.
+    pub(crate) fn options(&self, list: &str) -> Markup {
+        html! {
+            @for name in self.names(list) { @if !name.starts_with("__") { option value=(name) {} } }
+            (payload::decoded_or(&self.0, PayloadFormat::Handlers(list), String::new()))
         }
+    }
+
+    /// The name of an update if the workflow handles it, and otherwise nothing.
+    pub(crate) fn handler(&self, name: &str) -> String {
+        let found = self.names(UPDATES).into_iter().find(|known| known == name);
+        payload::decoded_or(&self.0, PayloadFormat::Handler(name), found.unwrap_or_default())
+    }
+
+    /// The current details in Markdown; empty if there are none.
+    pub(crate) fn details(&self) -> String {
+        let value = self.value();
+        let details = value["currentDetails"].as_str().or(value["current_details"].as_str());
+        payload::decoded_or(
+            &self.0,
+            PayloadFormat::Details,
+            details.unwrap_or_default().trim().to_owned(),
+        )
     }
 }
 
@@ -62,16 +88,19 @@ pub(crate) async fn query(
     visit.call(&request).await
 }
 
-/// The workflow's `WorkflowMetadata` as JSON, if a worker replies in time.
-pub(super) async fn metadata(visit: &Visit, run: &RunName, wait: Duration) -> Option<String> {
+/// The workflow's metadata, if a worker replies in time.
+pub(super) async fn metadata(visit: &Visit, run: &RunName, wait: Duration) -> Option<CodeMetadata> {
     let response = tokio::time::timeout(wait, query(visit, run, METADATA, None)).await;
     let result = response.ok()?.ok()?.query_result?;
-    Some(payload::whole(result.payloads.get(..1)?))
+    // Without a codec, encoded metadata would only leave empty places on the page.
+    let is_readable =
+        |one: &Payload| visit.site.options.codec.is_some() || !payload::needs_codec(one);
+    Some(CodeMetadata(result.payloads.into_iter().next().filter(is_readable).unwrap_or_default()))
 }
 
 /// What a workflow answers to, if a worker tells it soon.
-pub(crate) async fn handlers(visit: &Visit, run: &RunName) -> Handlers {
-    metadata(visit, run, WAIT).await.map(|text| Handlers::read(&text)).unwrap_or_default()
+pub(crate) async fn handlers(visit: &Visit, run: &RunName) -> CodeMetadata {
+    metadata(visit, run, WAIT).await.unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -82,9 +111,10 @@ mod tests {
     fn an_sdk_names_its_handlers() {
         let text = r#"{"definition":{"type":"Order","queryDefinitions":[{"name":"state"},{"name":"__stack_trace"}],
                        "signalDefinitions":[{"name":"go"}]}}"#;
-        let wanted =
-            Handlers { queries: vec!["state".into()], signals: vec!["go".into()], updates: vec![] };
-        assert_eq!(Handlers::read(text), wanted);
-        assert_eq!(Handlers::read("no JSON"), Handlers::default());
+        let of =
+            |text: &'static str| CodeMetadata(Payload { data: text.into(), ..Payload::default() });
+        assert_eq!(of(text).options(QUERIES).0, r#"<option value="state"></option>"#);
+        assert_eq!(of(text).names(SIGNALS), ["go"]);
+        assert!(of(text).names(UPDATES).is_empty() && of("no JSON").names(QUERIES).is_empty());
     }
 }

@@ -5,7 +5,6 @@ use everspan_proto::{activity::activity_execution_outcome::Value, workflowservic
 use everspan_types::{Time, rpc::RpcSubject, stuck::StuckCause};
 use maud::{Markup, html};
 use tonic::Status;
-use uuid::Uuid;
 
 use super::{change, progress, question::back};
 use crate::{
@@ -179,7 +178,7 @@ async fn press(run: RunName, Change { visit, sent }: Change, button: &str) -> Ht
 
 async fn call(visit: &Visit, run: &RunName, button: &str) -> Result<(), Status> {
     let RunName { namespace, id: activity_id, run: run_id } = run.clone();
-    let (identity, request_id) = (visit.identity(), Uuid::new_v4().to_string());
+    let (identity, request_id) = (visit.identity(), visit.request_id());
     match button {
         "pause" => {
             let request = api::PauseActivityExecutionRequest {

@@ -14,7 +14,6 @@ use everspan_proto::{
 };
 use everspan_types::Time;
 use maud::{Markup, html};
-use uuid::Uuid;
 
 use super::{
     failures,
@@ -228,7 +227,7 @@ async fn question(
             input type="hidden" name="count" value=(count);
             @if bulk == Bulk::Signal {
                 (Field::new("signal", "Name of the signal").value(sent.get("signal")).required())
-                (form::json("input", "Input, as JSON", sent.get("input")))
+                (form::json("input", "Input, as JSON", &sent.json("input")))
             }
             (Field::new("reason", "Reason, for their histories").value(sent.get("reason")).required())
             @if bulk != Bulk::Signal {
@@ -302,7 +301,9 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
         kind: sent.get("kind").to_owned(),
         query: sent.get("query").to_owned(),
     };
-    let again = async |refused: &str| question(&visit, &namespace, &params, &sent, refused).await;
+    let again = async |refused: &str| {
+        question(&visit.repeating(&sent), &namespace, &params, &sent, refused).await
+    };
     let Some(what) = params.read() else { return again("").await };
     if what.0 != Bulk::Signal && sent.word("sure").replace(',', "") != sent.get("count") {
         return again("The number was not the one that was asked for. Nothing has changed.").await;
@@ -311,7 +312,7 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
         Ok(operation) => operation,
         Err(reason) => return again(&reason).await,
     };
-    let job = Uuid::new_v4().to_string();
+    let job = visit.request_id();
     // The API takes no empty filter.
     let all = format!("{} IS NOT NULL", what.1.fields().0);
     let start = api::StartBatchOperationRequest {
@@ -322,10 +323,17 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
         operation: Some(operation),
         ..Default::default()
     };
-    match visit.call(&start).await {
-        Ok(_) => answer::redirect(&Address::within(&namespace, &["batches", &job]).get()),
-        Err(status) => again(problem::words(&status)).await,
+    if let Err(status) = visit.call(&start).await {
+        // If the form arrived twice, the job exists.
+        let describe = api::DescribeBatchOperationRequest {
+            namespace: namespace.clone(),
+            job_id: job.clone(),
+        };
+        if visit.call(&describe).await.is_err() {
+            return again(problem::words(&status)).await;
+        }
     }
+    answer::redirect(&Address::within(&namespace, &["batches", &job]).get())
 }
 
 async fn stop(

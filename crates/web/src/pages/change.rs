@@ -7,7 +7,6 @@ use everspan_proto::workflowservice::{
 use everspan_types::{Time, lost_attempt};
 use maud::Markup;
 use tonic::{Code, Status};
-use uuid::Uuid;
 
 use crate::{
     answer,
@@ -100,7 +99,7 @@ pub(super) async fn retry_lost_attempts(
 
 async fn call(visit: &Visit, run: &RunName, button: &str, activity: String) -> Result<(), Status> {
     let RunName { namespace, id, run: run_id } = run.clone();
-    let (identity, request_id) = (visit.identity(), Uuid::new_v4().to_string());
+    let (identity, request_id) = (visit.identity(), visit.request_id());
     let execution = Some(run.execution());
     let reason = String::new();
     match button {

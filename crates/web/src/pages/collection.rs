@@ -107,6 +107,9 @@ async fn submit<F: EntryForm>(
     Change { visit, sent }: Change,
 ) -> HttpResponse {
     let request = FormRequest { visit, namespace, id, sent, is_submitted: true };
+    if let Err(repeated) = request.visit.check_first_submission() {
+        return render::<F>(&request, &FieldErrors::default(), repeated.message()).await;
+    }
     match F::submit(&request).await {
         Ok(FormOutcome::Done) => {
             answer::redirect(&Address::within(&request.namespace, &[F::COLLECTION.segment]).get())

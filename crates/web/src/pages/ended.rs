@@ -4,7 +4,6 @@ use actix_web::{HttpResponse, web};
 use everspan_proto::workflowservice as api;
 use maud::{Markup, html};
 use tonic::Status;
-use uuid::Uuid;
 
 use super::question::{ChangeQuestion, Weight, back};
 use crate::{
@@ -120,7 +119,7 @@ async fn call(
     reason: String,
 ) -> Result<(), Status> {
     let (namespace, identity) = (run.namespace.clone(), visit.identity());
-    let (run_id, request_id) = (run.run.clone(), Uuid::new_v4().to_string());
+    let (run_id, request_id) = (run.run.clone(), visit.request_id());
     match what {
         (ExecutionKind::Workflow, Ending::Cancel) => {
             let request = api::RequestCancelWorkflowExecutionRequest {

@@ -15,9 +15,10 @@ use everspan_proto::{
 use futures::future;
 use maud::{Markup, html};
 
+pub(super) use self::facts::is_own;
 use super::{
     history::{self, EventTable},
-    progress, reset,
+    progress, reset, stream,
 };
 use crate::{
     fetch::{
@@ -195,8 +196,10 @@ impl Execution {
         let RunName { namespace, id, .. } = shown.run;
         let may_write = visit.may_write(namespace);
         let head = parts.keep("head", shown.head(visit, may_write, seen));
-        let about =
-            parts.keep("about", progress::about(shown.run, shown.described, self.details.text()));
+        let about = parts.keep(
+            "about",
+            progress::about(shown.run, shown.described, &self.details.metadata.details()),
+        );
         let running =
             parts.keep("running", progress::activities(shown.described, lanes, visit.now));
         let work = parts.keep("work", shown.work(visit, may_write));
@@ -208,8 +211,10 @@ impl Execution {
         if seen.source == reader::HistorySource::Missing {
             return Screen::new(id, Place::Executions, html! { (head) (about) (archived) (facts) });
         }
+        let stream =
+            stream::section(&mut parts, (shown.run, seen.length), lanes, &self.details.metadata);
         let main = html! {
-            (head) (about) (archived) (limit) (work) (running)
+            (head) (about) (archived) (limit) (work) (running) (stream)
             section {
                 header {
                     h2 { "Timeline" }

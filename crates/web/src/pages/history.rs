@@ -19,12 +19,15 @@ use crate::{
     run::{
         RunName,
         event::{after_start, event_text, is_minor},
+        stream,
     },
     visit::Visit,
 };
 
 /// Events of a page.
 const ROWS: i64 = 100;
+/// The same if the page folds the events of a stream.
+const FOLDED_ROWS: i64 = 500;
 /// Events that stay above the one that a link leads to.
 const ABOVE: i64 = 20;
 /// Most of an event's data that the page shows, in bytes.
@@ -100,13 +103,24 @@ impl EventTable {
     ) -> Result<Self, Status> {
         let top = params.top(length);
         let latest = reader::latest(visit, run, i32::try_from(ROWS).unwrap_or(i32::MAX)).await?;
-        let events = if top >= length {
+        let mut events = if top >= length {
             latest.clone()
         } else {
             let mut events = reader::range(visit, run, (top - ROWS + 1).max(1), top).await?;
             events.reverse();
             events
         };
+        let has_stream = {
+            let shared = visit.site.histories.of(run);
+            folds_stream(&events, params, &shared.get().lanes)
+        };
+        if let Some(first) =
+            events.last().map(|event| event.event_id).filter(|first| has_stream && *first > 1)
+        {
+            let earlier =
+                reader::range(visit, run, (top - FOLDED_ROWS + 1).max(1), first - 1).await?;
+            events.extend(earlier.into_iter().rev());
+        }
         Ok(Self { events, length, latest })
     }
 
@@ -118,6 +132,8 @@ impl EventTable {
         lanes: &RunSteps,
     ) -> Markup {
         let start = lanes.times.map(|(first, _)| first);
+        let folds = folds_stream(&self.events, params, lanes);
+        let stretches = self.events.chunk_by(|a, b| is_foldable(a, lanes) && is_foldable(b, lanes));
         html! {
             table."list events" #events {
                 thead {
@@ -131,9 +147,46 @@ impl EventTable {
                     }
                 }
                 tbody {
-                    @for event in &self.events { (row(event, params, run, lanes, start)) }
+                    @for events in stretches {
+                        @match events.iter().find(|event| folds && stream::has_event(event, lanes)) {
+                            Some(latest) => (folded_row(events.len(), latest, run, start)),
+                            None => { @for event in events { (row(event, params, run, lanes, start)) } },
+                        }
+                    }
                 }
             }
+        }
+    }
+}
+
+fn is_foldable(event: &HistoryEvent, lanes: &RunSteps) -> bool {
+    is_minor(event) || stream::has_event(event, lanes)
+}
+
+/// True if there are events of a stream, and the reader has opened none that a fold would hide.
+fn folds_stream(events: &[HistoryEvent], params: &HistoryParameters, lanes: &RunSteps) -> bool {
+    let opened = events.iter().find(|event| Some(event.event_id) == params.event());
+    events.iter().any(|event| stream::has_event(event, lanes))
+        && !opened.is_some_and(|event| is_foldable(event, lanes))
+}
+
+fn number_and_time(event: &HistoryEvent, start: Option<Time>) -> Markup {
+    let (id, at) = (event.event_id, time::read(event.event_time.as_ref()).unwrap_or_default());
+    html! {
+        td."n soft" { (id) }
+        td."n up soft" title=(time::full(at)) { (time::clock_ms(at)) }
+        td."n soft" { @if let Some(start) = start.filter(|_| id > 1) { (after_start(at.since(start))) } }
+    }
+}
+
+/// One row for consecutive events of a stream and of its tasks. It leads to the latest of the stream.
+fn folded_row(count: usize, latest: &HistoryEvent, run: &RunName, start: Option<Time>) -> Markup {
+    html! {
+        tr {
+            (number_and_time(latest, start))
+            td.sub { "Stream" }
+            td.lead { a href=(event_address(run, latest.event_id)) data-swap { (text::many(count, "event")) } }
+            td {}
         }
     }
 }
@@ -146,7 +199,6 @@ fn row(
     start: Option<Time>,
 ) -> Markup {
     let (id, described) = (event.event_id, event_text(event, lanes));
-    let at = time::read(event.event_time.as_ref()).unwrap_or_default();
     let is_open = params.event() == Some(id);
     let name = if described.name.is_empty() { described.what } else { described.name.as_str() };
     let to = if is_open {
@@ -158,9 +210,7 @@ fn row(
     let tone = if described.failure.is_some() { "fail" } else { "soft" };
     html! {
         tr id={ "e" (id) } class=[is_minor(event).then_some("minor")] {
-            td."n soft" { (id) }
-            td."n up soft" title=(time::full(at)) { (time::clock_ms(at)) }
-            td."n soft" { @if let Some(start) = start.filter(|_| id > 1) { (after_start(at.since(start))) } }
+            (number_and_time(event, start))
             td.sub { (described.what) }
             td.lead title=(name) {
                 a href=(to) data-swap aria-expanded=(is_open) { (name) }

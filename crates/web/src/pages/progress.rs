@@ -9,7 +9,7 @@ use maud::{Markup, html};
 
 use crate::{
     paths,
-    pieces::{mark::Mark, markdown, payload, text, time},
+    pieces::{encoded::PayloadFormat, mark::Mark, markdown, payload, text, time},
     run::{RunName, progress::RunningActivity},
 };
 
@@ -147,7 +147,10 @@ fn progress(activity: &RunningActivity<'_>) -> Markup {
         @if activity.details.is_empty() {
             span.soft { "None reported" }
         } @else {
-            @if !activity.is_only_percent() {
+            @if let Some((first, rest)) = activity.details.split_first().filter(|(first, _)| payload::needs_codec(first)) {
+                (payload::shown(first, PayloadFormat::Progress))
+                @if !rest.is_empty() { p { (payload::inline(rest)) } }
+            } @else if !activity.is_only_percent() {
                 p.soft[activity.percent().is_some()] { (payload::inline(activity.details)) }
             }
             @if activity.heartbeat.is_none() { p."soft small" { "From an earlier try" } }

@@ -14,7 +14,8 @@ use crate::{
     listing::ExecutionKind,
     paths::ROOT,
     pieces::{
-        form::{self, Field},
+        encoded::PayloadFormat,
+        form::{self, Field, FormFields},
         payload,
     },
     problem,
@@ -32,23 +33,18 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.route(&path, web::get().to(page));
 }
 
-#[derive(Debug, Default, serde::Deserialize)]
-#[serde(default)]
-struct QueryParameters {
-    name: String,
-    input: String,
-    /// What the codec made of the input.
-    #[serde(rename = "input-encoded")]
-    encoded: String,
-}
-
-async fn page(run: RunName, params: web::Query<QueryParameters>, visit: Visit) -> HttpResponse {
+async fn page(
+    run: RunName,
+    params: web::Query<Vec<(String, String)>>,
+    visit: Visit,
+) -> HttpResponse {
+    let params = FormFields(params.into_inner());
     let (frame, known, result) = futures::join!(
         Frame::read(&visit, Some(&run.namespace)),
         handlers::handlers(&visit, &run),
         result(&visit, &run, &params),
     );
-    let title = if params.name == STACK_TRACE { "Stack trace" } else { "Query" };
+    let title = if params.get("name") == STACK_TRACE { "Stack trace" } else { "Query" };
     let main = html! {
         div.first {
             div.back { (back(ExecutionKind::Workflow, &run)) }
@@ -59,9 +55,9 @@ async fn page(run: RunName, params: web::Query<QueryParameters>, visit: Visit) -
             (result)
             @if title == "Query" {
                 form.ask {
-                    (Field::new("name", "Name").value(&params.name).list("names").required())
-                    datalist #names { @for name in &known.queries { option value=(name) {} } }
-                    (form::json("input", "Input, as JSON", &params.input))
+                    (Field::new("name", "Name").value(params.get("name")).list("names").required())
+                    datalist #names { (known.options(handlers::QUERIES)) }
+                    (form::json("input", "Input, as JSON", &params.json("input")))
                     p.acts { button."button main" { "Ask" } }
                 }
             }
@@ -70,17 +66,13 @@ async fn page(run: RunName, params: web::Query<QueryParameters>, visit: Visit) -
     answer::page(&visit, &frame, &Screen::new(title, Place::Executions, main))
 }
 
-async fn result(visit: &Visit, run: &RunName, params: &QueryParameters) -> Markup {
+async fn result(visit: &Visit, run: &RunName, params: &FormFields) -> Markup {
     let refused = |text: &str| html! { p."strip refused" role="alert" { (text) } };
-    let name = params.name.trim();
+    let name = params.word("name");
     if name.is_empty() {
         return Markup::default();
     }
-    let input = match params.encoded.as_str() {
-        "" => payload::typed(&params.input),
-        encoded => payload::encoded(encoded).map(Some),
-    };
-    let input = match input {
+    let input = match params.payloads("input") {
         Ok(input) => input,
         Err(reason) => return refused(&reason),
     };
@@ -89,7 +81,9 @@ async fn result(visit: &Visit, run: &RunName, params: &QueryParameters) -> Marku
             let result = answer.query_result.unwrap_or_default().payloads;
             match &result[..] {
                 // A stack trace is a text of many lines.
-                [one] if name == STACK_TRACE => html! { pre.data { (payload::plain(one)) } },
+                [one] if name == STACK_TRACE => {
+                    html! { pre.data { (payload::shown(one, PayloadFormat::Plain)) } }
+                }
                 [] => html! { pre."data soft" { "It answered nothing" } },
                 all => payload::block(all, None),
             }

@@ -12,7 +12,6 @@ use everspan_proto::{
 use everspan_types::{Time, rpc::Needs};
 use maud::{Markup, html};
 use tonic::Status;
-use uuid::Uuid;
 
 use super::{
     collection::{self, Collection, EntryForm, FormContent, FormOutcome, FormRequest},
@@ -211,7 +210,7 @@ impl EntryForm for CreateRule {
             namespace: namespace.clone(),
             spec: Some(spec),
             force_scan: !sent.get("waiting").is_empty(),
-            request_id: Uuid::new_v4().to_string(),
+            request_id: visit.request_id(),
             identity: visit.identity(),
             description: sent.word("description").to_owned(),
         };

@@ -12,7 +12,6 @@ use everspan_proto::{
 };
 use maud::{Markup, html};
 use tonic::{Code, Status};
-use uuid::Uuid;
 
 use super::{
     question::{ChangeQuestion, Weight},
@@ -118,7 +117,7 @@ impl TypedSchedule {
             kind: word("type"),
             queue: word("queue"),
             workflow_id: word("workflow-id"),
-            input: sent.lines("input"),
+            input: sent.json("input"),
             rules: sent.lines("rules"),
             zone: word("zone"),
             overlap: word("overlap"),
@@ -192,7 +191,7 @@ impl TypedSchedule {
         }
         start.workflow_id.clone_from(&self.workflow_id);
         // What only a codec can read comes back as it was.
-        if self.input != before.input {
+        if !form::is_unchanged(&self.input, &before.input) {
             start.input = errors.read_or_default("input", input);
         }
         schedule.action = Some(ScheduleAction { action: Some(Action::StartWorkflow(start)) });
@@ -334,7 +333,7 @@ async fn create(
         schedule_id: typed.id.clone(),
         schedule: Some(schedule),
         identity: visit.identity(),
-        request_id: Uuid::new_v4().to_string(),
+        request_id: visit.request_id(),
         ..Default::default()
     };
     match visit.call(&create).await {
@@ -401,7 +400,7 @@ async fn update(
         schedule: Some(schedule),
         conflict_token: described.conflict_token,
         identity: visit.identity(),
-        request_id: Uuid::new_v4().to_string(),
+        request_id: visit.request_id(),
         ..Default::default()
     };
     match visit.call(&update).await {

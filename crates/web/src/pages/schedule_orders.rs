@@ -9,7 +9,6 @@ use everspan_proto::{
 use everspan_types::Time;
 use maud::{Markup, html};
 use tonic::Status;
-use uuid::Uuid;
 
 use super::{
     question::{ChangeQuestion, Weight},
@@ -129,7 +128,7 @@ async fn send(
         schedule_id: id.to_owned(),
         patch: Some(patch),
         identity: visit.identity(),
-        request_id: Uuid::new_v4().to_string(),
+        request_id: visit.request_id(),
     };
     visit.call(&request).await.map(drop)
 }

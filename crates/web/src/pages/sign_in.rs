@@ -67,7 +67,7 @@ impl SignInPage<'_> {
         Screen { status, ..Screen::new(&title, Place::None, main) }
     }
 
-    fn draw(&self, title: &str, has_provider: bool, form_token: &str) -> Markup {
+    fn draw(&self, title: &str, has_provider: bool, form_token: &form::FormToken) -> Markup {
         let start = Address::at(SIGN_IN_START).with("to", self.to).get();
         html! {
             div.sign {
@@ -149,7 +149,10 @@ mod tests {
     #[test]
     fn the_provider_comes_first_where_there_is_one() {
         let page = SignInPage { to: "/ui/a/workflows?x=<b>", refused: "<b>", is_known: true };
-        let drawn = |has_provider| page.draw("Sign in", has_provider, "token").into_string();
+        let drawn = |has_provider| {
+            page.draw("Sign in", has_provider, &form::FormToken::new(Some("token".into())))
+                .into_string()
+        };
         let (with, without) = (drawn(true), drawn(false));
         let start = "href=\"/ui/sign-in-start?to=%2Fui%2Fa%2Fworkflows%3Fx%3D%3Cb%3E\"";
         assert!(with.contains(start) && !without.contains("sign-in-start"), "{with}");

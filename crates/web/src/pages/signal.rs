@@ -10,14 +10,13 @@ use everspan_proto::{
     workflowservice as api,
 };
 use maud::{Markup, html};
-use tonic::Status;
-use uuid::Uuid;
+use tokio::time::{Instant, timeout_at};
 
 use super::question::{ChangeQuestion, Weight, back};
 use crate::{
     answer,
     extract::Change,
-    fetch::handlers::{self, Handlers},
+    fetch::handlers::{self, CodeMetadata},
     frame::{Frame, Place},
     listing::ExecutionKind,
     paths::{self, ROOT},
@@ -32,6 +31,10 @@ use crate::{
 
 /// How long the page waits for an update's result.
 const UPDATE_WAIT: Duration = Duration::from_secs(10);
+const NOT_ACCEPTED: &str = "No worker has accepted the update, so it is not stored. It may still run, or be lost. \
+    Start a worker, and send this form again: the update runs only once.";
+const NOT_COMPLETED: &str = "The workflow has accepted the update, and has not finished it yet. \
+    It is stored, and the history will show its result.";
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/workflows/{{id}}/{{run}}/signal");
@@ -78,7 +81,7 @@ async fn page(
     answer::page(visit, &frame, &question.screen(visit, Place::Executions))
 }
 
-fn fields(message: &Message, known: &Handlers) -> Markup {
+fn fields(message: &Message, known: &CodeMetadata) -> Markup {
     html! {
         label for="kind" { "Kind" }
         label {
@@ -89,7 +92,7 @@ fn fields(message: &Message, known: &Handlers) -> Markup {
         }
         (Field::new("name", "Name").value(&message.name).list("names").required())
         datalist #names {
-            @for name in known.signals.iter().chain(&known.updates) { option value=(name) {} }
+            (known.options(handlers::SIGNALS)) (known.options(handlers::UPDATES))
         }
         (form::json("input", "Input, as JSON", &message.input))
     }
@@ -99,22 +102,16 @@ async fn send(run: RunName, Change { visit, sent }: Change) -> HttpResponse {
     let message = Message {
         is_update: sent.get("kind") == "update",
         name: sent.word("name").to_owned(),
-        input: sent.get("input").to_owned(),
+        input: sent.json("input"),
     };
     let input = match sent.payloads("input") {
         Ok(input) => input,
         Err(reason) => return page(&visit, &run, &message, Err(&reason)).await,
     };
     if message.is_update {
-        let outcome = tokio::time::timeout(UPDATE_WAIT, update(&visit, &run, &message.name, input));
-        return match outcome.await {
-            Ok(Ok(result)) => page(&visit, &run, &message, Ok(result)).await,
-            Ok(Err(status)) => page(&visit, &run, &message, Err(problem::words(&status))).await,
-            Err(_) => {
-                let late =
-                    "No worker has answered yet. The update goes on; the history shows its result.";
-                page(&visit, &run, &message, Err(late)).await
-            }
+        return match update(&visit, &run, &message.name, input).await {
+            Ok(result) => page(&visit, &run, &message, Ok(result)).await,
+            Err(reason) => page(&visit.repeating(&sent), &run, &message, Err(&reason)).await,
         };
     }
     let signal = api::SignalWorkflowExecutionRequest {
@@ -123,32 +120,45 @@ async fn send(run: RunName, Change { visit, sent }: Change) -> HttpResponse {
         signal_name: message.name.clone(),
         input,
         identity: visit.identity(),
-        request_id: Uuid::new_v4().to_string(),
+        request_id: visit.request_id(),
         ..Default::default()
     };
     match visit.call(&signal).await {
         Ok(_) => answer::redirect(&paths::run(&run.namespace, &run.id, &run.run, "")),
-        Err(status) => page(&visit, &run, &message, Err(problem::words(&status))).await,
+        Err(status) => {
+            page(&visit.repeating(&sent), &run, &message, Err(problem::words(&status))).await
+        }
     }
 }
 
-/// Sends an update, and gives its outcome.
+/// Sends an update, and gives its outcome, or why there is none yet.
 async fn update(
     visit: &Visit,
     run: &RunName,
     name: &str,
     args: Option<Payloads>,
-) -> Result<Markup, Status> {
-    let meta = Meta { update_id: Uuid::new_v4().to_string(), identity: visit.identity() };
+) -> Result<Markup, String> {
+    let meta = Meta { update_id: visit.request_id(), identity: visit.identity() };
     let input = Input { name: name.to_owned(), args, ..Input::default() };
-    let request = api::UpdateWorkflowExecutionRequest {
+    let mut request = api::UpdateWorkflowExecutionRequest {
         namespace: run.namespace.clone(),
         workflow_execution: Some(run.execution()),
-        wait_policy: Some(WaitPolicy { lifecycle_stage: Stage::Completed as i32 }),
+        wait_policy: Some(WaitPolicy { lifecycle_stage: Stage::Accepted as i32 }),
         request: Some(Request { meta: Some(meta), input: Some(input), ..Request::default() }),
         ..Default::default()
     };
-    let answer = visit.call(&request).await?;
+    let deadline = Instant::now() + UPDATE_WAIT;
+    let answer = timeout_at(deadline, visit.call(&request)).await.map_err(|_| NOT_ACCEPTED)?;
+    let mut answer = answer.map_err(|status| problem::words(&status).to_owned())?;
+    if answer.outcome.is_none() {
+        if answer.stage() != Stage::Accepted {
+            return Err(NOT_ACCEPTED.into());
+        }
+        request.wait_policy = Some(WaitPolicy { lifecycle_stage: Stage::Completed as i32 });
+        let completed =
+            timeout_at(deadline, visit.call(&request)).await.map_err(|_| NOT_COMPLETED)?;
+        answer = completed.map_err(|status| problem::words(&status).to_owned())?;
+    }
     Ok(match answer.outcome.and_then(|outcome| outcome.value) {
         Some(outcome::Value::Success(result)) => html! {
             p { b { "The workflow answered" } }
@@ -157,6 +167,6 @@ async fn update(
         Some(outcome::Value::Failure(failure)) => {
             html! { p.fail { "The workflow refused it: " (failure::headline(&failure)) } }
         }
-        None => html! { p { "The workflow has accepted it" } },
+        None => return Err(NOT_COMPLETED.into()),
     })
 }

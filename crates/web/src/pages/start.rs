@@ -3,12 +3,15 @@
 use actix_web::{HttpResponse, web};
 use everspan_proto::{
     common::WorkflowType, history::history_event::Attributes, taskqueue::TaskQueue,
-    workflowservice as api,
+    workflowservice::StartWorkflowExecutionRequest as StartRequest,
 };
-use maud::html;
-use uuid::Uuid;
+use maud::{Markup, html};
+use tonic::Status;
 
-use super::question::{ChangeQuestion, Weight};
+use super::{
+    execution::is_own,
+    question::{ChangeQuestion, Weight},
+};
 use crate::{
     answer,
     extract::{Change, Segments},
@@ -44,6 +47,80 @@ struct NewWorkflow {
     queue: String,
     id: String,
     input: String,
+    original: Option<OriginalRun>,
+    /// True if it takes nothing else from the original.
+    is_bare: bool,
+}
+
+/// The run that a new one is like.
+#[derive(Debug)]
+struct OriginalRun {
+    name: RunName,
+    /// What it started with. Headers and callbacks belong to its caller, and a cron schedule would run twice.
+    request: StartRequest,
+}
+
+impl OriginalRun {
+    /// `None` if `id` is empty.
+    async fn read(
+        visit: &Visit,
+        namespace: &str,
+        id: &str,
+        run: &str,
+    ) -> Result<Option<Self>, Status> {
+        if id.is_empty() {
+            return Ok(None);
+        }
+        let name = RunName { namespace: namespace.into(), id: id.into(), run: run.into() };
+        let event = reader::first(visit, &name).await?.unwrap_or_default();
+        let Some(Attributes::WorkflowExecutionStartedEventAttributes(mut a)) = event.attributes
+        else {
+            return Err(Status::not_found("its history was not kept"));
+        };
+        if let Some(attributes) = &mut a.search_attributes {
+            attributes.indexed_fields.retain(|name, _| !is_own(name));
+        }
+        let request = StartRequest {
+            workflow_type: a.workflow_type,
+            task_queue: a.task_queue,
+            input: a.input,
+            memo: a.memo,
+            search_attributes: a.search_attributes,
+            workflow_execution_timeout: a.workflow_execution_timeout,
+            workflow_run_timeout: a.workflow_run_timeout,
+            workflow_task_timeout: a.workflow_task_timeout,
+            retry_policy: a.retry_policy,
+            priority: a.priority,
+            user_metadata: event.user_metadata,
+            ..Default::default()
+        };
+        Ok(Some(Self { name, request }))
+    }
+
+    fn input(&self) -> String {
+        payload::whole(payload::list(self.request.input.as_ref()))
+    }
+
+    fn fields(&self, is_bare: bool) -> Markup {
+        let attributes = self.request.search_attributes.iter().flat_map(|all| &all.indexed_fields);
+        let memo = self.request.memo.iter().flat_map(|memo| &memo.fields);
+        html! {
+            input type="hidden" name="like" value=(self.name.id);
+            input type="hidden" name="run" value=(self.name.run);
+            h2 { "Also copied from " (self.name.id) }
+            p.soft { "The search attributes, memo, summary, timeouts, retry policy and priority that it started with." }
+            dl {
+                @for (name, value) in payload::fields(attributes).into_iter().chain(payload::fields(memo)) {
+                    dt title=(name) { (name) } dd { (payload::value(value)) }
+                }
+            }
+            (form::tick("bare", "Start without these", is_bare))
+        }
+    }
+}
+
+fn unreadable(status: &Status) -> String {
+    format!("This form copies nothing from the other run: {}", problem::words(status))
 }
 
 async fn show_form(
@@ -51,24 +128,22 @@ async fn show_form(
     params: web::Query<StartParameters>,
     visit: Visit,
 ) -> HttpResponse {
-    let StartParameters { like, run } = params.into_inner();
-    let run = RunName { namespace: namespace.clone(), id: like, run };
-    let workflow = if run.id.is_empty() { None } else { like_run(&visit, &run).await };
-    page(&visit, &namespace, &workflow.unwrap_or_default(), "").await
+    let (workflow, refused) =
+        match OriginalRun::read(&visit, &namespace, &params.like, &params.run).await {
+            Ok(original) => (original.map(like).unwrap_or_default(), String::new()),
+            Err(status) => (NewWorkflow::default(), unreadable(&status)),
+        };
+    page(&visit, &namespace, &workflow, &refused).await
 }
 
-/// Type, queue and input of another run.
-async fn like_run(visit: &Visit, run: &RunName) -> Option<NewWorkflow> {
-    let event = reader::first(visit, run).await.ok()??;
-    let Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) = event.attributes else {
-        return None;
-    };
-    Some(NewWorkflow {
-        kind: a.workflow_type.map(|t| t.name).unwrap_or_default(),
-        queue: a.task_queue.map(|queue| queue.name).unwrap_or_default(),
-        id: String::new(),
-        input: payload::whole(payload::list(a.input.as_ref())),
-    })
+fn like(original: OriginalRun) -> NewWorkflow {
+    NewWorkflow {
+        kind: original.request.workflow_type.clone().unwrap_or_default().name,
+        queue: original.request.task_queue.clone().unwrap_or_default().name,
+        input: original.input(),
+        original: Some(original),
+        ..NewWorkflow::default()
+    }
 }
 
 async fn page(
@@ -89,6 +164,7 @@ async fn page(
             (Field::new("queue", "Task queue").value(&workflow.queue).required())
             (Field::new("id", "Workflow ID").value(&workflow.id).placeholder("A new one"))
             (form::json("input", "Input, as JSON; several values one after another", &workflow.input))
+            @if let Some(original) = &workflow.original { (original.fields(workflow.is_bare)) }
         },
         leave: ("Leave it", &list),
         button: "Start",
@@ -99,32 +175,48 @@ async fn page(
 }
 
 async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {
-    let workflow = NewWorkflow {
+    let mut workflow = NewWorkflow {
         kind: sent.word("type").to_owned(),
         queue: sent.word("queue").to_owned(),
         id: sent.word("id").to_owned(),
-        input: sent.get("input").to_owned(),
+        input: sent.json("input"),
+        original: None,
+        is_bare: sent.is_on("bare"),
     };
-    let input = match sent.payloads("input") {
+    match OriginalRun::read(&visit, &namespace, sent.get("like"), sent.get("run")).await {
+        Ok(original) => workflow.original = original,
+        Err(status) => return page(&visit, &namespace, &workflow, &unreadable(&status)).await,
+    }
+    let input = match &workflow.original {
+        // Bytes, Protobuf and encoded payloads cannot be typed.
+        Some(original) if form::is_unchanged(&workflow.input, &original.input()) => {
+            Ok(original.request.input.clone())
+        }
+        _ => sent.payloads("input"),
+    };
+    let input = match input {
         Ok(input) => input,
         Err(reason) => return page(&visit, &namespace, &workflow, &reason).await,
     };
     let id = match workflow.id.as_str() {
-        "" => Uuid::new_v4().to_string(),
+        "" => visit.request_id(),
         id => id.to_owned(),
     };
-    let start = api::StartWorkflowExecutionRequest {
+    let copied = workflow.original.as_ref().filter(|_| !workflow.is_bare);
+    let start = StartRequest {
         namespace: namespace.clone(),
         workflow_id: id.clone(),
         workflow_type: Some(WorkflowType { name: workflow.kind.clone() }),
         task_queue: Some(TaskQueue { name: workflow.queue.clone(), ..TaskQueue::default() }),
         input,
         identity: visit.identity(),
-        request_id: Uuid::new_v4().to_string(),
-        ..Default::default()
+        request_id: visit.request_id(),
+        ..copied.map(|original| original.request.clone()).unwrap_or_default()
     };
     match visit.call(&start).await {
         Ok(started) => answer::redirect(&paths::run(&namespace, &id, &started.run_id, "")),
-        Err(status) => page(&visit, &namespace, &workflow, problem::words(&status)).await,
+        Err(status) => {
+            page(&visit.repeating(&sent), &namespace, &workflow, problem::words(&status)).await
+        }
     }
 }

@@ -2,13 +2,38 @@
 
 use everspan_proto::common::Payloads;
 use maud::{Markup, html};
+use uuid::Uuid;
 
-use super::payload;
+use super::{encoded, payload};
 
 /// End of the name of the field in which the browser puts what the codec made of a text.
 const ENCODED: &str = "-encoded";
 /// Name of the hidden field with the token.
 pub(crate) const TOKEN: &str = "form-token";
+/// Name of the hidden field that tells a repeated form from a new one with the same content.
+const FORM_ID: &str = "form-id";
+
+/// The hidden values of a page's forms.
+#[derive(Clone, Debug)]
+pub(crate) struct FormToken {
+    /// The value of the cookie that forms must match.
+    pub(crate) cookie: String,
+    /// Differs each time that a page is loaded.
+    id: String,
+}
+
+impl FormToken {
+    /// For a browser with this cookie, or without one.
+    pub(crate) fn new(cookie: Option<String>) -> Self {
+        let random = || Uuid::new_v4().simple().to_string();
+        Self { cookie: cookie.unwrap_or_else(random), id: random() }
+    }
+
+    /// The token with the ID of a form that was sent.
+    pub(crate) fn repeating(&self, sent: &FormFields) -> Self {
+        Self { cookie: self.cookie.clone(), id: sent.get(FORM_ID).to_owned() }
+    }
+}
 
 /// What is wrong with the fields of a form, by their names.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -177,13 +202,27 @@ pub(crate) fn tick(name: &str, label: &str, is_on: bool) -> Markup {
     html! { label.tick { input type="checkbox" name=(name) checked[is_on]; (label) } }
 }
 
-/// The hidden field with the token.
-pub(crate) fn token(token: &str) -> Markup {
-    html! { input type="hidden" name=(TOKEN) value=(token); }
+/// The hidden fields with the token.
+pub(crate) fn token(token: &FormToken) -> Markup {
+    html! {
+        input type="hidden" name=(TOKEN) value=(token.cookie);
+        input type="hidden" name=(FORM_ID) value=(token.id);
+    }
+}
+
+/// True if the reader left a field of [`json`] as it was. `sent` is its [`FormFields::json`].
+pub(crate) fn is_unchanged(sent: &str, shown: &str) -> bool {
+    let shown = shown.replace("\r\n", "\n");
+    sent == shown.trim() || sent == encoded::fallback(&shown).trim()
 }
 
 /// A button that changes something at once. `fields` are hidden.
-pub(crate) fn button(label: &str, to: &str, form_token: &str, fields: &[(&str, &str)]) -> Markup {
+pub(crate) fn button(
+    label: &str,
+    to: &str,
+    form_token: &FormToken,
+    fields: &[(&str, &str)],
+) -> Markup {
     html! {
         form method="post" action=(to) {
             (token(form_token))
@@ -212,6 +251,33 @@ impl FormFields {
             "" => payload::typed(self.get(name)),
             encoded => payload::encoded(encoded).map(Some),
         }
+    }
+
+    /// The value with which to show a field of [`json`] again. With a codec, browsers send only its payloads.
+    pub(crate) fn json(&self, name: &str) -> String {
+        match payload::encoded(self.get(&format!("{name}{ENCODED}"))) {
+            Ok(made) => payload::whole(&made.payloads),
+            Err(_) => self.lines(name),
+        }
+    }
+
+    /// A hash of the form's address, ID and content. `None` if it has no ID.
+    pub(crate) fn request_id(&self, address: &str) -> Option<Uuid> {
+        if self.get(FORM_ID).is_empty() {
+            return None;
+        }
+        let hash = |id: Uuid, text: &str| Uuid::new_v5(&id, text.trim().as_bytes());
+        Some(self.0.iter().fold(hash(Uuid::NAMESPACE_URL, address), |id, (name, value)| {
+            let id = hash(id, name);
+            // The JSON of the same payloads varies with who wrote it.
+            match name.ends_with(ENCODED).then(|| payload::encoded(value)) {
+                Some(Ok(made)) => made
+                    .payloads
+                    .iter()
+                    .fold(id, |id, one| hash(id, &encoded::to_json(one).to_string())),
+                _ => hash(id, value),
+            }
+        }))
     }
 
     /// The lines of a field, as the server writes them. Browsers send each with a carriage return.

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use super::text;
+use super::{encoded, text};
 
 /// Longest text, in characters.
 const TEXT_MAX: usize = 4_000;
@@ -37,6 +37,9 @@ fn marked(text: &str) -> Option<(Inline<'_>, &str)> {
 }
 
 fn inlines(mut text: &str) -> Vec<Inline<'_>> {
+    if encoded::is_in(text) {
+        return vec![Inline::Text(text)];
+    }
     let mut found = Vec::new();
     // A star within a word is a star, as in "2*3*4".
     let is_in_word = |text: &str, at: usize| {

@@ -1,7 +1,6 @@
 //! Payloads: inputs, results, memos and failures' details.
 //!
-//! What a codec encoded is shown by the reader's browser, which asks the codec's address. Until then, and without
-//! one, the page says what it is.
+//! Texts for readers embed the payloads that only a codec can read; see [`super::encoded`].
 
 use std::collections::BTreeMap;
 
@@ -9,12 +8,15 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use everspan_proto::common::{Payload, Payloads};
 use maud::{Markup, html};
 
-use super::{json, markdown, text};
+use super::{
+    encoded::{PayloadFormat, embed},
+    json, markdown, text,
+};
 
 /// Most of a payload that a page shows, in bytes. There is a way to the whole beside it.
 const SHOWN_MAX: usize = 16 << 10;
-/// Largest payload that the page passes to a codec, in bytes.
-const ENCODED_MAX: usize = 64 << 10;
+/// Largest encoded payload in a row of a list, in bytes. A page has a hundred rows.
+const ENCODED_BRIEF_MAX: usize = 16 << 10;
 /// Most of a payload that a row of a list shows, in characters.
 const BRIEF_MAX: usize = 160;
 
@@ -53,11 +55,24 @@ fn is_unprintable(c: char) -> bool {
     c.is_control() && !c.is_whitespace()
 }
 
+/// True if a codec may make more of a payload than the server can.
+pub(crate) fn needs_codec(payload: &Payload) -> bool {
+    match encoding(payload).as_str() {
+        "" | "binary/plain" | "binary/null" => false,
+        kind => !kind.starts_with("json/") || std::str::from_utf8(&payload.data).is_err(),
+    }
+}
+
+/// `text`, which the server made of a payload. If that needs a codec, the browser replaces it.
+pub(crate) fn decoded_or(payload: &Payload, format: PayloadFormat<'_>, text: String) -> String {
+    if needs_codec(payload) { embed(payload, format, &text) } else { text }
+}
+
 /// A payload's whole text, laid out for people.
 fn full(payload: &Payload) -> String {
     match content(payload) {
         Content::Text(text) => json::pretty(&text).unwrap_or(text),
-        Content::Opaque(what) => what,
+        Content::Opaque(what) => decoded_or(payload, PayloadFormat::Whole, what),
     }
 }
 
@@ -66,19 +81,33 @@ pub(crate) fn whole(payloads: &[Payload]) -> String {
     payloads.iter().map(full).collect::<Vec<_>>().join("\n")
 }
 
+fn line(payload: &Payload) -> String {
+    match content(payload) {
+        Content::Text(text) => text::short(&json::compact(&text).unwrap_or(text), BRIEF_MAX),
+        Content::Opaque(what) => what,
+    }
+}
+
 /// Payloads on one line, cut to what a row has room for.
 pub(crate) fn brief(payloads: &[Payload]) -> String {
-    let one = |payload: &Payload| match content(payload) {
-        Content::Text(text) => {
-            let head = text::short(&text, BRIEF_MAX * 4);
-            json::compact(&text).unwrap_or(head)
-        }
-        Content::Opaque(what) => what,
+    let one = |payload: &Payload| match payload.data.len() {
+        ..=ENCODED_BRIEF_MAX => decoded_or(payload, PayloadFormat::Brief, line(payload)),
+        _ => line(payload),
     };
     text::short(&payloads.iter().map(one).collect::<Vec<_>>().join(", "), BRIEF_MAX)
 }
 
-/// A payload as plain text, such as a summary or a string attribute. Quotes around a string are left out.
+/// The value of a memo's field or of a search attribute, on one line.
+pub(crate) fn value(payload: &Payload) -> String {
+    decoded_or(payload, PayloadFormat::Value, line(payload).trim_matches('"').to_owned())
+}
+
+/// Like [`plain`], for a text that is only shown.
+pub(crate) fn shown(payload: &Payload, format: PayloadFormat<'_>) -> String {
+    decoded_or(payload, format, plain(payload))
+}
+
+/// A payload as plain text, as far as the server can read it. Quotes around a string are left out.
 pub(crate) fn plain(payload: &Payload) -> String {
     match content(payload) {
         Content::Text(text) => serde_json::from_str::<String>(&text).unwrap_or(text),
@@ -93,21 +122,6 @@ pub(crate) fn fields<'p>(
     all.into_iter().map(|(name, payload)| (name.as_str(), payload)).collect()
 }
 
-/// What a browser sends to the codec, or `None` if the payload needs none.
-fn for_codec(payload: &Payload) -> Option<String> {
-    let kind = encoding(payload);
-    let is_plain = kind.is_empty() || kind.starts_with("json/") || kind.starts_with("binary/plain");
-    let is_known = is_plain || matches!(kind.as_str(), "binary/null" | "binary/protobuf");
-    if is_known || payload.data.len() > ENCODED_MAX {
-        return None;
-    }
-    let metadata =
-        payload.metadata.iter().map(|(k, v)| (k.clone(), BASE64_STANDARD.encode(v).into()));
-    let metadata: serde_json::Map<String, serde_json::Value> = metadata.collect();
-    let data = BASE64_STANDARD.encode(&payload.data);
-    Some(serde_json::json!({ "metadata": metadata, "data": data }).to_string())
-}
-
 /// Payloads in full, as far as a page has room. `rest` is the path to the whole text.
 pub(crate) fn block(payloads: &[Payload], rest: Option<&str>) -> Markup {
     html! {
@@ -116,9 +130,7 @@ pub(crate) fn block(payloads: &[Payload], rest: Option<&str>) -> Markup {
                 @if n > 0 { "\n" }
                 @let text = full(payload);
                 @let head = text::head(&text, SHOWN_MAX);
-                @if let Some(encoded) = for_codec(payload) {
-                    span.soft data-encoded=(encoded) { (text) }
-                } @else if head.len() < text.len() {
+                @if head.len() < text.len() {
                     (head) "…\n"
                     @if let Some(rest) = rest {
                         a.link href=(rest) { "All " (text::size(text.len())) }
@@ -131,24 +143,20 @@ pub(crate) fn block(payloads: &[Payload], rest: Option<&str>) -> Markup {
     }
 }
 
-/// Payloads on one line of a page. The browser decodes those that need a codec.
+/// Payloads on one line of a page.
 pub(crate) fn inline(payloads: &[Payload]) -> Markup {
     html! {
         @for (n, payload) in payloads.iter().enumerate() {
             @if n > 0 { ", " }
-            code data-encoded=[for_codec(payload)] { (brief(std::slice::from_ref(payload))) }
+            code { (brief(std::slice::from_ref(payload))) }
         }
     }
 }
 
 /// A summary or details, which SDKs write in Markdown. `None` if there is no text.
 pub(crate) fn prose(payload: Option<&Payload>) -> Option<Markup> {
-    let payload = payload?;
-    let text = plain(payload);
-    match for_codec(payload) {
-        Some(encoded) => Some(html! { span.soft data-encoded=(encoded) data-prose { (text) } }),
-        None => (!text.trim().is_empty()).then(|| markdown::draw(&text)),
-    }
+    let text = shown(payload?, PayloadFormat::Markdown);
+    (!text.trim().is_empty()).then(|| markdown::draw(&text))
 }
 
 /// The payloads in a field that may be missing.
@@ -205,6 +213,7 @@ pub(crate) fn encoded(text: &str) -> Result<Payloads, String> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::pieces::encoded::{fallback, resolve, to_json};
 
     fn of(kind: &str, data: &'static [u8]) -> Payload {
         let metadata = [("encoding".to_owned(), kind.to_owned().into())].into_iter().collect();
@@ -220,7 +229,7 @@ mod tests {
             (of("binary/plain", b"\x00\xff"), "2 bytes, which are no text"),
             (of("binary/encrypted", b"xyz"), "Encoded as binary/encrypted, 3 bytes"),
         ] {
-            assert_eq!(whole(&[payload]), text);
+            assert_eq!(fallback(&whole(&[payload])), text);
         }
         assert_eq!(plain(&of("json/plain", b"\"cooling-off\"")), "cooling-off");
     }
@@ -228,18 +237,17 @@ mod tests {
     #[test]
     fn a_codec_gets_what_the_server_cannot_read() {
         let secret = of("binary/encrypted", b"xyz");
-        let encoded = for_codec(&secret).unwrap();
-        let encoded: serde_json::Value = serde_json::from_str(&encoded).unwrap();
+        let encoded = to_json(&secret);
         assert_eq!(encoded["data"], "eHl6");
         assert_eq!(encoded["metadata"]["encoding"], "YmluYXJ5L2VuY3J5cHRlZA==");
-        assert_eq!(for_codec(&of("json/plain", b"1")), None);
-        assert!(block(&[secret], None).into_string().contains("data-encoded="));
+        assert!(!needs_codec(&of("json/plain", b"1")));
+        assert!(resolve(block(&[secret], None).into_string(), true).contains("data-encoded="));
     }
 
     #[test]
     fn a_codec_s_answer_is_read() {
         let secret = of("binary/encrypted", b"xyz");
-        let text = format!("{{\"payloads\":[{}]}}", for_codec(&secret).unwrap());
+        let text = format!("{{\"payloads\":[{}]}}", to_json(&secret));
         assert_eq!(encoded(&text).unwrap().payloads, [secret]);
         for bad in ["", "{}", r#"{"payloads":[{"data":"x"}]}"#] {
             assert!(encoded(bad).is_err(), "{bad}");

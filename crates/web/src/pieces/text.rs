@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use super::mark::icon;
+use super::{encoded, mark::icon};
 
 /// Shortest text that may give way in the middle, in characters.
 const CUT_MIN: usize = 24;
@@ -12,7 +12,7 @@ const END: usize = 8;
 /// Splits an ID where it may give way: what differs between two IDs is often their end.
 fn halves(id: &str) -> (&str, &str) {
     let count = id.chars().count();
-    if count < CUT_MIN {
+    if count < CUT_MIN || encoded::is_in(id) {
         return (id, "");
     }
     let at = id.char_indices().nth(count - END).map_or(id.len(), |(at, _)| at);
@@ -86,16 +86,19 @@ pub(crate) fn word(n: usize) -> String {
     WORDS.get(n).map_or_else(|| number(n as u64), |word| (*word).to_owned())
 }
 
-/// Cuts a text to a number of characters.
+/// Cuts a text to a number of characters. The browser cuts one with an encoded payload.
 pub(crate) fn short(text: &str, max: usize) -> String {
-    match text.char_indices().nth(max) {
+    match text.char_indices().nth(max).filter(|_| !encoded::is_in(text)) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
     }
 }
 
-/// The beginning of a text, of at most `max` bytes.
+/// The beginning of a text, of at most `max` bytes. The browser cuts one with an encoded payload.
 pub(crate) fn head(text: &str, max: usize) -> &str {
+    if encoded::is_in(text) {
+        return text;
+    }
     let end = (0..=max.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or(0)]
 }

@@ -6,7 +6,7 @@ use everspan_proto::{
     failure::{Failure, failure::FailureInfo},
 };
 
-use crate::pieces::text;
+use crate::pieces::{encoded::PayloadFormat, payload, text};
 
 /// Longest message in a sentence, in characters.
 const MESSAGE_MAX: usize = 200;
@@ -40,27 +40,51 @@ fn timeout(kind: TimeoutType) -> &'static str {
     }
 }
 
+/// True if an SDK moved the message and the stack trace into a payload. The server's verdicts lack them then.
+pub(crate) fn is_encoded(failure: &Failure) -> bool {
+    unwrap_cause(failure).encoded_attributes.is_some()
+}
+
+/// Words a failure's message and stack trace. If they need a codec, the browser does that in `format`.
+fn worded(
+    failure: &Failure,
+    format: PayloadFormat<'_>,
+    words: impl Fn(&str, &str) -> String,
+) -> String {
+    let Some(attributes) = &failure.encoded_attributes else {
+        return words(&failure.message, &failure.stack_trace);
+    };
+    let fields: serde_json::Value = serde_json::from_slice(&attributes.data).unwrap_or_default();
+    let message = fields["message"].as_str().unwrap_or(&failure.message);
+    let trace = fields["stack_trace"].as_str().unwrap_or(&failure.stack_trace);
+    payload::decoded_or(attributes, format, words(message, trace))
+}
+
 /// A failure in a few words: "AmountError: refund exceeds the payment".
 pub(crate) fn headline(failure: &Failure) -> String {
     let failure = unwrap_cause(failure);
-    let message = text::short(text::first_line(&failure.message), MESSAGE_MAX);
-    match &failure.failure_info {
-        Some(FailureInfo::TimeoutFailureInfo(info)) => timeout(info.timeout_type()).to_owned(),
-        Some(FailureInfo::ApplicationFailureInfo(info)) if !is_common(&info.r#type, &message) => {
-            match message.as_str() {
-                "" => info.r#type.clone(),
-                _ => format!("{}: {message}", info.r#type),
-            }
+    let kind = match &failure.failure_info {
+        Some(FailureInfo::TimeoutFailureInfo(info)) => {
+            return timeout(info.timeout_type()).to_owned();
         }
-        _ if message.is_empty() => "no reason given".into(),
-        _ => message,
-    }
+        Some(FailureInfo::ApplicationFailureInfo(info)) if !is_common(&info.r#type) => {
+            info.r#type.as_str()
+        }
+        _ => "",
+    };
+    worded(failure, PayloadFormat::Headline(kind), |message, _| {
+        match text::short(text::first_line(message), MESSAGE_MAX).as_str() {
+            "" if kind.is_empty() => "no reason given".to_owned(),
+            "" => kind.to_owned(),
+            message if message.starts_with(kind) => message.to_owned(),
+            message => format!("{kind}: {message}"),
+        }
+    })
 }
 
-/// True if a type says nothing, or if the message says it too.
-fn is_common(kind: &str, message: &str) -> bool {
-    matches!(kind, "" | "Error" | "Exception" | "wrapError" | "errorString" | "fundamental")
-        || message.starts_with(kind)
+/// True if a type says nothing.
+fn is_common(kind: &str) -> bool {
+    matches!(kind, "Error" | "Exception" | "wrapError" | "errorString" | "fundamental")
 }
 
 /// A failure with its stack traces and all its causes.
@@ -71,9 +95,12 @@ pub(crate) fn whole(failure: &Failure) -> String {
             _ => "",
         };
         let between = if kind.is_empty() { "" } else { ": " };
-        let trace = failure.stack_trace.trim_end();
-        let end = if trace.is_empty() { "" } else { "\n" };
-        format!("{kind}{between}{}{end}{trace}", failure.message)
+        let text =
+            worded(failure, PayloadFormat::Failure, |message, trace| match trace.trim_end() {
+                "" => message.to_owned(),
+                trace => format!("{message}\n{trace}"),
+            });
+        format!("{kind}{between}{text}")
     };
     chain(failure).map(one).collect::<Vec<_>>().join("\n\nCaused by ")
 }

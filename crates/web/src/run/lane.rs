@@ -4,7 +4,7 @@ use everspan_history::StepWording;
 use everspan_proto::history::HistoryEvent;
 use uuid::Uuid;
 
-use crate::pieces::{markdown, payload, text, time};
+use crate::pieces::{encoded::PayloadFormat, markdown, payload, text, time};
 
 /// Longest summary of a lane, in characters.
 const SUMMARY_MAX: usize = 200;
@@ -15,7 +15,10 @@ pub(crate) const WORDING: StepWording =
 /// The summary that the workflow's code gave a command, without markup.
 pub(crate) fn summary(event: &HistoryEvent) -> Option<String> {
     let summary = event.user_metadata.as_ref()?.summary.as_ref()?;
-    let summary = markdown::plain(&text::short(&payload::plain(summary), SUMMARY_MAX));
+    let summary = markdown::plain(&text::short(
+        &payload::shown(summary, PayloadFormat::Summary),
+        SUMMARY_MAX,
+    ));
     Some(summary).filter(|text| !text.is_empty())
 }
 

@@ -134,7 +134,9 @@ fn activity(info: &PendingActivityInfo, verdicts: &[RunVerdict], now: Time) -> O
     let failing = FailingActivity {
         id: info.activity_id.clone(),
         name: info.activity_type.as_ref().map(|t| t.name.clone()).unwrap_or_default(),
-        failure: detail.unwrap_or_else(|| failure::headline(failure)),
+        failure: detail
+            .filter(|_| !failure::is_encoded(failure))
+            .unwrap_or_else(|| failure::headline(failure)),
         trace: failure::whole(failure),
         failed: (info.attempt - 1).max(1),
         last: time::read(info.last_attempt_complete_time.as_ref()),
@@ -204,8 +206,9 @@ fn judged(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
             let is_same = |failure: &&Failure| {
                 detail.contains(text::head(text::first_line(&failure.message), MESSAGE_START))
             };
-            let whole = code.filter(is_same).map(failure::whole).unwrap_or_default();
-            Obstacle::Code(detail, whole)
+            let same = code.filter(is_same);
+            let decoded = same.filter(|same| failure::is_encoded(same)).map(failure::headline);
+            Obstacle::Code(decoded.unwrap_or(detail), same.map(failure::whole).unwrap_or_default())
         }
         StuckCause::OperationFails => Obstacle::Operation(group.subject.clone(), detail),
         StuckCause::NoWorker | StuckCause::WorkerGone | StuckCause::WorkersBusy => {

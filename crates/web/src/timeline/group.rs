@@ -11,7 +11,10 @@ use crate::{
         mark::{Mark, Tone},
         text, time,
     },
-    run::trouble::{FailingActivity, Obstacle, Trouble},
+    run::{
+        stream,
+        trouble::{FailingActivity, Obstacle, Trouble},
+    },
 };
 
 /// A part of a row.
@@ -229,7 +232,32 @@ fn grouped(lanes: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
 
 /// The rows of a timeline, and the number of groups that it leaves out.
 pub(super) fn rows(of: &Timeline<'_>) -> (Vec<Row>, usize) {
-    let lanes = &of.lanes.all;
+    let (streamed, lanes): (Vec<_>, Vec<_>) =
+        of.lanes.all.iter().partition(|lane| stream::has_step(lane));
+    let (mut rows, left_out) = rows_of(lanes, of);
+    if let Some(row) = stream_row(&streamed, of) {
+        rows.insert(rows.partition_point(|other| other.event < row.event), row);
+    }
+    (rows, left_out)
+}
+
+/// One row for all batches and polls of a workflow's stream.
+fn stream_row(lanes: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
+    Some(Row {
+        event: lanes.first()?.first,
+        mark: if of.closed.is_some() { Mark::Completed } else { Mark::Waits },
+        name: "Stream".into(),
+        what: text::many(lanes.len(), "message"),
+        took: (String::new(), Tone::Soft),
+        pieces: lanes
+            .iter()
+            .map(|lane| lane.closed.unwrap_or(lane.begun))
+            .map(|at| Piece::Work(at, at))
+            .collect(),
+    })
+}
+
+fn rows_of(lanes: Vec<&RunStep>, of: &Timeline<'_>) -> (Vec<Row>, usize) {
     if lanes.len() <= LANES_MAX {
         return (lanes.iter().map(|lane| row(lane, of)).collect(), 0);
     }

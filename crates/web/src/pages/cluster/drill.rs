@@ -155,8 +155,10 @@ async fn begin(Segments([namespace]): Segments<1>, Change { visit, sent }: Chang
         seconds: sent.word("seconds").parse().unwrap_or(0),
     };
     // The drill goes on without a reader of its progress.
-    let begun =
-        async { visit.admin().start_drill(choice.request(&fetch_cluster(&visit).await?)?).await };
+    let begun = async {
+        visit.check_first_submission()?;
+        visit.admin().start_drill(choice.request(&fetch_cluster(&visit).await?)?).await
+    };
     match begun.await {
         Ok(_) => answer::redirect(&Address::within(&namespace, &[SEGMENT]).get()),
         Err(status) if is_refusal(&status) => {

@@ -276,7 +276,11 @@ async fn send(
         shard: sent.word("shard").parse().unwrap_or(0),
     };
     let map = Address::within(&namespace, &[SEGMENT]);
-    match give(&visit, order.0, subject).await {
+    let given = async {
+        visit.check_first_submission()?;
+        give(&visit, order.0, subject).await
+    };
+    match given.await {
         Ok(None) => answer::redirect(&map.get()),
         Ok(Some(begun)) => answer::redirect(&map.with("begun", &begun.to_string()).get()),
         Err(status) if is_refusal(&status) => {

@@ -135,7 +135,7 @@ impl Shown<'_> {
         let mut named = |all: Option<&HashMap<String, Payload>>| {
             let all = all.into_iter().flatten().filter(|(name, _)| !is_own(name));
             for (name, value) in payload::fields(all) {
-                let value = html! { dd { (payload::brief(std::slice::from_ref(value)).trim_matches('"')) } };
+                let value = html! { dd { (payload::value(value)) } };
                 rows.push((name.to_owned(), value));
             }
         };
@@ -146,7 +146,7 @@ impl Shown<'_> {
 }
 
 /// True for search attributes that the server and SDKs set for their own use.
-fn is_own(name: &str) -> bool {
+pub(in crate::pages) fn is_own(name: &str) -> bool {
     name.starts_with("Temporal")
         || places::is_attribute(name)
         || matches!(name, "BuildIds" | "BinaryChecksums")

@@ -1,0 +1,24 @@
+//! Gives the page's script the reader's token for the codec server, if the settings allow that.
+
+use actix_web::{
+    HttpResponse,
+    http::header::{CACHE_CONTROL, HeaderValue},
+    web,
+};
+
+use crate::{answer, extract::Change, paths::ROOT};
+
+pub(super) fn mount(config: &mut web::ServiceConfig) {
+    config.route(&format!("{ROOT}/codec-token"), web::post().to(token));
+}
+
+/// It takes a form, so that only the server's own pages get an answer.
+async fn token(Change { visit, .. }: Change) -> HttpResponse {
+    if !visit.site.options.codec.as_ref().is_some_and(|codec| codec.passes_token) {
+        return HttpResponse::NotFound().finish();
+    }
+    let body = serde_json::json!({ "authorization": visit.authorization() });
+    let mut response = answer::file(&visit, "application/json", None, body.to_string());
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}

@@ -1,0 +1,123 @@
+//! Payloads that only a codec can read. The reader's browser decodes them, so the server never has their content.
+//!
+//! [`embed`] puts such a payload into an ordinary string, which may go wherever a text goes: into a sentence, a lane,
+//! an attribute or a field. Every response passes through [`resolve`], which leaves a fallback text in that place, and
+//! gives its element a template for `assets/codec.js`.
+//!
+//! ```text
+//! in a string   Failed: ␟fallback␟{"format":…,"payload":…}␟
+//! in the page   <span data-encoded="Failed: ¦{…}¦">Failed: fallback</span>
+//! ```
+
+use std::sync::LazyLock;
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use everspan_proto::common::Payload;
+use serde_json::{Map, Value, json};
+use uuid::Uuid;
+
+/// Delimits an embedded payload. It never leaves the process, so no user's text has it.
+static DELIMITER: LazyLock<String> = LazyLock::new(|| format!("\u{1f}{}", Uuid::new_v4().simple()));
+/// Separates texts and payloads in a template. Unicode reserves it for a program's own use.
+const SEPARATOR: &str = "\u{fdd0}";
+/// Elements that cannot contain a `span`.
+const TEXT_ONLY: [&str; 4] = ["option", "textarea", "title", "text"];
+
+/// How the browser shows a decoded payload. `formats` in `assets/payloads.js` has a function for each.
+#[derive(Clone, Copy, Debug, serde::Serialize)]
+#[serde(tag = "name", content = "argument", rename_all = "camelCase")]
+pub(crate) enum PayloadFormat<'f> {
+    Whole,
+    Brief,
+    /// Like `Brief`, without the quotes of a string.
+    Value,
+    Plain,
+    Markdown,
+    Summary,
+    /// The details of a heartbeat, with their bar.
+    Progress,
+    /// The first line of a failure of this type.
+    Headline(&'f str),
+    /// A failure's message and stack trace.
+    Failure,
+    /// The current details in a `WorkflowMetadata`.
+    Details,
+    /// The names in one of its lists of handlers, as options.
+    Handlers(&'f str),
+    /// This name if it has such a handler, and otherwise nothing.
+    Handler(&'f str),
+}
+
+/// A payload as codec servers take it.
+pub(crate) fn to_json(payload: &Payload) -> Value {
+    let mut metadata: Vec<_> = payload.metadata.iter().collect();
+    metadata.sort();
+    let metadata: Map<_, _> =
+        metadata.into_iter().map(|(k, v)| (k.clone(), BASE64_STANDARD.encode(v).into())).collect();
+    json!({ "metadata": metadata, "data": BASE64_STANDARD.encode(&payload.data) })
+}
+
+/// A text that stands for a payload. Readers see `fallback` until a codec has decoded it.
+pub(crate) fn embed(payload: &Payload, format: PayloadFormat<'_>, fallback: &str) -> String {
+    let reference =
+        json!({ "format": format, "fallback": fallback, "payload": to_json(payload) }).to_string();
+    ["", fallback, &reference, ""].join(DELIMITER.as_str())
+}
+
+/// True if a text has an embedded payload. It must not be cut then.
+pub(crate) fn is_in(text: &str) -> bool {
+    text.contains(DELIMITER.as_str())
+}
+
+/// The parts of a text in threes, without one of each three: 1 is the fallback, and 2 the payload.
+fn parts_without(text: &str, omitted: usize) -> impl Iterator<Item = &str> {
+    let parts = text.split(DELIMITER.as_str()).enumerate();
+    parts.filter(move |(n, _)| n % 3 != omitted).map(|(_, part)| part)
+}
+
+/// A text as it reads without a codec.
+pub(crate) fn fallback(text: &str) -> String {
+    parts_without(text, 2).collect()
+}
+
+fn template(text: &str) -> String {
+    let parts = parts_without(text, 1).map(|part| part.replace(SEPARATOR, "\u{fffd}"));
+    parts.collect::<Vec<_>>().join(SEPARATOR)
+}
+
+/// Replaces the embedded payloads in HTML. Templates escape `<`, `>` and `"` in all texts, so these are markup.
+pub(crate) fn resolve(html: String, has_codec: bool) -> String {
+    if !is_in(&html) {
+        return html;
+    }
+    if !has_codec {
+        return fallback(&html);
+    }
+    let element = |piece: &str| {
+        let Some((tag, text)) = piece.split_once('>') else { return fallback(piece) };
+        let name = tag.split(' ').next().unwrap_or_default();
+        let tag = resolve_attributes(tag);
+        if !is_in(text) {
+            return format!("{tag}>{text}");
+        }
+        let (template, text) = (template(text), fallback(text));
+        if TEXT_ONLY.contains(&name) {
+            format!("{tag} data-encoded=\"{template}\">{text}")
+        } else {
+            format!("{tag}><span data-encoded=\"{template}\">{text}</span>")
+        }
+    };
+    html.split('<').map(element).collect::<Vec<_>>().join("<")
+}
+
+fn resolve_attributes(tag: &str) -> String {
+    let mut resolved = fallback(tag);
+    let mut parts = tag.split('"');
+    while let (Some(before), Some(value)) = (parts.next(), parts.next()) {
+        let name = before.rsplit(' ').next().unwrap_or_default();
+        if matches!(name, "title=" | "data-copy=") && is_in(value) {
+            resolved += &format!(" data-encoded-{name}\"{}\"", template(value));
+        }
+    }
+    resolved
+}

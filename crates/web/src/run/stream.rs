@@ -1,0 +1,48 @@
+//! The SDKs' workflow streams in a history. Publishers send batches of items as signals, and subscribers poll with updates.
+
+use everspan_history::{RunStep, RunSteps};
+use everspan_proto::{
+    common::Payload,
+    history::{HistoryEvent, history_event::Attributes},
+    update::outcome,
+};
+
+const PUBLISH: &str = "__temporal_workflow_stream_publish";
+/// The name of an update that waits for items, and of a query that does not.
+pub(crate) const POLL: &str = "__temporal_workflow_stream_poll";
+
+/// True for a batch or a poll.
+pub(crate) fn has_step(step: &RunStep) -> bool {
+    step.is_message() && matches!(&*step.name, PUBLISH | POLL)
+}
+
+/// True for the events of a batch or a poll. Only `lanes` tell the end of a poll from that of another update.
+pub(crate) fn has_event(event: &HistoryEvent, lanes: &RunSteps) -> bool {
+    match &event.attributes {
+        Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) => a.signal_name == PUBLISH,
+        Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a)) => {
+            let input = a.accepted_request.as_ref().and_then(|request| request.input.as_ref());
+            input.is_some_and(|input| input.name == POLL)
+        }
+        Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(a)) => {
+            lanes.by_event(a.accepted_event_id).is_some_and(has_step)
+        }
+        _ => false,
+    }
+}
+
+/// The items in an event: a published batch, or the result of a poll.
+pub(crate) fn batch<'e>(event: &'e HistoryEvent, lanes: &RunSteps) -> Option<&'e Payload> {
+    match event.attributes.as_ref().filter(|_| has_event(event, lanes))? {
+        Attributes::WorkflowExecutionSignaledEventAttributes(a) => {
+            a.input.as_ref()?.payloads.first()
+        }
+        Attributes::WorkflowExecutionUpdateCompletedEventAttributes(a) => {
+            match a.outcome.as_ref()?.value.as_ref()? {
+                outcome::Value::Success(result) => result.payloads.first(),
+                outcome::Value::Failure(_) => None,
+            }
+        }
+        _ => None,
+    }
+}

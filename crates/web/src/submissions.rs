@@ -1,0 +1,30 @@
+//! The forms that this node got last, for changes whose RPC has no request ID.
+
+use std::{
+    collections::VecDeque,
+    sync::{Mutex, PoisonError},
+};
+
+use uuid::Uuid;
+
+/// Most forms that a node remembers.
+const KEPT_MAX: usize = 4_096;
+
+/// Request IDs, the oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct Submissions(Mutex<VecDeque<Uuid>>);
+
+impl Submissions {
+    /// Remembers an ID. False if it was known.
+    pub(crate) fn insert(&self, id: Uuid) -> bool {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if known.contains(&id) {
+            return false;
+        }
+        if known.len() == KEPT_MAX {
+            known.pop_front();
+        }
+        known.push_back(id);
+        true
+    }
+}
