@@ -8,8 +8,35 @@ import pytest
 from playwright.sync_api import Browser, Page, sync_playwright
 
 from builds import chromium
+from codec_server import ENCRYPTING, CodecServer
 from harness import Process, process
 from shop import Shop
+from steps import RAN, REPAIRED
+from timing import long_case
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Tests run again with encryption: those with the mark `encrypted`, or all with `--long`."""
+    if "codec" not in metafunc.fixturenames:
+        return
+    mark = metafunc.definition.get_closest_marker("encrypted")
+    cases = ["plain", "encrypted" if mark else long_case("encrypted")]
+    is_only = mark and mark.kwargs.get("only")
+    metafunc.parametrize("codec", cases[1:] if is_only else cases, indirect=True, scope="module")
+
+
+@pytest.fixture(scope="module")
+def codec(request: pytest.FixtureRequest) -> Iterator[CodecServer | None]:
+    """With encryption, the codec of all servers and shops that start meanwhile."""
+    RAN.clear()
+    REPAIRED.clear()
+    if request.param == "plain":
+        yield None
+        return
+    with CodecServer() as server, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("EVERSPAN_HTTP_CODEC_URL", server.url)
+        patch.setattr(Shop, "converter", ENCRYPTING)
+        yield server
 
 
 @pytest.fixture(scope="module")
@@ -22,7 +49,7 @@ def browser() -> Iterator[Browser]:
 
 
 @pytest.fixture(scope="module")
-def shown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+def shown(codec: object, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     """A server whose page is looked at."""
     arguments = ["--namespace", "empty"]
     with process(tmp_path_factory.mktemp("page"), arguments=arguments) as own:

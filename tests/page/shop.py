@@ -8,6 +8,7 @@ from concurrent.futures import Future
 from typing import Any, Coroutine, TypeVar
 
 from temporalio.client import Client
+from temporalio.converter import DataConverter
 from temporalio.worker import Worker
 
 from orders import QUEUE, Order, check_fraud, reserve_stock
@@ -18,13 +19,16 @@ T = TypeVar("T")
 class Shop:
     """A client and a worker, for tests that are not asynchronous."""
 
+    # The fixture `codec` replaces it.
+    converter = DataConverter.default
+
     def __init__(self, address: str, queue: str = QUEUE, **options: Any) -> None:
         """`options` are the worker's, for other work than orders."""
         self.address = address
         self.loop = asyncio.new_event_loop()
         self.thread = threading.Thread(target=self.loop.run_forever, daemon=True)
         self.thread.start()
-        self.client = self.do(Client.connect(address))
+        self.client = self.do(Client.connect(address, data_converter=self.converter))
         self.worker = self.do(self.hire(queue, options))
         self.working: Future[None] = asyncio.run_coroutine_threadsafe(self.worker.run(), self.loop)
 

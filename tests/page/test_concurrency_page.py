@@ -22,7 +22,7 @@ WORKFLOWS = "/ui/default/workflows"
 
 
 @pytest.fixture(scope="module")
-def shown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+def shown(codec: object, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     """A server on which a task without a worker counts as stuck at once."""
     own = process(tmp_path_factory.mktemp("concurrency"))
     own.environment = {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0"}

@@ -14,7 +14,7 @@ from shop import Shop
 
 
 @pytest.fixture(scope="module")
-def shown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+def shown(codec: object, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     """A server that injects faults into one of its namespaces."""
     rule = "namespace=default: lost-answer, repeated-message"
     arguments = ["--namespace", "empty", "--faults", rule, "--faults-seed", "7"]

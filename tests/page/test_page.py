@@ -121,6 +121,7 @@ def test_a_saved_view_is_a_link(shop: Shop, tab: Page) -> None:
     expect(tab.locator("tbody tr")).to_have_count(1)
 
 
+@pytest.mark.encrypted
 def test_an_execution_and_what_it_answers(shop: Shop, tab: Page) -> None:
     """Timeline, history, queries, updates and signals of one workflow."""
     order = new("order")
@@ -168,6 +169,7 @@ def test_an_execution_and_what_it_answers(shop: Shop, tab: Page) -> None:
     assert [int(event["eventId"]) for event in events] == list(range(1, len(events) + 1))
 
 
+@pytest.mark.encrypted
 def test_pauses_and_tries(shop: Shop, tab: Page) -> None:
     """A failing activity says why, and its tries obey."""
     order = new("stock")
@@ -269,6 +271,7 @@ def test_an_activity_without_a_workflow(shop: Shop, tab: Page) -> None:
     expect(tab.locator("#page")).to_contain_text("Terminated")
 
 
+@pytest.mark.encrypted
 def test_texts_of_users_stay_texts(shop: Shop, tab: Page) -> None:
     """IDs, memos, summaries, inputs and reasons cannot become markup, scripts or links."""
     order = f"{HOSTILE}../{new('x')}?a=b#c%2F'\""

@@ -34,6 +34,7 @@ def start(shop: Shop, workflow_id: str, steps: list[Step], **options: Any) -> An
     return shop.do(started)
 
 
+@pytest.mark.encrypted
 def test_a_running_activity(shop: Shop, tab: Page) -> None:
     """It has its worker, heartbeat, progress and deadline, with a workflow or without one."""
     beats = {"after": "never", "beat": {"done": 3, "total": 8}, "summary": "Encode *intro*"}
@@ -68,6 +69,7 @@ def test_a_running_activity(shop: Shop, tab: Page) -> None:
     expect(tab.locator(".about")).to_have_text("Trailer")
 
 
+@pytest.mark.encrypted
 def test_summaries_and_current_details(shop: Shop, tab: Page) -> None:
     """Emphasis is drawn, all else stays text, and the details follow the workflow."""
     first = "Waits for **approval** by [finance](javascript:alert(1)) <img src=x>"

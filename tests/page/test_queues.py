@@ -18,7 +18,7 @@ QUEUES = "/ui/default/queues"
 
 
 @pytest.fixture(scope="module")
-def shown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+def shown(codec: object, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     """A server on which a task without a worker counts as stuck at once."""
     own = process(tmp_path_factory.mktemp("queues"), arguments=["--namespace", "empty"])
     own.environment = {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0"}

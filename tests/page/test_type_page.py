@@ -30,12 +30,14 @@ RUNS = {
 
 
 @pytest.fixture(scope="module")
-def clock(tmp_path_factory: pytest.TempPathFactory) -> Clock:
+def clock(codec: object, tmp_path_factory: pytest.TempPathFactory) -> Clock:
     return Clock(tmp_path_factory.mktemp("clock"))
 
 
 @pytest.fixture(scope="module")
-def shown(tmp_path_factory: pytest.TempPathFactory, clock: Clock) -> Iterator[Process]:
+def shown(
+    codec: object, tmp_path_factory: pytest.TempPathFactory, clock: Clock
+) -> Iterator[Process]:
     directory = tmp_path_factory.mktemp("type")
     (directory / "store").mkdir()
     own = process(directory)
