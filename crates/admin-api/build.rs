@@ -7,7 +7,8 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 32] = [
+const SHOWN: [&str; 35] = [
+    "AddedSubscription",
     "ApiKey",
     "ArchiveContents",
     "ArchiveDamage",
@@ -31,6 +32,7 @@ const SHOWN: [&str; 32] = [
     "NewNode",
     "Node",
     "NodeMemory",
+    "NotificationDelivery",
     "Promoted",
     "Shard",
     "SlotMove",
@@ -38,12 +40,13 @@ const SHOWN: [&str; 32] = [
     "StuckExecutions",
     "StuckGroup",
     "StuckSchedule",
+    "SubscriptionInfo",
     "SwitchedOver",
     "UnshippedExecution",
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 45] = [
+const NEEDS: [(&str, &str); 49] = [
     ("AbandonArchive", "Admin"),
     ("AttachArchive", "Admin"),
     ("Backup", "Admin"),
@@ -91,6 +94,10 @@ const NEEDS: [(&str, &str); 45] = [
     ("UndeleteRuns", "Credentials"),
     ("RemoveConcurrencyLimit", "Credentials"),
     ("SetConcurrencyLimit", "Credentials"),
+    ("AddSubscription", "Credentials"),
+    ("ListSubscriptions", "Credentials"),
+    ("RemoveSubscription", "Credentials"),
+    ("TestSubscription", "Credentials"),
 ];
 
 /// Generates a table from the path of each method to its role. A method without an entry fails the build.

@@ -250,6 +250,7 @@ SUBJECTS: dict[tuple[str, str | None], Makers] = {
 OWNERS: dict[str, Callable[[Things], None]] = {
     "job_id": Things.batch,
     "rule_id": Things.rule,
+    "subscription": Things.subscription,
     "deployment": Things.deployment,
     "attribute": Things.attribute,
     "endpoint": Things.endpoint,

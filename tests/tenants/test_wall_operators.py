@@ -26,6 +26,7 @@ OF_TENANTS = {
     "EraseRuns": "../archive/test_archive_failures.py",
     "UndeleteRuns": "../archive/test_archive_failures.py",
     "ReadTable": "../cli/test_sql.py",
+    **{name: "../notify/test_notify.py" for name in ADMIN_COMMANDS if "Subscription" in name},
     **dict.fromkeys(
         [name for name in ADMIN_COMMANDS if "ConcurrencyLimit" in name],
         "../cli/test_concurrency_command.py",

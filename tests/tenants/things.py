@@ -18,7 +18,7 @@ Ids = dict[str, Any]
 
 # Kinds of identifiers that clients choose.
 NAMES = """workflow_id activity_id operation_id schedule_id job_id rule_id update_id task_queue
-    sticky_queue worker_key deployment build_id endpoint attribute""".split()
+    sticky_queue worker_key deployment build_id endpoint attribute subscription""".split()
 # Those that the server makes. They name nothing until their thing is made.
 UUIDS = ["run_id", "endpoint_id"]
 TOKENS = ["task_token", "page_token", "long_poll_token", "conflict_token", "callback_token"]
@@ -311,6 +311,21 @@ class Things:
             self.call("DeleteWorkflowRule", rule_id=rule.spec.id)
         self.call("CreateWorkflowRule", spec=rule_of(self.ids), description=self.tenant.secret)
         self.looks.append(lambda: self.call("DescribeWorkflowRule", rule_id=self.ids["rule_id"]))
+
+    def subscription(self) -> None:
+        http, name = self.tenant.world.server.http, self.ids["subscription"]
+        call = Limits(http, self.tenant.name, self.tenant.key).call
+
+        def listed() -> list[Any]:
+            return call("ListSubscriptions").get("subscriptions", [])
+
+        # As with rules.
+        for old in sorted(listed(), key=lambda one: one["created"])[:-3]:
+            call("RemoveSubscription", name=old["name"])
+        self.ids["receiver"] = url = f"http://{http}/healthz"
+        nothing = f"WorkflowId = 'no{self.tenant.secret}'"
+        call("AddSubscription", name=name, url=url, events=["failed"], filter=nothing)
+        self.looks.append(lambda: [one for one in listed() if one["name"] == name])
 
     def worker(self) -> None:
         self.call(

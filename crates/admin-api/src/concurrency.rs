@@ -4,14 +4,6 @@ use everspan_types::{Result, concurrency::ConcurrencyScope as Scope};
 
 use crate::v1::ConcurrencyScope;
 
-/// The methods that the HTTP port also serves, in JSON.
-pub const JSON_METHODS: &[&str] = &[
-    "everspan.admin.v1.Admin/DescribeConcurrencyLimit",
-    "everspan.admin.v1.Admin/ListConcurrencyLimits",
-    "everspan.admin.v1.Admin/RemoveConcurrencyLimit",
-    "everspan.admin.v1.Admin/SetConcurrencyLimit",
-];
-
 impl From<&Scope> for ConcurrencyScope {
     fn from(scope: &Scope) -> Self {
         Self {

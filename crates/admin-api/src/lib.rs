@@ -27,13 +27,24 @@ pub const PART_BYTES_MAX: usize = 128 << 20;
 /// The service's descriptors for gRPC reflection, as a `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/admin.bin"));
 
+/// The methods that the HTTP port also serves, in JSON.
+pub const JSON_METHODS: &[&str] = &[
+    "everspan.admin.v1.Admin/DescribeConcurrencyLimit",
+    "everspan.admin.v1.Admin/ListConcurrencyLimits",
+    "everspan.admin.v1.Admin/RemoveConcurrencyLimit",
+    "everspan.admin.v1.Admin/SetConcurrencyLimit",
+    "everspan.admin.v1.Admin/AddSubscription",
+    "everspan.admin.v1.Admin/ListSubscriptions",
+    "everspan.admin.v1.Admin/RemoveSubscription",
+    "everspan.admin.v1.Admin/TestSubscription",
+];
+
 mod needs {
     use everspan_types::rpc::Needs;
 
     include!(concat!(env!("OUT_DIR"), "/needs.rs"));
 }
 
-pub use concurrency::JSON_METHODS;
 pub use needs::NEEDS;
 pub use table_rows::SeenRuns;
 
@@ -75,6 +86,10 @@ pub use v1::{
     AbandonArchiveRequest, ArchiveContents, ArchiveDamage, ArchiveStatus, AttachArchiveRequest,
     GetArchiveRequest, GiveUpArchiveDamageRequest, MatchingRunsPage, MatchingRunsRequest,
     SetArchiveRetentionRequest, TakeOverArchiveRequest,
+};
+pub use v1::{
+    AddSubscriptionRequest, AddedSubscription, ListSubscriptionsRequest, NotificationDelivery,
+    SubscriptionInfo, SubscriptionList, SubscriptionRequest,
 };
 pub use v1::{
     AllNamespaceLimits, ApiKey, ApiKeys, AutomaticSplits, BackupInfo, BackupPart, BackupRequest,

@@ -18,7 +18,14 @@ const ROLES: [(Needs, &str); 7] = [
 /// The admin methods that need `write` in their request's namespace. The others there need `read`.
 const CHANGES_IN_NAMESPACE: &[&str] = &["RemoveConcurrencyLimit", "SetConcurrencyLimit"];
 /// Those that need `admin` there.
-const ADMINISTERS_NAMESPACE: &[&str] = &["EraseRuns", "SetArchiveRetention", "UndeleteRuns"];
+const ADMINISTERS_NAMESPACE: &[&str] = &[
+    "AddSubscription",
+    "EraseRuns",
+    "RemoveSubscription",
+    "SetArchiveRetention",
+    "TestSubscription",
+    "UndeleteRuns",
+];
 
 /// The table: a row for each role, with the RPCs that need it in one namespace and in all of them.
 #[must_use]

@@ -1,5 +1,17 @@
 //! Answers the calls of the admin service.
 
+/// The `TenantCall` of the method `$name`.
+macro_rules! call {
+    ($request:expr, $name:literal, is_change: $is_change:literal) => {
+        TenantCall {
+            extensions: $request.extensions(),
+            path: concat!("/everspan.admin.v1.Admin/", $name),
+            is_change: $is_change,
+            namespace: &$request.get_ref().namespace,
+        }
+    };
+}
+
 mod archive;
 mod backup_status;
 mod concurrency;
@@ -10,6 +22,7 @@ mod limits;
 mod promotion;
 mod splits;
 mod stuck;
+mod subscriptions;
 mod worker_faults;
 
 use std::{
@@ -54,6 +67,7 @@ pub struct AdminService {
     /// Default limits of namespaces.
     pub limits: Arc<Limits>,
     pub drills: DrillMember,
+    pub notifier: everspan_notify::Notifier,
     pub standby: backup::standby::StandbyService,
     pub backup: backup::continuous::ContinuousBackup,
 }
@@ -419,6 +433,34 @@ impl Admin for AdminService {
         request: Request<everspan_admin_api::DescribeConcurrencyLimitRequest>,
     ) -> Result<Response<everspan_admin_api::ConcurrencyLimitDescription>, Status> {
         concurrency::describe(self, request).await
+    }
+
+    async fn add_subscription(
+        &self,
+        request: Request<everspan_admin_api::AddSubscriptionRequest>,
+    ) -> Result<Response<everspan_admin_api::AddedSubscription>, Status> {
+        subscriptions::add(self, &request).await.map(Response::new)
+    }
+
+    async fn list_subscriptions(
+        &self,
+        request: Request<everspan_admin_api::ListSubscriptionsRequest>,
+    ) -> Result<Response<everspan_admin_api::SubscriptionList>, Status> {
+        subscriptions::list(self, &request).await.map(Response::new)
+    }
+
+    async fn remove_subscription(
+        &self,
+        request: Request<everspan_admin_api::SubscriptionRequest>,
+    ) -> Result<Response<Done>, Status> {
+        subscriptions::remove(self, &request).await.map(Response::new)
+    }
+
+    async fn test_subscription(
+        &self,
+        request: Request<everspan_admin_api::SubscriptionRequest>,
+    ) -> Result<Response<everspan_admin_api::NotificationDelivery>, Status> {
+        subscriptions::test(self, &request).await.map(Response::new)
     }
 
     async fn import_run(

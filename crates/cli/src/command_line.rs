@@ -60,6 +60,8 @@ pub(crate) enum Command {
     Sql(Box<SqlArgs>),
     /// Show stuck executions and their causes. Exits with 3 if there are any
     Stuck(StuckArgs),
+    /// Send webhooks or Slack messages when workflows fail, time out, get stuck or complete
+    Notify(Box<crate::notify::NotifyArgs>),
     /// Commands of `temporal operator` that SDKs run in tests
     Operator(Box<OperatorArgs>),
     /// Commands of `temporal worker` that SDKs run in tests

@@ -17,6 +17,7 @@ mod limits;
 mod local_path;
 mod matching_runs;
 mod namespace;
+mod notify;
 #[cfg(test)]
 mod reference;
 mod replay;

@@ -547,7 +547,7 @@ settings! {
 
     /// Nexus operations and completion callbacks outside the cluster, over HTTP.
     nexus: Nexus {
-        /// Addresses outside the cluster that the server may call, for completion callbacks and for endpoints
+        /// Addresses outside the cluster that the server may call, for notifications, callbacks and endpoints
         /// with an external target. None by default. An entry is "HOST" or "HOST:PORT"; "*" in it stands for any
         /// characters. Calls use TLS; "http://HOST:PORT" allows plain HTTP as well. Names only lead to public
         /// addresses. Others, such as private and loopback ones, must be named by address or range:
@@ -557,6 +557,12 @@ settings! {
         /// The results of asynchronous operations come back there. Without it, such operations fail. That port has no
         /// authentication: let a proxy pass only paths that end in /nexus/callback.
         public_url: WebUrl = WebUrl::default();
+    }
+
+    /// Webhooks and Slack messages; see docs/reference/notifications.md.
+    notifications: Notifications {
+        /// Most events that wait for one subscription in one shard. The server drops further ones, and reports the gap.
+        backlog_max: u64 = 10_000, in 1..=10_000_000;
     }
 
     /// Limits on executions and calls. Most defaults are those of the real Temporal server;

@@ -28,6 +28,7 @@ use crate::{
         role::ClusterRole,
         rules::Rule,
         sizing::Resize,
+        subscriptions::SubscriptionChange,
     },
 };
 
@@ -145,6 +146,8 @@ pub enum Change {
     SetClaim(Box<(StoreName, Option<StoreClaim>, Option<StoreClaim>)>),
     /// See [`Meta::reincarnate`].
     Reincarnate(u64, Uuid, String),
+    /// See [`Meta::change_subscriptions`].
+    Subscriptions(SubscriptionChange),
 }
 
 impl Change {
@@ -274,6 +277,7 @@ impl Change {
             Change::RecountConcurrency(recovered_at) => Ok(meta.recount_concurrency(recovered_at)),
             Change::SetCopysets(before, after) => meta.set_copysets(&before, after),
             Change::Archive(namespace, change) => meta.change_archive(namespace, &change),
+            Change::Subscriptions(change) => meta.change_subscriptions(change),
             Change::Resize(resize) => meta.resize(*resize),
             Change::RaiseProtocol(to) => Ok(meta.raise_protocol(to)),
             Change::Renew(now, founded, shard, before, nodes) => {

@@ -11,6 +11,7 @@ mod registry;
 mod role;
 mod rules;
 mod soft_deletion;
+mod subscriptions;
 
 use std::{
     collections::BTreeSet,

@@ -1,6 +1,6 @@
 //! The cluster's own state: its nodes and what is placed on them, namespaces, search attributes,
 //! configuration of task queues, worker deployments, batch operations, Nexus endpoints,
-//! workflow rules, API keys, limits of namespaces, concurrency limits.
+//! workflow rules, API keys, limits of namespaces, concurrency limits, subscriptions.
 //!
 //! What lives here:
 //! - [`Meta`] holds the state and the rules for changing it. Pure.
@@ -65,4 +65,5 @@ pub use state::{
     rules::Rule,
     sizing::{AutomaticSplit, ChosenCount, Resize, SizeHold, Sizing, SplitReason},
     soft_deletion::{NamespaceRestore, SoftDeletion},
+    subscriptions::SubscriptionChange,
 };

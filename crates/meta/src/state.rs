@@ -25,6 +25,7 @@ mod rows;
 pub(crate) mod rules;
 pub(crate) mod sizing;
 pub(crate) mod soft_deletion;
+pub(crate) mod subscriptions;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +37,7 @@ use everspan_proto::{taskqueue, workflowservice as api};
 use everspan_storage::Batch;
 use everspan_types::{
     Error, NamespaceId, QueueRoute, Renewal, Result, ShardId, ShardPlacement, SlotMap, SlotMove,
-    Time, concurrency::ConcurrencyLimits, encode,
+    Time, concurrency::ConcurrencyLimits, encode, notification::Subscription,
 };
 use uuid::Uuid;
 
@@ -109,6 +110,8 @@ pub struct Snapshot {
     pub endpoints: SharedMap<Uuid, Endpoint>,
     /// Workflow rules by namespace and ID.
     pub rules: SharedMap<(NamespaceId, String), Arc<Rule>>,
+    /// Subscriptions by namespace and name.
+    pub subscriptions: SharedMap<(NamespaceId, String), Arc<Subscription>>,
     /// Limits of single namespaces.
     pub limits: SharedMap<NamespaceId, Arc<LimitOverrides>>,
     /// The concurrency limits of namespaces that have or had some.

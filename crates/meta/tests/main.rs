@@ -6,3 +6,4 @@ mod concurrency;
 mod golden;
 mod registry;
 mod roles;
+mod subscriptions;

@@ -5,6 +5,7 @@ mod archive;
 mod backup;
 mod database;
 mod log;
+mod notify;
 mod ports;
 mod security;
 mod standby;

@@ -501,6 +501,10 @@ fn golden_shard_questions() {
             call: crate::ObstaclesCall { namespace, workflow_id: "order".into(), run_id: None },
         }])
         .and([ShardQuestion::StuckErrors { shard, namespace: Some(namespace) }])
+        .and([ShardQuestion::Notifications {
+            shard,
+            call: everspan_types::notification::NotificationCall::Survey { with_idle: true },
+        }])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 

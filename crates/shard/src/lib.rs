@@ -115,6 +115,7 @@ pub use shard::{
         reports::{BusiestGates, BusiestQuery, GateLoad, GateQuery, GateReport},
     },
     invariants::InvariantAlarm,
+    notifications::SubscriptionLookup,
     outbox::{Delivery, Outbox, Receipt},
     overlaps::{FactIndex, RunOverlap, RunOverlaps},
     queue_sums::{BacklogSurvey, QueueBacklog, TASKS_READ, WaitingRuns},

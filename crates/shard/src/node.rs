@@ -14,6 +14,7 @@ mod import;
 mod lists;
 mod load;
 pub(crate) mod members;
+mod notifications;
 pub(crate) mod opening;
 pub(crate) mod questions;
 mod skipping;

@@ -25,6 +25,7 @@ pub(crate) mod lists;
 mod loaded_runs;
 pub(crate) mod memory;
 pub mod message;
+mod notifications;
 pub(crate) mod pipeline;
 mod refusals;
 mod reservations;
@@ -311,6 +312,7 @@ impl<D: Driver> Replica<D> {
                 return self.follow_step(at, (follower, &step), caller);
             }
             ShardRequest::Archive(call) => return self.archive(at, &call, caller),
+            ShardRequest::Notifications(call) => return self.notifications(at, &call, caller),
             ShardRequest::HandOver { to } => return self.hand_over(to, caller),
         };
         self.act(Action::Answer(caller, answer));

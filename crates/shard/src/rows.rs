@@ -8,6 +8,7 @@ pub(crate) mod history;
 pub(crate) mod keys;
 pub(crate) mod letter;
 pub(crate) mod list_record;
+pub(crate) mod notification;
 pub(crate) mod request;
 pub(crate) mod rewind;
 pub(crate) mod roster;

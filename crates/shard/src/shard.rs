@@ -13,6 +13,7 @@ pub(crate) mod gates;
 pub(crate) mod invariants;
 mod list_sums;
 mod lists;
+pub(crate) mod notifications;
 pub(crate) mod outbox;
 mod overdue;
 pub(crate) mod overlaps;
@@ -62,6 +63,7 @@ use crate::{
         freezing::{Freezing, KnownRole},
         gates::Gates,
         invariants::InvariantAlarm,
+        notifications::SubscriptionLookup,
         outbox::Mail,
         protocol::SpokenProtocol,
         retention::Retention,
@@ -92,6 +94,7 @@ pub struct Shard {
     /// How long closed runs are kept.
     pub(crate) retention: Retention,
     archival: ArchivalLookup,
+    subscriptions: SubscriptionLookup,
     pub(crate) endpoints: Endpoints,
     /// Which worker versions get which tasks.
     pub(crate) routing: Routing,
@@ -145,6 +148,7 @@ impl Shard {
             map,
             retention: Retention::default(),
             archival: ArchivalLookup::default(),
+            subscriptions: SubscriptionLookup::default(),
             endpoints: Endpoints::default(),
             routing: Routing::default(),
             rules: WorkflowRules::default(),

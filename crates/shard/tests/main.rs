@@ -12,6 +12,7 @@ mod giving;
 mod growth;
 mod leader;
 mod limit_model;
+mod notifications;
 mod open_runs;
 mod overload;
 mod permits;

@@ -21,7 +21,10 @@ use everspan_shard::{
     call::{Call, ShardCall},
 };
 use everspan_storage::{Batch, Error, MemStore, Ops, Result, Store, Table};
-use everspan_types::{Limits, NamespaceId, RunId, ShardId, Time};
+use everspan_types::{
+    Limits, NamespaceId, RunId, ShardId, Time,
+    notification::{Notification, NotificationCall, NotificationSubject},
+};
 use uuid::Uuid;
 
 const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
@@ -34,6 +37,7 @@ struct Unreadable {
     store: MemStore,
     is_broken: AtomicBool,
     is_damaged: AtomicBool,
+    has_readable_keys: AtomicBool,
 }
 
 impl Unreadable {
@@ -61,6 +65,13 @@ impl Store for Unreadable {
         reverse: bool,
     ) -> Result<Vec<(Bytes, Bytes)>> {
         self.check().and_then(|()| self.store.scan(start, end, limit, reverse))
+    }
+
+    fn keys(&self, start: &[u8], end: &[u8], limit: usize, reverse: bool) -> Result<Vec<Bytes>> {
+        if !self.has_readable_keys.load(Ordering::Relaxed) {
+            self.check()?;
+        }
+        self.store.keys(start, end, limit, reverse)
     }
 
     fn write(&self, ops: Ops<'_>) -> Result<()> {
@@ -155,6 +166,30 @@ fn a_message_counts_as_taken_from_its_change_on() {
     assert_eq!((shard.is_taken(from, 3), shard.is_taken(from, 4)), (Ok(true), Ok(false)));
     shard.table.discard_staged();
     assert_eq!(shard.is_taken(from, 3), Ok(false), "its change came to nothing");
+}
+
+#[test]
+fn damaged_notifications_are_given_up_only_without_other_replicas() {
+    let ((store, mut shard), id) = (shard(), Uuid::from_u128(7));
+    let causes = vec![(id, Notification { id, time: NOW, subject: NotificationSubject::Test })];
+    let announce = NotificationCall::Announce { subscription: id, causes, keep: None };
+    let (_, batch) = shard.notifications(NOW, &announce, true).unwrap();
+    shard.table.apply(2, batch);
+    shard.table.begin_checkpoint().unwrap().write(&*store, usize::MAX).unwrap();
+    shard.table = Table::open(shard.id, store.clone()).unwrap();
+    store.is_damaged.store(true, Ordering::Relaxed);
+    store.has_readable_keys.store(true, Ordering::Relaxed);
+    for call in [
+        NotificationCall::Survey { with_idle: true },
+        NotificationCall::Fetch { subscription: id, after: None, limit: 9 },
+        NotificationCall::Deliveries(id),
+    ] {
+        let answers =
+            [false, true].map(|is_alone| shard.notifications(NOW, &call, is_alone).is_ok());
+        assert_eq!(answers, [false, true], "{call:?}");
+    }
+    let (_, batch) = shard.notifications(NOW, &NotificationCall::Clear(id), true).unwrap();
+    assert_eq!(batch.ops.len(), 3, "the event, the head and the journal");
 }
 
 /// Start parameters of a run.

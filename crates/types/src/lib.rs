@@ -10,6 +10,7 @@ pub mod failure;
 mod fair;
 mod limits;
 pub mod lost_attempt;
+pub mod notification;
 mod placed;
 mod polled_task;
 mod principal;

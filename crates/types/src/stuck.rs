@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use crate::{TaskKind, Time, UNVERSIONED};
 
+/// The detail of the line that sums up the rarer errors of a step.
+pub const OTHER_ERRORS: &str = "other errors";
+
 /// Why executions do not go on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StuckCause {

@@ -23,6 +23,7 @@ mod history;
 mod home;
 mod keys;
 mod namespaces;
+mod notifications;
 mod openid;
 mod operation;
 mod progress;
@@ -65,6 +66,7 @@ pub(crate) fn mount(config: &mut web::ServiceConfig) {
     attributes::mount(config);
     endpoints::mount(config);
     rules::mount(config);
+    notifications::mount(config);
     concurrency::mount(config);
     keys::mount(config);
     schedules::mount(config);

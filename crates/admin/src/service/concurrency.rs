@@ -28,18 +28,6 @@ const USAGES_AT_ONCE: usize = 8;
 const ROWS_DEFAULT: u32 = 20;
 const ROWS_MAX: u32 = 1_000;
 
-/// The call of the method `$name`.
-macro_rules! call {
-    ($request:expr, $name:literal, is_change: $is_change:literal) => {
-        TenantCall {
-            extensions: $request.extensions(),
-            path: concat!("/everspan.admin.v1.Admin/", $name),
-            is_change: $is_change,
-            namespace: &$request.get_ref().namespace,
-        }
-    };
-}
-
 pub(super) async fn set(
     service: &AdminService,
     request: Request<admin::SetConcurrencyLimitRequest>,

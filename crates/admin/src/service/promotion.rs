@@ -45,6 +45,7 @@ pub(super) async fn promote(service: &AdminService, request: PromoteRequest) -> 
                 )));
             }
             service.placement.settle_role().await?;
+            reply.took_subscriptions = service.notifier.take_over().await?;
             reply.was_primary = mode == ClusterMode::Primary && reply == Promoted::default();
             reply.epoch = snapshot.role.writes().map_or(0, |writes| writes.epoch);
             Ok(Promoted { former_mode: mode.name().to_owned(), ..reply })
@@ -140,7 +141,8 @@ pub(super) async fn take_over_backup(service: &AdminService) -> Result<()> {
         return refuse("the backup is not blocked; see `everspan backup status`");
     };
     service.backup.take_over(checked).await?;
-    service.placement.settle_role().await
+    service.placement.settle_role().await?;
+    service.notifier.take_over().await.map(drop)
 }
 
 pub(super) async fn take_over_archive(

@@ -110,6 +110,9 @@ pub(super) fn promoted(reply: &Promoted) -> String {
         if reply.took_backup {
             text += "it has taken the backup's store over. Start each standby again with empty data directories\n";
         }
+        if reply.took_subscriptions {
+            text += "it sends the notifications of the old primary\n";
+        }
         if !reply.archives.is_empty() {
             let _ =
                 writeln!(text, "it writes the archives of: {}", escape(&reply.archives.join(", ")));

@@ -61,7 +61,10 @@ impl Frontend {
     }
 
     /// Like [`Self::serve_tenant`], with a filter for the audit log. A change needs the role `admin`.
-    pub(super) async fn serve_tenant_with_filter<T, F: Future<Output = Result<T>>>(
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn serve_tenant_with_filter<T, F: Future<Output = Result<T>>>(
         &self,
         call: TenantCall<'_>,
         filter: &str,

@@ -5,14 +5,12 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use everspan_execution::state::failing;
 use everspan_shard::ErrorRuns;
-use everspan_types::stuck::{StuckCause, StuckGroup};
+use everspan_types::stuck::{OTHER_ERRORS, StuckCause, StuckGroup};
 
 use super::verdict::{cause_of, of_running, problem, quoted};
 
 /// Most errors of one step with a line of their own.
 const LINES_MAX: usize = 10;
-/// The detail of the line with the rest.
-const OTHER_ERRORS: &str = "other errors";
 
 /// Replaces each group whose errors are known with a line for each. The largest come first.
 pub(super) fn split(groups: Vec<StuckGroup>, errors: Vec<ErrorRuns>) -> Vec<StuckGroup> {

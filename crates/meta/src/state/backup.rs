@@ -148,8 +148,10 @@ impl Meta {
         }
         let Snapshot { slots, added: others, queue_configs, batches, endpoints, .. } =
             &self.snapshot;
-        let has_settings =
-            !queue_configs.is_empty() || !batches.is_empty() || !endpoints.is_empty();
+        let has_settings = !queue_configs.is_empty()
+            || !batches.is_empty()
+            || !endpoints.is_empty()
+            || !self.snapshot.subscriptions.is_empty();
         if slots.is_some() || !others.is_empty() || has_settings {
             return refuse(
                 "this cluster has been used: a backup can be restored into a new cluster only"

@@ -162,6 +162,7 @@ impl Meta {
         self.forget_batches_of(id, &mut batch);
         self.forget_deployments(id, &mut batch);
         self.forget_rules(id, &mut batch);
+        self.forget_subscriptions(id, &mut batch);
         self.forget_api_keys(id, &mut batch);
         self.forget_limits(id, &mut batch);
         self.forget_soft_deletion(id, &mut batch);

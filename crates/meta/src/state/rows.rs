@@ -124,6 +124,9 @@ impl Meta {
             _ if key.starts_with(super::soft_deletion::SOFT_DELETION) => {
                 self.load_soft_deletion(decode(VERSION, value)?);
             }
+            _ if key.starts_with(super::subscriptions::SUBSCRIPTION) => {
+                self.load_subscription(decode(VERSION, value)?);
+            }
             _ if key.starts_with(super::batch::CREATOR) => self.load_batch_creator(value)?,
             _ => return Err(bad()),
         }

@@ -34,6 +34,7 @@ use super::{
     Error, Node, archive, backup,
     database::open_database,
     log::open_log,
+    notify,
     ports::ClientPorts,
     standby, state,
     threads::{NodeThreads, ThreadCounts, machine_cores, run_on},
@@ -353,6 +354,7 @@ impl StartContext<'_> {
             rules: rules::rules(meta.clone()),
             suspensions: crate::suspensions::suspensions(meta.clone(), peers),
             archival: archive::lookup(meta.clone()),
+            subscriptions: everspan_notify::lookup(meta.clone(), config.notifications.backlog_max),
             concurrency: meta.concurrency_lookup(),
             role: everspan_placement::known_role(meta.clone()),
             admission: everspan_gateway::admission(
@@ -504,7 +506,10 @@ impl StartContext<'_> {
             observer: faults::observer(),
             faults: injected,
         });
+        let notifier =
+            notify::notifier(self.config, &placement, client.clone(), self.ports.tls.is_some());
         let admin = AdminService {
+            notifier: notifier.clone(),
             standby: standby::start(&self.threads.grpc, self.config, &placement, &backup),
             name: if cluster.is_set() { cluster.name.as_str().to_owned() } else { String::new() },
             founders: cluster
@@ -548,6 +553,7 @@ impl StartContext<'_> {
         let measured = frontend.clone();
         let starting = async move {
             let gateway = Gateway::start(frontend, &options, others, port).await?;
+            notifier.start(notify::stuck_source(measured.clone()));
             tokio::spawn(measured.measure());
             let rpcs = gateway.services().clone();
             let jobs = Jobs::start(JobContext {

@@ -128,6 +128,9 @@ impl Run {
         if t.closed {
             shard.seal_later(&self.state.info);
             self.recent_events.forget_earlier();
+            if let Some(record) = &self.record {
+                shard.notify_of_close(&self.state, record, &t.events, &mut out.batch);
+            }
             shard.record_close(&self.state, &mut out.batch);
             shard.mark_pending(&self.state, &mut out.batch);
         }

@@ -57,6 +57,7 @@ pub struct ShardOptions {
     /// Which worker versions get which tasks.
     pub routing: Routing,
     pub archival: crate::shard::archive::ArchivalLookup,
+    pub subscriptions: crate::shard::notifications::SubscriptionLookup,
     /// Workflow rules that may pause activities before they start.
     pub rules: WorkflowRules,
     pub concurrency: ConcurrencyLookup,
@@ -179,6 +180,7 @@ impl Shards {
             .with_routing(options.routing.clone())
             .with_rules(options.rules.clone())
             .with_archival(options.archival.clone())
+            .with_subscriptions(options.subscriptions.clone())
             .with_concurrency(options.concurrency.clone())
             .with_suspensions(options.suspensions.clone())
             .with_role(options.role.clone())

@@ -8,7 +8,7 @@ use everspan_broker::BacklogRequest;
 use everspan_execution::import::ImportedRun;
 use everspan_types::{
     ControlledPoller, Error, NamespaceId, Offer, Poller, Principal, QueueKey, Result, Sdk, ShardId,
-    Time, wire,
+    Time, notification::NotificationCall, wire,
 };
 use everspan_visibility as visibility;
 use serde::{Deserialize, Serialize};
@@ -277,6 +277,11 @@ pub(crate) enum ShardQuestion {
         shard: ShardId,
         namespace: Option<NamespaceId>,
     },
+    /// A `NotificationAnswer`. Since [`wire::NOTIFICATIONS`].
+    Notifications {
+        shard: ShardId,
+        call: NotificationCall,
+    },
 }
 
 impl ShardQuestion {
@@ -367,6 +372,9 @@ impl ShardQuestion {
             | ShardQuestion::StuckFacts { shard, namespace } => {
                 (shard, ShardRequest::Stuck(namespace))
             }
+            ShardQuestion::Notifications { shard, call } => {
+                (shard, ShardRequest::Notifications(call))
+            }
             ShardQuestion::Archive { shard, call } => (shard, ShardRequest::Archive(call)),
             ShardQuestion::Dependency { shard, call } => (shard, ShardRequest::Dependency(call)),
             ShardQuestion::Obstacles { shard, call } => (shard, ShardRequest::Obstacles(call)),
@@ -447,6 +455,7 @@ pub(crate) fn answer_bytes(answer: Result<Answer>) -> Bytes {
         Ok(Answer::Held(held)) => bytes(held),
         Ok(Answer::Followed(progress)) => bytes(progress),
         Ok(Answer::Archive(answer)) => bytes(answer),
+        Ok(Answer::Notifications(answer)) => bytes(answer),
         Ok(Answer::Done(())) => bytes(()),
         Err(error) => wire::to_bytes(&Err::<(), Error>(error)),
     }

@@ -32,6 +32,7 @@
 //! | `a` | namespace, close time, run | since when the run waits for the archive; like the next two, since protocol 13 |
 //! | `A` | run | nothing: the archive has the run |
 //! | `e` | namespace, slot, run, workflow ID | since when the archive must lose the deleted run |
+//! | `N` | see [`super::notification`] | events for subscriptions; since protocol 14 |
 //! | `b` | | number of the last cut for a backup, 64 bits |
 //! | `f` | | progress of filling the shard with a backup |
 //! | `F` | | whether the shard is frozen, and how far it has followed; since protocol 12 |

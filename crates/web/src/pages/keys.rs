@@ -57,7 +57,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 }
 
 /// A time in the form of RFC 3339; `None` if there is none.
-fn read_time(text: &str) -> Option<Time> {
+pub(super) fn read_time(text: &str) -> Option<Time> {
     let at = text.parse::<Timestamp>().ok()?;
     Some(Time::from_millis(u64::try_from(at.as_millisecond()).ok()?))
 }

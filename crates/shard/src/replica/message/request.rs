@@ -6,7 +6,10 @@ use everspan_execution::{
     RunDependency, RunObstacles, import::ImportedRun, schedule::ScheduleSnapshot,
 };
 use everspan_storage::Page;
-use everspan_types::{Error, NamespaceId, Offer, Poller, QueueKey, Result, Slots, StartedTask};
+use everspan_types::{
+    Error, NamespaceId, Offer, Poller, QueueKey, Result, Slots, StartedTask,
+    notification::{NotificationAnswer, NotificationCall},
+};
 use everspan_visibility as visibility;
 use uuid::Uuid;
 
@@ -124,6 +127,8 @@ pub enum ShardRequest {
     HandOver { to: u64 },
     /// A request about archives: [`Answer::Archive`].
     Archive(ArchiveCall),
+    /// A request about notifications: [`Answer::Notifications`].
+    Notifications(NotificationCall),
 }
 
 /// A shard's answer.
@@ -174,6 +179,7 @@ pub enum Answer {
     /// How far a frozen shard has followed.
     Followed(ShardProgress),
     Archive(ArchiveAnswer),
+    Notifications(NotificationAnswer),
     /// Success without a value.
     Done(()),
 }
@@ -225,5 +231,6 @@ from_answer! {
     Held: HeldAt;
     Followed: ShardProgress;
     Archive: ArchiveAnswer;
+    Notifications: NotificationAnswer;
     Done: ();
 }

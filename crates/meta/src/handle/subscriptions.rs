@@ -1,0 +1,28 @@
+//! Changes of subscriptions.
+
+use everspan_types::{Error, Result, wire};
+
+use super::MetaHandle;
+use crate::{change::Change, state::subscriptions::SubscriptionChange};
+
+impl MetaHandle {
+    /// True if all nodes speak [`wire::NOTIFICATIONS`].
+    #[must_use]
+    pub fn knows_notifications(&self) -> bool {
+        self.protocol() >= wire::NOTIFICATIONS
+    }
+
+    /// Changes subscriptions.
+    ///
+    /// # Errors
+    /// See [`crate::Meta::change_subscriptions`]; `FAILED_PRECONDITION` while a node does not know them.
+    pub async fn change_subscriptions(&self, change: SubscriptionChange) -> Result<()> {
+        if !self.knows_notifications() {
+            return Err(Error::FailedPrecondition(format!(
+                "notifications need protocol {}: upgrade all nodes, and remove cluster.protocol_max",
+                wire::NOTIFICATIONS
+            )));
+        }
+        self.change(Change::Subscriptions(change)).await
+    }
+}

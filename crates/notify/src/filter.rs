@@ -1,0 +1,36 @@
+//! The filters of subscriptions.
+
+use everspan_meta::MetaHandle;
+use everspan_shard::SubscriptionLookup;
+use everspan_types::{Result, notification::Subscription};
+use everspan_visibility::{AttributeType, Query};
+
+/// Parses a filter with the search attributes of a subscription.
+pub(crate) fn parse(subscription: &Subscription, text: &str) -> Result<Query> {
+    Query::parse(text, &|name| AttributeType::from_name(subscription.attribute_types.get(name)?))
+}
+
+/// A filter for those runs of `wider` that a subscription is about.
+pub(crate) fn narrowed(subscription: &Subscription, wider: &str) -> String {
+    match subscription.filter.as_str() {
+        "" => wider.to_owned(),
+        own => format!("({wider}) AND ({own})"),
+    }
+}
+
+/// Looks up subscriptions in the cluster's state, for the shards of this node.
+#[must_use]
+pub fn lookup(meta: MetaHandle, backlog_max: u64) -> SubscriptionLookup {
+    SubscriptionLookup::new(backlog_max, move |kind, record| {
+        let snapshot = meta.snapshot();
+        if snapshot.subscriptions.is_empty() {
+            return Vec::new();
+        }
+        snapshot
+            .subscriptions_of(record.namespace)
+            .filter(|one| one.events.contains(&kind))
+            .filter(|one| parse(one, &one.filter).is_ok_and(|query| query.matches(record)))
+            .map(|one| one.id)
+            .collect()
+    })
+}

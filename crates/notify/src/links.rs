@@ -1,0 +1,40 @@
+//! Links to the web page.
+
+use everspan_types::notification::{Notification, NotificationSubject};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use url::Url;
+
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// The links of one namespace. There are none if nobody knows the page's address.
+pub(crate) struct PageLinks {
+    pub(crate) page_url: Option<Url>,
+    pub(crate) namespace: String,
+}
+
+/// The page takes a `~` off each segment, since browsers would resolve `..`.
+fn segment(id: &str) -> String {
+    let sign = if id.starts_with(['.', '~']) { "~" } else { "" };
+    format!("{sign}{}", utf8_percent_encode(id, ENCODED))
+}
+
+impl PageLinks {
+    fn to(&self, path: &str) -> Option<String> {
+        let root = self.page_url.as_ref()?.as_str().trim_end_matches('/');
+        Some(format!("{root}/ui/{}/{path}", segment(&self.namespace)))
+    }
+
+    pub(crate) fn list(&self, filter: &str) -> Option<String> {
+        self.to(&format!("workflows?query={}", utf8_percent_encode(filter, ENCODED)))
+    }
+
+    pub(crate) fn of(&self, event: &Notification) -> Option<String> {
+        match &event.subject {
+            NotificationSubject::Closed(run) => {
+                self.to(&format!("workflows/{}/{}", segment(&run.workflow_id), run.run_id))
+            }
+            NotificationSubject::Stuck { filter, .. } => self.list(filter),
+            NotificationSubject::Gap(_) | NotificationSubject::Test => self.to("notifications"),
+        }
+    }
+}

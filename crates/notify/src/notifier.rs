@@ -1,0 +1,138 @@
+//! Decides whether the cluster may send, and makes one request.
+
+use std::time::{Duration, Instant};
+
+use everspan_meta::MetaHandle;
+use everspan_outbound::{Error as HttpError, HttpClient};
+use everspan_shard::Shards;
+use everspan_types::{
+    Error, Result,
+    notification::{
+        DeliveryRecord, Notification, NotificationFormat, NotificationSubject, Subscription,
+    },
+};
+use http::{StatusCode, header::RETRY_AFTER};
+use url::Url;
+
+use crate::{links::PageLinks, metrics, slack, webhook};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
+
+/// A node's access to notifications. Cloning is cheap.
+#[derive(Clone, Debug)]
+pub struct Notifier {
+    pub meta: MetaHandle,
+    pub shards: Shards,
+    pub client: HttpClient,
+    /// Where browsers reach the HTTP port, for links.
+    pub page_url: Option<Url>,
+    /// How long a task waits before its queue counts as without workers.
+    pub unpolled_task_wait_max: Duration,
+}
+
+pub(crate) struct PostOutcome {
+    pub(crate) record: DeliveryRecord,
+    /// The pause that the receiver asked for, or zero.
+    pub(crate) retry_after: Duration,
+    /// See [`shows_life`].
+    pub(crate) is_alive: bool,
+}
+
+/// True if the receiver has accepted the event, or objects only to its content. It may well accept the next one.
+fn shows_life(status: StatusCode) -> bool {
+    status.is_success() || matches!(status.as_u16(), 400 | 409 | 413 | 422)
+}
+
+impl Notifier {
+    /// Why this cluster sends nothing for a subscription now.
+    pub(crate) fn pause_reason(&self, subscription: &Subscription) -> Option<String> {
+        let snapshot = self.meta.snapshot();
+        let mode = snapshot.mode_at(everspan_clock::unskipped);
+        let rules = snapshot.mode_of(subscription.namespace).rules();
+        if !mode.takes_changes() {
+            Some(snapshot.reason(mode).unwrap_or_default())
+        } else if snapshot.is_restored_copy(subscription) {
+            Some(
+                "this cluster is a restored copy, and sends only after `everspan cluster promote`"
+                    .into(),
+            )
+        } else if !rules.exists || !rules.advances {
+            Some("the namespace is deleted".into())
+        } else {
+            None
+        }
+    }
+
+    /// Posts one event, or many to Slack. It fails only if it may not send.
+    pub(crate) async fn post(
+        &self,
+        subscription: &Subscription,
+        events: Vec<&Notification>,
+    ) -> Result<PostOutcome> {
+        if let Some(reason) = self.pause_reason(subscription) {
+            return Err(Error::FailedPrecondition(reason));
+        }
+        let first = *events.first().ok_or_else(|| Error::internal("a message without events"))?;
+        let url = Url::parse(&subscription.credentials.url)
+            .map_err(|e| Error::internal(e.to_string()))?;
+        let links = PageLinks {
+            page_url: self.page_url.clone(),
+            namespace: self.namespace_name(subscription),
+        };
+        let body = match subscription.format {
+            NotificationFormat::Webhook => webhook::body(subscription, &links, first),
+            NotificationFormat::Slack => slack::body(subscription, &links, &events),
+        };
+        // Receivers compare the time with their own clocks, which skip nothing.
+        let (time, began) = (everspan_clock::unskipped(), Instant::now());
+        let headers = webhook::headers(subscription, first.id, time, &body);
+        let response =
+            self.client.post(&url, headers, body.into(), RESPONSE_BYTES_MAX, REQUEST_TIMEOUT).await;
+        let record = DeliveryRecord {
+            id: first.id,
+            time,
+            event_type: webhook::event_type(first),
+            events: events.len() as u64,
+            duration_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
+            is_accepted: response.as_ref().is_ok_and(|response| response.status().is_success()),
+            // Never the body: it may repeat the URL, or come from a service that the tenant cannot reach.
+            outcome: match &response {
+                Ok(response) => format!("HTTP {}", response.status()),
+                Err(HttpError::Refused(_)) => "nexus.allowed_addresses does not allow it".into(),
+                Err(error) => error.to_string(),
+            },
+        };
+        metrics::count(if record.is_accepted { "delivered" } else { "failed" }, record.events);
+        for event in events {
+            if let (true, NotificationSubject::Gap(gap)) = (record.is_accepted, &event.subject) {
+                metrics::count("dropped", gap.count);
+            }
+        }
+        let is_alive = response.as_ref().is_ok_and(|response| shows_life(response.status()));
+        let seconds =
+            response.ok().and_then(|r| r.headers().get(RETRY_AFTER)?.to_str().ok()?.parse().ok());
+        Ok(PostOutcome { record, retry_after: Duration::from_secs(seconds.unwrap_or(0)), is_alive })
+    }
+
+    pub(crate) fn namespace_name(&self, subscription: &Subscription) -> String {
+        let snapshot = self.meta.snapshot();
+        snapshot
+            .by_id
+            .get(&subscription.namespace)
+            .map(|found| found.name.clone())
+            .unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_receiver_that_objects_to_an_event_is_alive() {
+        let is_alive = |code| StatusCode::from_u16(code).is_ok_and(shows_life);
+        assert!([200, 204, 400, 409, 413, 422].into_iter().all(is_alive));
+        assert!(![302, 401, 404, 429, 500, 503].into_iter().any(is_alive));
+    }
+}

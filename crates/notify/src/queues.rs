@@ -1,0 +1,134 @@
+//! Reads and changes the queues in the shards.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use everspan_shard::Shards;
+use everspan_types::{
+    ShardId,
+    notification::{
+        DELIVERIES_KEPT, DeliveryRecord, Notification, NotificationAnswer, NotificationBacklog,
+        NotificationCall, NotificationPosition, NotificationVerdict,
+    },
+};
+use futures::future::join_all;
+use uuid::Uuid;
+
+/// The shard with the journals, and with the events about stuck executions. Every cluster has it.
+pub(crate) const JOURNAL_SHARD: ShardId = ShardId(1);
+/// How long one shard may hold up the events of the others.
+pub(crate) const SHARD_WAIT: Duration = Duration::from_secs(2);
+/// Most events in one call. The shard does nothing else meanwhile.
+pub(crate) const PAGE: usize = 256;
+
+/// What the shards have, by subscription.
+#[derive(Default)]
+pub(crate) struct QueueSurvey {
+    pub(crate) backlogs: BTreeMap<Uuid, Vec<(ShardId, NotificationBacklog)>>,
+    pub(crate) silent: u32,
+}
+
+pub(crate) async fn survey(shards: &Shards, with_idle: bool) -> QueueSurvey {
+    let requests = shards.layout().0.into_iter().map(|shard| async move {
+        (
+            shard,
+            shards.notifications(shard, NotificationCall::Survey { with_idle }, SHARD_WAIT).await,
+        )
+    });
+    let mut survey = QueueSurvey::default();
+    for (shard, answer) in join_all(requests).await {
+        let Ok(NotificationAnswer::Backlogs(found)) = answer else {
+            survey.silent += 1;
+            continue;
+        };
+        for (id, backlog) in found {
+            survey.backlogs.entry(id).or_default().push((shard, backlog));
+        }
+    }
+    survey
+}
+
+/// Adds requests to a journal. Nothing depends on that, so it may fail.
+pub(crate) async fn record(shards: &Shards, subscription: Uuid, mut records: Vec<DeliveryRecord>) {
+    records.drain(..records.len().saturating_sub(DELIVERIES_KEPT));
+    if !records.is_empty() {
+        let call = NotificationCall::Record(subscription, records);
+        let _ = shards.notifications(JOURNAL_SHARD, call, SHARD_WAIT).await;
+    }
+}
+
+pub(crate) struct FetchedEvent {
+    shard: ShardId,
+    position: NotificationPosition,
+    pub(crate) event: Notification,
+}
+
+/// The queues of one subscription in all shards.
+pub(crate) struct EventQueues {
+    shards: Shards,
+    subscription: Uuid,
+    /// Verdicts that their shards have not confirmed. A fetch there would return the same events again.
+    unsettled: BTreeMap<ShardId, Vec<(NotificationPosition, NotificationVerdict)>>,
+}
+
+impl EventQueues {
+    pub(crate) fn new(shards: Shards, subscription: Uuid) -> Self {
+        Self { shards, subscription, unsettled: BTreeMap::new() }
+    }
+
+    /// About `limit` due events, the earliest first. Each shard has an equal share.
+    pub(crate) async fn fetch(&self, from: &BTreeSet<ShardId>, limit: usize) -> Vec<FetchedEvent> {
+        let mut requests = Vec::new();
+        for shard in from.iter().filter(|shard| !self.unsettled.contains_key(shard)) {
+            requests.push(self.fetch_from(*shard, limit.div_ceil(from.len())));
+        }
+        let mut all: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+        all.sort_by_key(|fetched| fetched.position);
+        all
+    }
+
+    async fn fetch_from(&self, shard: ShardId, share: usize) -> Vec<FetchedEvent> {
+        let (subscription, mut all) = (self.subscription, Vec::<FetchedEvent>::new());
+        while all.len() < share {
+            let (after, size) = (all.last().map(|last| last.position), PAGE.min(share - all.len()));
+            let call = NotificationCall::Fetch { subscription, after, limit: size as u32 };
+            let answer = self.shards.notifications(shard, call, SHARD_WAIT).await;
+            let Ok(NotificationAnswer::Events(page)) = answer else { break };
+            let is_last = page.len() < size;
+            all.extend(page.into_iter().map(|(position, event)| FetchedEvent {
+                shard,
+                position,
+                event,
+            }));
+            if is_last {
+                break;
+            }
+        }
+        all
+    }
+
+    pub(crate) fn decide(&mut self, fetched: &FetchedEvent, verdict: NotificationVerdict) {
+        self.unsettled.entry(fetched.shard).or_default().push((fetched.position, verdict));
+    }
+
+    /// Sends the verdicts to those of their shards that are among `to`.
+    pub(crate) async fn settle(&mut self, to: &BTreeSet<ShardId>) {
+        let (shards, subscription, mut requests) = (&self.shards, self.subscription, Vec::new());
+        for (shard, verdicts) in self.unsettled.iter_mut().filter(|(shard, _)| to.contains(shard)) {
+            requests.push(async move {
+                while !verdicts.is_empty() {
+                    let rest = verdicts.len().saturating_sub(PAGE);
+                    let call = NotificationCall::Settle(subscription, verdicts[rest..].to_vec());
+                    if shards.notifications(*shard, call, SHARD_WAIT).await.is_err() {
+                        return;
+                    }
+                    verdicts.truncate(rest);
+                }
+            });
+        }
+        join_all(requests).await;
+        self.unsettled.retain(|_, verdicts| !verdicts.is_empty());
+    }
+}

@@ -1,0 +1,182 @@
+//! Makes an event of each new line of `everspan stuck`.
+//!
+//! No change of a run makes it stuck for lack of workers, so this polls. The shard records a cause in the change that
+//! queues its event: a failover neither loses nor repeats one.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use everspan_clock::now;
+use everspan_types::{
+    Result,
+    notification::{Notification, NotificationCall, NotificationSubject, Subscription},
+    stuck::{OTHER_ERRORS, StuckCause, StuckGroup, StuckListing},
+};
+use everspan_visibility::count_response;
+use futures::future::BoxFuture;
+use tokio::time::sleep;
+use uuid::Uuid;
+
+use crate::{
+    filter,
+    notifier::Notifier,
+    queues::{JOURNAL_SHARD, SHARD_WAIT},
+};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Rounds for which a cause must be gone before it counts as new again.
+const ROUNDS_REMEMBERED: u64 = 30;
+/// Longest wait for workers to reconnect. It ends before the causes of an earlier watch are forgotten.
+const RECONNECT_WAIT_MAX: Duration =
+    Duration::from_secs(INTERVAL.as_secs() * (ROUNDS_REMEMBERED - 5));
+/// Most lines that count, the largest first. `everspan stuck` shows as many.
+const LINES_MAX: usize = 100;
+/// A round is followed by a pause of at least so many times its length, since counts read rows.
+const REST_FACTOR: u32 = 4;
+
+/// Returns the stuck executions of the namespace with a name.
+pub type StuckSource =
+    Arc<dyn Fn(String) -> BoxFuture<'static, Result<StuckListing>> + Send + Sync>;
+
+/// What stays the same about a line from round to round.
+fn identity(line: &StuckGroup) -> String {
+    // That line's filter lists the step's largest errors, so it changes with their ranking.
+    let name = if line.detail == OTHER_ERRORS { &line.subject } else { &line.filter };
+    format!("{} {name}", line.cause.name())
+}
+
+/// True if workers may only be reconnecting after the restart or promotion that began the watch.
+fn is_premature(cause: StuckCause, watch_age: Duration, unpolled_wait_max: Duration) -> bool {
+    cause == StuckCause::NoWorker && watch_age < unpolled_wait_max.min(RECONNECT_WAIT_MAX)
+}
+
+pub(crate) struct StuckWatch {
+    notifier: Notifier,
+    subscription: Arc<Subscription>,
+    /// Counts the rounds in which all shards had leaders.
+    round: u64,
+    /// The announced causes, with the last round that saw each.
+    announced: BTreeMap<Uuid, u64>,
+    /// For lines that the filter was applied to: their size then, the matching runs, and the round.
+    counted: BTreeMap<Uuid, (u64, u64, u64)>,
+}
+
+impl StuckWatch {
+    pub(crate) fn new(notifier: Notifier, subscription: Arc<Subscription>) -> Self {
+        Self {
+            notifier,
+            subscription,
+            round: 0,
+            announced: BTreeMap::new(),
+            counted: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) async fn run(mut self, source: StuckSource) {
+        let (started, wait_max) = (Instant::now(), self.notifier.unpolled_task_wait_max);
+        loop {
+            let (mut pause, age) = (INTERVAL, started.elapsed());
+            if let Ok(mut listing) = source(self.notifier.namespace_name(&self.subscription)).await
+            {
+                listing.groups.retain(|line| !is_premature(line.cause, age, wait_max));
+                let began = Instant::now();
+                // The next round repeats what has failed.
+                if self.announce(listing.groups).await.is_ok() {
+                    pause = pause.max(began.elapsed() * REST_FACTOR);
+                }
+            }
+            sleep(pause).await;
+        }
+    }
+
+    async fn announce(&mut self, mut lines: Vec<StuckGroup>) -> Result<()> {
+        let all = lines.len();
+        lines.retain(|line| line.cause != StuckCause::NoLeader);
+        let round = self.round + u64::from(lines.len() == all);
+        lines.truncate(LINES_MAX);
+        self.counted.retain(|_, (_, _, at)| *at + ROUNDS_REMEMBERED / 2 > round);
+        let (mut announced, mut causes) = (self.announced.clone(), Vec::new());
+        for line in lines {
+            let cause = Uuid::new_v5(&self.subscription.id, identity(&line).as_bytes());
+            let count = self.matching_runs(cause, &line).await?;
+            if count > 0 && announced.insert(cause, round).is_none() {
+                causes.push((cause, self.event(line, count)));
+            }
+        }
+        announced.retain(|_, seen| *seen + ROUNDS_REMEMBERED > round);
+        // The causes of an earlier watch get as many rounds to show again.
+        if !announced.keys().eq(self.announced.keys()) || round == ROUNDS_REMEMBERED {
+            let keep = (round >= ROUNDS_REMEMBERED).then(|| announced.keys().copied().collect());
+            let call =
+                NotificationCall::Announce { subscription: self.subscription.id, causes, keep };
+            self.notifier.shards.notifications(JOURNAL_SHARD, call, SHARD_WAIT).await?;
+        }
+        (self.round, self.announced) = (round, announced);
+        Ok(())
+    }
+
+    async fn matching_runs(&mut self, cause: Uuid, line: &StuckGroup) -> Result<u64> {
+        let subscription = &self.subscription;
+        if subscription.filter.is_empty() {
+            return Ok(line.count);
+        }
+        if let Some(&(size, matching, _)) = self.counted.get(&cause)
+            && (size == line.count || matching > 0)
+        {
+            return Ok(matching);
+        }
+        // One event too many is better than a line that blocks all others.
+        let Ok(query) = filter::parse(subscription, &filter::narrowed(subscription, &line.filter))
+        else {
+            return Ok(line.count);
+        };
+        let counts = self.notifier.shards.count(subscription.namespace, Arc::new(query)).await?;
+        let matching = count_response(counts).count.unsigned_abs();
+        self.counted.insert(cause, (line.count, matching, self.round));
+        Ok(matching)
+    }
+
+    fn event(&self, line: StuckGroup, count: u64) -> Notification {
+        let subject = NotificationSubject::Stuck {
+            cause: line.cause.name().to_owned(),
+            message: line.sentence(now()),
+            filter: filter::narrowed(&self.subscription, &line.filter),
+            subject: line.subject,
+            count,
+            since: line.since,
+        };
+        Notification { id: Uuid::new_v4(), time: now(), subject }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_line_of_other_errors_keeps_its_identity_when_its_filter_changes() {
+        let of = |subject: &str, detail: &str, filter: &str| {
+            let [subject, detail, filter] = [subject, detail, filter].map(String::from);
+            identity(&StuckGroup { subject, detail, filter, ..StuckGroup::default() })
+        };
+        assert_eq!(of("mail", OTHER_ERRORS, "a"), of("mail", OTHER_ERRORS, "b"));
+        assert_ne!(of("mail", OTHER_ERRORS, "a"), of("bank", OTHER_ERRORS, "a"));
+        assert_ne!(of("mail", "refused", "a"), of("mail", "refused", "b"));
+    }
+
+    #[test]
+    fn a_new_watch_gives_workers_time_to_reconnect() {
+        let waits = |cause, age, limit| {
+            is_premature(cause, Duration::from_secs(age), Duration::from_secs(limit))
+        };
+        assert!(waits(StuckCause::NoWorker, 29, 30));
+        assert!(!waits(StuckCause::NoWorker, 30, 30));
+        assert!(!waits(StuckCause::NoWorker, 0, 0));
+        assert!(!waits(StuckCause::ActivityFails, 0, 30));
+        let forgets_at = INTERVAL.as_secs() * (ROUNDS_REMEMBERED - 1);
+        assert!(!waits(StuckCause::NoWorker, forgets_at, 3_600));
+    }
+}

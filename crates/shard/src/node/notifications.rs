@@ -1,0 +1,31 @@
+//! Sends the requests about notifications to the leaders of shards.
+
+use std::time::Duration;
+
+use everspan_types::{
+    Error, Result, ShardId,
+    notification::{NotificationAnswer, NotificationCall},
+};
+
+use crate::{
+    node::{client::Shards, wire::ShardQuestion},
+    replica::message::ShardRequest,
+};
+
+impl Shards {
+    /// Sends a request to one shard. All nodes must speak `wire::NOTIFICATIONS`.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if the shard cannot write, or does not answer within `wait`. `INTERNAL` if it cannot read its rows.
+    pub async fn notifications(
+        &self,
+        shard: ShardId,
+        call: NotificationCall,
+        wait: Duration,
+    ) -> Result<NotificationAnswer> {
+        let question = || ShardQuestion::Notifications { shard, call: call.clone() };
+        let answer = self.read(shard, wait, ShardRequest::Notifications(call.clone()), question);
+        let late = |_| Err(Error::unavailable(format!("shard {shard} did not answer in time")));
+        tokio::time::timeout(wait, answer).await.unwrap_or_else(late)
+    }
+}
