@@ -1,0 +1,71 @@
+"""Events outlast splits, merges and failovers, and only the primary sends them."""
+
+from __future__ import annotations
+
+import contextlib
+import pathlib
+
+import pytest
+
+from cluster_commands import works
+from nodes import cluster
+from notified import notify, numbered, orders, subscribe, waiting
+from polling import becomes, until
+from receivers import ALLOW_LOOPBACK, Receiver
+from sites import Sites
+
+pytestmark = pytest.mark.everspan
+
+
+async def test_a_split_a_merge_and_the_loss_of_the_sender(tmp_path: pathlib.Path) -> None:
+    with Receiver(None) as receiver, cluster(tmp_path, 3, ALLOW_LOOPBACK) as own:
+        address, ids = own.nodes[0].address, numbered("order", 48)
+        subscribe(address, receiver, "--on=failed")
+        await orders(address, ids[:16])
+        works(address, "split", "--shard", "1")
+        await orders(address, ids[16:40])
+        works(address, "merge", "--shard", str(own.shards + 1))
+        becomes(lambda: waiting(address), 40)
+        until(lambda: receiver.requests)
+
+        own.nodes[own.look()["meta_leader"] - 1].kill9()
+        receiver.recover()
+        address = own.running[0].address
+        await orders(address, ids[40:])
+        becomes(lambda: waiting(address), 0)
+        assert receiver.workflows() == ids
+
+
+async def test_a_standby_and_a_restored_copy_send_once_promoted(tmp_path: pathlib.Path) -> None:
+    sites, backup = Sites(tmp_path), str(tmp_path / "backup")
+    east = sites.site("east", 2, EVERSPAN_BACKUP_TO=str(sites.store), **ALLOW_LOOPBACK)
+    west = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store), **ALLOW_LOOPBACK)
+    copy = sites.site("copy", 2, **ALLOW_LOOPBACK)
+    ids = numbered("order", 6)
+    with Receiver(None) as receiver, Receiver() as witness, contextlib.ExitStack() as stack:
+        stack.callback(sites.end)
+        for site in sites.made:
+            site.start()
+        subscribe(east.address, receiver, "--on=failed")
+        await orders(east.address, ids)
+        works(east.address, "backup", "--to", backup)
+        works(copy.address, "restore", "--from", backup)
+        west.await_following()
+        becomes(lambda: waiting(west.address), len(ids))
+        east.kill()
+        receiver.recover()
+
+        # The copy sends for a subscription of its own, so it has had its chance.
+        subscribe(copy.address, witness, "--name=witness")
+        await orders(copy.address, ["trial"])
+        becomes(witness.workflows, ["trial"])
+        for site, reason in [(west, "standby"), (copy, "restored copy")]:
+            assert reason in notify(site.address, "list")[0]["pause_reason"]
+            assert reason in site.refuses("notify", "test", "webhook")
+        assert all(f"//{east.members[0].http}/" in one.body for one in receiver.requests)
+
+        west.does("cluster", "promote", "--accept-loss")
+        becomes(receiver.workflows, ids)
+        assert copy.does("cluster", "promote")["took_subscriptions"]
+        becomes(lambda: waiting(copy.address), 0)
+        assert receiver.workflows() == [*ids, "trial"]
