@@ -39,6 +39,8 @@ class Order:
         )
         if order.get("fails"):
             raise ApplicationError("refund exceeds the payment", type="AmountError")
+        if order.get("raises"):
+            raise ValueError(order["raises"])
         if order.get("reserves"):
             await workflow.execute_activity(
                 reserve_stock,

@@ -101,6 +101,13 @@ def test_a_failure_and_a_large_input(shown: Process, shop: Shop, tab: Page) -> N
         assert "\x1f" not in text and "dear shop" not in text
 
 
+def test_code_that_fails(shop: Shop, tab: Page) -> None:
+    """The server's verdict cannot have the message, so the page takes the history's."""
+    shop.start("broken", {"raises": "no such currency"})
+    tab.goto(f"{LIST}/broken")
+    expect(tab.locator("#work p").first).to_contain_text("no such currency", timeout=PATIENCE)
+
+
 def test_typed_text_reaches_only_the_codec(shop: Shop, tab: Page, codec: CodecServer) -> None:
     """A refused form comes back with its text all the same."""
     shop.start("taken")

@@ -13,7 +13,7 @@ from tabs import field, press
 
 
 @pytest.fixture(scope="module")
-def shown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+def shown(codec: object, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     own = process(tmp_path_factory.mktemp("notifications"))
     own.environment = ALLOW_LOOPBACK
     with own:

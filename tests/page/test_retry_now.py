@@ -22,7 +22,7 @@ PROGRESS = {"payloads": [{"data": b"half"}]}
 
 
 @pytest.fixture(scope="module")
-def shown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+def shown(codec: object, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     server = process(tmp_path_factory.mktemp("page"))
     server.environment = {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "1000"}
     with server:

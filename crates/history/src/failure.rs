@@ -8,9 +8,12 @@ const ROOT_MESSAGE_MAX: usize = 200;
 /// Longest message or type of a step's failure, in bytes. The history has the whole text.
 const FAILURE_BYTES_MAX: usize = 1000;
 
-/// The first line of the innermost cause.
+/// The first line of the innermost cause. Empty if it is encoded, since all such failures have the same message.
 pub(crate) fn root_message(failure: &Failure) -> String {
     let root = chain(failure).last().unwrap_or(failure);
+    if root.encoded_attributes.is_some() {
+        return String::new();
+    }
     let line = root.message.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or("");
     match line.char_indices().nth(ROOT_MESSAGE_MAX) {
         Some((end, _)) => format!("{}…", &line[..end]),

@@ -8,6 +8,7 @@ use everspan_proto::{
 };
 use everspan_types::{
     Time,
+    failure::FailureRecord,
     stuck::{RunVerdict, StuckCause, StuckGroup},
 };
 
@@ -205,6 +206,8 @@ fn judged(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
             // The history may end with an earlier failure than the verdict has.
             let is_same = |failure: &&Failure| {
                 detail.contains(text::head(text::first_line(&failure.message), MESSAGE_START))
+                    || failure::is_encoded(failure)
+                        && detail.contains(&FailureRecord::of(failure).headline())
             };
             let same = code.filter(is_same);
             let decoded = same.filter(|same| failure::is_encoded(same)).map(failure::headline);
