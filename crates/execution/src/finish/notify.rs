@@ -39,18 +39,21 @@ impl Transaction<'_> {
             if child.run_id.is_empty() && child.initiated_event_id >= initiated_now {
                 continue;
             }
+            // Without its first run, a child obeys only the run that is its parent. So one that a reset's new run has
+            // adopted goes on.
+            let first_run_id = if is_reset { String::new() } else { child.run_id.clone() };
             let body = match ParentClosePolicy::try_from(child.parent_close_policy) {
                 Ok(ParentClosePolicy::Abandon) => continue,
                 Ok(ParentClosePolicy::RequestCancel) => Body::Cancel {
                     request: Box::new(RequestCancelWorkflowExecutionRequest {
                         identity: SERVER_IDENTITY.into(),
-                        first_execution_run_id: child.run_id.clone(),
+                        first_execution_run_id: first_run_id,
                         ..Default::default()
                     }),
                     child_only: true,
                     answer: false,
                 },
-                _ => Body::Terminate { first_run_id: child.run_id.clone() },
+                _ => Body::Terminate { first_run_id },
             };
             let message = self.message(&child.workflow_id, child.initiated_event_id, body);
             self.messages.push(message);
