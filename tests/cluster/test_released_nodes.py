@@ -97,6 +97,8 @@ async def test_no_pause_is_needed_between_two_nodes(tmp_path: pathlib.Path) -> N
 async def test_a_single_node_counts_what_the_release_changed(tmp_path: pathlib.Path) -> None:
     """The release changes executions, but not the sums and the index that this build stored."""
     own = harness.process(tmp_path, tmp_path / "data")
+    # This keeps the way back.
+    own.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"] = "13"
     for turn, release in enumerate([None, pathlib.Path(RELEASED), None, None], start=1):
         own.release = release
         with own.killed_afterwards():
