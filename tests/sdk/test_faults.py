@@ -259,8 +259,10 @@ async def test_messages_come_twice_late_and_at_once(
 
         call(faulty, "PUT", {"faults": "late-message"})
         handle = await client.start_workflow(Collects.run, id=f"{name}-late", task_queue=name)
+        counter = re.compile(r'injected_faults_total\{fault="late-message"\} \d+')
+        before = counter.findall(metrics(faulty))
         late = asyncio.create_task(handle.signal(Collects.add, "end"))
-        await asyncio.sleep(0.3)
+        await eventually(lambda: counter.findall(metrics(faulty)) != before, "the signal is held")
         call(faulty, "DELETE")
         await handle.signal(Collects.add, "a")
         await late
