@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import pathlib
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -62,7 +64,8 @@ async def test_a_standby_and_a_restored_copy_send_once_promoted(tmp_path: pathli
         for site, reason in [(west, "standby"), (copy, "restored copy")]:
             assert reason in notify(site.address, "list")[0]["pause_reason"]
             assert reason in site.refuses("notify", "test", "webhook")
-        assert all(f"//{east.members[0].http}/" in one.body for one in receiver.requests)
+        senders = {urlsplit(json.loads(one.body)["data"]["url"]).port for one in receiver.requests}
+        assert senders <= {urlsplit(f"//{east.members[0].http}").port}
 
         west.does("cluster", "promote", "--accept-loss")
         becomes(receiver.workflows, ids)

@@ -57,7 +57,9 @@ fn check_name(name: &str) -> Result<()> {
 }
 
 fn check_filter(subscription: &Subscription) -> Result<()> {
-    filter::parse(subscription, &subscription.filter)?;
+    if filter::parse(subscription, &subscription.filter)?.now().is_some() {
+        return Err(Error::invalid("the filter of a subscription cannot have NOW()"));
+    }
     filter::parse(subscription, &filter::narrowed(subscription, "WorkflowId != ''"))
         .map(drop)
         .map_err(|_| Error::invalid("the filter must be a condition, without GROUP BY or ORDER BY"))

@@ -7,7 +7,8 @@ use everspan_visibility::{AttributeType, Query};
 
 /// Parses a filter with the search attributes of a subscription.
 pub(crate) fn parse(subscription: &Subscription, text: &str) -> Result<Query> {
-    Query::parse(text, &|name| AttributeType::from_name(subscription.attribute_types.get(name)?))
+    let custom = |name: &str| AttributeType::from_name(subscription.attribute_types.get(name)?);
+    Query::parse_at(text, &custom, subscription.created)
 }
 
 /// A filter for those runs of `wider` that a subscription is about.

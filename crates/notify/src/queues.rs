@@ -78,14 +78,14 @@ impl EventQueues {
         Self { shards, subscription, unsettled: BTreeMap::new() }
     }
 
-    /// About `limit` due events, the earliest first. Each shard has an equal share.
+    /// About `limit` due events, first attempts before repetitions. Each shard has an equal share.
     pub(crate) async fn fetch(&self, from: &BTreeSet<ShardId>, limit: usize) -> Vec<FetchedEvent> {
         let mut requests = Vec::new();
         for shard in from.iter().filter(|shard| !self.unsettled.contains_key(shard)) {
             requests.push(self.fetch_from(*shard, limit.div_ceil(from.len())));
         }
         let mut all: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
-        all.sort_by_key(|fetched| fetched.position);
+        all.sort_by_key(|one| (one.position.due != one.event.time, one.position));
         all
     }
 
