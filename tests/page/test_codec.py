@@ -26,7 +26,7 @@ LIST = "/ui/default/workflows"
 INPUT = "Input, as JSON; several values one after another"
 LARGE = 9007199254740993123
 PATIENCE = 30_000
-WORDS = ["tea", "*", "**", "`", " ", " ", "\n", "[a](b)", "<img src=x>", '"', "\\", "ä😀", "\ufdd0"]
+WORDS = ["tea", "*", "**", "`", " ", " ", "\n", "[a](b)", "<img src=x>", '"', "\\", "ä😀", "~1~0"]
 
 
 @pytest.fixture(scope="module")

@@ -56,7 +56,7 @@ const codec = (() => {
   };
 
   // Texts and references to payloads, in turn.
-  const parse = template => template.split("\ufdd0").map((part, n) => {
+  const parse = template => template.split("~1").map(part => part.replaceAll("~0", "~")).map((part, n) => {
     if (n % 2 === 0) return part;
     const reference = JSON.parse(part);
     return { ...reference, key: JSON.stringify(reference.payload) };

@@ -109,7 +109,7 @@ impl OriginalRun {
             input type="hidden" name="run" value=(self.name.run);
             h2 { "Also copied from " (self.name.id) }
             p.soft { "The search attributes, memo, summary, timeouts, retry policy and priority that it started with." }
-            dl {
+            dl.copied {
                 @for (name, value) in payload::fields(attributes).into_iter().chain(payload::fields(memo)) {
                     dt title=(name) { (name) } dd { (payload::value(value)) }
                 }

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! in a string   Failed: ␟fallback␟{"format":…,"payload":…}␟
-//! in the page   <span data-encoded="Failed: ¦{…}¦">Failed: fallback</span>
+//! in the page   <span data-encoded="Failed: ~1{…}~1">Failed: fallback</span>
 //! ```
 
 use std::sync::LazyLock;
@@ -18,8 +18,6 @@ use uuid::Uuid;
 
 /// Delimits an embedded payload. It never leaves the process, so no user's text has it.
 static DELIMITER: LazyLock<String> = LazyLock::new(|| format!("\u{1f}{}", Uuid::new_v4().simple()));
-/// Separates texts and payloads in a template. Unicode reserves it for a program's own use.
-const SEPARATOR: &str = "\u{fdd0}";
 /// Elements that cannot contain a `span`.
 const TEXT_ONLY: [&str; 4] = ["option", "textarea", "title", "text"];
 
@@ -80,9 +78,10 @@ pub(crate) fn fallback(text: &str) -> String {
     parts_without(text, 2).collect()
 }
 
+/// Texts and payloads in turn, separated by `~1`. A tilde within them is `~0`.
 fn template(text: &str) -> String {
-    let parts = parts_without(text, 1).map(|part| part.replace(SEPARATOR, "\u{fffd}"));
-    parts.collect::<Vec<_>>().join(SEPARATOR)
+    let parts = parts_without(text, 1).map(|part| part.replace('~', "~0"));
+    parts.collect::<Vec<_>>().join("~1")
 }
 
 /// Replaces the embedded payloads in HTML. Templates escape `<`, `>` and `"` in all texts, so these are markup.
