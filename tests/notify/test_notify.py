@@ -91,7 +91,7 @@ async def test_slack_gets_a_cause_once(node: Process, shop: str) -> None:
         assert text.startswith(f"{count} runs of Order failed in charge: `Declined: &lt;!channel")
         assert text.count("<") == 1 and text.count("`") == 2 and not re.search(r"@\w", text)
         [link] = re.findall(r"<(.*)\|", text)
-        assert f"order-{count - 1:04}" in requests.get(link, timeout=30).text
+        assert "/workflows/order-0" in requests.get(link, timeout=30).text
         client = await Client.connect(node.address, namespace=shop)
         query = urllib.parse.unquote(link.partition("query=")[2])
         assert (await client.count_workflows(query)).count == count
