@@ -282,8 +282,9 @@ pub(crate) fn run_row(run: RunId, row: &[u8]) -> Vec<u8> {
 
 /// Puts a run before the key of a row within it.
 pub(crate) fn in_run(run: RunId, mut row: Vec<u8>) -> Vec<u8> {
-    row.extend([0; 17]);
-    row.rotate_right(17);
+    let length = row.len();
+    row.extend_from_slice(&[0; 17]);
+    row.copy_within(..length, 17);
     row[0] = b'r';
     row[1..17].copy_from_slice(run.0.as_bytes());
     row
