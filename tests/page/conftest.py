@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Iterator
 
 import pytest
-from playwright.sync_api import Browser, Page, sync_playwright
+from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from builds import chromium
 from codec_server import ENCRYPTING, CodecServer
@@ -36,7 +36,10 @@ def codec(request: pytest.FixtureRequest) -> Iterator[CodecServer | None]:
     with CodecServer() as server, pytest.MonkeyPatch.context() as patch:
         patch.setenv("EVERSPAN_HTTP_CODEC_URL", server.url)
         patch.setattr(Shop, "converter", ENCRYPTING)
+        # A click waits for the next page only if no call of the codec comes between.
+        expect.set_options(timeout=30_000)
         yield server
+        expect.set_options(timeout=None)
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,8 @@ from playwright.sync_api import Locator, Page
 
 
 def field(tab: Page, label: str) -> Locator:
-    """A field of the page's form."""
+    """A field of the page's form, once the script has run."""
+    tab.wait_for_load_state("domcontentloaded")
     return tab.locator("main").get_by_label(label, exact=True)
 
 

@@ -169,7 +169,6 @@ def test_an_execution_and_what_it_answers(shop: Shop, tab: Page) -> None:
     assert [int(event["eventId"]) for event in events] == list(range(1, len(events) + 1))
 
 
-@pytest.mark.encrypted
 def test_pauses_and_tries(shop: Shop, tab: Page) -> None:
     """A failing activity says why, and its tries obey."""
     order = new("stock")
@@ -271,7 +270,6 @@ def test_an_activity_without_a_workflow(shop: Shop, tab: Page) -> None:
     expect(tab.locator("#page")).to_contain_text("Terminated")
 
 
-@pytest.mark.encrypted
 def test_texts_of_users_stay_texts(shop: Shop, tab: Page) -> None:
     """IDs, memos, summaries, inputs and reasons cannot become markup, scripts or links."""
     order = f"{HOSTILE}../{new('x')}?a=b#c%2F'\""

@@ -27,6 +27,7 @@ from temporalio.common import VersioningBehavior, WorkerDeploymentVersion
 from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker, WorkerDeploymentConfig
 
+from codec_server import decrypt
 from harness import Process, admin_key_setting, process, run_everspan
 from polling import until
 from shop import Shop
@@ -284,7 +285,7 @@ def since_reset(shop: Shop, workflow_id: str) -> list[str]:
             case "workflow_task_failed" if attributes.new_run_id:
                 found.clear()
             case "timer_started":
-                found.append("timer " + event.user_metadata.summary.data.decode().strip('"'))
+                found.append("timer " + json.loads(decrypt(event.user_metadata.summary).data))
             case "start_child_workflow_execution_initiated":
                 found.append("child " + attributes.workflow_id.split("/")[1])
             case "workflow_execution_signaled":
@@ -296,7 +297,7 @@ def since_reset(shop: Shop, workflow_id: str) -> list[str]:
 
 @pytest.mark.parametrize("name", CASES)
 def test_a_retry_does_what_its_preview_says(
-    shown: Process, shop: Shop, tab: Page, name: str
+    shown: Process, shop: Shop, tab: Page, name: str, codec: object
 ) -> None:
     case, handle = CASES[name], shop.client.get_workflow_handle(name)
     if name == "messages":
@@ -329,7 +330,9 @@ def test_a_retry_does_what_its_preview_says(
     assert preview == case.preview
     assert (tab.locator(".ask .strip").count() > 0) == case.is_warned
     if not case.choice:
-        is_skipped = case.is_warned or name == "unrelated-error"
+        # Only its message ties an error to a local activity.
+        is_uncertain = name == "unrelated-error" or (name == "local" and codec is not None)
+        is_skipped = case.is_warned or is_uncertain
         [entry] = json.loads(
             retry(shown, "-w", name, "--dry-run", "--json", code=int(is_skipped)).stdout
         )
@@ -468,7 +471,7 @@ def test_warnings_of_what_a_retry_ignores(shown: Process, shop: Shop) -> None:
         assert found == [workflow_id] * (workflow_id != "plain"), text
 
 
-def test_a_group_with_one_cause(shown: Process, shop: Shop, tab: Page) -> None:
+def test_a_group_with_one_cause(shown: Process, shop: Shop, tab: Page, codec: object) -> None:
     """Each run goes back to its own step. Skipped runs say why, and the form is idempotent."""
 
     def fails(n: int) -> Step:
@@ -484,8 +487,10 @@ def test_a_group_with_one_cause(shown: Process, shop: Shop, tab: Page) -> None:
     start(shop, "group-again", [["receive", "approve"]])
     tab.goto(f"{LIST}?query=group-&state=failed")
     causes = tab.get_by_role("list", name="Causes").get_by_role("listitem")
+    encoded = ["(encoded message). The messages may differ"] * 2
+    refused, bug = encoded if codec else ["no route for order …", "the total is negative"]
     expect(causes).to_contain_text(
-        ["Steps failed in ship: Refused: no route for order …4", "Bug: the total is negative1"],
+        [f"Steps failed in ship: Refused: {refused}4", f"Bug: {bug}1"],
         timeout=30_000,
     )
     expect(tab.locator("#failures")).to_contain_text("Not counted: 1 failed run")
@@ -523,7 +528,7 @@ def test_a_group_with_one_cause(shown: Process, shop: Shop, tab: Page) -> None:
     assert closed(shop, "group-refunded") == Status.COMPLETED
 
 
-def test_the_command_retries_a_filter(shown: Process, shop: Shop) -> None:
+def test_the_command_retries_a_filter(shown: Process, shop: Shop, codec: object) -> None:
     """Like the page, it skips a run whose charge had begun, but not if that only waited."""
     programs = {
         "many-plain\x1b": [do("charge"), SHIP],
@@ -562,7 +567,8 @@ def test_the_command_retries_a_filter(shown: Process, shop: Shop) -> None:
     assert changed() == []
 
     said = retry(shown, "-q", query, code=1, answer="y\n").stdout
-    assert r"Retried many-plain\u{1b} at ship (Refused: address unknown)" in said
+    message = "(encoded message)" if codec else "address unknown"
+    assert rf"Retried many-plain\u{{1b}} at ship (Refused: {message})" in said
     assert "repeats activity charge, which had begun" in said
     assert changed() == ["many-plain\x1b", "many-waited"]
     assert closed(shop, "many-plain\x1b") == Status.COMPLETED

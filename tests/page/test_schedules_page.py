@@ -23,7 +23,8 @@ def add(tab: Page, name: str, rules: str) -> None:
     field(tab, "Task queue").fill(QUEUE)
     field(tab, "Input, as JSON; several values one after another").fill('{"fails": true}')
     field(tab, "When, one rule a line").fill(rules)
-    tab.get_by_role("button", name="Add").click()
+    with tab.expect_navigation():
+        tab.get_by_role("button", name="Add").click()
 
 
 def test_a_namespace_without_schedules(tab: Page) -> None:

@@ -67,12 +67,12 @@ def runs_behind(tab: Page, links: str) -> list[str]:
     return found
 
 
-def check_figures(tab: Page) -> None:
+def check_figures(tab: Page, codec: object) -> None:
     tab.goto(PAGE)
     expect(tab.locator(".totals dd")).to_contain_text(["4", "1 33.3 % of closed runs", "s", "s"])
     expect(tab.locator("#slowest tbody td")).to_contain_text(["pack", "3", "s", "s"])
     expect(tab.locator("#failing tbody td")).to_contain_text(
-        ["<b>pay", "<i>no money", "1 of 1", "1"]
+        ["<b>pay", "Encoded failure" if codec else "<i>no money", "1 of 1", "1"]
     )
     expect(
         tab.locator("#failed").get_by_role("link", name=re.compile(r": 1 of \d failed"))
@@ -108,9 +108,9 @@ def test_ways_to_the_page(shop: Shop, tab: Page) -> None:
 
 
 def test_live_and_archived_runs_give_the_same_figures(
-    shop: Shop, tab: Page, clock: Clock, shown: Process
+    codec: object, shop: Shop, tab: Page, clock: Clock, shown: Process
 ) -> None:
-    check_figures(tab)
+    check_figures(tab, codec)
     tab.goto(PAGE)
     expect(tab.locator(".sources")).to_contain_text("has no archive")
     config = NamespaceConfig(
@@ -126,7 +126,7 @@ def test_live_and_archived_runs_give_the_same_figures(
         tab.goto(PAGE)
         assert tab.locator(".totals dd").first.inner_text() == "4" and time.monotonic() < until
         time.sleep(0.3)
-    check_figures(tab)
+    check_figures(tab, codec)
 
     config.history_archival_state = ArchivalState.ARCHIVAL_STATE_DISABLED
     config.visibility_archival_state = ArchivalState.ARCHIVAL_STATE_DISABLED
