@@ -184,6 +184,11 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                 if let Some(slot) = self.slots.get_mut(to) {
                     slot.scale.record_load(at.now, of, tasks_per_second);
                 }
+                if at.driver.plans().partitions(&to.queue) == 1 && at.driver.is_local(to) {
+                    // The sender follows a plan that this node lacks, as after a restart. Polls would wait there
+                    // beside the tasks here, until that plan expires.
+                    self.actions.extend(replan(at, &to.queue, Division::WHOLE));
+                }
             }
         }
     }
