@@ -164,8 +164,10 @@ impl FaultInjector {
     ) -> MessageFaults {
         let faults = self.decider().message(key, message, bytes);
         if faults.is_late {
-            self.fire_unmarked(call.frontend, hit(key, message), InjectedFault::LateMessage);
+            self.fire(call.frontend, hit(key, message), InjectedFault::LateMessage);
             self.wait(key, InjectedFault::LateMessage).await;
+            // Only now, or an event that overtakes the message would get its mark.
+            self.decider().record_unmarked(key, InjectedFault::LateMessage);
         }
         faults
     }
