@@ -220,9 +220,11 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
                 );
             }
             if !watch.refusing.is_empty() {
+                let advice = "compare cluster.tls with theirs; to join it, use an empty \
+                              data directory and `everspan cluster add-node`";
                 warn!(
                     founders = ?watch.refusing,
-                    advice = "compare cluster.tls with theirs; to join it, use an empty data directory and `everspan cluster add-node`",
+                    advice,
                     "not creating a cluster: these founders do not accept this node, and may serve one already"
                 );
             }
