@@ -513,3 +513,18 @@ async def test_long_polls_outlast_a_switch_over_and_an_empty_site_gets_no_client
     west.kill()
     shutil.rmtree(sites.store / "manifests")
     east.await_status(lambda status: "no manifests" in status["detail"])
+
+
+async def test_a_single_standby_takes_no_rows_beyond_its_protocol(sites: Sites) -> None:
+    held = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}
+    east = sites.site("east", 1, EVERSPAN_BACKUP_TO=str(sites.store), **held)
+    west = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store), **held)
+    east.start()
+    await begin(east, "old")
+    west.start()
+    await await_listed(west, {"old"})
+    [node] = east.members
+    node.kill9()
+    del node.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"]
+    east.start()
+    west.await_status(lambda status: "upgrade the standby first" in json.dumps(status))

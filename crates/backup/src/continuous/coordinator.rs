@@ -9,7 +9,7 @@ use everspan_backup_format::{
 use everspan_meta::{ClusterRole, StoreClaim, StoreName, TimelineEpoch};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_shard::CutPosition;
-use everspan_types::{Error, Result, ShardId, wire};
+use everspan_types::{Error, Result, ShardId};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
@@ -410,7 +410,7 @@ impl Coordinator {
             |at: &CutPosition| LogPosition { index: at.index, fingerprint: at.fingerprint };
         let summary = CutSummary {
             taken_at: cut.taken_at,
-            protocol: if peers.is_alone() { wire::PROTOCOL } else { peers.protocol() },
+            protocol: peers.protocol(),
             founded_shards: last.map_or(context.placement.founded, |last| last.founded_shards),
             meta,
             shards: cut.shards.iter().map(position).collect(),

@@ -18,7 +18,7 @@ use futures::{
 use tracing::info;
 
 use super::{
-    decide::{after_applying, before_applying, is_applied, shard_count},
+    decide::{after_applying, before_applying, is_applied, newer_protocol, shard_count},
     head::{readable, succession},
 };
 use crate::{
@@ -217,6 +217,11 @@ impl Applier {
     }
 
     async fn attempt(&mut self, target: Manifest, is_refill: bool) -> Result<(), StepError> {
+        let protocol = self.placement.peers.protocol();
+        if target.protocol > protocol {
+            let problem = StoreError::Invalid(newer_protocol(&target, protocol));
+            return Err(MomentError::Store(problem).into());
+        }
         let (applied, torn) = self.position()?;
         let goes_on = applied > 0 && !is_refill && !self.is_replaced(applied).await?;
         let from = goes_on.then_some(applied);

@@ -8,7 +8,7 @@ use everspan_meta::{ClusterRole, MetaHandle, StoreName, TakeOverClaim};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_placement::Placement;
 use everspan_shard::VoidCut;
-use everspan_types::{Error, Time, wire};
+use everspan_types::{Error, Time};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -380,7 +380,7 @@ impl Leader<'_> {
         {
             ended = succession(&self.timeline, head, writes.epoch).await?;
         }
-        let protocol = if peers.is_alone() { wire::PROTOCOL } else { peers.protocol() };
+        let protocol = peers.protocol();
         let moment = self.reader.moment.as_ref();
         let seen = Observation { now: now(), me, protocol, role, head, moment, succession: &ended };
         match (decide(&seen), head.map(|head| head.newest.clone())) {
