@@ -211,7 +211,8 @@ async fn retry_all(
             };
             match outcome {
                 Err(error) if is_of_one_run(&error) => entry.skip(&error.to_string()),
-                outcome => outcome?,
+                Err(error) => return json.finish().and(Err(error)),
+                Ok(()) => {}
             }
         }
         entry.lines().iter().try_for_each(|line| session.out.line(line))?;

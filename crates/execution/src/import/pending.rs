@@ -67,6 +67,14 @@ impl State {
             _ => return Err(Error::FailedPrecondition("the run does not wait for events".into())),
         }
         let (is_closed, next_event_id) = (self.info.close_time.is_some(), self.info.next_event_id);
+        // Without a description, a worker may have taken any open activity. A retry must warn of that.
+        if is_closed && self.import.as_ref().is_some_and(|i| i.stage == ImportStage::Arriving) {
+            for id in self.activities.values().map(|a| a.scheduled_event_id).collect::<Vec<_>>() {
+                if let Some(activity) = self.activities.get_mut(&id) {
+                    activity.last_worker_identity = "(unknown)".into();
+                }
+            }
+        }
         *self.import = self.import.take().and_then(|import| {
             let stage = match (is_closed, import.source.is_empty()) {
                 (false, _) => ImportStage::Copy,
