@@ -151,10 +151,12 @@ const codec = (() => {
     for (const hidden of settings.codec ? form.querySelectorAll("[data-encodes]") : []) {
       const field = form.elements[hidden.dataset.encodes];
       const text = field.value;
-      if (encodedTexts.get(field) === text) continue;
-      const made = await encodeField(field);
+      if (encodedTexts.get(field)?.text !== text) encodedTexts.set(field, { text, made: encodeField(field) });
+      const made = await encodedTexts.get(field).made.catch(error => {
+        encodedTexts.delete(field);
+        throw error;
+      });
       hidden.value = made.length ? JSON.stringify({ payloads: made }) : "";
-      encodedTexts.set(field, text);
     }
   };
   addEventListener("formdata", ({ target, formData }) => {

@@ -134,12 +134,12 @@ const isRepeated = form => {
   submitted = { content, until: Date.now() + REPEAT_MS };
   return false;
 };
-// A reader who goes back to a form means to send another one.
+// A reader who goes back to a form means to send another one, unless that form had failed.
 addEventListener("pageshow", event => {
   if (!event.persisted && performance.getEntriesByType("navigation")[0]?.type !== "back_forward") return;
   submitted = undefined;
   for (const field of document.querySelectorAll("[name=form-id]"))
-    field.value = crypto.getRandomValues(new Uint32Array(4)).join("-");
+    if (!field.form.querySelector(".refused")) field.value = crypto.getRandomValues(new Uint32Array(4)).join("-");
 });
 
 const refuse = (form, reason) => {

@@ -185,6 +185,10 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
     };
     match OriginalRun::read(&visit, &namespace, sent.get("like"), sent.get("run")).await {
         Ok(original) => workflow.original = original,
+        // A reload then repeats the same form.
+        Err(status) if status.code() != tonic::Code::NotFound => {
+            return answer::plain(&visit, &problem::Problem::from(status).screen());
+        }
         Err(status) => return page(&visit, &namespace, &workflow, &unreadable(&status)).await,
     }
     let input = match &workflow.original {

@@ -256,7 +256,14 @@ impl FormFields {
     /// The value with which to show a field of [`json`] again. With a codec, browsers send only its payloads.
     pub(crate) fn json(&self, name: &str) -> String {
         match payload::encoded(self.get(&format!("{name}{ENCODED}"))) {
-            Ok(made) => payload::whole(&made.payloads),
+            Ok(made) => {
+                // Also those that the codec left plain, so that the browser sends the same form again.
+                let embed = |one| {
+                    let text = encoded::fallback(&payload::whole(std::slice::from_ref(one)));
+                    encoded::embed(one, encoded::PayloadFormat::Whole, &text)
+                };
+                made.payloads.iter().map(embed).collect::<Vec<_>>().join("\n")
+            }
             Err(_) => self.lines(name),
         }
     }
@@ -267,7 +274,9 @@ impl FormFields {
             return None;
         }
         let hash = |id: Uuid, text: &str| Uuid::new_v5(&id, text.trim().as_bytes());
-        Some(self.0.iter().fold(hash(Uuid::NAMESPACE_URL, address), |id, (name, value)| {
+        // A batch job's form is counted and confirmed again before it is repeated.
+        let content = self.0.iter().filter(|(name, _)| !matches!(name.as_str(), "count" | "sure"));
+        Some(content.fold(hash(Uuid::NAMESPACE_URL, address), |id, (name, value)| {
             let id = hash(id, name);
             // The JSON of the same payloads varies with who wrote it.
             match name.ends_with(ENCODED).then(|| payload::encoded(value)) {
