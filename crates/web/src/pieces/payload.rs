@@ -16,7 +16,7 @@ use super::{
 /// Most of a payload that a page shows, in bytes. There is a way to the whole beside it.
 const SHOWN_MAX: usize = 16 << 10;
 /// Largest encoded payload in a row of a list, in bytes. A page has a hundred rows.
-const ENCODED_BRIEF_MAX: usize = 16 << 10;
+pub(crate) const ENCODED_BRIEF_MAX: usize = 16 << 10;
 /// Most of a payload that a row of a list shows, in characters.
 const BRIEF_MAX: usize = 160;
 

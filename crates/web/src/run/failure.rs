@@ -57,6 +57,11 @@ fn worded(
     let fields: serde_json::Value = serde_json::from_slice(&attributes.data).unwrap_or_default();
     let message = fields["message"].as_str().unwrap_or(&failure.message);
     let trace = fields["stack_trace"].as_str().unwrap_or(&failure.stack_trace);
+    if matches!(format, PayloadFormat::Headline(_))
+        && attributes.data.len() > payload::ENCODED_BRIEF_MAX
+    {
+        return words(message, trace);
+    }
     payload::decoded_or(attributes, format, words(message, trace))
 }
 
