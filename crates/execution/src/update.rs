@@ -24,7 +24,7 @@ use everspan_proto::{
     },
     update::Request,
 };
-use everspan_types::{Error, Result, Time};
+use everspan_types::{Error, Result, STREAM_POLL, Time};
 use prost::Message as _;
 
 pub use crate::transaction::{UpdateChange, UpdateEvent};
@@ -42,8 +42,6 @@ use crate::{
 /// From this attempt of a workflow task on, updates are refused. They would only wait for a workflow that
 /// keeps failing. As in the Temporal server.
 const ATTEMPT_MAX: i32 = 3;
-/// The update by which readers of the SDKs' workflow streams wait for items.
-const STREAM_POLL: &str = "__temporal_workflow_stream_poll";
 /// Polls of streams leave this fraction of a run's updates to others.
 const RESERVE_DIVISOR: usize = 20;
 

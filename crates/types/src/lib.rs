@@ -28,6 +28,8 @@ mod wire_tests;
 
 /// Target of the spans that make traces. The log's filter switches them off where there are no traces.
 pub const TRACE_TARGET: &str = "everspan_trace";
+/// The update by which readers of the SDKs' workflow streams wait for items, and a query that does not wait.
+pub const STREAM_POLL: &str = "__temporal_workflow_stream_poll";
 
 pub use error::{Error, Result};
 pub use everspan_base::{

@@ -6,6 +6,7 @@ use everspan_proto::{
     history::{HistoryEvent, history_event::Attributes},
     workflow::WorkflowExecutionInfo,
 };
+use everspan_types::STREAM_POLL;
 
 use super::{ResetBase, ResetEffect, ResetWarning, WarningSubject, ends_with_parent};
 use crate::{
@@ -101,6 +102,10 @@ fn best_point(base: &ResetBase<'_>, step: &RunStep) -> Option<i64> {
     let (start, latest) =
         (reset::point(steps, Some(step.first))?.event, latest_point(steps, step)?);
     let is_lost = |other: &RunStep| {
+        // It would arrive before the step, where its validator may reject it.
+        if other.kind == StepKind::Update {
+            return (start..latest).contains(&other.first) && &*other.name != STREAM_POLL;
+        }
         let is_waiting = other.kind == StepKind::Timer && (other.is_open() || other.last > latest);
         !other.is_message()
             && !is_waiting

@@ -6,10 +6,9 @@ use everspan_proto::{
     history::{HistoryEvent, history_event::Attributes},
     update::outcome,
 };
+pub(crate) use everspan_types::STREAM_POLL as POLL;
 
 const PUBLISH: &str = "__temporal_workflow_stream_publish";
-/// The name of an update that waits for items, and of a query that does not.
-pub(crate) const POLL: &str = "__temporal_workflow_stream_poll";
 
 /// True for a batch or a poll.
 pub(crate) fn has_step(step: &RunStep) -> bool {
