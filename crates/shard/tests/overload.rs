@@ -50,6 +50,10 @@ struct SlowLeader {
 
 impl SlowLeader {
     fn new(checkpoint_bytes: usize) -> Self {
+        Self::with_room(checkpoint_bytes, TABLE_BYTES_MAX)
+    }
+
+    fn with_room(checkpoint_bytes: usize, table_bytes_max: usize) -> Self {
         let store = Arc::<MemStore>::default();
         let table = Table::open(ShardId(1), store.clone()).unwrap();
         let shard =
@@ -61,7 +65,7 @@ impl SlowLeader {
             is_alone: true,
             checkpoint_every: Duration::from_secs(60),
             checkpoint_bytes,
-            table_bytes_max: TABLE_BYTES_MAX,
+            table_bytes_max,
             idle_ticks: 10,
             page_bytes: 1 << 20,
             records_at_once: 100,
@@ -177,10 +181,20 @@ fn checkpoints_of_many_bytes_wait_for_no_tick() {
 }
 
 #[test]
+fn a_checkpoint_begins_once_wake_ups_wait_for_it() {
+    let mut leader = SlowLeader::new(TABLE_BYTES_MAX);
+    while leader.replica.shard.table.memory_bytes() <= TABLE_BYTES_MAX / 2 {
+        assert!(leader.checkpoint.is_none());
+        assert_eq!(leader.start(LARGE), None);
+    }
+    assert!(leader.checkpoint.is_some());
+}
+
+#[test]
 fn a_checkpoint_waits_for_enough_changes_or_for_their_end() {
     // Seconds until the checkpoint, with a start in each of the first ones.
     let seconds = |starts: u64, payload_bytes: usize| {
-        let mut leader = SlowLeader::new(TABLE_BYTES_MAX);
+        let mut leader = SlowLeader::with_room(TABLE_BYTES_MAX, 2 * TABLE_BYTES_MAX);
         (1..100).find(|second| {
             leader.counted = Duration::from_secs(*second);
             if *second <= starts {

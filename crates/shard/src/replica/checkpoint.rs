@@ -54,9 +54,8 @@ impl<D: Driver> Replica<D> {
     }
 
     fn is_table_large(&self, at: &ReplicaContext<'_, D>) -> bool {
-        let bytes = self.shard.table.memory_bytes();
-        bytes >= self.options.checkpoint_bytes
-            || (bytes >= EARLY_BYTES_MIN && at.driver.fill(Pool::Tables) >= Fill::Half)
+        self.shard.table.memory_bytes() >= self.options.checkpoint_bytes
+            || self.awaits_checkpoint(at)
     }
 
     fn finish_stop(&mut self) {
