@@ -379,6 +379,7 @@ async def test_a_child_that_outlives_its_parent_keeps_the_place(customer: Custom
     await customer.start("waiter")
     await customer.has("parent child", "waiter")
     await next_run(parent, "continue")
+    await begins(parent)
     await order(parent, "complete")
     await customer.has("child", "waiter")
     await reset(customer.client, parent)
