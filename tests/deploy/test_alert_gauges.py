@@ -487,7 +487,8 @@ def test_gauges_follow_the_store_and_the_roles(tmp_path: pathlib.Path) -> None:
         with grpc.insecure_channel(east.address) as channel:
             start(WorkflowServiceStub(channel), "default", "unshipped")
         becomes(are_high, [True, True])
-        assert samples(east.members, "everspan_backup_kept_log_bytes")[0][1] > 0
+        # Until the next checkpoint, the node needs those entries itself.
+        until(lambda: samples(east.members, "everspan_backup_kept_log_bytes")[0][1] > 0)
         (tmp_path / "away").rename(store)
         becomes(are_high, [False, False])
         assert samples(west.members, age) == []
