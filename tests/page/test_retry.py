@@ -366,6 +366,19 @@ def test_a_run_that_no_worker_took(shop: Shop, tab: Page) -> None:
     expect(tab.locator("#facts")).to_contain_text("Reset of", timeout=30_000)
 
 
+def test_a_child_is_left_to_the_retry_of_its_parent(shown: Process, shop: Shop) -> None:
+    """Its own retry would take the ID that the parent needs."""
+    start(shop, "family", [["child", "ship", [SHIP]]])
+    assert closed(shop, "family") == Status.FAILED
+    REPAIRED.add("family")
+    flags = ["-q", "WorkflowId STARTS_WITH 'family'", "--include-warned", "--yes", "--json"]
+    entries = json.loads(retry(shown, *flags, code=1).stdout)
+    statuses = {entry["workflowId"]: entry["status"] for entry in entries}
+    assert statuses == {"family": "retried", "family/ship": "skipped"}
+    assert closed(shop, "family") == Status.COMPLETED
+    assert RAN["family"] == ["ship", "ship"]
+
+
 def fields_of(page: str) -> dict[str, str]:
     """The hidden fields of a page's question."""
     hidden = re.findall(r'type="hidden" name="([\w-]+)" value="([^"]*)"', page.split("<main")[1])

@@ -79,6 +79,12 @@ pub(super) async fn retry(session: &Session<'_>, flags: &RetryFlags) -> Result<(
     for entry in entries.iter_mut().filter(|e| !e.warnings.is_empty() && !flags.include_warned) {
         entry.skip("it has a warning; --include-warned retries it");
     }
+    let planned = entries.iter().filter(|entry| entry.status == RetryStatus::Planned);
+    let restarted: HashSet<_> =
+        planned.flat_map(|entry| entry.restarted_children.clone()).collect();
+    for entry in entries.iter_mut().filter(|entry| restarted.contains(&entry.workflow_id)) {
+        entry.skip("the retry of its parent starts it again");
+    }
     let ready = entries.iter().filter(|entry| entry.status == RetryStatus::Planned).count();
     let (noun, plural) =
         (if flags.now { "attempt" } else { "workflow" }, if ready == 1 { "" } else { "s" });

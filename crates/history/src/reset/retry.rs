@@ -143,6 +143,15 @@ impl<'l> RetryPlan<'l> {
         Some(Self { failed, point, restarted_child })
     }
 
+    /// The workflow IDs of the children that the retry starts again. A retry of one of them would take its ID.
+    pub fn restarted_children(&self, base: &ResetBase<'_>) -> Vec<String> {
+        let children = base.steps.all.iter().filter(|step| step.kind == StepKind::Child);
+        let runs_again = |step: &&RunStep| {
+            base.effect(step, self.point, self.failed.step()) == Some(ResetEffect::RunsAgain)
+        };
+        children.filter(runs_again).map(|step| step.id.to_string()).collect()
+    }
+
     /// Says so if the failed step runs again as the old code began it.
     pub fn kept_input(&self) -> Option<ResetWarning> {
         let step = self.failed.step().filter(|step| step.first < self.point)?;

@@ -147,6 +147,14 @@ impl ResetBase<'_> {
                 " from the beginning, which repeats the steps completed there.",
             ),
         );
+        warn(
+            &[E::RunsAgain],
+            &|step| step.outcome == Some(StepOutcome::StartFailed),
+            (
+                "The new run tries again to start ",
+                ". If another run had that ID, this may repeat its steps.",
+            ),
+        );
         let again = [E::RunsAgain, E::RunsTwice];
         warn(
             &again,

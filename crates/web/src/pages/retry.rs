@@ -3,7 +3,10 @@
 //! This is no batch job: the API's job resets all runs to the same kind of point, and does not record why it left one
 //! out. The form names each run with its point, so a retry does what its preview showed, and is idempotent.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, HashSet},
+    time::Duration,
+};
 
 use actix_web::{HttpResponse, http::StatusCode, web};
 use everspan_history::reset::{
@@ -78,6 +81,7 @@ struct PlannedRetry {
     is_code: bool,
     /// True if the failed step runs again as the old code began it.
     keeps_input: bool,
+    restarted_children: Vec<String>,
 }
 
 impl PlannedRetry {
@@ -156,6 +160,7 @@ async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Stat
         point: plan.point,
         preview,
         is_code: matches!(plan.failed, FailedStep::Code),
+        restarted_children: plan.restarted_children(&base),
         keeps_input: plan.kept_input().is_some(),
     }))
 }
@@ -192,8 +197,13 @@ async fn question(
     let plans: Vec<_> = plans.take_until(sleep(READ_MAX)).collect().await;
     let remaining = group.runs.len() - plans.len();
     let (mut ready, mut warned, mut unfit) = (Vec::new(), Vec::new(), Vec::new());
+    let planned = plans.iter().filter_map(|(_, plan)| plan.as_ref().ok()?.as_ref());
+    let restarted: HashSet<_> = planned.flat_map(|plan| plan.restarted_children.clone()).collect();
     for (run, plan) in plans {
         match plan {
+            _ if restarted.contains(&run.id) => {
+                unfit.push((run, "A retry of its parent starts it again.".to_owned()))
+            }
             Ok(Some(plan)) if plan.preview.warnings.is_empty() => ready.push((run, plan)),
             Ok(Some(plan)) => warned.push((run, plan)),
             Ok(None) => unfit.push((run, "It has no workflow task to go back to.".to_owned())),

@@ -28,6 +28,8 @@ pub(super) struct RetryEntry {
     pub(super) activity_id: Option<String>,
     #[serde(skip)]
     pub(super) attempt_start: Time,
+    #[serde(skip)]
+    pub(super) restarted_children: Vec<String>,
     pub(super) warnings: Vec<String>,
     /// Why the retry may not help.
     pub(super) note: Option<String>,

@@ -51,6 +51,7 @@ pub(super) async fn plan(
         step: plan.failed.step().map(|step| step.name.to_string()),
         event_id: Some(plan.point),
         warnings: plan.warnings(&base, &info).iter().map(ToString::to_string).collect(),
+        restarted_children: plan.restarted_children(&base),
         note: note(&base, &plan),
         ..entry
     }))
