@@ -379,6 +379,20 @@ def test_a_child_is_left_to_the_retry_of_its_parent(shown: Process, shop: Shop) 
     assert RAN["family"] == ["ship", "ship"]
 
 
+def test_an_update_during_the_failed_step_arrives_during_it(shown: Process, shop: Shop) -> None:
+    start(shop, "amended", [ship_after("update")])
+    until(lambda: "ship" in RAN["amended"], "the step runs")
+    shop.do(shop.client.get_workflow_handle("amended").execute_update("amend"))
+    RAN["amended"].append("update")
+    assert closed(shop, "amended") == Status.FAILED
+    REPAIRED.add("amended")
+    retry(shown, "-w", "amended", code=0)
+    assert closed(shop, "amended") == Status.COMPLETED
+    kinds = [event.WhichOneof("attributes") for event in events(shop, "amended")]
+    accepted = kinds.index("workflow_execution_update_accepted_event_attributes")
+    assert kinds.index("activity_task_scheduled_event_attributes") < accepted
+
+
 def fields_of(page: str) -> dict[str, str]:
     """The hidden fields of a page's question."""
     hidden = re.findall(r'type="hidden" name="([\w-]+)" value="([^"]*)"', page.split("<main")[1])

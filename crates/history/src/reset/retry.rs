@@ -104,7 +104,7 @@ fn best_point(base: &ResetBase<'_>, step: &RunStep) -> Option<i64> {
     let is_lost = |other: &RunStep| {
         // It would arrive before the step, where its validator may reject it.
         if other.kind == StepKind::Update {
-            return (start..latest).contains(&other.first) && &*other.name != STREAM_POLL;
+            return (start..step.last).contains(&other.first) && &*other.name != STREAM_POLL;
         }
         let is_waiting = other.kind == StepKind::Timer && (other.is_open() || other.last > latest);
         !other.is_message()
