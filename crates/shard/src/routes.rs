@@ -230,9 +230,14 @@ impl<N: Nodes> Routes<N> {
         shard: ShardId,
         started: Result<Result<StartedTask, StartError>>,
     ) -> Result<Result<StartedTask, StartError>> {
+        let leaderless = Error::Moved { shard, leader: 0 };
         match started {
             Err(_) | Ok(Err(StartError::Unavailable(_))) if !self.leads(shard) => {
                 Err(self.elsewhere(shard))
+            }
+            // After a quick restart, peers may have told this node that it still leads.
+            Ok(Err(StartError::Unavailable(reason))) if reason == leaderless.to_string() => {
+                Err(leaderless)
             }
             Err(error) => Ok(Err(StartError::Unavailable(error.to_string()))),
             started => started,
@@ -245,6 +250,16 @@ mod tests {
     use everspan_peers::FixedNodes;
 
     use super::*;
+
+    #[test]
+    fn a_start_goes_elsewhere_if_the_replica_does_not_lead_as_the_routes_say() {
+        let (routes, shard) =
+            (Routes::new(FixedNodes(vec![1, 2, 3]), vec![1, 2, 3], 1), ShardId(1));
+        routes.learn(shard, 1);
+        let refusal = StartError::Unavailable(Error::Moved { shard, leader: 2 }.to_string());
+        assert!(routes.leads(shard));
+        assert!(matches!(routes.started(shard, Ok(Err(refusal))), Err(Error::Moved { .. })));
+    }
 
     #[test]
     fn who_had_a_shard_may_have_it_still() {
