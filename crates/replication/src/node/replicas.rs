@@ -303,6 +303,9 @@ impl<F: FileSystem> RaftNode<F> {
         if self.amnesia.is_some() {
             self.outbox.clear();
         }
+        // A group may still have this node's former incarnation as a member.
+        let me = self.id();
+        self.outbox.retain(|(_, message)| node_of(message.to) != me);
         let mut messages = joined(std::mem::take(&mut self.outbox));
         messages.iter_mut().for_each(|(_, message)| self.witness.stamp(message));
         messages
