@@ -57,7 +57,7 @@ pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<Strin
     if !data.has_joined() {
         return Err(RecoverError::NeverJoined);
     }
-    // Beside other nodes, it would vote again in groups that rely on what it has forgotten.
+    // Beside other nodes, it would vote again in groups that rely on its lost votes and entries.
     if let Some(reason) = data.amnesia().reason().filter(|_| left.len() > 1) {
         return Err(RecoverError::Amnesia(reason));
     }

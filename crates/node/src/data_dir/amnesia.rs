@@ -1,4 +1,4 @@
-//! The files of a node whose log may lack what it has promised.
+//! The files of a node whose log may have lost votes or acknowledged entries.
 
 use std::{fs, io, path::PathBuf};
 

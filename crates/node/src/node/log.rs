@@ -17,7 +17,7 @@ use crate::{
     reincarnation,
 };
 
-/// Opens the log. If that may lack what it has promised to other nodes, the process starts again as a new incarnation.
+/// Opens the log. If it may have lost votes or acknowledged entries, the process starts again as a new incarnation.
 pub(super) async fn open_log(
     config: &Config,
     data: &DataDir,

@@ -31,7 +31,7 @@ impl<F: FileSystem> RaftNode<F> {
         ids.iter().for_each(|id| self.learn_incarnation(*id));
     }
 
-    /// Why this log may lack what it has promised, if it does. It then takes and sends no messages, and the node must
+    /// Why this log may have lost votes or entries, if so. It then takes and sends no messages, and the node must
     /// return as a new incarnation.
     #[must_use]
     pub fn amnesia(&self) -> Option<&str> {
