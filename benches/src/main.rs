@@ -24,6 +24,7 @@
 //!   ├─▶ lists: lists, counts and the web page over many executions; the cost of indexes
 //!   ├─▶ list_shards: the first page of a list, with few shards and with many
 //!   ├─▶ neighbour: starts of a quiet namespace beside floods of another
+//!   ├─▶ crowd: many open workflows with random keys; a neighbour's timers behind theirs
 //!   ├─▶ sql: `everspan sql` over many runs
 //!   ├─▶ moving: workflows that `everspan import` moves
 //!   ├─▶ backup: echo with a continuous backup and without, in turn
@@ -42,6 +43,7 @@ mod backup;
 mod churn;
 mod concurrency;
 mod connection;
+mod crowd;
 mod failover;
 mod grow;
 mod hot;
@@ -140,6 +142,8 @@ enum Command {
     ListShards(list_shards::ListShards),
     /// Starts of a quiet namespace, while another floods the server with starts, lists or counts
     Neighbour(neighbour::Neighbour),
+    /// Many open workflows with random keys, and a neighbour's timers when they all time out
+    Crowd(crowd::Crowd),
     /// `everspan sql` over many runs, live and archived
     Sql(sql::Sql),
     /// Time and memory of `everspan import`
@@ -295,6 +299,7 @@ async fn run(command: Command) -> Result {
         Command::Lists(lists) => lists.run().await,
         Command::ListShards(lists) => lists.run().await,
         Command::Neighbour(neighbour) => neighbour.run().await,
+        Command::Crowd(crowd) => crowd.run().await,
         Command::Sql(sql) => sql.run().await,
         Command::Moving(moving) => moving.run().await,
         Command::Backup(backup) => backup.print().await,

@@ -346,6 +346,15 @@ impl Server {
         self.pids.iter().try_fold(0, |peak, pid| Ok(memory(*pid, "VmHWM")?.max(peak)))
     }
 
+    /// Bytes that all nodes have written to their files so far, as the page cache counts them.
+    pub(crate) fn bytes_written(&self) -> Result<u64> {
+        self.pids.iter().try_fold(0, |sum, pid| {
+            let io = fs::read_to_string(format!("/proc/{pid}/io"))?;
+            let bytes = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));
+            Ok(sum + bytes.ok_or("the kernel counts no writes")?.parse::<u64>()?)
+        })
+    }
+
     /// Resource use so far, summed over all nodes.
     pub(crate) fn usage(&self) -> Result<Usage> {
         let mut all = Usage {
