@@ -49,9 +49,14 @@ fn manifests() -> Vec<String> {
 
 /// Names of all dependencies in a manifest, of any kind.
 fn dependencies(manifest: &DocumentMut) -> BTreeSet<String> {
-    ["dependencies", "dev-dependencies", "build-dependencies"]
-        .iter()
-        .filter_map(|table| manifest.get(table)?.as_table_like())
+    const KINDS: [&str; 3] = ["dependencies", "dev-dependencies", "build-dependencies"];
+    let targets = manifest.get("target").and_then(|targets| targets.as_table_like());
+    let targets = targets.into_iter().flat_map(|targets| targets.iter().map(|(_, one)| one));
+    targets
+        .chain([manifest.as_item()])
+        .flat_map(|scope| {
+            KINDS.into_iter().filter_map(move |kind| scope.get(kind)?.as_table_like())
+        })
         .flat_map(|table| table.iter().map(|(name, _)| name.to_owned()))
         .collect()
 }
@@ -152,6 +157,17 @@ fn every_dependency_is_used_and_explained() {
         .flat_map(|row| code(&row[0]))
         .collect();
     assert_eq!(explained, used, "docs/internals/dependencies.md, and what members use");
+}
+
+/// Only a build on a Mac or on Alpine would show that a workspace lacks the patch.
+#[test]
+fn no_workspace_needs_protoc() {
+    for folder in [".", "deploy/cargo", "fuzz"] {
+        let manifest = manifest(&format!("{folder}/Cargo.toml"));
+        let path = manifest["patch"]["crates-io"]["protobuf-build"]["path"].as_str().unwrap();
+        assert!(root().join(folder).join(path).join("Cargo.toml").exists(), "{folder}");
+    }
+    assert!(!read("Cargo.lock").contains("[[patch.unused]]"));
 }
 
 #[test]
