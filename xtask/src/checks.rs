@@ -102,6 +102,7 @@ fn python() -> Result<PathBuf> {
 pub(crate) fn ci() -> Result {
     run(cargo().args(["fmt", "--all", "--check"]))?;
     run(cargo().args(["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))?;
+    macos()?;
     deny()?;
     ruff()?;
     run(Command::new(python()?).args(["-m", "mypy"]).current_dir(root()))?;
@@ -109,6 +110,18 @@ pub(crate) fn ci() -> Result {
     run(Command::new(binaries()?.join("everspan-benches"))
         .arg("instructions")
         .env("EVERSPAN_BIN", binaries()?.join("everspan")))
+}
+
+/// Type-checks the server for macOS, on any machine.
+fn macos() -> Result {
+    const TARGET: &str = "aarch64-apple-darwin";
+    // A toolchain without rustup may have the target too. If not, cargo says what is missing.
+    if succeeds(Command::new("rustup").arg("--version")) {
+        run(Command::new("rustup").args(["target", "add", TARGET]))?;
+    }
+    run(cargo()
+        .args(["clippy", "--config", "xtask/macos.toml", "--workspace", "--bin", "everspan"])
+        .args(["--target", TARGET, "--", "-D", "warnings"]))
 }
 
 /// Checks the Python code of the tests, the examples and the benchmarks with ruff, as `tests/ruff.toml` says.

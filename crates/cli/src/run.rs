@@ -21,6 +21,10 @@ pub fn run() -> ExitCode {
     let line = temporal::ordered(test_server::named(std::env::args_os()), Cli::command);
     let cli = Cli::try_parse_from(&line)
         .unwrap_or_else(|error| temporal_only::explain(error, &line).exit());
+    // macOS begins with 256. A replay leaves the limit alone, since the user's worker would inherit it.
+    if !matches!(cli.command, Command::Replay(_)) {
+        everspan_listen::raise_open_files();
+    }
     let outcome = match cli.command {
         Command::Config => {
             // A closed pipe is not an error.

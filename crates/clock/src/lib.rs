@@ -28,6 +28,7 @@ use std::{
 
 use everspan_base::Time;
 use parking_lot::Mutex;
+use rustix::time::{ClockId, clock_gettime};
 use tracing::{info, warn};
 
 pub use wrong::set_ahead;
@@ -101,15 +102,11 @@ impl Clock {
 #[must_use]
 pub fn counted() -> Duration {
     #[cfg(target_os = "linux")]
-    {
-        let at = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        Duration::new(at.tv_sec.unsigned_abs(), u32::try_from(at.tv_nsec).unwrap_or(0))
-    }
+    let at = clock_gettime(ClockId::Boottime);
+    // On macOS this clock counts sleep, and `Instant` does not.
     #[cfg(not(target_os = "linux"))]
-    {
-        static BEGAN: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
-        BEGAN.elapsed()
-    }
+    let at = clock_gettime(ClockId::Monotonic);
+    Duration::new(at.tv_sec.unsigned_abs(), u32::try_from(at.tv_nsec).unwrap_or(0))
 }
 
 /// The time of this node, the same for all threads.
@@ -166,6 +163,13 @@ mod tests {
         assert_eq!(clock.now(at(10_005), after(5)), (at(10_005), None));
         assert_eq!(clock.now(at(13_606), after(6)), (at(13_606), Some(Jump::Ahead(HOUR))));
         assert_eq!(clock.now(at(13_607), after(7)), (at(13_607), None));
+    }
+
+    #[test]
+    fn a_weekend_of_sleep_is_no_jump() {
+        let (mut clock, weekend) = (Clock::default(), 3 * 24 * 3_600);
+        clock.now(at(10_000), after(0));
+        assert_eq!(clock.now(at(10_000 + weekend), after(weekend)), (at(10_000 + weekend), None));
     }
 
     #[test]

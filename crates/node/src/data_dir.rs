@@ -46,6 +46,8 @@ use crate::{abandoned, privacy};
 
 /// Directory in the root of a new file system.
 const LOST_AND_FOUND: &str = "lost+found";
+/// File that the Finder of macOS leaves in a folder that it has shown.
+const FINDER_FILE: &str = ".DS_Store";
 
 /// File that exists from a recovery until the cluster has counted for its concurrency limits again.
 const RECOVERED: &str = "recovered";
@@ -321,7 +323,10 @@ pub(crate) fn stored_identity(path: &Path) -> Option<Identity> {
 fn is_vacant(path: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name();
-        if ![LOCK, LOST_AND_FOUND, &unfinished(IDENTITY)].iter().any(|known| name == **known) {
+        if ![LOCK, LOST_AND_FOUND, FINDER_FILE, &unfinished(IDENTITY)]
+            .iter()
+            .any(|known| name == **known)
+        {
             return Ok(false);
         }
     }

@@ -18,7 +18,7 @@ const DEPTH: u32 = 3;
 
 /// Lets no other user read the files that this process creates.
 pub fn keep_private() {
-    umask(Mode::from_raw_mode(SHARED));
+    umask(Mode::RWXG | Mode::RWXO);
 }
 
 /// Removes other users' access to a data directory. If only its group has access, an operator chose that, and
@@ -27,7 +27,7 @@ pub(crate) fn restrict(dir: &Path) {
     let restricted = fs::metadata(dir).and_then(|found| match found.mode() {
         mode if mode & OTHERS != 0 => restrict_all(dir, DEPTH),
         mode if mode & SHARED != 0 => {
-            umask(Mode::from_raw_mode(OTHERS | 0o020));
+            umask(Mode::WGRP | Mode::RWXO);
             Ok(())
         }
         _ => Ok(()),

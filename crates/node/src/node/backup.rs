@@ -45,9 +45,19 @@ pub(super) fn options(
 
 /// Identifies a directory until the machine restarts. No copy has the same value, not even one of the whole disk.
 fn origin(directory: &Path) -> std::io::Result<String> {
-    let (boot, found) =
-        (fs::read_to_string("/proc/sys/kernel/random/boot_id")?, fs::metadata(directory)?);
+    let (boot, found) = (boot_id()?, fs::metadata(directory)?);
     Ok(format!("{}-{}-{}", boot.trim(), found.dev(), found.ino()))
+}
+
+#[cfg(not(target_os = "macos"))]
+fn boot_id() -> std::io::Result<String> {
+    fs::read_to_string("/proc/sys/kernel/random/boot_id")
+}
+
+#[cfg(target_os = "macos")]
+fn boot_id() -> std::io::Result<String> {
+    use sysctl::{Ctl, Sysctl};
+    Ctl::new("kern.bootsessionuuid").and_then(|id| id.value_string()).map_err(std::io::Error::other)
 }
 
 /// Starts the backup's tasks on a runtime.

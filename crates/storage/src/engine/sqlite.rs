@@ -331,12 +331,20 @@ fn writer(file: &Path, cache_bytes: u64) -> rusqlite::Result<Connection> {
     Ok(db)
 }
 
+fn open_connection(file: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
+    let db = Connection::open_with_flags(file, flags)?;
+    db.busy_timeout(BUSY)?;
+    // A plain sync leaves data in a Mac's drive cache. A reader syncs too, if it is the last to close.
+    db.pragma_update(None, "fullfsync", true)?;
+    db.pragma_update(None, "checkpoint_fullfsync", true)?;
+    Ok(db)
+}
+
 fn open_to_write(file: &Path, journal_mode: &str) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
         | OpenFlags::SQLITE_OPEN_CREATE
         | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let db = Connection::open_with_flags(file, flags)?;
-    db.busy_timeout(BUSY)?;
+    let db = open_connection(file, flags)?;
     db.pragma_update(None, "page_size", PAGE)?;
     db.pragma_update(None, "auto_vacuum", "INCREMENTAL")?;
     db.pragma_update_and_check(None, "journal_mode", journal_mode, |_| Ok(()))?;
@@ -356,8 +364,7 @@ fn create_tables(db: &mut Connection) -> rusqlite::Result<()> {
 
 fn reader(file: &Path) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let db = Connection::open_with_flags(file, flags)?;
-    db.busy_timeout(BUSY)?;
+    let db = open_connection(file, flags)?;
     db.pragma_update(None, "cache_size", cache_size(READER_CACHE))?;
     db.pragma_update(None, "query_only", true)?;
     Ok(db)
