@@ -20,7 +20,7 @@ impl MetaHandle {
 
     /// Records that this node has a store for a continuous backup.
     pub fn record_store(&self) {
-        self.has_store.store(true, Ordering::Relaxed);
+        self.has_store.store(true, Ordering::Release);
     }
 
     /// True if load balancers should send clients here. A new or restored cluster with a store must first own that:
@@ -31,7 +31,7 @@ impl MetaHandle {
         let is_newcomer = !snapshot.has_stored_role() || snapshot.restore.is_some();
         let is_forced = snapshot.claim(&StoreName::Backup).is_some_and(|claim| claim.is_forced);
         let awaits_store =
-            self.has_store.load(Ordering::Relaxed) && snapshot.role.writes().is_none();
+            self.has_store.load(Ordering::Acquire) && snapshot.role.writes().is_none();
         snapshot.mode().takes_changes() && (is_forced || !is_newcomer || !awaits_store)
     }
 

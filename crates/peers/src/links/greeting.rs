@@ -46,13 +46,13 @@ impl Peers {
     /// protocol must not be sent, or written where another node's replica would read them.
     #[must_use]
     pub fn protocol(&self) -> u8 {
-        self.inner.protocol.load(Ordering::Relaxed)
+        self.inner.protocol.load(Ordering::Acquire)
     }
 
     /// Records that all nodes speak a protocol. This is final.
     pub fn raise_protocol(&self, to: u8) {
         let to = to.min(self.inner.speaks);
-        if self.inner.protocol.fetch_max(to, Ordering::Relaxed) < to {
+        if self.inner.protocol.fetch_max(to, Ordering::AcqRel) < to {
             info!(protocol = to, "all nodes speak this protocol now");
         }
     }

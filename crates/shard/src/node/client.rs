@@ -194,12 +194,12 @@ impl Shards {
 
     /// Records whether the cluster's role freezes its shards.
     pub fn set_frozen(&self, is_frozen: bool) {
-        self.inner.is_frozen.store(is_frozen, Ordering::Relaxed);
+        self.inner.is_frozen.store(is_frozen, Ordering::Release);
     }
 
     /// True if the cluster's role freezes its shards. Slots that are between two shards then stay there.
     pub(crate) fn is_frozen(&self) -> bool {
-        self.inner.is_frozen.load(Ordering::Relaxed)
+        self.inner.is_frozen.load(Ordering::Acquire)
     }
 
     /// Planned moves of slots between shards.
