@@ -7,6 +7,7 @@ import pathlib
 import pytest
 import requests
 
+import harness
 from nodes import Node
 from nodes import cluster as make
 from polling import becomes, until
@@ -83,6 +84,26 @@ def test_the_values_of_the_founding_win_over_settings(tmp_path: pathlib.Path) ->
         cluster.stop()
 
 
+def test_a_name_that_does_not_resolve_is_logged(tmp_path: pathlib.Path) -> None:
+    cluster = make(tmp_path)
+    first = cluster.nodes[0]
+    # The label is too long for DNS, so the resolver asks no server.
+    unknown = f"{'x' * 64}.invalid:7253"
+    nodes = f"1={cluster.founders[1]},2={cluster.founders[2]},3={unknown}"
+    first.environment = {"EVERSPAN_CLUSTER_NODES": nodes}
+
+    def warnings() -> list[str]:
+        return [line for line in first.log.read_text().splitlines() if "does not resolve" in line]
+
+    first.spawn()
+    try:
+        until(warnings, first.tail)
+    finally:
+        first.kill9()
+    [warning] = warnings()
+    assert unknown in warning
+
+
 def test_statuses_follow_the_loss_of_nodes(tmp_path: pathlib.Path) -> None:
     with make(tmp_path) as cluster:
         first, second, third = cluster.nodes
@@ -91,6 +112,10 @@ def test_statuses_follow_the_loss_of_nodes(tmp_path: pathlib.Path) -> None:
             urls = (f"http://{first.http}/{path}" for path in ("readyz", "quorumz", "primaryz"))
             return [requests.get(url, timeout=10).status_code for url in urls]
 
+        def exit_codes() -> list[int]:
+            check = ["server", "--config", first.config, "--check-health"]
+            return [harness.run_everspan(*check, *more).returncode for more in ([], ["--quorum"])]
+
         def states() -> list[str]:
             return [line.split()[3] for line in cluster.command("nodes").stdout.splitlines()[1:]]
 
@@ -98,8 +123,10 @@ def test_statuses_follow_the_loss_of_nodes(tmp_path: pathlib.Path) -> None:
         third.kill9()
         becomes(states, ["up", "up", "down"])
         becomes(checks, [200, 200, 200])
+        becomes(exit_codes, [0, 0])
         second.kill9()
         becomes(checks, [200, 503, 503])
+        assert exit_codes() == [0, 1]
         third.start()
         becomes(checks, [200, 200, 200])
 

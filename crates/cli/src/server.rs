@@ -28,6 +28,9 @@ pub(crate) struct ServerArgs {
     /// Start nothing; succeed if the node that runs with this configuration is ready
     #[arg(long)]
     pub(crate) check_health: bool,
+    /// With --check-health: also fail while the node reaches no majority, without which shards have no leader
+    #[arg(long, requires = "check_health")]
+    pub(crate) quorum: bool,
     /// Stop when standard input ends
     #[arg(long, hide = true)]
     pub(crate) stop_at_eof: bool,
@@ -63,7 +66,8 @@ pub(crate) struct RecoverArgs {
 pub(crate) fn run(args: &ServerArgs) -> Result<(), CommandError> {
     let file = args.config.as_deref();
     if args.check_health {
-        return check_health(&Config::load(file, environment())?);
+        let path = if args.quorum { "/quorumz" } else { "/readyz" };
+        return check_health(&Config::load(file, environment())?, path);
     }
     let AutoSetup { config, ignored } = match &args.auto_setup {
         Some(home) => AutoSetup::load(file, environment(), home)?,
@@ -96,9 +100,9 @@ pub(crate) fn run(args: &ServerArgs) -> Result<(), CommandError> {
 }
 
 /// Uses the HTTP port, whose health checks need neither credentials nor a client's certificate.
-fn check_health(config: &Config) -> Result<(), CommandError> {
+fn check_health(config: &Config, path: &str) -> Result<(), CommandError> {
     let address = &config.http.address;
-    let probe = |has_tls| everspan_listen::probe(address, "/readyz", has_tls);
+    let probe = |has_tls| everspan_listen::probe(address, path, has_tls);
     let has_tls = config.tls.certificate.path().is_some();
     // A container may run its node with another file than its health check.
     let problem = match probe(has_tls).or_else(|error| probe(!has_tls).map_err(|_| error)) {
@@ -106,7 +110,7 @@ fn check_health(config: &Config) -> Result<(), CommandError> {
             println("ready");
             return Ok(());
         }
-        Ok(status) => format!("the node at {address} is not ready: HTTP status {status}"),
+        Ok(status) => format!("the node at {address} is not ready: HTTP status {status} of {path}"),
         Err(error) => format!("no health check at {address}: {error}"),
     };
     Err(CommandError::Message(problem))

@@ -16,10 +16,17 @@ use crate::{
 /// The variable of `drills.enabled`. A local cluster allows drills unless it is set.
 const DRILLS_VARIABLE: &str = "EVERSPAN_DRILLS_ENABLED";
 
+/// Names the file from which development servers begin. The image sets it: variables of settings would also override
+/// the files of other servers.
+pub(crate) const CONFIG_VARIABLE: &str = "EVERSPAN_DEV_CONFIG";
+
 /// Flags of `everspan dev`. Without a flag, the environment sets the value
-/// (`EVERSPAN_SECTION_KEY`), or else the default applies.
+/// (`EVERSPAN_SECTION_KEY`), then the file, or else the default applies.
 #[derive(Debug, Default, Args)]
 pub struct DevArgs {
+    /// Configuration file; variables and flags override it
+    #[arg(long, value_name = "FILE", env = CONFIG_VARIABLE)]
+    pub config: Option<PathBuf>,
     /// Data directory [default: ./everspan-data]
     #[arg(long, value_name = "DIR", conflicts_with = "ephemeral")]
     pub data_dir: Option<PathBuf>,
@@ -89,7 +96,7 @@ impl DevArgs {
     /// Builds the configuration from these flags and the environment.
     ///
     /// # Errors
-    /// If a variable is invalid, or settings contradict each other.
+    /// If the file or a variable is invalid, or settings contradict each other.
     pub fn config(
         &self,
         environment: impl IntoIterator<Item = (String, String)>,
@@ -100,7 +107,7 @@ impl DevArgs {
         if allows_drills && !environment.iter().any(|(name, _)| name == DRILLS_VARIABLE) {
             environment.push((DRILLS_VARIABLE.into(), "true".into()));
         }
-        let mut config = Config::load(None, environment)?;
+        let mut config = Config::load(self.config.as_deref(), environment)?;
         if let Some(dir) = &self.data_dir {
             config.node.data_dir.clone_from(dir);
         }

@@ -9,7 +9,12 @@ use clap::{Args, ValueEnum};
 use everspan_listen::Address;
 use serde_json::Value;
 
-use crate::{addresses::host, args::DevArgs, fault_args::FaultArgs, web_ui::WebUiArgs};
+use crate::{
+    addresses::host,
+    args::{CONFIG_VARIABLE, DevArgs},
+    fault_args::FaultArgs,
+    web_ui::WebUiArgs,
+};
 use everspan_client::IgnoredGlobalFlags;
 use everspan_config::{LogFormat, LogLevel, NamespaceName, SearchAttribute, TranslatedSettings};
 
@@ -52,6 +57,9 @@ pub struct StartDevArgs {
     /// Skip time, as with `everspan dev --time-skipping`: the real command has no such flag
     #[arg(long, conflicts_with = "db_filename")]
     time_skipping: bool,
+    /// Configuration file, which also sets the HTTP port unless a flag names one: the real command has no such flag
+    #[arg(long, value_name = "FILE", env = CONFIG_VARIABLE)]
+    config: Option<PathBuf>,
     #[command(flatten)]
     faults: FaultArgs,
     #[command(flatten)]
@@ -152,7 +160,9 @@ impl StartDevArgs {
             ip: Some(self.ip.clone()),
             nodes: 1,
             port: Some(self.port),
-            http_port: Some(http_port),
+            // A health check finds the port in the file.
+            http_port: (http_port != 0 || self.config.is_none()).then_some(http_port),
+            config: self.config.clone(),
             namespace: self.namespace.clone(),
             search_attribute: self.search_attribute.clone(),
             log_format: Some(match self.log_format {

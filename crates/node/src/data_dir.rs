@@ -110,11 +110,8 @@ impl DataDir {
     /// # Errors
     /// If no temporary directory can be created.
     pub fn ephemeral(shards: Option<u32>) -> Result<Self, Error> {
-        let failed = |e: io::Error| Error::Io {
-            dir: std::env::temp_dir(),
-            action: "make a temporary directory".into(),
-            reason: e.to_string(),
-        };
+        let failed =
+            |e: io::Error| Error::io(&std::env::temp_dir(), "make a temporary directory", &e);
         let temporary =
             tempfile::Builder::new().prefix(abandoned::PREFIX).tempdir().map_err(failed)?;
         let path = temporary.path().to_owned();
@@ -129,10 +126,7 @@ impl DataDir {
         shards: Option<u32>,
         temporary: Option<tempfile::TempDir>,
     ) -> Result<Self, Error> {
-        let failed = |action: &str| {
-            let (dir, action) = (path.to_owned(), action.to_owned());
-            move |e: io::Error| Error::Io { dir, action, reason: e.to_string() }
-        };
+        let failed = |action: &'static str| move |e: io::Error| Error::io(path, action, &e);
         if path.is_file() {
             return Err(Error::File { path: path.to_owned(), is_sqlite: is_sqlite(path) });
         }
@@ -196,7 +190,7 @@ impl DataDir {
     }
 
     fn cannot(&self, action: &str, e: &io::Error) -> Error {
-        Error::Io { dir: self.path.clone(), action: action.into(), reason: e.to_string() }
+        Error::io(&self.path, action, e)
     }
 
     /// True if the node has taken part in its cluster before. Other nodes may rely on what it acknowledged.

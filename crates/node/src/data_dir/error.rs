@@ -1,8 +1,12 @@
 //! Why a data directory cannot be used.
 
-use std::path::PathBuf;
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
 
-use super::files::{FORMAT_NEWEST, IDENTITY};
+use super::files::{FORMAT_NEWEST, IDENTITY, LOCK};
 
 /// Reasons why a data directory cannot be used. Every message names the directory.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -85,4 +89,25 @@ pub enum Error {
         stored: String,
         wanted: String,
     },
+}
+
+impl Error {
+    pub(super) fn io(dir: &Path, action: &str, error: &io::Error) -> Self {
+        let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
+        let owner = is_denied.then(|| describe_other_owner(dir)).flatten().unwrap_or_default();
+        Self::Io { dir: dir.to_owned(), action: action.into(), reason: format!("{error}{owner}") }
+    }
+}
+
+/// Names both users, if another one owns the directory or its files. For a missing directory, its parent counts.
+fn describe_other_owner(dir: &Path) -> Option<String> {
+    let user = rustix::process::geteuid().as_raw();
+    let dir = std::path::absolute(dir).ok()?;
+    let nearest = dir.ancestors().find(|path| path.exists())?.to_owned();
+    [nearest, dir.join(LOCK), dir.join(IDENTITY)].iter().find_map(|path| {
+        let (owner, path) = (fs::metadata(path).ok()?.uid(), path.display());
+        (owner != user).then(|| {
+            format!("; the server runs as user {user}, but {path} belongs to user {owner}")
+        })
+    })
 }

@@ -38,10 +38,7 @@ pub(super) fn lock(
     wait: Duration,
     waits: impl FnOnce(),
 ) -> Result<(File, Eras), Error> {
-    let failed = |action: &str| {
-        let (dir, action) = (path.to_owned(), action.to_owned());
-        move |e: io::Error| Error::Io { dir, action, reason: e.to_string() }
-    };
+    let failed = |action: &'static str| move |e: io::Error| Error::io(path, action, &e);
     let mut file = OpenOptions::new()
         .read(true)
         .write(true)

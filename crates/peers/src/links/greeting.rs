@@ -165,6 +165,7 @@ impl Peers {
     ) {
         let mut last_trip = TIMEOUT;
         let mut refused = String::new();
+        let mut was_silent = false;
         loop {
             let (sent_at, began) = (wall(), now());
             let (late, news) = self.inner.watch.lock().news();
@@ -187,6 +188,11 @@ impl Peers {
             if is_troubled {
                 trouble.notify_waiters();
             }
+            let is_silent = !matches!(answer, Ok(Ok(_)));
+            if is_silent && !was_silent {
+                tokio::spawn(warn_if_unresolved(node, heartbeats.dialer.uri.clone()));
+            }
+            was_silent = is_silent;
             match answer {
                 Ok(Ok(hello)) => {
                     let hello = hello.into_inner();
@@ -253,6 +259,14 @@ impl Peers {
             }
             self.pause(node, news, [&heartbeats, &meta]).await;
         }
+    }
+}
+
+/// Looks the name up itself, since a resolver may take longer to fail than a heartbeat waits.
+async fn warn_if_unresolved(node: u64, uri: http::Uri) {
+    let Some(address) = uri.authority().map(http::uri::Authority::as_str) else { return };
+    if let Err(error) = tokio::net::lookup_host(address).await {
+        warn!(node, address, %error, "the name of another node does not resolve");
     }
 }
 
