@@ -30,10 +30,11 @@ from temporalio.common import PinnedVersioningOverride, Priority, WorkerDeployme
 from temporalio.service import RPCError
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 
+import deployments
 from concurrency_limits import Limits
 from harness import binary, process
 from helpers import await_event, working
-from permit_holders import HOUR, Gate, Holder, attempt, begins, has_begun, hold, of_customer, order
+from permit_holders import HOUR, Gate, Holder, attempt, begins, has_begun, hold, of_customer, order, reset
 from polling import eventually
 
 pytestmark = pytest.mark.everspan
@@ -41,6 +42,8 @@ pytestmark = pytest.mark.everspan
 QUEUE = "q"
 BY_KEY = {"by_fairness_key": True}
 JOBS = {"workflow_type": "Job"}
+# Workflow IDs on the two sides of a ramp of 50%.
+RAMPED, UNRAMPED = ['job-0', 'job-1'], ['job-3', 'job-4']
 # The worker's own record of what it ran.
 BEGAN: list[str] = []
 
@@ -250,6 +253,44 @@ async def test_a_version_without_workers_leaves_the_places_to_others(shop: Shop)
     await shop.start("Job", "current")
     await ran(1)
     assert BEGAN == ["current"]
+
+
+@pytest.mark.parametrize("yields_first", [False, True])
+async def test_a_ramp_to_a_version_without_workers_holds_up_no_others(shop: Shop, yields_first: bool) -> None:
+    await shop.limit(1, **BY_KEY)
+    deployment = deployments.Shop(shop.client, "ramped")
+    async with deployment.workers("1"):
+        pass
+    if not yields_first:
+        await deployment.ramp("1", 50)
+    for name in RAMPED + UNRAMPED:
+        await shop.start("Job", name, task_queue="ramped")
+        await eventually(lambda: shop.limits.gate("a", **BY_KEY)["holders"], "the first grant")
+    if yields_first:
+        await (await shop.start("Job", "passer", arg=0)).result()
+        await deployment.ramp("1", 50)
+    async with working(shop.client, "ramped", [Job], [note]):
+        await ran(len(UNRAMPED))
+    assert sorted(BEGAN) == UNRAMPED
+
+
+async def test_a_reset_of_a_closed_descendant_borrows_again(shop: Shop) -> None:
+    gate = await shop.limit(1, **BY_KEY)
+    family = [await shop.running("Holder", "root")]
+    for name in "child", "grandchild":
+        await order(family[-1], "child", name, None, {})
+        await await_event(family[-1], "CHILD_WORKFLOW_EXECUTION_STARTED")
+        family.append(shop.client.get_workflow_handle(name))
+        await begins(family[-1])
+    for member in family[:0:-1]:
+        await member.terminate()
+    await shop.start("Holder", "stranger")
+    for member in family[1:]:
+        await gate.has(["root"], ["stranger"])
+        await reset(shop.client, member)
+        await begins(member)
+        await gate.has(["root", member.id], ["stranger"])
+        await member.terminate()
 
 
 async def test_a_move_to_a_queue_without_workers_yields_the_place(shop: Shop) -> None:

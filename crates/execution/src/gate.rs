@@ -105,8 +105,8 @@ pub enum GateCall {
 pub struct Declaration {
     pub request: PlaceRequest,
     pub intent: PermitIntent,
-    /// Equal for permits with the same gates, task queue, priority, fairness key and ancestors. What holds up one of
-    /// them would hold up the others.
+    /// Equal for permits with the same gates, task queue, side of a ramp, priority, fairness key and ancestors. What
+    /// holds up one of them would hold up the others.
     pub cohort: u64,
     /// The [`fingerprint`] of the first run ID of a workflow's chain. None for an activity.
     pub chain: Option<u64>,

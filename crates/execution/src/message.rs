@@ -268,6 +268,16 @@ pub enum Body {
         time: Time,
         is_first: bool,
     },
+    /// A gate counts this permit of the receiver, which declares it again. Sent since protocol 14, like the next: see
+    /// [`everspan_types::wire::PERMIT_AUDITS`].
+    CheckPermit {
+        gate: GateId,
+        number: u64,
+        /// True if its grant or its release may be lost.
+        is_after_loss: bool,
+    },
+    /// The sender, a reset run, asks for a [`Body::Lineage`]. Each of its ancestors adds itself, and passes this on.
+    TraceLineage { parent_workflow_id: String, ancestors: Vec<u64>, first_run_id: String },
 }
 
 /// The sender of a message that needs no event.
@@ -376,6 +386,8 @@ impl Message {
             Body::Queued { .. } => "Queued",
             Body::Lineage { .. } => "Lineage",
             Body::Ticket { .. } => "Ticket",
+            Body::CheckPermit { .. } => "CheckPermit",
+            Body::TraceLineage { .. } => "TraceLineage",
         }
     }
 
@@ -488,7 +500,16 @@ impl Message {
                 Some(self.answer(Body::Missing { has_started: true }))
             }
             Body::WatchScheduled { .. } => Some(self.not_started()),
-            Body::Grant { ref gate, number } => {
+            Body::TraceLineage { ref parent_workflow_id, ref ancestors, ref first_run_id }
+                if !ancestors.is_empty() =>
+            {
+                let (ancestors, first_run_id) = (ancestors.clone(), first_run_id.clone());
+                let mut answer = self.answer(Body::Lineage { ancestors, first_run_id });
+                answer.sender.workflow_id.clone_from(parent_workflow_id);
+                Some(Message { run_id: None, ..answer })
+            }
+            Body::Grant { ref gate, number }
+            | Body::CheckPermit { ref gate, number, is_after_loss: true } => {
                 let release = GateCall::Release(PermitId { run_id: self.run_id?, number });
                 Some(Self::to_gate(self.namespace, &self.workflow_id, gate.clone(), release))
             }

@@ -4,6 +4,7 @@
 //! from the state and sends the difference to the gates. So no way to end can leak a place. A task that waits for a
 //! place has no offer and no row in the backlog.
 
+mod audit;
 mod family;
 mod imported;
 mod lineage;
@@ -130,14 +131,9 @@ impl Transaction<'_> {
         let (mut outdated, mut moved) = (Vec::new(), Vec::new());
         for owner in self.changed_owners() {
             let (limits, now) = (self.ctx.concurrency, self.wall_clock());
-            let Some(PermitPlan { next, calls, .. }) = PermitPlan::of(
-                self.state,
-                limits,
-                owner,
-                now,
-                self.permit_check,
-                Some(self.ctx.protocol),
-            ) else {
+            let Some(PermitPlan { next, calls, .. }) =
+                PermitPlan::of(self.state, limits, owner, now, self.permit_check, Some(self.ctx))
+            else {
                 continue;
             };
             let before = self.offerable_task(owner);

@@ -209,6 +209,7 @@ impl<D: Driver> Replica<D> {
             }
             Input::Give { slots, to } => self.order_giving(at, slots, to),
             Input::NodesChanged => self.offer_soft(),
+            Input::AuditGates => self.audit_gates(),
             Input::ConcurrencyChanged => self.on_concurrency_changed(at),
             Input::Delivered { to, term, taken } => self.delivered(at, to, term, taken),
             Input::Fetched { number, page, others } => self.take_rows(number, page, &others),

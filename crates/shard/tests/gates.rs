@@ -531,6 +531,12 @@ fn golden_rosters() {
             first_run_id: "first".into(),
         },
         Body::Ticket { request_id: "start".into(), time: NOW, is_first: true },
+        Body::CheckPermit { gate: gate("a"), number: 1, is_after_loss: true },
+        Body::TraceLineage {
+            parent_workflow_id: "parent".into(),
+            ancestors: vec![7],
+            first_run_id: "first".into(),
+        },
     ]);
     let plain = Message::review_permits(NAMESPACE, "order", permit(1).run_id);
     let messages: Vec<_> = bodies.map(|body| Message { body, ..plain.clone() }).collect();

@@ -4,7 +4,10 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use everspan_execution::message::{Body, Message};
+use everspan_execution::{
+    message::{Body, Message},
+    waits::check_message,
+};
 use everspan_proto::{
     command::{
         Command, CompleteWorkflowExecutionCommandAttributes,
@@ -196,6 +199,13 @@ impl Family {
         }
     }
 
+    fn finish_audit(&mut self) {
+        while let Some(step) = self.shard.continue_audit().unwrap() {
+            self.commit(step.outcome.unwrap_or_default());
+        }
+        self.deliver();
+    }
+
     pub(crate) fn begin(&mut self, call: impl ShardCall) -> Vec<Effect> {
         let (namespace, new_run) = (NAMESPACE, self.new_run());
         let starting =
@@ -206,13 +216,17 @@ impl Family {
     }
 
     fn start(&mut self, id: &str) {
+        self.start_on(id, "q");
+        self.deliver();
+    }
+
+    fn start_on(&mut self, id: &str, task_queue: &str) {
         self.begin(api::StartWorkflowExecutionRequest {
             workflow_id: id.into(),
             workflow_type: Some(WorkflowType { name: LIMITED.into() }),
-            task_queue: queue("q"),
+            task_queue: queue(task_queue),
             ..Default::default()
         });
-        self.deliver();
     }
 
     pub(crate) fn call(&mut self, id: &str, call: impl ShardCall) {
@@ -371,5 +385,57 @@ fn a_shared_place_of_the_previous_protocol_becomes_a_loan() {
         family.work(id, vec![command]);
         family.deliver();
         assert_eq!(family.gate(), gate, "after {id}");
+    }
+}
+
+#[test]
+fn a_holder_of_the_previous_protocol_yields_after_an_audit() {
+    let mut family = Family::new(one_place(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
+    family.start_on("idle", "without workers");
+    family.start("waiter");
+    let mut family = family.speaking(PROTOCOL);
+    family.shard.gates.load(&family.shard.table).unwrap();
+    assert_eq!(family.gate(), ["idle", "waiter"]);
+    family.finish_audit();
+    assert!(family.wake_next(Duration::from_secs(1)));
+    family.deliver();
+    assert_eq!(family.gate(), ["waiter", ""]);
+}
+
+#[test]
+fn an_audit_repairs_the_loss_of_any_message() {
+    let end = api::TerminateWorkflowExecutionRequest::default;
+    for lost in 1.. {
+        let (mut family, mut sent) = (Family::new(one_place(ConcurrencyState::Active)), 0);
+        for step in 0..6 {
+            match step {
+                0 => family.start_on("away", "q"),
+                1 => family.start_on("holder", "other"),
+                2 => {
+                    family.wake_next(Duration::from_secs(1));
+                }
+                3 => family.start_on("last", "q"),
+                4 => family.call("away", end()),
+                _ => family.call("holder", end()),
+            }
+            while let Some(message) = family.messages.pop_front() {
+                sent += 1;
+                if sent != lost {
+                    family.receive(message);
+                }
+            }
+        }
+        family.shard.gates.request_audit_after_loss();
+        family.finish_audit();
+        family.receive(check_message(family.runs[2].state().at_event(0), true));
+        family.deliver();
+        assert_eq!(family.gate(), ["last", ""], "without message {lost}");
+        family.work("last", vec![completion()]);
+        family.deliver();
+        assert_eq!(family.shard.table.scan(b"g", b"h", 9, false).unwrap(), []);
+        if sent < lost {
+            assert!(sent >= 9, "requests, grants, a yield and releases");
+            break;
+        }
     }
 }

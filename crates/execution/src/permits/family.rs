@@ -64,10 +64,8 @@ impl State {
             // After a reset, another run is the parent.
             id => id == self.info.first_run_id.to_string(),
         };
-        // Places do not cross namespaces.
-        let parent =
-            self.info.parent.as_ref().filter(|parent| parent.namespace == self.info.namespace);
-        parent.is_some_and(|parent| parent.workflow_id == sender.workflow_id && is_its_run(parent))
+        self.parent_in_namespace()
+            .is_some_and(|parent| parent.workflow_id == sender.workflow_id && is_its_run(parent))
     }
 
     /// Only records the ancestors' gates. For an imported run that has not begun: others use [`Transaction::inherit_places`].

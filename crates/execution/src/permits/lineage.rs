@@ -5,8 +5,8 @@ use everspan_types::Time;
 use super::order::CONTEST;
 use crate::{
     gate::fingerprint,
-    message::Body,
-    state::{State, permits::WORKFLOW},
+    message::{Body, Message},
+    state::{Parent, State, permits::WORKFLOW},
     transaction::Transaction,
 };
 
@@ -17,6 +17,51 @@ impl State {
     /// See [`crate::gate::Declaration::chain`].
     pub(super) fn chain(&self) -> u64 {
         fingerprint(self.info.first_run_id.0.as_bytes())
+    }
+
+    /// The question for the ancestors, if this is a reset child without any. A run forgets them when it closes.
+    #[must_use]
+    pub fn lineage_question(&self) -> Option<Message> {
+        let info = &self.info;
+        let lacks_ancestors =
+            self.permits.get(&WORKFLOW).is_none_or(|own| own.standing.ancestors.is_empty());
+        let parent = self
+            .parent_in_namespace()
+            .filter(|_| lacks_ancestors && info.original_start_time.is_some())?;
+        Some(Message {
+            namespace: info.namespace,
+            workflow_id: parent.workflow_id.clone(),
+            run_id: Some(parent.run_id),
+            sender: self.at_event(0),
+            body: Body::TraceLineage {
+                parent_workflow_id: parent.workflow_id.clone(),
+                ancestors: Vec::new(),
+                first_run_id: info.first_run_id.to_string(),
+            },
+        })
+    }
+
+    /// Adds this run to a [`Body::TraceLineage`]. Returns the question to its parent, or else the answer.
+    #[must_use]
+    pub fn trace_lineage(&self, mut question: Message) -> Option<Message> {
+        let Body::TraceLineage { ancestors, .. } = &mut question.body else { return None };
+        // Adoptions after resets can make a circle of parents.
+        let is_new = !ancestors.contains(&self.chain());
+        ancestors.extend(is_new.then(|| self.chain()));
+        let has_room = is_new && ancestors.len() < ANCESTORS_MAX;
+        match self.parent_in_namespace().filter(|_| has_room) {
+            Some(next) => Some(Message {
+                workflow_id: next.workflow_id.clone(),
+                run_id: Some(next.run_id),
+                ..question
+            }),
+            None => question.not_found(),
+        }
+    }
+
+    /// Places do not cross namespaces.
+    pub(super) fn parent_in_namespace(&self) -> Option<&Parent> {
+        self.info.parent.as_ref().filter(|parent| parent.namespace == self.info.namespace)
     }
 
     /// Records the ancestors that hold places. The next change tells the gates. `now` is by the node's clock.

@@ -1,7 +1,7 @@
 //! Derives the permits that a workflow or an activity needs from the run's state.
 
 use everspan_types::{
-    Priority, Time,
+    Priority, QueueKey, Routing, TaskKind, Time,
     concurrency::{ConcurrencyLimits, ConcurrencyState, GateName, KnownLimits, LimitStatus},
     encode,
     wire::PROVISIONAL_PERMITS,
@@ -18,6 +18,7 @@ use crate::{
             PendingRequest, Permit, PermitCheck, PermitPhase, PermitStanding, Permits, WORKFLOW,
         },
     },
+    transaction::Ctx,
 };
 
 /// What a workflow or an activity does, as far as places are concerned.
@@ -48,19 +49,19 @@ impl<'a> PermitPlan<'a> {
     /// None if the permits of `owner` are right. What runs already claims missing places only in a review: its gates
     /// stay the same when its options or search attributes change.
     ///
-    /// `protocol` is that of a change. It is none for a mere check, in which no phase ends.
+    /// `change` is none for a mere check, in which no phase ends and no cohort changes.
     pub(super) fn of(
         state: &'a State,
         limits: &KnownLimits,
         owner: i64,
         now: Time,
         check: PermitCheck,
-        protocol: Option<u8>,
+        change: Option<Ctx<'_>>,
     ) -> Option<Self> {
         let own = state.permits.get(&owner);
         let stage = stage(state, owner);
-        let declares =
-            protocol >= Some(PROVISIONAL_PERMITS) || own.is_some_and(Permits::is_declared);
+        let declares = change.is_some_and(|ctx| ctx.protocol >= PROVISIONAL_PERMITS)
+            || own.is_some_and(Permits::is_declared);
         let is_settled = match stage {
             Stage::Idle => own.is_none(),
             Stage::Due { .. } => false,
@@ -84,7 +85,7 @@ impl<'a> PermitPlan<'a> {
             KnownLimits::Some(limits) => Some(&**limits),
             KnownLimits::None | KnownLimits::Unknown => None,
         };
-        plan.follow(stage, limits, protocol.is_some());
+        plan.follow(stage, limits, change.map(|ctx| ctx.routing));
         let is_same = own.map_or(plan.next.is_empty(), |own| *own == plan.next && !own.is_empty());
         (!is_same).then_some(plan)
     }
@@ -102,7 +103,13 @@ impl<'a> PermitPlan<'a> {
         (!plan.calls.is_empty()).then_some(plan)
     }
 
-    fn follow(&mut self, stage: Stage, limits: Option<&ConcurrencyLimits>, is_change: bool) {
+    fn follow(
+        &mut self,
+        stage: Stage,
+        limits: Option<&ConcurrencyLimits>,
+        routing: Option<&Routing>,
+    ) {
+        let is_change = routing.is_some();
         if let Some(until) = self.lingers_until() {
             self.next.standing.phase = PermitPhase::Lingering { until };
             return;
@@ -116,10 +123,10 @@ impl<'a> PermitPlan<'a> {
         let needed: Vec<GateId> = needed.filter(|gate| !inherited.contains(gate)).collect();
         let lost = if limits.is_some() { std::mem::take(&mut self.next.lost) } else { Vec::new() };
         let declared = self.next.standing.cohort;
-        let may_change = limits.is_some() && matches!(stage, Stage::Due { .. });
+        let may_change = is_change && limits.is_some() && matches!(stage, Stage::Due { .. });
         let is_limited = !(needed.is_empty() && self.next.is_empty());
         if self.declares && is_limited && (declared.is_none() || may_change) {
-            self.next.standing.cohort = Some(self.cohort(&needed));
+            self.next.standing.cohort = Some(self.cohort(&needed, routing));
         }
         match stage {
             Stage::Idle => {
@@ -257,14 +264,25 @@ impl<'a> PermitPlan<'a> {
         }
     }
 
-    fn cohort(&self, gates: &[GateId]) -> u64 {
+    fn cohort(&self, gates: &[GateId], routing: Option<&Routing>) -> u64 {
         let state = self.state;
-        let queue = match state.activities.get(&self.owner) {
-            Some(activity) => state.queue_of(&activity.task_queue, true),
-            None => state.queue_of(&state.info.task_queue, false),
+        let (kind, name) = match state.activities.get(&self.owner) {
+            Some(activity) => (TaskKind::Activity, state.queue_of(&activity.task_queue, true)),
+            None => (TaskKind::Workflow, state.queue_of(&state.info.task_queue, false)),
         };
         let Priority { key, fairness_key, .. } = priority(state, self.owner);
-        fingerprint(&encode(0, &(gates, queue, key, fairness_key, &self.next.standing.ancestors)))
+        let mut traits =
+            encode(0, &(gates, &name, key, fairness_key, &self.next.standing.ancestors));
+        let queue = QueueKey { namespace: state.info.namespace, kind, name };
+        if let Some(route) = routing.and_then(|routing| routing.of(&queue))
+            && let Some(ramp) = &route.ramp
+        {
+            // Another percentage divides the workflows differently, so it gives new cohorts on both sides.
+            let target =
+                route.target(&state.info.workflow_id, self.owner == WORKFLOW && state.ramps());
+            traits.extend(encode(0, &(ramp.percentage.to_bits(), *target == ramp.target)));
+        }
+        fingerprint(&traits)
     }
 
     pub(super) fn pending_request(&self) -> PendingRequest {

@@ -11,6 +11,7 @@ use everspan_execution::{
 use everspan_types::{
     Error, Result, TaskRef, TaskToken, Time,
     concurrency::{KnownLimits, LimitStatus},
+    wire::PERMIT_AUDITS,
 };
 
 use crate::{
@@ -124,6 +125,19 @@ impl Run {
                 self.change_permits(shard, now, |tx| tx.take_grant(gate, *number))
             }
             Body::Grant { .. } => Ok(shard.receive_without_run(message)),
+            Body::CheckPermit { gate, number, .. } if !self.state.has_permit(gate, *number) => {
+                Ok(shard.receive_without_run(message))
+            }
+            Body::CheckPermit { gate, number, is_after_loss } if self.state.is_running() => {
+                self.change_permits(shard, now, |tx| tx.check_permit(gate, *number, *is_after_loss))
+            }
+            Body::TraceLineage { .. } => {
+                let mut out = Outcome::default();
+                if let Some(next) = self.state.trace_lineage(message.clone()) {
+                    shard.post(&next, &mut out);
+                }
+                Ok(out)
+            }
             Body::Queued { gate, number } if self.state.has_permit(gate, *number) => {
                 self.change_permits(shard, now, |tx| tx.take_queued_notice(gate, *number))
             }
@@ -146,9 +160,10 @@ impl Run {
                 self.record_rows(shard, &mut out);
                 Ok(out)
             }
-            Body::Queued { .. } | Body::Ticket { .. } | Body::Lineage { .. } => {
-                Ok(Outcome::default())
-            }
+            Body::Queued { .. }
+            | Body::Ticket { .. }
+            | Body::Lineage { .. }
+            | Body::CheckPermit { .. } => Ok(Outcome::default()),
             // An imported parent may begin before its child.
             Body::SharePlaces { gates, first_run_id }
                 if !self.state.mode().rules().advances
@@ -206,6 +221,23 @@ impl Run {
             Body::ReviewPermits | Body::SharePlaces { .. } => Ok(Outcome::default()),
             _ => return None,
         })
+    }
+
+    /// Has a reset child find the ancestors that may lend it a place.
+    pub(crate) fn request_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
+        if shard.protocol.get() >= PERMIT_AUDITS
+            && shard.gates.limits(self.state.info.namespace) != KnownLimits::None
+            && let Some(question) = self.state.lineage_question()
+        {
+            shard.post(&question, out);
+        }
+    }
+
+    /// Sends again what gates and relatives may have missed about the run's permits.
+    pub(crate) fn repeat_permits(&mut self, shard: &mut Shard, now: Time) -> Result<Outcome> {
+        let mut out = self.change_permits(shard, now, |tx| tx.repeat_declarations())?;
+        self.request_lineage(shard, &mut out);
+        Ok(out)
     }
 
     /// Reads the keys of an imported workflow from its history, if a limit may count it.

@@ -188,6 +188,8 @@ impl Run {
             | Body::Queued { .. }
             | Body::Lineage { .. }
             | Body::Ticket { .. }
+            | Body::CheckPermit { .. }
+            | Body::TraceLineage { .. }
             | Body::ReviewPermits => {}
         }
         if self.received_earlier(shard, message)?

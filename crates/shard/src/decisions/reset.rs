@@ -173,6 +173,7 @@ impl Run {
         for id in run.state.started_operations() {
             shard.request_check(run.state.at_event(id), out);
         }
+        run.request_lineage(shard, out);
         out.runs.push(run);
         Ok(Some(reply(new_run)))
     }

@@ -109,6 +109,9 @@ impl Run {
         let mut waits = self.state.waits();
         waits.retain(|id| [0, *id].contains(&event_id));
         let events = self.events_of_waits(shard, &waits)?;
+        if is_after_loss && event_id == 0 && !self.state.permits.is_empty() {
+            out = self.repeat_permits(shard, now)?;
+        }
         let namespace = self.state.info.namespace;
         let concurrency = shard.gates.limits(namespace);
         let tx = Transaction::new(&mut self.state, shard.ctx(now, namespace, &concurrency));

@@ -94,6 +94,13 @@ impl Shards {
         }
     }
 
+    /// Call this when a ramp may have changed in a namespace with concurrency limits.
+    pub fn audit_gates(&self) {
+        for (_, addr) in self.addrs() {
+            addr.do_send(Input::AuditGates);
+        }
+    }
+
     fn check_gates_known(&self) -> Result<()> {
         self.check_protocol(CONCURRENCY_LIMITS, "has no concurrency limits")
     }

@@ -90,6 +90,11 @@ impl<D: Driver> Replica<D> {
         }
     }
 
+    pub(super) fn audit_gates(&mut self) {
+        self.shard.gates.request_audit();
+        self.resume_scan(BackgroundScan::Waits);
+    }
+
     /// Answers a question about gates once the rows that it read are committed.
     pub(super) fn report_gates(
         &mut self,

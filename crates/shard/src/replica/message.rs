@@ -44,6 +44,8 @@ pub enum Input<C> {
     NodesChanged,
     /// The node's copy of the concurrency limits has changed.
     ConcurrencyChanged,
+    /// A ramp may have changed in a namespace with concurrency limits.
+    AuditGates,
     /// An [`Action::Deliver`] ended.
     Delivered {
         /// The receiving shard.

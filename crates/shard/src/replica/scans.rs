@@ -31,7 +31,7 @@ impl<D: Driver> Replica<D> {
             Counting if self.shard.has_counted_all() => {}
             Counting => self.schedule_scan(scan, ScanPace::COUNTING.next),
             Gates => self.schedule_scan(scan, ScanPace::GATES.next),
-            Waits if self.shard.wait_sweep.is_none() => {}
+            Waits if self.shard.wait_sweep.is_none() && !self.shard.gates.needs_audit() => {}
             Waits => self.schedule_scan(scan, ScanPace::WAITS.next),
             Parked if self.shard.mail.parked.is_empty() => {}
             Parked => self.schedule_scan(scan, ScanPace::PARKED.next),

@@ -48,6 +48,11 @@ pub(crate) enum GateRow {
 }
 
 impl GateRow {
+    /// Prefix of all these rows.
+    pub(crate) fn all(self) -> Vec<u8> {
+        vec![GATES, self as u8]
+    }
+
     /// Prefix of these rows of a limit.
     pub(crate) fn of_limit(self, limit: LimitId) -> Vec<u8> {
         limit_key(self as u8, limit)
@@ -111,6 +116,16 @@ impl GateKeys {
         let (namespace, limit) = parse_limit(key)?;
         let name = key.get(LIMIT_END + 6..).and_then(|name| std::str::from_utf8(name).ok());
         Ok(Self::new(namespace, GateId { limit, key: name.ok_or_else(damaged_key)?.to_owned() }))
+    }
+
+    /// The gate in the key of any of its rows.
+    pub(crate) fn of_row(key: &[u8]) -> Result<Self> {
+        let length =
+            key.get(LIMIT_END + 2..).and_then(|rest| rest.first_chunk()).ok_or_else(damaged_key)?;
+        Self::of_head(
+            key.get(..LIMIT_END + 6 + u32::from_be_bytes(*length) as usize)
+                .ok_or_else(damaged_key)?,
+        )
     }
 
     pub(crate) fn limit(&self) -> LimitId {

@@ -82,6 +82,8 @@ impl RosterKey {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RosterEntry {
     pub(crate) state: EntryState,
+    /// No other row names the owner of a permit that is away.
+    pub(crate) workflow_id: String,
     pub(crate) cohort: u64,
     /// None for an activity.
     pub(crate) chain: Option<u64>,

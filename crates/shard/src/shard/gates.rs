@@ -1,6 +1,7 @@
 //! The gates of concurrency limits. A gate is only rows: see [`crate::rows::gate`]. The leader keeps in memory a few
 //! numbers for each limit, and nothing for a gate.
 
+mod audit;
 mod change;
 mod declare;
 pub(crate) mod invariants;
@@ -25,6 +26,7 @@ use everspan_types::{
 };
 
 use self::{
+    audit::GateAudit,
     change::{GateChange, GateResult},
     invariants::refuse,
     reports::{GateQuery, GateReport},
@@ -56,6 +58,7 @@ pub struct Gates {
     marks: BTreeMap<NamespaceId, LimitMarks>,
     sweeps: BTreeMap<LimitId, GateSweep>,
     reviews: BTreeMap<NamespaceId, RunReview>,
+    audit: Option<GateAudit>,
     /// The sequences of the messages of sweeps and reviews that may be undelivered, by receiver.
     posted: BTreeMap<ShardId, Vec<u64>>,
     /// Sweeps take turns, and so do reviews.
@@ -124,6 +127,7 @@ impl Gates {
             gates.marks.insert(marks::namespace_of(&key)?, gate::decode(&raw)?);
         }
         *self = gates;
+        self.request_audit();
         self.on_concurrency_changed();
         Ok(())
     }
@@ -138,11 +142,6 @@ impl Gates {
     #[must_use]
     pub fn has_work(&self) -> bool {
         self.has_work
-    }
-
-    /// True if any namespace has a concurrency limit.
-    pub(crate) fn has_limits(&self) -> bool {
-        self.concurrency.all().iter().any(|all| !all.limits.is_empty())
     }
 
     fn gate_limit(&self, (namespace, number): LimitId) -> GateLimit {

@@ -187,12 +187,6 @@ impl Outbox {
         if letter.is_none() && shard.slots.slot_record.giving.as_ref().is_some_and(|g| g.to == to) {
             return Err(Error::internal(format!("message {sequence} may have rows of runs")));
         }
-        // No check of waits repairs a lost grant or release.
-        if letter.is_none() && shard.gates.has_limits() {
-            return Err(Error::internal(format!(
-                "message {sequence} may be about a permit: remove all concurrency limits, and set them again"
-            )));
-        }
         lane.is_busy = true;
         let messages = vec![(sequence, letter.unwrap_or(Letter::Unreadable))];
         Ok(Some(Delivery { from: shard.id, messages, cut: shard.cut }))

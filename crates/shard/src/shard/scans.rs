@@ -5,7 +5,7 @@
 //! |---|---|
 //! | usage, then derived rows | at [`ScanPace::COUNTING`] |
 //! | sweeps and reviews of gates | at [`ScanPace::GATES`] |
-//! | the sweep of waits | at [`ScanPace::WAITS`] |
+//! | the audit of gates, then the sweep of waits | at [`ScanPace::WAITS`] |
 //! | messages that are set aside | at [`ScanPace::PARKED`] |
 //! | overdue runs | at [`ScanPace::OVERDUE`], with the shard's wake-ups |
 //! | queue sums, stuck runs | after the waiting inputs, while a caller wants the answer |

@@ -21,6 +21,8 @@ const RUNS_AT_ONCE: usize = 64;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitSweep {
     cause: SweepCause,
+    /// True once the gates have begun their audit.
+    has_audit: bool,
     /// The last namespace that is done.
     done: Option<NamespaceId>,
     /// The position in the next one.
@@ -29,7 +31,7 @@ pub(crate) struct WaitSweep {
 
 impl WaitSweep {
     fn new(cause: SweepCause) -> Self {
-        Self { cause, done: None, after: None }
+        Self { cause, has_audit: false, done: None, after: None }
     }
 }
 
@@ -51,6 +53,7 @@ impl Shard {
     pub(crate) fn sweep_waits(&mut self, cause: SweepCause, batch: &mut Batch) {
         let cause = self.wait_sweep.map_or(cause, |due| due.cause.max(cause));
         self.wait_sweep = Some(WaitSweep::new(cause));
+        self.gates.restart_reviews();
         batch.put(keys::WAIT_SWEEP, cause.to_bytes());
     }
 
@@ -72,8 +75,17 @@ impl Shard {
         }
     }
 
-    /// Does the next step of the sweep. Returns none if nothing is left.
+    /// Does the next step of the audit of gates, or else of the sweep. Returns none if nothing is left.
     pub(crate) fn continue_wait_sweep(&mut self) -> Result<Option<ScanStep>> {
+        if let Some(sweep) = &mut self.wait_sweep
+            && sweep.cause == SweepCause::Loss
+            && !std::mem::replace(&mut sweep.has_audit, true)
+        {
+            self.gates.request_audit_after_loss();
+        }
+        if let Some(step) = self.continue_audit()? {
+            return Ok(Some(step));
+        }
         let Some(mut sweep) = self.wait_sweep else { return Ok(None) };
         let mut out = Outcome::default();
         if !self.checks_waits() {
@@ -118,7 +130,11 @@ impl Shard {
         let mut due = Vec::new();
         for record in open.clone() {
             match self.load_any(record.run_id) {
-                Ok(Some(run)) if !run.state.waits().is_empty() || run.state.schedule.is_some() => {
+                Ok(Some(run))
+                    if !run.state.waits().is_empty()
+                        || run.state.schedule.is_some()
+                        || (cause >= SweepCause::Loss && !run.state.permits.is_empty()) =>
+                {
                     due.push(check_message(run.state.at_event(0), cause >= SweepCause::Loss));
                 }
                 Ok(_) => {}

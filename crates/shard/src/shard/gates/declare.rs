@@ -87,6 +87,7 @@ impl GateChange<'_> {
 fn entry_of(declared: &Declaration, state: EntryState) -> RosterEntry {
     RosterEntry {
         state,
+        workflow_id: declared.request.owner.workflow_id.clone(),
         cohort: declared.cohort,
         chain: declared.chain,
         ancestors: declared.ancestors.clone(),

@@ -117,6 +117,7 @@ impl Gates {
 
     /// Has the gates swept after slots have arrived. Their last shard may not have seen a change of a limit.
     pub(crate) fn sweep_arrived(&mut self, batch: &mut Batch) {
+        self.request_audit();
         for limit in self.sums.keys().copied().collect::<Vec<_>>() {
             self.sweep_again(limit, batch);
         }

@@ -1,0 +1,50 @@
+//! A run's side of an audit, which makes gates and runs agree again.
+
+use everspan_types::wire::PERMIT_AUDITS;
+
+use crate::{
+    gate::{GateCall, GateId, PermitId},
+    state::permits::{Permit, PermitPhase},
+    transaction::Transaction,
+};
+
+impl Transaction<'_> {
+    /// Repeats all declarations and the lineage, because one of those messages may be lost.
+    pub fn repeat_declarations(&mut self) {
+        for owner in self.state.permits.iter().map(|(owner, _)| *owner).collect::<Vec<_>>() {
+            if let Some(own) = self.state.permits.get_mut(&owner) {
+                own.standing.cohort = None;
+                own.standing.sent_lineage.clear();
+            }
+        }
+    }
+
+    /// Handles a [`crate::message::Body::CheckPermit`] for a permit that the run has.
+    pub fn check_permit(&mut self, gate: &GateId, number: u64, is_after_loss: bool) {
+        // The gate's node may have learned first that all nodes speak it.
+        self.ctx.protocol = self.ctx.protocol.max(PERMIT_AUDITS);
+        if let Some(own) = self.state.permits.get_mut(&Permit::owner(number)) {
+            own.standing.cohort = None;
+        }
+        if is_after_loss {
+            self.restart_wait(gate, number);
+        }
+    }
+
+    /// Lets a waiter begin again under a new number. A repeated grant would be unsafe: it could cross a yield.
+    fn restart_wait(&mut self, gate: &GateId, number: u64) {
+        let run_id = self.state.info.run_id;
+        let next = Permit::number(self.state.info.transitions, Permit::owner(number));
+        let Some(own) = self.state.waiter_mut(gate, number) else { return };
+        let released: Vec<Permit> = own.all().cloned().collect();
+        own.standing.yielded.clear();
+        own.permits.retain(|permit| !permit.is_held());
+        own.permits.iter_mut().for_each(|permit| permit.number = next);
+        if !own.admits_offer() {
+            own.standing.phase = PermitPhase::Steady;
+        }
+        for Permit { gate, number, .. } in released {
+            self.call_gate(gate, GateCall::Release(PermitId { run_id, number }));
+        }
+    }
+}
