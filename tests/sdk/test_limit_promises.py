@@ -126,11 +126,12 @@ class Shop:
 
 
 @pytest_asyncio.fixture
-async def shop(tmp_path: pathlib.Path) -> AsyncIterator[Shop]:
+async def shop(tmp_path: pathlib.Path, request: pytest.FixtureRequest) -> AsyncIterator[Shop]:
     """A server without limits, and a worker. A line counts as standing at once."""
     BEGAN.clear()
     server = process(tmp_path)
     server.environment = {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0"}
+    server.environment |= getattr(request, "param", {})
     with server:
         client = await Client.connect(server.address)
         async with working(client, QUEUE, [Job, Parent, Ship, Reserve, Holder], [note, hold]):
@@ -204,9 +205,12 @@ async def test_a_parent_lends_its_place_to_one_child_at_a_time(shop: Shop) -> No
 
 async def test_a_canceled_waiter_compensates_and_replays(shop: Shop) -> None:
     gate = await shop.limit(1, workflow_type="Ship")
-    holder, waiter = await shop.running("Ship", "holder"), await shop.start("Reserve", "waiter")
-    await gate.has(["holder"], ["waiter"])
+    holder = await shop.running("Ship", "holder")
+    await shop.start("Ship", "earlier")
+    waiter = await shop.start("Reserve", "waiter")
+    await gate.has(["holder"], ["earlier", "waiter"])
     await waiter.cancel()
+    await gate.has(["holder"], ["waiter", "earlier"])
     await holder.terminate()
     with pytest.raises(WorkflowFailureError):
         await waiter.result()
@@ -339,7 +343,8 @@ async def test_children_and_backfills_keep_their_order(shop: Shop) -> None:
     assert BEGAN == sorted(BEGAN)
 
 
-async def test_stuck_names_the_holders_of_a_circle(shop: Shop) -> None:
+@pytest.mark.parametrize(("shop", "standing"), [({}, "places_held"), ({"EVERSPAN_LIMITS_LINE_STALL_MS_MAX": "0"}, "line_stalled")], indirect=["shop"])
+async def test_stuck_names_the_holders_of_a_circle(shop: Shop, standing: str) -> None:
     async def reports(**wanted: tuple[str, str]) -> None:
         async def does() -> bool:
             command = [
@@ -352,8 +357,10 @@ async def test_stuck_names_the_holders_of_a_circle(shop: Shop) -> None:
             found = json.loads(
                 (await asyncio.to_thread(subprocess.run, command, capture_output=True)).stdout
             )
-            lines = found.get("groups", []) + found.get("delays", [])
-            lines = [one for one in lines if one["cause"] in ("deadlock", "places_held")]
+            lines = found.get("groups", [])
+            if standing == "places_held":
+                lines += found.get("delays", [])
+            lines = [one for one in lines if one["cause"] in ("deadlock", standing)]
             return {one["subject"][2:]: (one["cause"], one["detail"]) for one in lines} == wanted
 
         await eventually(does, f"{wanted}")
@@ -362,7 +369,7 @@ async def test_stuck_names_the_holders_of_a_circle(shop: Shop) -> None:
     one = await shop.running("Holder", "one", search_attributes=of_customer("a"))
     two = await shop.running("Holder", "two", search_attributes=of_customer("b"))
     await order(one, "child", "of one", "b", {})
-    await reports(b=("places_held", "two"))
+    await reports(b=(standing, "two"))
     await order(two, "child", "of two", "a", {})
     await reports(a=("deadlock", "one"), b=("deadlock", "two"))
     await shop.limit(0, by_attribute="EverspanKeyword")

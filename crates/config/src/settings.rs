@@ -686,6 +686,9 @@ settings! {
         /// its execution. Also, how long a worker that has an activity may stay away after its polls broke off.
         unpolled_task_wait_ms_max: Duration =
             Limits::default().unpolled_task_wait_max, in 0..=24 * HOUR_MS;
+        /// How long the line of a concurrency limit may stand, in milliseconds. After that, `everspan stuck` shows its
+        /// waiters. Set it above the longest time for which your work holds a permit.
+        line_stall_ms_max: Duration = Limits::default().line_stall_max, in 0..=365 * 24 * HOUR_MS;
         /// Batch operations of each namespace that run at the same time. The server refuses more with
         /// RESOURCE_EXHAUSTED.
         batch_operations_max: usize = Limits::default().batches_max, in 1..=1_000;

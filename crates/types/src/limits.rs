@@ -93,6 +93,8 @@ pub struct Limits {
     /// How long a task may wait in a queue that nobody polls, or a worker may stay away, before an execution counts as
     /// stuck.
     pub unpolled_task_wait_max: Duration,
+    /// How long the line of a concurrency limit may stand before its waiters count as stuck.
+    pub line_stall_max: Duration,
     /// Batch operations of a namespace that run at once.
     pub batches_max: usize,
     /// Executions a second of one batch operation.
@@ -157,6 +159,7 @@ impl Default for Limits {
             // The Temporal server allows 1,000 for each partition of a queue.
             queue_tasks_per_second_max: 100_000,
             unpolled_task_wait_max: Duration::from_secs(30),
+            line_stall_max: Duration::from_secs(3_600),
             // The Temporal server allows 1.
             batches_max: 5,
             batch_executions_per_second_max: 50,

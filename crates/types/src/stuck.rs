@@ -30,6 +30,8 @@ pub enum StuckCause {
     Deadlock,
     /// The concurrency limit that the subject names has granted no place for long. The executions are not stuck.
     PlacesHeld,
+    /// It has granted none for so long that somebody should look, whatever its holders wait for.
+    LineStalled,
 }
 
 impl StuckCause {
@@ -46,6 +48,7 @@ impl StuckCause {
             Self::WorkersBusy => "workers_busy",
             Self::Deadlock => "deadlock",
             Self::PlacesHeld => "places_held",
+            Self::LineStalled => "line_stalled",
         }
     }
 
@@ -177,7 +180,7 @@ impl StuckGroup {
                 "Concurrency limit ".to_owned(),
                 format!(" is deadlocked by holders whose children need a place{detail}"),
             ),
-            StuckCause::PlacesHeld => (
+            StuckCause::PlacesHeld | StuckCause::LineStalled => (
                 "The line of concurrency limit ".to_owned(),
                 format!(" does not move; its holders{detail}"),
             ),

@@ -367,7 +367,13 @@ fn workflow_stage(state: &State) -> Stage {
 
 fn priority(state: &State, owner: i64) -> Priority {
     let own = state.activities.get(&owner).and_then(|activity| activity.priority.as_ref());
-    Priority::of(own, state.info.priority.as_ref())
+    let priority = Priority::of(own, state.info.priority.as_ref());
+    // A canceled workflow needs its places to compensate, but should not wait for the whole line.
+    if owner == WORKFLOW && state.info.cancel_requested {
+        Priority { key: 1, ..priority }
+    } else {
+        priority
+    }
 }
 
 /// The gates of a workflow or an activity, in the order of acquisition.

@@ -115,10 +115,10 @@ impl Frontend {
         let mut listing = StuckListing { schedules, ..verdicts.listing };
         // Questions about gates would wait for a missing leader.
         if unled.is_empty() {
-            let (deadlocks, delays): (Vec<_>, Vec<_>) =
+            let (stuck, delays): (Vec<_>, Vec<_>) =
                 self.judge_lines(id).await.into_iter().partition(|line| line.cause.is_stuck());
-            listing.total += deadlocks.iter().map(|line| line.count).sum::<u64>();
-            for (all, lines) in [(&mut listing.groups, deadlocks), (&mut listing.delays, delays)] {
+            listing.total += stuck.iter().map(|line| line.count).sum::<u64>();
+            for (all, lines) in [(&mut listing.groups, stuck), (&mut listing.delays, delays)] {
                 all.extend(lines);
                 all.sort_by_key(|group| Reverse(group.count));
             }

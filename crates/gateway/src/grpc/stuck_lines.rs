@@ -44,7 +44,7 @@ impl Frontend {
                 waits.insert(id, dependency);
             }
         }
-        lines::judge(&standing, waits)
+        lines::judge(&standing, waits, now(), self.limits().line_stall_max)
     }
 
     async fn standing_lines(&self, namespace: NamespaceId) -> Vec<StandingLine> {

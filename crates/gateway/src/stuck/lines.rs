@@ -60,6 +60,8 @@ impl StandingLine {
 pub(crate) fn judge(
     lines: &[StandingLine],
     mut waits: BTreeMap<String, RunDependency>,
+    now: Time,
+    stall_max: Duration,
 ) -> Vec<StuckGroup> {
     // Drops what waits for something that can go on, until only circles and their victims are left.
     let deadlocked = loop {
@@ -83,6 +85,8 @@ pub(crate) fn judge(
         StuckGroup {
             cause: if deadlocked.contains(&line.gate) {
                 StuckCause::Deadlock
+            } else if now.since(line.since) >= stall_max {
+                StuckCause::LineStalled
             } else {
                 StuckCause::PlacesHeld
             },

@@ -201,6 +201,7 @@ fn judged(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
         StuckCause::ActivityFails
         | StuckCause::NoLeader
         | StuckCause::Deadlock
+        | StuckCause::LineStalled
         | StuckCause::PlacesHeld => return None,
         StuckCause::CodeFails => {
             // The history may end with an earlier failure than the verdict has.
