@@ -14,14 +14,16 @@ from temporalio.client import Client, WorkflowHandle
 from test_files import bring, everspan
 from test_moved_schedules import Move, moving
 
-from concurrency_limits import Limits
+from concurrency_limits import Limits, Refused
 from helpers import working
 from pair import Pair
 from permit_holders import CUSTOMER, Gate, Holder, begins, of_customer, order
 from polling import eventually
+from rpcs import reset_request
 
 QUEUE = "limited"
 BY_CUSTOMER = {"by_attribute": CUSTOMER.name}
+BARRIER = {"workflow_type": "everspan import"}
 BY_KEY = {"task_queue": QUEUE, "by_fairness_key": True}
 
 
@@ -101,7 +103,7 @@ async def test_holders_keep_their_places(move: Move, kills: list[tuple[str, int]
     limits = limits_of(move, BY_CUSTOMER, BY_KEY)
     for rpc, count in kills:
         await move.kill_after(rpc, count)
-        assert [one["places"] for one in limits.all()[:2]] == [1, 1]
+        assert [one["places"] for one in limits.all()] == [1, 1]
 
     report = await move.run()
 
@@ -110,16 +112,35 @@ async def test_holders_keep_their_places(move: Move, kills: list[tuple[str, int]
     for key in "ab":
         await Gate(limits, key, BY_KEY).has([f"runs-{key}"], [f"waits-{key}"])
     assert len(limits.all()) == 2
+    with pytest.raises(Refused, match="there is no"):
+        limits.gate(**BARRIER)
 
 
 async def test_an_undo_removes_the_limit_of_a_killed_move(move: Move) -> None:
     limits = limits_of(move, BY_CUSTOMER)
     await move.kill_after("SetConcurrencyLimit", 1)
-    assert len(limits.all()) == 2
+    assert limits.gate(**BARRIER) and len(limits.all()) == 1
 
     await move.run("--undo", fails=True)
 
     assert len(limits.all()) == 1
+    with pytest.raises(Refused, match="there is no"):
+        limits.gate(**BARRIER)
+
+
+async def test_a_reset_run_without_a_task_joins_the_line(move: Move) -> None:
+    limits = limits_of(move, BY_CUSTOMER)
+    waiter = await move.old.start_workflow(Holder.run, id="reset", task_queue="other", search_attributes=of_customer("b"))
+    async with working(move.old, "other", [Holder]):
+        await begins(waiter)
+        await order(waiter, "complete")
+        await waiter.result()
+    last_task = (await waiter.fetch_history()).events[-2].event_id
+    await move.old.workflow_service.reset_workflow_execution(reset_request("reset", last_task, namespace=move.namespace))
+
+    await move.run()
+
+    await Gate(limits, "b", BY_CUSTOMER).has(["b"], ["new-b", "reset"])
 
 
 async def test_a_run_that_has_not_begun_holds_places_until_it_is_deleted(move: Move) -> None:

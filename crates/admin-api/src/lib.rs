@@ -24,6 +24,10 @@ use tonic::Status;
 /// but a single large row makes a larger one.
 pub const PART_BYTES_MAX: usize = 128 << 20;
 
+/// The reason of the concurrency limit that a command sets only to wait for its count. Lists leave that limit out.
+pub const BARRIER_REASON: &str =
+    "it limits nothing, and the command removes it once all holders are counted";
+
 /// The service's descriptors for gRPC reflection, as a `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/admin.bin"));
 

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 pub use self::{check::obstacle_to_begin, in_transit::InTransit};
-pub use crate::permits::FixedKeys;
+pub use crate::permits::{FixedKeys, completes_task};
 
 use crate::{
     convert::duration,

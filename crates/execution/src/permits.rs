@@ -20,7 +20,11 @@ use everspan_types::{
     concurrency::{KnownLimits, Places},
 };
 
-pub use self::{family::PassedPlaces, imported::FixedKeys, order::add_tickets};
+pub use self::{
+    family::PassedPlaces,
+    imported::{FixedKeys, completes_task},
+    order::add_tickets,
+};
 
 use self::plan::PermitPlan;
 use crate::{

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use everspan_admin_api::{
-    ConcurrencyScope, ListConcurrencyLimitsRequest, RemoveConcurrencyLimitRequest,
+    BARRIER_REASON, ConcurrencyScope, ListConcurrencyLimitsRequest, RemoveConcurrencyLimitRequest,
     SetConcurrencyLimitRequest,
 };
 use tokio::time::{Instant, sleep};
@@ -18,7 +18,6 @@ use crate::{
 /// How long a command waits for the claims.
 const CLAIMS_WAIT: Duration = Duration::from_secs(600);
 const CLAIMS_POLL: Duration = Duration::from_millis(200);
-const REASON: &str = "it limits nothing, and the command removes it once all holders are counted";
 
 fn scope_of(command: &str) -> ConcurrencyScope {
     ConcurrencyScope { workflow_type: command.into(), ..Default::default() }
@@ -52,7 +51,7 @@ impl Target<'_> {
             namespace: self.namespace.into(),
             scope: Some(scope_of(command)),
             places: Some(0),
-            reason: REASON.into(),
+            reason: BARRIER_REASON.into(),
             identity: command.into(),
             ..Default::default()
         };

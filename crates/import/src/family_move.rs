@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use everspan_admin_api::{ImportDescription, ImportOrder, ImportStage, ImportStep, ImportedRun};
+use everspan_execution::import::completes_task;
 use everspan_history::reset::undo::is_started;
 use everspan_proto::{enums::EventType, history::HistoryEvent};
 use everspan_types::Time;
@@ -34,7 +35,7 @@ struct MovingRun {
     on_target: ImportedRun,
     /// The requests that this command found while it copied the history. None if an earlier command made the copy.
     requests: Option<Requests>,
-    /// True if this command found a completed workflow task while it copied the history.
+    /// True if this command found a completed workflow task after the last reset while it copied the history.
     has_completed_task: bool,
 }
 
@@ -282,7 +283,7 @@ impl Migration {
         let mut has_completed_task = false;
         while let Some(page) = reader.next().await? {
             for event in &page {
-                has_completed_task |= event.event_type() == EventType::WorkflowTaskCompleted;
+                has_completed_task = completes_task(event).unwrap_or(has_completed_task);
                 requests.record(event);
                 queues.record(event);
             }

@@ -53,6 +53,7 @@ async fn create(meta: &MetaHandle, namespaces: &[String], limits: &[DeclaredLimi
     if !meta.snapshot().mode().takes_changes() {
         return Ok(());
     }
+    let mut first_error = None;
     for name in namespaces {
         let Ok(namespace) = meta.snapshot().namespace(name) else { continue };
         for DeclaredLimit { scope, places } in limits {
@@ -61,11 +62,17 @@ async fn create(meta: &MetaHandle, namespaces: &[String], limits: &[DeclaredLimi
                 let mut change =
                     ConcurrencyChange::new(everspan_clock::now(), scope.clone(), action);
                 change.identity = "configuration".into();
-                meta.change_concurrency(namespace.id, change).await?;
+                match meta.change_concurrency(namespace.id, change).await {
+                    // One wrong limit must not cost the others.
+                    Err(error @ (Error::InvalidArgument(_) | Error::FailedPrecondition(_))) => {
+                        first_error.get_or_insert(error);
+                    }
+                    done => done?,
+                }
             }
         }
     }
-    Ok(())
+    first_error.map_or(Ok(()), Err)
 }
 
 /// After `everspan recover`, gates and runs may disagree. This has all limits count again. Call it before the shards

@@ -75,7 +75,11 @@ pub(super) async fn list(
     let serve = |namespace: Arc<Namespace>| async move {
         let snapshot = service.placement.meta.snapshot_if_led().await?;
         let (id, until) = (namespace.id, Instant::now() + USAGE_WAIT);
-        let limits: Vec<_> = snapshot.concurrency_limits_of(id).cloned().collect();
+        let limits: Vec<_> = snapshot
+            .concurrency_limits_of(id)
+            .filter(|limit| !is_barrier(limit))
+            .cloned()
+            .collect();
         let shown = move |limit: Arc<ConcurrencyLimit>| async move {
             if !has_usage {
                 return message(&limit, None);
@@ -90,6 +94,12 @@ pub(super) async fn list(
     };
     let call = call!(request, "ListConcurrencyLimits", is_change: false);
     service.frontend.serve_tenant(call, serve).await.map(Response::new)
+}
+
+/// True for the limit by which an import or a restore waits until all holders are counted. It holds nothing back.
+fn is_barrier(limit: &ConcurrencyLimit) -> bool {
+    limit.reason == admin::BARRIER_REASON
+        && limit.scope.workflow_type() == Some(limit.identity.as_str())
 }
 
 pub(super) async fn describe(

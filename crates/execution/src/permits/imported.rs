@@ -3,6 +3,7 @@
 
 use everspan_proto::{
     common::{Priority, SearchAttributes},
+    enums::WorkflowTaskFailedCause,
     history::{HistoryEvent, history_event::Attributes},
 };
 use everspan_types::concurrency::{ConcurrencyLimits, GateName, KnownLimits};
@@ -14,7 +15,7 @@ use crate::{
     state::{
         State,
         import::ImportStage,
-        permits::{Permit, WORKFLOW},
+        permits::{Permit, Permits, WORKFLOW},
     },
 };
 
@@ -24,6 +25,22 @@ pub struct FixedKeys {
     priority: Option<Priority>,
     search_attributes: SearchAttributes,
     is_complete: bool,
+    /// True if no task has completed since a reset. The run may have waited for its places, so it joins the line.
+    pub is_reset: bool,
+}
+
+/// Whether the run has completed a workflow task since its last reset, if this event decides that.
+#[must_use]
+pub fn completes_task(event: &HistoryEvent) -> Option<bool> {
+    match event.attributes.as_ref()? {
+        Attributes::WorkflowTaskCompletedEventAttributes(_) => Some(true),
+        Attributes::WorkflowTaskFailedEventAttributes(a)
+            if a.cause == WorkflowTaskFailedCause::ResetWorkflow as i32 =>
+        {
+            Some(false)
+        }
+        _ => None,
+    }
 }
 
 impl FixedKeys {
@@ -77,6 +94,10 @@ impl State {
         let (KnownLimits::Some(limits), true) = (limits, self.is_ready_to_begin()) else {
             return messages;
         };
+        if keys.is_reset && self.started_workflow_task().is_none() {
+            let own = self.permits.remove(&WORKFLOW).unwrap_or_default();
+            self.permits.insert(WORKFLOW, Permits { is_reset: true, ..own });
+        }
         for owner in self.all_owners().collect::<Vec<_>>() {
             let gates = match owner {
                 WORKFLOW => keys.gates(limits, &self.info.workflow_type),

@@ -8,6 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use everspan_execution::import::completes_task;
 use everspan_proto::{common::WorkflowExecution, enums::EventType, history::HistoryEvent};
 use prost::Message;
 
@@ -116,11 +117,10 @@ async fn put_waiters_last(
     Some(others)
 }
 
-/// True if a worker has completed a workflow task, or has one now.
+/// True if a worker has completed a workflow task since the last reset, or has one now.
 fn has_started(events: &[HistoryEvent]) -> bool {
-    let kinds = || events.iter().map(HistoryEvent::event_type);
-    kinds().any(|kind| kind == EventType::WorkflowTaskCompleted)
-        || kinds().next_back() == Some(EventType::WorkflowTaskStarted)
+    events.iter().rev().find_map(completes_task) == Some(true)
+        || events.last().map(HistoryEvent::event_type) == Some(EventType::WorkflowTaskStarted)
 }
 
 pub(super) fn read(path: &Path) -> Result<(RunIdentity, FileHistory), String> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use everspan_execution::{
     ActivityRef, Transaction,
-    import::FixedKeys,
+    import::{FixedKeys, completes_task},
     message::{Body, Message},
     state::permits::WORKFLOW,
 };
@@ -251,6 +251,12 @@ impl Run {
             let events = shard.events(self.id(), first..end, EVENTS_AT_ONCE)?;
             let is_complete = keys.record(&events);
             next = events.last().filter(|_| !is_complete).map(|last| last.event_id + 1);
+        }
+        next = Some(self.state.info.previous_started_event_id).filter(|id| is_counted && *id > 0);
+        while let Some(first) = next {
+            let events = shard.events(self.id(), first..end, EVENTS_AT_ONCE)?;
+            keys.is_reset |= events.iter().any(|event| completes_task(event) == Some(false));
+            next = events.last().map(|last| last.event_id + 1);
         }
         Ok(keys)
     }
