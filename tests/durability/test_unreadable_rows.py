@@ -16,6 +16,7 @@ from families import FAMILY, Ward, family, result
 from temporalio.client import Client
 
 import harness
+from concurrency_limits import Limits
 from helpers import await_event, working
 from polling import until
 
@@ -82,16 +83,23 @@ def in_outbox(db: sqlite3.Connection) -> None:
     assert db.execute(move, [key, sums, SHARD + b"p" + bytes(8)]).rowcount == 1
 
 
+def without_key(db: sqlite3.Connection) -> None:
+    in_outbox(db)
+    flip(db, b"o", "k")
+
+
 def set_aside(db: sqlite3.Connection) -> None:
     flip(db, b"p")
 
 
-@pytest.mark.parametrize("damage", [in_outbox, set_aside])
+@pytest.mark.parametrize("damage", [in_outbox, without_key, set_aside])
 async def test_an_unreadable_message_is_asked_for_again(
     own: harness.Process, damage: Callable[[sqlite3.Connection], None]
 ) -> None:
     with own:
         prefix = await damaged_parent(own, "order")
+        limits = Limits(own.http)
+        limits.set(1, workflow_type="Other")
         until(lambda: "is set aside" in own.log.read_text(), "the report is not set aside")
         with stopped(own) as db:
             flip(db, prefix)
@@ -100,6 +108,8 @@ async def test_an_unreadable_message_is_asked_for_again(
         await await_event(
             client.get_workflow_handle("order"), "CHILD_WORKFLOW_EXECUTION_TERMINATED"
         )
+        # A new limit becomes active only if the whole outbox is readable again.
+        limits.set(1, workflow_type="Later")
 
 
 async def test_all_timers_fire_despite_a_damaged_one(own: harness.Process) -> None:

@@ -289,6 +289,35 @@ impl Table {
         self.store.restored(&start, &end)
     }
 
+    /// Rebuilds the store at once if a damaged key hides rows with `start <= key < end`. That copies all rows.
+    /// [`Table::first_key`] works afterwards, but scans report the gap until [`Table::accept_loss`].
+    ///
+    /// # Errors
+    /// If the store cannot be read or rebuilt.
+    pub fn drop_damaged_keys(&self, start: &[u8], end: &[u8]) -> Result<()> {
+        const PAGE: usize = 1_024;
+        let mut start = start.to_vec();
+        loop {
+            let last = match self.keys(&start, end, PAGE) {
+                Err(Error::Corrupt(_)) => return self.store.write(&[]),
+                keys => keys?.into_iter().nth(PAGE - 1),
+            };
+            let Some(last) = last else { return Ok(()) };
+            start = [&last[..], &[0]].concat();
+            if start[..] >= *end {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Lets the rows with `start <= key < end` that a rebuild has lost read as absent.
+    ///
+    /// # Errors
+    /// If the store cannot record it.
+    pub fn accept_loss(&self, start: &[u8], end: &[u8]) -> Result<()> {
+        self.store.restored(&prefixed(self.shard, start), &prefixed(self.shard, end))
+    }
+
     /// Keys of the first `limit` committed rows with `start <= key < end`. Includes damaged rows, and
     /// possibly some deleted ones. If damage hides keys, the next checkpoint rebuilds the store.
     pub(crate) fn keys(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Bytes>> {

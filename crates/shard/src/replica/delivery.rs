@@ -93,7 +93,12 @@ impl<D: Driver> Replica<D> {
                 if is_lasting(&error, self.options.is_alone) && self.shard.checks_waits() =>
             {
                 error!(shard = %self.shard.id, %error, "messages cannot be read");
-                self.outbox.next_past_damage(&self.shard, to)
+                let salvaged = match error {
+                    Error::Damaged(_) => self.shard.salvage_outbox(),
+                    _ => Ok(()),
+                };
+                self.resume_scan(BackgroundScan::Waits);
+                salvaged.and_then(|()| self.outbox.next_past_damage(&self.shard, to))
             }
             next => next,
         };
@@ -162,6 +167,14 @@ impl<D: Driver> Replica<D> {
 
     /// Loads the messages that an earlier leader left undelivered.
     pub(super) fn load_outbox(&mut self, at: &ReplicaContext<'_, D>) -> Result<()> {
+        self.shard.mail.has_gap = false;
+        if self.options.is_alone
+            && self.shard.checks_waits()
+            && self.shard.has_damaged_outbox()
+            && let Err(error) = self.shard.salvage_outbox()
+        {
+            error!(shard = %self.shard.id, %error, "messages cannot be read");
+        }
         self.shard.load_sent(at.now)?;
         self.outbox = Outbox::load(&self.shard)?;
         let lanes = self.outbox.lanes();

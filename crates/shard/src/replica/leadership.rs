@@ -129,8 +129,8 @@ impl<D: Driver> Replica<D> {
         self.shard.load_slots()?;
         self.shard.gates.load(&self.shard.table)?;
         self.shard.wakes.load(&self.shard.table, at.now)?;
-        self.load_outbox(at)?;
         self.shard.load_wait_sweep()?;
+        self.load_outbox(at)?;
         self.shard.load_early(self.options.is_alone)?;
         self.shard.load_parked(self.options.is_alone)?;
         self.shard.load_rewind(at.now)

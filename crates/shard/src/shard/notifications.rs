@@ -10,7 +10,7 @@ use everspan_execution::{State, failure_record};
 use everspan_proto::{enums::WorkflowExecutionStatus as Status, history::HistoryEvent};
 use everspan_storage::Batch;
 use everspan_types::{
-    Result, Time,
+    Error, Result, Time,
     notification::{
         DELIVERIES_KEPT, Notification, NotificationAnswer, NotificationBacklog, NotificationCall,
         NotificationGap, NotificationPosition, NotificationSubject, NotificationVerdict, NotifyOn,
@@ -25,6 +25,7 @@ use crate::{
     rows::{
         ReadRows, keys,
         notification::{self as rows, EVENTS, HEADS, JOURNALS, QueueHead, SubscriptionJournal},
+        unreadable,
     },
     shard::{Shard, parked::is_lasting},
 };
@@ -203,6 +204,21 @@ impl Shard {
         call: &NotificationCall,
         is_alone: bool,
     ) -> Result<(NotificationAnswer, Batch)> {
+        match self.answer_about_notifications(now, call, is_alone) {
+            Err(Error::Damaged(_)) if is_alone => {
+                self.table.drop_damaged_keys(EVENTS, &keys::past(JOURNALS)).map_err(unreadable)?;
+                self.answer_about_notifications(now, call, is_alone)
+            }
+            answer => answer,
+        }
+    }
+
+    fn answer_about_notifications(
+        &self,
+        now: Time,
+        call: &NotificationCall,
+        is_alone: bool,
+    ) -> Result<(NotificationAnswer, Batch)> {
         let (mut answer, mut batch) = (NotificationAnswer::Done, Batch::default());
         match call {
             NotificationCall::Survey { with_idle } => {
@@ -286,8 +302,7 @@ impl Shard {
         for key in self.keys_under(HEADS, usize::MAX)? {
             let Some(id) = rows::parse_subscription(&key) else { continue };
             let QueueHead { waiting, gap } = self.subscription_row(HEADS, id, is_alone)?;
-            let first = self.table.next_key(&rows::key(EVENTS, id), &rows::end_of_due(id, now));
-            let first = or_if_lost(first, is_alone, || None)?;
+            let first = self.table.next_key(&rows::key(EVENTS, id), &rows::end_of_due(id, now))?;
             let dropped = gap.map_or(0, |gap| gap.count);
             backlogs.insert(id, NotificationBacklog { waiting, dropped, is_due: first.is_some() });
         }

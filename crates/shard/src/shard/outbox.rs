@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use self::overtaking::Overtaking;
 use crate::{
     outcome::{Effect, Outcome},
-    rows::{ReadRows, keys, letter::Letter},
+    rows::{ReadRows, keys, letter::Letter, rewind::SweepCause, unreadable},
     shard::{
         Shard,
         parked::{PARKING, ParkedMessages},
@@ -73,6 +73,8 @@ pub(crate) struct Mail {
     /// sequence.
     pub(crate) forwarded_of: BTreeMap<(ShardId, u16), (ShardId, u64)>,
     pub(crate) parked: ParkedMessages,
+    /// True from [`Shard::salvage_outbox`] until its sweep ends.
+    pub(crate) has_gap: bool,
     /// The senders and sequences of the messages that were taken early.
     pub(crate) early: BTreeSet<(ShardId, u64)>,
 }
@@ -285,6 +287,43 @@ impl Shard {
             let Some(next) = part.next else { return Ok(()) };
             start = next.into();
         }
+    }
+
+    /// Reads all undelivered messages.
+    pub(crate) fn has_damaged_outbox(&self) -> bool {
+        let mut next = Some(Bytes::from_static(b"o"));
+        while let Some(start) = next {
+            match self.scan_part(&start, &keys::past(b"o"), DELIVERY_MAX) {
+                Ok(part) => next = part.next,
+                Err(error) => return matches!(error, Error::Damaged(_)),
+            }
+        }
+        false
+    }
+
+    /// Gives up the messages whose keys are damaged. Nobody knows their receivers, so all shards check their waits.
+    /// Only for a shard without other replicas.
+    pub(crate) fn salvage_outbox(&mut self) -> Result<()> {
+        if self.mail.has_gap {
+            return Ok(());
+        }
+        if self.slots.slot_record.giving.is_some() {
+            return Err(Error::Damaged("a damaged message may have rows of runs".into()));
+        }
+        self.table.drop_damaged_keys(b"o", &keys::past(b"o")).map_err(unreadable)?;
+        self.mail.has_gap = true;
+        // The sweep's first step writes its row.
+        self.sweep_waits(SweepCause::OwnLoss, &mut Batch::default());
+        Ok(())
+    }
+
+    /// Lets scans pass the gap of [`Shard::salvage_outbox`]. Until then, a new leader finds the loss again.
+    pub(super) fn close_outbox_gap(&mut self) -> Result<()> {
+        if self.mail.has_gap {
+            self.table.accept_loss(b"o", &keys::past(b"o")).map_err(unreadable)?;
+            self.mail.has_gap = false;
+        }
+        Ok(())
     }
 
     /// Sequence of the last message taken from a shard.

@@ -110,6 +110,7 @@ impl Shard {
             }
             self.wait_sweep = Some(sweep);
         } else {
+            self.close_outbox_gap()?;
             self.wait_sweep = None;
             out.batch.delete(keys::WAIT_SWEEP);
         }
