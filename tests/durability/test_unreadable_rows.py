@@ -18,7 +18,9 @@ from temporalio.client import Client
 import harness
 from concurrency_limits import Limits
 from helpers import await_event, working
+from notified import numbered, orders, subscribe
 from polling import until
+from receivers import ALLOW_LOOPBACK, Receiver
 
 pytestmark = pytest.mark.everspan
 
@@ -124,3 +126,15 @@ async def test_all_timers_fire_despite_a_damaged_one(own: harness.Process) -> No
             flip(db, b"T", "k", skip=1)
         for run in runs:
             await await_event(run, "WORKFLOW_EXECUTION_TIMED_OUT")
+
+
+async def test_notifications_pass_one_with_a_damaged_key(own: harness.Process) -> None:
+    own.environment = dict(ALLOW_LOOPBACK)
+    with Receiver(None) as receiver, own:
+        subscribe(own.address, receiver)
+        await orders(own.address, numbered("order", 3))
+        with stopped(own) as db:
+            flip(db, b"Ne", "k", skip=1)
+            receiver.recover()
+        [gap] = until(lambda: receiver.events("notification.gap"))
+        assert (gap["count"], len(set(receiver.workflows()))) == (1, 2)

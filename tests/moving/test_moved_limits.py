@@ -130,13 +130,17 @@ async def test_an_undo_removes_the_limit_of_a_killed_move(move: Move) -> None:
 
 async def test_a_reset_run_without_a_task_joins_the_line(move: Move) -> None:
     limits = limits_of(move, BY_CUSTOMER)
-    waiter = await move.old.start_workflow(Holder.run, id="reset", task_queue="other", search_attributes=of_customer("b"))
+    waiter = await move.old.start_workflow(
+        Holder.run, id="reset", task_queue="other", search_attributes=of_customer("b")
+    )
     async with working(move.old, "other", [Holder]):
         await begins(waiter)
         await order(waiter, "complete")
         await waiter.result()
     last_task = (await waiter.fetch_history()).events[-2].event_id
-    await move.old.workflow_service.reset_workflow_execution(reset_request("reset", last_task, namespace=move.namespace))
+    await move.old.workflow_service.reset_workflow_execution(
+        reset_request("reset", last_task, namespace=move.namespace)
+    )
 
     await move.run()
 

@@ -34,7 +34,18 @@ import deployments
 from concurrency_limits import Limits
 from harness import binary, process
 from helpers import await_event, working
-from permit_holders import HOUR, Gate, Holder, attempt, begins, has_begun, hold, of_customer, order, reset
+from permit_holders import (
+    HOUR,
+    Gate,
+    Holder,
+    attempt,
+    begins,
+    has_begun,
+    hold,
+    of_customer,
+    order,
+    reset,
+)
 from polling import eventually
 
 pytestmark = pytest.mark.everspan
@@ -43,7 +54,7 @@ QUEUE = "q"
 BY_KEY = {"by_fairness_key": True}
 JOBS = {"workflow_type": "Job"}
 # Workflow IDs on the two sides of a ramp of 50%.
-RAMPED, UNRAMPED = ['job-0', 'job-1'], ['job-3', 'job-4']
+RAMPED, UNRAMPED = ["job-0", "job-1"], ["job-3", "job-4"]
 # The worker's own record of what it ran.
 BEGAN: list[str] = []
 
@@ -260,7 +271,9 @@ async def test_a_version_without_workers_leaves_the_places_to_others(shop: Shop)
 
 
 @pytest.mark.parametrize("yields_first", [False, True])
-async def test_a_ramp_to_a_version_without_workers_holds_up_no_others(shop: Shop, yields_first: bool) -> None:
+async def test_a_ramp_to_a_version_without_workers_holds_up_no_others(
+    shop: Shop, yields_first: bool
+) -> None:
     await shop.limit(1, **BY_KEY)
     deployment = deployments.Shop(shop.client, "ramped")
     async with deployment.workers("1"):
@@ -343,7 +356,11 @@ async def test_children_and_backfills_keep_their_order(shop: Shop) -> None:
     assert BEGAN == sorted(BEGAN)
 
 
-@pytest.mark.parametrize(("shop", "standing"), [({}, "places_held"), ({"EVERSPAN_LIMITS_LINE_STALL_MS_MAX": "0"}, "line_stalled")], indirect=["shop"])
+@pytest.mark.parametrize(
+    ("shop", "standing"),
+    [({}, "places_held"), ({"EVERSPAN_LIMITS_LINE_STALL_MS_MAX": "0"}, "line_stalled")],
+    indirect=["shop"],
+)
 async def test_stuck_names_the_holders_of_a_circle(shop: Shop, standing: str) -> None:
     async def reports(**wanted: tuple[str, str]) -> None:
         async def does() -> bool:

@@ -83,6 +83,10 @@ impl QueueHead {
             NotificationSubject::Gap(gap) => gap,
             _ => NotificationGap { count: 1, from: event.time, until: event.time },
         };
+        self.record_gap(new);
+    }
+
+    fn record_gap(&mut self, new: NotificationGap) {
         self.gap = Some(self.gap.map_or(new, |old| NotificationGap {
             count: old.count + new.count,
             from: old.from.min(new.from),
@@ -355,6 +359,14 @@ impl Shard {
         }
         // The rows decide whether the queue is empty: a wrong count must hide no event from surveys.
         let is_empty = self.keys_under(&rows::key(EVENTS, id), gone + 1)?.len() <= gone;
+        if is_empty && head.waiting > gone as u64 {
+            // Their keys were damaged, and their times are unknown.
+            head.record_gap(NotificationGap {
+                count: head.waiting - gone as u64,
+                from: Time::ZERO,
+                until: now,
+            });
+        }
         head.waiting = if is_empty { 0 } else { head.waiting.saturating_sub(gone as u64).max(1) };
         if let Some(gap) = head.gap.take_if(|_| is_accepting || is_empty) {
             let event = Notification {
