@@ -85,6 +85,11 @@ pub(crate) enum PendingQuestion {
     /// The call waits while its slot moves to another shard.
     Moving(Box<LeaderQuestion>),
     Poll(PendingPoll),
+    /// Another node's poll, which this one has sent on to the queue's owner.
+    ForwardedPoll {
+        origin: QuestionId,
+        node: u64,
+    },
     /// A message to another node's broker.
     OutgoingQuestion(OutgoingQuestion),
     /// A page of rows. The replica that fetches it knows it by `number`.
@@ -111,9 +116,9 @@ impl PendingQuestion {
             PendingQuestion::Poll(poll) => poll.target,
             PendingQuestion::Change(changing) => changing.target,
             PendingQuestion::OutgoingQuestion(letter) => Some(letter.node),
-            PendingQuestion::Rows { node, .. } | PendingQuestion::MetaRows { node, .. } => {
-                Some(*node)
-            }
+            PendingQuestion::ForwardedPoll { node, .. }
+            | PendingQuestion::Rows { node, .. }
+            | PendingQuestion::MetaRows { node, .. } => Some(*node),
         }
     }
 }
@@ -265,6 +270,11 @@ impl Mailboxes {
                 };
                 self.polled(cx, poll, polled);
             }
+            Some(PendingQuestion::ForwardedPoll { origin, .. }) => {
+                if outcome.is_ok() || !cx.mutated(Mutation::ForgetForwardedPolls) {
+                    self.answer(cx, origin, outcome);
+                }
+            }
             Some(PendingQuestion::OutgoingQuestion(letter)) if outcome.is_err() => {
                 self.retry_later(cx, letter)
             }
@@ -309,7 +319,12 @@ impl Mailboxes {
     /// Repeats a question after a pause.
     pub(crate) fn retry_request(&mut self, cx: &mut NodeContext<'_>, number: u64) {
         match self.questions.open.remove(&number) {
-            None | Some(PendingQuestion::Rows { .. } | PendingQuestion::MetaRows { .. }) => {}
+            None
+            | Some(
+                PendingQuestion::ForwardedPoll { .. }
+                | PendingQuestion::Rows { .. }
+                | PendingQuestion::MetaRows { .. },
+            ) => {}
             Some(PendingQuestion::Change(changing)) => self.decide(cx, changing),
             Some(PendingQuestion::ToLeader(pending)) => {
                 let is_gone = |attempt| !cx.record.is_waiting(attempt);

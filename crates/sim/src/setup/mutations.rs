@@ -136,6 +136,8 @@ mutations! {
     /// A node that others could not reach is not notified of that afterwards.
     ForgetAbsence: [Matching],
         |s| s.cluster().backlog().faults(5_000, &["a broker is paused"]).with(|s| s.faults_max = 1);
+    /// A node that has forwarded a poll does not report the loss of its broker.
+    ForgetForwardedPolls: [Matching], |s| s.forwarded_polls();
     /// Partitions of a queue do not learn which others have tasks but no polls.
     ForgetWants: [Matching], |s| s.partitions(0.3).seconds(15).with(|s| (s.workers, s.shards) = (1, 6));
     /// Tasks that wait for a queue's rate limit count as load.

@@ -68,6 +68,12 @@ impl Setup {
         self.seconds(11).calls(&["start"])
     }
 
+    /// The only worker's poll may take a detour to a broker that dies.
+    pub(super) fn forwarded_polls(&mut self) -> &mut Self {
+        (self.workers, self.faults_max, self.clients) = (1, 1, 1);
+        self.cluster().backlog().seconds(15).faults(3_000, &["a broker dies behind a cut link"])
+    }
+
     /// Replicas read their damaged rows soon.
     pub(super) fn damage(&mut self) -> &mut Self {
         (self.checkpoint_every, self.idle_ticks, self.shards) = (Duration::from_millis(300), 1, 1);

@@ -49,6 +49,7 @@ pub(crate) const FAULTS: &[Fault] = &[
     Fault { name: "a broker dies after a start", weight: 6, strike: Simulation::broker_dies },
     Fault { name: "a node is paused", weight: 12, strike: pause },
     Fault { name: "a broker is paused", weight: 4, strike: pause_broker },
+    Fault { name: "a broker dies behind a cut link", weight: 4, strike: cut_and_kill_broker },
     Fault { name: "a log hangs", weight: 8, strike: log_hangs },
     Fault { name: "a shard moves twice", weight: 4, strike: Simulation::shard_moves_twice },
     Fault { name: "leaders move", weight: 15, strike: leaders_move },
@@ -94,11 +95,27 @@ fn pause(world: &mut Simulation, node: u64) {
     world.at(node).0.paused_until = until;
 }
 
-/// Pauses the owner of the workflow tasks, for so long that another node takes over.
-fn pause_broker(world: &mut Simulation, node: u64) {
+/// The owner of the workflow tasks, as a running node sees it.
+fn broker(world: &mut Simulation, node: u64) -> Option<u64> {
     let queue = QueueKey { namespace: NAMESPACE, kind: TaskKind::Workflow, name: QUEUE.into() };
-    let Some(up) = &world.at(node).0.up else { return };
-    let owner = up.post.owners.elsewhere(&PartitionKey { queue, number: 0 }).unwrap_or(node);
+    let up = world.at(node).0.up.as_ref()?;
+    Some(up.post.owners.elsewhere(&PartitionKey { queue, number: 0 }).unwrap_or(node))
+}
+
+/// One node loses its link to the broker, so a third may forward its polls until the broker dies.
+fn cut_and_kill_broker(world: &mut Simulation, node: u64) {
+    let Some(owner) = broker(world, node) else { return };
+    // Of three nodes, this one does not inherit the queue.
+    let Some(other) = world.setup.nodes().into_iter().find(|n| *n != owner) else { return };
+    let (_, cx) = world.at(owner);
+    let wait = cx.sched.rng.millis(700, 1_200);
+    cx.sched.network.cut(other, owner, cx.sched.now + wait * 2);
+    cx.sched.after(wait, SimEvent::PowerOff(cx.at));
+}
+
+/// Pauses the broker for so long that another node takes over.
+fn pause_broker(world: &mut Simulation, node: u64) {
+    let Some(owner) = broker(world, node) else { return };
     let until = world.sched.now + world.sched.rng.millis(4_000, 6_000);
     world.at(owner).0.paused_until = until;
 }

@@ -93,7 +93,10 @@ impl Mailboxes {
         match self.owners.receive(cx.now(), sent) {
             IncomingQuestion::Poll { owner: Some(node), partition, poller, wait } => {
                 let poll = question(partition, poller, wait, true);
-                cx.send(node, PeerMessage::Question(question_id, Box::new(poll)));
+                let pending = PendingQuestion::ForwardedPoll { origin: question_id, node };
+                let own = self.open(cx, pending, None);
+                cx.sched.log(|| format!("node {} forwards a poll to {node}", own.at.node));
+                self.request_node(cx, node, own, poll, wait + POLL_GRACE);
             }
             IncomingQuestion::Poll { owner: None, partition, poller, wait } => {
                 self.poll_locally(cx, question_id, partition, poller, wait);
@@ -189,12 +192,19 @@ impl Mailboxes {
         self.answer(cx, question_id, Ok(NodeReply::PollReply(Box::new(polled))));
     }
 
-    /// Cancels a poll at this node's broker.
+    /// Cancels a poll that this node holds or has forwarded.
     pub(super) fn drop_poll(&mut self, cx: &mut NodeContext<'_>, question_id: QuestionId) {
         let found = self.questions.polls.remove(&(question_id.at, question_id.number));
         if let Some((partition, poll_id)) = found {
             let cancel = Input::Cancel { partition, poll_id };
             self.send(cx, Addr::Broker, MailboxMessage::Broker(cancel));
+        } else {
+            self.cancel_question(cx, |open| match open {
+                PendingQuestion::ForwardedPoll { origin, .. } => {
+                    (origin.at, origin.number) == (question_id.at, question_id.number)
+                }
+                _ => false,
+            });
         }
     }
 
@@ -202,6 +212,14 @@ impl Mailboxes {
     pub(crate) fn cancel_poll(&mut self, cx: &mut NodeContext<'_>, id: PollId) {
         let is_it =
             |open: &PendingQuestion| matches!(open, PendingQuestion::Poll(poll) if poll.id == id);
+        self.cancel_question(cx, is_it);
+    }
+
+    fn cancel_question(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        is_it: impl Fn(&PendingQuestion) -> bool,
+    ) {
         let found = self.questions.open.iter().find(|(_, open)| is_it(open)).map(|(n, _)| *n);
         let Some(number) = found else { return };
         let question_id = QuestionId { at: cx.at, number, attempt: None };
