@@ -230,15 +230,12 @@ impl<N: Nodes> Routes<N> {
         shard: ShardId,
         started: Result<Result<StartedTask, StartError>>,
     ) -> Result<Result<StartedTask, StartError>> {
-        let leaderless = Error::Moved { shard, leader: 0 };
         match started {
             Err(_) | Ok(Err(StartError::Unavailable(_))) if !self.leads(shard) => {
                 Err(self.elsewhere(shard))
             }
             // After a quick restart, peers may have told this node that it still leads.
-            Ok(Err(StartError::Unavailable(reason))) if reason == leaderless.to_string() => {
-                Err(leaderless)
-            }
+            Err(Error::Moved { .. }) => Err(Error::Moved { shard, leader: 0 }),
             Err(error) => Ok(Err(StartError::Unavailable(error.to_string()))),
             started => started,
         }
@@ -256,9 +253,9 @@ mod tests {
         let (routes, shard) =
             (Routes::new(FixedNodes(vec![1, 2, 3]), vec![1, 2, 3], 1), ShardId(1));
         routes.learn(shard, 1);
-        let refusal = StartError::Unavailable(Error::Moved { shard, leader: 2 }.to_string());
+        let refusal = Error::Moved { shard, leader: 2 };
         assert!(routes.leads(shard));
-        assert!(matches!(routes.started(shard, Ok(Err(refusal))), Err(Error::Moved { .. })));
+        assert!(matches!(routes.started(shard, Err(refusal)), Err(Error::Moved { .. })));
     }
 
     #[test]

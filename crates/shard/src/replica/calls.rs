@@ -141,7 +141,14 @@ impl<D: Driver> Replica<D> {
         poller: Poller,
         caller: D::Caller,
     ) {
-        match self.task_of(at, &offer) {
+        let run = match self.refusal(at) {
+            Some(moved @ Error::Moved { .. }) => {
+                return self.act(Action::Answer(caller, Err(moved)));
+            }
+            Some(error) => Err(StartError::Unavailable(error.to_string())),
+            None => self.task_of(at, &offer),
+        };
+        match run {
             Ok(run) => {
                 let id = self.admit(caller);
                 let note = self.start_note(&offer, &poller);
@@ -165,9 +172,6 @@ impl<D: Driver> Replica<D> {
         at: &ReplicaContext<'_, D>,
         offer: &Offer,
     ) -> std::result::Result<RunHandle, StartError> {
-        if let Some(error) = self.refusal(at) {
-            return Err(StartError::Unavailable(error.to_string()));
-        }
         let (namespace, workflow_id) = (offer.namespace(), &offer.workflow_id);
         match self.shard.ownership(namespace, workflow_id) {
             Ownership::Owned => {}
