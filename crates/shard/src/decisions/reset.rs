@@ -1,15 +1,15 @@
 //! ResetWorkflowExecution: ends the current run and starts a new one from a point in its history,
 //! or in that of an earlier run, all in one change.
 
-use std::collections::BTreeMap;
+mod later_runs;
 
 use everspan_execution::{
     PassedPlaces,
     reset::{ResetState, excluded, excludes_all, operations_after},
-    state::{Info, ResetTo},
+    state::ResetTo,
 };
 use everspan_proto::{
-    enums::{EventType, WorkflowExecutionStatus as Status},
+    enums::{EventType, ResetReapplyExcludeType as Exclude},
     history::{History, HistoryEvent, history_event::Attributes},
     workflowservice as api,
 };
@@ -29,7 +29,7 @@ use crate::{
 
 /// History rows read at a time.
 const PAGE: usize = 128;
-/// Most runs in a continue-as-new chain from which signals are reapplied.
+/// Most runs of a chain from which signals are reapplied.
 const CHAIN_MAX: usize = 1_000;
 
 impl Run {
@@ -98,19 +98,16 @@ impl Run {
             let queue = self.state.workflow_queue();
             operation.check(&queue.name, |version| shard.routing.has(&queue, version))?;
         }
-        let (mut after, last) = if excludes_all(&excluded(r)) {
-            (Vec::new(), None)
+        let excluded = excluded(r);
+        let (mut after, continued) = if excludes_all(&excluded) {
+            Default::default()
         } else {
             shard.history_after(self.key().with_run(base_id), from)?
         };
-        let branch = match last {
-            Some(last) if last != self.id() => shard.messages_of_branch(info, &base.info)?,
-            _ => None,
-        };
-        let has_branch = branch.is_some();
-        if let Some(mut branch) = branch {
-            drop_known_signals(&mut branch, events.iter().chain(&after));
-            after.extend(branch);
+        if [Exclude::Signal, Exclude::Update].iter().any(|e| !excluded.contains(&(*e as i32))) {
+            let known = events.iter().chain(&after);
+            let later = shard.later_messages(&base.info, &self.state, &continued, known)?;
+            after.extend(later);
         }
         // A trial, since the real start comes after this run's end.
         if !begun.clone().begin(ctx, r, &after, &operations).0.is_running() {
@@ -147,10 +144,8 @@ impl Run {
                 Ok(())
             })?;
             shard.index_requests(&self.state, &mut out.batch);
-            if last == Some(self.id()) {
+            if continued.last() == Some(&self.id()) {
                 after.extend(self.written(out));
-            } else if has_branch {
-                after.extend(self.written(out).into_iter().filter(is_message));
             }
         } else if own_to.is_some() {
             self.state.info.reset_to = own_to;
@@ -230,46 +225,17 @@ impl Shard {
         Ok((rows, events, i64::try_from(bytes).unwrap_or(i64::MAX)))
     }
 
-    /// The signals and updates of the branch that earlier resets began: the runs that lead by continue-as-new from
-    /// `base`, or from another copy of its start, to `latest`. None if no stored runs do.
-    fn messages_of_branch(&self, latest: &Info, base: &Info) -> Result<Option<Vec<HistoryEvent>>> {
-        if latest.first_run_id != base.first_run_id {
-            return Ok(None);
-        }
-        let (mut runs, mut previous) = (vec![latest.run_id], latest.continued_run_id.clone());
-        while previous != base.continued_run_id {
-            let Ok(id) = previous.parse().map(RunId) else { return Ok(None) };
-            match self.head(RunKey::of(latest).with_run(id))? {
-                Some(head)
-                    if head.status == Status::ContinuedAsNew as i32 && runs.len() < CHAIN_MAX =>
-                {
-                    previous = head.continued_run_id;
-                }
-                _ => return Ok(None),
-            }
-            runs.push(id);
-        }
-        let mut messages = Vec::new();
-        for run in runs.into_iter().rev() {
-            let mut next = Some(1);
-            while let Some(first) = next {
-                let page = self.events(run, first..i64::MAX, PAGE)?;
-                next = page.last().map(|last| last.event_id + 1);
-                messages.extend(page.into_iter().filter(is_message));
-            }
-        }
-        Ok(Some(messages))
-    }
-
     /// Events to reapply: those of a run from event `from` on, and those of its continue-as-new
-    /// successors. Also returns the last of these runs.
+    /// successors. Also returns these runs.
     fn history_after(
         &self,
         base: RunKey<'_>,
         from: i64,
-    ) -> Result<(Vec<HistoryEvent>, Option<RunId>)> {
+    ) -> Result<(Vec<HistoryEvent>, Vec<RunId>)> {
         let (mut events, mut run, mut next) = (Vec::new(), base.run_id, from);
-        for _ in 0..CHAIN_MAX {
+        let mut runs = Vec::new();
+        while runs.len() < CHAIN_MAX {
+            runs.push(run);
             let mut follower = None;
             loop {
                 let page = self.events(run, next..i64::MAX, PAGE)?;
@@ -283,10 +249,10 @@ impl Shard {
                 };
                 events.extend(page);
             }
-            let Some(id) = follower else { return Ok((events, Some(run))) };
+            let Some(id) = follower else { return Ok((events, runs)) };
             if self.head(base.with_run(id))?.is_none() {
-                // The run was deleted or never imported, so the chain ends here.
-                return Ok((events, Some(run)));
+                // The run was deleted or never imported.
+                return Ok((events, runs));
             }
             (run, next) = (id, 1);
         }
@@ -294,38 +260,6 @@ impl Shard {
             "more than {CHAIN_MAX} runs followed the run to reset"
         )))
     }
-}
-
-fn is_message(event: &HistoryEvent) -> bool {
-    matches!(
-        event.event_type(),
-        EventType::WorkflowExecutionSignaled
-            | EventType::WorkflowExecutionUpdateAdmitted
-            | EventType::WorkflowExecutionUpdateAccepted
-    )
-}
-
-/// Drops one copy of each known signal. Equal signals without a request ID may have been sent several times.
-fn drop_known_signals<'a>(
-    events: &mut Vec<HistoryEvent>,
-    known: impl Iterator<Item = &'a HistoryEvent>,
-) {
-    let key = |event: &HistoryEvent| match &event.attributes {
-        Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) => {
-            let payloads = a.input.iter().flat_map(|input| &input.payloads);
-            let data: Vec<_> = payloads.map(|payload| payload.data.clone()).collect();
-            Some((a.request_id.clone(), a.signal_name.clone(), data))
-        }
-        _ => None,
-    };
-    let mut copies = BTreeMap::<_, usize>::new();
-    known.filter_map(key).for_each(|key| *copies.entry(key).or_default() += 1);
-    events.retain(|event| {
-        let left = key(event).and_then(|key| copies.get_mut(&key)).filter(|left| **left > 0);
-        let Some(left) = left else { return true };
-        *left -= 1;
-        false
-    });
 }
 
 fn reply(run: RunId) -> Reply {

@@ -34,16 +34,29 @@ pub(super) fn check(run: &Run, record: &Observations, histories: &Histories) -> 
         let next = last.next_run().filter(|_| last.status == Status::ContinuedAsNew as i32)?;
         histories.runs.get(next).filter(|next| run.created < next.deleted)
     });
-    let mut owed = signals_and_updates(chain.flat_map(|run| &run.events));
-    let branch = replaced_branch(run, base, histories);
-    let (mut signals, updates) = signals_and_updates(branch.iter().flat_map(|run| &run.events));
-    for known in &owed.0 {
-        if let Some(at) = signals.iter().position(|signal| signal == known) {
-            signals.remove(at);
+    let chain: Vec<&Run> = chain.collect();
+    let mut owed = signals_and_updates(chain.iter().flat_map(|run| &run.events));
+    let mut branch = BTreeSet::from([&base.follows, &base.id]);
+    for later in runs_between(base, run, histories) {
+        let is_on_branch = branch.contains(&later.follows) && branch.insert(&later.id);
+        if chain.iter().any(|known| known.id == later.id) {
+            continue;
         }
+        let copies = later.inherited_events().iter().filter(|_| is_on_branch);
+        let (mut signals, updates) = signals_and_updates(copies);
+        for known in &owed.0 {
+            if let Some(at) = signals.iter().position(|signal| signal == known) {
+                signals.remove(at);
+            }
+        }
+        let own = signals_and_updates(later.events.iter().skip(later.inherited_events().len()));
+        for signal in signals.into_iter().chain(own.0) {
+            if signal.1.is_empty() || !owed.0.contains(&signal) {
+                owed.0.push(signal);
+            }
+        }
+        owed.1.extend(updates.into_iter().chain(own.1));
     }
-    owed.0.extend(signals);
-    owed.1.extend(updates);
     let found = signals_and_updates(run.inherited_events().iter());
     if found != owed {
         return Err(format!("its reset kept the signals and updates {found:?} of {owed:?}"));
@@ -51,16 +64,17 @@ pub(super) fn check(run: &Run, record: &Observations, histories: &Histories) -> 
     Ok(())
 }
 
-/// The runs from `base`, or from another copy of its start, to the one that `run` replaced.
-fn replaced_branch<'a>(run: &Run, base: &Run, histories: &'a Histories) -> Vec<&'a Run> {
-    let latest = histories.of(&run.workflow_id).find(|other| other.replaced == run.created);
-    let earlier = successors(latest, |next| {
-        histories.runs.get(&next.follows).filter(|run| run.status == Status::ContinuedAsNew as i32)
-    });
-    let mut runs: Vec<&Run> = earlier.take_while(|other| run.created < other.deleted).collect();
-    runs.reverse();
-    let is_copy = |run: &Run| (&run.first_run, &run.follows) == (&base.first_run, &base.follows);
-    runs.into_iter().skip_while(|run| !is_copy(run)).collect()
+/// The runs of the chain that began after `base`, and were stored when `run` began.
+fn runs_between<'a>(base: &Run, run: &Run, histories: &'a Histories) -> Vec<&'a Run> {
+    let is_between = |other: &&Run| {
+        other.first_run == base.first_run
+            && base.created < other.created
+            && other.created < run.created
+            && run.created < other.deleted
+    };
+    let mut runs: Vec<&Run> = histories.of(&run.workflow_id).filter(is_between).collect();
+    runs.sort_by_key(|other| other.created);
+    runs
 }
 
 /// Each signal comes with its request ID.
@@ -73,7 +87,10 @@ fn signals_and_updates<'a>(
             signals.extend(signal_of(attributes).map(|name| (name, a.request_id.as_str())));
         }
         updates.extend(admitted_update(attributes));
-        if let Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a) = attributes {
+        // Without its request, it follows the event that admitted it.
+        if let Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a) = attributes
+            && a.accepted_request.is_some()
+        {
             updates.insert(a.protocol_instance_id.as_str());
         }
     }

@@ -1,0 +1,156 @@
+//! The signals and updates that a chain received after the base run of a reset had closed.
+//!
+//! Each message arrived in one run, so the new run gets the own messages of all later runs. An earlier reset has also
+//! made copies. Those count only in place of a deleted original.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use everspan_execution::{State, state::Info};
+use everspan_proto::{
+    enums::EventType,
+    history::{HistoryEvent, history_event::Attributes},
+};
+use everspan_types::{Error, Result, RunId};
+use everspan_visibility::{Query, Record};
+
+use super::{CHAIN_MAX, PAGE};
+use crate::{run_key::RunKey, shard::Shard};
+
+/// Most pages of a workflow ID's runs that are searched for those of one chain.
+const PAGES_MAX: usize = 64;
+
+/// A signal's request ID, name and input.
+type SignalKey = (String, String, Vec<Bytes>);
+
+impl Shard {
+    /// The messages of the runs after `base`, in order. The caller has read the runs in `continued`, and `known` are
+    /// their events.
+    pub(super) fn later_messages<'a>(
+        &self,
+        base: &Info,
+        latest: &State,
+        continued: &[RunId],
+        known: impl Iterator<Item = &'a HistoryEvent>,
+    ) -> Result<Vec<HistoryEvent>> {
+        let current = self.current(base.namespace, &base.workflow_id)?.map(|c| c.run_id);
+        if current == continued.last().copied() {
+            return Ok(Vec::new());
+        }
+        let mut signals = BTreeMap::<SignalKey, usize>::new();
+        known.filter_map(signal_key).for_each(|key| *signals.entry(key).or_default() += 1);
+        let (mut branch, mut messages) =
+            (BTreeSet::from([base.continued_run_id.clone()]), Vec::new());
+        for run in self.runs_since(base, &latest.info)? {
+            // Elsewhere, a copy may be of a message that the base's predecessors have handled.
+            let is_on_branch = branch.contains(&run.continued_run_id);
+            if is_on_branch {
+                branch.insert(run.run_id.to_string());
+            }
+            if continued.contains(&run.run_id) {
+                continue;
+            }
+            let (mut copies, mut own) = self.copied_and_own_events(&run)?;
+            if run.run_id == latest.info.run_id {
+                own.extend(latest.buffered.values().map(|held| held.0.clone()));
+            }
+            // Equal signals without a request ID may have been sent several times.
+            let mut counts = BTreeMap::<SignalKey, usize>::new();
+            let mut is_surplus = |key: SignalKey| {
+                let known = signals.get(&key).copied().unwrap_or(0);
+                *counts.entry(key).and_modify(|count| *count += 1).or_insert(1) > known
+            };
+            copies.retain(|event| is_on_branch && signal_key(event).is_none_or(&mut is_surplus));
+            for event in copies.into_iter().chain(own).filter(is_message) {
+                if let Some(key) = signal_key(&event) {
+                    if !key.0.is_empty() && signals.contains_key(&key) {
+                        continue;
+                    }
+                    *signals.entry(key).or_default() += 1;
+                }
+                messages.push(event);
+            }
+        }
+        Ok(messages)
+    }
+
+    /// `base` and the later stored runs of its chain. Clocks differ, so start times order only the runs without a link.
+    fn runs_since(&self, base: &Info, latest: &Info) -> Result<Vec<Info>> {
+        let (key, mut listed) = (RunKey::of(base), self.started_since(base)?);
+        let mut previous = base.continued_run_id.parse().ok().map(RunId);
+        while let Some(at) = listed.iter().position(|id| Some(*id) == previous) {
+            let head = self.head(key.with_run(listed.remove(at)))?;
+            previous = head.and_then(|head| head.continued_run_id.parse().ok().map(RunId));
+        }
+        listed.retain(|id| *id != latest.run_id);
+        listed.extend((latest.first_run_id == base.first_run_id).then_some(latest.run_id));
+        let (mut seen, mut runs) = (BTreeSet::new(), Vec::new());
+        for first in [base.run_id].into_iter().chain(listed) {
+            let mut next = Some(first);
+            while let Some(id) = next.filter(|id| seen.insert(*id)) {
+                let Some(head) = self.head(key.with_run(id))? else { break };
+                if runs.len() == CHAIN_MAX {
+                    return Err(too_many_runs());
+                }
+                next = head.new_run_id.parse().ok().map(RunId);
+                runs.push(head);
+            }
+        }
+        Ok(runs)
+    }
+
+    /// The runs of a chain with a later start time than `base`, oldest first.
+    fn started_since(&self, base: &Info) -> Result<Vec<RunId>> {
+        let (query, mut after, mut found) =
+            (Query::runs_of(&base.workflow_id), None, BTreeSet::new());
+        let is_later =
+            |r: &&Record| r.first_run_id == base.first_run_id && r.start_time > base.start_time;
+        for _ in 0..PAGES_MAX {
+            let page = self.list(base.namespace, &query, after.as_ref(), PAGE)?;
+            found.extend(page.records.iter().filter(is_later).map(|r| (r.start_time, r.run_id)));
+            let closed = page.records.last().and_then(|record| record.close_time);
+            after = page.next;
+            if after.is_none() || closed.is_some_and(|at| at < base.start_time) {
+                return Ok(found.into_iter().map(|(_, id)| id).collect());
+            }
+        }
+        Err(too_many_runs())
+    }
+
+    /// Splits a history after the change by which a reset began the run.
+    fn copied_and_own_events(&self, run: &Info) -> Result<(Vec<HistoryEvent>, Vec<HistoryEvent>)> {
+        let (rows, events, _) = self.history_before(run.run_id, run.next_event_id)?;
+        let id = run.run_id.to_string();
+        let reset = events.iter().find(|event| match &event.attributes {
+            Some(Attributes::WorkflowTaskFailedEventAttributes(a)) => a.new_run_id == id,
+            _ => false,
+        });
+        let reset = reset.map_or(0, |event| event.event_id);
+        let own = rows.iter().map(|(first, _)| *first).find(|first| *first > reset);
+        Ok(events.into_iter().partition(|event| own.is_none_or(|own| event.event_id < own)))
+    }
+}
+
+fn too_many_runs() -> Error {
+    Error::FailedPrecondition(format!(
+        "more than {CHAIN_MAX} runs followed the run to reset: exclude signals and updates"
+    ))
+}
+
+fn is_message(event: &HistoryEvent) -> bool {
+    matches!(
+        event.event_type(),
+        EventType::WorkflowExecutionSignaled
+            | EventType::WorkflowExecutionUpdateAdmitted
+            | EventType::WorkflowExecutionUpdateAccepted
+    )
+}
+
+fn signal_key(event: &HistoryEvent) -> Option<SignalKey> {
+    let Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) = &event.attributes else {
+        return None;
+    };
+    let payloads = a.input.iter().flat_map(|input| &input.payloads);
+    let data = payloads.map(|payload| payload.data.clone()).collect();
+    Some((a.request_id.clone(), a.signal_name.clone(), data))
+}
