@@ -29,7 +29,9 @@ PAGE = 100
 RESET = BatchOperationReset(options={"first_workflow_task": {}})
 
 
-async def continued_during_job(client: Client, name: str, **operation: Any) -> list[str]:
+async def continued_during_job(
+    client: Client, name: str, only_old: bool = False, **operation: Any
+) -> list[str]:
     """One workflow is last on the job's first page, and one is not listed yet."""
     ids = [f"{name}-{number}" for number in range(PAGE + 1)]
     for id in ids[:2]:
@@ -39,6 +41,10 @@ async def continued_during_job(client: Client, name: str, **operation: Any) -> l
     await asyncio.gather(
         *(client.start_workflow(Ward.run, id=id, task_queue="nobody") for id in ids[2:])
     )
+    if only_old:
+        operation["visibility_query"] = (
+            f"WorkflowId STARTS_WITH '{name}' AND ExecutionStatus = 'Running' AND StartTime < NOW()"
+        )
     job = await start(client, name, "job", max_operations_per_second=40, **operation)
 
     async def has_listed() -> bool:
@@ -63,10 +69,11 @@ async def test_a_deletion_follows_continue_as_new(client: Client, name: str) -> 
     ("operation", "event"),
     [
         ({"signal_operation": SIGNAL}, "SIGNALED"),
+        ({"signal_operation": SIGNAL, "only_old": True}, "SIGNALED"),
         ({"cancellation_operation": BatchOperationCancellation()}, "CANCEL_REQUESTED"),
         ({"termination_operation": BatchOperationTermination()}, "TERMINATED"),
     ],
-    ids=["signal", "cancel", "terminate"],
+    ids=["signal", "the next run does not match", "cancel", "terminate"],
 )
 async def test_a_job_follows_continue_as_new(
     client: Client, name: str, operation: dict[str, Any], event: str

@@ -132,7 +132,14 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
             return archived::find(&self.rpcs, order, token, is_pending).await;
         }
         let mut page = if let BatchCursor::Continued(token) = place {
-            chains::find_continued(&self.rpcs, order, token).await?
+            let namespace = self.meta.snapshot().by_id.get(&name.namespace).cloned();
+            let namespace =
+                namespace.ok_or_else(|| Status::not_found("the namespace is deleted"))?;
+            let found = chains::find_continued(&self.shards, &namespace, order, token).await;
+            found.map_err(|error| match error {
+                Error::InvalidArgument(reason) => Status::invalid_argument(reason),
+                error => Status::unavailable(error.to_string()),
+            })?
         } else {
             let mut page = targets::find(&self.rpcs, order, place).await?;
             if page.next == BatchCursor::End && chains::deletes_successors(order) {

@@ -1,7 +1,8 @@
 //! Converts a syntax tree to conditions on records, and checks them against the known attributes. Refuses the
 //! same filters as the Temporal server, with the same messages.
 
-use everspan_types::{Error, Result, Time};
+use everspan_proto::enums::WorkflowExecutionStatus;
+use everspan_types::{Error, Result, Time, failure};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -129,6 +130,21 @@ impl Query {
     pub fn matches(&self, record: &Record) -> bool {
         (self.names_division || !record.search_attributes.contains_key(DIVISION))
             && self.filter.as_ref().is_none_or(|f| f.holds(record))
+    }
+
+    /// True if a closed run matched just before its end. False if that depends on its tasks, which no record has.
+    #[must_use]
+    pub fn matched_while_open(&self, closed: &Record) -> bool {
+        let mut open = Record {
+            status: WorkflowExecutionStatus::Running as i32,
+            close_time: None,
+            history_length: 0,
+            history_size_bytes: 0,
+            state_transition_count: 0,
+            ..closed.clone()
+        };
+        open.search_attributes.retain(|name, _| !failure::ATTRIBUTES.contains(&name.as_str()));
+        !self.names_queues() && self.matches(&open)
     }
 
     /// The names of the attributes in the filter.

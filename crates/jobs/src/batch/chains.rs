@@ -4,17 +4,19 @@
 //! before it is listed, and its successor is at the top of the list, which the job has passed. So the job ends with a
 //! search for the runs that closed meanwhile. Request IDs name the chain, so each call takes effect once.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, sync::Arc};
 
 use bytes::Bytes;
-use everspan_meta::{BatchCursor, BatchOrder, BatchTarget};
+use everspan_meta::{BatchCursor, BatchOrder, BatchTarget, Namespace, type_name};
 use everspan_proto::{
     common::WorkflowExecution,
     workflow::WorkflowExecutionInfo,
     workflowservice::{self as api, start_batch_operation_request::Operation},
 };
 use everspan_rpcs::{Rpcs, Sender, batch};
-use everspan_types::Time;
+use everspan_shard::Shards;
+use everspan_types::{Error, NamespaceId, Time};
+use everspan_visibility::{AttributeType, PageToken, Query, Record};
 use tonic::{Code, Status};
 use uuid::Uuid;
 
@@ -22,7 +24,7 @@ use super::{
     archived::is_deletion,
     job::AttemptOutcome,
     operation::outcome,
-    targets::{LOOKUP_MAX, PAGE, SEARCH_MAX, TargetPage},
+    targets::{PAGE, TargetPage},
 };
 
 /// Most workflow IDs that a job remembers, at 16 bytes each.
@@ -197,40 +199,56 @@ impl ChainEnds {
     }
 }
 
-/// The next open runs that match the filter, and continue a run that was open when the job began.
+/// The next workflows that were open when the job began, and are in another run now. That run matches the filter, or the
+/// earlier one did while it was open.
 ///
 /// # Errors
-/// The status of the call that failed.
-pub(super) async fn find_continued<R: Rpcs>(
-    rpcs: &R,
+/// If the filter is not valid, or a shard does not answer.
+pub(super) async fn find_continued(
+    shards: &Shards,
+    namespace: &Namespace,
     order: &BatchOrder,
     token: &Bytes,
-) -> Result<TargetPage, Status> {
-    let (request, began) = (&order.request, order.start_time.to_proto());
-    let query = format!(
-        "CloseTime >= '{began}' AND StartTime <= '{began}' AND ExecutionStatus != 'Terminated'"
-    );
-    let (closed, next) = list(rpcs, order, query, token.clone()).await?;
-    let next = if next.is_empty() { BatchCursor::End } else { BatchCursor::Continued(next) };
+) -> Result<TargetPage, Error> {
+    let parse = |text: &str| {
+        let custom = |name: &str| {
+            AttributeType::from_name(type_name((*namespace.attributes.get(name)?).try_into().ok()?))
+        };
+        Query::parse_at(text, &custom, order.start_time).map(Arc::new)
+    };
+    let (filter, began) = (&order.request.visibility_query, order.start_time.to_proto());
+    let mut query = format!("CloseTime >= '{began}' AND StartTime <= '{began}'");
+    if matches!(order.request.operation, Some(Operation::ResetOperation(_))) {
+        query += " AND ExecutionStatus != 'Terminated'";
+    }
+    let after = if token.is_empty() { None } else { Some(PageToken::from_bytes(token)?.cursor) };
+    let closed = shards.list(namespace.id, parse(&query)?, after, PAGE).await?;
+    let next = closed.next.map(|cursor| PageToken { query: 0, cursor, now: None }.to_bytes());
+    let next = next.map_or(BatchCursor::End, BatchCursor::Continued);
     let mut page = TargetPage { targets: Vec::new(), next, total: None };
-    if closed.is_empty() {
+    if closed.records.is_empty() {
         return Ok(page);
     }
-    let query = format!(
-        "({}) AND WorkflowId IN ({}) AND (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')",
-        request.visibility_query,
-        quoted_ids(&closed)
+    let target = |run: &Record| BatchTarget {
+        workflow_id: run.workflow_id.clone(),
+        run_id: run.run_id.to_string(),
+    };
+    let ids = quoted_ids(&closed.records.iter().map(target).collect::<Vec<_>>());
+    let open = format!(
+        "WorkflowId IN ({ids}) AND (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')"
     );
-    let (open, _) = list(rpcs, order, query, Bytes::new()).await?;
-    let server = Sender::server(LOOKUP_MAX);
-    for run in closed {
-        let Some(successor) = open.iter().find(|open| open.workflow_id == run.workflow_id) else {
-            continue;
-        };
-        match ChainEnds::of(rpcs, &server, &request.namespace, &run).await {
-            Ok(ChainEnds { latest: Some(_), .. }) => page.targets.push(successor.clone()),
-            Err(error) if error.code() != Code::NotFound => return Err(error),
-            _ => {}
+    let matching =
+        list_all(shards, namespace.id, parse(&format!("({filter}) AND {open}"))?).await?;
+    let (open, filter) = (list_all(shards, namespace.id, parse(&open)?).await?, parse(filter)?);
+    for run in &closed.records {
+        let follows = |next: &Record| next.first_run_id == run.first_run_id;
+        if let Some(successor) = matching.iter().find(|next| follows(next)) {
+            page.targets.push(target(successor));
+        } else if follows_chains(order)
+            && open.iter().any(follows)
+            && filter.matched_while_open(run)
+        {
+            page.targets.push(target(run));
         }
     }
     Ok(page)
@@ -241,17 +259,18 @@ fn quoted_ids(runs: &[BatchTarget]) -> String {
     escaped.map(|id| format!("'{id}'")).collect::<Vec<_>>().join(", ")
 }
 
-async fn list<R: Rpcs>(
-    rpcs: &R,
-    order: &BatchOrder,
-    query: String,
-    next_page_token: Bytes,
-) -> Result<(Vec<BatchTarget>, Bytes), Status> {
-    let (namespace, page_size) =
-        (order.request.namespace.clone(), i32::try_from(PAGE).unwrap_or(i32::MAX));
-    let call = api::ListWorkflowExecutionsRequest { namespace, page_size, next_page_token, query };
-    let page = rpcs.call(&call, &Sender::server(SEARCH_MAX)).await?;
-    let runs = page.executions.into_iter().filter_map(|info| info.execution);
-    let runs = runs.map(|run| BatchTarget { workflow_id: run.workflow_id, run_id: run.run_id });
-    Ok((runs.collect(), page.next_page_token))
+async fn list_all(
+    shards: &Shards,
+    namespace: NamespaceId,
+    query: Arc<Query>,
+) -> Result<Vec<Record>, Error> {
+    let (mut records, mut after) = (Vec::new(), None);
+    loop {
+        let page = shards.list(namespace, query.clone(), after, PAGE).await?;
+        records.extend(page.records);
+        after = page.next;
+        if after.is_none() {
+            return Ok(records);
+        }
+    }
 }
