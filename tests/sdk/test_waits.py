@@ -93,7 +93,8 @@ async def test_a_child_belongs_to_the_last_reset(
         await await_event(child, "WORKFLOW_EXECUTION_TERMINATED")
 
 
-async def test_an_operation_that_outlived_its_caller(client: Client, name: str) -> None:
+@pytest.mark.parametrize("then", ["", "delete", "reuse"])
+async def test_an_operation_that_outlived_its_caller(client: Client, name: str, then: str) -> None:
     place, what = Place(client, name), f"waits-{name}"
     await place.create()
     async with place.customers(), place.bank():
@@ -108,5 +109,13 @@ async def test_an_operation_that_outlived_its_caller(client: Client, name: str) 
             return callback.HasField("last_attempt_failure")
 
         await eventually(is_refused, "the completion finds no operation")
+        if then:
+            await delete(client, transfer.id)
+        if then == "reuse":
+            await client.start_workflow(Ward.run, id=transfer.id, task_queue="nobody")
         await reset(client, caller.id)
-        assert await result(client.get_workflow_handle(caller.id)) == f"sent {what}"
+        latest = client.get_workflow_handle(caller.id)
+        if then:
+            await await_event(latest, "NEXUS_OPERATION_FAILED")
+        else:
+            assert await result(latest) == f"sent {what}"

@@ -5,7 +5,7 @@
 //! | a child's start | [`Body::CheckChild`] | it starts the child |
 //! | a child's end | the same | the child counts as terminated, like a deleted one |
 //! | the answer to a signal or a cancel request | the request, with its first ID | the request fails |
-//! | an operation's result | [`Body::CheckOperation`] | the operation fails, if the cluster has lost executions |
+//! | an operation's result | [`Body::CheckOperation`] | the operation fails, if its token names that execution, or after a loss |
 //!
 //! Every check is idempotent, and the answers are the usual messages.
 
@@ -14,9 +14,10 @@ use everspan_proto::{
     enums::WorkflowTaskFailedCause,
     history::{HistoryEvent, history_event::Attributes},
 };
-use everspan_types::{CallbackToken, OWN_NAMESPACE, RunId, Time};
+use everspan_types::{CallbackToken, OWN_NAMESPACE, OperationToken, RunId, Time};
 
 use crate::{
+    endpoints::EndpointQuery,
     message::{Body, Message, request_id},
     nexus::{callback::TOKEN_HEADER, handler_error},
     standalone_id::StandaloneKind,
@@ -222,18 +223,29 @@ impl Transaction<'_> {
     ) -> Option<Message> {
         let mut events = events.iter().chain(self.state.buffered.values().map(|held| &held.0));
         let started = events.find(|event| started_operation(event) == Some(id))?;
-        let (workflow_id, run_id) =
+        let (workflow_id, execution_id, run_id) =
             started.links.iter().find_map(|link| match link.variant.as_ref()? {
-                Variant::WorkflowEvent(l) => Some((l.workflow_id.clone(), &l.run_id)),
-                Variant::Activity(l) => {
-                    Some((StandaloneKind::Activity.workflow_id(&l.activity_id), &l.run_id))
+                Variant::WorkflowEvent(l) => {
+                    Some((l.workflow_id.clone(), &l.workflow_id, &l.run_id))
                 }
+                Variant::Activity(l) => Some((
+                    StandaloneKind::Activity.workflow_id(&l.activity_id),
+                    &l.activity_id,
+                    &l.run_id,
+                )),
                 _ => None,
             })?;
         let namespace = self.nexus_endpoint(id)?.namespace;
-        // Without a loss, the absence of that run proves nothing: a handler may link any.
-        let linked_run_id = run_id.parse().ok().map(RunId).filter(|_| is_after_loss);
-        let request_id = self.state.nexus.get(&id)?.request_id.clone();
+        let operation = self.state.nexus.get(&id)?;
+        // A handler may link any run, so only its token tells that this one owes the result.
+        let owes_result = OperationToken::from_text(&operation.token).is_some_and(|token| {
+            let named = self.ctx.endpoints.find(EndpointQuery::Namespace(&token.namespace));
+            token.execution_id == *execution_id && named.is_some_and(|n| n.namespace == namespace)
+        });
+        // An import may bring that run later.
+        let must_exist = is_after_loss || (owes_result && self.state.import.is_none());
+        let linked_run_id = run_id.parse().ok().map(RunId).filter(|_| must_exist);
+        let request_id = operation.request_id.clone();
         let check =
             self.message(&workflow_id, id, Body::CheckOperation { request_id, linked_run_id });
         (namespace != OWN_NAMESPACE).then_some(Message { namespace, ..check })

@@ -51,6 +51,6 @@ pub use task::{
     CancelCommand, ControlledPoller, Offer, Poller, QueueKey, RESERVED_QUEUE, Sdk, StartedTask,
     TaskKind, TaskRef,
 };
-pub use token::{CallbackToken, NexusToken, QueryToken, TaskToken};
+pub use token::{CallbackToken, NexusToken, OperationToken, QueryToken, TaskToken};
 pub use usage::Usage;
 pub use version::{QueueRoute, Ramp, Routing, UNVERSIONED, Version, VersionTarget, plain_queue};

@@ -115,3 +115,21 @@ impl CallbackToken {
         Self::from_bytes(&raw)
     }
 }
+
+/// The token that an SDK's Nexus handler returns if a workflow, an update or an activity completes the operation.
+#[derive(Debug, Deserialize)]
+pub struct OperationToken {
+    #[serde(rename = "ns")]
+    pub namespace: String,
+    /// The ID of that workflow or activity.
+    #[serde(rename = "wid", alias = "aid")]
+    pub execution_id: String,
+}
+
+impl OperationToken {
+    /// None for a token of the handler's own making.
+    #[must_use]
+    pub fn from_text(text: &str) -> Option<Self> {
+        serde_json::from_slice(&TEXT.decode(text).ok()?).ok()
+    }
+}

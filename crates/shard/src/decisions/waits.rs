@@ -262,6 +262,13 @@ impl Run {
                     shard.post(&to_run.answer(Body::Complete(Box::new(completion))), &mut out);
                 }
             }
+            // The chain's last stored run has passed the callback on to a deleted one.
+            (Some((_, None)), Some(_))
+                if !run.state.info.new_run_id.is_empty()
+                    && run.state.info.first_run_id != self.state.info.first_run_id =>
+            {
+                return Ok(shard.receive_without_run(message));
+            }
             (None, Some(linked)) if shard.head(self.key().with_run(linked))?.is_none() => {
                 return Ok(shard.receive_without_run(message));
             }
