@@ -186,3 +186,13 @@ fn a_spec_has_bounds() {
     let error = Spec::compile(&spec).unwrap_err().to_string();
     assert_eq!(error, "more than 100 ranges in a field of a calendar");
 }
+
+#[test]
+fn an_oversized_step_selects_only_the_start() {
+    for step in [60_i64, 1 << 31, 1 << 32, (1 << 32) + 5, i64::MAX] {
+        let cron_string = vec![format!("*/{step} * * * *")];
+        let spec = Spec::compile(&ScheduleSpec { cron_string, ..ScheduleSpec::default() }).unwrap();
+        let next = spec.next("", Time::from_millis(1_800_000_000_000)).unwrap().unwrap();
+        assert_eq!(next.nominal, Time::from_millis(1_800_003_600_000), "{step}");
+    }
+}

@@ -196,12 +196,12 @@ impl CalendarField {
                 }
                 end = 6;
             }
-            // Defaults stay zero. A step may be too large for its field: it wraps there.
+            // Defaults stay zero. Every step beyond the field's range selects only the start.
             #[allow(clippy::cast_possible_truncation)]
             ranges.push(Range {
                 start: start as i32,
                 end: if start == end { 0 } else { end as i32 },
-                step: if step == 1 { 0 } else { step as i32 },
+                step: if step == 1 { 0 } else { i32::try_from(step).unwrap_or(i32::MAX) },
             });
         }
         Ok(ranges)
