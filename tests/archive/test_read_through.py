@@ -371,8 +371,15 @@ def test_extreme_times_and_a_soft_deletion(tmp_path: pathlib.Path) -> None:
         node.stop()
         clock.jump(2 * 3_600)
         node.start()
-        Api(node.address, shop.name).call("RestoreNamespace")
-        becomes(shop.live, 0)
+        own = Api(node.address, shop.name)
+        own.call("RestoreNamespace")
+        becomes(lambda: own.call("DescribeNamespaceRestore").HasField("close_time"), True)
+        clock.jump(1_800)
+        own.start("later", workflow_start_delay={"seconds": 1})
+        assert own.poll("Workflow", "later").task_token
+        assert shop.live() == 3
+        clock.jump(2 * 3_600)
+        becomes(shop.live, 1)
 
         def dues(infos: Any) -> list[bytes]:
             return sorted(info.search_attributes.indexed_fields["Due"].data for info in infos)

@@ -63,8 +63,13 @@ async def test_the_states(server) -> None:
     api.call("SoftDeleteNamespace")
     api.call("SoftDeleteNamespace", **by_id)
     assert api.call("DescribeNamespace").namespace_info.state == SOFT_DELETED
-    for rpc in ("ListWorkflowExecutions", "DeprecateNamespace", "PollActivityTaskQueue"):
+    for rpc in ("ListWorkflowExecutions", "DeprecateNamespace"):
         assert api.refusal(rpc).startswith("FAILED_PRECONDITION: Namespace states-")
+    # A refusal would make workers exit.
+    for kind in ("Workflow", "Activity", "Nexus"):
+        assert not api.poll(kind, "open", timeout=1.3).task_token
+    versioned = {"deployment_name": "d", "build_id": "b", "worker_versioning_mode": 2}
+    assert not api.poll("Workflow", "open", timeout=1.3, deployment_options=versioned).task_token
     for state in ("NAMESPACE_STATE_REGISTERED", "NAMESPACE_STATE_DEPRECATED"):
         assert "SoftDeleted" in api.refusal("UpdateNamespace", update_info={"state": state})
     week = {"workflow_execution_retention_ttl": {"seconds": 7 * 86_400}}

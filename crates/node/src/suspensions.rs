@@ -8,9 +8,10 @@ use std::{
     time::Duration,
 };
 
+use everspan_clock::now;
 use everspan_meta::MetaHandle;
 use everspan_peers::Peers;
-use everspan_shard::Suspensions;
+use everspan_shard::{Retention, Suspensions};
 use everspan_types::{Error, Result};
 use tracing::warn;
 
@@ -45,5 +46,13 @@ pub(crate) fn suspensions(meta: MetaHandle, peers: &Peers) -> Suspensions {
     }
     Suspensions::new(move |namespace| {
         !is_current.load(Ordering::Acquire) || !meta.snapshot().mode_of(namespace).rules().advances
+    })
+}
+
+/// Looks up retentions in the cluster's state. They apply again only some time after a restore.
+pub(crate) fn retention(meta: MetaHandle) -> Retention {
+    Retention::new(move |id| {
+        let snapshot = meta.snapshot();
+        snapshot.kept_for(id).filter(|_| !snapshot.is_just_restored(id, now()))
     })
 }

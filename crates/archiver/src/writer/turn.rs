@@ -388,7 +388,8 @@ impl NamespaceWriter {
             PendingSource { shards: &cx.shards, meta: &cx.meta, namespace: self.namespace };
         let has_more = self.mark(cx, archive, source).await;
         let advances = cx.meta.snapshot().mode_of(self.namespace).rules().advances;
-        let retention = archive.retention.filter(|_| advances);
+        let expires = advances && !cx.meta.snapshot().is_just_restored(self.namespace, now());
+        let retention = archive.retention.filter(|_| expires);
         let (today, first_day) = (day_of(now()), first_kept_day(now(), retention));
         self.work.runs.retain(|_| archive.is_on());
         let has_failed = self.failures > 0;

@@ -267,7 +267,7 @@ impl Frontend {
         cx: CallContext,
         r: api::PollNexusTaskQueueRequest,
     ) -> Result<api::PollNexusTaskQueueResponse> {
-        let namespace = self.namespace(&r.namespace)?;
+        let namespace = self.namespace_even_if_soft_deleted(&r.namespace)?;
         r.worker_heartbeat.iter().try_for_each(|h| validate::heartbeat(h, self.limits()))?;
         self.replicate_heartbeats(cx.now, namespace.id, r.worker_heartbeat).await;
         let poller = Poller {

@@ -1,4 +1,6 @@
 //! RPCs by which workers poll for tasks.
+//!
+//! The polls of a soft-deleted namespace wait like any other, since SDKs exit after refusals. Its shards start no tasks.
 
 use std::{pin::pin, time::Duration};
 
@@ -109,7 +111,7 @@ impl Frontend {
         cx: CallContext,
         r: api::PollWorkflowTaskQueueRequest,
     ) -> Result<PolledWorkflowTask> {
-        let namespace = self.namespace(&r.namespace)?;
+        let namespace = self.namespace_even_if_soft_deleted(&r.namespace)?;
         refuse_sessions(r.session_options.as_ref())?;
         #[allow(deprecated)]
         let worker_version = stamp(r.worker_version_capabilities.as_ref());
@@ -132,7 +134,7 @@ impl Frontend {
         cx: CallContext,
         r: api::PollActivityTaskQueueRequest,
     ) -> Result<api::PollActivityTaskQueueResponse> {
-        let namespace = self.namespace(&r.namespace)?;
+        let namespace = self.namespace_even_if_soft_deleted(&r.namespace)?;
         refuse_sessions(r.session_options.as_ref())?;
         #[allow(deprecated)]
         let worker_version = stamp(r.worker_version_capabilities.as_ref());

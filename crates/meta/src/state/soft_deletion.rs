@@ -1,15 +1,19 @@
 //! Deletes a namespace so that it can be restored, and restores it.
 
+use std::time::Duration;
+
 use everspan_storage::Batch;
 use everspan_types::{Error, NamespaceId, Result, Time, encode};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Meta, VERSION};
+use super::{Meta, Snapshot, VERSION};
 use crate::namespace::{Namespace, NamespaceLifecycle};
 
 /// First bytes of the rows' keys.
 pub(crate) const SOFT_DELETION: &[u8] = b"zs";
+/// Longest time after a restore in which nothing expires.
+const GRACE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// The record of a namespace that is or was soft-deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +37,18 @@ pub struct NamespaceRestore {
 
 fn row(namespace: NamespaceId) -> Vec<u8> {
     [SOFT_DELETION, namespace.0.as_bytes()].concat()
+}
+
+impl Snapshot {
+    /// True for a day after a restore, or for the namespace's retention if that is shorter. Nothing expires then, so that
+    /// its owner can read what became due meanwhile, or extend the retention.
+    #[must_use]
+    pub fn is_just_restored(&self, id: NamespaceId, now: Time) -> bool {
+        let restore = self.soft_deletions.get(&id).and_then(|known| known.restore);
+        restore.is_some_and(|restore| {
+            self.kept_for(id).is_some_and(|kept| now < restore.start_time + kept.min(GRACE_MAX))
+        })
+    }
 }
 
 impl Meta {

@@ -23,7 +23,7 @@ use everspan_peers::{LineRuntimes, PeerListener, Peers};
 use everspan_placement::{Placement, SplitPolicy, update_routes, update_slots};
 use everspan_replication::{RaftNode as Log, Runner};
 use everspan_rpcs::HttpRoutes;
-use everspan_shard::{ListEras, ReplicaServices, Retention, Routes, ShardTasks, Shards, Tally};
+use everspan_shard::{ListEras, ReplicaServices, Routes, ShardTasks, Shards, Tally};
 use everspan_storage::{Store, SwitchedStore};
 use everspan_types::{Limits, wire};
 use everspan_web::{PageNodes, PageOptions};
@@ -348,7 +348,7 @@ impl StartContext<'_> {
         };
         let options = everspan_shard::ShardOptions {
             worker_commands: worker_commands.start(&self.threads.calls),
-            retention: Retention::new(move |id| namespaces.snapshot().kept_for(id)),
+            retention: crate::suspensions::retention(namespaces),
             endpoints: Endpoints::new(move |wanted| endpoint(&endpoints, &others, wanted)),
             routing: versions::routing(meta.clone(), peers.clone()),
             rules: rules::rules(meta.clone()),
