@@ -6,6 +6,7 @@
 //! everspan.lock   locked while a process uses the directory; holds its process ID and its [`Eras`]
 //! everspan.ephemeral  exists if the directory is removed when that process ends
 //! everspan.rewound    when `everspan recover` last changed each shard
+//! everspan.standby    exists while the node's cluster is a standby
 //! everspan.amnesia    exists while the log must not be used; holds the reason
 //! set-aside/N/    the log and the database that incarnation N replaced
 //! log/            the Raft log of all shards
@@ -17,6 +18,7 @@ mod error;
 mod files;
 mod identity;
 mod lock;
+pub(crate) mod standby_mark;
 
 use std::{
     collections::BTreeMap,

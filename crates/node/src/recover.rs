@@ -6,7 +6,7 @@ use everspan_meta::GROUP as META_GROUP;
 use everspan_replication::{Config as LogConfig, OrphanedGroup, RaftNode as Log};
 use everspan_types::ShardId;
 
-use crate::{DataDir, cluster};
+use crate::{DataDir, cluster, data_dir::standby_mark};
 use everspan_config::Config;
 
 /// The user reads this before and after the change.
@@ -14,9 +14,7 @@ const WARNING: &str = "\
 The lost nodes must never return with their data: destroy it. Otherwise two halves of one cluster
 would both take calls. The last acknowledged changes before the loss may be gone: starts, signals,
 results of activities. Workers may get tasks again although their results were acknowledged. Stop all
-remaining nodes, and run this command on each of them with the same list. Only then start them again.
-Do not recover a standby, since it would miss changes for good: start it again with empty data
-directories.";
+remaining nodes, and run this command on each of them with the same list. Only then start them again.";
 
 /// Why `everspan recover` cannot do its work.
 #[derive(Debug, thiserror::Error)]
@@ -30,6 +28,11 @@ pub enum RecoverError {
     NotLeft(u64),
     #[error("this node never took part in its cluster: there is nothing to recover")]
     NeverJoined,
+    #[error(
+        "this node belongs to a standby, which would miss changes for good. Start the standby again with empty \
+         data directories. If the primary is gone, restore its backup"
+    )]
+    Standby,
     #[error(
         "{0}. Leave this node out of --left, and recover the others. Name it only if no other node is left"
     )]
@@ -56,6 +59,9 @@ pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<Strin
     data.take(cluster::membership(config).as_ref())?;
     if !data.has_joined() {
         return Err(RecoverError::NeverJoined);
+    }
+    if standby_mark::exists(data.path()) {
+        return Err(RecoverError::Standby);
     }
     // Beside other nodes, it would vote again in groups that rely on its lost votes and entries.
     if let Some(reason) = data.amnesia().reason().filter(|_| left.len() > 1) {

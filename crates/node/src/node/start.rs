@@ -427,13 +427,14 @@ impl StartContext<'_> {
         let patrol_interval = self.config.storage.patrol_interval_ms;
         let following = async move {
             tokio::spawn(crate::patrol::run(placement.clone(), dir.clone(), patrol_interval));
-            tokio::spawn(node_usage::follow(peers.clone(), dir));
+            tokio::spawn(node_usage::follow(peers.clone(), dir.clone()));
             tokio::spawn(versions::follow(meta.clone(), shards.clone()));
             tokio::spawn(shards.clone().follow_clock());
             tokio::spawn(placement.clone().keep_role());
             if !is_cluster {
                 return;
             }
+            tokio::spawn(crate::data_dir::standby_mark::follow(meta.clone(), dir));
             tokio::spawn(placement.run());
             tokio::spawn(shards.clone().lead_elsewhere_while_rows_fail());
             tokio::spawn(shards.clone().lead_elsewhere_while_slow(META_GROUP));
