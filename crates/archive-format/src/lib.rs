@@ -37,7 +37,8 @@ pub use error::{FormatError, Result};
 pub use filter::RowFilter;
 pub use footer::{Footer, RowGroup, decode_table, recover_table_file};
 pub use histories::{
-    HistoriesWriter, HistoryPlace, block_size, decode_block, split_events, verify_blocks,
+    HistoriesWriter, HistoryPlace, block_size, decode_block, first_block, split_events,
+    verify_blocks,
 };
 pub use index::{IndexEntry, IndexFile, decode_index, encode_index};
 pub use order::{Day, MicrosRange, RunKey};

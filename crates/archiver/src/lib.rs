@@ -30,8 +30,8 @@ pub use reader::{
 };
 pub use rewrite::ClosedRun;
 pub use session::{
-    AddedRuns, ArchivePolicy, ArchiveSession, DayDamage, ErasedRuns, WriteError, WriterClaim,
-    name_of, newest_root,
+    AddedRuns, ArchivePolicy, ArchiveSession, DayDamage, ErasedRuns, OrphanedRuns, WriteError,
+    WriterClaim, name_of, newest_root,
 };
 pub use stores::{ArchiveFolders, ArchiveStores};
 pub use writer::{ArchiveWriter, WriterContext};

@@ -14,6 +14,7 @@ mod erase;
 mod erasures;
 mod give_up;
 mod grace;
+mod orphans;
 mod rebuild_catalogue;
 mod rebuild_index;
 mod sweep;
@@ -22,7 +23,7 @@ mod upkeep;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
 };
 
 use everspan_archive_format::{Day, FormatError, Root, names};
@@ -35,6 +36,7 @@ pub use self::{
     erase::{ErasedRuns, name_of},
     give_up::DayDamage,
     grace::ArchivePolicy,
+    orphans::OrphanedRuns,
 };
 use crate::folder::Folder;
 
@@ -152,6 +154,8 @@ pub struct ArchiveSession {
     policy: ArchivePolicy,
     /// The files of erasures that it has read, by their numbers.
     erasures: BTreeMap<u64, (Vec<RunId>, Reservation)>,
+    /// True if no object was set aside since it last erased runs from those.
+    are_orphans_checked: AtomicBool,
     rebuild: Option<rebuild_index::IndexRebuild>,
 }
 
@@ -182,6 +186,7 @@ impl ArchiveSession {
             damage: damage::KnownDamage::default(),
             policy: ArchivePolicy::default(),
             erasures: BTreeMap::new(),
+            are_orphans_checked: AtomicBool::new(false),
             rebuild: None,
         }
     }

@@ -3,6 +3,7 @@
 //! What lives here:
 //! - batch operations, which apply one operation to many executions;
 //! - the removal of deleted namespaces, and the restore of soft-deleted ones;
+//! - the repetition of erasures after a restore;
 //! - the activation of new concurrency limits;
 //! - the check which worker versions still have runs of their own;
 //! - the server's own Nexus worker: it sends callbacks and operations to addresses outside the cluster, and answers
@@ -21,6 +22,7 @@
 mod batch;
 mod concurrency;
 mod drainage;
+mod erasures;
 mod metrics;
 mod nexus;
 mod reclaim;
@@ -94,6 +96,8 @@ impl Jobs {
         tokio::spawn(stopping.clone().run_until_cancelled_owned(cleaner.run()));
         let restores = RestoreRunner { meta: meta.clone(), shards: shards.clone() };
         tokio::spawn(stopping.clone().run_until_cancelled_owned(restores.run()));
+        let erasures = erasures::repeat(meta.clone(), shards.clone());
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(erasures));
         let activation = concurrency::activate_limits(meta.clone(), shards.clone());
         tokio::spawn(stopping.clone().run_until_cancelled_owned(activation));
         tokio::spawn(concurrency::notify_shards(meta.clone(), shards.clone()));

@@ -22,6 +22,7 @@ use crate::{
         copysets::Copysets,
         deployment::{DeploymentName, DeploymentOrder},
         endpoint::EndpointSpec,
+        erasures::ErasureChange,
         limits::LimitChanges,
         members::MemberState,
         mode::{ChangeRule, ClusterMode},
@@ -148,6 +149,8 @@ pub enum Change {
     Reincarnate(u64, Uuid, String),
     /// See [`Meta::change_subscriptions`].
     Subscriptions(SubscriptionChange),
+    /// See [`Meta::change_erasures`].
+    Erasures(NamespaceId, ErasureChange),
 }
 
 impl Change {
@@ -278,6 +281,7 @@ impl Change {
             Change::SetCopysets(before, after) => meta.set_copysets(&before, after),
             Change::Archive(namespace, change) => meta.change_archive(namespace, &change),
             Change::Subscriptions(change) => meta.change_subscriptions(change),
+            Change::Erasures(namespace, change) => Ok(meta.change_erasures(namespace, change)),
             Change::Resize(resize) => meta.resize(*resize),
             Change::RaiseProtocol(to) => Ok(meta.raise_protocol(to)),
             Change::Renew(now, founded, shard, before, nodes) => {

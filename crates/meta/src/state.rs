@@ -13,6 +13,7 @@ pub(crate) mod concurrency;
 pub(crate) mod copysets;
 pub(crate) mod deployment;
 pub(crate) mod endpoint;
+pub(crate) mod erasures;
 pub(crate) mod following;
 mod incarnations;
 pub(crate) mod limits;
@@ -136,6 +137,7 @@ pub struct Snapshot {
     pub role_number: u64,
     /// None until a role is stored.
     pub(crate) following: Option<FollowedRows>,
+    pub(crate) erasures: SharedMap<erasures::ErasurePageId, Arc<erasures::ErasurePage>>,
     pub(crate) claims: claim::StoreClaims,
     pub(crate) incarnations: incarnations::Incarnations,
 }

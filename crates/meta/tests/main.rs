@@ -3,6 +3,7 @@
 mod archive;
 mod claims;
 mod concurrency;
+mod erasures;
 mod golden;
 mod registry;
 mod roles;

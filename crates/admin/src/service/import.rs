@@ -7,14 +7,13 @@ use everspan_admin_api::{
     ImportStep as Requested, ImportedRun, ImportedSchedule,
 };
 use everspan_execution::{import, schedule::ScheduleStep, state::import::ImportStage};
-use everspan_meta::Namespace;
 use everspan_shard::{ImportCall, ImportProgress, ImportStep};
-use everspan_types::{Error, Result, RunId, wire};
+use everspan_types::{Error, NamespaceId, Result, RunId, wire};
 
 use super::AdminService;
 
 /// Longest wait for an archive's record of erasures.
-const ERASURES_WAIT_MAX: Duration = Duration::from_secs(2);
+const ERASURES_WAIT_MAX: Duration = Duration::from_secs(10);
 
 fn run_id(text: &str) -> Result<RunId> {
     text.parse().map(RunId).map_err(|_| Error::invalid(format!("{text:?} is not a run ID")))
@@ -64,16 +63,40 @@ fn imported_run(progress: &ImportProgress) -> ImportedRun {
     }
 }
 
-/// True if the namespace's archive has recorded the run's erasure. None if there is no such record to read: imports go
-/// on while a store fails.
+/// True if the cluster or the namespace's archive has recorded a run's erasure. With a workflow ID, also if the run is
+/// the copy of an erased run's history file.
 async fn is_erased(
     service: &AdminService,
-    namespace: &Namespace,
-    run: &import::ImportedRun,
-) -> Option<bool> {
-    let archive = service.frontend.archive_reader()?.open(namespace).ok()??;
-    let copy_of = run.source.is_empty().then_some(run.workflow_id.as_str());
-    tokio::time::timeout(ERASURES_WAIT_MAX, archive.is_erased(run.run_id, copy_of)).await.ok()?.ok()
+    namespace: NamespaceId,
+    run: RunId,
+    copy_of: Option<&str>,
+) -> Result<bool> {
+    let meta = &service.placement.meta;
+    let known = meta.snapshot().clone();
+    let is_copy = |id| known.erased_runs(namespace).any(|erased| erased.copy_id(id) == run);
+    if known.is_erased(namespace, run) || copy_of.is_some_and(is_copy) {
+        return Ok(true);
+    }
+    let archive = known.archives.get(&namespace).filter(|a| a.is_begun && meta.knows_erasures());
+    let (Some(archive), Some(namespace), Some(reader)) =
+        (archive, known.by_id.get(&namespace), service.frontend.archive_reader())
+    else {
+        return Ok(false);
+    };
+    let read = async {
+        let Some(archive) = reader.open(namespace)? else { return Ok(false) };
+        archive.is_erased(run, copy_of).await
+    };
+    let read = tokio::time::timeout(ERASURES_WAIT_MAX, read).await;
+    match read.unwrap_or_else(|_| Err(Error::unavailable("its store does not answer"))) {
+        Err(error) if archive.is_on() && !known.is_archive_removed(namespace.id) => {
+            Err(Error::unavailable(format!(
+                "the archive cannot tell whether the run was erased: {error}. If it is gone for good, switch \
+             archival off"
+            )))
+        }
+        read => Ok(read.unwrap_or(false)),
+    }
 }
 
 /// Does the step.
@@ -102,8 +125,9 @@ pub(super) async fn step(service: &AdminService, request: ImportRunRequest) -> R
         source,
     };
     let call = ImportCall { run, step: requested(step)? };
+    let copy_of = call.run.source.is_empty().then_some(call.run.workflow_id.as_str());
     if matches!(call.step, ImportStep::Events { first_event_id: 1, .. })
-        && is_erased(service, &known, &call.run).await == Some(true)
+        && is_erased(service, known.id, call.run.run_id, copy_of).await?
     {
         let what = "the run was erased from this namespace: delete it at its source too";
         return Err(Error::FailedPrecondition(what.into()));

@@ -1,9 +1,12 @@
 //! The record of erased runs. It has only their run IDs, and outlives restores of the cluster.
 
-use everspan_archive_format::{ErasuresFile, names};
+use std::collections::BTreeSet;
+
+use everspan_archive_format::{ColumnSet, Day, ErasuresFile, Row, Table, names};
+use everspan_shard::RunName;
 use everspan_types::RunId;
 
-use super::{ArchiveSession, Result, WriteError};
+use super::{ArchiveSession, Result, WriteError, name_of, sweep};
 use crate::{memory, policy};
 
 /// The last file takes more runs until it has so many.
@@ -47,6 +50,33 @@ impl ArchiveSession {
             .erasures
             .iter()
             .any(|file| !policy::is_settled(&names::erasures(file.number), root))
+    }
+
+    /// Searches all days for runs, since the index needs their workflow IDs. It passes over damaged days.
+    pub(crate) async fn find_runs(&mut self, wanted: &BTreeSet<RunId>) -> Result<Vec<RunName>> {
+        let mut found = Vec::new();
+        for entry in self.root.days.clone() {
+            if let Err(error) = self.find_in_day(entry.day, wanted, &mut found).await {
+                self.set_aside(sweep::folder_of(entry.day), error).await?;
+            }
+        }
+        Ok(found)
+    }
+
+    async fn find_in_day(
+        &self,
+        day: Day,
+        wanted: &BTreeSet<RunId>,
+        found: &mut Vec<RunName>,
+    ) -> Result<()> {
+        for file in self.catalogue(day).await?.files {
+            if file.table == Table::Workflows {
+                let name = |row: &Row| name_of(Table::Workflows, row);
+                let all = self.pick_rows(day, file, ColumnSet::NAME, name).await?;
+                found.extend(all.into_iter().filter(|run| wanted.contains(&run.run_id)));
+            }
+        }
+        Ok(())
     }
 
     /// Adds runs to the record. Their deletions then have no grace period.

@@ -1,6 +1,6 @@
 //! Deletes garbage, and whole archives. Other tools read the folders as they lie, and would count garbage twice.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use everspan_archive_format::{Day, DayCatalogue, Table, names};
 use everspan_objects::StoreError;
@@ -142,6 +142,7 @@ impl ArchiveSession {
             names.retain(|n| mismatch.is_none() || !n.starts_with(HISTORIES));
             for name in &names {
                 if policy::is_orphan(name, &self.root) {
+                    self.are_orphans_checked.store(false, Ordering::Relaxed);
                     keep_orphan(store, name).await?;
                 }
             }

@@ -1,19 +1,15 @@
 //! Carries out erasures and undeletions, and applies the store's decisions to a restored cluster.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 use everspan_archive_format::Day;
 use everspan_meta::{ArchiveChange, ArchiveOrder, ArchiveOrderKind, NamespaceArchive};
 use everspan_shard::RunName;
 use everspan_types::NamespaceId;
-use everspan_visibility::Query;
 use tracing::info;
 
 use super::WriterContext;
 use crate::session::{ArchiveSession, WriteError};
-
-/// Runs that one request lists on the shards.
-const PAGE_RUNS: usize = 1_000;
 
 /// Carries out an order. An erasure ends as a deletion that the record of erasures makes final.
 pub(super) async fn carry_out(
@@ -28,6 +24,7 @@ pub(super) async fn carry_out(
     match order.kind {
         ArchiveOrderKind::Erase => {
             session.record_erasures(runs.iter().map(|run| run.run_id).collect()).await?;
+            session.erase_from_orphans().await?;
             cx.shards.delete_runs(archive.namespace, runs, true).await?;
         }
         ArchiveOrderKind::GiveUp { day, losses_max } => {
@@ -69,16 +66,24 @@ pub(super) async fn repeat_erasures(
     session: &mut ArchiveSession,
 ) -> Result<(), WriteError> {
     session.read_erasures().await?;
-    let (query, mut after) = (Arc::new(Query::everything()), None);
-    loop {
-        let page = cx.shards.list(namespace, query.clone(), after, PAGE_RUNS).await?;
-        let erased = page.records.into_iter().filter(|run| session.is_erased(run.run_id));
-        let erased = erased.map(|run| RunName { workflow_id: run.workflow_id, run_id: run.run_id });
-        let erased: Vec<RunName> = erased.collect();
-        cx.shards.delete_runs(namespace, erased, false).await?;
-        after = page.next;
-        if after.is_none() {
-            return Ok(());
-        }
+    Ok(cx.shards.repeat_erasures(namespace, &|run| session.is_erased(run)).await?)
+}
+
+/// Repeats the erasures that the cluster remembers and the store does not, as after it went back to an older state.
+pub(super) async fn repeat_lost_erasures(
+    cx: &WriterContext,
+    archive: &NamespaceArchive,
+    session: &mut ArchiveSession,
+) -> Result<(), WriteError> {
+    session.read_erasures().await?;
+    let mut lost: BTreeSet<_> = cx.meta.snapshot().erased_runs(archive.namespace).collect();
+    lost.retain(|run| !session.is_erased(*run));
+    if !lost.is_empty() {
+        let found = session.find_runs(&lost).await?;
+        // The record comes last, since nothing repeats the search after it.
+        cx.shards.delete_runs(archive.namespace, found, true).await?;
+        session.record_erasures(lost.into_iter().collect()).await?;
+        cx.meta.promise_archive_root(archive, session.root_number()).await?;
     }
+    Ok(())
 }

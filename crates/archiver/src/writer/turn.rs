@@ -110,6 +110,8 @@ pub(super) struct NamespaceWriter {
     session: Option<ArchiveSession>,
     /// The archive at the start of the last turn.
     last_seen: Option<Arc<NamespaceArchive>>,
+    /// The archive's generation when its store was last found to have the cluster's erasures.
+    erasures_compared_in: Option<u32>,
     marking: Option<Marking>,
     places: SourcePlaces,
     next_sweep: Instant,
@@ -214,6 +216,7 @@ impl NamespaceWriter {
             failures: 0,
             session: None,
             last_seen: None,
+            erasures_compared_in: None,
             marking: None,
             places: SourcePlaces::default(),
             next_sweep: Instant::now() + SWEEP_DELAY,
@@ -448,6 +451,10 @@ impl NamespaceWriter {
             self.work.erasures.extend(cx.shards.layout().0);
             self.places.erasures.clear();
         }
+        if self.erasures_compared_in != Some(archive.generation) {
+            orders::repeat_lost_erasures(cx, archive, session).await?;
+            self.erasures_compared_in = Some(archive.generation);
+        }
         self.places.add(source, &mut self.work.runs, session, (archive, first_day)).await?;
         // Garbage may have a deleted run too.
         if !session.is_sweeping() {
@@ -462,6 +469,9 @@ impl NamespaceWriter {
                     source.promise(archive, session.root_number()).await;
                 }
             }
+        }
+        if session.has_unchecked_orphans() {
+            session.erase_from_orphans().await?;
         }
         let has_work = !self.work.runs.is_empty() || !self.work.erasures.is_empty();
         Ok(has_more || has_work || session.needs_upkeep(today, first_day))

@@ -355,10 +355,11 @@ fn moment_parts(
     let (reader, plan, timeline) = (timeline.clone(), plan.clone(), timeline.clone());
     let meta = async move {
         let rows = reader.meta_rows(&plan.target).await?;
-        let rows = reader.without_revoked_keys(rows.clone()).await.unwrap_or_else(|error| {
+        let changed = reader.with_lasting_changes(rows.clone(), plan.target.protocol).await;
+        let rows = changed.unwrap_or_else(|error| {
             let why = choice::failure(&reader, &error);
             inform(&format!(
-                "warning: API keys that were revoked after the moment work again: {why}"
+                "warning: API keys that were revoked after the moment work again, and erased runs may return: {why}"
             ));
             rows
         });

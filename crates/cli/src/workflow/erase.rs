@@ -41,7 +41,8 @@ pub(super) async fn erase(session: &Session<'_>, flags: &EraseFlags) -> Result<(
     let status = status.map_err(WorkflowError::Call)?.into_inner();
     if !status.exists {
         printer::warn(
-            "the namespace has no archive to record the erasure, so a restore brings the runs back",
+            "the namespace has no archive. From an earlier one-time backup into a new cluster, a restore brings \
+             the runs back",
         );
     }
 
@@ -50,8 +51,7 @@ pub(super) async fn erase(session: &Session<'_>, flags: &EraseFlags) -> Result<(
         async |page: MatchingRunsRequest| client.erase_runs(session.with_headers(page)).await;
     let dry_run = MatchingRunsRequest { is_dry_run: true, ..request.clone() };
     let count = all_pages(dry_run.clone(), &mut call).await.map_err(WorkflowError::Call)?;
-    let has_orphans = status.contents.is_some_and(|has| has.orphans > 0);
-    if count == 0 && !has_orphans && flags.workflow_id.is_some() {
+    if count == 0 && flags.workflow_id.is_some() {
         return Err(WorkflowError::Outcome(format!(
             "the namespace {} has no such run",
             request.namespace
@@ -68,14 +68,6 @@ pub(super) async fn erase(session: &Session<'_>, flags: &EraseFlags) -> Result<(
     if left > 0 {
         let what = format!("the filter still matches {}, so repeat the erasure", runs(left));
         return Err(WorkflowError::Outcome(what));
-    }
-    if has_orphans {
-        // They may be the only copy of other runs, and no catalogue describes them.
-        return Err(WorkflowError::Outcome(format!(
-            "erased {}, but the erasure is not complete: it does not reach the archive's folder `orphans`. Save \
-             what you need from there, and delete it",
-            runs(count)
-        )));
     }
     session.out.line(&format!("Erased {}", runs(count)))?;
     session.out.json(&JsonObject::default().text("count", &count.to_string()).finish())

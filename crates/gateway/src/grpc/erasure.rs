@@ -6,9 +6,9 @@
 use std::{sync::Arc, time::Duration};
 
 use everspan_admin_api::{MatchingRunsPage, MatchingRunsRequest};
-use everspan_archive_format::{ColumnSet, MicrosRange, RunKey, Table};
-use everspan_archiver::{RunScope, ScanRequest, WriteError};
-use everspan_meta::{ArchiveChange, ArchiveOrder, ArchiveOrderKind, Namespace};
+use everspan_archive_format::{ColumnSet, MicrosRange, RowFilter, RunKey, Table};
+use everspan_archiver::{OrphanedRuns, RunScope, ScanRequest, WriteError};
+use everspan_meta::{ArchiveChange, ArchiveOrder, ArchiveOrderKind, ErasureChange, Namespace};
 use everspan_proto::workflowservice::DeleteWorkflowExecutionRequest;
 use everspan_shard::RunName;
 use everspan_types::{Error, NamespaceId, Result, Time, rpc::Request as _};
@@ -94,7 +94,8 @@ impl Frontend {
         if token.as_ref().is_some_and(|token| token.query != checksum) {
             return Err(Error::invalid("the page token belongs to another query"));
         }
-        let (runs, next) = match token.map_or(first, |token| token.position) {
+        let (mut runs, next): (Vec<RunName>, _) = match token.map_or(first, |token| token.position)
+        {
             TablePosition::Live(after) => {
                 let page =
                     self.inner.shards.list(namespace.id, Arc::new(query), after, PAGE_RUNS).await?;
@@ -111,9 +112,22 @@ impl Frontend {
                 (runs, next.map(|next| TablePosition::Archive(Some(next))))
             }
         };
+        let mut orphans = OrphanedRuns::default();
+        if kind == RunsChange::Erase && next.is_none() {
+            let query = self.parse_at(&namespace, &r.query, now)?;
+            orphans = self.orphaned_runs(namespace.id, query).await?;
+        }
+        runs.extend(orphans.runs);
         let run_ids = runs.iter().map(|run| run.run_id.to_string()).collect();
-        if !r.is_dry_run && !runs.is_empty() {
-            self.carry_out(kind, namespace.id, runs).await?;
+        if !r.is_dry_run {
+            for some in runs.chunks(PAGE_RUNS) {
+                self.carry_out(kind, namespace.id, some.to_vec()).await?;
+            }
+            if let Some(name) = orphans.damaged {
+                return Err(Error::FailedPrecondition(format!(
+                    "the archive's object {name:?} is damaged, and may still have such runs. Delete it first"
+                )));
+            }
         }
         let next = next.map(|position| TableToken {
             table: Table::Workflows,
@@ -151,6 +165,21 @@ impl Frontend {
         }
     }
 
+    async fn orphaned_runs(&self, namespace: NamespaceId, query: Query) -> Result<OrphanedRuns> {
+        let archive = self.meta().snapshot().archives.get(&namespace).cloned();
+        let Some(archive) = archive.filter(|archive| archive.is_begun) else {
+            return Ok(OrphanedRuns::default());
+        };
+        let folders = self.archive_stores().folders(&archive);
+        let folders = folders.map_err(|error| Error::unavailable(error.to_string()))?;
+        let found = OrphanedRuns::find(
+            &folders.tables,
+            &folders.histories,
+            RowFilter::new(namespace, query),
+        );
+        found.await.map_err(|error| Error::unavailable(error.to_string()))
+    }
+
     async fn carry_out(
         &self,
         kind: RunsChange,
@@ -164,15 +193,22 @@ impl Frontend {
         }
         let meta = self.meta();
         let archive = meta.snapshot().archives.get(&namespace).cloned();
-        let Some(archive) = archive else {
+        let foreign = WriteError::Foreign.to_string();
+        if archive
+            .as_ref()
+            .is_some_and(|a| a.writer != meta.snapshot().cluster_id || a.problem == foreign)
+        {
+            return Err(Error::FailedPrecondition(foreign));
+        }
+        if kind == RunsChange::Erase {
+            let ids = runs.iter().map(|run| run.run_id).collect();
+            meta.change_erasures(namespace, ErasureChange::Add(ids)).await?;
+        }
+        if archive.is_none() {
             return match kind {
                 RunsChange::Erase => self.inner.shards.delete_runs(namespace, runs, false).await,
                 RunsChange::Undelete => Ok(()),
             };
-        };
-        let foreign = WriteError::Foreign.to_string();
-        if archive.writer != meta.snapshot().cluster_id || archive.problem == foreign {
-            return Err(Error::FailedPrecondition(foreign));
         }
         let names = runs.iter().map(|run| (run.workflow_id.clone(), run.run_id)).collect();
         let id = Uuid::new_v4();

@@ -1,11 +1,14 @@
-//! Changes of the archives of namespaces.
+//! Changes of the archives of namespaces, and of the record of erasures.
 
 use everspan_types::{Error, NamespaceId, Result, wire};
 
 use super::MetaHandle;
 use crate::{
     change::Change,
-    state::archive::{ArchiveChange, NamespaceArchive},
+    state::{
+        archive::{ArchiveChange, NamespaceArchive},
+        erasures::ErasureChange,
+    },
 };
 
 impl MetaHandle {
@@ -26,11 +29,23 @@ impl MetaHandle {
     /// # Errors
     /// See [`crate::Meta::change_archive`]; `FAILED_PRECONDITION` while a node does not know it.
     pub async fn change_archive(&self, id: NamespaceId, change: ArchiveChange) -> Result<()> {
-        if self.protocol() < change.protocol() {
+        self.change_under(change.protocol(), Change::Archive(id, change)).await
+    }
+
+    /// Changes the record of a namespace's erased runs.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` while a node does not know that record.
+    pub async fn change_erasures(&self, id: NamespaceId, change: ErasureChange) -> Result<()> {
+        self.change_under(wire::ERASURES, Change::Erasures(id, change)).await
+    }
+
+    async fn change_under(&self, protocol: u8, change: Change) -> Result<()> {
+        if self.protocol() < protocol {
             let what = "a node of this cluster may be of an earlier release: wait until all nodes run this release";
             return Err(Error::FailedPrecondition(what.into()));
         }
-        self.change(Change::Archive(id, change)).await
+        self.change(change).await
     }
 
     /// Records a root that the writer has committed. It does not wait for other nodes to see that.

@@ -127,6 +127,9 @@ impl Meta {
             _ if key.starts_with(super::subscriptions::SUBSCRIPTION) => {
                 self.load_subscription(decode(VERSION, value)?);
             }
+            _ if key.starts_with(super::erasures::ERASURES) => {
+                self.load_erasures(decode(VERSION, value)?);
+            }
             _ if key.starts_with(super::batch::CREATOR) => self.load_batch_creator(value)?,
             _ => return Err(bad()),
         }

@@ -1,9 +1,10 @@
 //! Sends the requests about archives to the leaders of shards.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use everspan_proto::{common::WorkflowExecution, workflowservice as api};
-use everspan_types::{Error, NamespaceId, Result, ShardId};
+use everspan_types::{Error, NamespaceId, Result, RunId, ShardId};
+use everspan_visibility::Query;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::{
@@ -19,6 +20,8 @@ const SURVEY_MAX: Duration = Duration::from_secs(3);
 const SURVEYED_AT_ONCE: usize = 32;
 /// Runs that are deleted at a time.
 const DELETED_AT_ONCE: usize = 16;
+/// Runs that are listed at a time.
+const LISTED_AT_ONCE: usize = 1_000;
 /// How often an erasure follows its slot to another shard.
 const REDIRECTIONS_MAX: usize = 8;
 
@@ -119,6 +122,30 @@ impl Shards {
             }
         };
         stream::iter(runs).map(delete).buffer_unordered(DELETED_AT_ONCE).try_collect().await
+    }
+
+    /// Deletes the erased runs that a restore has brought back to a namespace, open ones too.
+    ///
+    /// # Errors
+    /// Those of [`Shards::delete_runs`].
+    pub async fn repeat_erasures(
+        &self,
+        namespace: NamespaceId,
+        is_erased: &(dyn Fn(RunId) -> bool + Sync),
+    ) -> Result<()> {
+        let (query, mut after) = (Arc::new(Query::everything()), None);
+        loop {
+            let page = self.list(namespace, query.clone(), after, LISTED_AT_ONCE).await?;
+            let erased = page.records.into_iter().filter(|run| is_erased(run.run_id));
+            let erased =
+                erased.map(|run| RunName { workflow_id: run.workflow_id, run_id: run.run_id });
+            let erased: Vec<RunName> = erased.collect();
+            self.delete_runs(namespace, erased, false).await?;
+            after = page.next;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     /// True if a run was deleted, and the archive's writer has not acknowledged its erasure yet.
