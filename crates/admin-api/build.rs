@@ -46,10 +46,11 @@ const SHOWN: [&str; 35] = [
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 49] = [
+const NEEDS: [(&str, &str); 50] = [
     ("AbandonArchive", "Admin"),
     ("AttachArchive", "Admin"),
     ("Backup", "Admin"),
+    ("CheckRunIds", "Admin"),
     ("CreateApiKey", "Admin"),
     ("DrainNode", "Admin"),
     ("EndDrill", "Admin"),

@@ -111,6 +111,7 @@ pub use v1::{
     import_run_request::Step as ImportStep,
 };
 pub use v1::{BackupStatus, GetBackupStatusRequest, TakeOverBackupRequest};
+pub use v1::{CheckRunIdsRequest, CheckedRunIds};
 pub use v1::{
     ConcurrencyLimit, ConcurrencyLimitDescription, ConcurrencyLimitList, ConcurrencyOverride,
     ConcurrencyScope, ConcurrencyUsage, DescribeConcurrencyLimitRequest, Gate, GateMember,

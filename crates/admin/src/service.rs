@@ -477,6 +477,13 @@ impl Admin for AdminService {
         import::schedule_step(self, request.into_inner()).await.map(Response::new).map_err(status)
     }
 
+    async fn check_run_ids(
+        &self,
+        request: Request<everspan_admin_api::CheckRunIdsRequest>,
+    ) -> Result<Response<everspan_admin_api::CheckedRunIds>, Status> {
+        import::check_run_ids(self, request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
     async fn list_stuck(
         &self,
         request: Request<ListStuckRequest>,

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use everspan_admin_api::{
-    AdminClient, AllNamespaceLimits, ConcurrencyLimit, ConcurrencyLimitList, ImportRunRequest,
-    ImportScheduleRequest, ImportedRun, ImportedSchedule, ListConcurrencyLimitsRequest,
-    ListNamespaceLimitsRequest, NamespaceLimits, RemoveConcurrencyLimitRequest,
-    SetConcurrencyLimitRequest, SetNamespaceLimitsRequest,
+    AdminClient, AllNamespaceLimits, CheckRunIdsRequest, CheckedRunIds, ConcurrencyLimit,
+    ConcurrencyLimitList, ImportRunRequest, ImportScheduleRequest, ImportedRun, ImportedSchedule,
+    ListConcurrencyLimitsRequest, ListNamespaceLimitsRequest, NamespaceLimits,
+    RemoveConcurrencyLimitRequest, SetConcurrencyLimitRequest, SetNamespaceLimitsRequest,
 };
 use everspan_client::connect::Access;
 use everspan_proto::{
@@ -272,6 +272,7 @@ impl Remote {
         admin.list_concurrency_limits(ListConcurrencyLimitsRequest) -> ConcurrencyLimitList;
         admin.set_concurrency_limit(SetConcurrencyLimitRequest) -> ConcurrencyLimit;
         admin.remove_concurrency_limit(RemoveConcurrencyLimitRequest) -> ConcurrencyLimit;
+        admin.check_run_ids(CheckRunIdsRequest) -> CheckedRunIds;
         admin.import_run(ImportRunRequest) -> ImportedRun;
         admin.import_schedule(ImportScheduleRequest) -> ImportedSchedule;
     }

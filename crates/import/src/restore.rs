@@ -7,13 +7,14 @@
 //! finish     places of concurrency limits, messages of closed senders, schedules, limits; the record says "done"
 //! ```
 //!
-//! Every step is idempotent, and all IDs derive from the new namespace's ID. So a repeated command resumes.
+//! Every step is idempotent, and all new IDs derive from the new namespace's ID. So a repeated command resumes.
 
 mod claim;
 mod concurrency;
 mod messages;
 mod rename;
 mod report;
+mod run_ids;
 mod runs;
 mod schedules;
 mod selection;
@@ -32,7 +33,7 @@ pub use self::{
     claim::RestoreOrder,
     report::{NamespaceReport, ReportItem, RestoreStage},
 };
-use self::{messages::Transit, rename::Renaming, selection::Selected};
+use self::{messages::Transit, rename::Renaming, run_ids::RunIdSurvey, selection::Selected};
 use crate::{
     error::{Error, Result, found},
     lists,
@@ -62,6 +63,8 @@ struct Copying<'a> {
     /// ID of the namespace in the backup.
     old_id: NamespaceId,
     transit: Transit,
+    /// Run IDs, as in the backup.
+    erased: HashSet<String>,
     moment: Time,
     /// Runs that closed before this time are past their retention.
     retained_since: Time,
@@ -96,6 +99,7 @@ impl NamespaceRestore {
             stage: RestoreStage::Done,
             was_done_before: true,
             left_out_count: claim.left_out,
+            keeps_run_ids: claim.keeps_run_ids,
             ..NamespaceReport::of(&self.order)
         }))
     }
@@ -126,14 +130,15 @@ impl NamespaceRestore {
             ));
         }
         let selected = Selected::find(from, &order.query).await?;
-        let claim = claim::take(&self.to, order, &original).await?;
         let old_id = namespace_id(&original)?;
+        let survey = RunIdSurvey::take(from, &self.to, old_id, &selected).await?;
+        let claim = claim::take(&self.to, order, &original, !survey.has_taken_ids).await?;
         let retention = original.config.as_ref().and_then(|c| c.workflow_execution_retention_ttl);
         let retention = retention.map_or(0, |ttl| ttl.seconds.unsigned_abs());
         let copying = Copying {
             from,
             to: self.target(),
-            renaming: Renaming::new(&order.namespace, &order.new_name, claim.id),
+            renaming: Renaming::new(&order.namespace, &order.new_name, claim),
             old_id,
             transit: Transit::of(transit, old_id),
             moment: order.moment,
@@ -143,8 +148,11 @@ impl NamespaceRestore {
             has_begun: claim.stage != RestoreStage::Copying,
             report: Mutex::new(NamespaceReport {
                 relatives: selected.relatives(),
+                erased_runs: survey.erased.len() as u64,
+                keeps_run_ids: claim.keeps_run_ids,
                 ..NamespaceReport::of(order)
             }),
+            erased: survey.erased,
             settled_queues: Mutex::default(),
             progress,
         };

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use everspan_admin_api::{
-    ImportOrder, ImportRunRequest, ImportScheduleRequest, ImportStage as Stage,
-    ImportStep as Requested, ImportedRun, ImportedSchedule,
+    CheckRunIdsRequest, CheckedRunIds, ImportOrder, ImportRunRequest, ImportScheduleRequest,
+    ImportStage as Stage, ImportStep as Requested, ImportedRun, ImportedSchedule,
 };
 use everspan_execution::{import, schedule::ScheduleStep, state::import::ImportStage};
 use everspan_shard::{ImportCall, ImportProgress, ImportStep};
@@ -14,6 +14,8 @@ use super::AdminService;
 
 /// Longest wait for an archive's record of erasures.
 const ERASURES_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Most run IDs that one request checks.
+const CHECKED_MAX: usize = 1_000;
 
 fn run_id(text: &str) -> Result<RunId> {
     text.parse().map(RunId).map_err(|_| Error::invalid(format!("{text:?} is not a run ID")))
@@ -97,6 +99,41 @@ async fn is_erased(
         }
         read => Ok(read.unwrap_or(false)),
     }
+}
+
+pub(super) async fn check_run_ids(
+    service: &AdminService,
+    request: CheckRunIdsRequest,
+) -> Result<CheckedRunIds> {
+    let namespace = request.namespace_id.parse().map(NamespaceId);
+    let (Ok(namespace), ..=CHECKED_MAX) = (namespace, request.run_ids.len()) else {
+        return Err(Error::invalid(format!(
+            "the request needs a namespace ID, and at most {CHECKED_MAX} runs"
+        )));
+    };
+    let placement = &service.placement;
+    let are_free = request.checks_shards && placement.peers.protocol() >= wire::UNIQUE_RUN_IDS;
+    let mut checked = CheckedRunIds { erased: Vec::new(), are_free };
+    for text in request.run_ids {
+        let run_id = run_id(&text)?;
+        let was_erased = match request.checks_archive {
+            true => is_erased(service, namespace, run_id, None).await?,
+            false => placement.meta.snapshot().is_erased(namespace, run_id),
+        };
+        if was_erased {
+            checked.erased.push(text);
+        } else if checked.are_free {
+            // No run has an empty workflow ID, so each one counts as another.
+            let (namespace_name, workflow_id, source) = Default::default();
+            let run =
+                import::ImportedRun { namespace, namespace_name, workflow_id, run_id, source };
+            match placement.shards.check_run_id(&run).await {
+                Err(Error::AlreadyExists(_)) => checked.are_free = false,
+                other => other?,
+            }
+        }
+    }
+    Ok(checked)
 }
 
 /// Does the step.

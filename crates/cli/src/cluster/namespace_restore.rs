@@ -100,8 +100,7 @@ pub(crate) async fn restore(
             source.announce();
             inform(&format!(
                 "Open workflows run again as soon as workers poll {:?}, and repeat what they did after the \
-                 backup. Their overdue timers and timeouts fire even without workers. Runs that were \
-                 erased after the backup come back too: erase them again.",
+                 backup. Their overdue timers and timeouts fire even without workers.",
                 order.new_name
             ));
             copy(&restore, &source, args, is_json).await?
@@ -179,12 +178,16 @@ fn described(report: &NamespaceReport) -> String {
         (report.closed_runs, "closed runs"),
         (report.relatives, "parents and children that the query did not match"),
         (report.expired_runs, "closed runs skipped, because their retention has ended"),
+        (report.erased_runs, "runs skipped, because they were erased"),
         (report.started_activities, "running activities, whose attempts will time out"),
         (report.schedules, "schedules, all PAUSED: unpause those that should act"),
     ] {
         if count > 0 {
             text += &format!("  {count:>7}  {what}\n");
         }
+    }
+    if !report.keeps_run_ids {
+        text += "The runs have new run IDs, since this cluster has some of the old ones.\n";
     }
     text += &listed("NOT restored", report.left_out_count, &report.left_out);
     text += &listed("warnings", report.warning_count, &report.warnings);

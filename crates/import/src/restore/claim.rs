@@ -12,6 +12,8 @@ use crate::{
 
 /// Key of the record in the namespace's data.
 const KEY: &str = "everspan.restore";
+/// Key of the entry that says whether the runs have kept their IDs.
+const KEEPS_RUN_IDS: &str = "everspan.restore.keeps_run_ids";
 
 /// What the user wants restored.
 #[derive(Clone, Debug)]
@@ -80,6 +82,7 @@ pub(super) struct Claim {
     pub(super) stage: RestoreStage,
     /// Known once the restore is done.
     pub(super) left_out: u64,
+    pub(super) keeps_run_ids: bool,
 }
 
 /// The new namespace; none if the name is free.
@@ -100,7 +103,9 @@ pub(super) async fn find(to: &Remote, order: &RestoreOrder) -> Result<Option<Cla
     let RestoreRecord { namespace, query, taken_at, stage, left_out, .. } = &record;
     if record == order.record(*stage, *left_out) {
         let id = namespace_id(&existing)?;
-        return Ok(Some(Claim { id, stage: *stage, left_out: *left_out }));
+        let entry = existing.namespace_info.as_ref().and_then(|info| info.data.get(KEEPS_RUN_IDS));
+        let keeps_run_ids = entry.is_some_and(|text| text == "true");
+        return Ok(Some(Claim { id, stage: *stage, left_out: *left_out, keeps_run_ids }));
     }
     let selected =
         if query.is_empty() { String::new() } else { format!(" with the query {query}") };
@@ -119,12 +124,14 @@ pub(super) async fn take(
     to: &Remote,
     order: &RestoreOrder,
     original: &api::DescribeNamespaceResponse,
+    keeps_run_ids: bool,
 ) -> Result<Claim> {
     if let Some(claim) = find(to, order).await? {
         return Ok(claim);
     }
     let mut info = original.namespace_info.clone().unwrap_or_default();
     info.data.extend([order.record(RestoreStage::Copying, 0).entry()]);
+    info.data.insert(KEEPS_RUN_IDS.to_owned(), keeps_run_ids.to_string());
     let config = original.config.as_ref();
     let request = api::RegisterNamespaceRequest {
         namespace: order.new_name.clone(),

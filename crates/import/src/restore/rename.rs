@@ -1,6 +1,6 @@
-//! Gives the events of a restored run the new namespace's name and ID, and new run IDs.
+//! Gives the events of a restored run the new namespace's name and ID, and new run IDs unless the old ones are free.
 //!
-//! Two run IDs stay: `original_execution_run_id` of the start, and `new_run_id` of a reset. All SDKs derive random
+//! Two always stay: `original_execution_run_id` of the start, and `new_run_id` of a reset. All SDKs derive random
 //! numbers, UUIDs and the default IDs of children from these two, so a replay needs them as they were.
 
 // Events still carry deprecated fields.
@@ -15,22 +15,26 @@ use everspan_proto::{
 use everspan_types::NamespaceId;
 use uuid::{Builder, Uuid};
 
+use super::claim::Claim;
+
 /// The mapping from one namespace to its restored copy.
 #[derive(Clone, Debug)]
 pub(super) struct Renaming {
     old_name: String,
     new_name: String,
     new_id: NamespaceId,
+    keeps_run_ids: bool,
 }
 
 impl Renaming {
-    pub(super) fn new(old_name: &str, new_name: &str, new_id: NamespaceId) -> Self {
-        Self { old_name: old_name.to_owned(), new_name: new_name.to_owned(), new_id }
+    pub(super) fn new(old_name: &str, new_name: &str, claim: Claim) -> Self {
+        let Claim { id: new_id, keeps_run_ids, .. } = claim;
+        Self { old_name: old_name.to_owned(), new_name: new_name.to_owned(), new_id, keeps_run_ids }
     }
 
     /// Replaces a run ID, unless it is empty or malformed. The new one has the same time, which keeps rows in order.
     pub(super) fn run_id(&self, id: &mut String) {
-        let Ok(old) = Uuid::parse_str(id) else { return };
+        let (Ok(old), false) = (Uuid::parse_str(id), self.keeps_run_ids) else { return };
         let hash = Uuid::new_v5(&self.new_id.0, old.as_bytes()).into_bytes();
         let mut random = [0; 10];
         random.copy_from_slice(&hash[6..]);

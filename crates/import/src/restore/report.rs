@@ -56,6 +56,10 @@ pub struct NamespaceReport {
     pub closed_runs: u64,
     /// Closed runs that were skipped, because their retention has ended since the backup.
     pub expired_runs: u64,
+    /// Runs that were skipped, because they were erased since the backup.
+    pub erased_runs: u64,
+    /// False if all runs got new IDs, because the cluster has some of the old ones.
+    pub keeps_run_ids: bool,
     /// Workflows that the query did not match: they are parents or children of those that it matched.
     pub relatives: u64,
     /// Attempts that were running at the moment. They time out.

@@ -21,8 +21,8 @@ use crate::{
     task_queues::{self, UsedQueues},
 };
 
-const OPEN: &str = "CloseTime IS NULL";
-const CLOSED: &str = "CloseTime IS NOT NULL";
+pub(super) const OPEN: &str = "CloseTime IS NULL";
+pub(super) const CLOSED: &str = "CloseTime IS NOT NULL";
 const GONE: &str = "the new namespace lacks it: it was refused or deleted after an earlier attempt";
 
 impl Copying<'_> {
@@ -30,6 +30,9 @@ impl Copying<'_> {
     pub(super) async fn copy_runs(&self, selected: &Selected) -> Result<bool> {
         let (is_complete, has_earlier) = (Cell::new(true), Cell::new(false));
         let open = async |run: WorkflowExecution, _| {
+            if self.erased.contains(&run.run_id) {
+                return Ok(());
+            }
             if run.run_id.parse().is_ok_and(|id| self.transit.inactive_copies.contains(&RunId(id)))
             {
                 self.record(|report| report.leave_out(ReportItem::workflow(&run, INACTIVE)));
@@ -43,6 +46,9 @@ impl Copying<'_> {
         // The first run that arrives becomes the latest of its workflow ID.
         for wants_latest in [true, false] {
             let closed = async |run: WorkflowExecution, info: WorkflowExecutionInfo| {
+                if self.erased.contains(&run.run_id) {
+                    return Ok(());
+                }
                 let close_time = info.close_time.as_ref().map(Time::from_proto);
                 if close_time.is_some_and(|time| time < self.retained_since) {
                     self.record(|report| report.expired_runs += u64::from(wants_latest));

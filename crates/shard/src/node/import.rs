@@ -43,7 +43,10 @@ impl Shards {
     }
 
     /// Checks that no shard has another run with this run's ID.
-    async fn check_run_id(&self, run: &ImportedRun) -> Result<()> {
+    ///
+    /// # Errors
+    /// `ALREADY_EXISTS` if one has, and `UNAVAILABLE` if one has no leader.
+    pub async fn check_run_id(&self, run: &ImportedRun) -> Result<()> {
         if self.routes().peers().protocol() < wire::UNIQUE_RUN_IDS {
             return Ok(());
         }
