@@ -343,6 +343,10 @@ async def test_promote_without_the_store(sites: Sites) -> None:
     # It begins no backup in the bare mount point. Fencing can follow later.
     store.mkdir()
     west.await_status(lambda status: "mounted" in status["detail"])
+    east.start()
+    east.does("cluster", "promote", "--without-fencing")
+    await begin(east, "lost")
+    east.kill()
     store.rename(store.with_name("bare"))
     away.rename(store)
     west.await_status(lambda status: status["state"] == "blocked")

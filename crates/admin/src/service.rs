@@ -616,9 +616,9 @@ impl Admin for AdminService {
 
     async fn list_unshipped(
         &self,
-        _: Request<everspan_admin_api::ListUnshippedRequest>,
+        request: Request<everspan_admin_api::ListUnshippedRequest>,
     ) -> Result<Response<Self::ListUnshippedStream>, Status> {
-        self.standby.unshipped().await.map(Response::new).map_err(status)
+        self.standby.unshipped(request.into_inner()).await.map(Response::new).map_err(status)
     }
 
     async fn get_backup_status(

@@ -3,12 +3,13 @@
 mod choice;
 mod executions;
 mod list;
+pub(crate) mod lost_work;
 pub(crate) mod progress;
 mod reencrypt;
 pub(crate) mod source;
 mod status;
 mod verify;
-mod when;
+pub(crate) mod when;
 
 use clap::{Args, Subcommand};
 use everspan_client::{connect, output::say};

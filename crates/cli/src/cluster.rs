@@ -17,14 +17,14 @@ use std::{
 };
 
 use everspan_admin_api::{
-    Cluster, DrainNodeRequest, GetClusterRequest, GetNewNodeRequest, MergeShardsRequest,
-    NO_CLUSTER, RebalanceRequest, RemoveNodeRequest, RenewShardRequest, Shard, SplitShardsRequest,
-    TransferLeaderRequest, VerifyRowsRequest,
+    Cluster, DrainNodeRequest, GetClusterRequest, GetNewNodeRequest, ListUnshippedRequest,
+    MergeShardsRequest, NO_CLUSTER, RebalanceRequest, RemoveNodeRequest, RenewShardRequest, Shard,
+    SplitShardsRequest, TransferLeaderRequest, VerifyRowsRequest,
 };
 use everspan_types::SLOTS;
 use tonic::{Code, Status};
 
-use crate::confirm::CommandTarget;
+use crate::{backup::lost_work::LostWork, confirm::CommandTarget};
 pub(crate) use args::ClusterArgs;
 use args::ClusterCommand;
 use everspan_client::connect::{self, Client};
@@ -57,7 +57,7 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
         ClusterCommand::Drill(_)
             | ClusterCommand::Promote(_)
             | ClusterCommand::SwitchOver(_)
-            | ClusterCommand::Unshipped
+            | ClusterCommand::Unshipped(_)
     );
     let mut client = args.node.connect(is_long).await.map_err(|e| e.to_string())?;
     match &args.command {
@@ -154,30 +154,35 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
                 standby::open_work(&args.node)
             );
             cluster.announce(&format!("Take charge of {work}"));
-            let reply = standby::promote(&mut client, flags).await?;
-            show(args, &reply, || standby::promoted(&reply))
+            let report = standby::promote(&mut client, flags).await?;
+            let lost = report.lost.as_ref().map(LostWork::of_backup).unwrap_or_default();
+            show(args, &report, || lost + &standby::promoted(&report.reply))
         }
         ClusterCommand::SwitchOver(flags) => {
             let reply = standby::switch_over(&mut client, flags).await?;
             show(args, &reply, || standby::switched_over(&reply))
         }
-        ClusterCommand::Unshipped => {
-            let all = standby::unshipped(&mut client).await?;
-            show(args, &all, || standby::unshipped_table(&all))?;
+        ClusterCommand::Unshipped(flags) => {
+            let all = standby::unshipped(&mut client, flags).await?;
+            show(args, &all, || all.of_fenced())?;
             all.is_complete.then_some(()).ok_or_else(|| "the list is incomplete".into())
         }
         ClusterCommand::Rebalance => {
             rebalanced(args, &mut client).await?;
             changed(args, &mut client).await
         }
-        ClusterCommand::Renew { shard, accept_loss: false, .. } => Err(format!(
-            "this permanently deletes all data of shard {shard}: workflows with their histories and timers, \
-             schedules, and messages to and from them. If none of its nodes can ever return, `drain` them \
-             and add --accept-loss"
-        )),
-        ClusterCommand::Renew { shard, lost, .. } => {
+        ClusterCommand::Renew { shard, lost, accept_loss } => {
+            let request = ListUnshippedRequest { since_nanos: None, shard: Some(*shard) };
+            ProgressLog::of(args).say(LostWork::search(&mut client, request).await.of_backup());
+            if !accept_loss {
+                return Err(format!(
+                    "this permanently deletes all data of shard {shard}: workflows with their histories and timers, \
+                     schedules, and messages to and from them. If none of its nodes can ever return, `drain` them \
+                     and add --accept-loss"
+                ));
+            }
             let cluster = CommandTarget::cluster(&mut client, &args.node).await;
-            // Nobody can count the workflows of a lost shard. Its slots tell their share.
+            // Without a backup, only its slots tell the shard's share of the workflows.
             let shards = fetch_cluster(&mut client).await?.shards;
             let slots = shards.iter().find(|s| s.id == *shard).map_or(0, |s| s.slots);
             cluster.announce(&format!(

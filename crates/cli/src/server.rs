@@ -7,13 +7,14 @@ use everspan_admin::{
     drills,
     faults::{self, Breaker},
 };
-use everspan_client::output::println;
+use everspan_client::{connect, output::println};
 use everspan_config::{AutoSetup, Config, IgnoredSetting, environment};
 use everspan_dev::{StartDevArgs, chaos::AckLogWriter};
 use everspan_node::{Daemon, DataDir, init_process, privacy, serve, with_stored_founding};
+use everspan_objects::{ObjectStore, StoreOptions};
 use tracing::{info, warn};
 
-use crate::error::CommandError;
+use crate::{backup::lost_work::LostWork, error::CommandError};
 
 /// Flags of `everspan server`.
 #[derive(Debug, Args)]
@@ -119,7 +120,16 @@ fn check_health(config: &Config, path: &str) -> Result<(), CommandError> {
 pub(crate) fn recover(args: &RecoverArgs) -> Result<(), CommandError> {
     let config = with_stored_founding(Config::load(Some(&args.config), environment())?);
     privacy::keep_private();
-    let done = everspan_node::recover(&config, &args.left, args.accept_loss);
+    let describe_loss = |cluster_id, loss| {
+        let found: Result<_, String> = connect::run(async {
+            let url = config.store_url().ok_or_else(|| "backup.to is not set".to_owned())?;
+            let options = StoreOptions { creates_directory: false, ..config.store_options() };
+            let store = ObjectStore::open(url, &options).map_err(|error| error.to_string())?;
+            Ok(everspan_backup::lost_work(store, cluster_id, loss).await)
+        });
+        found.map_or_else(LostWork::unknown, LostWork::from).of_backup()
+    };
+    let done = everspan_node::recover(&config, &args.left, args.accept_loss, &describe_loss);
     println(&done?);
     Ok(())
 }

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use everspan_backup::Loss;
 use everspan_meta::GROUP as META_GROUP;
 use everspan_replication::{Config as LogConfig, OrphanedGroup, RaftNode as Log};
 use everspan_types::ShardId;
+use uuid::Uuid;
 
 use crate::{DataDir, cluster, data_dir::standby_mark};
 use everspan_config::Config;
@@ -44,11 +46,16 @@ pub enum RecoverError {
 }
 
 /// Finds the shards without a majority among the remaining nodes. If the user accepts the loss, it lets
-/// these shards continue with the remaining replicas.
+/// these shards continue with the remaining replicas. `describe_loss` gets the cluster's ID, and adds to the report.
 ///
 /// # Errors
 /// What is wrong with the arguments or the data directory.
-pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<String, RecoverError> {
+pub fn recover(
+    config: &Config,
+    left: &[u64],
+    accept_loss: bool,
+    describe_loss: &dyn Fn(Uuid, Loss) -> String,
+) -> Result<String, RecoverError> {
     let left: BTreeSet<u64> = left.iter().copied().collect();
     let me = config.cluster.node_id;
     if !config.cluster.is_set() || !left.contains(&me) {
@@ -114,6 +121,10 @@ pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<Strin
         shards.len()
     );
     lines.extend(found.iter().map(line));
+    let end =
+        |orphaned: &OrphanedGroup| Some((ShardId(orphaned.group.try_into().ok()?), orphaned.last));
+    let cluster_id = data.cluster_id().and_then(|id| id.parse().ok()).unwrap_or_default();
+    lines += &describe_loss(cluster_id, Loss::Entries(found.iter().filter_map(end).collect()));
     Ok(if accept_loss {
         format!("{lines}\nThese groups now continue with the remaining nodes.\n\n{WARNING}")
     } else {

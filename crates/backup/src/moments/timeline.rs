@@ -54,7 +54,7 @@ impl Timeline {
         self.requests.load(Ordering::Relaxed)
     }
 
-    pub(super) async fn get(&self, name: &str) -> Result<Bytes, MomentError> {
+    pub(crate) async fn get(&self, name: &str) -> Result<Bytes, MomentError> {
         self.requests.fetch_add(1, Ordering::Relaxed);
         for _ in 0..self.retries {
             match self.store.get(name).await {

@@ -1,11 +1,11 @@
 //! Lists the executions that a fenced cluster changed after the moment from which the new primary went on.
 
-use everspan_admin_api::{UnshippedExecution, UnshippedPage, status};
+use everspan_admin_api::{ListUnshippedRequest, UnshippedPage, status};
 use everspan_backup_format::Manifest;
 use everspan_meta::ClusterRole;
-use everspan_shard::{ChangedRun, LoggedRuns, RunChange, RunScan, SurveyedShard, VoidCut};
+use everspan_shard::{ChangedRun, LoggedRuns, RunScan, SurveyedShard, VoidCut};
 use everspan_storage::Batch;
-use everspan_types::{Error, Result};
+use everspan_types::{Error, Result, ShardId, Time};
 use futures::{
     StreamExt,
     future::BoxFuture,
@@ -18,7 +18,11 @@ use super::{
     head::{readable, succession},
     service::StandbyService,
 };
-use crate::{moments::Timeline, store_head::list_head};
+use crate::{
+    lost_work::{Loss, lost_work, message_of},
+    moments::Timeline,
+    store_head::list_head,
+};
 
 /// The most executions in a page.
 const PAGE_MAX: usize = 500;
@@ -31,9 +35,19 @@ impl StandbyService {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the cluster is not fenced, or the store no longer tells what the new primary has.
-    pub fn unshipped(&self) -> BoxFuture<'_, Result<UnshippedStream>> {
+    pub fn unshipped(
+        &self,
+        request: ListUnshippedRequest,
+    ) -> BoxFuture<'_, Result<UnshippedStream>> {
         Box::pin(async move {
-            let last = self.last_shipped().await?;
+            let since = request.since_nanos.map(Time::from_nanos);
+            let is_fenced = matches!(self.role(), ClusterRole::Fenced { .. });
+            match (request.shard, since) {
+                (Some(shard), _) => return self.in_store(Loss::Shard(ShardId(shard))).await,
+                (None, Some(time)) if !is_fenced => return self.in_store(Loss::After(time)).await,
+                _ => {}
+            }
+            let last = self.last_shipped(since).await?;
             let survey = self.placement.shards.survey(&[]).await.map_err(VoidCut::into_error)?;
             let (pages, taken) = mpsc::channel(1);
             let lister = Lister { service: self.clone(), last, pages };
@@ -47,8 +61,15 @@ impl StandbyService {
         })
     }
 
+    async fn in_store(&self, loss: Loss) -> Result<UnshippedStream> {
+        let mut first = lost_work(self.store()?.clone(), self.me(), loss).await;
+        let all = stream::iter(std::mem::take(&mut first.executions)).chunks(PAGE_MAX);
+        let pages = all.map(|executions| UnshippedPage { executions, ..UnshippedPage::default() });
+        Ok(stream::iter([first]).chain(pages).map(Ok).boxed())
+    }
+
     /// The manifest from which the new primary went on.
-    async fn last_shipped(&self) -> Result<Manifest> {
+    async fn last_shipped(&self, since: Option<Time>) -> Result<Manifest> {
         let refuse = |what: String| Err(Error::FailedPrecondition(what));
         let role = self.role();
         let ClusterRole::Fenced { writes, by, last_own } = &role else {
@@ -60,7 +81,11 @@ impl StandbyService {
         let timeline = Timeline::new(self.store()?.clone());
         let failed = |error| Error::unavailable(format!("the store does not answer: {error}"));
         let mut last = readable(&timeline, *last_own).await.map_err(failed)?;
-        if *last_own == 0
+        if let Some(time) = since {
+            let found = timeline.moment_at(time).await;
+            last =
+                Some(found.map_err(|error| Error::FailedPrecondition(error.to_string()))?.manifest);
+        } else if *last_own == 0
             && let Some(head) = list_head(&timeline).await.map_err(failed)?
             && head.succeeds(self.me(), writes)
         {
@@ -73,7 +98,8 @@ impl StandbyService {
             Some(last) if last.timeline == writes.timeline => Ok(last),
             _ => refuse(format!(
                 "the store does not tell what {by} has of this cluster: it was no standby, or its take-over \
-                 is older than backup.keep. All executions here are still readable"
+                 is older than backup.keep. Give --since the time that its promotion printed. All executions here are \
+                 still readable"
             )),
         }
     }
@@ -159,29 +185,11 @@ impl Lister {
 
     async fn send_runs(&self, runs: &[ChangedRun]) -> Result<()> {
         for runs in runs.chunks(PAGE_MAX) {
-            let executions = runs.iter().map(|run| self.message(run)).collect();
+            let known = self.service.placement.meta.snapshot().clone();
+            let executions = runs.iter().map(|run| message_of(&known, run)).collect();
             self.send(UnshippedPage { executions, ..UnshippedPage::default() }).await?;
         }
         Ok(())
-    }
-
-    fn message(&self, run: &ChangedRun) -> UnshippedExecution {
-        let snapshot = self.service.placement.meta.snapshot();
-        let namespace = snapshot.by_id.get(&run.namespace);
-        let (kind, id) = run.kind_and_id();
-        UnshippedExecution {
-            namespace: namespace
-                .map_or_else(|| run.namespace.to_string(), |known| known.name.clone()),
-            id: id.into(),
-            run_id: run.run_id.to_string(),
-            kind: kind.into(),
-            change: match run.change {
-                RunChange::New => "new",
-                RunChange::Changed => "changed",
-                RunChange::Deleted => "deleted",
-            }
-            .into(),
-        }
     }
 
     async fn send(&self, page: UnshippedPage) -> Result<()> {

@@ -75,7 +75,7 @@ pub(super) fn rfc3339(time: Time) -> String {
     time.to_proto().to_string()
 }
 
-pub(super) fn from_rfc3339(text: &str) -> Option<Time> {
+pub(crate) fn from_rfc3339(text: &str) -> Option<Time> {
     text.parse().ok().map(time_of)
 }
 

@@ -100,7 +100,7 @@ pub(crate) enum ClusterCommand {
     /// Make a standby the primary and this primary its standby, without any loss
     SwitchOver(super::standby::SwitchOverArgs),
     /// List the executions that this fenced cluster changed, and the new primary never got
-    Unshipped,
+    Unshipped(super::standby::UnshippedArgs),
     /// Spread replicas and leaders over the nodes now, and wait until that is done
     Rebalance,
     /// Recreate, empty, a shard whose replicas are all permanently lost

@@ -5,18 +5,18 @@ use std::{fmt::Write, time::Duration};
 use clap::Args;
 use everspan_admin_api::{
     ListUnshippedRequest, PromoteRequest, Promoted, SwitchOverRequest, SwitchedOver,
-    UnshippedExecution,
 };
 use everspan_client::{
     connect::{self, Client, KeyUse, NodeArgs},
-    output::{cells, table},
     terminal::escape,
 };
 use everspan_proto::workflowservice::{
     self as api, workflow_service_client::WorkflowServiceClient,
 };
-use everspan_types::duration;
+use everspan_types::{Time, duration};
 use tonic::Status;
+
+use crate::backup::{lost_work::LostWork, when::from_rfc3339};
 
 /// Longest delay of a promotion for counting workflows.
 const COUNT_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -50,13 +50,25 @@ fn whole_seconds(text: &str) -> Result<u32, String> {
     seconds.ok_or_else(|| "it must be from 1s to 5m".into())
 }
 
-/// The outcome of `everspan cluster unshipped`.
-#[derive(Debug, Default, serde::Serialize)]
-pub(super) struct Unshipped {
-    moment: String,
-    executions: Vec<UnshippedExecution>,
-    pub(super) is_complete: bool,
-    omissions: Vec<String>,
+/// Flags of `everspan cluster unshipped`.
+#[derive(Debug, Args)]
+pub(crate) struct UnshippedArgs {
+    /// The time that the promotion printed [default: the one that the store tells]
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    since: Option<Time>,
+}
+
+fn moment(text: &str) -> Result<Time, &'static str> {
+    from_rfc3339(text).ok_or("expected a time such as 2026-12-28T13:03:00.25Z")
+}
+
+/// The outcome of `everspan cluster promote`.
+#[derive(Debug, serde::Serialize)]
+pub(super) struct PromotionReport {
+    #[serde(flatten)]
+    pub(super) reply: Promoted,
+    /// What the store has beyond the cluster's moment.
+    pub(super) lost: Option<LostWork>,
 }
 
 /// The message may quote what other clusters wrote to the store.
@@ -91,10 +103,19 @@ async fn count_open(node: &NodeArgs) -> Option<i64> {
     }
 }
 
-pub(super) async fn promote(client: &mut Client, args: &PromoteArgs) -> Result<Promoted, String> {
+pub(super) async fn promote(
+    client: &mut Client,
+    args: &PromoteArgs,
+) -> Result<PromotionReport, String> {
     let PromoteArgs { accept_loss, without_fencing } = *args;
     let reply = client.promote(PromoteRequest { accept_loss, without_fencing }).await;
-    reply.map(tonic::Response::into_inner).map_err(failure)
+    let (reply, mut lost) = (reply.map_err(failure)?.into_inner(), None);
+    let since_nanos = from_rfc3339(&reply.moment).map(Time::as_nanos);
+    if since_nanos.is_some() && (reply.took_backup || reply.skipped_manifests > 0) {
+        lost =
+            Some(LostWork::search(client, ListUnshippedRequest { since_nanos, shard: None }).await);
+    }
+    Ok(PromotionReport { reply, lost })
 }
 
 pub(super) fn promoted(reply: &Promoted) -> String {
@@ -168,34 +189,14 @@ pub(super) fn switched_over(reply: &SwitchedOver) -> String {
     )
 }
 
-pub(super) async fn unshipped(client: &mut Client) -> Result<Unshipped, String> {
-    let pages = client.list_unshipped(ListUnshippedRequest {}).await;
-    let (mut pages, mut all) = (pages.map_err(failure)?.into_inner(), Unshipped::default());
-    while let Some(page) = pages.message().await.map_err(failure)? {
-        all.moment += &page.moment;
-        all.executions.extend(page.executions);
-        all.omissions.extend(page.omissions);
-    }
-    all.executions.sort_by(|a, b| (&a.namespace, &a.id).cmp(&(&b.namespace, &b.id)));
-    all.is_complete = all.omissions.is_empty();
-    Ok(all)
-}
-
-pub(super) fn unshipped_table(all: &Unshipped) -> String {
-    let mut text = format!(
-        "the new primary went on from {}. Executions that changed here after that: {}\n",
-        all.moment,
-        all.executions.len()
-    );
-    if !all.executions.is_empty() {
-        let row =
-            |e: &UnshippedExecution| cells([&e.namespace, &e.kind, &e.id, &e.run_id, &e.change]);
-        let head = cells(["NAMESPACE", "KIND", "ID", "RUN", "CHANGE"]);
-        text +=
-            &table(&[head].into_iter().chain(all.executions.iter().map(row)).collect::<Vec<_>>());
-    }
-    for omission in &all.omissions {
-        let _ = writeln!(text, "the list is not complete: {omission}");
-    }
-    text
+pub(super) async fn unshipped(
+    client: &mut Client,
+    args: &UnshippedArgs,
+) -> Result<LostWork, String> {
+    // Any other cluster would list its store.
+    let is_fenced = crate::role::mode(client).await.is_none_or(|mode| mode == "fenced");
+    let since_nanos = args.since.filter(|_| is_fenced).map(Time::as_nanos);
+    LostWork::fetch(client, ListUnshippedRequest { since_nanos, shard: None })
+        .await
+        .map_err(failure)
 }

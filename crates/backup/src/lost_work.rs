@@ -1,0 +1,184 @@
+//! Names the executions of which a backup has more than a cluster. Nobody can name those that never reached the store.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use everspan_admin_api::{UnshippedExecution, UnshippedPage};
+use everspan_backup_format::{Manifest, Segment, SegmentPart, names};
+use everspan_meta::{Meta, Snapshot};
+use everspan_objects::ObjectStore;
+use everspan_shard::{ChangedRun, LoggedRuns, RunChange};
+use everspan_storage::Batch;
+use everspan_types::{ShardId, Time};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
+use uuid::Uuid;
+
+use crate::moments::Timeline;
+
+/// Limits of one search, for which an operator waits during an outage.
+const SEARCH_MAX: Duration = Duration::from_secs(10);
+const ROW_BYTES_MAX: usize = 256 << 20;
+/// Objects that are read ahead.
+const MANIFESTS_AHEAD: usize = 16;
+const SEGMENTS_AHEAD: usize = 4;
+
+type SearchResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
+
+/// What a cluster lacks.
+#[derive(Clone, Debug)]
+pub enum Loss {
+    /// What other clusters changed after this moment.
+    After(Time),
+    /// The entries of its own shards after these indices.
+    Entries(BTreeMap<ShardId, u64>),
+    Shard(ShardId),
+}
+
+impl Loss {
+    /// True if the search needs neither the segments of this manifest nor earlier ones.
+    fn begins_after(&self, me: Uuid, manifest: &Manifest, newest: &Manifest) -> bool {
+        match self {
+            Self::After(time) => manifest.taken_at <= *time,
+            Self::Entries(ends) => {
+                let mut shards = manifest.shards.iter();
+                manifest.writer.cluster_id != me
+                    || shards.all(|at| ends.get(&at.shard).is_none_or(|end| at.index <= *end))
+            }
+            Self::Shard(shard) => {
+                let at = newest.shards.iter().find(|at| at.shard == *shard);
+                at.and_then(|at| at.base.as_ref()).is_none_or(|base| manifest.number <= base.after)
+            }
+        }
+    }
+
+    fn includes(&self, part: &SegmentPart) -> bool {
+        match self {
+            Self::After(_) => true,
+            Self::Entries(ends) => ends.get(&part.shard).is_some_and(|end| part.last > *end),
+            Self::Shard(shard) => part.shard == *shard,
+        }
+    }
+}
+
+#[derive(Default)]
+struct LossSearch {
+    meta: Meta,
+    /// Runs that began later are new.
+    since: Time,
+    /// The time of the newest manifest that counts.
+    until: Option<Time>,
+    runs: BTreeMap<ShardId, LoggedRuns>,
+    bytes: usize,
+}
+
+impl LossSearch {
+    async fn run(&mut self, timeline: &Timeline, me: Uuid, loss: &Loss) -> SearchResult {
+        let mut newest = timeline.newest_manifest().await?.manifest;
+        match loss {
+            Loss::After(time) => {
+                while newest.writer.cluster_id == me && newest.taken_at > *time && newest.number > 1
+                {
+                    newest = timeline.manifest(newest.number - 1).await?;
+                }
+            }
+            _ if newest.writer.cluster_id != me => {
+                return Err("the store has another cluster's backup".into());
+            }
+            _ => {}
+        }
+        self.until = Some(newest.taken_at);
+        let rows = timeline.meta_rows(&newest).await?.ops;
+        let rows: Vec<_> =
+            rows.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
+        self.meta = Meta::load(&rows)?;
+        if let Loss::Shard(shard) = loss {
+            let base =
+                newest.shards.iter().find(|at| at.shard == *shard).and_then(|at| at.base.as_ref());
+            let base = base.ok_or("the backup has no copy of the shard")?;
+            for part in 0..base.parts {
+                let rows = timeline.get(&names::base_part(&base.name, part)).await?;
+                self.record(*shard, &rows)?;
+            }
+        }
+
+        let (mut segments, mut wanted) = (Vec::new(), newest.number);
+        let reads = stream::iter((1..=wanted).rev()).map(|number| timeline.manifest(number));
+        let mut manifests = reads.buffered(MANIFESTS_AHEAD).boxed();
+        while let Some(manifest) = manifests.next().await.transpose()? {
+            if manifest.number != wanted {
+                continue;
+            }
+            if loss.begins_after(me, &manifest, &newest) {
+                if !matches!(loss, Loss::Shard(_)) {
+                    self.since = manifest.taken_at;
+                }
+                break;
+            }
+            wanted = manifest.previous;
+            segments.extend(manifest.segments.into_iter().rev());
+        }
+        drop(manifests);
+        segments.reverse();
+        let reads =
+            stream::iter(segments).map(|name: String| async move { timeline.get(&name).await });
+        let mut segments = reads.buffered(SEGMENTS_AHEAD).boxed();
+        while let Some(raw) = segments.next().await.transpose()? {
+            for part in Segment::from_bytes(&raw)?.parts.iter().filter(|part| loss.includes(part)) {
+                self.record(part.shard, &part.rows)?;
+            }
+        }
+        let has_gap = newest.shards.iter().any(|at| at.continuous_since > wanted);
+        if has_gap && !matches!(loss, Loss::Shard(_)) {
+            return Err("the backup has a gap".into());
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, shard: ShardId, rows: &Bytes) -> SearchResult {
+        self.bytes += rows.len();
+        if self.bytes > ROW_BYTES_MAX {
+            return Err("the backup has too much to search".into());
+        }
+        let runs = self.runs.entry(shard).or_insert_with(|| LoggedRuns::new(self.since));
+        Ok(runs.record(&Batch::decode(rows)?)?)
+    }
+}
+
+/// Searches the backup of the cluster `me`. The page's moment is the backup's last, and its omissions have any failure.
+pub fn lost_work(store: ObjectStore, me: Uuid, loss: Loss) -> BoxFuture<'static, UnshippedPage> {
+    async move {
+        let (timeline, mut search) = (Timeline::new(store), LossSearch::default());
+        let ended = tokio::time::timeout(SEARCH_MAX, search.run(&timeline, me, &loss)).await;
+        let failure = ended.unwrap_or_else(|_| Err("the search takes too long".into())).err();
+        let mut page = UnshippedPage {
+            moment: search.until.map(|time| time.to_proto().to_string()).unwrap_or_default(),
+            omissions: failure.iter().map(ToString::to_string).collect(),
+            executions: Vec::new(),
+        };
+        for mut logged in search.runs.into_values() {
+            logged.end_shard();
+            let (mut runs, _) = logged.finish();
+            runs.retain(|run| run.change != RunChange::Deleted || !matches!(loss, Loss::Shard(_)));
+            page.executions.extend(runs.iter().map(|run| message_of(search.meta.snapshot(), run)));
+        }
+        page
+    }
+    .boxed()
+}
+
+pub(crate) fn message_of(snapshot: &Snapshot, run: &ChangedRun) -> UnshippedExecution {
+    let namespace = snapshot.by_id.get(&run.namespace);
+    let (kind, id) = run.kind_and_id();
+    UnshippedExecution {
+        namespace: namespace.map_or_else(|| run.namespace.to_string(), |known| known.name.clone()),
+        id: id.into(),
+        run_id: run.run_id.to_string(),
+        kind: kind.into(),
+        change: match run.change {
+            RunChange::New => "new",
+            RunChange::Changed => "changed",
+            RunChange::Deleted => "deleted",
+        }
+        .into(),
+    }
+}
