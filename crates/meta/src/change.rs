@@ -163,6 +163,8 @@ impl Change {
     fn is_permitted_in(&self, mode: ClusterMode) -> bool {
         match self {
             Change::StopBatch(..) if mode.rules().changes == ChangeRule::OnlyStops => true,
+            // The gates of a recovered cluster close before it has a lease again.
+            Change::RecountConcurrency(_) if mode == ClusterMode::Blocked => true,
             _ => mode.takes_changes() || self.is_for_any_mode(),
         }
     }

@@ -35,6 +35,13 @@ pub(super) fn unconfirmed(why: &str) -> StoreBlock {
     StoreBlock { cause: BlockCause::Unconfirmed, reason }
 }
 
+/// The block of a new cluster whose store has not shown its owner. It may be a former primary without its disks.
+pub(super) fn unexamined() -> StoreBlock {
+    let reason = "this cluster is new, and its store has not shown yet whether another cluster owns it. If you know \
+                  that none does, `everspan cluster promote --without-fencing` lets it serve now";
+    StoreBlock { cause: BlockCause::Unused, reason: reason.into() }
+}
+
 /// Replaces a claim, and logs the start and the end of a block.
 pub(super) async fn set_claim(
     meta: &MetaHandle,
@@ -127,7 +134,8 @@ pub(crate) async fn expect_standby(meta: &MetaHandle, options: &ContinuousOption
 
 /// The claim with this node's setting of the lease, and blocked if that is over.
 pub(super) fn with_lease(mut claim: StoreClaim, lease: Duration) -> StoreClaim {
-    let is_limited = !lease.is_zero() && !claim.is_forced;
+    // An operator's order lifts the lease only until the store takes a heartbeat.
+    let is_limited = !lease.is_zero() && (!claim.is_forced || claim.lease_end.is_some());
     claim.lease_end = is_limited.then(|| claim.lease_end.unwrap_or_else(|| now() + lease));
     if claim.block.is_none() && claim.lease_end.is_some_and(|end| now() >= end) {
         claim.block = Some(unconfirmed("the store has not renewed this cluster's lease"));

@@ -13,7 +13,7 @@ use everspan_types::{Error, Result};
 use tokio::time::Instant;
 
 use super::{
-    claims::{beat_after, set_claim},
+    claims::{beat_after, set_claim, unexamined},
     guard::BackupOwner,
     heartbeat::Heartbeat,
     judge::{Authorship, BeatReader, authorship},
@@ -160,7 +160,7 @@ impl Keeper {
         };
         beat.write(&self.store, &self.name).await.map_err(unavailable)?;
         let is_forced = claim.is_forced && !known.is_continued;
-        let lease_end = (!beat.lease.is_zero() && !is_forced).then(|| beat.written_at + beat.lease);
+        let lease_end = (!beat.lease.is_zero()).then(|| beat.written_at + beat.lease);
         // A standby that has taken over by now may not have seen this heartbeat, and would not wait for its lease.
         if lease_end.is_some()
             && !matches!(self.examine_backup(&claim, known).await?, StoreFinding::Own { .. })
@@ -281,13 +281,14 @@ impl Keeper {
         let (newest, other) = (&owner.head.newest, owner.cluster());
         let writer =
             store_writer(snapshot.cluster_id, snapshot.role.writes(), newest, owner.head.number);
+        let is_first_sight = claim.block.as_ref().is_none_or(|block| *block == unexamined());
         let finding = match writer {
             StoreWriter::This => own,
             StoreWriter::Successor => return Err(unavailable(format!("{other} has taken over"))),
             // After `everspan recover`, the twin is this cluster's past. Standbys must see that it is alive.
             StoreWriter::Twin if claim.is_forced => own,
             StoreWriter::Twin => self.copy_of(&other),
-            StoreWriter::Other if known.is_unused && !claim.is_forced && claim.block.is_none() => {
+            StoreWriter::Other if known.is_unused && !claim.is_forced && is_first_sight => {
                 let reason = format!(
                     "this cluster is empty, and the store has the backup of another cluster: {other}. Check that \
                      the data directories are mounted. Otherwise restore that backup, set standby.of, or give this \

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::{
-    claims::{drop_unused_claims, set_claim, unconfirmed, with_lease},
+    claims::{drop_unused_claims, set_claim, unconfirmed, unexamined, with_lease},
     keeper::{Keeper, KnownBackup, StoreFinding},
 };
 use crate::options::ContinuousOptions;
@@ -60,8 +60,7 @@ async fn check(meta: &MetaHandle, options: &ContinuousOptions, facts: &StartFact
         let snapshot = meta.snapshot().clone();
         let recovered: Vec<_> = snapshot.claims().filter(|_| facts.is_recovered).collect();
         for (name, claim) in recovered {
-            let after =
-                StoreClaim { beats: None, is_forced: true, lease_end: None, ..claim.clone() };
+            let after = StoreClaim { beats: None, is_forced: true, ..claim.clone() };
             set_claim(meta, name, Some(claim.clone()), Some(after)).await?;
         }
         if options.writing_role(&snapshot).is_some_and(|role| role.is_primary()) {
@@ -103,6 +102,7 @@ async fn check_backup(
             cause: BlockCause::Unconfirmed,
             reason: "this data directory has just been in use elsewhere. The next seconds show whether it still is".into(),
         }),
+        Err(_) if facts.is_new && before.is_none() => Some(unexamined()),
         Err(_) if claim.has_standby && !claim.is_forced && claim.block.is_none() => {
             Some(unconfirmed("the store did not show this cluster's backup at its start"))
         }
