@@ -190,6 +190,12 @@ impl Schedule {
         self.progress.conflict_token
     }
 
+    /// Raises the conflict token above all that a cluster gave out before it went back in time at `rewound_at`.
+    pub fn skip_lost_tokens(&mut self, rewound_at: Time) {
+        let first = (rewound_at.as_nanos() / 1_000).cast_signed();
+        self.progress.conflict_token = self.progress.conflict_token.max(first);
+    }
+
     /// Number of the last started action.
     #[must_use]
     pub fn last_begun(&self) -> i64 {

@@ -131,6 +131,15 @@ impl AdminService {
             None if archive.problem.is_empty() && self.frontend.mode() == ClusterMode::Blocked => {
                 self.frontend.mode_reason().unwrap_or_default()
             }
+            None if archive.problem.is_empty()
+                && !survey.silent.is_empty()
+                && self.frontend.mode().takes_changes() =>
+            {
+                format!(
+                    "shards that do not answer: {}. See `everspan cluster status`",
+                    survey.silent.len()
+                )
+            }
             None => archive.problem.clone(),
         };
         let mut backlog = ArchiveBacklog::default();

@@ -32,7 +32,7 @@ const ATTEMPTS_MAX: u32 = 5;
 #[derive(Debug, Default, Serialize)]
 pub(super) struct ExecutionCounts {
     pub(super) namespaces: u64,
-    /// Other namespaces, whose executions the API does not show.
+    /// Those are not among `namespaces`.
     pub(super) soft_deleted_namespaces: u64,
     pub(super) workflows: u64,
     pub(super) open_workflows: u64,
@@ -389,9 +389,9 @@ pub(super) async fn read_all(
             }
             if info.state() == NamespaceState::SoftDeleted {
                 counts.soft_deleted_namespaces += 1;
-                continue;
+            } else {
+                counts.namespaces += 1;
             }
-            counts.namespaces += 1;
             let id = NamespaceId(info.id.parse().unwrap_or_default());
             let reader = NamespaceReader { client: &client, name: info.name, id, moving };
             for kind in [Workflow, Schedule, Activity, Operation] {

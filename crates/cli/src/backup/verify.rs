@@ -111,8 +111,7 @@ async fn verify(
     ];
     *text += &table(&rows.map(|(what, count)| cells([what, &count.to_string()])));
     if counts.soft_deleted_namespaces > 0 {
-        *text +=
-            "The backup has soft-deleted namespaces. The check did not read their executions.\n";
+        *text += "The executions include those of soft-deleted namespaces.\n";
     }
     if !findings.moving.is_empty() {
         *text += "Slots were moving between shards. The check skipped their executions, and compared no counts.\n";

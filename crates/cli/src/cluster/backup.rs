@@ -1,6 +1,6 @@
 //! `everspan cluster backup` and `restore`.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{collections::BTreeMap, convert::Infallible, path::Path, time::Duration};
 
 use clap::Args;
 use everspan_admin_api::{BackupRequest, PART_BYTES_MAX};
@@ -11,12 +11,15 @@ use tonic::{Code, Status};
 
 use crate::{
     backup::{
-        progress::{BackupProgress, megabytes},
+        progress::{BackupProgress, inform, megabytes},
         show,
         source::{BackupSource, SourceArgs, SourceSummary},
     },
     role,
 };
+
+/// Time between two checks of what a backup waits for.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Flags of `everspan cluster restore`.
 #[derive(Debug, Args)]
@@ -58,6 +61,35 @@ fn user_message(status: &Status) -> String {
 /// # Errors
 /// The message for the user. The incomplete backup is deleted.
 pub(crate) async fn backup(client: Client, to: &Path, is_json: bool) -> Result<Manifest, String> {
+    tokio::select! {
+        written = write(client.clone(), to, is_json) => written,
+        never = explain_waits(client) => match never {},
+    }
+}
+
+/// Prints what holds a backup up, whenever that changes.
+async fn explain_waits(mut client: Client) -> Infallible {
+    let mut last = None;
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let Ok(cluster) = super::fetch_cluster(&mut client).await else { continue };
+        let voters = || cluster.nodes.iter().filter(|node| node.is_meta_voter);
+        let absent = voters().filter(|node| !node.is_there).count();
+        let reason = if absent > 0 && absent * 2 >= voters().count() {
+            Some("a majority of the nodes")
+        } else if cluster.shards.iter().any(|shard| shard.leader == 0) {
+            Some("shards without a leader")
+        } else {
+            (!cluster.moves.is_empty()).then_some("the end of a split or a merge")
+        };
+        if let Some(new) = reason.filter(|_| reason != last) {
+            inform(&format!("the backup waits for {new}: see `everspan cluster status`"));
+        }
+        last = reason;
+    }
+}
+
+async fn write(client: Client, to: &Path, is_json: bool) -> Result<Manifest, String> {
     let broken = |e| format!("no backup was written, so repeat the command: {}", user_message(&e));
     let cannot = |e: std::io::Error| format!("cannot write the backup: {e}");
     let mut client = client.max_decoding_message_size(PART_BYTES_MAX);

@@ -147,9 +147,11 @@ impl Run {
     ) -> CallResult {
         self.check_acts()?;
         if cx.shard.is_frozen() {
+            let token = self.conflict_token();
             ScheduleTransaction::new(&mut self.state, cx.now)
                 .ok_or_else(missing)?
                 .pause_without_acting(&r);
+            self.skip_lost_tokens(cx.shard, token);
             self.record_rows(cx.shard, cx.out);
             self.write_list_record(cx.shard, &mut cx.out.batch);
             return Ok(Some(Reply::PatchSchedule(Box::default())));
@@ -214,6 +216,20 @@ impl Run {
         }
     }
 
+    fn conflict_token(&self) -> Option<i64> {
+        self.state.schedule.as_deref().map(Schedule::conflict_token)
+    }
+
+    /// Keeps a new conflict token apart from those of changes that a rewind has lost.
+    fn skip_lost_tokens(&mut self, shard: &Shard, before: Option<i64>) {
+        if let Some(rewind) = shard.rewinds.last
+            && self.conflict_token() != before
+            && let Some(schedule) = self.state.schedule.as_deref_mut()
+        {
+            schedule.skip_lost_tokens(rewind.until);
+        }
+    }
+
     /// Changes the schedule and adds the resulting rows and effects to `out`.
     pub(super) fn change_schedule(
         &mut self,
@@ -222,10 +238,11 @@ impl Run {
         out: &mut Outcome,
         decide: impl FnOnce(&mut ScheduleTransaction<'_>) -> Result<()>,
     ) -> Result<()> {
-        let skipped = self.state.skipped_starts();
+        let (skipped, token) = (self.state.skipped_starts(), self.conflict_token());
         let mut tx = ScheduleTransaction::new(&mut self.state, now).ok_or_else(missing)?;
         decide(&mut tx)?;
         let mut done = tx.finish();
+        self.skip_lost_tokens(shard, token);
         if done.is_over {
             return self.end_schedule(shard, now, Status::Completed, out);
         }
