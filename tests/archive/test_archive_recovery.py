@@ -10,13 +10,15 @@ import shutil
 from collections.abc import Iterator
 
 import duckdb
+import grpc
 import pytest
 
 import harness
 import stores
 from archive_site import ArchiveSite, ids
-from archives import ON, Namespace, objects_in, settings
-from polling import becomes
+from archives import OFF, ON, Namespace, objects_in, settings
+from polling import PATIENCE, becomes
+from surface import admin_methods, request_of
 
 RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
 
@@ -155,8 +157,9 @@ def test_a_restore_undoes_deletions_but_no_erasure_or_hold(site: ArchiveSite) ->
     becomes(site.stored, ids([*old, twice, deleted_before]))
 
 
-def test_an_import_brings_no_erased_run_back(site: ArchiveSite) -> None:
-    shop = site.start().register()
+@pytest.mark.parametrize("uri", ["", None], ids=["archived", "plain"])
+def test_an_import_brings_no_erased_run_back(site: ArchiveSite, uri: str | None) -> None:
+    shop = site.start().register(uri)
     erased, kept = shop.echo(), shop.echo()
     for run in (erased, kept):
         site.run("export", site.directory / f"{run.run_id}.json", "-w", run.workflow_id)
@@ -168,18 +171,58 @@ def test_an_import_brings_no_erased_run_back(site: ArchiveSite) -> None:
         assert ("was erased" in done.stdout + done.stderr) == is_refused, done
 
 
-def test_an_erasure_is_not_complete_beside_orphans(site: ArchiveSite) -> None:
+def test_an_import_waits_for_the_archive(site: ArchiveSite) -> None:
     shop = site.start().register()
-    [run] = shop.closed(1)
+    shop.closed(1)
     shop.await_archived(1)
-    site.back_up()
-    orphans = site.store / site.restore().id / "orphans"
-    orphans.mkdir(exist_ok=True)
-    (orphans / "late").write_text(run.run_id)
-    erase = ("workflow", "erase", "-q", f"RunId = '{run.run_id}'", "-y")
-    assert "erased 1 run, but" in site.run(*erase, code=1)
-    shutil.rmtree(orphans)
-    assert "Erased 0 runs" in site.run(*erase)
+    site.store.rename(site.directory / "away")
+    fields = {"namespace": "shop", "workflow_id": "new", "run_id": shop.id}
+    with grpc.insecure_channel(site.node.address) as channel:
+        method = admin_methods(channel)["ImportRun"]
+        request = request_of(method, fields | {"events": {"first_event_id": 1, "history": b"?"}})
+        call = channel.unary_unary("/everspan.admin.v1.Admin/ImportRun")
+        for code in ("UNAVAILABLE", "INVALID_ARGUMENT"):
+            assert call.future(request.SerializeToString(), PATIENCE).code().name == code
+            shop.switch(OFF)
+
+
+def test_erasures_outlast_an_older_store_and_reach_its_orphans(site: ArchiveSite) -> None:
+    shop = site.start().register()
+    folder = site.store / shop.id
+    (erased, kept), _ = site.old_runs(shop, 2)
+    site.node.stop()
+    older = shutil.copytree(folder, site.directory / "older")
+    site.node.start()
+    early, late, spared = shop.closed(3)
+    shop.await_archived(5)
+    site.clock.jump()
+    becomes(shop.live, 0)
+    newer = objects_in(folder)
+    for run in (erased, early):
+        site.run("workflow", "erase", "-w", run.workflow_id, "-y")
+    site.node.stop()
+    shutil.rmtree(folder)
+    older.rename(folder)
+    site.node.start()
+    site.run("archive", "take-over")
+    becomes(site.stored, ids([kept]))
+
+    # The lost objects return.
+    site.node.stop()
+    for name, body in newer.items():
+        if name.startswith(("workflows", "histories")):
+            (folder / name).write_bytes(body)
+    site.node.start()
+    becomes(lambda: set(site.stored()), set(ids([kept, late, spared])))
+    assert "Erased 1 run" in site.run("workflow", "erase", "-w", late.workflow_id, "-y")
+    assert set(site.stored()) == set(ids([kept, spared]))
+    rows = duckdb.sql(f"select run_id from '{folder}/orphans/*.parquet'").fetchall()
+    assert set(rows) - {(kept.run_id,)} == {(spared.run_id,)}
+
+    (folder / "orphans" / "junk").write_text(kept.run_id)
+    said = site.run("workflow", "erase", "-w", kept.workflow_id, "-y", code=1)
+    assert "not complete" in said and "orphans/junk" in said
+    assert site.stored() == ids([spared])
 
 
 def test_a_restore_to_a_moment_before_a_move(site: ArchiveSite) -> None:

@@ -134,4 +134,20 @@ class Caller:
         await client.execute_operation("charge", None)
 
 
-WORKFLOWS = [Listener, Order, Sleeper, Chatter, Caller]
+@workflow.defn
+class Namer:
+    """Builds its child's ID from all that a replay must repeat, and waits for the child."""
+
+    @workflow.run
+    async def run(self) -> list[str]:
+        info = workflow.info()
+        parts = (
+            info.run_id,
+            info.first_execution_run_id,
+            workflow.uuid4(),
+            workflow.random().random(),
+        )
+        return await workflow.execute_child_workflow(Listener.run, [], id=str(parts))
+
+
+WORKFLOWS = [Namer, Listener, Order, Sleeper, Chatter, Caller]

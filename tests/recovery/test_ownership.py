@@ -337,7 +337,9 @@ async def test_a_recovered_cluster_shows_that_it_is_alive(sites: Sites) -> None:
     await await_listed(west, lost)
     east.kill()
     recover = ("recover", "--config", left.config, "--left", "3", "--accept-loss")
-    assert run_everspan(*recover, environment=left.environment).returncode == 0
+    done = run_everspan(*recover, environment=left.environment)
+    assert done.returncode == 0 and lost <= set(done.stdout.split()), done
+    assert "not complete" not in done.stdout
     left.start()
     east.await_state("blocked")
     await_heartbeats(sites.store / "heartbeats", 2)
@@ -345,3 +347,24 @@ async def test_a_recovered_cluster_shows_that_it_is_alive(sites: Sites) -> None:
     assert "seems to be alive" in west.refuses("cluster", "promote")
     assert east.does("cluster", "promote")["took_backup"]
     west.await_status(lambda status: "keeps its data" in status["detail"])
+
+
+@pytest.mark.long
+async def test_a_recovered_cluster_keeps_its_lease(sites: Sites) -> None:
+    store = sites.store
+    east = sites.site(
+        "east", 1, count=3, EVERSPAN_BACKUP_TO=str(store), EVERSPAN_BACKUP_LEASE_MS="6000"
+    )
+    left = east.members[0]
+    assert isinstance(left, nodes.Node)
+    east.start()
+    await begin(east, "first")
+    await await_shipped(left)
+    east.kill()
+    away = store.rename(store.with_name("away"))
+    recover = ("recover", "--config", left.config, "--left", "1", "--accept-loss")
+    assert "No backup names" in run_everspan(*recover, environment=left.environment).stdout
+    left.start()
+    east.await_role("blocked")
+    away.rename(store)
+    becomes(east.takes_changes, True)

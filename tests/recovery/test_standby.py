@@ -337,7 +337,8 @@ async def test_promote_without_the_store(sites: Sites) -> None:
     until(lambda: lag(west) > 1, "the lag does not grow")
     assert "cannot read the store" in west.refuses("backup", "status")
     assert "--without-fencing" in west.refuses("cluster", "promote")
-    assert west.does("cluster", "promote", "--without-fencing")["epoch"] == 0
+    promoted = west.does("cluster", "promote", "--without-fencing")
+    assert promoted["epoch"] == 0
     await begin(west, "new")
 
     # It begins no backup in the bare mount point. Fencing can follow later.
@@ -354,6 +355,9 @@ async def test_promote_without_the_store(sites: Sites) -> None:
     east.start()
     assert east.status()["role"] == "fenced"
     assert "does not tell" in east.refuses("cluster", "unshipped")
+    assert "expected a time" in east.refuses("cluster", "unshipped", "--since", "noon")
+    unshipped = east.does("cluster", "unshipped", "--since", promoted["moment"])
+    assert [run["id"] for run in unshipped["executions"]] == ["lost"]
 
 
 async def test_following_through_splits_damage_and_expiry(sites: Sites) -> None:

@@ -7,13 +7,15 @@ use everspan_shard::Shards;
 use everspan_types::{NamespaceId, Result};
 use tracing::debug;
 
-/// Pause after a failure.
+/// First and longest pause after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 
 /// Runs while the server lives. Works only while this node leads the meta group.
 pub(crate) async fn repeat(meta: MetaHandle, shards: Shards) {
     let mut rounds = LeaderRounds::new(&meta, RETRY_AFTER)
         .on_changes()
+        .slowing_to(RETRY_AFTER_MAX)
         .only_if(|known| known.mode().takes_changes() && !known.inherited_erasures().is_empty());
     loop {
         rounds.wait().await;

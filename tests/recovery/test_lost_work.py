@@ -1,0 +1,184 @@
+"""What a restore keeps although it is later, and how commands name the work that they lose."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import subprocess
+from datetime import timedelta
+
+import pytest
+from continuous import await_shipped
+from restorable import QUEUE, WORKFLOWS, Listener, Namer
+from temporalio.api.workflowservice.v1 import UpdateScheduleRequest
+from temporalio.client import (
+    Client,
+    Schedule,
+    ScheduleActionStartWorkflow,
+    ScheduleSpec,
+    WorkflowFailureError,
+)
+from temporalio.service import RPCError
+
+import harness
+import nodes
+from archives import Namespace, settings
+from helpers import working
+from newer_api import Api
+from polling import becomes, eventually
+from sites import Collector, Site, Sites, await_listed, begin, listed, primary_with_standbys
+
+pytestmark = pytest.mark.everspan
+
+
+def erase(site: Site, workflow_id: str) -> None:
+    done = site.command("workflow", "erase", "-w", workflow_id, "-y")
+    assert done.returncode == 0, done.stderr
+
+
+async def test_a_restore_to_an_earlier_moment(sites: Sites) -> None:
+    [east] = await primary_with_standbys(sites)
+    old = await Client.connect(east.address)
+    await begin(east, "erased", "signalled")
+    action = ScheduleActionStartWorkflow("any", id="any", task_queue=QUEUE)
+    schedule = await old.create_schedule("nightly", Schedule(action, ScheduleSpec()))
+    moment = (await await_shipped(east.members[0]))["manifest"]
+    erase(east, "erased")
+    await begin(east, "late")
+    await old.get_workflow_handle("signalled").signal(Collector.add, 1)
+    await schedule.pause(note="lost")
+    described = (await schedule.describe()).raw_description
+    await await_shipped(east.members[0])
+    rows = east.command("cluster", "renew", "1", "--lost", "1").stdout.splitlines()[2:]
+    assert [row.split()[2] for row in rows] == ["first", "late", "nightly", "signalled"]
+    east.kill()
+
+    new = sites.site("new", 2, EVERSPAN_BACKUP_TO=str(sites.store))
+    new.start()
+    new.does("cluster", "restore", "--from", str(sites.store), "--at", str(moment), "--frozen")
+    lost = new.does("cluster", "promote", "--accept-loss")["lost"]
+    changes = {"erased": "deleted", "late": "new", "nightly": "changed", "signalled": "changed"}
+    assert {run["id"]: run["change"] for run in lost["executions"]} == changes
+    assert lost["is_complete"], lost
+    await await_listed(new, {"first", "signalled"})
+
+    client = await Client.connect(new.address)
+    schedule = client.get_schedule_handle("nightly")
+    await schedule.pause(note="other")
+    update = UpdateScheduleRequest(
+        namespace="default", schedule_id="nightly", schedule=described.schedule
+    )
+    update.conflict_token = described.conflict_token
+    with pytest.raises(RPCError, match="conflict token"):
+        await client.workflow_service.update_schedule(update)
+    update.conflict_token = (await schedule.describe()).raw_description.conflict_token
+    await client.workflow_service.update_schedule(update)
+
+
+async def test_a_namespace_keeps_its_free_run_ids_and_its_erasures(sites: Sites) -> None:
+    [east] = await primary_with_standbys(sites)
+    client, children = await Client.connect(east.address), {}
+    async with working(client, QUEUE, WORKFLOWS):
+        for name in ("whole", "childless"):
+            parent = await client.start_workflow(
+                Namer.run, id=name, task_queue=QUEUE, task_timeout=timedelta(seconds=2)
+            )
+
+            async def started(parent=parent) -> list[str]:
+                pending = (await parent.describe()).raw_description.pending_children
+                return [child.workflow_id for child in pending if child.run_id]
+
+            [children[name]] = await eventually(started)
+    moment, files = (await await_shipped(east.members[0]))["manifest"], sites.directory / "files"
+    east.does("cluster", "backup", "--to", str(files))
+    erase(east, children["childless"])
+    runs = {run.id: run.run_id async for run in client.list_workflows()}
+    for name in runs:
+        assert east.command("workflow", "delete", "-w", name).returncode == 0
+    await await_shipped(east.members[0])
+    other = sites.site("other", 2)
+    other.start()
+
+    # Only the cluster knows of the erasure, and then only the backup.
+    for site, source in [(east, [files]), (other, [sites.store, "--at", moment])]:
+        words = [
+            "--from",
+            *source,
+            "--scratch-dir",
+            sites.directory,
+            "-n",
+            "default",
+            "--as",
+            "back",
+        ]
+        report = site.does("cluster", "restore", *map(str, words))
+        assert (report["keeps_run_ids"], report["erased_runs"]) == (True, 1)
+        back = await Client.connect(site.address, namespace="back")
+        assert {run.id: run.run_id async for run in back.list_workflows()} == runs
+        await back.get_workflow_handle(children["whole"]).signal(Listener.hear, "end")
+        async with working(back, QUEUE, WORKFLOWS), asyncio.timeout(60):
+            assert await back.get_workflow_handle("whole").result() == ["end"]
+            with pytest.raises(WorkflowFailureError):
+                await back.get_workflow_handle("childless").result()
+
+
+async def test_verify_reads_a_soft_deleted_namespace(sites: Sites) -> None:
+    [east] = await primary_with_standbys(sites)
+    Api(east.address, "default").call("SoftDeleteNamespace")
+    await await_shipped(east.members[0])
+    done = harness.run_everspan("backup", "verify", "--from", sites.store, "--json")
+    report = json.loads(done.stdout)
+    assert (report["ok"], report["soft_deleted_namespaces"], report["workflows"]) == (True, 1, 1)
+
+
+async def test_a_standby_cannot_be_recovered(sites: Sites) -> None:
+    await primary_with_standbys(sites)
+    west = sites.site("west", 1, count=1, EVERSPAN_STANDBY_OF=str(sites.store))
+    [node] = west.members
+    assert isinstance(node, nodes.Node)
+    for is_standby in (True, False):
+        west.start()
+        west.await_following()
+        if not is_standby:
+            west.does("cluster", "promote", "--accept-loss")
+        becomes((node.data / "everspan.standby").exists, is_standby)
+        west.kill()
+        recover = ("recover", "--config", node.config, "--left", "1", "--accept-loss")
+        done = harness.run_everspan(*recover, environment=node.environment)
+        assert (done.returncode, "belongs to a standby" in done.stderr) == (is_standby, is_standby)
+
+
+async def test_a_new_cluster_waits_for_its_store(sites: Sites) -> None:
+    await primary_with_standbys(sites)
+    (sites.directory / "empty").mkdir()
+    for store in ("store", "empty"):
+        mount = sites.directory / f"mount-{store}"
+        mount.touch()
+        new = sites.site(f"new-{store}", 1, EVERSPAN_BACKUP_TO=str(mount))
+        new.start()
+        assert not new.takes_changes() and "has not shown" in new.refuses("backup", "status")
+        link = mount.with_name("link")
+        link.symlink_to(sites.directory / store)
+        link.replace(mount)
+        if store == "store":
+            new.await_status(lambda status: "the backup of another cluster" in status["detail"])
+            assert not new.takes_changes()
+        else:
+            await begin(new, "own")
+            assert await listed(new) == {"own"}
+
+
+def test_commands_tell_of_a_lost_majority(sites: Sites) -> None:
+    east = sites.site("east", 1, count=3, **settings(sites.directory / "archive"))
+    east.start()
+    shop = Namespace([east.address])
+    becomes(lambda: east.does("cluster", "status")["protocol"] >= 14, True)
+    shop.register()
+    Site(east.members[1:]).kill()
+    words = ["cluster", "backup", "--to", sites.directory / "files", "--address", east.address]
+    with subprocess.Popen([harness.binary(), *words], stderr=subprocess.PIPE, text=True) as backup:
+        try:
+            becomes(lambda: "shards that do not answer" in shop.command("status").stderr, True)
+            assert any("the backup waits for a majority" in line for line in backup.stderr or [])
+        finally:
+            backup.kill()
