@@ -1,23 +1,24 @@
-# The server, and nothing else: about 100 MB, without a shell, not as root.
+# The server, and nothing else: without a shell, not as root. It copies a finished binary, and runs nothing, so any
+# machine builds it for both processors.
 #
+#     cargo xtask release binary --target linux
 #     docker build -f deploy/Dockerfile -t everspan .
-#     docker run -p 7233:7233 -p 7243:7243 -v everspan:/var/lib/everspan everspan
+#     docker run -p 127.0.0.1:7233:7233 -p 127.0.0.1:7243:7243 -v everspan:/var/lib/everspan everspan
 
-FROM rust:1.95-bookworm AS build
-WORKDIR /src
-RUN rustup component add llvm-tools
-COPY . .
-RUN --mount=type=cache,target=/usr/local/cargo/registry \
-    --mount=type=cache,target=/src/target \
-    cargo xtask train \
-    && install -D --mode=755 target/trained/everspan /out/usr/local/bin/everspan \
-    && strip --strip-debug /out/usr/local/bin/everspan \
-    && install -d --mode=700 /out/var/lib/everspan \
-    && install -D --mode=644 deploy/container.toml /out/etc/everspan/everspan.toml
+# Any image with glibc, root certificates and an empty /tmp.
+ARG BASE=gcr.io/distroless/cc-debian12:nonroot
+FROM $BASE AS base
 
-FROM gcr.io/distroless/cc-debian12:nonroot
-COPY --from=build --chown=nonroot:nonroot /out/ /
-ENV EVERSPAN_LOG_FORMAT=json
+FROM $BASE
+ARG TARGETARCH
+# This creates the one directory that the server's user owns.
+COPY --from=base --chown=65532:65532 /tmp /var/lib/everspan
+# The checkout's file may be private. Docker gives the new directory the same mode.
+COPY --chmod=755 deploy/container.toml /etc/everspan/everspan.toml
+# If these are missing, run: cargo xtask release binary --target linux
+COPY target/package/bin/linux-$TARGETARCH/LICENSE* /usr/share/doc/everspan/
+COPY target/package/bin/linux-$TARGETARCH/everspan /usr/local/bin/everspan
+ENV EVERSPAN_LOG_FORMAT=json EVERSPAN_DEV_CONFIG=/etc/everspan/everspan.toml
 USER 65532:65532
 VOLUME /var/lib/everspan
 EXPOSE 7233 7243 7253

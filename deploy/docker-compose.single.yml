@@ -1,5 +1,6 @@
 # One node in the place of Temporal's auto-setup, its database, Elasticsearch and its UI (docs/guides/moving.md):
 #
+#     cargo xtask release binary --target linux
 #     docker compose -f deploy/docker-compose.single.yml up --build
 #
 # Other services reach it at temporal:7233. The ports have no authentication, so they are published on loopback only.

@@ -1,5 +1,6 @@
 # Three nodes, each with a volume of its own:
 #
+#     cargo xtask release binary --target linux
 #     docker compose -f deploy/docker-compose.yml up --build
 #
 # Clients and `everspan cluster` reach any of them: gRPC on 7233, 7234 and 7235, HTTP on 7243 to 7245,
@@ -14,7 +15,8 @@ x-node: &node
   # Longer than cluster.stop_wait_ms_max, node.shutdown_timeout_ms and the last checkpoint together.
   stop_grace_period: 90s
   healthcheck:
-    test: ["CMD", "/usr/local/bin/everspan", "cluster", "status"]
+    # Unlike the image's own check, this one fails without a majority of the nodes, when no shard has a leader.
+    test: ["CMD", "/usr/local/bin/everspan", "server", "--config", "/etc/everspan/everspan.toml", "--check-health", "--quorum"]
     interval: 10s
     timeout: 20s
     start_period: 30s
