@@ -1,16 +1,17 @@
 //! The commands `test` and `ci`.
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     process::Command,
     thread,
 };
 
 use crate::{
-    HELP, Result, binaries, cargo, root,
+    HELP, Result, binaries, cargo, files, root,
     steps::{run, run_cargo_test},
-    succeeds, without_package_variables,
+    succeeds,
+    tools::python_with,
+    without_package_variables,
 };
 
 pub(crate) fn test(flags: &[&str]) -> Result {
@@ -79,24 +80,9 @@ fn run_pytest(python: &Path, is_long: bool, selection: &[&str]) -> Result {
         .env("EVERSPAN_BIN", binaries()?.join("everspan")))
 }
 
-/// Path of a Python interpreter with the packages that the tests need. The virtual environment is in the
-/// build directory, and is rebuilt when the requirements change.
+/// Path of a Python interpreter with the packages that the tests need.
 fn python() -> Result<PathBuf> {
-    let binaries = binaries()?;
-    let venv = binaries.parent().unwrap_or(&binaries).join("venv");
-    let python = venv.join("bin").join("python");
-    let requirements = root().join("tests/sdk/requirements.txt");
-    let wanted = fs::read(&requirements).map_err(|e| format!("{}: {e}", requirements.display()))?;
-    let marker = venv.join("requirements.txt");
-    if python.exists() && fs::read(&marker).is_ok_and(|found| found == wanted) {
-        return Ok(python);
-    }
-    run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&venv))?;
-    run(Command::new(&python)
-        .args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r"])
-        .arg(&requirements))?;
-    fs::write(&marker, wanted).map_err(|e| format!("{}: {e}", marker.display()))?;
-    Ok(python)
+    python_with("venv", &files::read("tests/sdk/requirements.txt")?)
 }
 
 pub(crate) fn ci() -> Result {
@@ -105,6 +91,7 @@ pub(crate) fn ci() -> Result {
     macos()?;
     deny()?;
     ruff()?;
+    actionlint()?;
     run(Command::new(python()?).args(["-m", "mypy"]).current_dir(root()))?;
     test(&[])?;
     run(Command::new(binaries()?.join("everspan-benches"))
@@ -136,6 +123,14 @@ fn ruff() -> Result {
             .current_dir(root().join("tests")))?;
     }
     Ok(())
+}
+
+/// Checks the workflow for hosted CI.
+fn actionlint() -> Result {
+    if !succeeds(Command::new("actionlint").arg("-version")) {
+        return Err("actionlint is missing: conda-forge and Homebrew have it".into());
+    }
+    run(Command::new("actionlint").arg(".github/workflows/release.yml").current_dir(root()))
 }
 
 /// Checks licences, sources and bans of dependencies. Also checks for known vulnerabilities, if their

@@ -4,14 +4,21 @@
 //! What lives here: what people and CI do with the checkout as a whole. What may not: knowledge of the
 //! server. A command that needs it calls the binary.
 
+mod binary;
 mod checks;
 mod documents;
+mod files;
+mod licences;
+mod options;
 mod package;
+mod platform;
+mod release;
 mod steps;
+mod tools;
 mod training;
 
 use std::{
-    env, fs,
+    env,
     path::{Path, PathBuf},
     process::{Command, ExitCode, Stdio},
     time::Instant,
@@ -31,9 +38,19 @@ cargo xtask COMMAND
   golden    write the golden files of stored bytes, except those of released versions
   train     build the fastest server, target/trained/everspan: a first build runs benchmarks, and
             the second is optimised for what they did; needs `rustup component add llvm-tools`
-  package [wheel] [deb] [tarball] [--binary PATH]
-            make what people install: a Python wheel, a Debian package and an archive, or only
-            those named; without --binary, run `train` first
+  release [KIND…] [--target PLATFORM]… [--binary PATH]… [--url URL] [--base IMAGE] [--out DIR]
+            build each binary once, make the packages, install each, and run a workflow with it;
+            publishes nothing
+      KIND      binary, tarball, wheel, npm, deb, formula, image or chart [default: all]
+      --target  build for linux-x86_64, linux-aarch64, macos-x86_64 or macos-aarch64; `host` is
+                this machine, and `linux` its containers [default: all; with --binary, none]
+      --binary  take this finished binary for its platform
+      --url     where people will download the archives; the Homebrew formula needs it
+      --base    the image's base; `host` makes one from this machine's libraries
+      --out     where the packages go [default: target/package]
+  package [KIND…] [the options of release]
+            only make packages: by default a wheel, a Debian package and an archive;
+            without --binary or --target, run `train` first
 ";
 
 type Result<T = ()> = std::result::Result<T, String>;
@@ -48,7 +65,8 @@ fn main() -> ExitCode {
         ["config"] => config(),
         ["golden"] => golden(),
         ["train"] => training::Toolchain::find().and_then(|tools| tools.train()).map(drop),
-        ["package", words @ ..] => package::package(words),
+        ["package", words @ ..] => release::package(words),
+        ["release", words @ ..] => release::release(words),
         ["help" | "--help" | "-h"] => {
             print!("{HELP}");
             Ok(())
@@ -75,6 +93,13 @@ fn root() -> PathBuf {
 fn binaries() -> Result<PathBuf> {
     let own = env::current_exe().map_err(|e| format!("where am I? {e}"))?;
     own.parent().map(Path::to_owned).ok_or_else(|| "where am I?".into())
+}
+
+/// Cargo's build directory.
+fn target_dir() -> Result<PathBuf> {
+    let mut directory = binaries()?;
+    directory.pop();
+    Ok(directory)
 }
 
 fn cargo() -> Command {
@@ -106,6 +131,17 @@ fn succeeds(command: &mut Command) -> bool {
         .is_ok_and(|status| status.success())
 }
 
+/// Runs a command, and returns its output. Returns an error if it fails.
+fn output(command: &mut Command) -> Result<String> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    let done = command.output().map_err(|e| format!("{program}: {e}"))?;
+    if !done.status.success() {
+        let message = String::from_utf8_lossy(&done.stderr);
+        return Err(format!("{program}: {}: {}", done.status, message.trim()));
+    }
+    Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+}
+
 /// Writes the golden files of the current format versions; see CONTRIBUTING.md.
 fn golden() -> Result {
     // The same build as in `test`, so that nothing is built twice.
@@ -120,15 +156,9 @@ fn golden() -> Result {
 /// Writes the configuration reference.
 fn config() -> Result {
     run(cargo().args(["build", "--workspace", "--bin", "everspan"]))?;
-    let output = Command::new(binaries()?.join("everspan"))
-        .arg("config")
-        .output()
-        .map_err(|e| format!("everspan config: {e}"))?;
-    if !output.status.success() {
-        return Err(format!("everspan config: {}", output.status));
-    }
+    let text = output(Command::new(binaries()?.join("everspan")).arg("config"))?;
     let file = root().join("config/everspan.toml");
-    fs::write(&file, output.stdout).map_err(|e| format!("{}: {e}", file.display()))?;
+    files::write(&file, text, 0o644)?;
     eprintln!("wrote {}", file.display());
     // The Helm chart checks settings before the server does.
     run(Command::new("python3").arg(root().join("tests/deploy/settings_schema.py")))

@@ -3,13 +3,12 @@
 //! A first build counts which of its code runs in some benchmarks. The compiler arranges the second build by
 //! these counts.
 
-use std::{
-    env, fs,
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{env, fs, path::PathBuf, process::Command};
 
-use crate::{Result, binaries, cargo, run};
+use crate::{
+    Result, binaries, cargo, run, target_dir,
+    tools::{llvm, rustc},
+};
 
 /// The benchmarks that the first build serves. The compiler makes code small instead of fast if they never run
 /// it.
@@ -17,6 +16,19 @@ const WORKLOADS: &str = include_str!("../../benches/training.txt");
 
 /// Free memory for a link that optimises all crates as one unit. The compiler takes nearly 8 GB.
 const FAT_LTO_GB: u64 = 10;
+
+/// Builds the fastest server that this machine can build, for this machine.
+pub(crate) fn fastest() -> Result<PathBuf> {
+    match Toolchain::find() {
+        Ok(toolchain) => toolchain.train(),
+        Err(reason) => {
+            eprintln!("── this build is not trained, so the server is slower: {reason}");
+            let server = ["--package", "everspan-server"];
+            run(cargo().args(["build", "--profile", "dist", "--locked"]).args(server))?;
+            Ok(target_dir()?.join("dist/everspan"))
+        }
+    }
+}
 
 /// The programs for a trained build on this machine.
 pub(crate) struct Toolchain {
@@ -31,7 +43,7 @@ impl Toolchain {
             return Err("the benchmarks that train a build run only on Linux".into());
         }
         // Only the compiler's own version of the program writes a format that it reads.
-        let profdata = Path::new(&rustc("target-libdir")?).with_file_name("bin/llvm-profdata");
+        let profdata = llvm("llvm-profdata")?;
         if !profdata.exists() {
             return Err("llvm-profdata is missing: rustup component add llvm-tools".into());
         }
@@ -41,7 +53,7 @@ impl Toolchain {
     /// Builds the trained server, and returns its path.
     pub(crate) fn train(&self) -> Result<PathBuf> {
         let binaries = binaries()?;
-        let target = binaries.parent().unwrap_or(&binaries);
+        let target = target_dir()?;
         let built = target.join(&self.host).join("dist/everspan");
         let (work, counts) = (target.join("trained"), target.join("trained/counts"));
         let failed = |e: std::io::Error| format!("{}: {e}", work.display());
@@ -99,17 +111,6 @@ fn fits_fat_lto(meminfo: &str, container_limit: &str) -> bool {
     let free_kb = free.and_then(|free| free.trim_end_matches("kB").trim().parse::<u64>().ok());
     let limit = container_limit.trim().parse().unwrap_or(u64::MAX);
     free_kb.is_some_and(|free_kb| limit.min(free_kb * 1024) >= FAT_LTO_GB * 1_000_000_000)
-}
-
-/// What `rustc --print` says.
-fn rustc(what: &str) -> Result<String> {
-    let program = env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
-    let said = Command::new(program).args(["--print", what]).output();
-    let said = said.map_err(|e| format!("rustc: {e}"))?;
-    if !said.status.success() {
-        return Err(format!("rustc --print {what}: {}", String::from_utf8_lossy(&said.stderr)));
-    }
-    Ok(String::from_utf8_lossy(&said.stdout).trim().to_owned())
 }
 
 #[cfg(test)]
