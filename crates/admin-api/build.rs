@@ -1,5 +1,8 @@
 //! Generates the admin service's messages and stubs from its protobuf source.
 
+#[path = "../proto/raw_stubs.rs"]
+mod raw_stubs;
+
 use std::{env, fs, path::PathBuf};
 
 use prost::Message;
@@ -147,5 +150,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let optional = "#[serde(default, skip_serializing_if = \"crate::is_zero\")]";
     config.field_attribute(format!("{PACKAGE}.BackupInfo.protocol"), optional);
     tonic_prost_build::configure().compile_fds_with_config(set, config)?;
+    let code = PathBuf::from(env::var("OUT_DIR")?).join("everspan.admin.v1.rs");
+    fs::write(&code, raw_stubs::rewrite(&fs::read_to_string(&code)?, "everspan_proto::raw"))?;
     Ok(())
 }

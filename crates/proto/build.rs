@@ -4,6 +4,8 @@
 //! descriptor set that the crate itself builds is of no use: it has lost its options, and with
 //! them the `google.api.http` annotations that the HTTP routes are made of.
 
+mod raw_stubs;
+
 use std::{
     collections::HashSet,
     env, fs,
@@ -102,7 +104,9 @@ impl ServiceGenerator for Stubs {
     fn generate(&mut self, service: Service, code: &mut String) {
         let is_test = service.package == TESTS;
         let builder = tonic_prost_build::configure().build_client(!is_test).build_server(is_test);
-        builder.service_generator().generate(service, code);
+        let mut stubs = String::new();
+        builder.service_generator().generate(service, &mut stubs);
+        code.push_str(&raw_stubs::rewrite(&stubs, "crate::raw"));
     }
 }
 

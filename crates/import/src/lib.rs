@@ -39,7 +39,6 @@ mod movement;
 pub mod obstacles;
 mod pace;
 mod plan;
-mod raw_codec;
 mod remote;
 mod report;
 pub mod restore;
@@ -56,7 +55,6 @@ mod verify;
 
 pub use error::Error;
 pub use migration::{Migration, Options, Selection};
-pub use raw_codec::RawCodec;
 pub use remote::Remote;
 pub use report::{Report, RunReport, ScheduleReport};
 pub use twins::TwinPolicy;

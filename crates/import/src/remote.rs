@@ -12,6 +12,7 @@ use everspan_client::connect::Access;
 use everspan_proto::{
     common::WorkflowExecution,
     operatorservice::{self as operator, operator_service_client::OperatorServiceClient},
+    raw::RawCodec,
     workflowservice::{self as api, workflow_service_client::WorkflowServiceClient},
 };
 use everspan_types::Backoff;
@@ -29,7 +30,6 @@ use crate::{
     destination::Destination,
     error::{Error, Result},
     pace::Pace,
-    raw_codec::RawCodec,
     unknown_fields::{self, Depth, UnknownFields},
 };
 

@@ -2,7 +2,7 @@
 //! sources that the crate `temporalio-protos` ships.
 //!
 //! What lives here: generated types (payload bytes are [`bytes::Bytes`], so that a message
-//! is taken from the wire without copying them), generated tonic clients and servers, the
+//! is taken from the wire without copying them), generated tonic clients and servers, their codec, the
 //! descriptor set itself, and shorter paths to all of these. What may not: behaviour.
 //! Nothing here knows what a message means.
 //!
@@ -13,6 +13,8 @@
 //! ```
 
 #![allow(missing_docs, unreachable_pub)]
+
+pub mod raw;
 
 /// Generated code, by protobuf package.
 #[allow(clippy::all, clippy::pedantic, rustdoc::all)]

@@ -9,12 +9,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_import::RawCodec;
 use everspan_proto::{
     command::command::Attributes,
     enums::{NamespaceState, QueryResultType, TaskQueueKind},
     failure::Failure,
     namespace::NamespaceInfo,
+    raw::RawCodec,
     workflowservice::{self as api, get_system_info_response::Capabilities},
 };
 use hyper::{body::Incoming, server::conn::http2};

@@ -4,15 +4,15 @@ use std::{cell::Cell, error::Error as _, time::Duration};
 
 use bytes::Bytes;
 use everspan_client::connect::{self, Connection, KeyUse};
-use everspan_import::RawCodec;
 use everspan_proto::{
     common::WorkflowExecution,
     enums::{ResourceExhaustedCause, WorkflowExecutionStatus},
     errordetails::ResourceExhaustedFailure,
+    raw::RawCodec,
     workflow::WorkflowExecutionInfo,
     workflowservice as api,
 };
-use everspan_types::Backoff;
+use everspan_types::{Backoff, rpc::Request as ApiRequest};
 use prost::{Message, Name};
 use tokio::{
     sync::OnceCell,
@@ -32,7 +32,6 @@ use super::{
 };
 use crate::confirm::CommandTarget;
 
-const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 /// Time limit of one attempt. The server ends a long poll before it.
 const ATTEMPT_MAX: Duration = Duration::from_secs(30);
 /// How long a call is repeated after its first failure.
@@ -43,38 +42,6 @@ const FIRST_CONTACT_RETRY_MAX: Duration = Duration::from_secs(1);
 const PAUSES: Backoff = Backoff::from_millis(100, 2_000);
 /// Prefix of variables that are gRPC headers.
 const HEADER_VARIABLE: &str = "TEMPORAL_GRPC_META_";
-
-/// The request of an RPC of the workflow service.
-pub(super) trait ApiRequest: Message + Name {
-    type Reply: Message + Default;
-}
-
-macro_rules! requests {
-    ($($request:ident => $reply:ident,)*) => {$(
-        impl ApiRequest for api::$request {
-            type Reply = api::$reply;
-        }
-    )*};
-}
-
-requests! {
-    CountWorkflowExecutionsRequest => CountWorkflowExecutionsResponse,
-    DeleteWorkflowExecutionRequest => DeleteWorkflowExecutionResponse,
-    DescribeBatchOperationRequest => DescribeBatchOperationResponse,
-    DescribeWorkflowExecutionRequest => DescribeWorkflowExecutionResponse,
-    GetWorkflowExecutionHistoryRequest => GetWorkflowExecutionHistoryResponse,
-    GetWorkflowExecutionHistoryReverseRequest => GetWorkflowExecutionHistoryReverseResponse,
-    ListArchivedWorkflowExecutionsRequest => ListArchivedWorkflowExecutionsResponse,
-    ListWorkflowExecutionsRequest => ListWorkflowExecutionsResponse,
-    QueryWorkflowRequest => QueryWorkflowResponse,
-    RequestCancelWorkflowExecutionRequest => RequestCancelWorkflowExecutionResponse,
-    ResetWorkflowExecutionRequest => ResetWorkflowExecutionResponse,
-    RespondActivityTaskFailedByIdRequest => RespondActivityTaskFailedByIdResponse,
-    SignalWorkflowExecutionRequest => SignalWorkflowExecutionResponse,
-    StartBatchOperationRequest => StartBatchOperationResponse,
-    StartWorkflowExecutionRequest => StartWorkflowExecutionResponse,
-    TerminateWorkflowExecutionRequest => TerminateWorkflowExecutionResponse,
-}
 
 /// What a command works with. It connects at the first call, so that mistakes in the input are reported first.
 pub(super) struct Session<'f> {
@@ -148,15 +115,15 @@ impl<'f> Session<'f> {
     }
 
     /// Calls an RPC, and repeats it after passing failures. The request must only read, or have a request ID.
-    pub(super) async fn call<R: ApiRequest>(&self, request: &R) -> Result<R::Reply> {
-        let reply = self.call_encoded(R::NAME, request.encode_to_vec()).await?;
-        R::Reply::decode(reply).map_err(|error| WorkflowError::Outcome(error.to_string()))
+    pub(super) async fn call<R: ApiRequest>(&self, request: &R) -> Result<R::Response> {
+        let reply = self.call_encoded(R::RPC.path, request.encode_to_vec()).await?;
+        R::Response::decode(reply).map_err(|error| WorkflowError::Outcome(error.to_string()))
     }
 
-    async fn call_encoded(&self, name: &str, request: Vec<u8>) -> Result<Bytes> {
+    async fn call_encoded(&self, path: &'static str, request: Vec<u8>) -> Result<Bytes> {
         let mut backoff = CallBackoff::default();
         loop {
-            match self.attempt(name, request.clone()).await {
+            match self.attempt(path, request.clone()).await {
                 Err(error) => backoff.wait(error, self.has_reply.get()).await?,
                 reply => return reply,
             }
@@ -170,7 +137,7 @@ impl<'f> Session<'f> {
         is_done: impl AsyncFn() -> Result<bool>,
     ) -> Result<()> {
         let mut backoff = CallBackoff::default();
-        while let Err(error) = self.attempt(R::NAME, request.encode_to_vec()).await {
+        while let Err(error) = self.attempt(R::RPC.path, request.encode_to_vec()).await {
             backoff.wait(error, self.has_reply.get()).await?;
             if is_done().await? {
                 break;
@@ -179,17 +146,14 @@ impl<'f> Session<'f> {
         Ok(())
     }
 
-    async fn attempt(&self, name: &str, request: Vec<u8>) -> Result<Bytes> {
+    async fn attempt(&self, path: &'static str, request: Vec<u8>) -> Result<Bytes> {
         let connection = self.connection.get_or_try_init(|| self.connect()).await?;
-        let path = format!("/{SERVICE}/{}", name.trim_end_matches("Request"));
-        let path = PathAndQuery::try_from(path).map_err(|e| WorkflowError::Input(e.to_string()))?;
-        let mut request = Request::new(request);
-        request.metadata_mut().clone_from(&self.headers);
+        let mut request = self.with_headers(request);
         request.set_timeout(ATTEMPT_MAX);
         let mut grpc = Grpc::new(connection.clone()).max_decoding_message_size(usize::MAX);
         grpc.ready().await.map_err(|e| WorkflowError::Call(Status::from_error(e.into())))?;
         let began = Instant::now();
-        let reply = grpc.unary(request, path, RawCodec).await;
+        let reply = grpc.unary(request, PathAndQuery::from_static(path), RawCodec).await;
         if !reply.as_ref().is_err_and(is_broken_connection) {
             self.has_reply.set(true);
         } else if began.elapsed() >= ATTEMPT_MAX {
