@@ -152,6 +152,25 @@ def test_an_older_copy_makes_no_majority_with_a_node_that_lags(own: Cluster) -> 
 
 
 @pytest.mark.long
+def test_an_older_copy_is_noticed_after_further_writes_and_a_restart(own: Cluster) -> None:
+    one, two, three = own.nodes
+    three.kill9()
+    older = snapshot(one)
+    start_some(two)
+    two.kill9()
+    empty(one)
+    older.rename(one.data)
+    three.spawn()
+    heals(one, 0)
+    for _ in range(4):
+        start_some(one)
+    own.stop()
+    one.spawn()
+    two.spawn()
+    until(lambda: "the log is an older copy" in one.log.read_text(), one.tail)
+
+
+@pytest.mark.long
 def test_diverged_replicas_say_so_and_one_history_can_be_kept(own: Cluster) -> None:
     one, two, three = own.nodes
     own.await_settled({1: 4, 2: 4, 3: 4})

@@ -15,12 +15,14 @@ use raft::eraftpb::Message;
 const VERSION: u8 = 1;
 
 /// The latest known incarnation of another node.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct PeerLog {
     id: u64,
     writes: u64,
-    /// A message of it has arrived since this log was opened. Until then it gets no count, so all that it knows comes
-    /// from earlier processes.
+    /// The highest count of this log that it may have received. It is stored before it is sent.
+    sent_max: u64,
+    /// A message of it has arrived since this log was opened. Until then `sent_max` stays, so an older copy cannot
+    /// catch up with what the peer has seen.
     has_answered: bool,
 }
 
@@ -42,7 +44,6 @@ pub(crate) struct Witness {
     /// False until all nodes speak `wire::INCARNATIONS`.
     pub(crate) is_counting: bool,
     pub(crate) writes: u64,
-    writes_at_open: u64,
     /// By the number of the node.
     peers: BTreeMap<u64, PeerLog>,
 }
@@ -51,16 +52,34 @@ impl Witness {
     /// `record` is the last result of [`Witness::next_record`] that was written.
     pub(crate) fn open(me: u64, record: Option<&[u8]>) -> Result<Self, EnvelopeError> {
         let stored = record.map(|raw| decode(VERSION, raw)).transpose()?;
-        let (writes, peers): (u64, Vec<(u64, u64)>) = stored.unwrap_or_default();
-        let peer = |(id, writes)| (node_of(id), PeerLog { id, writes, has_answered: false });
+        let (writes, peers): (u64, Vec<(u64, u64, u64)>) = stored.unwrap_or_default();
+        let peer = |(id, writes, sent_max)| {
+            (node_of(id), PeerLog { id, writes, sent_max, has_answered: false })
+        };
         let peers = peers.into_iter().map(peer).collect();
-        Ok(Self { me, is_counting: record.is_some(), writes, writes_at_open: writes, peers })
+        Ok(Self { me, is_counting: record.is_some(), writes, peers })
     }
 
     /// The record for the next write.
     pub(crate) fn next_record(&self) -> Vec<u8> {
-        let peers: Vec<_> = self.peers.values().map(|peer| (peer.id, peer.writes)).collect();
-        encode(VERSION, &(self.writes + 1, peers))
+        let next = self.writes + 1;
+        let stored = |peer: &PeerLog| {
+            (peer.id, peer.writes, if peer.has_answered { next } else { peer.sent_max })
+        };
+        encode(VERSION, &(next, self.peers.values().map(stored).collect::<Vec<_>>()))
+    }
+
+    /// Records that [`Witness::next_record`] is on disk.
+    pub(crate) fn count_write(&mut self) {
+        self.writes += 1;
+        for peer in self.peers.values_mut().filter(|peer| peer.has_answered) {
+            peer.sent_max = self.writes;
+        }
+    }
+
+    /// True if a peer gets the current count only after another write.
+    pub(crate) fn needs_write(&self) -> bool {
+        self.peers.values().any(|peer| peer.has_answered && peer.sent_max < self.writes)
     }
 
     /// The replica ID of a node's latest known incarnation.
@@ -87,7 +106,7 @@ impl Witness {
         if id == node || node == node_of(self.me) || id <= self.id_of(node) {
             return false;
         }
-        self.peers.insert(node, PeerLog { id, writes: 0, has_answered: false });
+        self.peers.insert(node, PeerLog { id, ..PeerLog::default() });
         true
     }
 
@@ -107,7 +126,7 @@ impl Witness {
         let Some(peer) = peer.filter(|peer| peer.id == message.to) else { return };
         message.deprecated_priority = peer.writes;
         if peer.has_answered {
-            message.priority = i64::try_from(self.writes).unwrap_or(0);
+            message.priority = i64::try_from(peer.sent_max).unwrap_or(0);
         }
     }
 
@@ -122,15 +141,14 @@ impl Witness {
                 "node {node} knows a later incarnation of this node"
             ));
         }
-        let peer = self.peers.entry(node).or_insert(PeerLog { id, writes: 0, has_answered: false });
+        let peer = self.peers.entry(node).or_insert(PeerLog { id, ..PeerLog::default() });
         if id < peer.id {
             return Testimony::FromFormer;
         }
-        let own = if peer.has_answered { self.writes } else { self.writes_at_open };
-        let seen = message.deprecated_priority;
+        let (own, seen) = (peer.sent_max, message.deprecated_priority);
         if seen > own {
             return Testimony::Amnesia(format!(
-                "the log is an older copy: it ends with write {own}, but node {node} has seen write {seen}"
+                "the log is an older copy: it has reported write {own}, but node {node} has seen write {seen}"
             ));
         }
         peer.has_answered = true;
@@ -156,20 +174,22 @@ mod tests {
 
     fn write(witness: &mut Witness) -> Vec<u8> {
         let record = witness.next_record();
-        witness.writes += 1;
+        witness.count_write();
         record
     }
 
     #[test]
-    fn a_log_that_lacks_one_write_is_found_out_however_much_it_has_written_since() {
+    fn a_log_that_lacks_one_write_is_found_out_despite_later_writes_and_restarts() {
         let [mut one, mut two] = [1, 2].map(|id| Witness::open(id, None).unwrap());
-        let (older, latest) = (write(&mut two), write(&mut two));
         send(&one, &mut two);
+        let (older, latest) = (write(&mut two), write(&mut two));
         send(&two, &mut one);
         for (record, is_whole) in [(latest, true), (older, false)] {
             let mut one = Witness::open(1, Some(&one.next_record())).unwrap();
             let mut two = Witness::open(2, Some(&record)).unwrap();
-            two.writes += 100;
+            for _ in 0..5 {
+                two = Witness::open(2, Some(&write(&mut two))).unwrap();
+            }
             assert_eq!(send(&two, &mut one), Testimony::Consistent);
             assert_eq!(send(&one, &mut two) == Testimony::Consistent, is_whole);
         }

@@ -60,7 +60,9 @@ impl<F: FileSystem> RaftNode<F> {
             batch.put(WHOLE_LOG, WITNESS.to_vec(), self.witness.next_record())?;
         }
         let size = self.guarded(|engine| engine.write(batch, true))?;
-        self.witness.writes += u64::from(self.witness.is_counting);
+        if self.witness.is_counting {
+            self.witness.count_write();
+        }
         Ok(size)
     }
 

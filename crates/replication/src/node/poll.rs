@@ -159,7 +159,7 @@ impl<F: FileSystem> RaftNode<F> {
             // This keeps the entry at `index` itself, for its term.
             batch.add_command(*id, Command::Compact { index: *index });
         }
-        if batch.is_empty() {
+        if batch.is_empty() && !self.witness.needs_write() {
             self.spare_batch = Some(batch);
             return Ok(());
         }
