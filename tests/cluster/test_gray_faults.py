@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import pathlib
+import signal
 import subprocess
 import uuid
 from collections.abc import Iterator
@@ -75,6 +76,7 @@ def await_relieved(cluster: Cluster, cause: str) -> None:
     assert {broker(cluster, f"queue-{n}") for n in range(30)} == {1, 3}
     assert cluster.nodes[1].metric(f'everspan_node_slow{{cause="{cause}"}}') == 1
     assert f"node 2 has a slow {cause}" in cluster.command("status").stdout
+    becomes(lambda: [node.is_ready() for node in cluster.nodes], [True, cause == "disk", True])
 
 
 def relayed(cluster: Cluster) -> list[float]:
@@ -83,7 +85,7 @@ def relayed(cluster: Cluster) -> list[float]:
 
 
 def test_the_third_node_relays_a_dead_link(breakable: Cluster) -> None:
-    """Every node serves starts and lists."""
+    """Every node serves starts and lists. The relay does not stop at once."""
     break_node(breakable.nodes[0], lasts_ms=LASTS_MS, cut_from=[2], cut_to=[2])
     becomes(lambda: relayed(breakable), [1, 1, 0])
     for node in breakable.nodes:
@@ -93,6 +95,10 @@ def test_the_third_node_relays_a_dead_link(breakable: Cluster) -> None:
             request = api.ListWorkflowExecutionsRequest(namespace="default")
             assert len(stub.ListWorkflowExecutions(request).executions) == 12 * node.number
     assert "node 1 reaches nodes 2 only through a relay" in breakable.command("status").stdout
+    relay = breakable.nodes[2]
+    relay.send(signal.SIGTERM)
+    until(lambda: "not stopping yet" in relay.tail(), relay.tail)
+    start(breakable.nodes[0])
 
 
 @pytest.mark.long
@@ -122,6 +128,8 @@ def test_a_node_with_lossy_links_gives_up_its_work(breakable: Cluster) -> None:
     """No relay can help it."""
     break_node(breakable.nodes[1], lasts_ms=LASTS_MS, cut_from=[1, 3], cut_to=[1, 3], is_lossy=True)
     await_relieved(breakable, "network")
+    breakable.nodes[0].kill9()
+    assert until(breakable.nodes[1].is_ready, "the last two nodes must both take calls", timeout=20)
 
 
 @pytest.mark.long

@@ -184,6 +184,7 @@ def test_diverged_replicas_say_so_and_one_history_can_be_kept(own: Cluster) -> N
     heals(one, 0)
     two.spawn()
     until(lambda: "the replicas have diverged" in two.log.read_text(), two.tail)
+    assert not two.is_ready()
     two.kill9()
     empty(one)
     empty(three)

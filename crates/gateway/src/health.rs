@@ -25,10 +25,10 @@ pub(crate) async fn report_role(reporter: HealthReporter, meta: MetaHandle) {
     let mut reported = None;
     loop {
         // Subscribe before reading, so that no change is missed.
-        let (changed, view_changed) = (meta.changed(), meta.view_changed());
+        let (changed, health_changed) = (meta.changed(), meta.health_changed());
         let has_majority = meta.reaches_majority().await;
         let mode = meta.snapshot().mode();
-        let state = (mode, has_majority && meta.invites_clients());
+        let state = (mode, has_majority && meta.impairment().is_none() && meta.invites_clients());
         if reported.replace(state) != Some(state) {
             metrics::record_mode(mode);
             let status = match state.1 {
@@ -39,7 +39,7 @@ pub(crate) async fn report_role(reporter: HealthReporter, meta: MetaHandle) {
         }
         tokio::select! {
             () = changed => {}
-            () = view_changed => {}
+            () = health_changed => {}
             () = tokio::time::sleep(MAJORITY_CHECK_INTERVAL), if !has_majority => {}
         }
     }

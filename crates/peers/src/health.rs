@@ -17,7 +17,7 @@ const SLOW_FACTOR: u32 = 5;
 /// Most times that a heartbeat waits behind the node's own work.
 const HEARTBEAT_TURNS: u32 = 8;
 /// Fast nodes that a slow one needs. With fewer, each commit waits for a slow node, whoever leads.
-const FAST_PEERS_MIN: usize = 2;
+pub(crate) const FAST_PEERS_MIN: usize = 2;
 /// How long a node must be the slowest. If all become slow at once, the others report that meanwhile.
 const EVIDENCE_MIN: Duration = Duration::from_secs(3);
 /// How long a slow node must be well before it takes work again. Each relapse doubles that.

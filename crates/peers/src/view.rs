@@ -9,7 +9,7 @@ use everspan_base::{Time, splitmix};
 
 use self::rest::Attention;
 use crate::{
-    health::{DelayWindow, PeerHealth},
+    health::{DelayWindow, FAST_PEERS_MIN, PeerHealth},
     messages::{Health, NodeUsage, SlowCause},
 };
 
@@ -226,6 +226,14 @@ impl PeerTable {
             self.wake_all(now);
         }
         before
+    }
+
+    /// True if this node's callers would be better off at two other nodes. A slow disk does not delay forwarded calls.
+    pub(crate) fn delays_callers(&self, now: Time) -> bool {
+        let cause = self.health.and_then(|health| health.slow());
+        cause.is_some_and(|cause| cause != SlowCause::Disk)
+            && self.view(now).fit().filter(|node| *node != self.me).count() >= FAST_PEERS_MIN
+            && self.view(now).is_slow(self.me)
     }
 
     pub(crate) fn watched_health(&self, now: Time) -> Vec<PeerHealth> {

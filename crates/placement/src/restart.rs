@@ -107,8 +107,11 @@ impl RestartMemory {
         if !report.statuses.get(&me).is_some_and(|own| own.iter().all(|s| s.can_write)) {
             return obstacles;
         }
+        // A fourth node would take over as the relay.
+        let is_only_relay = report.presences.len() <= 2;
         let remains = |node: u64| {
             let presence = report.presences.get(&node).copied().flatten();
+            let presence = presence.filter(|presence| !(is_only_relay && presence.needs_relay));
             presence.is_some_and(|presence| match presence.stop {
                 StopStage::Stays => presence.takes_work,
                 StopStage::Waits => presence.takes_work && node < me,

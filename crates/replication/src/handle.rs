@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc::UnboundedSender, oneshot};
+use tokio::sync::{mpsc::UnboundedSender, oneshot, watch};
 
 use crate::{
     EntryRange, Error, GroupStatus, LogEvent, LogExtent, Members, MissingEntries, Result, RowsAt,
@@ -144,6 +144,7 @@ pub(crate) struct LogStatus {
     pub(crate) is_stalled: AtomicBool,
     pub(crate) stalled: Mutex<Option<String>>,
     pub(crate) has_failed: AtomicBool,
+    pub(crate) has_broken_replica: watch::Sender<bool>,
     /// In a cluster, when the current disk operation began; 0 if there is none. See [`moment`].
     pub(crate) at_disk: AtomicU64,
 }
@@ -408,6 +409,12 @@ impl Handle {
         let since = self.shared.at_disk.load(Ordering::SeqCst);
         let hangs = since > 0 && moment().saturating_sub(since) > HANG_MAX;
         hangs.then(|| "the disk does not answer".into())
+    }
+
+    /// Whether a replica has stopped because another one contradicts it, with all later changes.
+    #[must_use]
+    pub fn watch_broken(&self) -> watch::Receiver<bool> {
+        self.shared.has_broken_replica.subscribe()
     }
 
     /// True if a sync failed, so the log must be reopened before the next write.

@@ -263,6 +263,7 @@ impl<F: FileSystem> LogDriver<F> {
                     let removed = self.node.remove_replica(group, committed);
                     if removed.is_ok() {
                         self.sinks.by_group.remove(&group);
+                        self.report_broken();
                     }
                     done(removed);
                 }
@@ -352,6 +353,7 @@ impl<F: FileSystem> LogDriver<F> {
                         if let Some(reason) = self.node.amnesia() {
                             (self.on_amnesia)(reason);
                         }
+                        self.report_broken();
                         error!(group, %error, "a replica failed and stopped")
                     }
                     // The group is not open yet, or the answer came late.
@@ -359,6 +361,11 @@ impl<F: FileSystem> LogDriver<F> {
                 },
             }
         }
+    }
+
+    fn report_broken(&self) {
+        let is_broken = self.node.groups.values().any(|group| group.broken.is_some());
+        self.shared.has_broken_replica.send_replace(is_broken);
     }
 
     fn refuse(&mut self, group: u64, seq: u64, reason: String) {

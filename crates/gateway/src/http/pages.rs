@@ -24,7 +24,7 @@ pub(super) const UNREADY: &str = "starting or stopping\n";
 pub(super) enum HealthCheck {
     /// Whether the process runs.
     Liveness,
-    /// Whether the node has caught up, and does not stop.
+    /// Whether the node has caught up, does not stop, and is neither slow nor diverged.
     Readiness,
     /// Whether the node is ready, and reaches a majority.
     Quorum,
@@ -60,10 +60,14 @@ impl Readiness {
         self.0.store(is_ready, Ordering::Release);
     }
 
+    fn own_obstacle(&self, frontend: &Frontend) -> Option<&'static str> {
+        if self.0.load(Ordering::Acquire) { frontend.meta().impairment() } else { Some(UNREADY) }
+    }
+
     /// Why balancers should send no clients here.
     async fn obstacle(&self, frontend: &Frontend) -> Option<&'static str> {
-        if !self.0.load(Ordering::Acquire) {
-            return Some(UNREADY);
+        if let Some(obstacle) = self.own_obstacle(frontend) {
+            return Some(obstacle);
         }
         (!frontend.meta().reaches_majority().await).then_some("no majority\n")
     }
@@ -103,12 +107,13 @@ pub(super) fn add_health(app: &mut web::ServiceConfig, readiness: &Readiness) {
     page(app, HealthCheck::Readiness.path(), move |frontend: web::Data<Frontend>| {
         // The check passes all the same, since a repeated restore must get through balancers.
         let is_restoring = frontend.mode() == everspan_meta::ClusterMode::Restoring;
-        let is_ready = readiness.0.load(Ordering::Acquire);
+        let obstacle = readiness.own_obstacle(&frontend);
         async move {
-            if is_ready {
-                HttpResponse::Ok().body(if is_restoring { "restoring\n" } else { "ready\n" })
-            } else {
-                HttpResponse::ServiceUnavailable().body(UNREADY)
+            match obstacle {
+                None => {
+                    HttpResponse::Ok().body(if is_restoring { "restoring\n" } else { "ready\n" })
+                }
+                Some(obstacle) => HttpResponse::ServiceUnavailable().body(obstacle),
             }
         }
     });

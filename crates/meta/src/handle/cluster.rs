@@ -23,12 +23,24 @@ impl MetaHandle {
         self.peers.is_alone() || are_all_there || self.votes().await.has_quorum(is_there)
     }
 
-    /// Waits until a node comes or goes after this call, even if the future is awaited later.
-    pub fn view_changed(&self) -> impl Future<Output = ()> + use<> {
-        let mut views = self.peers.watch();
+    /// Why clients should use other nodes than this one, if so.
+    #[must_use]
+    pub fn impairment(&self) -> Option<&'static str> {
+        if *self.log.watch_broken().borrow() {
+            return Some("a replica has diverged\n");
+        }
+        self.peers.delays_callers().then_some("slow\n")
+    }
+
+    /// Waits until a node comes or goes after this call, or [`Self::impairment`] changes, even if the future is awaited
+    /// later.
+    pub fn health_changed(&self) -> impl Future<Output = ()> + use<> {
+        let (mut views, mut broken) = (self.peers.watch(), self.log.watch_broken());
         async move {
-            if views.changed().await.is_err() {
-                std::future::pending::<()>().await;
+            tokio::select! {
+                Ok(()) = views.changed() => {}
+                Ok(()) = broken.changed() => {}
+                else => std::future::pending::<()>().await,
             }
         }
     }

@@ -112,6 +112,12 @@ impl Peers {
         }
     }
 
+    /// True if this node's processor or network is slow, and two other nodes are well.
+    #[must_use]
+    pub fn delays_callers(&self) -> bool {
+        self.inner.watch.lock().delays_callers(now())
+    }
+
     /// The peers with which this node compares itself: those whose reports are fresh.
     #[must_use]
     pub fn watched_health(&self) -> Vec<PeerHealth> {

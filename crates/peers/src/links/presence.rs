@@ -16,6 +16,8 @@ pub struct Presence {
     pub stop: StopStage,
     /// True if the requesting node is missing from its view. Earlier releases do not report this.
     pub misses_me: bool,
+    /// True if it reaches a third node only through a relay.
+    pub needs_relay: bool,
 }
 
 impl Peers {
@@ -53,6 +55,7 @@ impl Peers {
             takes_work: !hello.is_closed,
             stop: hello.stop(),
             misses_me: hello.misses_caller,
+            needs_relay: hello.relayed.iter().any(|other| *other != self.me()),
         })
     }
 }

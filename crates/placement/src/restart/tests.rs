@@ -45,7 +45,7 @@ fn report(me: u64, states: &[State]) -> RestartReport {
         if node != me {
             report
                 .presences
-                .insert(node, Some(Presence { takes_work: true, stop, misses_me: false }));
+                .insert(node, Some(Presence { takes_work: true, stop, ..Presence::default() }));
         }
     }
     report
