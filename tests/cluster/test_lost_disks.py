@@ -232,10 +232,7 @@ def test_two_empty_disks_make_no_empty_cluster(own: Cluster, reminders: int) -> 
 
 @pytest.mark.long
 def test_a_second_process_does_not_displace_a_node(own: Cluster, tmp_path: pathlib.Path) -> None:
-    (tmp_path / "twin").mkdir()
-    address = f"127.0.0.1:{harness.free_port()}"
-    founders = own.founders | {2: address}
-    twin = make_node(tmp_path / "twin", 2, address, founders, None, None, own.network)
+    twin = elsewhere(own, tmp_path / "twin")
     twin.spawn()
     try:
         assert twin.ends() == 1 and "another process runs as node 2" in twin.tail()
@@ -247,6 +244,72 @@ def test_a_second_process_does_not_displace_a_node(own: Cluster, tmp_path: pathl
         if twin.running:
             twin.kill9()
     heals(own.nodes[1], 0)
+
+
+def elsewhere(own: Cluster, directory: pathlib.Path) -> Node:
+    """Node 2 with another address and directory."""
+    directory.mkdir()
+    address = f"127.0.0.1:{harness.free_port()}"
+    return make_node(directory, 2, address, own.founders | {2: address}, None, None, own.network)
+
+
+@pytest.mark.parametrize("has_data", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_a_founder_returns_at_another_address(own: Cluster, has_data: bool) -> None:
+    """The other nodes keep their settings, even over a restart."""
+    one, two, three = own.nodes
+    ids = start_some(one)
+    two.kill9()
+    until(lambda: "node 2 did not answer" in own.command("set-nodes", "1,2,3").stderr, one.tail)
+    moved = own.nodes[1] = elsewhere(own, own.directory / "moved")
+    if has_data:
+        two.data.rename(moved.data)
+    else:
+        becomes(lambda: own.command("drain", "2", "--no-wait").stderr, "")
+    heals(moved, 0 if has_data else 1)
+    one.kill9()
+    if not has_data:
+        three.kill9()
+        heals(three, 0)
+    assert_kept(three, ids)
+
+
+@pytest.mark.long
+def test_a_clone_says_that_its_number_is_taken(own: Cluster) -> None:
+    """With or without data, and whichever address it announces."""
+    two = own.nodes[1]
+    copy = snapshot(two)
+    clones = [elsewhere(own, own.directory / f"clone-{n}") for n in range(3)]
+    for clone in clones[:2]:
+        shutil.copytree(copy, clone.data)
+    for clone in clones[1:]:
+        founders = ",".join(f"{n}={address}" for n, address in own.founders.items())
+        clone.environment = {"EVERSPAN_CLUSTER_NODES": founders}
+    own.nodes += clones
+    for clone in clones:
+        clone.spawn()
+    for clone in clones:
+        assert clone.ends() == 1 and "another process runs as node 2" in clone.tail()
+        assert "everspan recover" not in clone.log.read_text()
+    heals(two, 0)
+    assert own.look()["nodes"][1]["address"] == own.founders[2]
+
+
+@pytest.mark.long
+def test_restarts_do_not_prolong_the_wait_for_a_lost_node(own: Cluster) -> None:
+    """Neither remaining process has ever heard from it."""
+    one, two, three = own.nodes
+
+    def silence(node: Node) -> int:
+        return own.look(node)["nodes"][2].get("silent_seconds") or 0
+
+    three.kill9()
+    until(lambda: silence(one) >= 20, one.tail)
+    for node in (one, two):
+        node.kill9()
+        node.environment = {"EVERSPAN_CLUSTER_REPLACE_AFTER_MS": "20000"}
+        heals(node, 0)
+        assert until(lambda n=node: silence(n), node.tail) >= 20
+    until(lambda: "lost nodes" in one.messages() + two.messages(), one.tail, timeout=10)
 
 
 def test_an_empty_node_with_fewer_founders_creates_no_cluster(own: Cluster) -> None:

@@ -262,7 +262,13 @@ impl MetaHandle {
         };
         // This node may have been removed while it was away. Then the others ignore it, and no leader answers.
         let statuses = self.peers.statuses().into_iter();
-        let who: Vec<u64> = statuses.filter(|(_, s)| s.is_stranger).map(|(node, _)| node).collect();
+        // Nor does a leader reach it at a new address. A clone must not take the address from its original.
+        let has_moved = self.snapshot().members.get(&me).is_some_and(|m| m.address != address)
+            && !self.peers.has_twin();
+        let who = statuses.filter(|(_, s)| {
+            s.is_stranger || has_moved && s.process.is_some() && s.reaches_this_process.is_none()
+        });
+        let who: Vec<u64> = who.map(|(node, _)| node).collect();
         if let Err(error @ Error::FailedPrecondition(_)) =
             Self::join(&self.peers, &who, dir, address).await
         {

@@ -39,6 +39,7 @@ mod stop_drill;
 mod suspensions;
 mod time_skipping;
 mod traces;
+mod twins;
 mod versions;
 
 pub use data_dir::DataDir;

@@ -47,6 +47,7 @@ pub(crate) async fn connect(
     let peers = Peers::start(PeerOptions { founded: None, is_old: true, ..options })?;
     let listener =
         PeerListener::start(config.cluster.address.clone(), peers.clone(), service).await?;
+    tokio::spawn(crate::twins::watch(peers.clone()));
     Ok((peers, listener))
 }
 
@@ -75,7 +76,11 @@ pub(crate) async fn reincarnate(
             Err(Error::FailedPrecondition(refusal)) => return Err(refusal),
             Err(error) if reminded.elapsed() >= REMIND => {
                 reminded = Instant::now();
-                warn!(%error, advice = ADVICE, "waiting for a majority of nodes with their data");
+                if matches!(error, Error::AlreadyExists(_)) {
+                    warn!(%error, "waiting until this node's number is free");
+                } else {
+                    warn!(%error, advice = ADVICE, "waiting for a majority of nodes with their data");
+                }
             }
             Err(_) => {}
         }

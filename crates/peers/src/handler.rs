@@ -203,9 +203,9 @@ impl peers_server::Peers for Handler {
         let is_stranger = !self.peers.knows(node);
         if !is_stranger {
             self.peers.record_news(node, request.get_ref());
+            self.peers.review_address(node);
         }
-        let misses_caller = !self.peers.view().has(node);
-        Ok(Response::new(Hello { is_stranger, misses_caller, ..self.peers.hello() }))
+        Ok(Response::new(Hello { is_stranger, ..self.peers.hello_in_reply(node) }))
     }
 
     async fn log(

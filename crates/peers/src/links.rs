@@ -44,6 +44,7 @@ use crate::{
     view::{PeerStatus, PeerTable, View},
 };
 
+mod addresses;
 mod founding;
 mod greeting;
 pub(crate) mod presence;
@@ -63,7 +64,7 @@ pub struct PeerOptions {
     pub me: u64,
     /// `HOST:PORT` where the others reach it.
     pub address: String,
-    /// `HOST:PORT` of every other node that is known at the start. These take precedence over what the
+    /// `HOST:PORT` of every other node that is known at the start. The node tries these before what the
     /// cluster has recorded, which may be out of date if addresses changed while no node was running.
     pub others: BTreeMap<u64, String>,
     /// `HOST:PORT` of more nodes that may exist. What the cluster has recorded takes precedence over these.
@@ -107,8 +108,8 @@ struct PeersInner {
     address: String,
     cluster: String,
     is_alone: bool,
-    /// Nodes whose addresses are fixed: see [`PeerOptions::others`].
-    fixed: BTreeSet<u64>,
+    /// For each of [`PeerOptions::others`]: its address there, and the one that the cluster has recorded.
+    configured: Mutex<BTreeMap<u64, [String; 2]>>,
     links: RwLock<BTreeMap<u64, Link>>,
     /// The runtime of the links; `None` if this node is alone.
     runtime: Option<Handle>,
@@ -235,7 +236,7 @@ impl Peers {
             address: String::new(),
             cluster,
             is_alone: true,
-            fixed: BTreeSet::new(),
+            configured: Mutex::default(),
             links: RwLock::default(),
             runtime: None,
             line_runtimes: None,
@@ -287,7 +288,9 @@ impl Peers {
             address,
             cluster,
             is_alone: false,
-            fixed: others.keys().copied().collect(),
+            configured: Mutex::new(
+                others.iter().map(|(node, at)| (*node, [at.clone(), at.clone()])).collect(),
+            ),
             links: RwLock::default(),
             runtime: Some(Handle::current()),
             line_runtimes,
@@ -314,18 +317,13 @@ impl Peers {
         Ok(peers)
     }
 
-    /// Connects to a node at an address, unless it already does. A node that was known at the start keeps its
-    /// address.
-    ///
-    /// # Errors
-    /// If the address is invalid.
-    pub fn know(&self, node: u64, address: &str) -> Result<(), PeersError> {
+    /// Connects to a node at an address, unless it already does.
+    fn connect(&self, node: u64, address: &str) -> Result<(), PeersError> {
         let Some(runtime) = self.inner.runtime.as_ref().filter(|_| node != self.inner.me) else {
             return Ok(());
         };
         let mut links = self.inner.links.write();
-        let is_fixed = self.inner.fixed.contains(&node);
-        if links.get(&node).is_some_and(|link| is_fixed || link.address == address) {
+        if links.get(&node).is_some_and(|link| link.address == address) {
             return Ok(());
         }
         let (tls, cuts) = (self.inner.tls.clone(), self.inner.cuts.clone());

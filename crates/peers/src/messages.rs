@@ -1,6 +1,6 @@
 //! The messages between nodes.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 
@@ -167,6 +167,15 @@ pub(crate) struct Hello {
     /// Nodes that it reaches only through a relay.
     #[prost(uint64, repeated, tag = "31")]
     pub(crate) relayed: Vec<u64>,
+    /// A random ID of its process. Earlier releases ignore this field and the next two.
+    #[prost(fixed64, optional, tag = "32")]
+    pub(crate) process: Option<u64>,
+    /// In an answer: the process that answers at the address of the requesting node.
+    #[prost(fixed64, optional, tag = "33")]
+    pub(crate) reached_process: Option<u64>,
+    /// In an answer: for how many milliseconds each unreachable node has been silent.
+    #[prost(btree_map = "uint64, uint64", tag = "34")]
+    pub(crate) silences_ms: BTreeMap<u64, u64>,
 }
 
 /// How fast a node finds itself.

@@ -19,6 +19,8 @@ mod rest;
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1_500);
 /// Failed heartbeats in a row after which a node counts as unreachable.
 const FAILURES_MAX: u32 = 2;
+/// How long a node may call this one without answering, before its address is in doubt.
+const ONE_WAY_MAX: Duration = Duration::from_secs(3);
 
 /// The nodes that take new work: they answer, have started and are not about to stop.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -128,6 +130,10 @@ pub struct PeerStatus {
     pub health: Option<Health>,
     /// Nodes that it reaches only through a relay.
     pub relayed: Vec<u64>,
+    /// A random ID of its process; missing in earlier releases.
+    pub process: Option<u64>,
+    /// False if another process answers it under this node's number. Missing if none does, and in earlier releases.
+    pub reaches_this_process: Option<bool>,
 }
 
 /// The last known state of another node.
@@ -140,6 +146,10 @@ struct Peer {
     attention: Attention,
     /// Of the heartbeats since it last rested.
     round_trips: DelayWindow,
+    /// Until its first answer: when another node reported its silence, and how long that was.
+    inherited_silence: Option<(Time, Duration)>,
+    /// Its first call since it became unreachable.
+    calls_since: Option<Time>,
 }
 
 impl Peer {
@@ -204,6 +214,7 @@ impl PeerTable {
                 status,
                 attention,
                 round_trips,
+                ..Peer::default()
             };
         }
     }
@@ -256,7 +267,36 @@ impl PeerTable {
     /// The unreachable nodes that answered before, and for how long each has been silent.
     pub(crate) fn silences(&self, now: Time) -> BTreeMap<u64, Duration> {
         let silent = self.peers.iter().filter(|(_, peer)| !peer.is_reachable(now));
-        silent.filter_map(|(node, peer)| Some((*node, now.since(peer.replied_at?)))).collect()
+        let own = silent.filter_map(|(node, peer)| Some((*node, now.since(peer.replied_at?))));
+        own.chain(self.inherited_silences(now)).collect()
+    }
+
+    pub(crate) fn inherited_silences(&self, now: Time) -> impl Iterator<Item = (u64, Duration)> {
+        self.peers.iter().filter_map(move |(node, peer)| {
+            let (at, silence) = peer.inherited_silence.filter(|_| peer.failures >= FAILURES_MAX)?;
+            Some((*node, silence.saturating_add(now.since(at))))
+        })
+    }
+
+    /// Takes another node's word for the nodes that have never answered this process.
+    pub(crate) fn inherit_silences(&mut self, now: Time, silences_ms: &BTreeMap<u64, u64>) {
+        for (node, millis) in silences_ms {
+            if let Some(peer) = self.peers.get_mut(node).filter(|peer| peer.replied_at.is_none()) {
+                peer.inherited_silence.get_or_insert((now, Duration::from_millis(*millis)));
+            }
+        }
+    }
+
+    pub(crate) fn process_of(&self, now: Time, node: u64) -> Option<u64> {
+        self.peers.get(&node).filter(|peer| peer.is_reachable(now))?.status.process
+    }
+
+    /// Records a node's call. True each time that it has called for [`ONE_WAY_MAX`] without being reachable.
+    pub(crate) fn record_call(&mut self, now: Time, node: u64) -> bool {
+        self.peers.get_mut(&node).filter(|peer| !peer.is_reachable(now)).is_some_and(|peer| {
+            peer.calls_since.get_or_insert(now);
+            peer.calls_since.take_if(|since| now.since(*since) >= ONE_WAY_MAX).is_some()
+        })
     }
 
     /// Records that a node did not answer.

@@ -89,6 +89,7 @@ impl Placement {
             let changed = self.meta.changed();
             let mut is_quiet = self.follow().await;
             if self.meta.leads() {
+                memory.backdate(Instant::now(), self.peers.inherited_silences());
                 let round = self.drive(&mut memory).await;
                 let takes_changes = self.meta.snapshot().mode().takes_changes();
                 match takes_changes {

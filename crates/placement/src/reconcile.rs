@@ -137,6 +137,13 @@ impl DriverMemory {
         *self = Self { away, ..Self::default() };
     }
 
+    /// Takes the absences that began before this process, so that a restart does not prolong the wait either.
+    pub(crate) fn backdate(&mut self, now: Instant, silences: BTreeMap<u64, Duration>) {
+        for (node, silence) in silences {
+            self.away.insert(node, now.checked_sub(silence).unwrap_or(now));
+        }
+    }
+
     /// Records an attempt to transfer a shard's leadership to a node.
     pub(crate) fn record_transfer_attempt(&mut self, now: Instant, shard: ShardId, to: u64) {
         self.tried.insert((shard, to), now);

@@ -74,6 +74,10 @@ pub(super) async fn run(args: &ClusterArgs, flags: &SetNodesArgs) -> Result<(), 
         }
     }
     progress.say(format!("only nodes {} have to run\n", list(&flags.nodes)));
+    // No error: the caller's rollout may be what starts them.
+    for node in cluster.nodes.iter().filter(|node| wanted.contains(&node.id) && !node.is_there) {
+        eprintln!("warning: node {} did not answer at {}", node.id, node.address);
+    }
     changed(args, &mut client).await
 }
 

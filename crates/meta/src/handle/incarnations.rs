@@ -11,7 +11,8 @@ impl MetaHandle {
     /// Asks the reachable nodes for the incarnation of this node with the new directory `dir`.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if the node was removed, or runs elsewhere. Otherwise, why the cluster cannot decide now.
+    /// `FAILED_PRECONDITION` if the node was removed, or runs elsewhere. `ALREADY_EXISTS` if it may still run, or return.
+    /// Otherwise, why the cluster cannot decide now.
     pub async fn request_incarnation(peers: &Peers, dir: Uuid, address: &str) -> Result<u32> {
         let question = wire::to_bytes(&MetaQuestion::Reincarnate(peers.me(), dir, address.into()));
         let mut failure = Error::unavailable("no other node of the cluster answers");
@@ -49,7 +50,7 @@ impl MetaHandle {
             // At the same address, it may be the last heartbeat of the process before.
             return Err(match elsewhere {
                 Some(_) => Error::FailedPrecondition(reason),
-                None => Error::unavailable(reason),
+                None => Error::AlreadyExists(reason),
             });
         }
         if let Some(member) = elsewhere
@@ -57,7 +58,7 @@ impl MetaHandle {
             && !state.lost.contains(&node)
         {
             let known = &member.address;
-            return Err(Error::unavailable(format!(
+            return Err(Error::AlreadyExists(format!(
                 "node {node} may return at {known}, until it is drained or cluster.replace_after_ms has passed"
             )));
         }

@@ -229,6 +229,7 @@ impl StartContext<'_> {
         let network = self.connect(&log, is_old).await?;
         let peers = connected.get_or_init(|| network.peers.clone());
         if self.config.cluster.is_set() {
+            tokio::spawn(crate::twins::watch(peers.clone()));
             crate::reincarnation::watch(&log.handle(), peers.clone(), self.data);
             let (address, tls) = (&self.config.grpc.address, self.ports.tls.as_ref());
             tokio::select! {

@@ -2,7 +2,9 @@
 //! them speak.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    collections::BTreeMap,
+    hash::{BuildHasher, RandomState},
+    sync::{Arc, LazyLock, atomic::Ordering},
     time::Duration,
 };
 
@@ -30,6 +32,9 @@ pub(super) const HELLO_EVERY: Duration = Duration::from_millis(200);
 const REVIEW_EVERY: Duration = Duration::from_millis(100);
 /// The release of this node.
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
+/// Tells two processes with the same number apart.
+static PROCESS: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(wall()));
 
 /// Warning about a node that does not know this one.
 const STRANGER: &str =
@@ -78,7 +83,35 @@ impl Peers {
             late: Vec::new(),
             health,
             relayed,
+            process: Some(*PROCESS),
+            reached_process: None,
+            silences_ms: BTreeMap::new(),
         }
+    }
+
+    pub(crate) fn hello_in_reply(&self, caller: u64) -> Hello {
+        let reached_process = self.inner.watch.lock().process_of(now(), caller);
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let silences_ms =
+            self.silences().into_iter().map(|(node, time)| (node, millis(time))).collect();
+        Hello {
+            misses_caller: !self.view().has(caller),
+            reached_process,
+            silences_ms,
+            ..self.hello()
+        }
+    }
+
+    /// True if a node reaches another process under this node's number. That may be the previous one, for a moment.
+    #[must_use]
+    pub fn has_twin(&self) -> bool {
+        self.statuses().values().any(|status| status.reaches_this_process == Some(false))
+    }
+
+    /// The [`Peers::silences`] that began before this process, as other nodes reported them.
+    #[must_use]
+    pub fn inherited_silences(&self) -> BTreeMap<u64, Duration> {
+        self.inner.watch.lock().inherited_silences(now()).collect()
     }
 
     /// What this node reports about itself.
@@ -235,10 +268,13 @@ impl Peers {
                             usage,
                             health: hello.health,
                             relayed: hello.relayed,
+                            process: hello.process,
+                            reaches_this_process: hello.reached_process.map(|id| id == *PROCESS),
                         };
                         self.update_table(|watch| {
                             watch.record_reply(now(), node, !is_closed, peer_status);
                             watch.record_round_trip(now(), node, trip);
+                            watch.inherit_silences(now(), &hello.silences_ms);
                         });
                     } else {
                         warn!(node, found = hello.node, "another node answers at a node's address");
