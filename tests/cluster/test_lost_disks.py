@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import pathlib
 import re
+import secrets
 import shutil
 import uuid
 from collections.abc import Iterator
@@ -366,16 +367,31 @@ def test_unmounted_disks_stay_valid_while_a_shard_needs_them(tmp_path: pathlib.P
         assert_kept(both[0], ids)
 
 
-def test_the_patrol_repairs_rows_that_no_call_reads(own: Cluster) -> None:
+@pytest.mark.parametrize("how", [[], ["--lose"]], ids=["flipped", "missing"])
+def test_the_patrol_repairs_rows_that_no_call_reads(own: Cluster, how: list[str]) -> None:
     one, two, _ = own.nodes
     body = {"workflowType": {"name": "Kept"}, "taskQueue": {"name": "nobody"}, "input": ["rotten"]}
     requests.post(url(one, "unread"), json=body, timeout=30).raise_for_status()
     requests.post(url(one, "unread") + "/terminate", json={}, timeout=30).raise_for_status()
     two.stop()
-    assert damage(two, "rotten") > 0
+    assert damage(two, "rotten", *how) > 0
     two.environment = {"EVERSPAN_STORAGE_PATROL_INTERVAL_MS": "100"}
     two.spawn()
     until(lambda: "all damaged rows are repaired" in two.messages(), two.tail)
+    becomes(lambda: own.command("verify").returncode, 0)
+
+
+@pytest.mark.long
+def test_verify_waits_only_once_for_a_silent_replica(own: Cluster) -> None:
+    """The rows fill more than 12 ranges. A wait for each would outlast the command's patience."""
+    one, _, three = own.nodes
+    three.kill9()
+    body = {"workflowType": {"name": "Kept"}, "taskQueue": {"name": "nobody"}}
+    becomes(lambda: requests.post(url(one, "large"), json=body, timeout=30).status_code, 200)
+    for _ in range(700):
+        signal = {"input": [secrets.token_urlsafe(24_000)]}
+        requests.post(url(one, "large") + "/signal/s", json=signal, timeout=30).raise_for_status()
+    assert own.command("verify").stdout.count("the same on 1,2, not compared on 3") == 4
 
 
 def test_empty_disks_beside_a_backup_take_no_call(tmp_path: pathlib.Path) -> None:

@@ -256,6 +256,9 @@ impl AdminService {
     }
 }
 
+/// Limit for the status of the cluster. Only the wait for this node's own log has no shorter one.
+const STATUS_MAX: Duration = Duration::from_secs(12);
+
 #[tonic::async_trait]
 impl Admin for AdminService {
     async fn get_cluster(
@@ -265,7 +268,8 @@ impl Admin for AdminService {
         if !request.get_ref().allow_single_node {
             self.check_is_cluster()?;
         }
-        Ok(Response::new(self.cluster().await))
+        let late = |_| Status::unavailable("this node's disk does not answer; ask another node");
+        tokio::time::timeout(STATUS_MAX, self.cluster()).await.map(Response::new).map_err(late)
     }
 
     async fn get_new_node(
@@ -294,10 +298,10 @@ impl Admin for AdminService {
         request: Request<VerifyRowsRequest>,
     ) -> Result<Response<Verified>, Status> {
         self.check_is_cluster()?;
-        let VerifyRowsRequest { shard, from } = request.into_inner();
+        let VerifyRowsRequest { shard, from, skipped } = request.into_inner();
         let id = self.known(shard)?;
         let Placement { shards, routes, .. } = &self.placement;
-        let (sum, found) = shards.verify(id, from.into()).await.map_err(status)?;
+        let (sum, found) = shards.verify(id, from.into(), &skipped).await.map_err(status)?;
         let nodes = routes.replicas(id).into_iter();
         let of = |what: &dyn Fn(&u64) -> bool| nodes.clone().filter(|node| what(node)).collect();
         Ok(Response::new(Verified {

@@ -378,7 +378,8 @@ async fn verified(
         let mut compared = ReplicaComparison { shard, ..ReplicaComparison::default() };
         let mut from = Vec::new();
         loop {
-            let request = VerifyRowsRequest { shard, from };
+            let skipped = compared.silent.iter().copied().collect();
+            let request = VerifyRowsRequest { shard, from, skipped };
             let page = client.verify_rows(request).await.map_err(user_message)?.into_inner();
             compared.rows += page.rows;
             compared.same.extend(page.same);

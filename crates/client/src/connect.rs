@@ -242,6 +242,7 @@ impl NodeArgs {
         // The connector below adds TLS, so the library must not. Only servers see the origin.
         let origin = format!("{}://{address}", if tls.is_some() { "https" } else { "http" });
         let mut endpoint = Endpoint::from_shared(format!("http://{address}"))?
+            .connect_timeout(ANSWER_MAX)
             .http2_keep_alive_interval(ANSWER_MAX);
         if let Ok(origin) = origin.parse() {
             endpoint = endpoint.origin(origin);

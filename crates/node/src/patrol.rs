@@ -1,4 +1,5 @@
 //! The patrol: a node slowly reads all rows of its replicas, so that they find damage while others can repair it.
+//! It also compares them with the other replicas, since no checksum shows that a row is missing.
 
 use std::{
     fs,
@@ -17,6 +18,10 @@ const POSITION: &str = "everspan.patrolled";
 /// Length of a pause, as a multiple of the read before it. A busy shard answers late, and so gets longer pauses.
 const REST_FACTOR: u32 = 49;
 const REST_MAX: Duration = Duration::from_secs(2);
+/// Fewest replicas among which one can be outvoted.
+const REPLICAS_MIN: usize = 3;
+/// Attempts at one range of rows. All must find a difference: a replica that has just copied its rows differs for a moment.
+const ATTEMPTS: u32 = 3;
 
 #[derive(Clone, Copy, Debug)]
 struct PatrolPosition {
@@ -61,6 +66,9 @@ pub(crate) async fn run(placement: Placement, dir: PathBuf, interval: Duration) 
         for next in position.next..=last {
             PatrolPosition { next, ..position }.write(file.clone()).await;
             bytes += read_all(&placement, ShardId(next)).await;
+            if next > 0 {
+                compare(&placement, ShardId(next)).await;
+            }
         }
         info!(bytes, "the patrol has ended");
         position = rested();
@@ -80,7 +88,44 @@ async fn read_all(placement: &Placement, shard: ShardId) -> usize {
         let Ok(page) = page else { break };
         bytes += page.bytes();
         next = page.into_rows().1;
-        sleep((began.elapsed() * REST_FACTOR).min(REST_MAX)).await;
+        rest(began).await;
     }
     bytes
+}
+
+/// Repairs this node's replica if most replicas agree on other rows.
+async fn compare(placement: &Placement, shard: ShardId) {
+    let me = placement.peers.me();
+    let (mut next, mut differences, mut failures) = (Some(Bytes::new()), 0, 0);
+    while let Some(from) = next.clone() {
+        let replicas = placement.routes.replicas(shard);
+        if replicas.len() < REPLICAS_MIN || !replicas.contains(&me) {
+            return;
+        }
+        if differences == ATTEMPTS {
+            return placement.shards.repair(shard, "most replicas have other rows").await;
+        }
+        if failures == ATTEMPTS {
+            return info!(%shard, "the patrol skips a comparison: too few replicas answer or agree");
+        }
+        let absent: Vec<u64> = placement.peers.silences().into_keys().collect();
+        let began = Instant::now();
+        let sums = placement.shards.verify(shard, from, &absent).await.ok();
+        let decided = sums.filter(|(usual, all)| {
+            all.contains_key(&me)
+                && all.values().filter(|sum| *sum == usual).count() * 2 > replicas.len()
+        });
+        match decided {
+            Some((usual, all)) if all.get(&me) == Some(&usual) => {
+                (next, differences, failures) = (usual.next, 0, 0)
+            }
+            Some(_) => differences += 1,
+            None => failures += 1,
+        }
+        rest(began).await;
+    }
+}
+
+async fn rest(after_work_since: Instant) {
+    sleep((after_work_since.elapsed() * REST_FACTOR).min(REST_MAX)).await;
 }

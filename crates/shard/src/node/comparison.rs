@@ -17,7 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Shards {
     /// Checksums some rows, beginning at `from`, on all replicas of a shard. Returns the most common
-    /// checksum, or the leader's on a tie, and the checksum of each node that replied.
+    /// checksum, or the leader's on a tie, and the checksum of each node that replied. Pass the nodes
+    /// that did not as `skipped` for the next rows, or each call waits for them.
     ///
     /// # Errors
     /// If the shard has no leader, or its leader cannot read the rows.
@@ -25,6 +26,7 @@ impl Shards {
         &self,
         shard: ShardId,
         from: Bytes,
+        skipped: &[u64],
     ) -> Result<(RowSum, BTreeMap<u64, RowSum>)> {
         let routes = self.routes();
         let me = routes.peers().me();
@@ -41,10 +43,9 @@ impl Shards {
         };
         let until = tokio::time::Instant::now() + MARK_MAX * 2;
         let sum: RowSum = routes.find(shard, until, true, send).await?;
-        let others = routes.replicas(shard).into_iter().map(|node| async move {
-            let until = std::time::Instant::now() + MARK_MAX;
+        let index = sum.index;
+        let poll = move |node: u64| async move {
             loop {
-                let index = sum.index;
                 let found: Result<RowSum> = if node == me {
                     self.request_local(shard, ShardRequest::Sum { index }).await
                 } else {
@@ -53,15 +54,34 @@ impl Shards {
                         .await
                 };
                 match found {
-                    Ok(found) => return Some((node, found)),
+                    Ok(found) => return (node, found),
                     // The replica applies the mark a little later, or was not running.
-                    Err(_) if std::time::Instant::now() >= until => return None,
                     Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
                 }
             }
-        });
+        };
+        let mut others = Vec::new();
+        for node in routes.replicas(shard) {
+            if !skipped.contains(&node) {
+                others.push(tokio::time::timeout(MARK_MAX, poll(node)));
+            }
+        }
         let found = futures::future::join_all(others).await.into_iter().flatten().collect();
         Ok((usual(sum, &found), found))
+    }
+
+    /// Makes this node's replica of a shard, if it has one, replace its rows with another's, as after a wrong checksum.
+    pub async fn repair(&self, shard: ShardId, reason: &'static str) {
+        let repair = self.request_local::<()>(shard, ShardRequest::Repair { reason });
+        let _ = tokio::time::timeout(MARK_MAX, repair).await;
+    }
+
+    /// The same for all replicas on this node, to inject a fault.
+    pub async fn distrust_rows(&self) {
+        let shards: Vec<ShardId> = self.routes().shards().collect();
+        for shard in shards {
+            self.repair(shard, "all count as damaged, on purpose").await;
+        }
     }
 }
 

@@ -21,11 +21,7 @@ impl<D: Driver> Replica<D> {
     /// Does the next step of the repair, if rows are damaged.
     pub(super) fn see_to_damage(&mut self, at: &ReplicaContext<'_, D>) {
         if let Some(row) = self.shard.table.take_damage() {
-            error!(shard = %self.shard.id, row, "a row is damaged; see docs/operations/repair.md");
-            metrics::met_damage();
-            if !mem::replace(&mut self.is_damaged, true) {
-                self.log(LogAction::SetDamaged(true));
-            }
+            self.record_damage(&row);
         }
         if !self.is_damaged || self.copy.is_some() || self.options.is_alone {
             return;
@@ -34,6 +30,14 @@ impl<D: Driver> Replica<D> {
             self.act(Action::LeadElsewhere);
         } else if ![0, self.options.me].contains(&at.leader) {
             self.begin_copy(at, TableCopy::over_damage(), at.leader);
+        }
+    }
+
+    pub(super) fn record_damage(&mut self, row: &str) {
+        error!(shard = %self.shard.id, row, "a row is damaged; see docs/operations/repair.md");
+        metrics::met_damage();
+        if !mem::replace(&mut self.is_damaged, true) {
+            self.log(LogAction::SetDamaged(true));
         }
     }
 

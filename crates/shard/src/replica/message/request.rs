@@ -97,6 +97,8 @@ pub enum ShardRequest {
         /// Log index of the mark.
         index: u64,
     },
+    /// Treat this replica's rows as damaged: [`Answer::Done`].
+    Repair { reason: &'static str },
     /// The shard's slots: [`Answer::Slots`].
     Slots,
     /// Entries committed since an index, for a copy of the rows: [`Answer::Changes`].

@@ -106,7 +106,9 @@ impl Compared {
 async fn compare_shard(visit: &Visit, shard: u32) -> Result<Compared, Status> {
     let (mut compared, mut from) = (Compared::default(), Vec::new());
     loop {
-        let page = visit.admin().verify_rows(VerifyRowsRequest { shard, from }).await?.into_inner();
+        let skipped = compared.silent.iter().copied().collect();
+        let request = VerifyRowsRequest { shard, from, skipped };
+        let page = visit.admin().verify_rows(request).await?.into_inner();
         compared.add(&page);
         if page.next.is_empty() {
             return Ok(compared);
