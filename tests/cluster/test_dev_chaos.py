@@ -141,7 +141,7 @@ def test_one_node_is_not_enough(tmp_path: pathlib.Path) -> None:
 
 @pytest.mark.long
 def test_lost_disks_lose_nothing(tmp_path: pathlib.Path) -> None:
-    faults = "empty-disk,damaged-log,old-disk"
+    faults = "empty-disk,damaged-log,old-disk,damaged-rows"
     dev, _ = breaking(tmp_path, "--chaos-every", "1s", "--chaos-faults", faults)
 
     def returns() -> int:
@@ -151,5 +151,7 @@ def test_lost_disks_lose_nothing(tmp_path: pathlib.Path) -> None:
     with dev.killed_afterwards():
         until(lambda: dev.tail(400).count("dies, and returns") > 6, dev.tail, timeout=180)
         assert returns() >= 6, dev.tail()
+        logs = (tmp_path / "data").glob("node-*.log")
+        assert any("all damaged rows are repaired" in log.read_text() for log in logs)
         dev.send(signal.SIGINT)
         assert dev.ends(120) == 0 and "All of it is there." in dev.tail(400), dev.tail(400)

@@ -165,3 +165,24 @@ def test_a_node_copies_its_data_again(willing: Cluster) -> None:
     text, _ = drill.communicate(timeout=120)
     assert drill.returncode == 0, text
     assert (willing.nodes[1].data / "set-aside/1/log").is_dir()
+
+
+@pytest.mark.parametrize(
+    ("what", "lasts", "message"),
+    [
+        ("kill", "1s", "ready"),
+        ("damaged-rows", "1s", "all damaged rows are repaired"),
+        pytest.param("starve", "20s", "this node is slow", marks=pytest.mark.long),
+    ],
+)
+def test_a_node_copes_without_stopping_in_order(
+    willing: Cluster, what: str, lasts: str, message: str
+) -> None:
+    two = willing.nodes[1]
+    until(two.is_ready, two.tail)
+    before = len(two.messages())
+    drill = begin(willing, what, "2", "--for", lasts)
+    text, _ = drill.communicate(timeout=120)
+    assert drill.returncode == 0 and "callers suffered for" in text, text
+    until(lambda: any(line.startswith(message) for line in two.messages()[before:]), two.tail)
+    assert "stopped" not in two.messages()[before:]

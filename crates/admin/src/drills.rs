@@ -4,6 +4,7 @@
 //! supervising node is gone. [`everspan_chaos::Drill`] decides who does what.
 
 mod calls;
+mod starve;
 mod stop;
 
 use std::{
@@ -130,6 +131,9 @@ impl DrillMember {
             DrillKind::SlowDisk => DrillAction::SlowDisk,
             DrillKind::Lossy => DrillAction::Lossy,
             DrillKind::EmptyDisk => DrillAction::EmptyDisk,
+            DrillKind::Kill => DrillAction::Kill,
+            DrillKind::Starve => DrillAction::Starve,
+            DrillKind::DamagedRows => DrillAction::DamagedRows,
         };
         let watched = watched.filter(|watched| watched.drill.id == drill.id);
         Some(KnownDrill {
@@ -168,6 +172,9 @@ impl DrillMember {
 
     fn join(&self, drill: Drill) -> Result<(), &'static str> {
         let calls = calls::call_watch().ok_or("drills.enabled is not set")?;
+        if drill.part(self.0.placement.peers.me()) == DrillPart::Starve && std::process::id() == 1 {
+            return Err("the first process of a container cannot be paused from within");
+        }
         let mut current = self.0.current.lock();
         if current.is_some() {
             return Err("another drill is on");
@@ -196,6 +203,18 @@ impl DrillMember {
                     }
                     is_over(&mut ended, drill.lasts()).await;
                     crate::faults::heal();
+                }
+                DrillPart::DamagedRows => {
+                    tokio::join!(
+                        placement.shards.distrust_rows(),
+                        is_over(&mut ended, drill.lasts())
+                    );
+                }
+                DrillPart::Starve => {
+                    let over = is_over(&mut ended, drill.lasts());
+                    if let Err(error) = starve::until(over, drill.lasts_ms).await {
+                        info!(%error, "this node does not take part in the drill");
+                    }
                 }
                 DrillPart::StepBack => {
                     placement.peers.open(false);

@@ -577,7 +577,12 @@ impl Admin for AdminService {
         &self,
         request: Request<StartFaultRequest>,
     ) -> Result<Response<Done>, Status> {
-        done(faults::start(request.into_inner()))
+        let has_damaged_rows = request.get_ref().has_damaged_rows;
+        let started = faults::start(request.into_inner());
+        if has_damaged_rows && started.is_ok() {
+            self.placement.shards.distrust_rows().await;
+        }
+        done(started)
     }
 
     async fn end_fault(&self, _: Request<EndFaultRequest>) -> Result<Response<Done>, Status> {

@@ -112,6 +112,7 @@ impl Course {
             FaultKind::EmptyDisk => Breakage::EmptyDisk,
             FaultKind::DamagedLog => Breakage::DamagedLog,
             FaultKind::OldDisk => Breakage::OldDisk,
+            FaultKind::DamagedRows => Breakage::DamagedRows,
             FaultKind::Clock => Breakage::ClockAhead(Duration::from_secs(ahead)),
             FaultKind::Leader => {
                 lasts = Duration::ZERO;

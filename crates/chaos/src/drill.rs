@@ -25,8 +25,15 @@ pub enum DrillKind {
     SlowDisk,
     /// Their connections stall again and again.
     Lossy,
-    /// They stop, set their data aside, and return as new incarnations. Since [`everspan_types::wire::INCARNATIONS`].
+    /// They stop, set their data aside, and return as new incarnations. Since [`everspan_types::wire::INCARNATIONS`],
+    /// like the rest.
     EmptyDisk,
+    /// They end without warning, and start again at once.
+    Kill,
+    /// They get a processor only now and then.
+    Starve,
+    /// They treat the rows of their shards as damaged.
+    DamagedRows,
 }
 
 /// A drill, as all nodes of the cluster know it.
@@ -51,6 +58,8 @@ pub enum DrillPart {
     SlowDisk,
     /// Like `CutOff`, but the cut comes and goes.
     Lossy(BTreeSet<u64>),
+    Starve,
+    DamagedRows,
     Stop,
 }
 
@@ -89,7 +98,9 @@ impl Drill {
     pub fn part(&self, node: u64) -> DrillPart {
         match (self.kind, self.nodes.contains(&node)) {
             (DrillKind::StepBack, true) => DrillPart::StepBack,
-            (DrillKind::Stop | DrillKind::EmptyDisk, true) => DrillPart::Stop,
+            (DrillKind::Stop | DrillKind::EmptyDisk | DrillKind::Kill, true) => DrillPart::Stop,
+            (DrillKind::Starve, true) => DrillPart::Starve,
+            (DrillKind::DamagedRows, true) => DrillPart::DamagedRows,
             (DrillKind::CutOff, false) => DrillPart::CutOff(self.nodes.clone()),
             (DrillKind::CutLink(end), _) if end == node => DrillPart::CutOff(self.nodes.clone()),
             (DrillKind::SlowDisk, true) => DrillPart::SlowDisk,
@@ -101,7 +112,7 @@ impl Drill {
     /// True if the drill cannot reach its nodes, or callers of these nodes have to expect errors.
     #[must_use]
     pub fn loses(&self, node: u64) -> bool {
-        !matches!(self.kind, DrillKind::StepBack | DrillKind::SlowDisk)
+        !matches!(self.kind, DrillKind::StepBack | DrillKind::SlowDisk | DrillKind::DamagedRows)
             && self.nodes.contains(&node)
     }
 
@@ -257,6 +268,10 @@ mod tests {
             .and([DrillQuestion::End(7), DrillQuestion::Describe(7)])
             .and([DrillKind::CutLink(1), DrillKind::SlowDisk, DrillKind::Lossy].map(join))
             .and([DrillQuestion::Measure(7)])
+            .and(
+                [DrillKind::EmptyDisk, DrillKind::Kill, DrillKind::Starve, DrillKind::DamagedRows]
+                    .map(join),
+            )
             .check(env!("CARGO_MANIFEST_DIR"), "drill-questions");
         let mut calls = CallSums::default();
         calls.add(Duration::from_millis(3), true);

@@ -2,6 +2,9 @@
 
 use std::{fmt, str::FromStr, time::Duration};
 
+/// The hidden command that pauses a node.
+pub const PAUSE_COMMAND: &str = "pause-process";
+
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
@@ -31,6 +34,8 @@ pub enum FaultKind {
     DamagedLog,
     /// A node returns with an older copy of its disk.
     OldDisk,
+    /// A node treats the rows of its shards as damaged.
+    DamagedRows,
     /// The clock of a node is ahead.
     Clock,
     /// Another node leads a shard.
@@ -41,7 +46,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Kill,
         Self::Pause,
         Self::Cut,
@@ -55,6 +60,7 @@ impl FaultKind {
         Self::EmptyDisk,
         Self::DamagedLog,
         Self::OldDisk,
+        Self::DamagedRows,
         Self::Clock,
         Self::Leader,
         Self::Split,
@@ -77,6 +83,7 @@ impl FaultKind {
             Self::EmptyDisk => "empty-disk",
             Self::DamagedLog => "damaged-log",
             Self::OldDisk => "old-disk",
+            Self::DamagedRows => "damaged-rows",
             Self::Clock => "clock",
             Self::Leader => "leader",
             Self::Split => "split",
@@ -115,6 +122,7 @@ pub enum Breakage {
     EmptyDisk,
     DamagedLog,
     OldDisk,
+    DamagedRows,
     ClockAhead(Duration),
     /// The node becomes the leader of this shard.
     Lead(u32),
@@ -178,6 +186,7 @@ impl fmt::Display for PlannedFault {
             Breakage::EmptyDisk => write!(f, "node {node} dies, and returns with an empty disk"),
             Breakage::DamagedLog => write!(f, "node {node} dies, and returns with a damaged log"),
             Breakage::OldDisk => write!(f, "node {node} dies, and returns with an older disk"),
+            Breakage::DamagedRows => write!(f, "node {node} treats its rows as damaged"),
             Breakage::ClockAhead(by) => {
                 write!(f, "the clock of node {node} is {} ahead for {lasts}", Seconds(*by))
             }

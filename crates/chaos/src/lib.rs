@@ -36,7 +36,7 @@ pub use course::{Course, is_whole, survives};
 pub use drill::{
     CallSums, Drill, DrillAnswer, DrillKind, DrillPart, DrillQuestion, DrillRefusal, reason_to_end,
 };
-pub use fault::{Breakage, FaultKind, PlannedFault};
+pub use fault::{Breakage, FaultKind, PAUSE_COMMAND, PlannedFault};
 pub use history::{Repetition, RunFacts};
 pub use report::{AcknowledgedCounts, ChaosReport};
 pub use suffering::Suffering;

@@ -108,7 +108,7 @@ impl fmt::Display for ChaosReport {
             let (name, times, longest) = (kind.name(), waits.len(), longest.to_string());
             let suffered =
                 Seconds(self.suffered.get(kind).copied().unwrap_or_default()).to_string();
-            writeln!(f, "  {name:<11} {times:>5} {median:>8} {longest:>8} {suffered:>9}")?;
+            writeln!(f, "  {name:<12} {times:>4} {median:>8} {longest:>8} {suffered:>9}")?;
         }
         if !self.repetitions.is_empty() {
             writeln!(f, "Activities that ran again:")?;

@@ -53,7 +53,7 @@ pub struct ChaosArgs {
     #[arg(long = "chaos-seed", value_name = "N", requires = "is_on")]
     pub seed: Option<u64>,
     /// Only these faults: kill, pause, cut, mute, deaf, link, lossy, starve, slow-disk, full-disk,
-    /// empty-disk, damaged-log, old-disk, clock, leader, split [default: all]
+    /// empty-disk, damaged-log, old-disk, damaged-rows, clock, leader, split [default: all]
     #[arg(
         long = "chaos-faults",
         value_name = "FAULT,…",
@@ -271,6 +271,7 @@ impl<'c> Chaos<'c> {
             Breakage::SlowDisk(delay) => {
                 StartFaultRequest { sync_delay_ms: millis(delay), ..request }
             }
+            Breakage::DamagedRows => StartFaultRequest { has_damaged_rows: true, ..request },
             Breakage::FullDisk => StartFaultRequest { is_disk_full: true, ..request },
             Breakage::ClockAhead(by) => StartFaultRequest { clock_ahead_ms: millis(by), ..request },
         };

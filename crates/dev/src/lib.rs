@@ -20,6 +20,6 @@ pub mod web_ui;
 
 pub use args::DevArgs;
 pub use error::DevError;
-pub use local_cluster::PAUSE_COMMAND;
+pub use everspan_chaos::PAUSE_COMMAND;
 pub use run::{dev, start_dev};
 pub use start_dev::StartDevArgs;

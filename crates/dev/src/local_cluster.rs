@@ -23,11 +23,10 @@ use std::{
 use everspan_listen::Address;
 use everspan_node::signals::Signals;
 
+use everspan_chaos::PAUSE_COMMAND;
 use everspan_config::Config;
 use everspan_config::{self as config, ClusterNode, MEMORY_BYTES_MIN};
 
-/// The hidden command that pauses a node.
-pub const PAUSE_COMMAND: &str = "pause-process";
 /// Time limit for the start of the nodes.
 const READY_MAX: Duration = Duration::from_secs(60);
 /// Interval between checks of the nodes.

@@ -3,6 +3,7 @@
 use std::{panic::AssertUnwindSafe, path::PathBuf};
 
 use everspan_admin::drills;
+use everspan_chaos::DrillKind;
 use everspan_config::{Config, OpenPort};
 use everspan_worker_faults::FaultPlan;
 use tracing::{error, info, warn};
@@ -158,6 +159,9 @@ fn serve_boxed(
                     data.discard();
                     std::process::exit(1);
                 }
+            }
+            if drill.as_ref().is_some_and(|drill| drill.kind == DrillKind::Kill) {
+                return Err(ServeError::Restart(stop_drill::start_again()));
             }
             let stop = async {
                 if waits {

@@ -63,6 +63,9 @@ fn requested(
         DrillAction::SlowDisk => DrillKind::SlowDisk,
         DrillAction::Lossy => DrillKind::Lossy,
         DrillAction::EmptyDisk => DrillKind::EmptyDisk,
+        DrillAction::Kill => DrillKind::Kill,
+        DrillAction::Starve => DrillKind::Starve,
+        DrillAction::DamagedRows => DrillKind::DamagedRows,
     };
     let nodes: BTreeSet<u64> = match request.zone.as_str() {
         "" => [request.node].into(),

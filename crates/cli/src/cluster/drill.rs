@@ -29,6 +29,12 @@ pub(crate) enum DrillTarget {
     Lossy,
     /// A node sets its data aside, and copies all of it again
     EmptyDisk,
+    /// A node ends without warning, and starts again at once
+    Kill,
+    /// A node gets a processor only now and then
+    Starve,
+    /// A node treats the rows of its shards as damaged, and repairs them
+    DamagedRows,
 }
 
 /// Flags of `everspan cluster drill`.
@@ -56,6 +62,9 @@ impl DrillArgs {
             DrillTarget::SlowDisk => DrillAction::SlowDisk,
             DrillTarget::Lossy => DrillAction::Lossy,
             DrillTarget::EmptyDisk => DrillAction::EmptyDisk,
+            DrillTarget::Kill => DrillAction::Kill,
+            DrillTarget::Starve => DrillAction::Starve,
+            DrillTarget::DamagedRows => DrillAction::DamagedRows,
         };
         let is_zone = self.what == DrillTarget::Zone;
         let node = if is_zone { Ok(0) } else { self.name.parse() };

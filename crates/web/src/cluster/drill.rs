@@ -28,6 +28,9 @@ pub(super) fn line(drill: &KnownDrill) -> Sentence {
         DrillAction::CutLink => ("A drill cuts one link of ", ""),
         DrillAction::SlowDisk => ("A drill slows the disk of ", ""),
         DrillAction::EmptyDisk => ("A drill empties the disk of ", ""),
+        DrillAction::Kill => ("A drill kills ", ""),
+        DrillAction::Starve => ("A drill starves the processor of ", ""),
+        DrillAction::DamagedRows => ("A drill repairs the rows of ", ""),
         DrillAction::Lossy => ("A drill stalls the links of ", ""),
     };
     let calls = drill.progress.as_ref().map(|progress| format!(". {}", calls(progress)));
