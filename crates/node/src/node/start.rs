@@ -110,7 +110,8 @@ impl Node {
             database = Arc::new(SwitchedStore::new(database, switches.disk.clone()));
         }
         let cores = machine_cores().min(memory.cores_max);
-        let threads = NodeThreads::start(ThreadCounts::of(&config.threads, cores))?;
+        let threads =
+            NodeThreads::start(ThreadCounts::of(&config.threads, cores), config.cluster.is_set())?;
         let start = StartContext {
             config,
             data,
@@ -209,7 +210,7 @@ impl StartContext<'_> {
         let questions = self.threads.calls.clone();
         options.line_runtimes = Some(LineRuntimes { log: log.runtime(), questions });
         let (address, service) = (config.cluster.address.clone(), self.parts.clone());
-        let started = run_on(&self.threads.grpc, async move {
+        let started = run_on(&self.threads.peers, async move {
             let peers = Peers::start(options)?;
             let listening = PeerListener::start(address, peers.clone(), service).await?;
             Ok::<_, everspan_peers::PeersError>((peers, Some(listening)))
@@ -425,6 +426,7 @@ impl StartContext<'_> {
         let dir = self.data.path().to_owned();
         let slow_delay = self.config.cluster.slow_delay_ms;
         let health = crate::health::follow(peers.clone(), log, self.data.log_path(), slow_delay);
+        let heartbeats = self.threads.peers.clone();
         let patrol_interval = self.config.storage.patrol_interval_ms;
         let following = async move {
             tokio::spawn(crate::patrol::run(placement.clone(), dir.clone(), patrol_interval));
@@ -439,7 +441,7 @@ impl StartContext<'_> {
             tokio::spawn(placement.run());
             tokio::spawn(shards.clone().lead_elsewhere_while_rows_fail());
             tokio::spawn(shards.clone().lead_elsewhere_while_slow(META_GROUP));
-            tokio::spawn(health);
+            heartbeats.spawn(health);
             tokio::spawn(brokers.clone().follow_nodes());
             tokio::spawn(shards.clone().follow_nodes());
             tokio::spawn(shards.clone().follow_usage());

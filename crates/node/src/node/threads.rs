@@ -48,27 +48,37 @@ pub fn machine_cores() -> usize {
 #[derive(Debug)]
 pub(super) struct NodeThreads {
     pub(super) counts: ThreadCounts,
-    /// For heartbeats and the meta group, which must not wait for a shard.
+    /// For the meta group, which must not wait for a shard.
     pub(super) grpc: Handle,
     /// For the calls of clients, and the questions of other nodes. Unless a shard thread has them, this is `grpc`.
     pub(super) calls: Handle,
+    /// For heartbeats. Behind a burst of calls, they would be so late that all other nodes seem gone.
+    pub(super) peers: Handle,
     arbiters: Vec<Arbiter>,
-    runtime: Option<Runtime>,
+    runtimes: Vec<Runtime>,
 }
 
 impl NodeThreads {
     /// Starts the threads, in the actix system of this one.
-    pub(super) fn start(counts: ThreadCounts) -> Result<Self, Error> {
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(counts.grpc)
-            .thread_name("grpc")
-            .enable_all()
-            .build()
-            .map_err(state)?;
+    pub(super) fn start(counts: ThreadCounts, is_cluster: bool) -> Result<Self, Error> {
+        let pool = |name: &str, count| {
+            Builder::new_multi_thread()
+                .worker_threads(count)
+                .thread_name(name)
+                .enable_all()
+                .build()
+                .map_err(state)
+        };
+        let runtime = pool("grpc", counts.grpc)?;
         let grpc = runtime.handle().clone();
-        let (calls, runtime) = (grpc.clone(), Some(runtime));
-        let mut threads = Self { counts, grpc, calls, arbiters: Vec::new(), runtime };
+        let (calls, peers, runtimes) = (grpc.clone(), grpc.clone(), vec![runtime]);
+        let mut threads = Self { counts, grpc, calls, peers, arbiters: Vec::new(), runtimes };
         if !counts.is_shared {
+            if is_cluster {
+                let runtime = pool("peers", 1)?;
+                threads.peers = runtime.handle().clone();
+                threads.runtimes.push(runtime);
+            }
             threads.arbiters.resize_with(counts.shards, Arbiter::new);
             return Ok(threads);
         }
@@ -90,7 +100,7 @@ impl Drop for NodeThreads {
             arbiter.stop();
         }
         // In the background, because tokio panics if a runtime is dropped inside another.
-        if let Some(runtime) = self.runtime.take() {
+        for runtime in self.runtimes.drain(..) {
             runtime.shutdown_background();
         }
     }
