@@ -296,6 +296,11 @@ async def test_a_reset_warns_of_repeated_steps(own: Cli, name: str) -> None:
         return run_everspan(*words, "--address", own.address, check=True).stderr
 
     run_id = (await client.get_workflow_handle(name).describe()).run_id
+    started(own, "CliParent", f"{name}-new")
+    batch = ["workflow", "reset", "-q", f"WorkflowId IN ('{name}', '{name}-new')", "--reason", "r"]
+    asked = run_everspan(*batch, "-t", "FirstWorkflowTask", "--address", own.address, input="")
+    assert f"1 of 2 runs, such as {name}: the new run may repeat 2 activities" in asked.stderr
+    assert f"{name}-new: the run has no workflow task" in asked.stderr and asked.returncode == 1
     first, second = warnings("FirstWorkflowTask"), warnings("LastWorkflowTask")
     assert "may repeat 2 activities or children" in first and "later runs" not in first
     assert "may repeat" not in second and "later runs" in second

@@ -14,7 +14,7 @@ use everspan_types::Time;
 
 pub use self::{
     retry::{FailedStep, RetryPlan, is_failed},
-    target::{BuildPointError, TaskSearch, build_point},
+    target::{ResetTargetError, TaskSearch, build_point},
     warning::{ResetWarning, WarningSubject},
 };
 use crate::{

@@ -24,6 +24,16 @@ pub(super) async fn start(
     target: &TargetFlags,
     operation: Operation,
 ) -> Result<()> {
+    start_with_preview(session, target, operation, async {}).await
+}
+
+/// Like [`start`]. It awaits `preview` before the question.
+pub(super) async fn start_with_preview(
+    session: &Session<'_>,
+    target: &TargetFlags,
+    operation: Operation,
+    preview: impl Future<Output = ()>,
+) -> Result<()> {
     let (out, job_id) = (&session.out, Uuid::new_v4().to_string());
     let request = api::StartBatchOperationRequest {
         namespace: session.namespace(),
@@ -37,7 +47,9 @@ pub(super) async fn start(
     if !target.yes && out.is_json() {
         return Err(WorkflowError::Input("with JSON output, a batch job needs --yes".into()));
     }
-    session.confirm(&action(session, &request, target.yes).await?, target.yes).await?;
+    let action = action(session, &request, target.yes).await?;
+    preview.await;
+    session.confirm(&action, target.yes).await?;
     // The server would run a finished job again under the same ID.
     let describe = api::DescribeBatchOperationRequest {
         namespace: session.namespace(),

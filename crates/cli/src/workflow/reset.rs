@@ -1,7 +1,7 @@
 //! `everspan workflow reset`.
 
 use clap::{ArgGroup, Args, ValueEnum};
-use everspan_history::reset::{TaskSearch, build_point};
+use everspan_history::reset::{ResetTargetError, TaskSearch, build_point};
 use everspan_proto::{
     batch::BatchOperationReset,
     common::{ResetOptions, WorkflowExecution, reset_options::Target},
@@ -98,7 +98,10 @@ pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<(
         return Err(WorkflowError::Usage("--type BuildId and --build-id need each other"));
     }
     let Some(execution) = flags.target.execution() else {
-        return batch::start(session, &flags.target, batch_operation(session, flags)?).await;
+        let (operation, query) = (batch_operation(session, flags)?, flags.target.query.clone());
+        let point = async |run: WorkflowExecution| find_point(session, flags, &run).await;
+        let preview = reset_warnings::print_for_batch(session, query.unwrap_or_default(), point);
+        return batch::start_with_preview(session, &flags.target, operation, preview).await;
     };
     let (base, event_id) = find_point(session, flags, &execution).await?;
     let latest = session.latest(&base.workflow_id).await?.unwrap_or_default();
@@ -140,12 +143,12 @@ pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<(
         let terminated = latest.execution.filter(|_| is_open).unwrap_or_default();
         let was_open = terminated.run_id == base.run_id;
         if has_later_run {
-            printer::warn("the steps of this workflow's later runs may run again, too");
+            printer::warn(reset_warnings::LATER_RUNS);
         }
         // The reset has succeeded, so an error here must not fail the command.
-        if reset_warnings::print_for_run(session, &base, was_open, event_id).await.is_err() {
-            reset_warnings::print_repeated("any activity or child", event_id);
-        }
+        let warnings = reset_warnings::of_run(session, &base, was_open, event_id, event_id).await;
+        let unknown = |_| vec![reset_warnings::repeats("any activity or child", event_id)];
+        warnings.unwrap_or_else(unknown).iter().for_each(|warning| printer::warn(warning));
         fields.extend([
             ("Reset to", format!("event {event_id} of run {}", base.run_id)),
             ("Terminated run", terminated.run_id),
@@ -215,13 +218,9 @@ async fn find_point(
         }
         Some(ResetTypeFlag::BuildId) => {
             let build_id = flags.build_id.clone().unwrap_or_default();
-            let mut points = info.auto_reset_points.unwrap_or_default().points;
-            points.retain(|point| point.resettable);
-            let (run_id, event_id) = build_point(points, &build_id, None, None).map_err(|_| {
-                WorkflowError::Outcome(format!(
-                    "the workflow has no reset point of the build {build_id}"
-                ))
-            })?;
+            let points = info.auto_reset_points.unwrap_or_default().points;
+            let (run_id, event_id) =
+                build_point(points, &build_id, everspan_clock::now(), None).map_err(no_point)?;
             run.run_id = run_id;
             event_id
         }
@@ -241,11 +240,11 @@ async fn workflow_task(
             return Ok(event_id);
         }
     }
-    search.fallback.filter(|id| *id <= search.last_event).ok_or_else(|| {
-        WorkflowError::Outcome(
-            "the run has no workflow task to reset to: no worker has started one".into(),
-        )
-    })
+    search.fallback().map_err(no_point)
+}
+
+fn no_point(why: ResetTargetError) -> WorkflowError {
+    WorkflowError::Outcome(why.to_string())
 }
 
 async fn previous_run_id(session: &Session<'_>, run: &WorkflowExecution) -> Result<String> {

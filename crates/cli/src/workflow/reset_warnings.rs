@@ -1,33 +1,90 @@
 //! Warns of what a reset does to a run.
 
-use std::collections::HashMap;
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::Duration,
+};
 
 use everspan_history::{
     StepKind,
     reset::{ResetBase, ResetEffect, RetryPlan, unfinished_children},
 };
-use everspan_proto::common::WorkflowExecution;
+use everspan_proto::{common::WorkflowExecution, workflowservice::ListWorkflowExecutionsRequest};
 
 use super::{
-    error::Result,
+    error::{Result, WorkflowError},
     history, printer,
     session::{self, Session},
 };
 
-/// Prints the warnings for a run that was just reset to the event `point`.
-pub(super) async fn print_for_run(
+pub(super) const LATER_RUNS: &str = "the steps of this workflow's later runs may run again, too";
+/// Most runs of a batch job that are checked before it starts, and the time for that.
+const PREVIEW_RUNS_MAX: i32 = 100;
+const PREVIEW_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Prints each warning for the runs that match a filter once. `point` finds the run and the event to reset one to.
+pub(super) async fn print_for_batch(
+    session: &Session<'_>,
+    query: String,
+    point: impl AsyncFn(WorkflowExecution) -> Result<(WorkflowExecution, i64)>,
+) {
+    let (mut found, mut checked) = (BTreeMap::<String, Vec<String>>::new(), 0);
+    let check = async {
+        let (namespace, page_size) = (session.namespace(), PREVIEW_RUNS_MAX);
+        let list =
+            ListWorkflowExecutionsRequest { namespace, page_size, query, ..Default::default() };
+        let page = session.call(&list).await?;
+        for run in page.executions.into_iter().filter_map(|info| info.execution) {
+            let warnings = match point(run.clone()).await {
+                Ok((base, event)) => before_reset(session, &base, event).await?,
+                Err(WorkflowError::Outcome(why)) => vec![why],
+                Err(error) => return Err(error),
+            };
+            for warning in warnings {
+                found.entry(warning).or_default().push(run.workflow_id.clone());
+            }
+            checked += 1;
+        }
+        Ok::<bool, WorkflowError>(page.next_page_token.is_empty())
+    };
+    let is_whole = matches!(tokio::time::timeout(PREVIEW_TIME_MAX, check).await, Ok(Ok(true)));
+    for (warning, ids) in found {
+        printer::warn(&format!("{} of {checked} runs, such as {}: {warning}", ids.len(), ids[0]));
+    }
+    if !is_whole {
+        printer::warn(&format!("only {checked} runs were checked; others may repeat steps, too"));
+    }
+}
+
+async fn before_reset(
+    session: &Session<'_>,
+    run: &WorkflowExecution,
+    point: i64,
+) -> Result<Vec<String>> {
+    let latest = session.latest(&run.workflow_id).await?.unwrap_or_default();
+    let is_latest = latest.execution.as_ref() == Some(run);
+    let is_open = is_latest && session::is_open(latest.status());
+    let mut warnings = of_run(session, run, is_open, point, i64::MAX).await?;
+    warnings.extend((!is_latest).then(|| LATER_RUNS.to_owned()));
+    Ok(warnings)
+}
+
+/// The warnings for a reset to the event `point`. It looks up only the children that began before `children_end`,
+/// since a new run may have started the later ones again.
+pub(super) async fn of_run(
     session: &Session<'_>,
     run: &WorkflowExecution,
     was_open: bool,
     point: i64,
-) -> Result<()> {
+    children_end: i64,
+) -> Result<Vec<String>> {
     let described = session.describe(run).await?;
     let info = described.workflow_execution_info.unwrap_or_default();
     let (steps, last) = history::steps(session, run).await?;
     let mut children = HashMap::new();
     for (event, id) in unfinished_children(&steps) {
-        // An open run has missed no child's end. The new run may have started later children again by now.
-        if !was_open && event < point {
+        // An open run has missed no child's end.
+        if !was_open && event < children_end {
             let child = session.latest(&id).await?;
             children.insert(event, child.is_some_and(|child| session::is_open(child.status())));
         }
@@ -38,18 +95,16 @@ pub(super) async fn print_for_run(
         matches!(step.kind, StepKind::Activity | StepKind::LocalActivity | StepKind::Child)
             && base.effect(step, point, None) == Some(ResetEffect::RunsTwice)
     });
-    match repeated.count() {
-        0 => {}
-        1 => print_repeated("1 activity or child", point),
-        count => print_repeated(&format!("{count} activities or children"), point),
-    }
+    let repeated = match repeated.count() {
+        0 => None,
+        1 => Some(repeats("1 activity or child", point)),
+        count => Some(repeats(&format!("{count} activities or children"), point)),
+    };
     let failed = last.and_then(|last| RetryPlan::new(&base, &last)?.failed.step());
-    for warning in base.warnings(point, failed).into_iter().chain(base.origin_warnings(&info)) {
-        printer::warn(&warning.to_string());
-    }
-    Ok(())
+    let others = base.warnings(point, failed).into_iter().chain(base.origin_warnings(&info));
+    Ok(repeated.into_iter().chain(others.map(|warning| warning.to_string())).collect())
 }
 
-pub(super) fn print_repeated(steps: &str, point: i64) {
-    printer::warn(&format!("the new run may repeat {steps} that completed after event {point}"));
+pub(super) fn repeats(steps: &str, point: i64) -> String {
+    format!("the new run may repeat {steps} that completed after event {point}")
 }

@@ -6,10 +6,9 @@ use everspan_types::Time;
 /// A search for the first completed workflow task, or for the last one if the pages come in reverse.
 #[derive(Debug, Default)]
 pub struct TaskSearch {
-    /// The point if no task was completed: the event after the earliest scheduled one. It may not exist yet.
-    pub fallback: Option<i64>,
-    /// The highest event ID so far.
-    pub last_event: i64,
+    /// The event after the earliest scheduled task. It may not exist yet.
+    after_scheduled: Option<i64>,
+    last_event: i64,
 }
 
 impl TaskSearch {
@@ -20,48 +19,56 @@ impl TaskSearch {
             match event.event_type() {
                 EventType::WorkflowTaskCompleted => return Some(event.event_id),
                 EventType::WorkflowTaskScheduled => {
-                    self.fallback = Some(self.fallback.unwrap_or(i64::MAX).min(event.event_id + 1));
+                    let earlier = self.after_scheduled.unwrap_or(i64::MAX);
+                    self.after_scheduled = Some(earlier.min(event.event_id + 1));
                 }
                 _ => {}
             }
         }
         None
     }
+
+    /// The point if no task was completed: the event after the earliest scheduled one, if that exists.
+    pub fn fallback(&self) -> Result<i64, ResetTargetError> {
+        self.after_scheduled.filter(|id| *id <= self.last_event).ok_or(ResetTargetError::NoTask)
+    }
 }
 
-/// Why the reset point of a build is of no use.
+/// Why a target stands for no event. The texts are build IDs.
 #[derive(Debug, thiserror::Error)]
-pub enum BuildPointError {
-    #[error("does not exist")]
-    Missing,
-    #[error("does not allow a reset")]
-    NotResettable,
-    #[error("has expired")]
-    Expired,
-    #[error("is in another run")]
-    OtherRun,
+pub enum ResetTargetError {
+    #[error("the run has no workflow task to reset to: no worker has started one")]
+    NoTask,
+    #[error("the workflow has no reset point of the build {0}")]
+    Missing(String),
+    #[error("the reset point of build {0} does not allow a reset")]
+    NotResettable(String),
+    #[error("the reset point of build {0} has expired")]
+    Expired(String),
+    #[error("the reset point of build {0} is in another run")]
+    OtherRun(String),
 }
 
-/// The run and the event of the first workflow task that a build completed. `now` is the server's time, if known.
+/// The run and the event of the first workflow task that a build completed.
 ///
 /// # Errors
 /// If there is no such point to reset to, or if it is outside `only_run`.
 pub fn build_point(
     points: Vec<ResetPointInfo>,
     build_id: &str,
-    now: Option<Time>,
+    now: Time,
     only_run: Option<&str>,
-) -> Result<(String, i64), BuildPointError> {
+) -> Result<(String, i64), ResetTargetError> {
     let point = points.into_iter().find(|point| point.build_id == build_id);
-    let point = point.ok_or(BuildPointError::Missing)?;
+    let point = point.ok_or_else(|| ResetTargetError::Missing(build_id.into()))?;
     if !point.resettable {
-        return Err(BuildPointError::NotResettable);
+        return Err(ResetTargetError::NotResettable(build_id.into()));
     }
-    if point.expire_time.zip(now).is_some_and(|(at, now)| Time::from_proto(&at) < now) {
-        return Err(BuildPointError::Expired);
+    if point.expire_time.is_some_and(|at| Time::from_proto(&at) < now) {
+        return Err(ResetTargetError::Expired(build_id.into()));
     }
     if only_run.is_some_and(|run| run != point.run_id) {
-        return Err(BuildPointError::OtherRun);
+        return Err(ResetTargetError::OtherRun(build_id.into()));
     }
     Ok((point.run_id, point.first_workflow_task_completed_id))
 }

@@ -3,7 +3,7 @@
 use everspan_clock::now;
 use everspan_history::{
     HistoryPager,
-    reset::{TaskSearch, build_point},
+    reset::{ResetTargetError, TaskSearch, build_point},
 };
 use everspan_meta::{BatchOrder, BatchTarget};
 use everspan_proto::{
@@ -115,7 +115,7 @@ impl<R: Rpcs> ResetRun<'_, R> {
                 false => pager.forward(|call| async move { rpcs.call(&call, server).await }).await,
             };
             let Some(events) = page.map_err(no_history)? else {
-                return search.fallback.ok_or_else(no_workflow_task);
+                return search.fallback().map_err(no_point);
             };
             if let Some(event) = search.find(&events) {
                 return Ok(event);
@@ -134,17 +134,15 @@ impl<R: Rpcs> ResetRun<'_, R> {
         let info = described.workflow_execution_info.unwrap_or_default();
         let current = info.execution.unwrap_or_default().run_id;
         let points = info.auto_reset_points.unwrap_or_default().points;
-        let point = build_point(points, build, Some(now()), only_current.then_some(&*current));
-        let (run_id, event) = point.map_err(|why| {
-            Status::failed_precondition(format!("the reset point of build {build} {why}"))
-        })?;
+        let point = build_point(points, build, now(), only_current.then_some(&*current));
+        let (run_id, event) = point.map_err(no_point)?;
         self.execution.run_id = run_id;
         Ok(event)
     }
 }
 
-fn no_workflow_task() -> Status {
-    Status::failed_precondition("the run has no workflow task to reset to")
+fn no_point(why: ResetTargetError) -> Status {
+    Status::failed_precondition(why.to_string())
 }
 
 /// A missing history counts as a failure of the reset, unlike a closed execution.
@@ -201,13 +199,14 @@ mod tests {
         let rpcs = ScriptedRpcs::new([(FORWARDS, answer(&first)), (FORWARDS, answer(&second))]);
         assert_eq!(first_task(&rpcs).unwrap(), 4);
         assert_eq!(rpcs.left(), 0);
-        let open = page(&[(1, WorkflowExecutionStarted), (2, WorkflowTaskScheduled)], "");
+        let open = page(&[(2, WorkflowTaskScheduled), (3, EventType::WorkflowTaskStarted)], "");
         assert_eq!(first_task(&ScriptedRpcs::new([(FORWARDS, answer(&open))])).unwrap(), 3);
     }
 
     #[test]
     fn nothing_to_reset_to_is_a_failure() {
-        for lost in [Err(Status::not_found("gone")), answer(&page(&[], ""))] {
+        let scheduled = answer(&page(&[(2, EventType::WorkflowTaskScheduled)], ""));
+        for lost in [Err(Status::not_found("gone")), answer(&page(&[], "")), scheduled] {
             let refusal = first_task(&ScriptedRpcs::new([(FORWARDS, lost)])).unwrap_err();
             assert_eq!(refusal.code(), Code::FailedPrecondition);
         }
