@@ -12,13 +12,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use everspan_history::HistoryPager;
 use everspan_proto::{
     command::{
         Command, CompleteWorkflowExecutionCommandAttributes, ScheduleActivityTaskCommandAttributes,
         StartTimerCommandAttributes, command::Attributes,
     },
     common::{ActivityType, Payload, Payloads, WorkflowExecution, WorkflowType},
-    enums::{CommandType, EventType},
+    enums::{CommandType, EventType, HistoryEventFilterType},
     history::{History, HistoryEvent},
     taskqueue::TaskQueue,
     workflowservice::{self as api, workflow_service_client::WorkflowServiceClient},
@@ -503,22 +504,29 @@ async fn new_signals(client: &impl Caller, task: WorkflowTask) -> Result<u64, St
         e.event_type() == EventType::WorkflowExecutionSignaled && news.contains(&e.event_id)
     };
     let first = History::decode(task.history).map_err(|e| Status::internal(e.to_string()))?;
-    let (mut page, mut next) = (Some(first), task.next_page_token);
-    let mut new = 0;
-    loop {
-        new += page.iter().flat_map(|h| &h.events).filter(|e| is_new(e)).count() as u64;
-        if next.is_empty() {
-            return Ok(new);
+    let mut new = first.events.iter().filter(|e| is_new(e)).count();
+    if !task.next_page_token.is_empty() {
+        let mut pager =
+            HistoryPager::new(NAMESPACE, task.workflow_execution.unwrap_or_default(), 0);
+        pager.request.next_page_token = task.next_page_token;
+        while let Some(events) = pager.forward(|request| client.call(request)).await? {
+            new += events.iter().filter(|e| is_new(e)).count();
         }
-        let request = api::GetWorkflowExecutionHistoryRequest {
-            namespace: NAMESPACE.into(),
-            execution: task.workflow_execution.clone(),
-            next_page_token: next,
-            ..Default::default()
-        };
-        let answer = client.call(request).await?;
-        (page, next) = (answer.history, answer.next_page_token);
     }
+    Ok(new as u64)
+}
+
+/// Waits for a workflow's last event, like the SDKs.
+pub(crate) async fn await_close(client: &Client, run: WorkflowExecution) -> Result<(), Status> {
+    let mut pager = HistoryPager::new(NAMESPACE, run, 0);
+    pager.request.wait_new_event = true;
+    pager.request.set_history_event_filter_type(HistoryEventFilterType::CloseEvent);
+    let call = |request: api::GetWorkflowExecutionHistoryRequest| async move {
+        let reply = client.clone().get_workflow_execution_history(polling(request)).await;
+        reply.map(tonic::Response::into_inner)
+    };
+    while pager.forward(call).await?.is_some_and(|events| events.is_empty()) {}
+    Ok(())
 }
 
 pub(crate) async fn work_on_activities(shared: Arc<Shared>, client: impl Caller) {

@@ -9,14 +9,12 @@ use std::{
 };
 
 use clap::Args;
-use everspan_proto::{
-    common::WorkflowExecution, enums::HistoryEventFilterType, workflowservice as api,
-};
+use everspan_proto::{common::WorkflowExecution, workflowservice as api};
 use tokio::task::JoinSet;
 
 use crate::{
     Result,
-    load::{Client, Load, NAMESPACE, Scenario, Shared, connect, polling},
+    load::{Client, Load, NAMESPACE, Scenario, Shared, await_close, connect},
     server::{self, Place, Server},
 };
 
@@ -109,28 +107,10 @@ impl Waiting {
     }
 }
 
-/// Waits for a workflow's last event, like the SDKs. Each call waits for a while, until one returns it.
-async fn result_of(mut client: Client, workflow_id: String, errors: Arc<AtomicU64>) {
-    let mut request = api::GetWorkflowExecutionHistoryRequest {
-        namespace: NAMESPACE.into(),
-        execution: Some(WorkflowExecution { workflow_id, run_id: String::new() }),
-        wait_new_event: true,
-        history_event_filter_type: HistoryEventFilterType::CloseEvent as i32,
-        ..Default::default()
-    };
-    loop {
-        match client.get_workflow_execution_history(polling(request.clone())).await {
-            Ok(answer) => {
-                let answer = answer.into_inner();
-                if answer.history.is_some_and(|history| !history.events.is_empty()) {
-                    return;
-                }
-                request.next_page_token = answer.next_page_token;
-            }
-            Err(_) => {
-                errors.fetch_add(1, Ordering::Relaxed);
-                tokio::time::sleep(LOOK).await;
-            }
-        }
+async fn result_of(client: Client, workflow_id: String, errors: Arc<AtomicU64>) {
+    let execution = WorkflowExecution { workflow_id, run_id: String::new() };
+    while await_close(&client, execution.clone()).await.is_err() {
+        errors.fetch_add(1, Ordering::Relaxed);
+        tokio::time::sleep(LOOK).await;
     }
 }

@@ -15,14 +15,14 @@ use everspan_proto::{
         command::Attributes,
     },
     common::{WorkflowExecution, WorkflowType},
-    enums::{CommandType, HistoryEventFilterType},
+    enums::CommandType,
     taskqueue::TaskQueue,
     workflowservice::{self as api, workflow_service_client::WorkflowServiceClient},
 };
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use crate::load::polling;
+use crate::load::{await_close, polling};
 
 type Client = WorkflowServiceClient<Channel>;
 
@@ -97,21 +97,7 @@ async fn one(client: &mut Client, workflow_id: String, queue: &str) -> Result<()
         ..api::StartWorkflowExecutionRequest::default()
     };
     let run_id = client.start_workflow_execution(request).await?.into_inner().run_id;
-    let mut request = api::GetWorkflowExecutionHistoryRequest {
-        namespace: NAMESPACE.into(),
-        execution: Some(WorkflowExecution { workflow_id, run_id }),
-        wait_new_event: true,
-        history_event_filter_type: HistoryEventFilterType::CloseEvent.into(),
-        ..api::GetWorkflowExecutionHistoryRequest::default()
-    };
-    loop {
-        let asked = client.get_workflow_execution_history(polling(request.clone()));
-        let answer = asked.await?.into_inner();
-        if answer.history.is_some_and(|history| !history.events.is_empty()) {
-            return Ok(());
-        }
-        request.next_page_token = answer.next_page_token;
-    }
+    await_close(client, WorkflowExecution { workflow_id, run_id }).await
 }
 
 /// Handles workflow tasks. The first task of a workflow starts its timer, the second closes it.
