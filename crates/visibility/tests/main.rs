@@ -10,5 +10,6 @@ mod literals;
 mod merge;
 mod now;
 mod planner;
+mod reads;
 mod sums;
 mod table;
