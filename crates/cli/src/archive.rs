@@ -2,44 +2,31 @@
 
 mod recover;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use everspan_admin_api::{
     AbandonArchiveRequest, ArchiveStatus, GetArchiveRequest, SetArchiveRetentionRequest,
     TakeOverArchiveRequest,
 };
 use everspan_client::{
-    connect::{self, Client, NodeArgs, user_message},
+    connect::{self, Client, user_message},
     output::{cells, say, table},
     terminal::escape,
 };
 
 use crate::{
     backup::progress::megabytes, confirm::CommandTarget, matching_runs::runs,
-    namespace::NamespaceFlag,
+    namespace::NamespaceCommandArgs,
 };
 
 /// What people type for no end.
 const FOR_EVER: &str = "forever";
 
 /// Flags of `everspan archive`.
-#[derive(Debug, Args)]
-pub(crate) struct ArchiveArgs {
-    /// Which node to ask.
-    #[command(flatten)]
-    node: NodeArgs,
-    #[command(flatten)]
-    namespace: NamespaceFlag,
-    /// Print JSON
-    #[arg(long, global = true)]
-    json: bool,
-    /// What to do.
-    #[command(subcommand)]
-    command: ArchiveCommand,
-}
+pub(crate) type ArchiveArgs = NamespaceCommandArgs<ArchiveCommand>;
 
 /// The subcommands of `everspan archive`.
 #[derive(Debug, Subcommand)]
-enum ArchiveCommand {
+pub(crate) enum ArchiveCommand {
     /// Show the archive's location, its contents, and the pending runs
     Status,
     /// Set how long the archive keeps runs after their close. Older days expire at once. A longer retention brings them

@@ -4,10 +4,25 @@
 
 use std::io::Write;
 
-use clap::{Arg, Args, error::ErrorKind};
+use clap::{Arg, Args, Subcommand, error::ErrorKind};
+use everspan_client::connect::NodeArgs;
 
 pub(crate) const VARIABLE: &str = "TEMPORAL_NAMESPACE";
 const DEFAULT: &str = "default";
+
+/// Flags of a group of commands about one namespace.
+#[derive(Debug, Args)]
+pub(crate) struct NamespaceCommandArgs<C: Subcommand> {
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
+    #[command(flatten)]
+    pub(crate) namespace: NamespaceFlag,
+    /// Print JSON
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+    #[command(subcommand)]
+    pub(crate) command: C,
+}
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct NamespaceFlag {

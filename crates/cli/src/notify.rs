@@ -1,35 +1,23 @@
 //! `everspan notify`: webhooks and Slack messages about workflows.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use everspan_admin_api::{
     AddSubscriptionRequest, AddedSubscription, ListSubscriptionsRequest, SubscriptionInfo,
     SubscriptionRequest,
 };
 use everspan_client::{
-    connect::{self, Client, NodeArgs, user_message},
+    connect::{self, Client, user_message},
     output::{cells, say, table},
     terminal::escape,
 };
 
-use crate::{backup::progress::inform, namespace::NamespaceFlag};
+use crate::{backup::progress::inform, namespace::NamespaceCommandArgs};
 
 /// Flags of `everspan notify`.
-#[derive(Debug, Args)]
-pub(crate) struct NotifyArgs {
-    /// Which node to ask.
-    #[command(flatten)]
-    node: NodeArgs,
-    #[command(flatten)]
-    namespace: NamespaceFlag,
-    /// Print JSON
-    #[arg(long, global = true)]
-    json: bool,
-    #[command(subcommand)]
-    command: NotifyCommand,
-}
+pub(crate) type NotifyArgs = NamespaceCommandArgs<NotifyCommand>;
 
 #[derive(Debug, Subcommand)]
-enum NotifyCommand {
+pub(crate) enum NotifyCommand {
     /// Subscribe a URL to events, and print the secret that signs them
     Add {
         /// The receiver, or - to read it from standard input

@@ -19,7 +19,7 @@ const NAMESAKE: &str = "If you deleted a namespace of this name, it has its own 
     STORE` lists it, and gives it to a namespace without archival";
 
 #[derive(Debug, Args)]
-pub(super) struct UndeleteFlags {
+pub(crate) struct UndeleteFlags {
     /// Only the runs of this workflow ID
     #[arg(long, short = 'w', value_name = "ID", value_parser = not_blank, conflicts_with = "query")]
     workflow_id: Option<String>,
@@ -35,7 +35,7 @@ pub(super) struct UndeleteFlags {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct AttachFlags {
+pub(crate) struct AttachFlags {
     /// The archive's folder, URI/NAMESPACE_ID. For a URI alone, the command lists its archives
     #[arg(value_name = "FOLDER", value_parser = not_blank)]
     folder: String,
@@ -51,7 +51,7 @@ pub(super) struct AttachFlags {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct GiveUpFlags {
+pub(crate) struct GiveUpFlags {
     /// The day in the name of the damaged object, such as 2026-12-31
     #[arg(value_name = "DAY")]
     day: String,
