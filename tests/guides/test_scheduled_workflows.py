@@ -73,8 +73,12 @@ async def test_backfill_a_scheduled_workflow(node: Node) -> None:
             )
         )
         await node.midway()
-        shown = await described(handle, lambda d: d.info.num_actions >= 5, "five actions")
-        assert len({a.action.workflow_id for a in shown.info.recent_actions}) == 5
+
+        def backfilled(shown: Any) -> list[str]:
+            return [a.action.workflow_id for a in shown.info.recent_actions if a.scheduled_at < now]
+
+        ids = backfilled(await described(handle, lambda d: len(backfilled(d)) >= 5, "five actions"))
+        assert len(ids) == len(set(ids)) == 5
         await handle.delete()
 
 
