@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
+import requests
 from temporalio import workflow
 from temporalio.api.workflowservice import v1 as api
 from temporalio.client import Client, WorkflowUpdateStage
 from temporalio.contrib.workflow_streams import WorkflowStream
 from temporalio.service import RetryConfig, RPCError
 
-from harness import process
+from harness import process, run_everspan
 from helpers import working
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 
@@ -24,6 +27,7 @@ class Agent:
     @workflow.init
     def __init__(self) -> None:
         self.stream = WorkflowStream()
+        self.is_released = False
 
     @workflow.run
     async def run(self) -> None:
@@ -31,7 +35,11 @@ class Agent:
 
     @workflow.update
     async def hang(self, _: dict) -> None:
-        await workflow.wait_condition(lambda: False)
+        await workflow.wait_condition(lambda: self.is_released)
+
+    @workflow.signal
+    def release(self) -> None:
+        self.is_released = True
 
     @workflow.update
     def approve(self) -> str:
@@ -53,7 +61,7 @@ async def fill(client: Client, name: str, count: int, refusal: str) -> None:
 
 @pytest.mark.parametrize(
     ("in_flight_max", "total_max", "polls", "refusal"),
-    [(10, 2000, 10, "in-flight"), (100, 20, 19, "total number")],
+    [(2, 2000, 20, "in-flight"), (100, 20, 19, "total number")],
 )
 @pytest.mark.parametrize("is_reset", [False, True])
 async def test_readers_who_left(
@@ -82,3 +90,30 @@ async def test_readers_who_left(
                 await agent.query(Agent.is_there)
             assert await agent.execute_update(Agent.approve) == "approved"
             await fill(client, "hang", min(in_flight_max, total_max - polls - 1), refusal)
+
+
+async def test_blocked_updates_make_a_run_stuck(tmp_path: Path) -> None:
+    def stuck() -> list[dict]:
+        done = run_everspan("stuck", "--address", server.address, "-n", "default", "--json")
+        return json.loads(done.stdout)["groups"]
+
+    server = process(tmp_path)
+    server.environment = {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "1000"}
+    with server:
+        client = await Client.connect(server.address, retry_config=RetryConfig(max_retries=1))
+        async with working(client, "q", [Agent]):
+            agent = await client.start_workflow(Agent.run, id="agent", task_queue="q")
+            for _ in range(12):
+                await agent.start_update(POLL, {}, wait_for_stage=WorkflowUpdateStage.ACCEPTED)
+            await fill(client, "hang", 10, "in-flight")
+        await eventually(stuck, "the verdict")
+        server.restart()
+        client = await Client.connect(server.address)
+        [line] = await eventually(stuck, "the verdict after a restart")
+        assert (line["cause"], line["subject"]) == ("updates_blocked", "Agent")
+        assert [run.id async for run in client.list_workflows(line["filter"])] == ["agent"]
+        page = requests.get(f"http://{server.http}/ui/default/workflows/agent", timeout=30)
+        assert "Let their handlers end" in page.text
+        async with working(client, "q", [Agent]):
+            await client.get_workflow_handle("agent").signal(Agent.release)
+            await eventually(lambda: not stuck(), "the end of the verdict")

@@ -141,6 +141,8 @@ pub const SPLIT_HEADS: u8 = 14;
 pub const REQUEST_INDEX: u8 = 14;
 /// First protocol in which failed runs have a record of their failure, and shards report stuck runs by error.
 pub const FAILURE_RECORDS: u8 = 14;
+/// First protocol in which a run records the updates that block others, and shards report it as stuck.
+pub const BLOCKED_UPDATES: u8 = 14;
 /// First protocol in which logs count their writes, and a node that lost its log returns as a new incarnation.
 pub const INCARNATIONS: u8 = 14;
 /// First protocol in which shards index task queues, and custom attributes that are numbers or times.

@@ -60,8 +60,7 @@ impl Transaction<'_> {
         }
         self.settle_permits();
         let cancel_commands = self.take_cancel_commands();
-        let long = self.ctx.limits.unpolled_task_wait_max;
-        let long_attempt_at = self.state.report_problems(self.ctx.now, long);
+        let long_attempt_at = self.state.report_problems(self.ctx.now, self.ctx.limits);
         let long_attempt_at = long_attempt_at.filter(|_| self.state.is_running());
         let late_workers_at = self.state.next_worker_check(self.ctx.now);
         let info = &mut self.state.info;

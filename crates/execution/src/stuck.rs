@@ -29,6 +29,8 @@ pub enum FailingPart {
     WorkflowCode,
     /// A Nexus operation. Since [`everspan_types::wire::VERDICTS`].
     Operation,
+    /// New updates. Since [`everspan_types::wire::BLOCKED_UPDATES`].
+    Updates,
 }
 
 /// Something in a run that keeps failing.
@@ -128,7 +130,7 @@ impl RunDependency {
     }
 }
 
-/// What keeps failing in a run: its code, and each activity and operation.
+/// What keeps failing in a run: its code, its updates, and each activity and operation.
 #[must_use]
 pub fn stuck_reasons(state: &State) -> Vec<StuckReason> {
     let fields = &state.info.search_attributes.indexed_fields;
@@ -155,7 +157,16 @@ pub fn stuck_reasons(state: &State) -> Vec<StuckReason> {
             activity_id: String::new(),
         })
     });
-    failing_code(state).into_iter().chain(activities).chain(operations).collect()
+    let blocked = state.blocking_updates().map(|(_, since)| since).max();
+    let updates =
+        blocked.filter(|_| state.has_problem(failing::UPDATES)).map(|since| StuckReason {
+            since: state.wall_clock(since),
+            part: FailingPart::Updates,
+            name: state.info.workflow_type.clone(),
+            detail: String::new(),
+            activity_id: String::new(),
+        });
+    failing_code(state).into_iter().chain(activities).chain(operations).chain(updates).collect()
 }
 
 /// The first of a run's [`stuck_reasons`] for each part and name, with the cause of its error. Leaves out those that no
@@ -174,6 +185,7 @@ pub fn stuck_errors<'a>(
             FailingPart::Activity => activities.remove(&reason.name),
             FailingPart::Operation => operations.remove(&reason.name),
             FailingPart::WorkflowCode => state.code_cause(),
+            FailingPart::Updates => None,
         }?;
         state.has_problem(&format!("{}{cause}", failing::ERROR)).then_some((reason, cause))
     });

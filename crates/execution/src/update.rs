@@ -35,7 +35,7 @@ use crate::{
         callback::{CALLBACKS_MAX, UPDATE_CALLBACKS_MAX},
         link,
     },
-    state::{State, registry::Stage},
+    state::{State, Streak, registry::Stage},
     transaction::Transaction,
 };
 
@@ -44,6 +44,8 @@ use crate::{
 const ATTEMPT_MAX: i32 = 3;
 /// Polls of streams leave this fraction of a run's updates to others.
 const RESERVE_DIVISOR: usize = 20;
+/// A run has room for this many times as many polls as other updates. The next item enters the history once for each.
+const POLLS_FACTOR: usize = 10;
 
 /// True for a poll of a workflow stream. It stays in flight after its reader has left, so limits count it apart.
 #[must_use]
@@ -135,6 +137,15 @@ impl Transaction<'_> {
         Ok(())
     }
 
+    /// Records that the updates which these events accepted have made the run refuse another.
+    pub fn record_blocking_updates(&mut self, event_ids: &[i64]) {
+        for event_id in event_ids {
+            self.state
+                .streaks
+                .insert(*event_id, Streak { since: self.ctx.now, ..Streak::default() });
+        }
+    }
+
     /// Attaches the callbacks of a repeated call to its update.
     fn attach_to_update(&mut self, id: &str, request: &Request) -> Result<()> {
         let callbacks = &request.completion_callbacks;
@@ -208,14 +219,14 @@ impl Transaction<'_> {
         };
         let admitted = self.state.registry.alive().filter_map(|(_, p)| p.request.as_ref());
         let polls = accepted_polls + admitted.filter(|request| is_stream_poll(request)).count();
-        let (in_flight, reserve) = match is_stream_poll(request) {
-            true => (polls, limits.updates_max / RESERVE_DIVISOR),
-            false => (self.state.updates_in_flight().saturating_sub(polls), 0),
+        let max = limits.updates_in_flight_max;
+        let (in_flight, max, reserve) = match is_stream_poll(request) {
+            true => (polls, max.saturating_mul(POLLS_FACTOR), limits.updates_max / RESERVE_DIVISOR),
+            false => (self.state.updates_in_flight().saturating_sub(polls), max, 0),
         };
-        if in_flight >= limits.updates_in_flight_max {
+        if in_flight >= max {
             return Err(exhausted(format!(
-                "limit on number of concurrent in-flight updates has been reached ({})",
-                limits.updates_in_flight_max
+                "limit on number of concurrent in-flight updates has been reached ({max})"
             )));
         }
         self.check_updates_total(reserve)?;

@@ -32,6 +32,8 @@ pub enum StuckCause {
     PlacesHeld,
     /// It has granted none for so long that somebody should look, whatever its holders wait for.
     LineStalled,
+    /// Workflows of the type that the subject names refuse updates, since too many of theirs do not complete.
+    UpdatesBlocked,
 }
 
 impl StuckCause {
@@ -49,6 +51,7 @@ impl StuckCause {
             Self::Deadlock => "deadlock",
             Self::PlacesHeld => "places_held",
             Self::LineStalled => "line_stalled",
+            Self::UpdatesBlocked => "updates_blocked",
         }
     }
 
@@ -183,6 +186,10 @@ impl StuckGroup {
             StuckCause::PlacesHeld | StuckCause::LineStalled => (
                 "The line of concurrency limit ".to_owned(),
                 format!(" does not move; its holders{detail}"),
+            ),
+            StuckCause::UpdatesBlocked => (
+                "Updates of ".to_owned(),
+                " are blocked by earlier ones that do not complete".to_owned(),
             ),
             StuckCause::NoLeader => ("Shard ".to_owned(), " has no leader".to_owned()),
             StuckCause::WorkersBusy => {

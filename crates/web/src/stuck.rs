@@ -39,6 +39,9 @@ pub(crate) fn hint(group: &StuckGroup) -> Sentence {
         StuckCause::WorkerGone => {
             "Without a heartbeat timeout, only that timeout ends the attempt of a lost worker"
         }
+        StuckCause::UpdatesBlocked => {
+            "Let their handlers end, or raise limits.updates_in_flight_max"
+        }
         StuckCause::WorkersBusy => "Start more workers, or let each take more tasks at a time",
         _ if !group.version.is_empty() => {
             "Start such a worker for this queue, or send the work to another version"

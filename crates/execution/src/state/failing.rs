@@ -11,7 +11,7 @@ use everspan_proto::{
     failure::{Failure, failure::FailureInfo},
 };
 use everspan_types::{
-    Time,
+    Limits, Time,
     failure::{self, FailureRecord},
 };
 
@@ -31,6 +31,8 @@ pub const CODE: &str = "category=WorkflowCodeFailed";
 pub const OPERATIONS: &str = "category=NexusOperationFailed";
 /// The value of runs with an attempt that has run for long. They are stuck only if its worker is gone.
 pub const LONG_ATTEMPTS: &str = "category=LongAttempt";
+/// The value of runs that refuse updates, since too many of theirs do not complete.
+pub const UPDATES: &str = "category=UpdatesBlocked";
 /// The value of schedules that skip starts behind a workflow.
 pub const SKIPS: &str = "category=ScheduleSkips";
 /// Start of the values that name a type of activity.
@@ -140,9 +142,10 @@ impl State {
         list.is_some_and(|list| list.contains(&json_string(value)))
     }
 
-    /// Updates the attribute. Call it at the end of each change, before the changed rows are taken. An attempt is long
-    /// after `long`. Returns when the run must wake because the next one will be, by the node's clock.
-    pub(crate) fn report_problems(&mut self, now: Time, long: Duration) -> Option<Time> {
+    /// Updates the attribute. Call it at the end of each change, before the changed rows are taken. Returns when
+    /// the run must wake because an attempt or a block of updates will have lasted for long, by the node's clock.
+    pub(crate) fn report_problems(&mut self, now: Time, limits: &Limits) -> Option<Time> {
+        let long = limits.unpolled_task_wait_max;
         self.drop_ended_streaks();
         let is_reported = self.info.search_attributes.indexed_fields.contains_key(ATTRIBUTE);
         let long_at = |activity: &Activity| {
@@ -170,11 +173,17 @@ impl State {
             let (activities, operations) = (self.activity_causes(), self.operation_causes());
             add(CATEGORY, TYPE, activities.keys().map(String::as_str).collect());
             add(OPERATIONS, OPERATION, operations.keys().map(String::as_str).collect());
-            let long = self.activities.values().filter(|activity| is_long(activity));
-            let workers: BTreeSet<&str> = long.filter_map(worker).collect();
+            let slow = self.activities.values().filter(|activity| is_long(activity));
+            let workers: BTreeSet<&str> = slow.filter_map(worker).collect();
             let is_new = |a: &&Activity| worker(a).is_some_and(|name| !workers.contains(name));
             next = self.activities.values().filter(is_new).filter_map(long_at).min();
             add(LONG_ATTEMPTS, WORKER, workers);
+            if self.blocking_updates().count() >= limits.updates_in_flight_max {
+                match self.blocking_updates().map(|(_, since)| since + long).max() {
+                    Some(at) if at <= now => words.push(UPDATES.to_owned()),
+                    at => next = next.into_iter().chain(at).min(),
+                }
+            }
             let code = self.code_cause();
             words.extend(code.is_some().then(|| CODE.to_owned()));
             let causes = activities.values().chain(operations.values()).chain(&code);

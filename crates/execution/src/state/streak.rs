@@ -1,5 +1,7 @@
 //! Failures in a row: when they began, and how many there were. Only a run that fails has such rows.
 
+use std::collections::BTreeMap;
+
 use everspan_proto::{
     enums::{ApplicationErrorCategory, TimeoutType},
     failure::{Failure, failure::FailureInfo},
@@ -17,7 +19,7 @@ use crate::convert::camel;
 const WORKFLOW_TASKS: i64 = 0;
 
 /// Failures in a row of one activity or of a run's workflow tasks, or the starts that a schedule skipped behind one
-/// workflow. Since [`everspan_types::wire::VERDICTS`].
+/// workflow. Since [`everspan_types::wire::VERDICTS`]. An open update has one once it has blocked another.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Streak {
     /// Time of the first one, by the run's clock.
@@ -88,11 +90,24 @@ impl State {
         }
     }
 
-    /// Drops the streaks of activities that have closed or were reset, and all streaks of a closed run.
+    /// The open updates that have blocked another: the event that accepted each, and when it first did.
+    pub(crate) fn blocking_updates(&self) -> impl Iterator<Item = (i64, Time)> {
+        let open = self.updates.unfinished().filter(|update| update.is_open());
+        open.filter_map(|u| {
+            Some((u.accepted_event_id, self.streaks.get(&u.accepted_event_id)?.since))
+        })
+    }
+
+    /// Drops the streaks of activities and updates that have closed or were reset, and all streaks of a closed run.
     pub(crate) fn drop_ended_streaks(&mut self) {
+        if self.streaks.is_empty() {
+            return;
+        }
+        let updates: BTreeMap<i64, Time> = self.blocking_updates().collect();
         let goes_on = |key: &i64| {
             let is_retried = self.activities.get(key).is_some_and(|activity| activity.attempt > 1);
-            self.info.close_time.is_none() && (*key == WORKFLOW_TASKS || is_retried)
+            self.info.close_time.is_none()
+                && (*key == WORKFLOW_TASKS || is_retried || updates.contains_key(key))
         };
         let keys = self.streaks.iter().map(|(key, _)| *key);
         for key in keys.filter(|key| !goes_on(key)).collect::<Vec<_>>() {

@@ -296,6 +296,7 @@ pub(super) fn cause_of(part: FailingPart) -> StuckCause {
         FailingPart::Activity => StuckCause::ActivityFails,
         FailingPart::Operation => StuckCause::OperationFails,
         FailingPart::WorkflowCode => StuckCause::CodeFails,
+        FailingPart::Updates => StuckCause::UpdatesBlocked,
     }
 }
 
@@ -304,6 +305,9 @@ fn fails(what: (FailingPart, String), detail: String, count: u64, since: Time) -
     let filter = match part {
         FailingPart::Activity => problem(failing::TYPE, &subject),
         FailingPart::Operation => problem(failing::OPERATION, &subject),
+        FailingPart::Updates => {
+            format!("WorkflowType = {} AND {}", quoted(&subject), problem(failing::UPDATES, ""))
+        }
         FailingPart::WorkflowCode => {
             let (name, code) = (quoted(&subject), problem(failing::CODE, ""));
             let either = format!("({code} OR TemporalReportedProblems IS NOT NULL)");

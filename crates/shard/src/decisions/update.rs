@@ -17,7 +17,7 @@ use everspan_proto::{
     update::{Outcome as UpdateOutcome, UpdateRef, WaitPolicy, outcome::Value},
     workflowservice as api,
 };
-use everspan_types::{Error, Result, Time};
+use everspan_types::{Error, Result, Time, wire::BLOCKED_UPDATES};
 
 use crate::{
     call::{Call, Reply, Request, multi_operation},
@@ -62,7 +62,12 @@ impl Run {
         let earlier = update.map_or(Ok(None), |r| self.find_acceptor(shard, now, r))?;
         if earlier.is_none() {
             let polls = self.accepted_polls(shard, out)?;
-            self.change(shard, now, out, |t| t.admit_update(&request, polls))?;
+            let admitted = self.change(shard, now, out, |t| t.admit_update(&request, polls));
+            if matches!(admitted, Err(Error::ResourceExhausted { .. })) && !is_stream_poll(&request)
+            {
+                self.record_blocking_updates(shard, now, out)?;
+            }
+            admitted?;
         }
         let update_id = request.meta.unwrap_or_default().update_id;
         let until = now + WAIT_MAX;
@@ -87,6 +92,27 @@ impl Run {
         // That run is closed, so the update has its outcome.
         let reached = earlier.update_reached(shard, out, &waiter.update_id);
         earlier.update_reply(&waiter, reached).map(Some)
+    }
+
+    /// Marks the accepted updates if they alone fill the limit. Call it after [`Self::accepted_polls`].
+    fn record_blocking_updates(
+        &mut self,
+        shard: &mut Shard,
+        now: Time,
+        out: &mut Outcome,
+    ) -> Result<()> {
+        let open = self.state.updates.unfinished().filter(|update| update.is_open());
+        let mut event_ids: Vec<i64> = open.map(|update| update.accepted_event_id).collect();
+        event_ids.retain(|id| self.stream_polls.get(id) == Some(&false));
+        let is_full = event_ids.len() >= shard.limits.updates_in_flight_max;
+        event_ids.retain(|id| self.state.streaks.get(id).is_none());
+        if !is_full || event_ids.is_empty() || shard.protocol.get() < BLOCKED_UPDATES {
+            return Ok(());
+        }
+        self.change(shard, now, out, |t| {
+            t.record_blocking_updates(&event_ids);
+            Ok(())
+        })
     }
 
     /// The number of open updates that poll a stream. Only the history has their names, so it is 0 below the limit.

@@ -41,8 +41,8 @@ const TASKS_LISTED: usize = 1_024;
 
 /// Finds the runs that [`StuckRuns`] keeps, also those without a workflow.
 fn marked_runs() -> String {
-    use failing::{ATTRIBUTE, CATEGORY, CODE, LONG_ATTEMPTS, OPERATIONS, SKIPS};
-    let own = [CATEGORY, CODE, OPERATIONS, LONG_ATTEMPTS, SKIPS];
+    use failing::{ATTRIBUTE, CATEGORY, CODE, LONG_ATTEMPTS, OPERATIONS, SKIPS, UPDATES};
+    let own = [CATEGORY, CODE, OPERATIONS, LONG_ATTEMPTS, SKIPS, UPDATES];
     let own = own.map(|category| format!("{ATTRIBUTE} = '{category}'")).join(" OR ");
     format!(
         "({own} OR TemporalReportedProblems = 'category=WorkflowTaskFailed' \

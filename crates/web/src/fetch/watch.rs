@@ -32,16 +32,13 @@ const RECENT: i32 = 50;
 /// Events in which the reason of an end is.
 const LAST: i32 = 10;
 
-/// The server's verdicts on a workflow. One without pending work needs no question.
+/// The server's verdicts on a workflow. A closed one needs no question.
 pub(crate) async fn verdicts(
     visit: &Visit,
     run: &RunName,
     described: &api::DescribeWorkflowExecutionResponse,
 ) -> Vec<RunVerdict> {
-    let has_work = described.pending_workflow_task.is_some()
-        || !described.pending_activities.is_empty()
-        || !described.pending_nexus_operations.is_empty();
-    if !has_work {
+    if described.workflow_execution_info.as_ref().is_none_or(|info| info.close_time.is_some()) {
         return Vec::new();
     }
     visit.run_verdicts(&run.namespace, RpcSubject::Workflow, (&run.id, &run.run)).await

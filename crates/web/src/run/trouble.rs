@@ -44,7 +44,7 @@ pub(crate) struct FailingActivity {
 /// What keeps a run from going on.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Obstacle {
-    /// Its workers are missing, gone or busy.
+    /// Its workers are missing, gone or busy, or complete none of its updates.
     Workers(StuckGroup),
     Activity(FailingActivity),
     /// An activity waits for something by failing with a benign error.
@@ -215,9 +215,10 @@ fn judged(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
             Obstacle::Code(decoded.unwrap_or(detail), same.map(failure::whole).unwrap_or_default())
         }
         StuckCause::OperationFails => Obstacle::Operation(group.subject.clone(), detail),
-        StuckCause::NoWorker | StuckCause::WorkerGone | StuckCause::WorkersBusy => {
-            Obstacle::Workers(group.clone())
-        }
+        StuckCause::NoWorker
+        | StuckCause::WorkerGone
+        | StuckCause::WorkersBusy
+        | StuckCause::UpdatesBlocked => Obstacle::Workers(group.clone()),
     };
     Some(Trouble { obstacle, since: group.since, is_stuck: group.cause.is_stuck() })
 }
