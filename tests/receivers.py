@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import ssl
 import threading
 import time
 from collections.abc import Callable
@@ -28,9 +29,11 @@ class Received:
 class Receiver(ThreadingHTTPServer):
     request_queue_size = 128
 
-    def __init__(self, status: int | None = 200) -> None:
+    def __init__(self, status: int | None = 200, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
-        self.origin = f"http://127.0.0.1:{self.server_port}"
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+        self.origin = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
         self.url = f"{self.origin}/{TOKEN}"
         self.secret = ""
         # The status for a body. With None, the request gets no answer.

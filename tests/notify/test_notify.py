@@ -6,6 +6,7 @@ import base64
 import json
 import pathlib
 import re
+import ssl
 import urllib.parse
 import uuid
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ import requests
 from standardwebhooks import Webhook, WebhookVerificationError
 from temporalio.client import Client
 
+from certificates import Authority
 from harness import Process, admin_key_setting, process, run_everspan
 from notified import PAYLOAD, notify, numbered, orders, subscribe, waiting
 from polling import becomes, until
@@ -220,3 +222,24 @@ def test_roles_credentials_and_bad_input(tmp_path: pathlib.Path) -> None:
     assert all(f"{verb}Subscription" in audit for verb in ("Add", "Test", "Remove"))
     everything = "".join([*shown, audit, own.log.read_text()])
     assert TOKEN not in everything and receiver.secret not in everything and not unlisted.requests
+
+
+async def test_only_a_trusted_https_receiver_gets_events(tmp_path: pathlib.Path) -> None:
+    def receiver_of(authority: str) -> Receiver:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(*Authority(tmp_path / authority).issue("receiver"))
+        return Receiver(tls=tls)
+
+    own = process(tmp_path)
+    own.environment = {
+        "EVERSPAN_NEXUS_ALLOWED_ADDRESSES": "https://127.0.0.1:*",
+        "SSL_CERT_FILE": str(tmp_path / "known/ca.pem"),
+    }
+    with receiver_of("known") as trusted, receiver_of("other") as unknown, own:
+        subscribe(own.address, trusted)
+        subscribe(own.address, unknown, "--name=unknown")
+        await orders(own.address, ["order"])
+        becomes(trusted.workflows, ["order"])
+        done = run_everspan("notify", "test", "unknown", "--address", own.address)
+        assert done.returncode == 1 and "certificate" in done.stdout + done.stderr
+        assert not unknown.requests

@@ -8,6 +8,7 @@ import pathlib
 from urllib.parse import urlsplit
 
 import pytest
+from temporalio.client import Client
 
 from cluster_commands import works
 from nodes import cluster
@@ -36,6 +37,27 @@ async def test_a_split_a_merge_and_the_loss_of_the_sender(tmp_path: pathlib.Path
         await orders(address, ids[40:])
         becomes(lambda: waiting(address), 0)
         assert receiver.workflows() == ids
+
+
+async def test_a_stuck_event_keeps_its_id_through_a_failover(tmp_path: pathlib.Path) -> None:
+    async def strand(queue: str) -> None:
+        client = await Client.connect(own.running[0].address)
+        await client.start_workflow("Order", id=queue, task_queue=queue)
+
+    def queues() -> list[str]:
+        return sorted(data["subject"] for data in receiver.events("workflow.stuck"))
+
+    settings = ALLOW_LOOPBACK | {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "1000"}
+    with Receiver(None) as receiver, cluster(tmp_path, 3, settings) as own:
+        subscribe(own.nodes[0].address, receiver, "--on=stuck")
+        await strand("before")
+        until(lambda: receiver.requests)
+        await strand("during")
+        own.nodes[own.look()["meta_leader"] - 1].kill9()
+        receiver.recover()
+        becomes(queues, ["before", "during"])
+        becomes(lambda: waiting(own.running[0].address), 0)
+        assert len({request.headers["webhook-id"] for request in receiver.requests}) == 2
 
 
 async def test_a_standby_and_a_restored_copy_send_once_promoted(tmp_path: pathlib.Path) -> None:

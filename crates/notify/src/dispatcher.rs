@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use everspan_types::{
@@ -41,17 +41,21 @@ impl Notifier {
     async fn dispatch(self, stuck: StuckSource) {
         let mut running: BTreeMap<Uuid, SubscriptionTasks> = BTreeMap::new();
         let (mut known, mut may_have_orphans) = (BTreeMap::new(), true);
+        let (mut has_led, mut leads_since) = (false, Instant::now());
         loop {
             // Subscribe before reading, so that no change is missed.
             let changed = self.meta.changed();
             let before = std::mem::replace(&mut known, self.subscriptions());
             may_have_orphans |= before.keys().any(|id| !known.contains_key(id));
             let leads = self.meta.leads_primary() && self.meta.knows_notifications();
+            if !std::mem::replace(&mut has_led, leads) {
+                leads_since = Instant::now();
+            }
             let mut stopped = std::mem::take(&mut running);
             for one in known.values().filter(|one| leads && self.pause_reason(one).is_none()) {
                 running.insert(
                     one.id,
-                    stopped.remove(&one.id).unwrap_or_else(|| self.spawn(one, &stuck)),
+                    stopped.remove(&one.id).unwrap_or_else(|| self.spawn(one, &stuck, leads_since)),
                 );
             }
             drop(stopped);
@@ -81,13 +85,18 @@ impl Notifier {
         self.meta.snapshot().subscriptions.values().map(|one| (one.id, one.clone())).collect()
     }
 
-    fn spawn(&self, subscription: &Arc<Subscription>, stuck: &StuckSource) -> SubscriptionTasks {
+    fn spawn(
+        &self,
+        subscription: &Arc<Subscription>,
+        stuck: &StuckSource,
+        leads_since: Instant,
+    ) -> SubscriptionTasks {
         let (due, surveys) = watch::channel(BTreeSet::new());
         let mut tasks =
             vec![tokio::spawn(EventSender::new(self.clone(), subscription.clone()).run(surveys))];
         if subscription.events.contains(&NotifyOn::Stuck) {
             tasks.push(tokio::spawn(
-                StuckWatch::new(self.clone(), subscription.clone()).run(stuck.clone()),
+                StuckWatch::new(self.clone(), subscription.clone()).run(stuck.clone(), leads_since),
             ));
         }
         SubscriptionTasks { due, _tasks: tasks.into_iter().map(AbortOnDropHandle::new).collect() }

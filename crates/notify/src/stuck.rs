@@ -32,9 +32,9 @@ const ROUNDS_REMEMBERED: u64 = 30;
 /// Longest wait for workers to reconnect. It ends before the causes of an earlier watch are forgotten.
 const RECONNECT_WAIT_MAX: Duration =
     Duration::from_secs(INTERVAL.as_secs() * (ROUNDS_REMEMBERED - 5));
-/// Most lines that count, the largest first. `everspan stuck` shows as many.
-const LINES_MAX: usize = 100;
-/// A round is followed by a pause of at least so many times its length, since counts read rows.
+/// Most events of one round. The lines beyond them wait for the next.
+const EVENTS_MAX: usize = 100;
+/// A round is followed by a pause of at least so many times the length of its counts, since those read rows.
 const REST_FACTOR: u32 = 4;
 
 /// Returns the stuck executions of the namespace with a name.
@@ -48,7 +48,7 @@ fn identity(line: &StuckGroup) -> String {
     format!("{} {name}", line.cause.name())
 }
 
-/// True if workers may only be reconnecting after the restart or promotion that began the watch.
+/// True if workers may only be reconnecting after the restart, failover or promotion that made this node send.
 fn is_premature(cause: StuckCause, watch_age: Duration, unpolled_wait_max: Duration) -> bool {
     cause == StuckCause::NoWorker && watch_age < unpolled_wait_max.min(RECONNECT_WAIT_MAX)
 }
@@ -62,6 +62,8 @@ pub(crate) struct StuckWatch {
     announced: BTreeMap<Uuid, u64>,
     /// For lines that the filter was applied to: their size then, the matching runs, and the round.
     counted: BTreeMap<Uuid, (u64, u64, u64)>,
+    /// True after a failed call, which may have added causes to the journal all the same.
+    is_journal_unknown: bool,
 }
 
 impl StuckWatch {
@@ -72,50 +74,59 @@ impl StuckWatch {
             round: 0,
             announced: BTreeMap::new(),
             counted: BTreeMap::new(),
+            is_journal_unknown: false,
         }
     }
 
-    pub(crate) async fn run(mut self, source: StuckSource) {
-        let (started, wait_max) = (Instant::now(), self.notifier.unpolled_task_wait_max);
+    pub(crate) async fn run(mut self, source: StuckSource, leads_since: Instant) {
+        let wait_max = self.notifier.unpolled_task_wait_max;
         loop {
-            let (mut pause, age) = (INTERVAL, started.elapsed());
+            let (mut pause, age) = (INTERVAL, leads_since.elapsed());
             if let Ok(mut listing) = source(self.notifier.namespace_name(&self.subscription)).await
             {
                 listing.groups.retain(|line| !is_premature(line.cause, age, wait_max));
-                let began = Instant::now();
                 // The next round repeats what has failed.
-                if self.announce(listing.groups).await.is_ok() {
-                    pause = pause.max(began.elapsed() * REST_FACTOR);
+                if let Ok(counting) = self.announce(listing.groups).await {
+                    pause = pause.max(counting * REST_FACTOR);
                 }
             }
             sleep(pause).await;
         }
     }
 
-    async fn announce(&mut self, mut lines: Vec<StuckGroup>) -> Result<()> {
-        let all = lines.len();
+    /// Returns how long its counts took; zero if they may have waited for an election.
+    async fn announce(&mut self, mut lines: Vec<StuckGroup>) -> Result<Duration> {
+        let (all, began) = (lines.len(), Instant::now());
         lines.retain(|line| line.cause != StuckCause::NoLeader);
         let round = self.round + u64::from(lines.len() == all);
-        lines.truncate(LINES_MAX);
         self.counted.retain(|_, (_, _, at)| *at + ROUNDS_REMEMBERED / 2 > round);
         let (mut announced, mut causes) = (self.announced.clone(), Vec::new());
         for line in lines {
             let cause = Uuid::new_v5(&self.subscription.id, identity(&line).as_bytes());
+            if causes.len() == EVENTS_MAX && !announced.contains_key(&cause) {
+                continue;
+            }
             let count = self.matching_runs(cause, &line).await?;
             if count > 0 && announced.insert(cause, round).is_none() {
                 causes.push((cause, self.event(line, count)));
             }
         }
+        let counting = if round > self.round { began.elapsed() } else { Duration::ZERO };
         announced.retain(|_, seen| *seen + ROUNDS_REMEMBERED > round);
         // The causes of an earlier watch get as many rounds to show again.
-        if !announced.keys().eq(self.announced.keys()) || round == ROUNDS_REMEMBERED {
+        if !announced.keys().eq(self.announced.keys())
+            || round == ROUNDS_REMEMBERED
+            || self.is_journal_unknown
+        {
             let keep = (round >= ROUNDS_REMEMBERED).then(|| announced.keys().copied().collect());
             let call =
                 NotificationCall::Announce { subscription: self.subscription.id, causes, keep };
-            self.notifier.shards.notifications(JOURNAL_SHARD, call, SHARD_WAIT).await?;
+            let answer = self.notifier.shards.notifications(JOURNAL_SHARD, call, SHARD_WAIT).await;
+            self.is_journal_unknown = answer.is_err();
+            answer?;
         }
         (self.round, self.announced) = (round, announced);
-        Ok(())
+        Ok(counting)
     }
 
     async fn matching_runs(&mut self, cause: Uuid, line: &StuckGroup) -> Result<u64> {
