@@ -38,7 +38,8 @@ class Order:
             check_fraud, "c-20418", start_to_close_timeout=timedelta(seconds=30)
         )
         if order.get("fails"):
-            raise ApplicationError("refund exceeds the payment", type="AmountError")
+            message = "refund exceeds the payment" + order.get("remark", "")
+            raise ApplicationError(message, type="AmountError")
         if order.get("raises"):
             raise ValueError(order["raises"])
         if order.get("reserves"):

@@ -101,6 +101,16 @@ def test_a_failure_and_a_large_input(shown: Process, shop: Shop, tab: Page) -> N
         assert "\x1f" not in text and "dear shop" not in text
 
 
+def test_a_large_failure_stays_out_of_lists(shown: Process, shop: Shop, tab: Page) -> None:
+    remark = "\n" + random.Random(0).randbytes(100_000).hex()
+    shop.start("verbose", {"fails": True, "remark": remark})
+    tab.goto(f"{LIST}/verbose")
+    expect(tab.locator("body")).to_contain_text("refund exceeds", timeout=PATIENCE)
+    query = {"query": "WorkflowId = 'verbose'"}
+    listed = requests.get(f"http://{shown.http}{LIST}", query, timeout=30).text
+    assert "AmountError" in listed and len(listed) < len(remark)
+
+
 def test_code_that_fails(shop: Shop, tab: Page) -> None:
     """The server's verdict cannot have the message, so the page takes the history's."""
     shop.start("broken", {"raises": "no such currency"})

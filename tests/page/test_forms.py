@@ -22,12 +22,16 @@ LIST = "/ui/default/workflows"
 PATIENCE = 30_000
 
 
+def hidden_fields(page: requests.Response) -> dict[str, str]:
+    hidden = re.findall(r'type="hidden" name="([\w-]+)" value="([^"]*)"', page.text)
+    return {name: html.unescape(value) for name, value in hidden}
+
+
 def twice(shown: Process, path: str, **typed: str) -> list[requests.Response]:
     """Loads a form, and sends it two times at once, as a browser without scripts may."""
     url = f"http://{shown.http}/ui/default/{path}"
     page = requests.get(url, timeout=30)
-    hidden = re.findall(r'type="hidden" name="([\w-]+)" value="([^"]*)"', page.text)
-    form = {name: html.unescape(value) for name, value in hidden} | typed
+    form = hidden_fields(page) | typed
     with ThreadPoolExecutor() as pool:
         send = {"data": form, "cookies": page.cookies, "timeout": 30}
         return list(pool.map(lambda to: requests.post(to, **send), [url, url]))
@@ -60,6 +64,23 @@ def test_a_form_that_arrives_twice_acts_once(shown: Process, shop: Shop) -> None
     handle = shop.client.get_schedule_handle("twice")
     until(lambda: shop.do(handle.describe()).info.num_actions >= 2, "the triggers start runs")
     assert shop.do(handle.describe()).info.num_actions == 2
+
+
+def test_a_form_that_returns_with_an_error_is_the_same_form(shown: Process, shop: Shop) -> None:
+    """An error may hide a success, so sending it again must repeat nothing."""
+    run = shop.start("again")
+    for path, typed, wrong in [
+        ("start", {"type": "Again", "queue": "q"}, "type"),
+        (f"workflows/again/{run}/signal", {"kind": "signal", "name": "refund"}, "name"),
+    ]:
+        with requests.Session() as browser:
+            url = f"http://{shown.http}/ui/default/{path}"
+            form = hidden_fields(browser.get(url, timeout=30)) | typed
+            first = browser.post(url, form, timeout=30)
+            refused = browser.post(url, form | {wrong: "x" * 2_000}, timeout=30)
+            second = browser.post(url, hidden_fields(refused) | typed, timeout=30)
+        assert first.url == second.url != refused.url == url
+    assert len(events(shop, "again", "signaled")) == 1
 
 
 @pytest.mark.encrypted

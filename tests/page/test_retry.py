@@ -7,6 +7,8 @@ import contextlib
 import html
 import json
 import re
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
@@ -30,6 +32,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker, WorkerDeploymen
 from codec_server import decrypt
 from harness import Process, admin_key_setting, process, run_everspan
 from polling import until
+from relay import relay
 from shop import Shop
 from steps import QUEUE, RAN, REPAIRED, Step, Steps, act
 from tabs import field as form_field
@@ -605,6 +608,43 @@ def test_the_command_retries_a_filter(shown: Process, shop: Shop, codec: object)
     )
     assert (entry["status"], entry["newRunId"]) == ("retried", run_id(shop, "many-begun"))
     assert "nothing to retry" in retry(shown, "-q", query, code=0).stderr
+
+
+def test_two_commands_at_once_report_one_retry(shown: Process, shop: Shop) -> None:
+    start(shop, "raced", [SHIP])
+    assert closed(shop, "raced") == Status.FAILED
+    REPAIRED.add("raced")
+    both = threading.Barrier(2, timeout=60)
+
+    def in_step(rpc: str, _: bytes) -> None:
+        if rpc == "DescribeWorkflowExecution":
+            both.wait()
+
+    with relay(shown.address, in_step) as address, ThreadPoolExecutor() as pool:
+        words = ["workflow", "retry", "--address", address, "-w", "raced", "--json"]
+        done = [pool.submit(run_everspan, *words) for _ in range(2)]
+    statuses = [json.loads(one.result().stdout)[0]["status"] for one in done]
+    assert sorted(statuses) == ["retried", "skipped"]
+    assert (closed(shop, "raced"), RAN["raced"]) == (Status.COMPLETED, ["ship", "ship"])
+
+
+def test_the_retry_of_an_imported_run(shown: Process, shop: Shop, tmp_path: Path) -> None:
+    """It warns of an open activity. The new run's duration leaves out the years before it."""
+    start(shop, "old", [["beside", [ship_after("charge")], [do("charge", **HANGS)]]])
+    assert closed(shop, "old") == Status.FAILED
+    file = tmp_path / "old.json"
+    run_everspan("export", "--address", shown.address, "-w", "old", str(file))
+    file.write_text(re.sub(r'("eventTime": ?")\d+', r"\g<1>2020", file.read_text()))
+    REPAIRED.add("old")
+    with process(tmp_path) as new:
+        assert run_everspan("import", str(file), "--to", new.address).returncode == 0
+        assert "repeats activity charge, which had begun" in retry(new, "-w", "old", code=1).stdout
+        retry(new, "-w", "old", "--include-warned", code=0)
+        worker = Shop(new.address, queue=QUEUE, workflows=[Steps], activities=[act])
+        with contextlib.closing(worker):
+            assert closed(worker, "old") == Status.COMPLETED
+        page = requests.get(f"http://{new.http}{LIST}/old", timeout=30).text
+    assert re.search(r" in [\d.]+\sm?s</p>", page)
 
 
 def test_a_reader_cannot_retry(tmp_path: Path) -> None:

@@ -101,3 +101,12 @@ def test_without_a_worker_and_with_bad_batches(shop: Shop, tab: Page) -> None:
     expect(topic(tab, "broken")).to_have_text("An item that is no payload")
     for remark in ("Not shown: 1 message", "No worker gives the stream"):
         expect(tab.locator("#stream")).to_contain_text(remark, timeout=PATIENCE)
+
+
+def test_a_closed_run_that_nobody_read(shop: Shop, tab: Page) -> None:
+    agent = shop.do(shop.client.start_workflow(Agent.run, id="unread", task_queue="agents"))
+    shop.do(agent.execute_update(Agent.approve))
+    shop.do(agent.result())
+    tab.goto(f"{LIST}/unread")
+    status = 'thinking {"order": 9007199254740993123}'
+    expect(topic(tab, "status")).to_have_text(status, timeout=PATIENCE)

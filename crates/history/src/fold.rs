@@ -34,6 +34,8 @@ pub struct RunSteps {
     pub task_events: i64,
     /// Time of the first and of the latest event.
     pub times: Option<(Time, Time)>,
+    /// The namespace of the run's parent, if it has one.
+    pub parent_namespace: Option<String>,
     /// The latest reset in the history.
     pub origin: Option<ResetOrigin>,
     /// The event by which somebody requested to cancel the run.
@@ -129,6 +131,12 @@ impl RunSteps {
         self.fold_end(event.event_id, at, attributes);
     }
 
+    /// The namespace of the child that an event began. `own` is that of this run.
+    pub fn child_namespace(&self, event: i64, own: &str) -> String {
+        let named = self.by_event(event).and_then(|step| Some(&*step.child.as_ref()?.namespace));
+        named.filter(|name| !name.is_empty()).unwrap_or(own).to_owned()
+    }
+
     fn fold_tasks(&mut self, id: i64, time: Time, attributes: &Attributes) {
         use Attributes as A;
         self.task_events += i64::from(is_about_tasks(attributes));
@@ -139,12 +147,19 @@ impl RunSteps {
             self.points.push(ResetPoint { event: id, time });
         }
         match attributes {
+            A::WorkflowExecutionStartedEventAttributes(a)
+                if !a.parent_workflow_namespace.is_empty() =>
+            {
+                self.parent_namespace = Some(a.parent_workflow_namespace.clone());
+            }
             A::WorkflowTaskScheduledEventAttributes(_) => self.task_scheduled = id,
             A::WorkflowTaskFailedEventAttributes(a)
                 if a.cause() == WorkflowTaskFailedCause::ResetWorkflow
                     && !a.new_run_id.is_empty() =>
             {
-                self.origin = Some(ResetOrigin { event: id, base_run: a.base_run_id.clone() });
+                let reason = a.failure.as_ref().map(|f| f.message.clone()).unwrap_or_default();
+                self.origin =
+                    Some(ResetOrigin { event: id, base_run: a.base_run_id.clone(), reason });
             }
             // No worker took the first task in time. A reset offers it again.
             A::WorkflowExecutionTimedOutEventAttributes(_)
@@ -192,6 +207,7 @@ impl RunSteps {
                 type_name: a.workflow_type.as_ref().map(|t| self.shared(&t.name)),
                 task_queue: a.task_queue.as_ref().map(|queue| self.shared(&queue.name)),
                 child: Some(ChildOptions {
+                    namespace: self.shared(&a.namespace),
                     run_id: None,
                     close: a.parent_close_policy(),
                     reuse: a.workflow_id_reuse_policy(),

@@ -81,11 +81,14 @@ pub fn counted<'s>(steps: impl Iterator<Item = (StepKind, &'s str, usize)>) -> S
     all
 }
 
-/// The children that may run although the history does not show it: the events that began them, and their IDs.
-pub fn unfinished_children(steps: &RunSteps) -> Vec<(i64, String)> {
+/// The children that may run although the history does not show it: the events that began them, their namespaces and
+/// their IDs. `own` is the run's namespace.
+pub fn unfinished_children(steps: &RunSteps, own: &str) -> Vec<(i64, String, String)> {
     let children = steps.all.iter().rev().filter(|step| step.kind == StepKind::Child);
     let unfinished = children.filter(|step| step.end() != StepEnd::Completed).take(CHILDREN_MAX);
-    unfinished.map(|step| (step.first, step.id.to_string())).collect()
+    unfinished
+        .map(|step| (step.first, steps.child_namespace(step.first, own), step.id.to_string()))
+        .collect()
 }
 
 /// True if the close of its parent terminates or cancels a child.

@@ -102,6 +102,8 @@ pub struct RunStep {
 /// A child's run, what becomes of it when its parent closes, and whether its ID can start again.
 #[derive(Clone, Debug)]
 pub struct ChildOptions {
+    /// Empty if the history names none.
+    pub namespace: Arc<str>,
     pub run_id: Option<Box<str>>,
     pub close: ParentClosePolicy,
     pub reuse: WorkflowIdReusePolicy,
@@ -113,6 +115,7 @@ pub struct ResetOrigin {
     /// The first event that differs from the base run.
     pub event: i64,
     pub base_run: String,
+    pub reason: String,
 }
 
 impl RunStep {

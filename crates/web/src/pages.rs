@@ -46,9 +46,9 @@ mod start;
 mod stream;
 mod workflow_type;
 
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 
-use crate::{assets, paths::ROOT};
+use crate::{answer, assets, extract::Public, paths::ROOT, problem, visit::Visit};
 
 /// Adds all pages to the HTTP port. Earlier ones come first where two would match.
 pub(crate) fn mount(config: &mut web::ServiceConfig) {
@@ -93,6 +93,7 @@ pub(crate) fn mount(config: &mut web::ServiceConfig) {
     executions::mount(config);
     archived::mount(config);
     // The JSON API has no paths here.
-    let nothing = || async { HttpResponse::NotFound().finish() };
+    let nothing =
+        |Public(visit): Public<Visit>| async move { answer::plain(&visit, &problem::no_page()) };
     config.route(&format!("{ROOT}/{{rest:.*}}"), web::to(nothing));
 }

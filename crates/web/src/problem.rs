@@ -68,6 +68,18 @@ impl Problem {
     }
 }
 
+/// The page for an address that has none.
+pub(crate) fn no_page() -> Screen {
+    let title = "There is no such page";
+    let main = html! {
+        div.first {
+            h1 { (title) }
+            p { a.button href=(paths::seen(paths::ROOT)) { "See the executions" } }
+        }
+    };
+    Screen { status: StatusCode::NOT_FOUND, ..Screen::new(title, Place::None, main) }
+}
+
 /// The words of an error, without those that each refusal has.
 pub(crate) fn words(status: &Status) -> &str {
     let text = status.message();

@@ -82,11 +82,11 @@ pub(super) async fn of_run(
     let info = described.workflow_execution_info.unwrap_or_default();
     let (steps, last) = history::steps(session, run).await?;
     let mut children = HashMap::new();
-    for (event, id) in unfinished_children(&steps) {
+    for (event, namespace, id) in unfinished_children(&steps, &session.namespace()) {
         // An open run has missed no child's end.
         if !was_open && event < children_end {
-            let child = session.latest(&id).await?;
-            children.insert(event, child.is_some_and(|child| session::is_open(child.status())));
+            let is_open = session.is_open_in(namespace, id).await?;
+            children.extend(is_open.map(|is_open| (event, is_open)));
         }
     }
     let (pending, now) = (&described.pending_activities, everspan_clock::now());

@@ -11,6 +11,7 @@ use everspan_proto::{common::WorkflowExecution, workflowservice as api};
 use futures::{StreamExt, stream};
 use tokio::time::MissedTickBehavior;
 use tonic::Code;
+use uuid::Uuid;
 
 use self::{
     attempts::LostWorkers,
@@ -204,7 +205,8 @@ async fn retry_all(
     entries: &mut [RetryEntry],
 ) -> Result<()> {
     let reason = flags.reason.as_deref().unwrap_or("Retry from the failed step");
-    let reason = format!("{}: {reason}", flags::user());
+    let (command_id, ..) = Uuid::new_v4().as_fields();
+    let reason = format!("{}: {reason} (command {command_id:08x})", flags::user());
     let mut turns = tokio::time::interval(Duration::from_secs(1) / flags.rps);
     turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut json = session.out.json_list();

@@ -185,6 +185,20 @@ impl<'f> Session<'f> {
         Ok(self.describe(execution).await?.workflow_execution_info.unwrap_or_default())
     }
 
+    /// Whether a workflow of any namespace is open. None if the caller may not read there.
+    pub(super) async fn is_open_in(
+        &self,
+        namespace: String,
+        workflow_id: String,
+    ) -> Result<Option<bool>> {
+        let execution = Some(WorkflowExecution { workflow_id, run_id: String::new() });
+        match self.call(&api::DescribeWorkflowExecutionRequest { namespace, execution }).await {
+            Err(WorkflowError::Call(status)) if status.code() == Code::NotFound => Ok(Some(false)),
+            Err(WorkflowError::Call(status)) if status.code() == Code::PermissionDenied => Ok(None),
+            described => Ok(described?.workflow_execution_info.map(|info| is_open(info.status()))),
+        }
+    }
+
     /// The latest run with a workflow ID, if there is one.
     pub(super) async fn latest(&self, workflow_id: &str) -> Result<Option<WorkflowExecutionInfo>> {
         let latest = WorkflowExecution { workflow_id: workflow_id.into(), run_id: String::new() };

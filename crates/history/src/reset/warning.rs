@@ -30,7 +30,8 @@ pub enum WarningSubject {
     Nothing,
     Steps(StepCounts),
     Build(String),
-    Parent(WorkflowExecution),
+    /// With its namespace, if the history names it.
+    Parent(WorkflowExecution, Option<String>),
 }
 
 impl ResetWarning {
@@ -49,7 +50,7 @@ impl fmt::Display for ResetWarning {
         let subject = match &self.subject {
             WarningSubject::Nothing => "",
             WarningSubject::Build(id) => id,
-            WarningSubject::Parent(parent) => &parent.workflow_id,
+            WarningSubject::Parent(parent, _) => &parent.workflow_id,
             WarningSubject::Steps(steps) => {
                 let names = steps.iter().map(|(kind, name, _)| format!("{} {name}", kind.name()));
                 let more = if steps.len() > NAMES_MAX { " and more" } else { "" };
@@ -185,7 +186,7 @@ impl ResetBase<'_> {
         let parent = info.parent_execution.clone().filter(|run| !run.workflow_id.is_empty());
         let parent = parent.filter(|_| !self.is_open).map(|parent| ResetWarning {
             before: "Its parent ",
-            subject: WarningSubject::Parent(parent),
+            subject: WarningSubject::Parent(parent, self.steps.parent_namespace.clone()),
             after: " does not get the new result. A retry of the parent would, but runs this child \
                     from its start.",
         });

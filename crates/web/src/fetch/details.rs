@@ -1,4 +1,4 @@
-//! The current details of a workflow. Only its worker knows them, so each read is a query.
+//! The current details of a workflow, and its handlers. Only its worker knows them, so each read is a query.
 
 use std::time::Duration;
 
@@ -30,6 +30,11 @@ pub(crate) struct CurrentDetails {
 }
 
 impl CurrentDetails {
+    /// True while a query awaits its reply.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.query.is_some()
+    }
+
     /// Queries the workflow if it may have new details, and takes a reply that has come.
     pub(crate) async fn refresh(
         &mut self,
@@ -37,14 +42,14 @@ impl CurrentDetails {
         run: &RunName,
         described: &DescribeWorkflowExecutionResponse,
     ) {
-        let open = described.workflow_execution_info.as_ref().filter(|i| i.close_time.is_none());
-        if open.is_none() || self.read_at.0 != run.run {
+        let Some(info) = &described.workflow_execution_info else { return };
+        if self.read_at.0 != run.run {
             *self = Self::default();
             self.read_at.0.clone_from(&run.run);
         }
-        let Some(length) = open.map(|info| info.history_length) else { return };
+        let (length, is_closed) = (info.history_length, info.close_time.is_some());
         let code_fails = described.pending_workflow_task.as_ref().is_some_and(|t| t.attempt > 1);
-        let is_due = length != self.read_at.1 && visit.now >= self.next_query;
+        let is_due = length != self.read_at.1 && (is_closed || visit.now >= self.next_query);
         let mut wait = Duration::ZERO;
         if is_due && length >= FIRST_COMPLETION && !code_fails && self.query.is_none() {
             (self.read_at.1, self.next_query, wait) = (length, visit.now + QUERIES_APART, WAIT);
@@ -57,6 +62,8 @@ impl CurrentDetails {
         self.query = None;
         match reply.ok().flatten() {
             Some(metadata) => self.metadata = metadata,
+            // Its code may be gone for good.
+            None if is_closed => {}
             None => (self.read_at.1, self.next_query) = (0, visit.now + AFTER_FAILURE),
         }
     }

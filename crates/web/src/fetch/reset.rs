@@ -28,21 +28,21 @@ pub(crate) fn run_id(info: &WorkflowExecutionInfo) -> &str {
     info.execution.as_ref().map_or("", |execution| &execution.run_id)
 }
 
-/// Whether these children run now, by the events that began them.
+/// Whether these children run now, by the events that began them. It leaves out those that the reader may not see.
 pub(crate) async fn running_children(
     visit: &Visit,
-    namespace: &str,
-    children: Vec<(i64, String)>,
+    children: Vec<(i64, String, String)>,
 ) -> Result<HashMap<i64, bool>, Status> {
-    let runs = |(event, id): (i64, String)| async move {
-        let child = RunName { namespace: namespace.to_owned(), id, run: String::new() };
+    let runs = |(event, namespace, id): (i64, String, String)| async move {
+        let child = RunName { namespace, id, run: String::new() };
         match latest_run(visit, &child).await {
-            Ok(info) => Ok((event, is_open(info.status()))),
-            Err(status) if status.code() == Code::NotFound => Ok((event, false)),
+            Ok(info) => Ok(Some((event, is_open(info.status())))),
+            Err(status) if status.code() == Code::NotFound => Ok(Some((event, false))),
+            Err(status) if status.code() == Code::PermissionDenied => Ok(None),
             Err(status) => Err(status),
         }
     };
-    Ok(future::try_join_all(children.into_iter().map(runs)).await?.into_iter().collect())
+    Ok(future::try_join_all(children.into_iter().map(runs)).await?.into_iter().flatten().collect())
 }
 
 /// Resets a run to an event, and returns the new run's ID. `latest` is the workflow's latest run as the reader saw

@@ -119,15 +119,19 @@ impl View for Execution {
                 Seen { run: run.clone(), is_open, length, first, source, table, token }
             }
         };
-        let (shared, verdicts, mut children, mut waits) = futures::join!(
+        let (shared, verdicts, mut waits) = futures::join!(
             reader::lanes(visit, &run, length),
             watch::verdicts(visit, &run, &described),
-            stuck_children(visit, &run.namespace, &described),
             places::troubles(visit, &run, &described, WaitDetail::Page),
         );
         let code = watch::code_failure(&seen.table.latest);
         let mut troubles = trouble::troubles(&described, code, &verdicts, visit.now);
-        troubles.append(&mut children);
+        let children = described.pending_children.iter().take(CHILDREN_MAX).map(|child| RunName {
+            namespace: shared.get().lanes.child_namespace(child.initiated_id, &run.namespace),
+            id: child.workflow_id.clone(),
+            run: child.run_id.clone(),
+        });
+        troubles.extend(stuck_children(visit, children.collect()).await);
         troubles.append(&mut waits);
         let faults = crate::faults::RunFaults::read(visit, &run.namespace, &info).await;
         let read = shared.get();
@@ -156,7 +160,8 @@ impl View for Execution {
         tokio::time::sleep(REFRESH_PAUSE).await;
         let Some(seen) = self.seen.as_mut() else { return tokio::time::sleep(EVERY).await };
         if !seen.is_open {
-            return tokio::time::sleep(EVERY_CLOSED).await;
+            let pause = if self.details.is_pending() { EVERY } else { EVERY_CLOSED };
+            return tokio::time::sleep(pause).await;
         }
         let news = async {
             if reader::news(visit, &seen.run, seen.length, &mut seen.token).await.is_err() {
@@ -168,25 +173,16 @@ impl View for Execution {
 }
 
 /// Children that are stuck, and why.
-async fn stuck_children(
-    visit: &Visit,
-    namespace: &str,
-    run: &DescribeWorkflowExecutionResponse,
-) -> Vec<Trouble> {
-    let find_trouble = |id: &str, run: &str| {
-        let run =
-            RunName { namespace: namespace.to_owned(), id: id.to_owned(), run: run.to_owned() };
-        async move {
-            let described = watch::describe(visit, &run).await.ok()?;
-            let verdicts = watch::verdicts(visit, &run, &described).await;
-            let found = trouble::troubles(&described, None, &verdicts, visit.now);
-            let first = found.into_iter().find(|trouble| trouble.is_stuck)?;
-            let obstacle = Obstacle::Child(run.id, first.line(visit.now));
-            Some(Trouble { obstacle, since: first.since, is_stuck: false })
-        }
+async fn stuck_children(visit: &Visit, children: Vec<RunName>) -> Vec<Trouble> {
+    let find_trouble = |run: RunName| async move {
+        let described = watch::describe(visit, &run).await.ok()?;
+        let verdicts = watch::verdicts(visit, &run, &described).await;
+        let found = trouble::troubles(&described, None, &verdicts, visit.now);
+        let first = found.into_iter().find(|trouble| trouble.is_stuck)?;
+        let obstacle = Obstacle::Child(run, first.line(visit.now));
+        Some(Trouble { obstacle, since: first.since, is_stuck: false })
     };
-    let children = run.pending_children.iter().take(CHILDREN_MAX);
-    let troubles = children.map(|child| find_trouble(&child.workflow_id, &child.run_id));
+    let troubles = children.into_iter().map(find_trouble);
     future::join_all(troubles).await.into_iter().flatten().collect()
 }
 
@@ -196,10 +192,8 @@ impl Execution {
         let RunName { namespace, id, .. } = shown.run;
         let may_write = visit.may_write(namespace);
         let head = parts.keep("head", shown.head(visit, may_write, seen));
-        let about = parts.keep(
-            "about",
-            progress::about(shown.run, shown.described, &self.details.metadata.details()),
-        );
+        let current = if shown.is_open { self.details.metadata.details() } else { String::new() };
+        let about = parts.keep("about", progress::about(shown.run, shown.described, &current));
         let running =
             parts.keep("running", progress::activities(shown.described, lanes, visit.now));
         let work = parts.keep("work", shown.work(visit, may_write));
@@ -344,7 +338,12 @@ impl Shown<'_> {
 
     /// " in 3.6 s", for what completed.
     fn took(&self) -> String {
-        let took = time::span(self.info.execution_duration.as_ref());
+        // A reset gives a run a new start, but keeps its execution time.
+        let begun = time::read(self.info.start_time.as_ref())
+            .max(time::read(self.info.execution_time.as_ref()));
+        let took = time::read(self.info.close_time.as_ref())
+            .zip(begun)
+            .map(|(end, begun)| end.since(begun));
         took.map(|took| format!(" in {}", time::took(took))).unwrap_or_default()
     }
 

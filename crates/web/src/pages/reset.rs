@@ -86,11 +86,11 @@ async fn screen(
     // The cache has histories by their run IDs.
     let run = &RunName { run: run_id(&info).to_owned(), ..run.clone() };
     let shared = reader::all_lanes(visit, run, info.history_length).await?;
-    let children = reset::unfinished_children(&shared.get().lanes);
+    let children = reset::unfinished_children(&shared.get().lanes, &run.namespace);
     let (latest, last, children) = futures::try_join!(
         fetch::reset::latest_run(visit, run),
         reader::latest(visit, run, 1),
-        fetch::reset::running_children(visit, &run.namespace, children),
+        fetch::reset::running_children(visit, children),
     )?;
     let read = shared.get();
     let is_open = state::is_open(info.status());
@@ -126,8 +126,9 @@ pub(super) fn sentences(run: &RunName, warnings: Vec<ResetWarning>) -> Vec<Sente
             WarningSubject::Nothing => line,
             WarningSubject::Steps(steps) => line.and(step_names(&steps)),
             WarningSubject::Build(id) => line.strong(id),
-            WarningSubject::Parent(parent) => {
-                let to = paths::run(&run.namespace, &parent.workflow_id, &parent.run_id, "");
+            WarningSubject::Parent(parent, namespace) => {
+                let namespace = namespace.as_ref().unwrap_or(&run.namespace);
+                let to = paths::run(namespace, &parent.workflow_id, &parent.run_id, "");
                 line.link(parent.workflow_id, to)
             }
         };

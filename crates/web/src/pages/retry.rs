@@ -147,8 +147,8 @@ async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Stat
     let info = described.workflow_execution_info.unwrap_or_default();
     let pending = &described.pending_activities;
     let (lanes, last) = reader::closed_lanes(visit, run).await?;
-    let children = reset::unfinished_children(&lanes);
-    let children = fetch::reset::running_children(visit, &run.namespace, children).await?;
+    let children = reset::unfinished_children(&lanes, &run.namespace);
+    let children = fetch::reset::running_children(visit, children).await?;
     let base =
         ResetBase { steps: &lanes, is_open: false, children: &children, pending, now: visit.now };
     let Some(plan) = last.and_then(|last| RetryPlan::new(&base, &last)) else { return Ok(None) };

@@ -12,7 +12,7 @@ use everspan_types::{
     stuck::{RunVerdict, StuckCause, StuckGroup},
 };
 
-use super::{failure, places::PlaceWait};
+use super::{RunName, failure, places::PlaceWait};
 use crate::{
     pieces::{line::Sentence, text, time},
     stuck,
@@ -53,8 +53,8 @@ pub(crate) enum Obstacle {
     Code(String, String),
     /// A Nexus operation fails, or its endpoint is blocked: its name, and why.
     Operation(String, String),
-    /// A child is stuck: its ID, and why. Its parent only waits, and is not stuck itself.
-    Child(String, Sentence),
+    /// A child is stuck: which, and why. Its parent only waits, and is not stuck itself.
+    Child(RunName, Sentence),
     /// It, or some of its activities, wait for a place of a concurrency limit.
     Place(Box<PlaceWait>),
 }
@@ -93,7 +93,7 @@ impl Trouble {
                 Sentence::new("Nexus operation ").strong(name).plain(format!(" fails: {why}"))
             }
             Obstacle::Place(wait) => wait.line(),
-            Obstacle::Child(id, why) => {
+            Obstacle::Child(RunName { id, .. }, why) => {
                 Sentence::new("Child ").strong(id).plain(" is stuck: ").and(why.clone())
             }
         }

@@ -103,8 +103,7 @@ fn waits_for_place(troubles: &[Trouble], lane: &RunStep) -> bool {
 }
 
 fn is_held(troubles: &[Trouble], lane: &RunStep) -> bool {
-    let holds =
-        |trouble: &Trouble| matches!(&trouble.obstacle, Obstacle::Child(id, _) if *id == *lane.id);
+    let holds = |trouble: &Trouble| matches!(&trouble.obstacle, Obstacle::Child(child, _) if *child.id == *lane.id);
     troubles.iter().any(holds)
 }
 

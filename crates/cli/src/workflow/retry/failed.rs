@@ -7,11 +7,7 @@ use everspan_proto::{common::WorkflowExecution, workflowservice as api};
 use everspan_types::{failure::FailureRecord, reset_guard};
 
 use super::entry::{RetryEntry, RetryStatus};
-use crate::workflow::{
-    error::Result,
-    history,
-    session::{self, Session},
-};
+use crate::workflow::{error::Result, history, session::Session};
 
 pub(super) const FILTER: &str = "(ExecutionStatus = 'Failed' OR ExecutionStatus = 'TimedOut')";
 
@@ -35,9 +31,9 @@ pub(super) async fn plan(
     }
     let (steps, last) = history::steps(session, run).await?;
     let mut children = HashMap::new();
-    for (event, id) in reset::unfinished_children(&steps) {
-        let child = session.latest(&id).await?;
-        children.insert(event, child.is_some_and(|child| session::is_open(child.status())));
+    for (event, namespace, id) in reset::unfinished_children(&steps, &session.namespace()) {
+        let is_open = session.is_open_in(namespace, id).await?;
+        children.extend(is_open.map(|is_open| (event, is_open)));
     }
     let (pending, now) = (&described.pending_activities, everspan_clock::now());
     let base = ResetBase { steps: &steps, is_open: false, children: &children, pending, now };
@@ -87,7 +83,14 @@ pub(super) async fn retry(
         identity: session.identity(),
         ..Default::default()
     };
-    entry.new_run_id = Some(session.call(&request).await?.run_id);
+    let new = WorkflowExecution { run_id: session.call(&request).await?.run_id, ..entry.run() };
+    // All commands use one request ID, so that every server resets once. Only the reason tells whose request it took.
+    let origin = history::steps(session, &new).await.ok().and_then(|(steps, _)| steps.origin);
+    if origin.is_some_and(|origin| origin.reason != reason) {
+        entry.skip("another command has retried it");
+        return Ok(());
+    }
+    entry.new_run_id = Some(new.run_id);
     entry.status = RetryStatus::Retried;
     Ok(())
 }

@@ -107,6 +107,7 @@ impl Shown<'_> {
             add("Next run", link("See it", other(next)));
         }
         if let Some(parent) = info.parent_execution.as_ref().filter(|p| !p.workflow_id.is_empty()) {
+            let namespace = lanes.parent_namespace.as_ref().unwrap_or(namespace);
             let to = paths::run(namespace, &parent.workflow_id, &parent.run_id, "");
             add("Parent", link(&parent.workflow_id, to));
         }

@@ -43,10 +43,12 @@ impl Shown<'_> {
                 Markup::default(),
             ),
             Obstacle::Place(wait) => (wait.line(), wait.hint(), "", Markup::default()),
-            Obstacle::Child(id, why) => {
-                let to = paths::run(&self.run.namespace, id, "", "");
-                let line =
-                    Sentence::new("Child ").link(id, to).plain(" is stuck: ").and(why.clone());
+            Obstacle::Child(child, why) => {
+                let to = paths::run(&child.namespace, &child.id, "", "");
+                let line = Sentence::new("Child ")
+                    .link(&child.id, to)
+                    .plain(" is stuck: ")
+                    .and(why.clone());
                 (line, Sentence::default(), "", Markup::default())
             }
             Obstacle::Activity(failing) => {
