@@ -1,8 +1,10 @@
-"""A client begins a twin just before the reset of an undo."""
+"""A client begins a twin, or another undo begins, just before the reset of an undo."""
 
 from __future__ import annotations
 
 import asyncio
+import threading
+from contextlib import suppress
 
 from test_moved_schedules import Move, move, temporal  # noqa: F401
 from test_moving import workers
@@ -12,7 +14,7 @@ from helpers import await_event
 from polling import eventually
 
 
-async def test_its_signal_reaches_the_run_that_went_back(move: Move) -> None:  # noqa: F811
+async def move_an_order(move: Move) -> None:  # noqa: F811
     async with workers(move.old):
         await signal_with_start(move.old, "order", "first")
         await await_event(move.old.get_workflow_handle("order"), "WORKFLOW_TASK_COMPLETED")
@@ -22,6 +24,10 @@ async def test_its_signal_reaches_the_run_that_went_back(move: Move) -> None:  #
 
     await eventually(is_listed, "the workflow in the list")
     await move.run()
+
+
+async def test_its_signal_reaches_the_run_that_went_back(move: Move) -> None:  # noqa: F811
+    await move_an_order(move)
     loop, words = asyncio.get_running_loop(), ["second"]
 
     def start_twin(rpc: str, _: bytes) -> None:
@@ -32,3 +38,19 @@ async def test_its_signal_reaches_the_run_that_went_back(move: Move) -> None:  #
     assert await move.relayed(lambda _: start_twin, "--undo") == 0 and not words
     await move.run("--undo")
     assert await finish(move.old, "order") == ["first", "second", "end"]
+
+
+async def test_two_undos_at_once_reset_once(move: Move) -> None:  # noqa: F811
+    await move_an_order(move)
+    calls, both = [], threading.Barrier(2, timeout=2)
+
+    def wait_for_the_other(rpc: str, _: bytes) -> None:
+        calls.append(rpc)
+        if rpc == "GetWorkflowExecutionHistoryReverse":
+            with suppress(threading.BrokenBarrierError):
+                both.wait()
+
+    undos = [move.relayed(lambda _: wait_for_the_other, "--undo") for _ in range(2)]
+    assert await asyncio.gather(*undos) == [0, 0]
+    assert calls.count("ResetWorkflowExecution") == 1
+    assert await finish(move.old, "order") == ["first", "end"]

@@ -520,3 +520,39 @@ async def test_a_schedule_that_is_unpaused_during_the_move_acts_once(move: Move)
     assert await move.relayed(lambda _: unpause) == 1
     assert (await move.here.describe()).schedule.state.paused
     assert not (await move.there.describe()).schedule.state.paused
+
+
+async def test_an_edited_note_hides_no_schedule(move: Move) -> None:
+    await move.create(DAY, Overlap.SKIP)
+    await move.run()
+    await move.there.pause(note="ask Ada")
+    assert (await move.run())["verified_schedules"] == 1
+    assert (await move.there.describe()).schedule.state.note == "ask Ada"
+    await move.run("--undo")
+    state = (await move.there.describe()).schedule.state
+    assert (state.note, state.paused) == ("mine", False)
+
+
+@from_temporal
+async def test_the_plan_names_what_may_run_twice(move: Move) -> None:
+    async with working(move.old):
+        await move.old.execute_workflow(Tick.run, id="done", task_queue="ticks")
+    action = ScheduleActionStartWorkflow(Tick.run, id="tick", task_queue="ticks")
+    hours = {"Europe/Berlin": 2, "Europe/London": 1, "Europe/Rome": 3, "America/New_York": 1}
+    for zone, hour in hours.items():
+        spec = ScheduleSpec(cron_expressions=[f"30 {hour} * * *"], time_zone_name=zone)
+        await move.old.create_schedule(
+            zone, Schedule(action, spec, state=ScheduleState(paused=True))
+        )
+
+    async def is_listed() -> bool:
+        schedules = [one async for one in await move.old.list_schedules()]
+        closed = await move.old.count_workflows("ExecutionStatus = 'Completed'")
+        return (len(schedules), closed.count) == (len(hours), 1)
+
+    await eventually(is_listed, "all in the lists")
+    plan = await move.run("--plan")
+    assert [one["schedule_id"] for one in plan["schedule_warnings"]] == [*hours][:2]
+    assert plan["closed_left"] == 1
+    await move.new.create_schedule(zone, Schedule(action, ScheduleSpec()))
+    assert (await move.run("--plan", "--strict", "--closed", fails=True))["closed_left"] == 0

@@ -180,7 +180,9 @@ class Sender:
     """Signals another workflow when it is told to, and says if that one was found."""
 
     @workflow.run
-    async def run(self) -> None:
+    async def run(self, continuations: int) -> None:
+        if continuations:
+            workflow.continue_as_new(continuations - 1)
         await workflow.wait_condition(lambda: False)
 
     @workflow.update
@@ -192,15 +194,22 @@ class Sender:
         return True
 
 
-@pytest.mark.parametrize("first", ["sender", "receiver"])
-async def test_a_signal_across_the_servers_is_a_fault(pair: Pair, name: str, first: str) -> None:
+@pytest.mark.parametrize(("first", "runs"), [("sender", 1), ("sender", 3), ("receiver", 1)])
+async def test_a_signal_across_the_servers_is_a_fault(
+    pair: Pair, name: str, first: str, runs: int
+) -> None:
     old, new = await clients(pair)
-    await old.start_workflow(Sender.run, id=f"{name}-sender", task_queue=name)
+    await old.start_workflow(Sender.run, runs - 1, id=f"{name}-sender", task_queue=name)
     await old.start_workflow(Waits.run, id=f"{name}-receiver", task_queue=QUEUE)
     pair.run(*only(f"{name}-{first}"))
     client = new if first == "sender" else old
     async with working(client, name, [Sender], []):
         sender = client.get_workflow_handle(f"{name}-sender")
+
+        async def has_continued() -> bool:
+            return (await client.count_workflows(f"WorkflowId = '{sender.id}'")).count == runs
+
+        await eventually(has_continued, "the last run")
         for receiver in "receiver", "nobody":
             assert not await sender.execute_update(Sender.send, f"{name}-{receiver}")
 

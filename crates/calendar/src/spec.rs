@@ -108,6 +108,15 @@ impl Spec {
         &self.canonical
     }
 
+    /// The next time that the clocks show twice, in Greenwich or east of it. A Temporal server skips this first one.
+    #[must_use]
+    pub fn next_extra_repetition(&self, after: Time) -> Option<Time> {
+        let after = i64::try_from(after.as_nanos() / SECOND_U64).ok()?.max(self.start);
+        let first = self.calendars.iter().filter_map(|one| one.next_extra_repetition(after)).min();
+        let first = u64::try_from(first.filter(|first| !self.is_past(*first))?).ok()?;
+        Some(Time::from_nanos(first.saturating_mul(SECOND_U64)))
+    }
+
     /// The first time after `after`; `None` if there is none up to the spec's end or 2100.
     ///
     /// The jitter depends on `seed` (the Temporal server uses `NAMESPACE_ID-SCHEDULE_ID`) and the nominal

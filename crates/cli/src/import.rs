@@ -89,7 +89,7 @@ async fn migrate(args: &ImportArgs) -> Result<(), String> {
     } else {
         reports.iter().for_each(|report| say(&format_report(report, mode)));
     }
-    verdict(&reports, mode)
+    if mode == Mode::Plan && !args.strict { Ok(()) } else { verdict(&reports, mode) }
 }
 
 /// Fails unless all has moved, and the comparison of both servers has found no fault.
@@ -98,16 +98,20 @@ fn verdict(reports: &[Report], mode: Mode) -> Result<(), String> {
     let refused = sum(|report| report.refused);
     let schedules = sum(|report| report.refused_schedules.len() as u64);
     let faults = sum(|report| report.fault_count + report.schedule_faults.len() as u64);
-    let verb = if mode == Mode::Undo { "go back" } else { "move" };
+    let verb = match mode {
+        Mode::Plan => "cannot move",
+        Mode::Undo => "did not go back",
+        Mode::Move | Mode::Verify => "did not move",
+    };
     let errors = [
-        (refused > 0).then(|| format!("{} did not {verb}", counted(refused, "workflow"))),
-        (schedules > 0).then(|| format!("{} did not {verb}", counted(schedules, "schedule"))),
+        (refused > 0).then(|| format!("{} {verb}", counted(refused, "workflow"))),
+        (schedules > 0).then(|| format!("{} {verb}", counted(schedules, "schedule"))),
         (faults > 0)
             .then(|| format!("the comparison of both servers found {}", counted(faults, "fault"))),
         reports.iter().any(|report| report.has_new_starts).then(|| NEW_STARTS.to_owned()),
     ];
     let errors: Vec<String> = errors.into_iter().flatten().collect();
-    if errors.is_empty() || mode == Mode::Plan { Ok(()) } else { Err(errors.join("\n")) }
+    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
 }
 
 /// What to do after an error.

@@ -50,6 +50,7 @@ mod target;
 mod task_queues;
 mod twins;
 mod undo;
+mod undo_lease;
 mod unknown_fields;
 mod verify;
 

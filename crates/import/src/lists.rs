@@ -133,6 +133,11 @@ pub(crate) fn closed(query: &str) -> String {
     with(query, "CloseTime IS NOT NULL")
 }
 
+/// Narrows a filter to closed runs that were neither terminated nor continued.
+pub(crate) fn finished(query: &str) -> String {
+    with(query, "ExecutionStatus IN ('Completed', 'Failed', 'Canceled', 'TimedOut')")
+}
+
 fn with(query: &str, condition: &str) -> String {
     match query.trim() {
         "" => condition.to_owned(),

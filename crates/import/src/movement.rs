@@ -115,7 +115,8 @@ impl Migration {
         if selection.closed {
             self.copy_closed(&selection.query, report, &progress).await?;
         }
-        Ok(movement.report.into_inner())
+        let closed_left = self.count_closed_left(selection).await;
+        Ok(Report { closed_left, ..movement.report.into_inner() })
     }
 
     /// Begins the runs that may request places, oldest first, once the gates have counted all holders.

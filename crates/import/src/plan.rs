@@ -69,6 +69,7 @@ impl Migration {
             findings.lock().report.closed = self.count_closed(&selection.query).await?;
         }
         let mut report = findings.into_inner().report;
+        report.closed_left = self.count_closed_left(selection).await;
         self.find_workers(&mut report.task_queues).await?;
         report.seconds = begin.elapsed().as_secs().saturating_mul(MOVE_FACTOR) + 1;
         Ok(report)
@@ -169,6 +170,16 @@ impl Migration {
             bytes: count(info.history_bytes),
             queues,
         })
+    }
+
+    /// See [`Report::closed_left`]. It is 0 if the old server cannot count.
+    pub(crate) async fn count_closed_left(&self, selection: &Selection) -> u64 {
+        if selection.closed {
+            return 0;
+        }
+        let (namespace, query) = (self.namespace.clone(), lists::finished(&selection.query));
+        let request = api::CountWorkflowExecutionsRequest { namespace, query };
+        self.from.count_workflow_executions(request).await.map_or(0, |all| all.count.unsigned_abs())
     }
 
     async fn count_closed(&self, query: &str) -> Result<u64> {

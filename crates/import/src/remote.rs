@@ -203,6 +203,12 @@ impl Remote {
         self.namespace_id.get_or_try_init(describe).await.map(String::as_str)
     }
 
+    /// False if it is another server, or does not tell.
+    pub(crate) async fn is_everspan(&self) -> bool {
+        let info = self.get_cluster_info(api::GetClusterInfoRequest {}).await;
+        info.is_ok_and(|info| info.persistence_store == "everspan")
+    }
+
     /// This server, in the form in which the old server records a move to it.
     pub(crate) async fn destination(&self) -> Result<&Destination> {
         let describe = async || {
@@ -259,6 +265,14 @@ impl Remote {
         operators.create_nexus_endpoint(operator::CreateNexusEndpointRequest)
             -> operator::CreateNexusEndpointResponse;
         workflows.update_namespace(api::UpdateNamespaceRequest) -> api::UpdateNamespaceResponse;
+        workflows.start_activity_execution(api::StartActivityExecutionRequest)
+            -> api::StartActivityExecutionResponse;
+        workflows.poll_activity_task_queue(api::PollActivityTaskQueueRequest)
+            -> api::PollActivityTaskQueueResponse;
+        workflows.record_activity_task_heartbeat(api::RecordActivityTaskHeartbeatRequest)
+            -> api::RecordActivityTaskHeartbeatResponse;
+        workflows.delete_activity_execution(api::DeleteActivityExecutionRequest)
+            -> api::DeleteActivityExecutionResponse;
         workflows.list_activity_executions(api::ListActivityExecutionsRequest)
             -> api::ListActivityExecutionsResponse;
         workflows.list_nexus_operation_executions(api::ListNexusOperationExecutionsRequest)

@@ -74,6 +74,8 @@ pub struct Report {
     pub relatives: u64,
     /// Closed runs that were or would be copied.
     pub closed: u64,
+    /// Finished runs that the command does not copy. Terminated ones do not count, since a move terminates runs too.
+    pub closed_left: u64,
     /// Twins that were or would be ended. Their signals go to the workflows that have moved.
     pub merged: u64,
     /// Runs that went back to the old server.
@@ -112,6 +114,8 @@ pub struct Report {
     pub warnings: Vec<RunReport>,
     /// Schedules that cannot move, or did not.
     pub refused_schedules: Vec<ScheduleReport>,
+    /// Schedules that act differently here.
+    pub schedule_warnings: Vec<ScheduleReport>,
     /// Schedules in which the comparison of both servers found a fault.
     pub schedule_faults: Vec<ScheduleReport>,
     /// Number of schedules in which it found none.

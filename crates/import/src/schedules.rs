@@ -125,13 +125,20 @@ impl Migration {
         Ok(format!("{MOVED}{}", self.to.destination().await?))
     }
 
-    /// The original of a schedule, unless it has moved to another server and has no copy here.
+    /// The original of a schedule, unless it has moved to another server and has no copy here. It has the notes of
+    /// its move, even if somebody has edited them.
     ///
     /// # Errors
     /// If such a copy waits here, which would act beside the other one.
     async fn original(&self, id: &str) -> Result<Option<api::DescribeScheduleResponse>> {
         let this_server = self.to.destination().await?;
-        let on_source = self.old_schedules().describe(id).await?;
+        let mut on_source = self.old_schedules().describe(id).await?;
+        if let Some(found) = &mut on_source
+            && self.has_edited_notes(id, found).await?
+        {
+            found.schedule.get_or_insert_default().state.get_or_insert_default().notes =
+                self.moved_notes().await?;
+        }
         let Some(to) =
             on_source.as_ref().and_then(destination).filter(|to| to.differs_from(this_server))
         else {
@@ -146,6 +153,29 @@ impl Migration {
                 this_server.address
             ))),
         }
+    }
+
+    /// True if a schedule is paused with other notes than those of a move, and its copy has begun here.
+    async fn has_edited_notes(
+        &self,
+        id: &str,
+        original: &api::DescribeScheduleResponse,
+    ) -> Result<bool> {
+        if has_moved(original) || !state_of(original).paused {
+            return Ok(false);
+        }
+        let Some(copy) = self.new_schedules().snapshot(id).await? else { return Ok(false) };
+        let source = self.old_schedules().namespace_id().await?;
+        let created = original.info.as_ref().and_then(|info| info.create_time);
+        Ok(stage_of(&copy, &source) == Some(ScheduleStage::Begun)
+            && created == copy.info.create_time)
+    }
+
+    /// Pauses an original with the notes of a move.
+    async fn pause_original(&self, id: &str) -> Result<()> {
+        let pause = SchedulePatch { pause: self.moved_notes().await?, ..Default::default() };
+        self.old_schedules().patch(id, pause, Uuid::new_v4()).await?;
+        self.old_schedules().describe_when(id, "pause it", has_moved).await.map(drop)
     }
 
     /// The error for an original that a client took back before its copy began.

@@ -50,8 +50,16 @@ impl Migration {
                     .into(),
             ));
         }
-        let began = Instant::now();
         self.check_may_reset().await?;
+        self.target().with_undo_lease(Box::pin(self.return_all(selection, progress))).await
+    }
+
+    async fn return_all(
+        &self,
+        selection: &Selection,
+        progress: impl Fn(&Report),
+    ) -> Result<Report> {
+        let began = Instant::now();
         let mut report = Report { namespace: self.namespace.clone(), ..Report::default() };
         let held = self.return_schedules(selection, &mut report).await?;
         let report = Mutex::new(report);

@@ -5,7 +5,7 @@ mod findings;
 
 use std::{collections::HashSet, time::Duration};
 
-use everspan_proto::{common::WorkflowExecution, workflowservice as api};
+use everspan_proto::common::WorkflowExecution;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 use uuid::Uuid;
@@ -71,8 +71,7 @@ impl Migration {
 
     /// Waits until the lists of the old server show everything that happened before `since`.
     pub(crate) async fn await_lists(&self, since: Instant) {
-        let info = self.from.get_cluster_info(api::GetClusterInfoRequest {}).await;
-        if !info.is_ok_and(|info| info.persistence_store == "everspan") {
+        if !self.from.is_everspan().await {
             sleep_until(since + LIST_LAG).await;
         }
     }

@@ -8,6 +8,9 @@ use crate::{
     zone::Zone,
 };
 
+/// Changes of the clocks in which repetitions are looked for: those of about ten years.
+const CHANGES_MAX: usize = 20;
+
 /// A calendar with its ranges as sets, a bit for each value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Calendar {
@@ -65,6 +68,16 @@ impl Calendar {
             && bit(self.hour, t.hour)
             && bit(self.minute, t.minute)
             && bit(self.second, t.second)
+    }
+
+    /// See [`super::Spec::next_extra_repetition`].
+    pub(super) fn next_extra_repetition(&self, unix: i64) -> Option<i64> {
+        let zone = &self.zone;
+        let changes = std::iter::successors(zone.next_change(unix), |at| zone.next_change(*at));
+        changes.take(CHANGES_MAX).filter(|at| zone.offset(*at) >= 0).find_map(|at| {
+            let repeated = zone.offset(at - 1) - zone.offset(at);
+            self.next(at - repeated - 1).filter(|first| *first < at)
+        })
     }
 
     /// The first second after `unix` that matches, up to the end of [`YEAR_MAX`].

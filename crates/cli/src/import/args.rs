@@ -123,6 +123,9 @@ pub(crate) struct ImportArgs {
     /// Change nothing: read everything, and tell what would come over and what cannot
     #[arg(long, requires = "from-address")]
     pub(crate) plan: bool,
+    /// With --plan: exit with 1 if a workflow or a schedule cannot move
+    #[arg(long, requires = "plan", conflicts_with_all = ["undo", "verify"])]
+    pub(crate) strict: bool,
     /// Give workflows back to the old server, unless they have gone on here
     #[arg(long, requires = "from-address", conflicts_with_all = ["plan", "closed"])]
     pub(crate) undo: bool,

@@ -84,6 +84,12 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
         let verb = if is_plan { "can be copied" } else { "copied" };
         text += &format!("  {} closed workflows {verb}\n", report.closed);
     }
+    if report.closed_left > 0 {
+        text += &format!(
+            "  {} left out. Unless --closed copies them, their IDs can start again despite REJECT_DUPLICATE\n",
+            counted(report.closed_left, "closed workflow")
+        );
+    }
     if report.merged > 0 {
         let verb = if is_plan { "would be" } else { "were" };
         text +=
@@ -109,6 +115,7 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
         ("faults in workflows", (report.fault_count, runs(&report.faults))),
         ("faults in schedules", schedules(&report.schedule_faults)),
         ("warnings", (report.warning_count, runs(&report.warnings))),
+        ("warnings about schedules", schedules(&report.schedule_warnings)),
     ] {
         if count > 0 {
             text += &format!("  {count} {title}:\n");

@@ -1,8 +1,11 @@
 //! The start of a run, its reset, and changes of its memo and search attributes.
 
-use everspan_proto::history::{
-    HistoryEvent, UpsertWorkflowSearchAttributesEventAttributes,
-    WorkflowExecutionStartedEventAttributes, WorkflowPropertiesModifiedEventAttributes,
+use everspan_proto::{
+    common::Payload,
+    history::{
+        HistoryEvent, UpsertWorkflowSearchAttributesEventAttributes,
+        WorkflowExecutionStartedEventAttributes, WorkflowPropertiesModifiedEventAttributes,
+    },
 };
 use everspan_types::Time;
 
@@ -51,12 +54,28 @@ pub(super) fn started(
     info.retry_policy = a.retry_policy.as_ref().and_then(|p| RetryPolicy::from_proto(p).ok());
     info.memo = a.memo.clone().unwrap_or_default();
     info.search_attributes = a.search_attributes.clone().unwrap_or_default();
+    info.search_attributes.indexed_fields.values_mut().for_each(retype_keyword_list);
     info.priority = a.priority.clone();
     info.user_metadata = event.user_metadata.clone();
     state.set_nexus_context(a.propagated_nexus_serialization_context.as_ref());
     versioning::started(state, a);
     time_skipping::started(state, a, time);
     state.add_callbacks(&a.completion_callbacks, time, "", "");
+}
+
+/// Another server's history may call a list of texts a Keyword. Lists index it only with the type KeywordList.
+fn retype_keyword_list(value: &mut Payload) {
+    if value.data.first() != Some(&b'[') {
+        return;
+    }
+    let (mut quotes, mut is_escaped) = (0, false);
+    for byte in &value.data {
+        quotes += usize::from(*byte == b'"' && !is_escaped);
+        is_escaped = *byte == b'\\' && !is_escaped;
+    }
+    if quotes > 2 && value.metadata.get("type").is_some_and(|kind| kind == "Keyword") {
+        value.metadata.insert("type".into(), "KeywordList".into());
+    }
 }
 
 pub(super) fn search_attributes_changed(
@@ -68,7 +87,9 @@ pub(super) fn search_attributes_changed(
         if is_nil(value) {
             fields.remove(name);
         } else {
-            fields.insert(name.clone(), value.clone());
+            let mut value = value.clone();
+            retype_keyword_list(&mut value);
+            fields.insert(name.clone(), value);
         }
     }
 }

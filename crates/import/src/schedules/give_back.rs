@@ -80,6 +80,10 @@ impl Migration {
             (None, _) => return Err(old.deleted()),
             (Some(false), _) => return self.on_both().await,
         }
+        // From here on, other notes mean that the original has resumed.
+        if self.has_edited_notes(id, &old.describe(id).await?.unwrap_or_default()).await? {
+            self.pause_original(id).await?;
+        }
         self.hand_back(id, returned).await.map(|()| true)
     }
 

@@ -2,24 +2,21 @@
 
 use std::time::Duration;
 
+use everspan_calendar::Spec;
 use everspan_execution::{
     schedule::{ScheduleSnapshot, ScheduleStep},
     state::schedule::ScheduleStage as Stage,
 };
-use everspan_proto::{
-    enums::ScheduleOverlapPolicy as Policy,
-    schedule::{ScheduleActionResult, SchedulePatch},
-};
+use everspan_proto::{enums::ScheduleOverlapPolicy as Policy, schedule::ScheduleActionResult};
 use everspan_types::Time;
 use futures::{StreamExt, stream};
 use tonic::Code;
-use uuid::Uuid;
 
 use super::{
     AT_ONCE, HeldSchedules,
     empty::has_manual_work,
     found, has_moved,
-    read::{Reading, nominal_of},
+    read::{Reading, nominal_of, now},
     release::{has_open_on_source, is_open},
     seam, stage_of,
 };
@@ -27,7 +24,7 @@ use crate::{
     error::{Error, Result},
     migration::{Migration, Selection},
     obstacles,
-    report::Report,
+    report::{Report, ScheduleReport},
 };
 
 /// An action that started this much after its time belongs to a backfill.
@@ -52,11 +49,14 @@ impl Migration {
         let source = &self.old_schedules().namespace_id().await?;
         let holds = self.all_schedule_ids().await?.into_iter().map(|id| async move {
             let is_held = self.hold_schedule(&id, source, is_plan).await;
-            (id, is_held)
+            let warning =
+                if matches!(is_held, Ok(true)) { self.repetition_warning(&id).await } else { None };
+            (id, is_held, warning)
         });
         let (mut holds, mut held) =
             (stream::iter(holds).buffered(AT_ONCE), HeldSchedules::default());
-        while let Some((id, is_held)) = holds.next().await {
+        while let Some((id, is_held, warning)) = holds.next().await {
+            report.schedule_warnings.extend(warning);
             match is_held {
                 Ok(false) => {}
                 Ok(true) => {
@@ -72,6 +72,18 @@ impl Migration {
             }
         }
         Ok(held)
+    }
+
+    /// Warns if a schedule acts once on the old server when daylight saving time ends, and twice here.
+    async fn repetition_warning(&self, id: &str) -> Option<ScheduleReport> {
+        let spec = self.old_schedules().describe(id).await.ok()??.schedule?.spec?;
+        let at = Spec::compile(&spec).ok()?.next_extra_repetition(now())?.to_proto();
+        let reason = format!(
+            "unlike the old server, the new one acts twice in the hour that the clocks repeat, next at {at}: \
+             choose another hour or UTC if it must not"
+        );
+        (!self.from.is_everspan().await)
+            .then(|| ScheduleReport { schedule_id: id.to_owned(), reason })
     }
 
     /// The schedules of the old server that wait for the end of their workflows.
@@ -128,10 +140,7 @@ impl Migration {
                     return Ok(true);
                 }
                 let copy = new.put(id, reading.snapshot, Stage::Copied).await?;
-                let pause =
-                    SchedulePatch { pause: self.moved_notes().await?, ..Default::default() };
-                old.patch(id, pause, Uuid::new_v4()).await?;
-                old.describe_when(id, "pause it", super::has_moved).await?;
+                self.pause_original(id).await?;
                 copy
             }
             (Some(false), Some(Stage::Held | Stage::Ready), _) => return Err(self.unpaused()),

@@ -1,6 +1,7 @@
 //! Compares one run on both servers.
 
 use everspan_admin_api::{ImportOrder, ImportStage};
+use everspan_history::next_run_id;
 use everspan_proto::{
     common::WorkflowExecution,
     enums::EventType,
@@ -219,12 +220,11 @@ impl<T> Verification<'_, T> {
                 }
             }
         }
-        let mut later = Some(copies.collect::<Vec<_>>());
-        while let Some(page) = later {
-            for event in &page {
-                findings.extend(self.lost_message(event, Side::New).await?);
-            }
-            later = new.next().await?;
+        let mut next = self.check_messages(new, copies.collect(), &mut findings).await?;
+        while let Some(run_id) = next {
+            let run = member.sibling(&run_id);
+            let reader = HistoryReader::new(to, namespace, &run);
+            next = found(self.check_messages(reader, Vec::new(), &mut findings).await)?.flatten();
         }
         let dropped = (!old.unknown_fields.is_empty()).then(|| {
             format!("it has moved without {}", unknown_fields::listed(&old.unknown_fields))
@@ -234,6 +234,24 @@ impl<T> Verification<'_, T> {
             .map(|what| format!("it moved while {what}: check that this arrived once"));
         findings.extend(dropped.into_iter().chain(unsure).map(Finding::Warning));
         Ok(findings)
+    }
+
+    /// Finds the lost messages in `page` and in the rest of a history on this server. Returns the chain's next run.
+    async fn check_messages(
+        &self,
+        mut reader: HistoryReader<'_>,
+        mut page: Vec<HistoryEvent>,
+        findings: &mut Vec<Finding>,
+    ) -> Result<Option<String>> {
+        let mut next = None;
+        loop {
+            for event in &page {
+                findings.extend(self.lost_message(event, Side::New).await?);
+                next = next_run_id(event).map(str::to_owned);
+            }
+            let Some(more) = reader.next().await? else { return Ok(next) };
+            page = more;
+        }
     }
 
     /// Checks whether an event records a message that failed because its receiver was on the other server.
