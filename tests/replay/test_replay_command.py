@@ -19,6 +19,7 @@ from temporalio.client import Client
 from builds import RUN_TIMEOUT, build_hello, call
 from harness import binary
 from polling import eventually, until
+from temporal_server import TemporalServer
 from timing import long_case
 
 pytestmark = pytest.mark.everspan
@@ -160,6 +161,24 @@ async def test_a_sample_finds_and_counts_all_of_a_path(app: Application) -> None
     assert "the new code ends the workflow" in app.replay(ending, "--from", saved, code=3)
     (saved / "cut.json").write_text('{"events": [')
     assert "cut.json: it is cut off" in app.replay(old, "--from", saved, code=1)
+
+
+async def test_the_source_may_be_a_temporal_server(
+    tmp_path: pathlib.Path, request: pytest.FixtureRequest
+) -> None:
+    temporal = TemporalServer(tmp_path)
+    request.addfinalizer(temporal.stop)
+    temporal.start()
+    app, client = Application(temporal.address, tmp_path), await Client.connect(temporal.address)
+    old = {"renamed": ["pay", "wait"], "same": [*STEPS, "wait"]}
+    await app.run(old)
+
+    async def is_listed() -> bool:
+        return (await client.count_workflows(f"WorkflowId STARTS_WITH '{app.queue}'")).count == 2
+
+    await eventually(is_listed, "both runs in the list")
+    said = app.replay(old | {"renamed": ["check", "wait"]}, "--all", code=3)
+    assert "1 of 2 open workflows would break" in said and RENAMED in said
 
 
 async def test_pinned_runs_count_only_for_their_version(app: Application) -> None:
