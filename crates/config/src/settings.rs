@@ -497,7 +497,7 @@ settings! {
         cache_bytes: u64 = 256 << 20, in MIB..=1024 * GIB;
         /// Longest time between two checkpoints of a shard with changes, in milliseconds. A follower may take
         /// four times as long. After a restart, the node applies the log entries since the last checkpoint
-        /// again. A shard that has 512 KiB of changes, or gets no more, writes its checkpoint sooner.
+        /// again. A shard that has 4 MiB of changes, or gets no more, writes its checkpoint sooner.
         checkpoint_interval_ms: Duration = Duration::from_secs(30), in 10..=HOUR_MS;
         /// Size of a shard's changes in memory, in bytes, that starts an early checkpoint.
         checkpoint_bytes: usize = 16 << 20, in 64 * KIB..=64 * GIB;

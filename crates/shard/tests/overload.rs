@@ -194,7 +194,7 @@ fn a_checkpoint_begins_once_wake_ups_wait_for_it() {
 fn a_checkpoint_waits_for_enough_changes_or_for_their_end() {
     // Seconds until the checkpoint, with a start in each of the first ones.
     let seconds = |starts: u64, payload_bytes: usize| {
-        let mut leader = SlowLeader::with_room(TABLE_BYTES_MAX, 2 * TABLE_BYTES_MAX);
+        let mut leader = SlowLeader::with_room(16 << 20, 64 << 20);
         (1..100).find(|second| {
             leader.counted = Duration::from_secs(*second);
             if *second <= starts {
@@ -206,8 +206,8 @@ fn a_checkpoint_waits_for_enough_changes_or_for_their_end() {
     };
     assert_eq!(seconds(99, 10), Some(60));
     assert_eq!(seconds(3, 10), Some(13));
-    assert_eq!(seconds(99, 64 << 10), Some(8));
-    assert_eq!(seconds(1, 600 << 10), Some(4));
+    assert_eq!(seconds(99, 512 << 10), Some(8));
+    assert_eq!(seconds(3, 1_400 << 10), Some(4));
 }
 
 #[test]

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-/// Changes that are worth a checkpoint, in bytes: those of about 40 short workflows.
-const WORTHWHILE_BYTES: usize = 512 << 10;
+/// Changes that are worth a checkpoint, in bytes: with fewer, each random key changes a page of its own.
+const WORTHWHILE_BYTES: usize = 4 << 20;
 /// The shortest interval is this part of the longest one, but not below [`SHORTEST_MIN`].
 const SHORTEST_DIVISOR: u32 = 15;
 const SHORTEST_MIN: Duration = Duration::from_secs(2);
