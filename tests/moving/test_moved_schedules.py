@@ -160,15 +160,19 @@ class Move:
     async def is_gapless(self, client: Client) -> None:
         """Checks that each second until now gets one workflow."""
         end = datetime.now(timezone.utc) + 2 * SECOND
+        found: list[datetime] = []
+
+        def what() -> str:
+            return f"each second until {end:%M:%S} once: {[f'{time:%M:%S}' for time in found]}"
 
         async def is_whole() -> bool:
-            found = await self.completed()
+            found[:] = await self.completed()
             until_end = [time for time in found if time <= end]
             seconds = [found[0] + count * SECOND for count in range(len(until_end))]
             return bool(found) and until_end == seconds and until_end[-1] > end - SECOND
 
         async with working(client):
-            await eventually(is_whole, "one workflow for each second", timeout=60, every=0.3)
+            await eventually(is_whole, what, timeout=60, every=0.3)
 
 
 @asynccontextmanager
