@@ -24,13 +24,15 @@ pytestmark = pytest.mark.everspan
 
 @pytest.fixture(scope="module")
 def willing(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A cluster that may have drills, except for its last node."""
+    """A cluster that may have drills."""
     own = make(tmp_path_factory.mktemp("drills"))
-    for node in own.nodes[:2]:
+    for node in own.nodes:
         node.environment = {"EVERSPAN_DRILLS_ENABLED": "true"}
     for node, zone in zip(own.nodes, "abc", strict=True):
         node.environment = node.environment | {"EVERSPAN_CLUSTER_ZONE": zone}
     with own:
+        own.await_settled({1: 4, 2: 4, 3: 4})
+        until(lambda: own.look()["protocol"] >= 14, "no protocol")
         yield own
 
 
@@ -56,17 +58,21 @@ def begin(cluster: Cluster, *arguments: str) -> subprocess.Popen[str]:
 
 
 def test_all_nodes_have_to_allow_drills(willing: Cluster) -> None:
-    """One that does not is named. Once it does, the cluster is ready for the other tests."""
-    willing.await_settled({1: 4, 2: 4, 3: 4})
+    """One that does not is named."""
+    last = willing.nodes[2]
+
+    def restart(enabled: str) -> None:
+        last.stop()
+        last.environment |= {"EVERSPAN_DRILLS_ENABLED": enabled}
+        last.spawn()
+        last.await_serving()
+        willing.await_settled({1: 4, 2: 4, 3: 4})
+
+    restart("false")
     refused = willing.command("drill", "cut-off", "2")
+    restart("true")
     assert refused.returncode == 1
     assert "drills.enabled is not set on these nodes: 3" in refused.stderr
-    last = willing.nodes[2]
-    last.stop()
-    last.environment |= {"EVERSPAN_DRILLS_ENABLED": "true"}
-    last.spawn()
-    last.await_serving()
-    willing.await_settled({1: 4, 2: 4, 3: 4})
     refused = willing.command("drill", "cut-off", "1")
     assert "another node" in refused.stderr, refused
 
