@@ -10,6 +10,7 @@ import grpc
 
 # Gets the name of an RPC and its answer before the caller does. May return another answer.
 Answered = Callable[[str, bytes], bytes | None]
+CALL_SECONDS_MAX = 120
 
 
 class Unauthorized(Exception):
@@ -27,7 +28,8 @@ class Relay(grpc.GenericRpcHandler):
         def pass_on(request: bytes, context: grpc.ServicerContext) -> bytes:
             key = [entry for entry in details.invocation_metadata if entry[0] == "authorization"]
             try:
-                answer = self.channel.unary_unary(details.method)(request, metadata=key)
+                call = self.channel.unary_unary(details.method)
+                answer = call(request, min(context.time_remaining(), CALL_SECONDS_MAX), key)
             except grpc.RpcError as error:
                 context.set_trailing_metadata(error.trailing_metadata())
                 context.abort(error.code(), error.details())

@@ -6,7 +6,7 @@ import asyncio
 import threading
 from contextlib import suppress
 
-from test_moved_schedules import Move, move, temporal  # noqa: F401
+from test_moved_schedules import Move, always_from_both, move, quickly_from_both, temporal  # noqa: F401
 from test_moving import workers
 from test_twins import finish, signal_with_start
 
@@ -26,6 +26,7 @@ async def move_an_order(move: Move) -> None:  # noqa: F811
     await move.run()
 
 
+@always_from_both
 async def test_its_signal_reaches_the_run_that_went_back(move: Move) -> None:  # noqa: F811
     await move_an_order(move)
     loop, words = asyncio.get_running_loop(), ["second"]
@@ -40,6 +41,7 @@ async def test_its_signal_reaches_the_run_that_went_back(move: Move) -> None:  #
     assert await finish(move.old, "order") == ["first", "second", "end"]
 
 
+@quickly_from_both
 async def test_two_undos_at_once_reset_once(move: Move) -> None:  # noqa: F811
     await move_an_order(move)
     calls, both = [], threading.Barrier(2, timeout=2)

@@ -200,6 +200,9 @@ async def move(
 
 
 from_temporal = pytest.mark.parametrize("move", ["temporal"], indirect=True)
+quickly_from_both = pytest.mark.parametrize(
+    "move", [long_case("temporal"), "everspan"], indirect=True
+)
 always_from_both = pytest.mark.parametrize("move", ["temporal", "everspan"], indirect=True)
 
 
@@ -526,6 +529,7 @@ async def test_a_schedule_that_is_unpaused_during_the_move_acts_once(move: Move)
     assert not (await move.there.describe()).schedule.state.paused
 
 
+@quickly_from_both
 async def test_an_edited_note_hides_no_schedule(move: Move) -> None:
     await move.create(DAY, Overlap.SKIP)
     await move.run()

@@ -194,7 +194,9 @@ class Sender:
         return True
 
 
-@pytest.mark.parametrize(("first", "runs"), [("sender", 1), ("sender", 3), ("receiver", 1)])
+@pytest.mark.parametrize(
+    ("first", "runs"), [long_case("sender", 1), ("sender", 3), ("receiver", 1)]
+)
 async def test_a_signal_across_the_servers_is_a_fault(
     pair: Pair, name: str, first: str, runs: int
 ) -> None:

@@ -39,6 +39,7 @@ async def test_a_split_a_merge_and_the_loss_of_the_sender(tmp_path: pathlib.Path
         assert receiver.workflows() == ids
 
 
+@pytest.mark.long
 async def test_a_stuck_event_keeps_its_id_through_a_failover(tmp_path: pathlib.Path) -> None:
     async def strand(queue: str) -> None:
         client = await Client.connect(own.running[0].address)

@@ -50,6 +50,13 @@ class Application:
         """Runs each program until it waits or ends."""
         client = await Client.connect(self.address)
 
+        # Hundreds of queries at once would time out at a worker that has just started.
+        names = iter(programs)
+
+        async def some() -> None:
+            for name in names:
+                await one(name)
+
         async def one(name: str) -> None:
             id = f"{self.queue}_{name}"
             handle = await client.start_workflow("Program", name, id=id, task_queue=self.queue)
@@ -65,7 +72,7 @@ class Application:
                     words = f"worker deployment set-current-version --deployment-name {self.queue}"
                     line = [binary(), *words.split(), "--build-id", more["BUILD_ID"], "-y"]
                     until(lambda: subprocess.call(line, env=variables) == 0, "the version")
-                await asyncio.wait_for(asyncio.gather(*map(one, programs)), RUN_TIMEOUT)
+                await asyncio.wait_for(asyncio.gather(*(some() for _ in range(16))), RUN_TIMEOUT)
             finally:
                 worker.kill()
 

@@ -97,7 +97,7 @@ async def test_blocked_updates_make_a_run_stuck(tmp_path: Path) -> None:
         done = run_everspan("stuck", "--address", server.address, "-n", "default", "--json")
         return json.loads(done.stdout)["groups"]
 
-    server = process(tmp_path)
+    server = process(tmp_path, tmp_path / "data")
     server.environment = {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "1000"}
     with server:
         client = await Client.connect(server.address, retry_config=RetryConfig(max_retries=1))
