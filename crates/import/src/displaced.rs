@@ -54,9 +54,11 @@ impl Migration {
             else {
                 continue;
             };
+            // Unless the call names a run, an Everspan takes it for a repetition of the twin's signal.
+            let latest = self.source().inspect(&twin.sibling(""), None).await?.execution;
             let request = api::SignalWorkflowExecutionRequest {
                 namespace: self.namespace.clone(),
-                workflow_execution: Some(twin.sibling("")),
+                workflow_execution: Some(latest),
                 signal_name: a.signal_name,
                 input: a.input,
                 // The histories of a Temporal server have no request IDs.
