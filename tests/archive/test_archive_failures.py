@@ -27,7 +27,7 @@ from archives import (
 from polling import becomes
 from sites import Sites
 
-pytestmark = pytest.mark.everspan
+pytestmark = [pytest.mark.everspan, pytest.mark.overlap]
 
 
 def test_pending_rows_survive_a_split_and_a_failover(tmp_path: pathlib.Path) -> None:

@@ -217,6 +217,7 @@ def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdleCluster]:
         "EVERSPAN_BACKUP_INTERVAL_MS": "500",
         "EVERSPAN_CLUSTER_TLS": str(node_files(directory / "tls")),
         "EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0",
+        "EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "2000",
     }
     site = IdleCluster(
         make(directory, environment=environment), directory, environment, clock, time.time()

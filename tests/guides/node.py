@@ -10,7 +10,7 @@ import pytest
 from temporalio.client import Client, WorkflowHandle
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-from flows import ACTIVITIES, WORKFLOWS
+from flows import ACTIVITIES, SECOND, WORKFLOWS
 from harness import Process, Server
 
 # For one test of each kind of state. The others are killed only with `--long`.
@@ -42,6 +42,7 @@ class Node:
             workflows=WORKFLOWS,
             activities=ACTIVITIES,
             workflow_runner=UnsandboxedWorkflowRunner(),
+            max_heartbeat_throttle_interval=SECOND,
         ):
             yield self
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import subprocess
+import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from typing import Any
@@ -31,6 +32,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 from test_settings import connect
 
 from harness import Server
+from overlap import takes_part
 from pair import COMMAND_MAX, Pair
 from polling import eventually
 from relay import Answered, Unauthorized, relay
@@ -190,15 +192,19 @@ async def moving(pair: Pair, namespace: str) -> AsyncIterator[Move]:
                 await client.get_schedule_handle("ticks").delete()
 
 
+def own_move(move: str, pair: Pair, temporal: Pair) -> AbstractAsyncContextManager[Move]:
+    return moving(temporal if move == "temporal" else pair, f"moving-{uuid.uuid4()}")
+
+
 @pytest.fixture(params=["temporal", long_case("everspan")])
-async def move(
-    request: pytest.FixtureRequest, pair: Pair, temporal: Pair, name: str
-) -> AsyncIterator[Move]:
-    """A move from each kind of server."""
-    async with moving(temporal if request.param == "temporal" else pair, name) as made:
+async def move(request: pytest.FixtureRequest, pair: Pair, temporal: Pair) -> AsyncIterator[Any]:
+    """A move from each kind of server. Tests that overlap make their own."""
+    own = nullcontext() if takes_part(request.node) else own_move(request.param, pair, temporal)
+    async with own as made:
         yield made
 
 
+pytestmark = pytest.mark.overlap(move=own_move)
 from_temporal = pytest.mark.parametrize("move", ["temporal"], indirect=True)
 quickly_from_both = pytest.mark.parametrize(
     "move", [long_case("temporal"), "everspan"], indirect=True

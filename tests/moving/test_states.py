@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import signal
+import threading
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from datetime import timedelta
 
 import pytest
@@ -23,7 +25,7 @@ from harness import Server
 from helpers import await_event, events, kinds
 from movable import QUEUE, Breeds, Broken, Busy, Waits
 from pair import Pair
-from polling import eventually
+from polling import PATIENCE, eventually
 from relay import Answered, relay
 from rpcs import reset_request
 
@@ -63,6 +65,33 @@ async def is_there(client: Client, workflow_id: str) -> bool:
         return False
 
 
+@asynccontextmanager
+async def held_at_copy(
+    pair: Pair, name: str, copied: str
+) -> AsyncIterator[asyncio.subprocess.Process]:
+    """Runs the command. Once a workflow has its copy, the command waits for the block."""
+    new, loop = await Client.connect(pair.new.address), asyncio.get_running_loop()
+    is_held, goes_on = threading.Event(), threading.Event()
+
+    def answered(*_: object) -> None:
+        if not goes_on.is_set() and asyncio.run_coroutine_threadsafe(
+            is_there(new, copied), loop
+        ).result(PATIENCE):
+            is_held.set()
+            goes_on.wait()
+
+    with relay(pair.old.address, answered) as address:
+        moving = await asyncio.create_subprocess_exec(
+            *Pair(Server(address), pair.new).command(*only(name))
+        )
+        try:
+            await eventually(is_held.is_set, "a copy")
+            yield moving
+        finally:
+            goes_on.set()
+            await moving.wait()
+
+
 def as_in_release_1_24(rpc: str, answer: bytes) -> bytes | None:
     """That release of the Temporal server does not name the run that a reset began."""
     if rpc != "DescribeWorkflowExecution":
@@ -84,11 +113,8 @@ async def test_a_child_that_gets_another_run_between_two_commands(
         await handle.signal(Breeds.breed, child)
         await await_event(handle, "CHILD_WORKFLOW_EXECUTION_STARTED")
         await await_event(old.get_workflow_handle(child), "WORKFLOW_TASK_COMPLETED")
-    # So slow that the parent would end a second after the copy of the child arrives.
-    moving = await asyncio.create_subprocess_exec(*pair.command(*only(name), "--rate", "1"))
-    await eventually(lambda: is_there(new, child), "a copy", timeout=60)
-    moving.kill()
-    await moving.wait()
+    async with held_at_copy(pair, name, child) as moving:
+        moving.kill()
     reset = reset_request(child, 4, request_id=name)
     run_id = (await old.workflow_service.reset_workflow_execution(reset)).run_id
     with relay(pair.old.address, answered) as address:
@@ -104,15 +130,9 @@ async def test_a_child_that_starts_during_the_move_comes_over(pair: Pair, name: 
     async with workers(old):
         handle = await old.start_workflow(Breeds.run, 1, id=name, task_queue=QUEUE)
         await await_event(handle, "WORKFLOW_TASK_COMPLETED")
-        # So slow that the parent ends a second after its copy arrives.
-        moving = await asyncio.create_subprocess_exec(*pair.command(*only(name), "--rate", "1"))
-        await eventually(lambda: is_there(new, name), "a copy", timeout=60)
-        moving.send_signal(signal.SIGSTOP)
-        try:
+        async with held_at_copy(pair, name, name) as moving:
             await handle.signal(Breeds.breed, f"late-{name}")
             await await_event(handle, "CHILD_WORKFLOW_EXECUTION_STARTED")
-        finally:
-            moving.send_signal(signal.SIGCONT)
         assert await moving.wait() == 0
     async with workers(new):
         await new.get_workflow_handle(f"late-{name}").signal(Waits.hear, "end")

@@ -7,12 +7,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from sites import Sites
+from sites import Sites, own_sites
 
 
 @pytest.fixture
 def sites(tmp_path: pathlib.Path) -> Iterator[Sites]:
     """Makes sites, and ends them after the test."""
-    made = Sites(tmp_path)
-    yield made
-    made.end()
+    with own_sites(tmp_path) as made:
+        yield made

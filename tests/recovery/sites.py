@@ -9,7 +9,7 @@ import pathlib
 import shutil
 import signal
 import subprocess
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
@@ -170,6 +170,15 @@ class Sites:
     def end(self) -> None:
         for site in self.made:
             site.kill()
+
+
+@contextlib.contextmanager
+def own_sites(tmp_path: pathlib.Path) -> Iterator[Sites]:
+    made = Sites(tmp_path)
+    try:
+        yield made
+    finally:
+        made.end()
 
 
 async def begin(site: Site, *ids: str) -> None:

@@ -31,10 +31,11 @@ from sites import (
     begin,
     is_primary,
     listed,
+    own_sites,
     primary_with_standbys,
 )
 
-pytestmark = pytest.mark.everspan
+pytestmark = [pytest.mark.everspan, pytest.mark.overlap(sites=own_sites)]
 
 RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
 TAKING_CHARGE = [("cluster", "promote"), ("backup", "take-over")]

@@ -10,9 +10,18 @@ import pytest
 
 from harness import run_everspan
 from polling import until
-from sites import Sites, await_listed, begin, is_primary, listed, newest, primary_with_standbys
+from sites import (
+    Sites,
+    await_listed,
+    begin,
+    is_primary,
+    listed,
+    newest,
+    own_sites,
+    primary_with_standbys,
+)
 
-pytestmark = pytest.mark.everspan
+pytestmark = [pytest.mark.everspan, pytest.mark.overlap(sites=own_sites)]
 
 
 async def test_a_copy_of_the_data_directory_is_blocked(sites: Sites) -> None:

@@ -40,10 +40,10 @@ OLD_SETTINGS = {
 
 
 def batches() -> list[list[int]]:
-    """The seeds of a text such as `7,100-399`. By default, one for each chosen theme."""
+    """The seeds of a text such as `7,100-399`. With `--long`, one for each theme."""
     seeds: list[int] = []
-    themes = sized(("child", "far", "backfill"), THEMES)
-    usual = ",".join(str(THEMES.index(theme)) for theme in themes)
+    # Short scripts with children, a backfill and another namespace.
+    usual = sized("0,9,24", f"0-{len(THEMES) - 1}")
     for part in os.environ.get("EVERSPAN_MOVE_SEEDS", usual).split(","):
         first, _, last = part.partition("-")
         seeds += range(int(first), int(last or first) + 1)
