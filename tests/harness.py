@@ -16,7 +16,7 @@ import signal
 import socket
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Self
@@ -28,6 +28,8 @@ from temporalio.api.enums.v1 import IndexedValueType
 from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest
 from temporalio.api.operatorservice.v1.service_pb2_grpc import OperatorServiceStub
 from temporalio.bridge.proto.health.v1 import health_pb2
+
+from polling import PATIENCE, T, until
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 SERVICE = "temporal.api.workflowservice.v1.WorkflowService"
@@ -222,6 +224,16 @@ class Process(Server):
                 self.kill9()
                 pytest.fail(f"not ready in {READY_TIMEOUT} s:\n{self.tail()}", pytrace=False)
             time.sleep(0.05)
+
+    def await_true(self, look: Callable[[], T], timeout: float = PATIENCE) -> T:
+        """Like `until`, but it fails at once if the process ends."""
+
+        def look_while_running() -> T:
+            seen = look()
+            assert seen or self.running, self.tail()
+            return seen
+
+        return until(look_while_running, self.tail, timeout)
 
     def stop(self, timeout: float = STOP_TIMEOUT) -> None:
         """Stops the server as an operator does, and checks that it ends well."""

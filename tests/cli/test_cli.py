@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import time
 
 import harness
 from command import Cli
-from polling import until
+from polling import eventually, until
 from work import PATIENCE, started, status, working
 
 
@@ -128,13 +127,12 @@ async def test_activity_complete_and_fail(cli: Cli, name: str) -> None:
                 *("--workflow-id", this),
             )
             handle = client.get_workflow_handle(this)
-            deadline = time.monotonic() + PATIENCE
-            while True:
+
+            async def has_started(handle=handle) -> bool:
                 waiting = (await handle.describe()).raw_description.pending_activities
-                if waiting and waiting[0].last_worker_identity:
-                    break
-                assert time.monotonic() < deadline, "never: the activity started"
-                await asyncio.sleep(0.05)
+                return bool(waiting and waiting[0].last_worker_identity)
+
+            await eventually(has_started, "the activity's start", PATIENCE)
             verb, *more = words
             flags = ("--activity-id", "the-one", "--workflow-id", this)
             await ask(cli.run, "activity", verb, *flags, *more)

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import pathlib
-import time
 from collections.abc import Iterator
 from datetime import timedelta, timezone
 from typing import Any
@@ -28,6 +26,7 @@ from temporalio.service import RPCError
 
 import harness
 from command import Cli
+from polling import eventually
 
 pytestmark = [
     pytest.mark.everspan,
@@ -90,12 +89,12 @@ async def test_now_is_the_servers_time_of_the_first_page(own: harness.Process, n
     )
     await client.workflow_service.start_batch_operation(batch)
     describe = DescribeBatchOperationRequest(namespace="default", job_id=name)
-    deadline = time.monotonic() + 30
-    while (
-        await client.workflow_service.describe_batch_operation(describe)
-    ).state != BatchOperationState.BATCH_OPERATION_STATE_COMPLETED:
-        assert time.monotonic() < deadline, "the batch operation does not end"
-        await asyncio.sleep(0.05)
+
+    async def has_ended() -> bool:
+        job = await client.workflow_service.describe_batch_operation(describe)
+        return job.state == BatchOperationState.BATCH_OPERATION_STATE_COMPLETED
+
+    await eventually(has_ended, "the end of the batch operation", 30)
     assert await found(client, name, "ExecutionStatus = 'Terminated'") == ["old"]
 
     pages = client.list_workflows(recent, page_size=1)

@@ -14,7 +14,6 @@ import select
 import signal
 import socket
 import subprocess
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
@@ -42,7 +41,7 @@ from temporalio.worker import Worker
 
 from archives import Clock, settings
 from harness import Process, admin_key_setting, binary, process
-from polling import becomes
+from polling import becomes, eventually
 
 pytestmark = pytest.mark.everspan
 
@@ -320,18 +319,22 @@ async def test_each_run_counts_once_on_its_way_to_the_archive(cluster: Cluster) 
         listed = await client.workflow_service.list_archived_workflow_executions(request)
         return len(listed.executions)
 
-    client, live, until = await cluster.client("kept"), everything(), time.monotonic() + 90
+    async def has_archived_all() -> bool:
+        assert cluster.rows(COUNTS, "-n", "kept") == ALL_ROWS
+        return await archived() >= 8
+
+    def has_expired_all() -> bool:
+        assert cluster.rows(COUNTS, "-n", "kept") == ALL_ROWS
+        return cluster.rows(COUNTS, "-n", "kept", "--skip-archive")[0]["w"] <= len(HOSTILE)
+
+    client, live = await cluster.client("kept"), everything()
     await configure(client, **ARCHIVES)
-    while await archived() < 8:
-        assert cluster.rows(COUNTS, "-n", "kept") == ALL_ROWS and time.monotonic() < until
-        await asyncio.sleep(0.2)
+    await eventually(has_archived_all, timeout=90)
     assert everything() == live
 
     await configure(client, **EXPIRES)
     cluster.clock.jump()
-    while cluster.rows(COUNTS, "-n", "kept", "--skip-archive")[0]["w"] > len(HOSTILE):
-        assert cluster.rows(COUNTS, "-n", "kept") == ALL_ROWS and time.monotonic() < until
-        await asyncio.sleep(0.2)
+    await eventually(has_expired_all, timeout=90)
     assert everything() == live
     done = cluster.sql("select workflow_id from workflows where status = 'Failed'", "-n", "kept")
     assert (done.stdout, done.stderr) == ("workflow_id\no0\n", "")

@@ -87,11 +87,8 @@ async def test_it_breaks_and_reports(tmp_path: pathlib.Path) -> None:
     worker = working(client, "orders", [Order], [charge])
     async with worker:
         ordering = asyncio.create_task(order(client))
-        deadline = time.monotonic() + 120
         words = ("is killed", "is cut off", "takes over", "half of its slots")
-        while not all(word in dev.tail(400) for word in words):
-            assert dev.running and time.monotonic() < deadline, dev.tail(400)
-            await asyncio.sleep(0.2)
+        await asyncio.to_thread(dev.await_true, lambda: all(w in dev.tail(400) for w in words), 120)
         ordering.cancel()
     # A worker would wait for a server that has ended.
     dev.send(signal.SIGINT)

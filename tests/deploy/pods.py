@@ -12,7 +12,6 @@ import pathlib
 import random
 import re
 import subprocess
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -62,10 +61,7 @@ class Pod(harness.Process):
 
     def await_ready(self) -> None:
         """Waits until the container passes its readiness probe."""
-        deadline = time.monotonic() + harness.READY_TIMEOUT
-        while not self.passes("readinessProbe"):
-            assert self.running and time.monotonic() < deadline, self.tail()
-            time.sleep(0.05)
+        self.await_true(lambda: self.passes("readinessProbe"))
 
     def complaints(self) -> list[str]:
         """The warnings and errors in its log."""

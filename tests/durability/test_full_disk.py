@@ -7,7 +7,6 @@ from __future__ import annotations
 import os
 import pathlib
 import resource
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -111,10 +110,7 @@ def test_start_on_a_full_disk(server: harness.Process, disk: pathlib.Path) -> No
     server.kill9()
     ballast = fill(disk)
     server.spawn()
-    deadline = time.monotonic() + PATIENCE
-    while "the node waits for free space" not in server.tail():
-        assert server.running and time.monotonic() < deadline, server.tail()
-        time.sleep(0.05)
+    server.await_true(lambda: "the node waits for free space" in server.tail(), PATIENCE)
     ballast.unlink()
     server.await_serving()
     client = restarted(client, server)

@@ -6,7 +6,6 @@ import os
 import pathlib
 import shutil
 import sqlite3
-import time
 from dataclasses import dataclass
 
 import pytest
@@ -65,14 +64,9 @@ def damaged(tmp_path_factory: pytest.TempPathFactory) -> Damaged:
 
 def until_logged(server: harness.Process, *messages: str) -> str:
     """Waits for one of these messages; which it was."""
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        log = server.tail(100_000)
-        for message in messages:
-            if message in log:
-                return message
-        assert server.running and time.monotonic() < deadline, log[-4000:]
-        time.sleep(0.05)
+    return server.await_true(lambda: [m for m in messages if m in server.tail(100_000)], PATIENCE)[
+        0
+    ]
 
 
 @pytest.mark.parametrize("part", FREE)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pathlib
 import re
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import timedelta
@@ -18,6 +17,7 @@ from temporalio.client import WorkflowFailureError
 
 from archives import Clock, settings
 from harness import Process, process
+from polling import until
 from shop import Shop
 from steps import QUEUE, Steps, act
 
@@ -121,11 +121,13 @@ def test_live_and_archived_runs_give_the_same_figures(
     request = UpdateNamespaceRequest(namespace="default", config=config)
     shop.do(shop.client.workflow_service.update_namespace(request))
     clock.jump()
-    until = time.monotonic() + 90
-    while shop.do(shop.client.count_workflows()).count > 1:
+
+    def has_expired() -> bool:
         tab.goto(PAGE)
-        assert tab.locator(".totals dd").first.inner_text() == "4" and time.monotonic() < until
-        time.sleep(0.3)
+        assert tab.locator(".totals dd").first.inner_text() == "4"
+        return shop.do(shop.client.count_workflows()).count <= 1
+
+    until(has_expired, timeout=90)
     check_figures(tab, codec)
 
     config.history_archival_state = ArchivalState.ARCHIVAL_STATE_DISABLED
@@ -139,9 +141,6 @@ def test_live_and_archived_runs_give_the_same_figures(
     store = pathlib.Path(shown.environment["EVERSPAN_ARCHIVE_STORES"])
     store.rename(store.with_name("away"))
     store.touch()
-    while not tab.locator(".trend .strip").count():
-        assert time.monotonic() < until
-        time.sleep(0.5)
-        tab.goto(PAGE)
+    until(lambda: tab.goto(PAGE) and tab.locator(".trend .strip").count(), every=0.5)
     expect(tab.locator(".trend .strip")).to_contain_text("Archived runs are missing")
     expect(tab.locator(".totals dd").first).to_have_text("1")

@@ -14,6 +14,7 @@ from temporalio import workflow
 from temporalio.client import Client
 
 from helpers import working
+from polling import until
 
 JSON = {"content-type": "application/json", "accept": "application/json"}
 TIMEOUT = 20
@@ -334,12 +335,9 @@ def test_a_namespace_over_http(api: Http, name: str) -> None:
     assert registered.json() == {}, registered.text
     error(post("", fields), 409, 6)
     # The real server's other nodes read their list of namespaces now and then.
-    deadline = time.monotonic() + 20
-    while True:
-        described = requests.get(f"{api.root}/namespaces/{name}", timeout=TIMEOUT)
-        if described.status_code == 200 or time.monotonic() > deadline:
-            break
-        time.sleep(0.2)
+    described = until(
+        lambda: requests.get(f"{api.root}/namespaces/{name}", timeout=TIMEOUT), name, 20
+    )
     assert described.json()["namespaceInfo"]["data"] == {"k": "v"}
     updated = post(f"/{name}/update", {"updateInfo": {"description": "second"}})
     assert updated.json()["namespaceInfo"]["description"] == "second"
@@ -370,16 +368,13 @@ def test_list_and_count(api: Http, name: str) -> None:
     """Workflows are listed and counted over HTTP."""
     api.start(name)
     query = {"query": f"WorkflowId = '{name}'"}
-    found: list[Any] = []
-    count = "0"
-    deadline = time.monotonic() + 10
-    while not (found and count == "1") and time.monotonic() < deadline:
-        # The real server's index is a step behind, and its callers may ask ten times a second.
-        time.sleep(0.2)
-        found = api.get("/workflows", params=query).json().get("executions", [])
-        count = api.get("/workflow-count", params=query).json().get("count", "0")
-    assert [row["execution"]["workflowId"] for row in found] == [name]
-    assert count == "1"
+
+    def listed() -> Any:
+        is_counted = api.get("/workflow-count", params=query).json().get("count") == "1"
+        return is_counted and api.get("/workflows", params=query).json().get("executions")
+
+    # The real server's index is a step behind, and its callers may ask ten times a second.
+    assert [row["execution"]["workflowId"] for row in until(listed, name, 10, 0.2)] == [name]
     api.post(f"/workflows/{name}/terminate", {})
 
 

@@ -9,7 +9,6 @@ import pathlib
 import signal
 import socket
 import subprocess
-import time
 from typing import Iterator
 
 import grpc
@@ -78,10 +77,7 @@ def test_address_and_shards(tmp_path: pathlib.Path) -> None:
     own.http = own.http.replace("127.0.0.1", "127.0.0.2")
     with own:
         # It answers a moment before it says so.
-        deadline = time.monotonic() + 10
-        while own.http not in own.tail() and time.monotonic() < deadline:
-            time.sleep(0.01)
-        assert own.http in own.tail(), own.tail()
+        own.await_true(lambda: own.http in own.tail(), 10)
         with pytest.raises(OSError):
             socket.create_connection(("127.0.0.1", int(own.address.rsplit(":", 1)[1])), 2)
     code, said = dev(tmp_path / "data", "--shards", "5")

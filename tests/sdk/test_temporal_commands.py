@@ -21,7 +21,7 @@ from temporalio.bridge.proto.health.v1 import health_pb2
 
 import harness
 from harness import Server
-from polling import eventually
+from polling import eventually, until
 
 pytestmark = pytest.mark.everspan
 
@@ -43,9 +43,7 @@ def test_health_tells_when_a_server_takes_calls() -> None:
     command = [str(harness.binary()), "server", "start-dev", "--port", port, "--ip", "127.0.0.1"]
     with subprocess.Popen([*command, "--log-level", "error", "--headless"]) as server:
         try:
-            deadline = time.monotonic() + harness.READY_TIMEOUT
-            while "SERVING" not in run("operator", "cluster", "health", address=address).stdout:
-                assert server.poll() is None and time.monotonic() < deadline
+            until(lambda: "SERVING" in run("operator", "cluster", "health", address=address).stdout)
             for output, expected in {
                 "text": "SERVING\n",
                 "json": '{\n  "status": "SERVING"\n}\n',
