@@ -71,8 +71,9 @@ class Load:
 
     async def finish(self, client: Client) -> None:
         """All that were started are there, and end as they should."""
+        # Signals come first, so that each workflow needs one task.
+        handles = [client.get_workflow_handle_for(Echo.run, word) for word in self.started]
+        await asyncio.gather(*(handle.signal(Echo.go) for handle in handles))
         async with Worker(client, task_queue=self.queue, workflows=[Echo]):
-            handles = [client.get_workflow_handle_for(Echo.run, word) for word in self.started]
-            await asyncio.gather(*(handle.signal(Echo.go) for handle in handles))
             ended = asyncio.gather(*(handle.result() for handle in handles))
             assert await asyncio.wait_for(ended, 120) == self.started

@@ -13,7 +13,7 @@ from typing import Any, Iterator
 import pytest
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.client import Client
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.service import RetryConfig, RPCError, RPCStatusCode
 
 from harness import run_everspan
 from nodes import Cluster, Node
@@ -79,7 +79,9 @@ def cluster(cluster: Cluster) -> Iterator[Cluster]:
 
 
 async def connect(cluster: Cluster) -> list[Client]:
-    return [await Client.connect(node.address) for node in cluster.running]
+    """By default, the SDK repeats each refused start for 17 s."""
+    retries = RetryConfig(initial_interval_millis=1_000, max_retries=3)
+    return [await Client.connect(node.address, retry_config=retries) for node in cluster.running]
 
 
 async def await_sums(cluster: Cluster, open: int) -> None:
