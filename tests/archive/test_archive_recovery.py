@@ -8,6 +8,7 @@ import os
 import pathlib
 import shutil
 from collections.abc import Iterator
+from contextlib import contextmanager
 
 import duckdb
 import grpc
@@ -22,15 +23,19 @@ from surface import admin_methods, request_of
 
 RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
 
-pytestmark = pytest.mark.everspan
 
-
-@pytest.fixture
-def site(tmp_path: pathlib.Path) -> Iterator[ArchiveSite]:
+@contextmanager
+def own_site(tmp_path: pathlib.Path) -> Iterator[ArchiveSite]:
     """It has no cluster yet."""
     site = ArchiveSite(tmp_path)
-    yield site
-    site.stop()
+    try:
+        yield site
+    finally:
+        site.stop()
+
+
+site = pytest.fixture(own_site.__wrapped__, name="site")
+pytestmark = [pytest.mark.everspan, pytest.mark.overlap(site=own_site)]
 
 
 def test_deleted_runs_come_back_for_a_week(site: ArchiveSite) -> None:

@@ -25,7 +25,7 @@ from harness import run_everspan
 from nodes import cluster as make
 from polling import until
 
-pytestmark = pytest.mark.everspan
+pytestmark = [pytest.mark.everspan, pytest.mark.overlap]
 
 
 def objects(store: pathlib.Path, folder: str = "") -> list[pathlib.Path]:

@@ -26,9 +26,18 @@ from archives import Namespace, settings
 from helpers import working
 from newer_api import Api
 from polling import becomes, eventually
-from sites import Collector, Site, Sites, await_listed, begin, listed, primary_with_standbys
+from sites import (
+    Collector,
+    Site,
+    Sites,
+    await_listed,
+    begin,
+    listed,
+    own_sites,
+    primary_with_standbys,
+)
 
-pytestmark = pytest.mark.everspan
+pytestmark = [pytest.mark.everspan, pytest.mark.overlap(sites=own_sites)]
 
 
 def erase(site: Site, workflow_id: str) -> None:
