@@ -102,6 +102,9 @@ async def test_an_unreadable_message_is_asked_for_again(
         prefix = await damaged_parent(own, "order")
         limits = Limits(own.http)
         limits.set(1, workflow_type="Other")
+        # A damaged key puts its neighbours in doubt. This task's row shields those of the runs.
+        client = await Client.connect(own.address)
+        await client.start_workflow("Idle", id="idle", task_queue="idle")
         until(lambda: "is set aside" in own.log.read_text(), "the report is not set aside")
         with stopped(own) as db:
             flip(db, prefix)
@@ -110,7 +113,9 @@ async def test_an_unreadable_message_is_asked_for_again(
         await await_event(
             client.get_workflow_handle("order"), "CHILD_WORKFLOW_EXECUTION_TERMINATED"
         )
-        # A new limit becomes active only if the whole outbox is readable again.
+        # The checkpoint of a stop removes the row. A new limit needs a readable outbox.
+        own.stop()
+        own.start()
         limits.set(1, workflow_type="Later")
 
 

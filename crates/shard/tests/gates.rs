@@ -107,7 +107,7 @@ impl Gated {
     }
 
     fn step(&mut self) -> bool {
-        let step = self.shard.continue_gates(NOW).unwrap();
+        let step = self.shard.continue_gates(NOW, true).unwrap();
         step.map(|step| self.commit(step.outcome.unwrap())).is_some()
     }
 
@@ -303,7 +303,7 @@ fn a_sweep_waits_for_the_delivery_of_its_grants() {
     (0..2_000).for_each(|number| gated.request("a", request(number)));
     gated.learn(2, None);
     for _ in 0..100 {
-        let step = gated.shard.continue_gates(NOW).unwrap().unwrap();
+        let step = gated.shard.continue_gates(NOW, true).unwrap().unwrap();
         gated.changes += 1;
         gated.shard.table.stage(gated.changes, step.outcome.unwrap().batch);
         gated.shard.table.commit(gated.changes, gated.changes);

@@ -193,7 +193,7 @@ impl Family {
     /// Delivers all messages, and ends all sweeps and reviews.
     fn settle(&mut self) {
         self.deliver();
-        while let Some(step) = self.shard.continue_gates(self.now).unwrap() {
+        while let Some(step) = self.shard.continue_gates(self.now, true).unwrap() {
             self.commit(step.outcome.unwrap());
             self.deliver();
         }

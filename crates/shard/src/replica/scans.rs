@@ -60,7 +60,7 @@ impl<D: Driver> Replica<D> {
         }
         let (pace, step) = match scan {
             Counting => (ScanPace::COUNTING, self.shard.continue_counting()),
-            Gates => (ScanPace::GATES, self.shard.continue_gates(at.now)),
+            Gates => (ScanPace::GATES, self.shard.continue_gates(at.now, self.options.is_alone)),
             Waits => (ScanPace::WAITS, self.shard.continue_wait_sweep()),
             Parked => (ScanPace::PARKED, self.retry_parked(at)),
         };

@@ -324,7 +324,7 @@ impl Shard {
     ///
     /// # Errors
     /// If rows cannot be read.
-    pub fn continue_gates(&mut self, now: Time) -> Result<Option<ScanStep>> {
+    pub fn continue_gates(&mut self, now: Time, is_alone: bool) -> Result<Option<ScanStep>> {
         let mut outcome = Outcome::default();
         self.gates.update_marks(&mut outcome.batch);
         if !outcome.batch.is_empty() {
@@ -343,7 +343,7 @@ impl Shard {
         let turn = self.gates.steps % count;
         let mut step = match (sweeps.get(turn), reviews.get(turn.wrapping_sub(sweeps.len()))) {
             (Some(limit), _) => self.continue_sweep(now, *limit)?,
-            (None, Some(limits)) => review::step(self, now, limits)?,
+            (None, Some(limits)) => review::step(self, now, limits, is_alone)?,
             (None, None) => return Err(Error::internal("no step of the gates is due")),
         };
         for effect in step.outcome.iter().flat_map(|outcome| &outcome.effects) {

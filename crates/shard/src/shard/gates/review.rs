@@ -6,7 +6,7 @@ use std::sync::Arc;
 use everspan_execution::{State, message::Message};
 use everspan_storage::Batch;
 use everspan_types::{
-    Error, NamespaceId, Result, Time,
+    NamespaceId, Result, Time,
     concurrency::{ConcurrencyLimits, KnownLimits},
 };
 use everspan_visibility::{Cursor, Query};
@@ -16,7 +16,7 @@ use super::Gates;
 use crate::{
     outcome::Outcome,
     rows::gate::LimitMarks,
-    shard::{Shard, scans::ScanStep},
+    shard::{Shard, parked::is_lasting, scans::ScanStep},
 };
 
 /// Runs read in one step. Calls wait meanwhile.
@@ -71,12 +71,19 @@ impl Gates {
 }
 
 /// Does the next step of a namespace's review.
-pub(super) fn step(shard: &mut Shard, now: Time, limits: &ConcurrencyLimits) -> Result<ScanStep> {
+pub(super) fn step(
+    shard: &mut Shard,
+    now: Time,
+    limits: &ConcurrencyLimits,
+    is_alone: bool,
+) -> Result<ScanStep> {
     let (namespace, mut outcome) = (limits.namespace, Outcome::default());
     let begin = RunReview { number: limits.last_number, stage: ReviewStage::Reading(None) };
     let review = shard.gates.reviews.get(&namespace).copied().unwrap_or(begin);
     let stage = match review.stage {
-        ReviewStage::Reading(after) => review_runs(shard, now, namespace, after, &mut outcome)?,
+        ReviewStage::Reading(after) => {
+            review_runs(shard, now, namespace, after, is_alone, &mut outcome)?
+        }
         ReviewStage::ReachingRuns(sent) | ReviewStage::ReachingGates(sent)
             if shard.has_letters_up_to(sent)? =>
         {
@@ -101,6 +108,7 @@ fn review_runs(
     now: Time,
     namespace: NamespaceId,
     after: Option<Cursor>,
+    is_alone: bool,
     out: &mut Outcome,
 ) -> Result<ReviewStage> {
     let page = shard.list(namespace, &Query::everything(), after.as_ref(), RUNS_AT_ONCE)?;
@@ -114,7 +122,7 @@ fn review_runs(
             }
             Ok(_) => {}
             // Such a run starts no task either. It must not keep the whole limit from granting.
-            Err(error @ Error::Internal(_)) => {
+            Err(error) if is_lasting(&error, is_alone) => {
                 error!(run_id = %record.run_id, %error, "a run cannot be counted for a new concurrency limit");
             }
             Err(error) => return Err(error),
