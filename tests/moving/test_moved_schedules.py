@@ -174,7 +174,8 @@ class Move:
             return bool(found) and until_end == seconds and until_end[-1] > end - SECOND
 
         async with working(client):
-            await eventually(is_whole, what, timeout=60, every=0.3)
+            # A busy Temporal server needs two seconds for each buffered action.
+            await eventually(is_whole, what, timeout=180, every=0.3)
 
 
 @asynccontextmanager
