@@ -93,7 +93,7 @@ async fn read_all(placement: &Placement, shard: ShardId) -> usize {
     bytes
 }
 
-/// Repairs this node's replica if most replicas agree on other rows.
+/// Repairs this node's replica if most replicas agree on other rows, and on no fewer.
 async fn compare(placement: &Placement, shard: ShardId) {
     let me = placement.peers.me();
     let (mut next, mut differences, mut failures) = (Some(Bytes::new()), 0, 0);
@@ -118,6 +118,15 @@ async fn compare(placement: &Placement, shard: ShardId) {
         match decided {
             Some((usual, all)) if all.get(&me) == Some(&usual) => {
                 (next, differences, failures) = (usual.next, 0, 0)
+            }
+            // The others may have copied their gap from one another. A repair would then delete a row's last copy.
+            Some((usual, all))
+                if all.get(&me).is_some_and(|own| {
+                    let ends_sooner = |end| usual.next.as_ref().is_none_or(|other| end < other);
+                    own.rows > usual.rows || own.next.as_ref().is_some_and(ends_sooner)
+                }) =>
+            {
+                return warn!(%shard, "this replica has rows that most others lack");
             }
             Some(_) => differences += 1,
             None => failures += 1,
