@@ -267,6 +267,11 @@ def test_a_founder_returns_at_another_address(own: Cluster, has_data: bool) -> N
     else:
         becomes(lambda: own.command("drain", "2", "--no-wait").stderr, "")
     heals(moved, 0 if has_data else 1)
+    if has_data:
+        three.kill9()
+        heals(three, 0)
+        becomes(lambda: own.command("set-nodes", "1,2,3").stderr, "")
+        becomes(lambda: three.metric("everspan_relayed_links"), 0)
     one.kill9()
     if not has_data:
         three.kill9()

@@ -21,20 +21,21 @@ impl Peers {
         self.connect(node, address)
     }
 
+    pub(super) fn other_address(&self, node: u64) -> Option<String> {
+        let current = self.link(node, |link| link.address.clone()).ok()?;
+        let known = self.inner.configured.lock().get(&node).cloned()?;
+        known.into_iter().find(|address| *address != current)
+    }
+
     /// Tries the other address of a node that keeps calling, but does not answer.
     pub(crate) fn review_address(&self, node: u64) {
         if !self.inner.watch.lock().record_call(now(), node) {
             return;
         }
-        let Ok(current) = self.link(node, |link| link.address.clone()) else { return };
-        let known = self.inner.configured.lock().get(&node).cloned();
-        if let Some(next) = known.into_iter().flatten().find(|address| *address != current)
+        if let Some(next) = self.other_address(node)
             && self.connect(node, &next).is_ok()
         {
-            warn!(
-                node,
-                current, next, "a node calls, but does not answer: trying its other address"
-            );
+            warn!(node, next, "a node calls, but does not answer: trying its other address");
         }
     }
 }

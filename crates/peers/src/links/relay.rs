@@ -97,12 +97,23 @@ impl Peers {
                 }
                 RouteChoice::Relay | RouteChoice::Undecided => {}
             }
+            if gauge.is_some() && trips.0.is_none() && self.follow_move(dialer).await {
+                return;
+            }
             sleep(HELLO_EVERY).await;
         }
         if gauge.is_some() {
             info!(node, via, "the link to a node is no longer relayed");
             switch(None);
         }
+    }
+
+    /// Replaces the link if its node answers at its other address. The relay may only know that address sooner.
+    async fn follow_move(&self, dialer: &Dialer) -> bool {
+        let Some(address) = self.other_address(dialer.node) else { return false };
+        let Ok(uri) = format!("http://{address}").parse() else { return false };
+        let connection = GrpcConnection::new(Dialer { uri, ..dialer.with_route(None) });
+        self.round_trip(&connection).await.is_some() && self.connect(dialer.node, &address).is_ok()
     }
 
     async fn round_trip(&self, connection: &GrpcConnection) -> Option<Duration> {
