@@ -8,6 +8,8 @@ use crate::traces;
 /// fails.
 pub(crate) fn in_place() -> io::Error {
     traces::end();
+    // raft-engine opens its files without this flag. Purged ones would keep their space and their content.
+    close_fds::set_fds_cloexec_threadsafe(3, &[]);
     match std::env::current_exe() {
         Ok(binary) => Command::new(binary).args(std::env::args_os().skip(1)).exec(),
         Err(error) => error,
