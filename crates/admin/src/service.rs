@@ -211,7 +211,15 @@ impl AdminService {
             shards.sizes(view.nodes())
         );
         let (leaders, slots) = (leaders(&statuses), self.placement.slot_map().by_shard());
-        let shard = |id| self.shard(id, leaders.get(&id), slots.get(&id), loads.get(&id), &sizes);
+        let shard = |id: ShardId| {
+            let mut shard =
+                self.shard(id, leaders.get(&id), slots.get(&id), loads.get(&id), &sizes);
+            // A replica that repairs its rows keeps up with the log, but cannot take over.
+            shard.close.retain(|node| {
+                !statuses.get(node).into_iter().flatten().any(|s| s.shard == id && s.is_damaged)
+            });
+            shard
+        };
         let shards: Vec<Shard> = routes.shards().map(shard).collect();
         let is_settled = shards.iter().all(|shard| shard.is_settled);
         Cluster {

@@ -146,7 +146,8 @@ impl DrillWatch {
     }
 
     async fn end(&self) {
-        for node in self.serving() {
+        let starved = self.drill.nodes.iter().filter(|_| self.drill.kind == DrillKind::Starve);
+        for node in starved.copied().chain(self.serving()).collect::<Vec<_>>() {
             self.service.drills.request(node, DrillQuestion::End(self.drill.id)).await;
         }
     }
