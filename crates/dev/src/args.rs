@@ -112,6 +112,10 @@ impl DevArgs {
             config.node.data_dir.clone_from(dir);
         }
         let Config { grpc, http, cluster, .. } = &mut config;
+        // The image's file opens this port, but the nodes of a local cluster call only each other.
+        if self.nodes > 1 && cluster.address.is_unspecified() {
+            cluster.address = Address::localhost(cluster.address.port());
+        }
         if let Some(host) = &self.ip {
             grpc.address = host.with_port(grpc.address.port());
             http.address = host.with_port(http.address.port());
