@@ -61,7 +61,7 @@ async def fill(client: Client, name: str, count: int, refusal: str) -> None:
 
 @pytest.mark.parametrize(
     ("in_flight_max", "total_max", "polls", "refusal"),
-    [(2, 2000, 20, "in-flight"), (100, 20, 19, "total number")],
+    [(10, 2000, 10, "in-flight"), (100, 20, 19, "total number")],
 )
 @pytest.mark.parametrize("is_reset", [False, True])
 async def test_readers_who_left(
@@ -103,7 +103,7 @@ async def test_blocked_updates_make_a_run_stuck(tmp_path: Path) -> None:
         client = await Client.connect(server.address, retry_config=RetryConfig(max_retries=1))
         async with working(client, "q", [Agent]):
             agent = await client.start_workflow(Agent.run, id="agent", task_queue="q")
-            for _ in range(12):
+            for _ in range(10):
                 await agent.start_update(POLL, {}, wait_for_stage=WorkflowUpdateStage.ACCEPTED)
             await fill(client, "hang", 10, "in-flight")
         await eventually(stuck, "the verdict")

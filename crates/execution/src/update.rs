@@ -44,8 +44,6 @@ use crate::{
 const ATTEMPT_MAX: i32 = 3;
 /// Polls of streams leave this fraction of a run's updates to others.
 const RESERVE_DIVISOR: usize = 20;
-/// A run has room for this many times as many polls as other updates. The next item enters the history once for each.
-const POLLS_FACTOR: usize = 10;
 
 /// True for a poll of a workflow stream. It stays in flight after its reader has left, so limits count it apart.
 #[must_use]
@@ -220,9 +218,9 @@ impl Transaction<'_> {
         let admitted = self.state.registry.alive().filter_map(|(_, p)| p.request.as_ref());
         let polls = accepted_polls + admitted.filter(|request| is_stream_poll(request)).count();
         let max = limits.updates_in_flight_max;
-        let (in_flight, max, reserve) = match is_stream_poll(request) {
-            true => (polls, max.saturating_mul(POLLS_FACTOR), limits.updates_max / RESERVE_DIVISOR),
-            false => (self.state.updates_in_flight().saturating_sub(polls), max, 0),
+        let (in_flight, reserve) = match is_stream_poll(request) {
+            true => (polls, limits.updates_max / RESERVE_DIVISOR),
+            false => (self.state.updates_in_flight().saturating_sub(polls), 0),
         };
         if in_flight >= max {
             return Err(exhausted(format!(
