@@ -54,11 +54,8 @@ impl Migration {
             else {
                 continue;
             };
-            // Unless the call names a run, an Everspan takes it for a repetition of the twin's signal.
-            let latest = self.source().inspect(&twin.sibling(""), None).await?.execution;
-            let request = api::SignalWorkflowExecutionRequest {
+            let mut request = api::SignalWorkflowExecutionRequest {
                 namespace: self.namespace.clone(),
-                workflow_execution: Some(latest),
                 signal_name: a.signal_name,
                 input: a.input,
                 // The histories of a Temporal server have no request IDs.
@@ -67,7 +64,16 @@ impl Migration {
                 request_id,
                 ..Default::default()
             };
-            found(self.from.signal_workflow_execution(request).await)?;
+            // Unless the call names a run, an Everspan takes it for a repetition of the twin's signal. That run may
+            // continue as new meanwhile.
+            while let Some(latest) = found(self.source().inspect(&twin.sibling(""), None).await)? {
+                let tried = request.workflow_execution.replace(latest.execution);
+                if tried == request.workflow_execution
+                    || found(self.from.signal_workflow_execution(request.clone()).await)?.is_some()
+                {
+                    break;
+                }
+            }
         }
         Ok(())
     }

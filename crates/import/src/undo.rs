@@ -107,8 +107,12 @@ impl Migration {
             };
         lists::for_each(from, namespace, &ended, &mend).await?;
         // An interrupted move may have left its limit. The namespace may not exist here.
-        if found(self.target().has_concurrency_limits().await)? == Some(true) {
-            self.target().remove_limit_of(IDENTITY).await?;
+        match self.target().remove_limit_of(IDENTITY).await {
+            Err(error) if found(self.target().has_concurrency_limits().await)? == Some(true) => {
+                return Err(error);
+            }
+            // Without other limits, the server may not support any.
+            _ => {}
         }
         self.audit(selection, &report, &progress).await?;
         let request = api::CountWorkflowExecutionsRequest {

@@ -32,8 +32,16 @@ impl Target<'_> {
         &self,
         undo: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        // A namespace that is not here has nothing to give back.
-        let Some(run_id) = found(self.start_lease().await)? else { return undo.await };
+        let started = match self.start_lease().await {
+            // A full quota must not close the way back.
+            Err(Error::Call {
+                code: Code::ResourceExhausted | Code::FailedPrecondition | Code::Unimplemented,
+                ..
+            }) => None,
+            // A namespace that is not here has nothing to give back.
+            started => found(started)?,
+        };
+        let Some(run_id) = started else { return undo.await };
         let poll = api::PollActivityTaskQueueRequest {
             namespace: self.namespace.into(),
             task_queue: Some(queue()),
@@ -45,6 +53,11 @@ impl Target<'_> {
             task_token: self.remote.poll_activity_task_queue(poll).await?.task_token,
             ..Default::default()
         };
+        if heartbeat.task_token.is_empty() {
+            return Err(Error::Invalid(
+                "the undo got no lease on the new server: try again".into(),
+            ));
+        }
         let renew = async || {
             sleep(PAUSE).await;
             self.remote.record_activity_task_heartbeat(heartbeat.clone()).await
