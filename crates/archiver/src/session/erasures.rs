@@ -52,15 +52,20 @@ impl ArchiveSession {
             .any(|file| !policy::is_settled(&names::erasures(file.number), root))
     }
 
-    /// Searches all days for runs, since the index needs their workflow IDs. It passes over damaged days.
-    pub(crate) async fn find_runs(&mut self, wanted: &BTreeSet<RunId>) -> Result<Vec<RunName>> {
-        let mut found = Vec::new();
+    /// Searches all days for runs, since the index needs their workflow IDs. The flag is false if it passed over a
+    /// damaged day.
+    pub(crate) async fn find_runs(
+        &mut self,
+        wanted: &BTreeSet<RunId>,
+    ) -> Result<(Vec<RunName>, bool)> {
+        let (mut found, mut is_whole) = (Vec::new(), true);
         for entry in self.root.days.clone() {
             if let Err(error) = self.find_in_day(entry.day, wanted, &mut found).await {
                 self.set_aside(sweep::folder_of(entry.day), error).await?;
+                is_whole = false;
             }
         }
-        Ok(found)
+        Ok((found, is_whole))
     }
 
     async fn find_in_day(

@@ -79,7 +79,10 @@ pub(super) async fn repeat_lost_erasures(
     let mut lost: BTreeSet<_> = cx.meta.snapshot().erased_runs(archive.namespace).collect();
     lost.retain(|run| !session.is_erased(*run));
     if !lost.is_empty() {
-        let found = session.find_runs(&lost).await?;
+        let (found, is_whole) = session.find_runs(&lost).await?;
+        if !is_whole {
+            lost = found.iter().map(|run| run.run_id).collect();
+        }
         // The record comes last, since nothing repeats the search after it.
         cx.shards.delete_runs(archive.namespace, found, true).await?;
         session.record_erasures(lost.into_iter().collect()).await?;

@@ -415,6 +415,7 @@ impl NamespaceWriter {
             .is_some()
         {
             session.retry_damaged();
+            self.erasures_compared_in = None;
             has_work = true;
         }
         let is_first = !archive.is_begun || !archive.predecessors.is_empty();
