@@ -73,7 +73,8 @@ struct LossSearch {
 
 impl LossSearch {
     async fn run(&mut self, timeline: &Timeline, me: Uuid, loss: &Loss) -> SearchResult {
-        let mut newest = timeline.newest_manifest().await?.manifest;
+        let found = timeline.newest_manifest().await?;
+        let (mut has_gap, mut newest) = (!found.unreadable.is_empty(), found.manifest);
         match loss {
             Loss::After(time) => {
                 while newest.writer.cluster_id == me && newest.taken_at > *time && newest.number > 1
@@ -114,6 +115,8 @@ impl LossSearch {
                 }
                 break;
             }
+            has_gap |= !matches!(loss, Loss::Shard(_))
+                && manifest.shards.iter().any(|at| at.continuous_since == manifest.number);
             wanted = manifest.previous;
             segments.extend(manifest.segments.into_iter().rev());
         }
@@ -127,8 +130,7 @@ impl LossSearch {
                 self.record(part.shard, &part.rows)?;
             }
         }
-        let has_gap = newest.shards.iter().any(|at| at.continuous_since > wanted);
-        if has_gap && !matches!(loss, Loss::Shard(_)) {
+        if has_gap {
             return Err("the backup has a gap".into());
         }
         Ok(())
@@ -157,10 +159,17 @@ pub fn lost_work(store: ObjectStore, me: Uuid, loss: Loss) -> BoxFuture<'static,
         };
         for mut logged in search.runs.into_values() {
             logged.end_shard();
-            let (mut runs, _) = logged.finish();
+            let (mut runs, unnamed) = logged.finish();
+            if unnamed > 0 && !matches!(loss, Loss::Shard(_)) {
+                page.omissions
+                    .push(format!("the backup does not name {unnamed} deleted executions"));
+            }
             runs.retain(|run| run.change != RunChange::Deleted || !matches!(loss, Loss::Shard(_)));
             page.executions.extend(runs.iter().map(|run| message_of(search.meta.snapshot(), run)));
         }
+        // A run that moved to another shard was deleted from its first.
+        page.executions.sort_by_cached_key(|run| (run.run_id.clone(), run.change == "deleted"));
+        page.executions.dedup_by(|a, b| a.run_id == b.run_id);
         page
     }
     .boxed()
