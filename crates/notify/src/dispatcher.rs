@@ -53,9 +53,11 @@ impl Notifier {
             }
             let mut stopped = std::mem::take(&mut running);
             for one in known.values().filter(|one| leads && self.pause_reason(one).is_none()) {
+                // Workers may be away after a pause, as after an election.
+                let since = if before.contains_key(&one.id) { Instant::now() } else { leads_since };
                 running.insert(
                     one.id,
-                    stopped.remove(&one.id).unwrap_or_else(|| self.spawn(one, &stuck, leads_since)),
+                    stopped.remove(&one.id).unwrap_or_else(|| self.spawn(one, &stuck, since)),
                 );
             }
             drop(stopped);
