@@ -219,8 +219,13 @@ async fn find_point(
         Some(ResetTypeFlag::BuildId) => {
             let build_id = flags.build_id.clone().unwrap_or_default();
             let points = info.auto_reset_points.unwrap_or_default().points;
-            let (run_id, event_id) =
-                build_point(points, &build_id, everspan_clock::now(), None).map_err(no_point)?;
+            // A longer retention keeps a run beyond its point's expiry, so the server decides for a single run.
+            let now = if flags.target.query.is_some() {
+                everspan_clock::now()
+            } else {
+                everspan_types::Time::ZERO
+            };
+            let (run_id, event_id) = build_point(points, &build_id, now, None).map_err(no_point)?;
             run.run_id = run_id;
             event_id
         }

@@ -14,11 +14,13 @@ use everspan_proto::{
 use everspan_types::{Error, Result, RunId};
 use everspan_visibility::{Query, Record};
 
-use super::{CHAIN_MAX, PAGE};
+use super::PAGE;
 use crate::{run_key::RunKey, shard::Shard};
 
 /// Most pages of a workflow ID's runs that are searched for those of one chain.
 const PAGES_MAX: usize = 64;
+/// Most bytes of later histories that a reset reads. The shard does nothing else meanwhile.
+const HISTORY_BYTES_MAX: i64 = 64 << 20;
 
 /// A signal's request ID, name and input.
 type SignalKey = (String, String, Vec<Bytes>);
@@ -84,13 +86,14 @@ impl Shard {
         }
         listed.retain(|id| *id != latest.run_id);
         listed.extend((latest.first_run_id == base.first_run_id).then_some(latest.run_id));
-        let (mut seen, mut runs) = (BTreeSet::new(), Vec::new());
+        let (mut seen, mut runs, mut bytes) = (BTreeSet::new(), Vec::new(), 0);
         for first in [base.run_id].into_iter().chain(listed) {
             let mut next = Some(first);
             while let Some(id) = next.filter(|id| seen.insert(*id)) {
                 let Some(head) = self.head(key.with_run(id))? else { break };
-                if runs.len() == CHAIN_MAX {
-                    return Err(too_many_runs());
+                bytes += head.history_bytes;
+                if bytes > HISTORY_BYTES_MAX {
+                    return Err(too_much_history());
                 }
                 next = head.new_run_id.parse().ok().map(RunId);
                 runs.push(head);
@@ -111,10 +114,10 @@ impl Shard {
             let closed = page.records.last().and_then(|record| record.close_time);
             after = page.next;
             if after.is_none() || closed.is_some_and(|at| at < base.start_time) {
-                return Ok(found.into_iter().map(|(_, id)| id).collect());
+                break;
             }
         }
-        Err(too_many_runs())
+        Ok(found.into_iter().map(|(_, id)| id).collect())
     }
 
     /// Splits a history after the change by which a reset began the run.
@@ -131,9 +134,10 @@ impl Shard {
     }
 }
 
-fn too_many_runs() -> Error {
+fn too_much_history() -> Error {
     Error::FailedPrecondition(format!(
-        "more than {CHAIN_MAX} runs followed the run to reset: exclude signals and updates"
+        "over {} MiB of history followed the run to reset: exclude signals and updates",
+        HISTORY_BYTES_MAX >> 20
     ))
 }
 
