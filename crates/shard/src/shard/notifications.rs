@@ -211,6 +211,7 @@ impl Shard {
         match self.answer_about_notifications(now, call, is_alone) {
             Err(Error::Damaged(_)) if is_alone => {
                 self.table.drop_damaged_keys(EVENTS, &keys::past(JOURNALS)).map_err(unreadable)?;
+                self.table.accept_loss(EVENTS, &keys::past(JOURNALS)).map_err(unreadable)?;
                 self.answer_about_notifications(now, call, is_alone)
             }
             answer => answer,
