@@ -24,7 +24,14 @@ impl Run {
     /// When a closed run must wake for its retention. `woken` is the time of a wake-up that it
     /// handles now.
     pub(crate) fn retention_wake(&self, shard: &Shard, woken: Option<Time>) -> Option<Time> {
-        let expires = self.expires_at(shard)?;
+        let Some(expires) = self.expires_at(shard) else {
+            // Its retention may be suspended, and no search would find it in time afterwards.
+            let since = self
+                .state
+                .retained_since()
+                .filter(|_| !self.state.time_skipping.skipped.is_zero())?;
+            return Some(woken.unwrap_or(since) + OWN_CLOCK_CHECK_INTERVAL);
+        };
         if let Some(now) = woken.filter(|now| expires <= *now) {
             let (least, most) = ARCHIVE_CHECK_DELAYS;
             return Some(now + now.since(expires).clamp(least, most));
