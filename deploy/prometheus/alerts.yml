@@ -18,20 +18,6 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} cannot write its log, so it refuses changes"
 
-      - alert: EverspanNodeSlow
-        expr: everspan_node_slow == 1
-        for: 15s
-        labels: {severity: warning}
-        annotations:
-          summary: "Node {{ $labels.instance }} has a slow {{ $labels.cause }}, so other nodes do its work"
-
-      - alert: EverspanLinkRelayed
-        expr: everspan_relayed_links > 0
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: "Node {{ $labels.instance }} reaches another node only through a third one"
-
       - alert: EverspanShardsWithoutLeader
         # Compared with the usual number, since `everspan cluster split` changes it.
         expr: >
@@ -55,6 +41,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.method }} fails on node {{ $labels.instance }} with internal errors"
+
+      - alert: EverspanBrokenInvariant
+        expr: increase(everspan_broken_invariants_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.instance }} refused a change because of a bug in the server"
 
       - alert: EverspanBackupOld
         # A node that is cut off does not learn of newer moments, so the lowest age is the right one.
@@ -139,11 +131,19 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has been {{ $labels.role }} for an hour, so nothing in it runs"
 
-      - alert: EverspanBrokenInvariant
-        expr: increase(everspan_broken_invariants_total[1h]) > 0
-        labels: {severity: critical}
+      - alert: EverspanNodeSlow
+        expr: everspan_node_slow == 1
+        for: 15s
+        labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.instance }} refused a change because of a bug in the server"
+          summary: "Node {{ $labels.instance }} has a slow {{ $labels.cause }}, so other nodes do its work"
+
+      - alert: EverspanLinkRelayed
+        expr: everspan_relayed_links > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} reaches another node only through a third one"
 
       - alert: EverspanDamagedRows
         expr: increase(everspan_damaged_rows_total[1h]) > 0
