@@ -150,8 +150,6 @@ async def test_a_broken_store_stops_nothing_and_the_backup_catches_up(
 
     store_proxy.hang()
     with single(tmp_path / "node", environment) as node:
-        assert status(node)["role"] == "blocked", "only because it is new"
-        run_everspan("cluster", "promote", "--without-fencing", "--address", node.address)
         await chain.extend(node, 5)
         assert status(node)["state"] == "starting" and not status(node)["is_healthy"]
         assert metric(node, "age_seconds") > 0

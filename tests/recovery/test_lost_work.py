@@ -157,13 +157,14 @@ async def test_a_standby_cannot_be_recovered(sites: Sites) -> None:
         assert (done.returncode, "belongs to a standby" in done.stderr) == (is_standby, is_standby)
 
 
-async def test_a_new_cluster_waits_for_its_store(sites: Sites) -> None:
+async def test_a_new_cluster_with_a_lease_waits_for_its_store(sites: Sites) -> None:
     await primary_with_standbys(sites)
     (sites.directory / "empty").mkdir()
     for store in ("store", "empty"):
         mount = sites.directory / f"mount-{store}"
         mount.touch()
-        new = sites.site(f"new-{store}", 1, EVERSPAN_BACKUP_TO=str(mount))
+        lease = {"EVERSPAN_BACKUP_LEASE_MS": "60000"}
+        new = sites.site(f"new-{store}", 1, EVERSPAN_BACKUP_TO=str(mount), **lease)
         new.start()
         assert not new.takes_changes() and "has not shown" in new.refuses("backup", "status")
         link = mount.with_name("link")

@@ -102,7 +102,7 @@ async fn check_backup(
             cause: BlockCause::Unconfirmed,
             reason: "this data directory has just been in use elsewhere. The next seconds show whether it still is".into(),
         }),
-        Err(_) if facts.is_new && before.is_none() => Some(unexamined()),
+        Err(_) if facts.is_new && before.is_none() && !options.lease.is_zero() => Some(unexamined()),
         Err(_) if claim.has_standby && !claim.is_forced && claim.block.is_none() => {
             Some(unconfirmed("the store did not show this cluster's backup at its start"))
         }
