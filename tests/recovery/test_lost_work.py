@@ -10,6 +10,7 @@ from datetime import timedelta
 import pytest
 from continuous import await_shipped
 from restorable import QUEUE, WORKFLOWS, Listener, Namer
+from temporalio.api.operatorservice.v1 import DeleteNamespaceRequest
 from temporalio.api.workflowservice.v1 import UpdateScheduleRequest
 from temporalio.client import (
     Client,
@@ -129,6 +130,28 @@ async def test_a_namespace_keeps_its_free_run_ids_and_its_erasures(sites: Sites)
             assert await back.get_workflow_handle("whole").result() == ["end"]
             with pytest.raises(WorkflowFailureError):
                 await back.get_workflow_handle("childless").result()
+
+
+async def test_a_worker_outlives_the_restore_of_its_namespace(sites: Sites) -> None:
+    # Polls that began before the deletion stay with the old namespace.
+    [east] = await primary_with_standbys(sites, EVERSPAN_QUEUES_POLL_MS_MAX="2000")
+    client = await Client.connect(east.address)
+    async with working(client, QUEUE, [Collector]), asyncio.timeout(120):
+        run = await client.start_workflow(Collector.run, id="cached", task_queue=QUEUE)
+        await run.query("__stack_trace")
+        files = str(sites.directory / "files")
+        east.does("cluster", "backup", "--to", files)
+        await run.signal(Collector.add, 1)
+        await run.query("__stack_trace")
+        for name in ("first", "cached"):
+            assert east.command("workflow", "delete", "-w", name).returncode == 0
+        await client.operator_service.delete_namespace(DeleteNamespaceRequest(namespace="default"))
+        words = ["--from", files, "--scratch-dir", str(sites.directory), "-n", "default"]
+        assert east.does("cluster", "restore", *words, "--as", "default")["keeps_run_ids"]
+        await run.signal(Collector.add, 20)
+        await run.query("__stack_trace")
+        await run.signal(Collector.add, -1)
+        assert await run.result() == [20]
 
 
 async def test_verify_reads_a_soft_deleted_namespace(sites: Sites) -> None:

@@ -40,6 +40,9 @@ use crate::{
     },
 };
 
+/// The source of the runs of a restored namespace.
+pub const BACKUP_SOURCE: &str = "a backup";
+
 /// Identifies a run that is being imported.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportedRun {

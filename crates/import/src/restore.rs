@@ -24,7 +24,7 @@ use std::collections::HashSet;
 
 use everspan_admin_api::ImportOrder;
 use everspan_client::connect::Access;
-use everspan_execution::import::InTransit;
+use everspan_execution::import::{BACKUP_SOURCE, InTransit};
 use everspan_proto::{enums::TaskQueueType, workflowservice as api};
 use everspan_types::{NamespaceId, Time};
 use parking_lot::Mutex;
@@ -42,8 +42,6 @@ use crate::{
     target::Target,
 };
 
-/// What clients read as the origin of a run that has not begun.
-const SOURCE: &str = "a backup";
 /// Identity of the command in histories.
 const IDENTITY: &str = "everspan cluster restore";
 const INACTIVE: &str = "it was an inactive copy from an import: import it again";
@@ -105,7 +103,7 @@ impl NamespaceRestore {
     }
 
     fn target(&self) -> Target<'_> {
-        Target { remote: &self.to, namespace: &self.order.new_name, source: SOURCE }
+        Target { remote: &self.to, namespace: &self.order.new_name, source: BACKUP_SOURCE }
     }
 
     /// Copies the namespace from a frozen node that has the backup. If an open run cannot be copied, none begins, and

@@ -112,7 +112,7 @@ pub(super) async fn check_run_ids(
         )));
     };
     let placement = &service.placement;
-    let are_free = request.checks_shards && placement.peers.protocol() >= wire::UNIQUE_RUN_IDS;
+    let are_free = request.checks_shards && placement.peers.protocol() >= wire::CACHE_EVICTIONS;
     let mut checked = CheckedRunIds { erased: Vec::new(), are_free };
     for text in request.run_ids {
         let run_id = run_id(&text)?;

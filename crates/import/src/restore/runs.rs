@@ -11,7 +11,7 @@ use everspan_proto::{
 use everspan_types::{Limits, RunId, Time};
 use prost::Message;
 
-use super::{Copying, INACTIVE, ReportItem, SOURCE, selection::Selected};
+use super::{BACKUP_SOURCE, Copying, INACTIVE, ReportItem, selection::Selected};
 use crate::{
     error::{Error, Result, found},
     histories::HistoryReader,
@@ -225,7 +225,7 @@ impl Copying<'_> {
             namespace_name: self.from.namespace.to_owned(),
             workflow_id: run.workflow_id.clone(),
             run_id,
-            source: SOURCE.into(),
+            source: BACKUP_SOURCE.into(),
         })
     }
 

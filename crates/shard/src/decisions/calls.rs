@@ -80,7 +80,7 @@ impl Run {
         if let Some(kind) = own.filter(|_| wanted.is_none() && !is_report) {
             return self.answer_as_standalone(cx, kind, call);
         }
-        if let Some(rewind) = cx.shard.rewinds.last
+        if let Some(rewind) = self.last_rewind(cx.shard)
             && let Some(reply) = self.confirm_eviction(&mut cx, rewind, &call)?
         {
             return Ok(Some(reply));

@@ -12,7 +12,9 @@
 //! run, an SDK finds that gap before it runs workflow code. The task leaves no event, and is no attempt.
 
 use everspan_broker::{CacheId, EVICTION_EVENT_ID};
-use everspan_execution::{self as execution, State, convert};
+use everspan_execution::{
+    self as execution, State, convert, import::BACKUP_SOURCE, state::import::ImportStage,
+};
 use everspan_proto::{
     common::WorkflowType,
     enums::EventType,
@@ -35,7 +37,7 @@ use crate::{
     outcome::{Effect, Outcome},
     rows::{
         keys,
-        rewind::{CleanCaches, Rewind},
+        rewind::{CleanCaches, Rewind, time_in},
     },
     run::{Run, evictions::Evictions, query::QueryPlace},
     shard::Shard,
@@ -49,6 +51,19 @@ fn eviction_ref(rewind: Rewind) -> TaskRef {
 }
 
 impl Run {
+    /// The shard's last rewind, or the restore of this run's namespace. That may have kept the run's ID.
+    pub(crate) fn last_rewind(&self, shard: &Shard) -> Option<Rewind> {
+        let restore = self.state.import.as_ref().and_then(|import| match import.stage {
+            ImportStage::Begun { at, .. }
+                if import.source == BACKUP_SOURCE && shard.stores_rewinds() =>
+            {
+                Some(Rewind { until: at.max(time_in(self.id())), recorded_at: at })
+            }
+            _ => None,
+        });
+        restore.into_iter().chain(shard.rewinds.last).max_by_key(|rewind| rewind.until)
+    }
+
     /// The eviction task that a worker gets in place of `task`. None if it may have the task itself.
     ///
     /// # Errors

@@ -54,7 +54,7 @@ impl Run {
             && self.held_starts.is_empty()
             && state.confirmation_deadline(task).is_none()
             && state.is_permitted(&shard.gates.limits(info.namespace), task, now)
-            && !shard.rewinds.last.is_some_and(|rewind| rewind.affects(now, self.id()))
+            && !self.last_rewind(shard).is_some_and(|rewind| rewind.affects(now, self.id()))
     }
 
     fn hand_out(
@@ -80,7 +80,7 @@ impl Run {
             });
             return out;
         }
-        if let Some(rewind) = taking.shard.rewinds.last
+        if let Some(rewind) = self.last_rewind(taking.shard)
             && let Some(eviction) = self.evict_before(&taking, rewind, task).transpose()
         {
             out.effects.push(Effect::Task(id, eviction));
