@@ -68,7 +68,6 @@ const NEEDS: [(&str, &str); 50] = [
     // The method checks the role in the namespace of its request.
     ("ListFaults", "Credentials"),
     ("ListNamespaceLimits", "Read"),
-    ("ListStuck", "Read"),
     ("ListUnshipped", "Read"),
     ("MergeShards", "Admin"),
     ("Promote", "Admin"),
@@ -91,6 +90,7 @@ const NEEDS: [(&str, &str); 50] = [
     // These check the role in the namespace of their request.
     ("DescribeConcurrencyLimit", "Credentials"),
     ("ListConcurrencyLimits", "Credentials"),
+    ("ListStuck", "Credentials"),
     ("ReadTable", "Credentials"),
     ("GetArchive", "Credentials"),
     ("SetArchiveRetention", "Credentials"),

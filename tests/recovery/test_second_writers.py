@@ -117,6 +117,7 @@ async def test_an_offer_lapses_and_a_stuck_hand_over_is_not_healthy(sites: Sites
     # Commands that a standby cannot do say so before they read the backup.
     names = ("--namespace", "default", "--as", "again")
     assert "is a standby" in west.refuses("cluster", "restore", "--from", "nowhere", *names)
+    assert "is a standby" in west.refuses("stuck")
 
 
 async def test_a_key_retires_in_place(sites: Sites) -> None:

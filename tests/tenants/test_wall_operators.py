@@ -21,6 +21,7 @@ pytestmark = pytest.mark.everspan
 # Commands that tenants may give, and the files that have their cases.
 OF_TENANTS = {
     "ListFaults": "test_wall_faults.py",
+    "ListStuck": "test_wall_operators.py",
     "GetArchive": "../archive/test_archive_failures.py",
     "SetArchiveRetention": "../archive/test_archive_failures.py",
     "EraseRuns": "../archive/test_archive_failures.py",
@@ -52,6 +53,15 @@ def test_admin_command(world: World, name: str) -> None:
         return answer
 
     check(world, Case(name, kinds_in(fields), Things.started, {"gRPC": send}, False, DENIED))
+
+
+def test_a_tenant_asks_only_what_is_stuck_in_its_namespace(world: World) -> None:
+    tenant = world.new_tenant()
+    own = world.run("stuck", *world.node(tenant.key), "-n", tenant.name)
+    assert (own.returncode, own.stdout) == (0, "Nothing is stuck\n"), own.stderr
+    method = admin_methods(world.channel)["ListStuck"]
+    for other in (world.a.name, "no-such-namespace"):
+        assert tenant.by_grpc(method, {"namespace": other}).code == "PERMISSION_DENIED"
 
 
 @pytest.mark.parametrize("flags", [[], ["--begin"]], ids=["copy", "begun"])

@@ -42,7 +42,7 @@ use everspan_admin_api::{
     StuckExecutions, ThawRequest, Thawed, TransferLeaderRequest, Verified, VerifyRowsRequest,
     status,
 };
-use everspan_gateway::Frontend;
+use everspan_gateway::{Frontend, TenantCall};
 use everspan_meta::{Member, MemberState};
 use everspan_placement::{Placement, leaders};
 use everspan_replication::Votes;
@@ -500,6 +500,17 @@ impl Admin for AdminService {
         &self,
         request: Request<ListStuckRequest>,
     ) -> Result<Response<StuckExecutions>, Status> {
+        let call = call!(request, "ListStuck", is_change: false);
+        self.frontend
+            .serve_tenant_even_if_soft_deleted(call, |_| std::future::ready(Ok(())))
+            .await?;
+        // Workers poll only the primary, so any other cluster would call them gone.
+        let passive = self.placement.meta.snapshot().role.reason();
+        if let Some(reason) = passive {
+            return Err(Status::failed_precondition(format!(
+                "only a primary knows what is stuck: {reason}"
+            )));
+        }
         let found = self.frontend.stuck(&request.get_ref().namespace).await;
         found
             .map(|found| Response::new(stuck::message(found, everspan_clock::now())))
