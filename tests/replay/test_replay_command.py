@@ -164,6 +164,10 @@ async def test_a_sample_finds_and_counts_all_of_a_path(app: Application) -> None
     assert "1 of 1 closed" in app.replay({"closed": ["pay", "pay"]}, "--closed", code=3)
 
     assert "Replayed 6 of 6 histories" in app.replay(old, "--from", saved, code=0)
+    elsewhere = 'TEMPORAL_NAMESPACE=other PROGRAMS={} "$@" & exec "$@"'
+    app.worker = ["sh", "-c", elsewhere, "sh", *PYTHON]
+    assert "Replayed 6 of 6 histories" in app.replay(old, "--from", saved, code=0)
+    app.worker = PYTHON
     ending = old | {f"pay{n}": ["stumble", "pay"] for n in range(5)}
     assert "the new code ends the workflow" in app.replay(ending, "--from", saved, code=3)
     (saved / "cut.json").write_text('{"events": [')

@@ -129,7 +129,8 @@ async fn report(args: &ReplayArgs) -> Result<ReplayReport, String> {
             query,
         }
     };
-    let server = ReplayServer::start(args.port.unwrap_or(0)).await.map_err(|e| e.to_string())?;
+    let server =
+        ReplayServer::start(args.port.unwrap_or(0), namespace).await.map_err(|e| e.to_string())?;
     let (address, api_key) = (args.node.address(), args.node.api_key.as_deref());
     let access = SourceAccess { address, api_key, namespace };
     let worker =

@@ -9,6 +9,8 @@ use crate::{path::name_in, task::END_MARK};
 
 /// All SDKs mark nondeterminism with this code.
 pub(crate) const NONDETERMINISM: &str = "[TMPRL1100]";
+/// Replaces what SDKs leave of an encoded message.
+const ENCODED: &str = "the worker encodes its errors. Check its codec's key, and its log";
 /// Longest reason, in characters.
 const CHARS_MAX: usize = 200;
 /// What precedes the ID of the event: twice in the errors of Python and TypeScript, then of Java, and then of Go.
@@ -40,6 +42,7 @@ pub(crate) fn reason_of(error: &str, run: &RunHistory) -> (Option<i64>, String) 
             .next()
             .unwrap_or("the worker names no reason")
             .replace(NONDETERMINISM, "");
+        let line = line.replace("Encoded failure", ENCODED);
         (None, line.trim().chars().take(CHARS_MAX).collect())
     })
 }

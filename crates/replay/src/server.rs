@@ -12,7 +12,7 @@ use bytes::Bytes;
 use everspan_proto::{
     command::command::Attributes,
     enums::{NamespaceState, QueryResultType, TaskQueueKind},
-    failure::Failure,
+    failure::{Failure, failure::FailureInfo},
     namespace::NamespaceInfo,
     raw::RawCodec,
     workflowservice::{self as api, get_system_info_response::Capabilities},
@@ -30,6 +30,7 @@ use tonic::{Request, Response, Status, codec::CompressionEncoding, server::Grpc}
 
 use crate::{
     ReplayError,
+    reason::NONDETERMINISM,
     task::{CheckMethod, TaskReply},
 };
 
@@ -46,6 +47,7 @@ pub(crate) struct QueueWorker {
     pub(crate) method: CheckMethod,
     /// Its deployment and build ID.
     pub(crate) version: Option<(String, String)>,
+    namespace: String,
     arrived_at: Instant,
 }
 
@@ -62,6 +64,8 @@ struct TaskBoard {
 #[derive(Debug)]
 pub struct ReplayServer {
     address: SocketAddr,
+    /// The histories' namespace. A worker of another gets only the queues that no worker of this one polls.
+    namespace: String,
     board: Mutex<TaskBoard>,
     changed: Notify,
 }
@@ -71,11 +75,16 @@ impl ReplayServer {
     ///
     /// # Errors
     /// If the port is taken.
-    pub async fn start(port: u16) -> Result<Arc<Self>, ReplayError> {
+    pub async fn start(port: u16, namespace: &str) -> Result<Arc<Self>, ReplayError> {
         let failed = |reason| ReplayError::Listen { port, reason };
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        let server = Arc::new(Self { address, board: Mutex::default(), changed: Notify::new() });
+        let server = Arc::new(Self {
+            address,
+            namespace: namespace.to_owned(),
+            board: Mutex::default(),
+            changed: Notify::new(),
+        });
         tokio::spawn(server.clone().accept(listener));
         Ok(server)
     }
@@ -105,10 +114,12 @@ impl ReplayServer {
             || Some(self.board.lock().workers.values().map(|w| w.arrived_at).max()? + gap);
         loop {
             let until = deadline()?;
-            let arrival = timeout_at(until, self.until(|board| board.workers.get(queue).cloned()));
-            let worker = arrival.await.ok();
-            if worker.is_some() || deadline() == Some(until) {
-                return worker;
+            let own = self.until(|board| {
+                (board.workers.get(queue)?.namespace == self.namespace).then_some(())
+            });
+            let arrival = timeout_at(until, own);
+            if arrival.await.is_ok() || deadline() == Some(until) {
+                return self.board.lock().workers.get(queue).cloned();
             }
         }
     }
@@ -173,7 +184,7 @@ impl ReplayServer {
                 let reply = match r.completed_type() {
                     QueryResultType::Answered => TaskReply::Answered,
                     _ if r.error_message.is_empty() => failed(r.failure.as_ref()),
-                    _ => TaskReply::Failed(r.error_message),
+                    _ => TaskReply::Failed(with_type(&r.error_message, r.failure.as_ref())),
                 };
                 self.reply(&r.task_token, reply);
             }
@@ -212,12 +223,29 @@ impl ReplayServer {
         let name =
             if queue.kind() == TaskQueueKind::Sticky { queue.normal_name } else { queue.name };
         let version = request.deployment_options.map(|o| (o.deployment_name, o.build_id));
-        if !self.board.lock().workers.contains_key(&name) {
-            let worker = QueueWorker { method, version, arrived_at: Instant::now() };
-            self.board.lock().workers.insert(name.clone(), worker);
-            self.changed.notify_waiters();
+        let namespace = request.namespace;
+        {
+            let mut board = self.board.lock();
+            let gives_way =
+                |known: &QueueWorker| namespace == self.namespace && known.namespace != namespace;
+            if board.workers.get(&name).is_none_or(gives_way) {
+                let worker = QueueWorker {
+                    method,
+                    version,
+                    namespace: namespace.clone(),
+                    arrived_at: Instant::now(),
+                };
+                board.workers.insert(name.clone(), worker);
+                self.changed.notify_waiters();
+            }
         }
-        self.until(|board| board.backlogs.get_mut(&name)?.pop_front()).await
+        self.until(|board| {
+            if board.workers.get(&name)?.namespace != namespace {
+                return None;
+            }
+            board.backlogs.get_mut(&name)?.pop_front()
+        })
+        .await
     }
 
     fn reply(&self, token: &Bytes, reply: TaskReply) {
@@ -232,9 +260,22 @@ fn decode<T: Message + Default>(body: Bytes) -> Result<T, Status> {
     T::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
+/// Some messages say nothing without the error's type, such as that of a missing key in Python.
+fn with_type(message: &str, failure: Option<&Failure>) -> String {
+    match failure.and_then(|failure| failure.failure_info.as_ref()) {
+        Some(FailureInfo::ApplicationFailureInfo(info))
+            if !info.r#type.is_empty() && !message.contains(NONDETERMINISM) =>
+        {
+            format!("{}: {message}", info.r#type)
+        }
+        _ => message.to_owned(),
+    }
+}
+
 fn failed(failure: Option<&Failure>) -> TaskReply {
     let chain = std::iter::successors(failure, |failure| failure.cause.as_deref());
-    let messages: Vec<&str> = chain.map(|failure| failure.message.as_str()).collect();
+    let messages: Vec<String> =
+        chain.map(|failure| with_type(&failure.message, Some(failure))).collect();
     TaskReply::Failed(messages.join("\nCaused by: "))
 }
 
