@@ -17,6 +17,9 @@ const NOW: [&str; 2] = ["current_date", "current_timestamp"];
 /// These end an operand of a comparison.
 const BOUNDS: &str = ", and as case else end except from group having inner intersect join left limit not on or \
     order select then union when where";
+/// A whole operand begins after these.
+const BEFORE_OPERAND: [&str; 11] =
+    ["(", ",", "and", "by", "having", "not", "on", "or", "select", "when", "where"];
 
 struct TimeUses<'a> {
     connection: &'a Connection,
@@ -31,7 +34,15 @@ pub(crate) fn find(
     tokens: &[SqlToken],
 ) -> Option<String> {
     let uses = TimeUses { connection, statement, tokens };
-    (0..tokens.len()).find_map(|at| uses.in_call(at).or_else(|| uses.around(uses.time_at(at)?)))
+    (0..tokens.len()).find_map(|at| {
+        uses.in_call(at).or_else(|| uses.mixed_types(at)).or_else(|| uses.around(uses.time_at(at)?))
+    })
+}
+
+/// True if a token does not end the comparison that has the token `part`.
+fn continues(token: &SqlToken, part: &SqlToken) -> bool {
+    token.depth > part.depth
+        || (token.depth == part.depth && !BOUNDS.split(' ').any(|b| token.is(b)))
 }
 
 impl TimeUses<'_> {
@@ -69,33 +80,112 @@ impl TimeUses<'_> {
         })
     }
 
+    /// The tokens of the operand that follows an operator.
+    fn operand_after(&self, at: usize, depth_of: usize) -> Range<usize> {
+        let rest = self.tokens.iter().skip(at + 1);
+        at + 1..at + 1 + rest.take_while(|token| continues(token, &self.tokens[depth_of])).count()
+    }
+
+    /// The places at which the statement may give something this name.
+    fn definitions(&self, name: &str) -> Vec<usize> {
+        let defines = |at: &usize| {
+            let before = &self.tokens[at - 1];
+            let is_operator = before.kind == TokenKind::Symbol && !before.is(")");
+            self.tokens[*at].text == name && !is_operator && !before.is_any(&BEFORE_OPERAND)
+        };
+        (1..self.tokens.len()).filter(defines).collect()
+    }
+
+    /// A comparison of a number with a text. SQLite sorts all numbers before all texts.
+    fn mixed_types(&self, at: usize) -> Option<String> {
+        let is_duration = self.is(at, &["duration"]) && self.definitions("duration").is_empty();
+        let end = if is_duration {
+            at + 1
+        } else {
+            self.call_at(at, &["julianday", "strftime", "unixepoch"])?.end
+        };
+        if !self.is(at.checked_sub(1)?, &BEFORE_OPERAND) || !self.is(end, &COMPARISONS) {
+            return None;
+        }
+        let other = self.operand_after(end, at);
+        // A cast converts the other side too.
+        let is_unclear = |token: &SqlToken| {
+            token.kind == TokenKind::QuotedName
+                || token.is_any(&COMPARISONS)
+                || token.is_any(&["cast", "in", "is"])
+        };
+        if self.tokens.get(other.clone())?.iter().any(is_unclear) {
+            return None;
+        }
+        let (text, value) = self.constant(other)?;
+        let is_text = self.is(at, &["strftime"]);
+        let remedy = match value {
+            Value::Integer(_) | Value::Real(_) if is_text => {
+                "a text: use cast(strftime(…) as integer)"
+            }
+            Value::Text(value) if is_text || value.is_empty() => return None,
+            Value::Text(value) if is_duration && value.trim().parse::<f64>().is_err() => {
+                "a duration, which is a number of seconds"
+            }
+            Value::Text(_) if !is_duration => "a number: use the same function on both sides",
+            _ => return None,
+        };
+        Some(format!("{text} does not compare with {remedy}"))
+    }
+
+    /// True for a name whose only meaning in the statement is a column with a time.
+    fn is_time_alias(&self, at: usize) -> bool {
+        let token = &self.tokens[at];
+        let mut columns = Table::ALL.into_iter().flat_map(Table::columns);
+        let is_operand = self.is(at + 1, &COMPARISONS) || self.is(at + 1, &["+", "-"]);
+        if token.kind != TokenKind::Word || !is_operand || columns.any(|c| c.name == token.text) {
+            return false;
+        }
+        let names_time = |name: &usize| {
+            let last = (name - 1).saturating_sub(usize::from(self.is(name - 1, &["as"])));
+            let before = self.column_at(last).and_then(|column| column.start.checked_sub(1));
+            before.is_some_and(|before| self.is(before, &["select", ","]))
+                && self.is(name + 1, &[",", "from"])
+        };
+        let definitions = self.definitions(&token.text);
+        !definitions.is_empty() && definitions.iter().all(names_time)
+    }
+
     /// The tokens of an expression that is the text of a time.
     fn time_at(&self, at: usize) -> Option<Range<usize>> {
+        if let Some(call) = self.call_at(at, &["max", "min"]) {
+            return (self.column_at(call.end - 2)?.start == at + 2).then_some(call);
+        }
+        if self.is_time_alias(at) {
+            return Some(self.with_table(at));
+        }
+        self.column_at(at).or_else(|| self.call_at(at, &["date", "datetime"]))
+    }
+
+    fn with_table(&self, at: usize) -> Range<usize> {
+        let start = if at >= 2 && self.is(at - 1, &["."]) { at - 2 } else { at };
+        start..at + 1
+    }
+
+    /// The tokens of a column or a keyword that is a time.
+    fn column_at(&self, at: usize) -> Option<Range<usize>> {
         let token = &self.tokens[at];
         let mut columns = Table::ALL.into_iter().flat_map(Table::columns);
         let is_alias = |pair: &[SqlToken]| pair[0].is("as") && pair[1].text == token.text;
         let is_column = token.kind != TokenKind::Text
             && columns.any(|c| c.kind == ColumnKind::Time && c.name == token.text)
             && !self.tokens.windows(2).any(is_alias);
-        if is_column || token.is_any(&NOW) {
-            let has_table = at >= 2 && self.is(at - 1, &["."]);
-            return Some(if has_table { at - 2 } else { at }..at + 1);
-        }
-        self.call_at(at, &["date", "datetime"])
+        (is_column || token.is_any(&NOW)).then(|| self.with_table(at))
     }
 
     fn around(&self, time: Range<usize>) -> Option<String> {
-        let (before, depth) = (time.start.checked_sub(1)?, self.tokens[time.start].depth);
+        let before = time.start.checked_sub(1)?;
         if self.is(before, &["+", "-"]) || self.is(time.end, &["+", "-"]) {
             let remedy = "use datetime(TIME, '-14 days'), or subtract unixepoch(…) of two times";
             return Some(format!("SQLite calculates with the year of a time: {remedy}"));
         }
-        let goes_on = |token: &&SqlToken| {
-            token.depth > depth || (token.depth == depth && !BOUNDS.split(' ').any(|b| token.is(b)))
-        };
-        let after = |at: usize| {
-            at + 1..at + 1 + self.tokens.iter().skip(at + 1).take_while(goes_on).count()
-        };
+        let goes_on = |token: &&SqlToken| continues(token, &self.tokens[time.start]);
+        let after = |at: usize| self.operand_after(at, time.start);
         let (operator, mut others) =
             (time.end + usize::from(self.is(time.end, &["not"])), Vec::new());
         if self.is(operator, &COMPARISONS) {
@@ -138,6 +228,22 @@ mod tests {
             for condition in times.split('|').flat_map(|time| forms.map(|f| f.replace('X', time))) {
                 assert_eq!(is_refused(&condition), is_wrong, "{condition}");
             }
+        }
+        for (form, right, wrong) in [
+            ("(select max(X) - min(X) from workflows)", "duration", "start_time"),
+            (
+                "(select s - 1 from (select X s from workflows))",
+                "unixepoch(start_time)",
+                "start_time",
+            ),
+            ("unixepoch(start_time) > X", "strftime('%s', 'now') - 9", "strftime('%s', 'now')"),
+            ("julianday(start_time) > X('now')", "julianday", "datetime"),
+            ("strftime('%H', start_time) = X", "'08'", "8"),
+            ("X strftime('%H', start_time) = 8", "0 +", "not"),
+            ("duration > X", "1", "'1s'"),
+        ] {
+            assert!(!is_refused(&form.replace('X', right)), "{form}");
+            assert!(is_refused(&form.replace('X', wrong)), "{form}");
         }
         assert!(is_refused("cast(close_time as date) >= '2026-12-29'"));
         assert!(!is_refused("unixepoch(close_time) - unixepoch(start_time) > 60"));
