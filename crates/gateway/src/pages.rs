@@ -101,6 +101,10 @@ impl PageBackend for LocalServices {
         })
     }
 
+    fn namespace_id(&self, name: &str) -> Option<everspan_types::NamespaceId> {
+        Some(self.api.frontend.meta().snapshot().namespace(name).ok()?.id)
+    }
+
     fn role(&self) -> Option<PassiveRole> {
         let frontend = &self.api.frontend;
         Some(PassiveRole { name: frontend.mode().name(), reason: frontend.mode_reason()? })

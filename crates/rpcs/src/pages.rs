@@ -100,6 +100,9 @@ pub trait PageBackend: fmt::Debug + Send + Sync {
     /// The cluster's role, unless it is a primary.
     fn role(&self) -> Option<PassiveRole>;
 
+    /// The ID of the namespace that has this name now. It checks no role, so it is only for the keys of caches.
+    fn namespace_id(&self, name: &str) -> Option<everspan_types::NamespaceId>;
+
     /// Address of the gRPC port.
     fn grpc_address(&self) -> Option<SocketAddr>;
 

@@ -23,6 +23,7 @@ use crate::{
         encoded,
         form::{FormFields, FormToken},
     },
+    run::{RunName, cache::SharedHistory},
     session::{self, SessionCookie},
     site::Site,
 };
@@ -235,6 +236,11 @@ impl Visit {
         let is_by_role = status.code() == Code::Unavailable
             && self.role().is_some_and(|role| status.message().contains(&role.reason));
         if is_by_role { Status::failed_precondition(status.message()) } else { status }
+    }
+
+    /// What is in memory of a run's history.
+    pub(crate) fn history(&self, run: &RunName) -> SharedHistory {
+        self.site.histories.of(&(self.backend.namespace_id(&run.namespace), run.clone()))
     }
 
     /// The cluster's role, unless it is a primary.

@@ -86,7 +86,7 @@ pub(crate) async fn news(
     token: &mut Bytes,
 ) -> Result<(), Status> {
     if token.is_empty() {
-        let shared = visit.site.histories.of(run);
+        let shared = visit.history(run);
         *token = shared.get().places.last().map(|(_, token)| token.clone()).unwrap_or_default();
     }
     let mut pager = pager(run, PAGE, token.clone());
@@ -143,7 +143,7 @@ async fn read_on(
 /// The lanes of a run with `length` events. If there are too many events to read them in time, the rest follows in the
 /// background.
 pub(crate) async fn lanes(visit: &Visit, run: &RunName, length: i64) -> SharedHistory {
-    let shared = visit.site.histories.of(run);
+    let shared = visit.history(run);
     if shared.get().lanes.next > length {
         return shared;
     }
@@ -164,7 +164,7 @@ pub(crate) async fn all_lanes(
     run: &RunName,
     length: i64,
 ) -> Result<SharedHistory, Status> {
-    let shared = visit.site.histories.of(run);
+    let shared = visit.history(run);
     read_on(visit, run, &shared, length).await?;
     Ok(shared)
 }
@@ -191,7 +191,7 @@ pub(crate) async fn range(
     last: i64,
 ) -> Result<Vec<HistoryEvent>, Status> {
     let place = {
-        let shared = visit.site.histories.of(run);
+        let shared = visit.history(run);
         let read = shared.get();
         let is_known = read.end == 0 || last < read.end;
         let place = read.places.iter().rev().find(|(place, _)| *place <= first);

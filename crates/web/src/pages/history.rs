@@ -111,7 +111,7 @@ impl EventTable {
             events
         };
         let has_stream = {
-            let shared = visit.site.histories.of(run);
+            let shared = visit.history(run);
             folds_stream(&events, params, &shared.get().lanes)
         };
         if let Some(first) =

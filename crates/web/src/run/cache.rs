@@ -7,6 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use everspan_history::RunSteps;
+use everspan_types::NamespaceId;
 
 use super::RunName;
 
@@ -33,13 +34,16 @@ impl SharedHistory {
     }
 }
 
+/// A restored namespace may have the name and the run IDs of a deleted one.
+type HistoryKey = (Option<NamespaceId>, RunName);
+
 /// The histories that people looked at last.
 #[derive(Debug, Default)]
-pub(crate) struct Histories(Mutex<HashMap<RunName, (u64, SharedHistory)>>);
+pub(crate) struct Histories(Mutex<HashMap<HistoryKey, (u64, SharedHistory)>>);
 
 impl Histories {
     /// The history of a run; empty if none is in memory.
-    pub(crate) fn of(&self, run: &RunName) -> SharedHistory {
+    pub(crate) fn of(&self, run: &HistoryKey) -> SharedHistory {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let latest = all.values().map(|(used, _)| *used).max().unwrap_or(0) + 1;
         if !all.contains_key(run) && all.len() >= KEPT_MAX {
