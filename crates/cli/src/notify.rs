@@ -84,7 +84,7 @@ async fn command(args: &NotifyArgs) -> Result<(), String> {
                 filter: query.clone().unwrap_or_default(),
             };
             let added = client.add_subscription(request).await.map_err(user_message)?.into_inner();
-            explain(&added);
+            explain(&added, &args.namespace.name());
             let end = if added.secret.is_empty() { "" } else { "\n" };
             args.print(&added, &format!("{}{end}", added.secret))
         }
@@ -129,9 +129,11 @@ fn read_url(argument: &str) -> Result<String, String> {
 }
 
 /// Writes to standard error, so that scripts get only the secret.
-fn explain(added: &AddedSubscription) {
+fn explain(added: &AddedSubscription, namespace: &str) {
     let name = added.subscription.as_ref().map_or("", |info| &info.name);
-    inform(&format!("Added the subscription {name}. Try it with `everspan notify test {name}`."));
+    inform(&format!(
+        "Added the subscription {name}. Try it with `everspan notify test {name} -n {namespace}`."
+    ));
     if !added.has_links {
         inform("Its events have no links until the server has http.public_url.");
     }
