@@ -38,7 +38,7 @@ pub(crate) enum Command {
     Dev(Box<DevArgs>),
     /// Start a node from a configuration file
     Server(ServerArgs),
-    /// List, show, start, signal, query, cancel, terminate, reset and delete workflows
+    /// List, show, start, signal, query, cancel, terminate, reset, retry, delete and erase workflows
     Workflow(Box<WorkflowArgs>),
     /// Show and change a running cluster
     Cluster(ClusterArgs),
