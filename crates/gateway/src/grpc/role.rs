@@ -157,7 +157,20 @@ impl Frontend {
 
     /// Ends the waiting polls and the connections each time another cluster becomes the primary. Never returns.
     pub(crate) async fn follow_mode(self) {
-        tokio::join!(self.end_polls(), self.shed_clients());
+        tokio::join!(self.end_polls(), self.shed_clients(), self.await_workers());
+    }
+
+    /// Gives workers time to arrive whenever this cluster begins to take changes, as after a node's start.
+    async fn await_workers(&self) {
+        let mut took_changes = true;
+        loop {
+            let changed = self.meta().changed();
+            let takes_changes = self.meta().snapshot().mode().takes_changes();
+            if !std::mem::replace(&mut took_changes, takes_changes) && takes_changes {
+                self.sightings().restart(everspan_clock::now());
+            }
+            changed.await;
+        }
     }
 
     async fn shed_clients(&self) {

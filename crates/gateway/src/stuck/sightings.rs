@@ -51,7 +51,7 @@ pub(crate) struct WorkerSighting {
 /// What a node saw of the workers of one namespace. Since [`everspan_types::wire::VERDICTS`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NodeSightings {
-    /// When the node started.
+    /// When the node started, or its cluster began to take changes.
     pub(crate) since: Time,
     /// True if workers found no room lately.
     pub(crate) is_cut: bool,
@@ -173,6 +173,17 @@ impl Sightings {
         Self { namespaces: HashMap::new(), since: now, swept: now }
     }
 
+    /// Forgets the workers without a waiting poll, since they may have called another cluster meanwhile.
+    pub(crate) fn restart(&mut self, now: Time) {
+        self.since = now;
+        for workers in self.namespaces.values_mut() {
+            workers
+                .by_identity
+                .retain(|_, worker| worker.queues.values().any(|seen| seen.polls.lock().open > 0));
+            workers.sweep(now);
+        }
+    }
+
     fn namespace(&mut self, now: Time, namespace: NamespaceId) -> &mut SeenWorkers {
         if now.since(self.swept) >= SWEEP {
             self.swept = now;
@@ -278,6 +289,17 @@ mod tests {
 
     fn poll(all: &Sightings, now: Time) -> PollState {
         all.of(now, NAMESPACE).workers[0].polls[0].2
+    }
+
+    #[test]
+    fn a_new_primary_remembers_only_the_workers_that_poll_it() {
+        let (mut all, now) = (after_task("key", None), Time::ZERO + POLL_MAX);
+        let queue = QueueKey { namespace: NAMESPACE, kind: TaskKind::Activity, name: "q".into() };
+        all.begin_poll(now, &queue, &Poller { identity: "here".into(), ..Poller::default() }, None);
+        all.restart(now);
+        let seen = all.of(now, NAMESPACE);
+        let identities: Vec<_> = seen.workers.iter().map(|worker| &worker.identity[..]).collect();
+        assert_eq!((seen.since, identities), (now, vec!["here"]));
     }
 
     #[test]
