@@ -17,7 +17,7 @@ import pytest
 import harness
 import stores
 from archive_site import ArchiveSite, ids
-from archives import OFF, ON, Namespace, objects_in, settings
+from archives import ON, Namespace, objects_in, settings
 from polling import PATIENCE, becomes
 from surface import admin_methods, request_of
 
@@ -176,19 +176,20 @@ def test_an_import_brings_no_erased_run_back(site: ArchiveSite, uri: str | None)
         assert ("was erased" in done.stdout + done.stderr) == is_refused, done
 
 
-def test_an_import_waits_for_the_archive(site: ArchiveSite) -> None:
+def test_an_import_knows_erasures_without_the_store(site: ArchiveSite) -> None:
     shop = site.start().register()
-    shop.closed(1)
+    [run] = shop.closed(1)
     shop.await_archived(1)
+    site.run("workflow", "erase", "-w", run.workflow_id, "-y")
     site.store.rename(site.directory / "away")
-    fields = {"namespace": "shop", "workflow_id": "new", "run_id": shop.id}
+    fields = {"namespace": "shop", "workflow_id": run.workflow_id}
+    fields["events"] = {"first_event_id": 1, "history": b"?"}
     with grpc.insecure_channel(site.node.address) as channel:
         method = admin_methods(channel)["ImportRun"]
-        request = request_of(method, fields | {"events": {"first_event_id": 1, "history": b"?"}})
         call = channel.unary_unary("/everspan.admin.v1.Admin/ImportRun")
-        for code in ("UNAVAILABLE", "INVALID_ARGUMENT"):
+        for run_id, code in [(run.run_id, "FAILED_PRECONDITION"), (shop.id, "INVALID_ARGUMENT")]:
+            request = request_of(method, fields | {"run_id": run_id})
             assert call.future(request.SerializeToString(), PATIENCE).code().name == code
-            shop.switch(OFF)
 
 
 def test_erasures_outlast_an_older_store_and_reach_its_orphans(site: ArchiveSite) -> None:

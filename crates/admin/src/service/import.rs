@@ -13,7 +13,7 @@ use everspan_types::{Error, NamespaceId, Result, RunId, wire};
 use super::AdminService;
 
 /// Longest wait for an archive's record of erasures.
-const ERASURES_WAIT_MAX: Duration = Duration::from_secs(10);
+const ERASURES_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Most run IDs that one request checks.
 const CHECKED_MAX: usize = 1_000;
 
@@ -66,39 +66,24 @@ fn imported_run(progress: &ImportProgress) -> ImportedRun {
 }
 
 /// True if the cluster or the namespace's archive has recorded a run's erasure. With a workflow ID, also if the run is
-/// the copy of an erased run's history file.
+/// the copy of an erased run's history file. While the store fails, imports go on with the cluster's record alone.
 async fn is_erased(
     service: &AdminService,
     namespace: NamespaceId,
     run: RunId,
     copy_of: Option<&str>,
-) -> Result<bool> {
-    let meta = &service.placement.meta;
-    let known = meta.snapshot().clone();
+) -> bool {
+    let known = service.placement.meta.snapshot().clone();
     let is_copy = |id| known.erased_runs(namespace).any(|erased| erased.copy_id(id) == run);
     if known.is_erased(namespace, run) || copy_of.is_some_and(is_copy) {
-        return Ok(true);
+        return true;
     }
-    let archive = known.archives.get(&namespace).filter(|a| a.is_begun && meta.knows_erasures());
-    let (Some(archive), Some(namespace), Some(reader)) =
-        (archive, known.by_id.get(&namespace), service.frontend.archive_reader())
-    else {
-        return Ok(false);
-    };
     let read = async {
-        let Some(archive) = reader.open(namespace)? else { return Ok(false) };
-        archive.is_erased(run, copy_of).await
+        let namespace = known.by_id.get(&namespace)?;
+        let archive = service.frontend.archive_reader()?.open(namespace).ok()??;
+        archive.is_erased(run, copy_of).await.ok()
     };
-    let read = tokio::time::timeout(ERASURES_WAIT_MAX, read).await;
-    match read.unwrap_or_else(|_| Err(Error::unavailable("its store does not answer"))) {
-        Err(error) if archive.is_on() && !known.is_archive_removed(namespace.id) => {
-            Err(Error::unavailable(format!(
-                "the archive cannot tell whether the run was erased: {error}. If it is gone for good, switch \
-             archival off"
-            )))
-        }
-        read => Ok(read.unwrap_or(false)),
-    }
+    matches!(tokio::time::timeout(ERASURES_WAIT_MAX, read).await, Ok(Some(true)))
 }
 
 pub(super) async fn check_run_ids(
@@ -117,7 +102,7 @@ pub(super) async fn check_run_ids(
     for text in request.run_ids {
         let run_id = run_id(&text)?;
         let was_erased = match request.checks_archive {
-            true => is_erased(service, namespace, run_id, None).await?,
+            true => is_erased(service, namespace, run_id, None).await,
             false => placement.meta.snapshot().is_erased(namespace, run_id),
         };
         if was_erased {
@@ -164,7 +149,7 @@ pub(super) async fn step(service: &AdminService, request: ImportRunRequest) -> R
     let call = ImportCall { run, step: requested(step)? };
     let copy_of = call.run.source.is_empty().then_some(call.run.workflow_id.as_str());
     if matches!(call.step, ImportStep::Events { first_event_id: 1, .. })
-        && is_erased(service, known.id, call.run.run_id, copy_of).await?
+        && is_erased(service, known.id, call.run.run_id, copy_of).await
     {
         let what = "the run was erased from this namespace: delete it at its source too";
         return Err(Error::FailedPrecondition(what.into()));
