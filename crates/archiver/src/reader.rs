@@ -40,8 +40,8 @@ use crate::{ArchiveFolders, ArchiveStores};
 const LOOKUPS_MAX: usize = 16;
 /// Scans that a node runs at a time for one namespace.
 const SCANS_MAX: usize = 4;
-/// Longest wait of a read for its turn. It is longer than the wait for a store that does not respond.
-const TURN_WAIT_MAX: Duration = Duration::from_secs(8);
+/// Longest wait of a read for its permit. It is longer than the wait for a store that does not respond.
+const PERMIT_WAIT_MAX: Duration = Duration::from_secs(8);
 /// How often a read begins again because the writer has removed an object.
 const ATTEMPTS_MAX: usize = 5;
 
@@ -180,10 +180,10 @@ impl NamespaceReader {
         run: Option<RunId>,
     ) -> BoxFuture<'a, bool> {
         let find = async move {
-            // Such reads must not take the turns of others.
+            // Such reads must not take the permits of others.
             let lookups = &self.share.lookups;
             let is_idle = lookups.available_permits() > LOOKUPS_MAX / 2;
-            let _turn = lookups.try_acquire().ok().filter(|_| is_idle)?;
+            let _permit = lookups.try_acquire().ok().filter(|_| is_idle)?;
             let root = match self.source.recent_root() {
                 Some(root) => root,
                 None => self.source.root().await.ok()?,
@@ -261,13 +261,13 @@ impl NamespaceReader {
         measure("scan", |_| true, self.read(&self.share.scans, read)).boxed()
     }
 
-    /// Waits for a turn, and reads from the newest root.
+    /// Waits for a permit, and reads from the newest root.
     async fn read<T, F: Future<Output = ReadResult<T>>>(
         &self,
-        turns: &Semaphore,
+        permits: &Semaphore,
         read: impl Fn(Arc<Root>) -> F,
     ) -> Result<T> {
-        let _turn = timeout(TURN_WAIT_MAX, turns.acquire()).await.map_err(|_| too_many())?;
+        let _permit = timeout(PERMIT_WAIT_MAX, permits.acquire()).await.map_err(|_| too_many())?;
         let mut missing = String::new();
         for _ in 0..ATTEMPTS_MAX {
             let done = match self.source.root().await {

@@ -1,12 +1,12 @@
 //! The writer of all archives. It works on the node that leads the meta group of a primary.
 //!
-//! Once an interval it surveys the shards, and gives each namespace turns until nothing is left. A deposed writer ends
-//! its turns under way: `session` makes that harmless.
+//! Once an interval it surveys the shards, and gives each namespace passes until nothing is left. A deposed writer ends
+//! its passes under way: `session` makes that harmless.
 
 mod metrics;
 mod orders;
+mod pass;
 mod source;
-mod turn;
 
 use std::{
     collections::{BTreeMap, VecDeque, btree_map::Entry},
@@ -25,12 +25,12 @@ use tokio::{
 
 use self::{
     metrics::BacklogGauges,
-    turn::{NamespaceWriter, Work},
+    pass::{NamespaceWriter, Work},
 };
 use crate::stores::ArchiveStores;
 
-/// Turns at a time of namespaces whose last turn succeeded, and of the others. So a dead store stalls no other.
-const TURNS_MAX: [usize; 2] = [64, 16];
+/// Passes at a time of namespaces whose last pass succeeded, and of the others. So a dead store stalls no other.
+const PASSES_MAX: [usize; 2] = [64, 16];
 /// Interval at which a node with archives checks whether it leads, and the writer looks for new archives and take-overs.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -77,7 +77,7 @@ impl WriterContext {
                 }
                 Err(everspan_objects::StoreError::Unavailable(reason.to_string()).into())
             }
-            // The turn writes nothing then.
+            // The pass writes nothing then.
             _ => Ok(()),
         }
     }
@@ -113,15 +113,15 @@ async fn run(cx: Arc<WriterContext>) {
 /// The writer's state while its node leads.
 #[derive(Debug, Default)]
 struct Leadership {
-    /// None while the namespace waits for a turn, or takes one.
+    /// None while the namespace waits for a pass, or runs one.
     resting: BTreeMap<NamespaceId, Option<NamespaceWriter>>,
-    /// Namespaces that wait for a turn, and the numbers of turns under way, as in [`TURNS_MAX`].
+    /// Namespaces that wait for a pass, and the numbers of passes under way, as in [`PASSES_MAX`].
     waiting: [VecDeque<NamespaceWriter>; 2],
     running: [usize; 2],
-    turns: JoinSet<(usize, NamespaceWriter, bool)>,
+    passes: JoinSet<(usize, NamespaceWriter, bool)>,
     /// The last answer of each shard.
     backlogs: Vec<(ShardId, NamespaceId, ArchiveBacklog)>,
-    /// What the last survey found, until a turn takes it.
+    /// What the last survey found, until a pass takes it.
     work: BTreeMap<NamespaceId, Work>,
     gauges: BacklogGauges,
 }
@@ -138,10 +138,10 @@ impl Leadership {
                 self.enqueue_urgent(cx);
                 next_check = Instant::now() + CHECK_INTERVAL;
             }
-            self.begin_turns(cx);
+            self.begin_passes(cx);
             tokio::select! {
-                Some(ended) = self.turns.join_next() => {
-                    // A turn ends otherwise only with its process.
+                Some(ended) = self.passes.join_next() => {
+                    // A pass ends otherwise only with its process.
                     let Ok((lane, writer, has_more)) = ended else { break };
                     self.running[lane] -= 1;
                     if has_more {
@@ -154,7 +154,7 @@ impl Leadership {
             }
         }
         drop(self.gauges);
-        while self.turns.join_next().await.is_some() {}
+        while self.passes.join_next().await.is_some() {}
     }
 
     fn enqueue(&mut self, writer: NamespaceWriter) {
@@ -180,8 +180,8 @@ impl Leadership {
         }
     }
 
-    fn begin_turns(&mut self, cx: &Arc<WriterContext>) {
-        for (lane, most) in TURNS_MAX.into_iter().enumerate() {
+    fn begin_passes(&mut self, cx: &Arc<WriterContext>) {
+        for (lane, most) in PASSES_MAX.into_iter().enumerate() {
             while self.running[lane] < most
                 && let Some(mut writer) = self.waiting[lane].pop_front()
             {
@@ -194,8 +194,8 @@ impl Leadership {
                 }
                 self.running[lane] += 1;
                 let cx = cx.clone();
-                self.turns.spawn(async move {
-                    let has_more = writer.take_turn(&cx).await;
+                self.passes.spawn(async move {
+                    let has_more = writer.run_pass(&cx).await;
                     (lane, writer, has_more)
                 });
             }

@@ -114,7 +114,7 @@ pub(super) struct Copier {
     pub(super) wanted: watch::Receiver<CopyGoal>,
     pub(super) steps: mpsc::UnboundedSender<(ShardId, CopyStep)>,
     /// Limits how many shards copy rows at the same time.
-    pub(super) turns: Arc<Semaphore>,
+    pub(super) permits: Arc<Semaphore>,
 }
 
 fn gone() -> Error {
@@ -125,13 +125,13 @@ impl Copier {
     /// Copies until the backup is done.
     pub(super) async fn run(mut self) {
         for tries in 0..TRIES_MAX {
-            let Ok(turn) = self.turns.clone().acquire_owned().await else { return };
+            let Ok(permit) = self.permits.clone().acquire_owned().await else { return };
             // Prefer followers, because leaders have more work.
             let mut nodes = self.routes.replicas(self.shard);
             let leader = self.routes.leader(self.shard);
             nodes.sort_by_key(|node| *node == leader);
             let Some(node) = nodes.get(tries % nodes.len().max(1)) else { continue };
-            match self.copy(*node, turn).await {
+            match self.copy(*node, permit).await {
                 Ok(()) => return,
                 Err(error) if self.parts.is_closed() => {
                     return self.report_step(CopyStep::Failed(error));
@@ -175,10 +175,10 @@ impl Copier {
         Ok(())
     }
 
-    /// Copies from the replica on one node. The turn ends with the last row.
-    async fn copy(&mut self, node: u64, turn: OwnedSemaphorePermit) -> Result<()> {
+    /// Copies from the replica on one node. The permit ends with the last row.
+    async fn copy(&mut self, node: u64, permit: OwnedSemaphorePermit) -> Result<()> {
         let (shard, copy, shards) = (self.shard, Uuid::new_v4(), self.shards.clone());
-        let (mut turn, mut wanted) = (Some(turn), self.wanted.clone());
+        let (mut permit, mut wanted) = (Some(permit), self.wanted.clone());
         self.send(BackupPart { begins: true, ..BackupPart::default() }).await?;
         let index = shards.changes(node, shard, copy, None).await?.applied;
         let mut position = CopyPosition { after: index, ..CopyPosition::default() };
@@ -200,7 +200,7 @@ impl Copier {
                 next = more;
                 tokio::time::sleep(Duration::from_secs_f64(size as f64 / BYTES_PER_SECOND)).await;
                 if next.is_none() {
-                    drop(turn.take());
+                    drop(permit.take());
                 }
             }
             let (latest, is_paused) = match &*wanted.borrow_and_update() {

@@ -63,7 +63,7 @@ pub fn begin(placement: Placement, name: String) -> PartStream {
             steps,
             received,
             copiers: JoinSet::new(),
-            turns: Arc::new(Semaphore::new(COPIED_MAX)),
+            permits: Arc::new(Semaphore::new(COPIED_MAX)),
             shards: BTreeMap::new(),
             is_over: false,
         };
@@ -84,7 +84,7 @@ struct Backup {
     steps: mpsc::UnboundedSender<(ShardId, CopyStep)>,
     received: mpsc::UnboundedReceiver<(ShardId, CopyStep)>,
     copiers: JoinSet<()>,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     shards: BTreeMap<ShardId, CopyStep>,
     /// True once the backup cannot succeed any more.
     is_over: bool,
@@ -202,7 +202,7 @@ impl Backup {
                 parts: self.parts.clone(),
                 wanted: self.wanted.subscribe(),
                 steps: self.steps.clone(),
-                turns: self.turns.clone(),
+                permits: self.permits.clone(),
             };
             self.copiers.spawn(copier.run());
         }

@@ -121,7 +121,7 @@ pub(crate) struct FrontendState {
     pub(crate) workers: Mutex<WorkerRegistry>,
     measured: Mutex<measure::Measured>,
     stuck: stuck::StuckMemory,
-    table_turns: tables::TableTurns,
+    table_permits: tables::TablePermits,
     /// Rate limits that workers set for task queues.
     stated_limits: StatedLimits,
     /// Address of the gRPC port.
@@ -209,7 +209,7 @@ impl Frontend {
             workers: Mutex::default(),
             measured: Mutex::default(),
             stuck: stuck::StuckMemory::default(),
-            table_turns: tables::TableTurns::default(),
+            table_permits: tables::TablePermits::default(),
             stated_limits: StatedLimits::default(),
             address: OnceLock::new(),
             faults: faults.map(FaultInjector::new),

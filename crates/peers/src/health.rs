@@ -15,7 +15,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A slow node's delay exceeds that of others by this factor.
 const SLOW_FACTOR: u32 = 5;
 /// Most times that a heartbeat waits behind the node's own work.
-const HEARTBEAT_TURNS: u32 = 8;
+const HEARTBEAT_WAITS_MAX: u32 = 8;
 /// Fast nodes that a slow one needs. With fewer, each commit waits for a slow node, whoever leads.
 pub(crate) const FAST_PEERS_MIN: usize = 2;
 /// How long a node must be the slowest. If all become slow at once, the others report that meanwhile.
@@ -134,8 +134,8 @@ impl HealthMonitor {
             [self.processor.typical(), self.disk.typical(), network].map(Option::unwrap_or_default);
         // A busy node is no fast example for others. But it is not slow either: its work would slow the next one.
         let reported = processor.max(disk).max(network);
-        let network =
-            network.saturating_sub(self.queueing.frequent().unwrap_or_default() * HEARTBEAT_TURNS);
+        let network = network
+            .saturating_sub(self.queueing.frequent().unwrap_or_default() * HEARTBEAT_WAITS_MAX);
         let delay = processor.max(disk).max(network);
         // A starved processor delays the other two as well.
         let cause = if processor >= delay / 2 {

@@ -86,7 +86,7 @@ fn long_overdue_rows_leave_turns_to_new_ones_of_their_range() {
 }
 
 #[test]
-fn the_runs_of_a_namespace_that_stands_still_are_not_read() {
+fn the_runs_of_a_suspended_namespace_are_not_read() {
     let mut shard = shard_with(&[(1, NOW), (2, NOW)])
         .with_suspensions(Suspensions::new(|of| of == namespace(1)));
     assert_eq!(shard.wakes.take_due(&shard.table, NOW, 9), Ok(vec![run(1)]));

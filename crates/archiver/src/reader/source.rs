@@ -118,9 +118,9 @@ impl PartSource {
         object: &str,
         work: impl FnOnce() -> Result<T, FormatError> + Send + 'static,
     ) -> ReadResult<T> {
-        let turn = self.node.decoders.clone().acquire_owned().await;
+        let permit = self.node.decoders.clone().acquire_owned().await;
         let done = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             work()
         });
         done.await

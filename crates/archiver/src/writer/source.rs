@@ -19,8 +19,8 @@ use crate::{
 const ACKNOWLEDGED_AT_ONCE: usize = 256;
 /// A change takes no more erasures from further shards once it has so many.
 const ERASURES_MAX: usize = 2_048;
-/// Requests for marks in one turn.
-const MARKINGS_PER_TURN: usize = 64;
+/// Requests for marks in one pass.
+const MARKINGS_PER_PASS: usize = 64;
 /// What a decoded run takes beside its rows, in bytes.
 const RUN_BYTES: usize = 2 << 10;
 
@@ -196,7 +196,7 @@ impl PendingSource<'_> {
     /// Marks more runs. Returns the shards that it reached, or none if one did not answer.
     pub(super) async fn mark(self, marking: &mut Marking) -> Option<Vec<ShardId>> {
         let mut reached = Vec::new();
-        for _ in 0..MARKINGS_PER_TURN {
+        for _ in 0..MARKINGS_PER_PASS {
             let Some((shard, from)) = marking.left.last().cloned() else { break };
             let call = ArchiveCall::Mark(self.namespace, marking.generation, from);
             let ArchiveAnswer::Marked(next) = self.request(shard, call).await? else { return None };

@@ -66,8 +66,8 @@ fn claim(owner: &str) -> WriterClaim {
     }
 }
 
-/// What the server's writer does in one turn. It may stop before each request to the shards too.
-async fn turn(session: &mut ArchiveSession, shards: &RefCell<Shards>) -> Result<(), WriteError> {
+/// What the server's writer does in one pass. It may stop before each request to the shards too.
+async fn pass(session: &mut ArchiveSession, shards: &RefCell<Shards>) -> Result<(), WriteError> {
     session.refresh(&claim("east")).await?;
     let has_grace_period = shards.borrow().has_grace_period;
     if has_grace_period {
@@ -104,7 +104,7 @@ async fn turn(session: &mut ArchiveSession, shards: &RefCell<Shards>) -> Result<
 
 async fn writer(mut session: ArchiveSession, shards: &RefCell<Shards>) {
     loop {
-        if turn(&mut session, shards).await == Err(WriteError::Overtaken) {
+        if pass(&mut session, shards).await == Err(WriteError::Overtaken) {
             let _ = session.withdraw().await;
         }
     }
@@ -177,9 +177,9 @@ fn play(seed: u64) -> (usize, usize) {
     let done = (shards.borrow().acknowledged.len(), shards.borrow().erased.len());
     store.0.lock().unwrap().fails_one_in = 0;
     let mut last = session(&store, draw.below(u64::MAX));
-    finish(turn(&mut last, &shards)).unwrap();
+    finish(pass(&mut last, &shards)).unwrap();
     while !shards.borrow().erasures.is_empty() {
-        finish(turn(&mut last, &shards)).unwrap();
+        finish(pass(&mut last, &shards)).unwrap();
     }
     settle(&mut last, Day(2), NO_EXPIRY);
     let shards = shards.borrow();

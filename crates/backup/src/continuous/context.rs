@@ -109,7 +109,7 @@ pub(super) struct Context {
     pub(super) successor: watch::Sender<bool>,
     /// This node's uploads by name. A receiver exists while a question waits for the result.
     pub(super) uploads: Mutex<HashMap<String, watch::Sender<Option<Result<Uploaded>>>>>,
-    pub(super) base_turns: Semaphore,
+    pub(super) base_permits: Semaphore,
     /// The timeline that this node has seen in its store.
     pub(super) seen_timeline: Mutex<Option<Uuid>>,
 }
@@ -127,7 +127,7 @@ impl Context {
             log_fills: Notify::new(),
             successor: watch::Sender::new(false),
             uploads: Mutex::default(),
-            base_turns: Semaphore::new(BASES_PER_NODE),
+            base_permits: Semaphore::new(BASES_PER_NODE),
             seen_timeline: Mutex::default(),
         };
         this.merge_freshness(None);

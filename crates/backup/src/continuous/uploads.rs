@@ -173,7 +173,7 @@ async fn upload_base(
     store: &ObjectStore,
     order: &BaseOrder,
 ) -> Result<StoredParts> {
-    let _turn = context.base_turns.acquire().await.map_err(unavailable)?;
+    let _permit = context.base_permits.acquire().await.map_err(unavailable)?;
     let (shards, me) = (&context.placement.shards, context.placement.peers.me());
     let mut copied = StoredParts { parts: 0, bytes: 0 };
     let (mut next, mut part, mut part_bytes) = (Some(bytes::Bytes::new()), Batch::default(), 0);

@@ -4,8 +4,8 @@
 
 mod columns;
 mod live;
+mod permits;
 pub(super) mod token;
-mod turns;
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use everspan_visibility::Query;
 use futures::{FutureExt, future::BoxFuture};
 use tonic::{Request, Response, Status};
 
-pub(super) use turns::TableTurns;
+pub(super) use permits::TablePermits;
 
 use self::{
     columns::PageColumns,
@@ -32,7 +32,7 @@ const PATH: &str = "/everspan.admin.v1.Admin/ReadTable";
 const PAGE_ROWS: usize = 4_000;
 /// Size at which a page ends, in bytes.
 const PAGE_BYTES: usize = 2 << 20;
-/// Longest call, with its wait for a turn.
+/// Longest call, with its wait for a permit.
 const CALL_MAX: Duration = Duration::from_secs(30);
 const DAY_SECONDS: u64 = 86_400;
 
@@ -138,7 +138,7 @@ impl Frontend {
         let table = Table::from_name(&r.table)
             .ok_or_else(|| Error::invalid(format!("there is no table {:.100}", r.table)))?;
         let columns = PageColumns::new(table, &r.columns)?;
-        let turn = self.inner.table_turns.take(namespace.id).await?;
+        let permit = self.inner.table_permits.take(namespace.id).await?;
         let token = TableToken::from_bytes(&r.page_token)?;
         let now = token.as_ref().map_or_else(everspan_clock::now, |token| token.now);
         let query = self.parse_at(&namespace, &r.query, now)?;
@@ -169,7 +169,7 @@ impl Frontend {
             ),
             ..reader.columns.into_page()
         });
-        response.extensions_mut().insert(turn.end(bytes).await);
+        response.extensions_mut().insert(permit.end(bytes).await);
         Ok(response)
     }
 }

@@ -159,8 +159,8 @@ impl Migration {
         original: ScheduleSnapshot,
     ) -> Result<()> {
         let old = self.old_schedules();
-        let stands_still = original.import.is_some_and(|import| import.stage != Stage::Begun);
-        if !stands_still && !old.describe(id).await?.as_ref().is_some_and(has_moved) {
+        let is_staged = original.import.is_some_and(|import| import.stage != Stage::Begun);
+        if !is_staged && !old.describe(id).await?.as_ref().is_some_and(has_moved) {
             return Ok(());
         }
         let closed = closed(&self.fates(&copy).await?);

@@ -8,7 +8,7 @@ use everspan_config::Threads;
 
 /// Tasks that a thread with calls and actors runs before it polls its sockets. Their output waits until then, and
 /// shares a packet.
-const TURN_TASKS: u32 = 500;
+const TASKS_PER_POLL: u32 = 500;
 /// Most cores that get threads by default. One thread writes the log, and more would only wait for it.
 const CORES_MAX: usize = 32;
 
@@ -82,7 +82,8 @@ impl NodeThreads {
             threads.arbiters.resize_with(counts.shards, Arbiter::new);
             return Ok(threads);
         }
-        let shared = Builder::new_current_thread().event_interval(TURN_TASKS).enable_all().build();
+        let shared =
+            Builder::new_current_thread().event_interval(TASKS_PER_POLL).enable_all().build();
         let shared = shared.map_err(state)?;
         threads.calls = shared.handle().clone();
         threads.arbiters.push(Arbiter::with_tokio_rt(move || shared));

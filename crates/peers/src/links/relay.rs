@@ -55,13 +55,13 @@ impl Peers {
     /// Tries another relay for a link whenever its heartbeats have `trouble`. Never returns.
     pub(super) async fn keep_route(self, connections: [GrpcConnection; 2], trouble: Arc<Notify>) {
         let node = connections[0].dialer.node;
-        for turn in 0_usize.. {
+        for attempt in 0_usize.. {
             trouble.notified().await;
             let others = self.statuses().into_keys().filter(|other| *other != node);
             let mut others: Vec<Dialer> =
                 others.filter_map(|other| self.direct_dialer(other)).collect();
             if self.protocol() >= RELAYS && !others.is_empty() {
-                let via = others.swap_remove(turn % others.len());
+                let via = others.swap_remove(attempt % others.len());
                 let opening = Opening { by: self.introduction(), kind: 0, relay_to: node };
                 self.try_relay(&connections, Arc::new(Relay { via, opening })).await;
             }

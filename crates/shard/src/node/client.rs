@@ -28,7 +28,7 @@ use crate::{
     call::{Reply, Request, attempt::CallAttempt},
     node::{
         checkpoints::Checkpoints,
-        lists::{SearchTurns, search_turns},
+        lists::{SearchPermits, search_permits},
         members::LeavingReplicas,
         opening::ReplicaServices,
         started_tasks::StartedTasks,
@@ -74,7 +74,7 @@ struct ShardsInner {
     hold_pace: Mutex<HoldPace>,
     /// Held while a replica opens. Two callers would otherwise both open its rows.
     opening: tokio::sync::Mutex<()>,
-    search_turns: SearchTurns,
+    search_permits: SearchPermits,
     turns: Turns,
 }
 
@@ -144,7 +144,7 @@ impl Shards {
             meters: Mutex::default(),
             backups: Arc::default(),
             hold_pace: Mutex::default(),
-            search_turns: search_turns(),
+            search_permits: search_permits(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -267,8 +267,8 @@ impl Shards {
         &self.inner.meters
     }
 
-    pub(crate) fn search_turns(&self) -> &SearchTurns {
-        &self.inner.search_turns
+    pub(crate) fn search_permits(&self) -> &SearchPermits {
+        &self.inner.search_permits
     }
 
     pub(crate) fn turns(&self) -> &Turns {

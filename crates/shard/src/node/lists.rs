@@ -31,11 +31,11 @@ const COUNT_MAX: Duration = Duration::from_secs(3_600);
 /// Long searches of a namespace that may run concurrently through one node.
 const SEARCHES_MAX: usize = 2;
 
-pub(crate) type SearchTurns = PerNamespace<Semaphore>;
+pub(crate) type SearchPermits = PerNamespace<Semaphore>;
 
-/// Lets the long searches of each namespace take turns. Clients may begin many before the first one ends, and
+/// Limits the long searches of each namespace. Clients may begin many before the first one ends, and
 /// each running search slows the others.
-pub(crate) fn search_turns() -> SearchTurns {
+pub(crate) fn search_permits() -> SearchPermits {
     PerNamespace::new(|| Semaphore::new(SEARCHES_MAX))
 }
 
@@ -101,8 +101,8 @@ impl<'a> PageSearch<'a> {
                 return Ok(());
             };
             *after = Some(passed);
-            let turns = self.shards.search_turns().of(self.namespace);
-            let _turn = turns.acquire().await;
+            let permits = self.shards.search_permits().of(self.namespace);
+            let _permit = permits.acquire().await;
             self.round(lagging).await?;
         }
     }

@@ -47,7 +47,7 @@ struct CallCounts {
 }
 
 impl CallCounts {
-    fn turn_to(&mut self, at: Duration) {
+    fn advance_to(&mut self, at: Duration) {
         let window = at.as_secs() / WINDOW;
         self.before = match window.saturating_sub(self.window) {
             0 => return,
@@ -59,7 +59,7 @@ impl CallCounts {
 
     /// The rate over the length of a window that ends now. Of the window before, the part counts that it covers.
     fn per_second(&mut self, at: Duration) -> f64 {
-        self.turn_to(at);
+        self.advance_to(at);
         let length = WINDOW as f64;
         let passed = at.as_secs_f64() % length;
         (self.now as f64 + self.before as f64 * (length - passed) / length) / length
@@ -78,7 +78,7 @@ impl LoadMeter {
     /// Records a call. `at` is the time since a fixed moment.
     pub(crate) fn record_call(&self, at: Duration) {
         let mut calls = self.calls.lock();
-        calls.turn_to(at);
+        calls.advance_to(at);
         calls.now += 1;
     }
 

@@ -143,7 +143,7 @@ fn a_run_does_not_begin_while_the_limits_are_unknown() {
 }
 
 #[test]
-fn a_run_stands_still_until_it_begins() {
+fn a_run_does_nothing_until_it_begins() {
     let mut importing = Importing::new();
     let events = events(false);
     let arrived = importing.begin(7, part(1, &events[..1], false)).unwrap();

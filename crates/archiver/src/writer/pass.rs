@@ -1,4 +1,4 @@
-//! One namespace's turn: a batch of runs, a batch of erasures, and some upkeep.
+//! One namespace's pass: a batch of runs, a batch of erasures, and some upkeep.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -29,11 +29,11 @@ use crate::{
     session::{ArchivePolicy, ArchiveSession, WriteError, WriterClaim, offload},
 };
 
-/// Least and most bytes of a batch, and of a merged file. A turn holds about three times as much.
+/// Least and most bytes of a batch, and of a merged file. A pass holds about three times as much.
 const BATCH_BYTES: (usize, usize) = (1 << 20, 32 << 20);
 /// A batch takes one part in this many of the node's budget.
 const BUDGET_PARTS: usize = 128;
-/// Steps of upkeep in one turn. A batch causes fewer, so merges keep up with any load.
+/// Steps of upkeep in one pass. A batch causes fewer, so merges keep up with any load.
 const UPKEEP_STEPS: usize = 3;
 /// Delay of the second sweep after a start, a failure or a change. Requests of that time have ended by then.
 const SWEEP_DELAY: Duration = Duration::from_secs(300);
@@ -44,7 +44,7 @@ const DAMAGE_INTERVALS: u32 = 10;
 /// Least time between two reports of a lasting problem.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Places for turns that hold batches in memory: of namespaces whose last turn succeeded, and of the others. A turn
+/// Places for passes that hold batches in memory: of namespaces whose last pass succeeded, and of the others. A pass
 /// takes one only after its store has answered.
 static BATCHES: [Semaphore; 2] = [Semaphore::const_new(3), Semaphore::const_new(2)];
 
@@ -100,15 +100,15 @@ pub(super) struct Work {
     pub(super) is_complete: bool,
 }
 
-/// What the writer keeps of a namespace between its turns.
+/// What the writer keeps of a namespace between its passes.
 #[derive(Debug)]
 pub(super) struct NamespaceWriter {
     pub(super) namespace: NamespaceId,
     pub(super) work: Work,
-    /// Failed turns in a row.
+    /// Failed passes in a row.
     pub(super) failures: u32,
     session: Option<ArchiveSession>,
-    /// The archive at the start of the last turn.
+    /// The archive at the start of the last pass.
     last_seen: Option<Arc<NamespaceArchive>>,
     /// The archive's generation when its store was last found to have the cluster's erasures.
     erasures_compared_in: Option<u32>,
@@ -229,7 +229,7 @@ impl NamespaceWriter {
         }
     }
 
-    /// True if a person may wait for the next turn.
+    /// True if a person may wait for the next pass.
     pub(super) fn is_urgent(&self, snapshot: &Snapshot, archive: &NamespaceArchive) -> bool {
         let has_order = snapshot.archive_orders.contains_key(&self.namespace)
             && !snapshot.is_archive_removed(self.namespace);
@@ -238,8 +238,8 @@ impl NamespaceWriter {
             || self.last_seen.as_ref().is_some_and(|last| last.retention != archive.retention)
     }
 
-    /// Takes a turn. Returns true if more is left to do at once.
-    pub(super) async fn take_turn(&mut self, cx: &WriterContext) -> bool {
+    /// Runs a pass. Returns true if more is left to do at once.
+    pub(super) async fn run_pass(&mut self, cx: &WriterContext) -> bool {
         let archive = cx.meta.snapshot().archives.get(&self.namespace).cloned();
         let Some(archive) = archive.filter(|_| cx.meta.leads_primary()) else { return false };
         if archive.awaits_take_over(cx.meta.snapshot().cluster_id) {
@@ -292,7 +292,7 @@ impl NamespaceWriter {
         false
     }
 
-    /// Sets the archive's problem after a turn that succeeded. Damage counts as gone only when no work is left.
+    /// Sets the archive's problem after a pass that succeeded. Damage counts as gone only when no work is left.
     async fn report_damage(
         &mut self,
         cx: &WriterContext,
@@ -357,7 +357,7 @@ impl NamespaceWriter {
         self.change(cx, ended).await && has_succeeded
     }
 
-    /// Returns false if the change fails. A later turn repeats it.
+    /// Returns false if the change fails. A later pass repeats it.
     async fn change(&self, cx: &WriterContext, change: ArchiveChange) -> bool {
         let namespace = self.namespace;
         let changed = cx.meta.change_archive(namespace, change).await;
