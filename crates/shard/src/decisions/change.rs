@@ -242,7 +242,7 @@ impl Run {
             self.retention_wake(shard, next_worker_check).into_iter().chain(next).min()
         };
         if wanted != stored {
-            shard.move_wake(&mut self.state.info, wanted, batch);
+            shard.wakes.move_wake(&shard.protocol, &mut self.state.info, wanted, batch);
         }
     }
 

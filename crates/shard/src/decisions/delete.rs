@@ -70,7 +70,7 @@ impl Run {
             out.batch.set(key, value);
         }
         self.record = None;
-        shard.move_wake(&mut self.state.info, None, &mut out.batch);
+        shard.wakes.move_wake(&shard.protocol, &mut self.state.info, None, &mut out.batch);
         let missing = self.key().not_found();
         for call in self.waiting() {
             out.effects.push(Effect::Reply(call, Err(missing.clone())));

@@ -1,10 +1,10 @@
 //! Refuses changes of a run that break an invariant.
 
 use everspan_execution::{
-    State, Transition,
+    Transition,
     invariants::{EntryScope, HistoryEnd},
 };
-use everspan_types::{Error, Result};
+use everspan_types::Result;
 
 use crate::{outcome::Outcome, rows::wake::is_wake, run::Run, shard::Shard, slots::Ownership};
 
@@ -41,21 +41,7 @@ impl Run {
             Some(state) => self.state = state,
             None => shard.alarm.ends_term = true,
         }
-        Err(shard.raise_for(&self.state, invariant))
-    }
-}
-
-impl Shard {
-    /// Checks a run that is not stored yet.
-    pub(crate) fn check_new_run(&mut self, state: &State) -> Result<()> {
-        let broken = state.broken_invariants(EntryScope::Changed);
-        broken.first().map_or(Ok(()), |invariant| Err(self.raise_for(state, invariant)))
-    }
-
-    fn raise_for(&mut self, state: &State, invariant: &str) -> Error {
-        let (info, namespace) = (&state.info, &state.info.namespace_name);
-        let subject = format!("run {} of {} in {namespace}", info.run_id, info.workflow_id);
-        self.alarm.raise(&subject, invariant)
+        Err(shard.alarm.raise_for(&self.state, invariant))
     }
 }
 
@@ -63,9 +49,10 @@ impl Shard {
 mod tests {
     use std::{sync::Arc, time::Duration};
 
+    use everspan_execution::State;
     use everspan_proto::{common::WorkflowType, taskqueue::TaskQueue, workflowservice as api};
     use everspan_storage::{MemStore, Table};
-    use everspan_types::{NamespaceId, RunId, ShardId, Slots, Time};
+    use everspan_types::{Error, NamespaceId, RunId, ShardId, Slots, Time};
     use uuid::Uuid;
 
     use super::*;

@@ -161,7 +161,7 @@ impl Run {
         let ctx = shard.ctx(now, namespace, &concurrency);
         let (state, transition) = begun.begin(ctx, r, &after, &operations);
         // The base run has changed already.
-        shard.check_new_run(&state).inspect_err(|_| shard.alarm.ends_term = true)?;
+        shard.alarm.check_new_run(&state).inspect_err(|_| shard.alarm.ends_term = true)?;
         let mut run = Run::new(state);
         shard.record_start(&run.state, &mut out.batch);
         run.record(shard, &transition, out);

@@ -271,7 +271,7 @@ impl Run {
     pub(crate) fn wake_schedule(&mut self, shard: &mut Shard, now: Time, out: &mut Outcome) {
         // The wake-up row that fired is used up.
         let at = self.state.info.wake_at;
-        shard.move_wake(&mut self.state.info, None, &mut out.batch);
+        shard.wakes.move_wake(&shard.protocol, &mut self.state.info, None, &mut out.batch);
         if let Err(error) = self.change_schedule(shard, now, out, |_| Ok(())) {
             // Only for a finished schedule that cannot be deleted. Its wake-up row stays and fires
             // again.

@@ -107,7 +107,7 @@ impl Shard {
         let concurrency = self.gates.limits(start.namespace);
         let ctx = self.ctx(now, start.namespace, &concurrency);
         let (mut state, transition) = execution::start(ctx, start)?;
-        self.check_new_run(&state)?;
+        self.alarm.check_new_run(&state)?;
         state.info.scheduled_by = schedule;
         let mut run = Run::new(state);
         self.record_start(&run.state, &mut out.batch);

@@ -352,7 +352,11 @@ impl<D: Driver> Replica<D> {
         outcome: Option<Outcome>,
     ) {
         if let Some(mut outcome) = outcome {
-            self.shard.record_taken((from, sequence), self.inbox.is_early(), &mut outcome.batch);
+            self.shard.mail.record_taken(
+                (from, sequence),
+                self.inbox.is_early(),
+                &mut outcome.batch,
+            );
             self.submit(at, outcome);
             self.resume_scan(BackgroundScan::Gates);
             self.resume_scan(BackgroundScan::Waits);

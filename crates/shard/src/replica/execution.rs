@@ -394,7 +394,7 @@ impl<D: Driver> Replica<D> {
         } else {
             match is_taken.and_then(|_| run.receive(&mut self.shard, now, message)) {
                 Ok(mut outcome) => {
-                    self.shard.record_taken((from, sequence), is_early, &mut outcome.batch);
+                    self.shard.mail.record_taken((from, sequence), is_early, &mut outcome.batch);
                     (ReceiveOutcome::Taken { from, sequence }, Some(outcome))
                 }
                 Err(error) => (ReceiveOutcome::NotNow { from, error }, None),

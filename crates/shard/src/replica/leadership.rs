@@ -131,7 +131,7 @@ impl<D: Driver> Replica<D> {
         self.shard.wakes.load(&self.shard.table, at.now)?;
         self.shard.load_wait_sweep()?;
         self.load_outbox(at)?;
-        self.shard.load_early(self.options.is_alone)?;
+        self.shard.mail.load_early(&self.shard.table, self.options.is_alone)?;
         self.shard.load_parked(self.options.is_alone)?;
         self.shard.load_rewind(at.now)
     }

@@ -28,6 +28,18 @@ impl InvariantAlarm {
         Error::internal(text)
     }
 
+    /// Checks a run that is not stored yet.
+    pub(crate) fn check_new_run(&mut self, state: &State) -> Result<()> {
+        let broken = state.broken_invariants(EntryScope::Changed);
+        broken.first().map_or(Ok(()), |invariant| Err(self.raise_for(state, invariant)))
+    }
+
+    pub(crate) fn raise_for(&mut self, state: &State, invariant: &str) -> Error {
+        let (info, namespace) = (&state.info, &state.info.namespace_name);
+        let subject = format!("run {} of {} in {namespace}", info.run_id, info.workflow_id);
+        self.raise(&subject, invariant)
+    }
+
     /// The last broken invariant since the previous call.
     pub fn take(&mut self) -> Option<String> {
         self.last.take()

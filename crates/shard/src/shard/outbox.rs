@@ -234,7 +234,13 @@ impl Outbox {
 impl Shard {
     /// Posts a message. It is a row of this change, and is sent once that is committed.
     pub(crate) fn post(&mut self, message: &Message, out: &mut Outcome) {
-        let to = self.lane_for(message.namespace, &message.workflow_id, out);
+        let to = self.mail.lane_for(
+            &self.table,
+            &self.map,
+            message.namespace,
+            &message.workflow_id,
+            out,
+        );
         self.send_letter(to, &Letter::Message(message.clone()), out);
     }
 

@@ -1,39 +1,42 @@
 //! Routes messages to other shards so that they stay in order while slots move.
 
+use everspan_storage::Table;
 use everspan_types::{NamespaceId, ShardId, Slots, slot};
 
 use crate::{
     outcome::Outcome,
-    rows::keys,
-    shard::{Shard, transfer::TransferStep},
-    slots::PostingMap,
+    rows::{ReadRows, keys},
+    shard::{outbox::Mail, transfer::TransferStep},
+    slots::{PostingMap, ShardMap},
 };
 
-impl Shard {
+impl Mail {
     /// The shard to which `out` posts a message for a workflow ID.
     pub(crate) fn lane_for(
         &mut self,
+        table: &Table,
+        map: &ShardMap,
         namespace: NamespaceId,
         workflow_id: &str,
         out: &mut Outcome,
     ) -> ShardId {
         let slot = slot(namespace, workflow_id);
-        let latest = self.map.latest();
-        if self.mail.posting.is_none() && latest.version == 0 {
+        let latest = map.latest();
+        if self.posting.is_none() && latest.version == 0 {
             return latest.of(slot);
         }
-        let founded = || PostingMap::new((*self.map.founded).clone());
-        let mut posting = self.mail.posting.take().unwrap_or_else(founded);
+        let founded = || PostingMap::new((*map.founded).clone());
+        let mut posting = self.posting.take().unwrap_or_else(founded);
         let mut is_other = false;
         if latest.version > posting.map.version {
-            posting.follow(&latest, self.mail.sent);
+            posting.follow(&latest, self.sent);
             is_other = true;
         }
         let draining = posting.draining.iter().position(|(slots, ..)| slots.has(slot));
         if let Some(at) = draining {
             let (_, lane, last) = posting.draining[at];
-            if self.is_under_way(lane, last, out) {
-                posting.draining[at].2 = self.mail.sent + 1;
+            if Self::is_under_way(table, lane, last, out) {
+                posting.draining[at].2 = self.sent + 1;
             } else {
                 posting.draining.remove(at);
             }
@@ -43,7 +46,7 @@ impl Shard {
         if is_other {
             out.batch.put(keys::POSTING, posting.to_bytes());
         }
-        self.mail.posting = Some(posting);
+        self.posting = Some(posting);
         lane
     }
 
@@ -51,23 +54,28 @@ impl Shard {
     /// slots are given to `to`: it acknowledges forwarded messages only once they arrive. They may
     /// wait behind messages for the leaving slots, which in turn wait for the acknowledgement.
     /// Returns none if no messages go that way.
-    pub(crate) fn end_ways(&mut self, to: ShardId) -> Option<TransferStep> {
-        let latest = self.map.latest();
-        if self.mail.posting.is_none() && latest.version == 0 {
+    pub(crate) fn end_ways(
+        &mut self,
+        table: &Table,
+        map: &ShardMap,
+        to: ShardId,
+    ) -> Option<TransferStep> {
+        let latest = map.latest();
+        if self.posting.is_none() && latest.version == 0 {
             return None;
         }
-        let founded = || PostingMap::new((*self.map.founded).clone());
-        let mut posting = self.mail.posting.take().unwrap_or_else(founded);
+        let founded = || PostingMap::new((*map.founded).clone());
+        let mut posting = self.posting.take().unwrap_or_else(founded);
         let mut is_changed = latest.version > posting.map.version;
         if is_changed {
-            posting.follow(&latest, self.mail.sent);
+            posting.follow(&latest, self.sent);
         }
         let none = Outcome::default();
-        if posting.leads_by(to) && !self.is_under_way(to, self.mail.checked_sequence, &none) {
+        if posting.leads_by(to) && !Self::is_under_way(table, to, self.checked_sequence, &none) {
             for (slots, lane, last) in std::mem::take(&mut posting.draining) {
                 if lane != to {
                     posting.draining.push((slots, lane, last));
-                } else if self.is_under_way(to, last, &none) {
+                } else if Self::is_under_way(table, to, last, &none) {
                     // Under constant traffic the range may never be empty. Half of it may be by the
                     // next check.
                     let middle = slots.start + slots.len() / 2;
@@ -79,7 +87,7 @@ impl Shard {
                     is_changed = true;
                 }
             }
-            self.mail.checked_sequence = self.mail.sent;
+            self.checked_sequence = self.sent;
         }
         let step = match is_changed {
             true => {
@@ -89,18 +97,18 @@ impl Shard {
             }
             false => posting.leads_by(to).then_some(TransferStep::Wait),
         };
-        self.mail.posting = Some(posting);
+        self.posting = Some(posting);
         step
     }
 
     /// True if messages to a shard, up to `last`, are not delivered yet.
-    fn is_under_way(&self, lane: ShardId, last: u64, out: &Outcome) -> bool {
+    fn is_under_way(table: &Table, lane: ShardId, last: u64, out: &Outcome) -> bool {
         let (start, end) = (keys::outbox(lane), keys::outbox_message(lane, last + 1));
         let is_new = out.batch.ops.iter().any(|(key, value)| {
             value.is_some() && key.as_ref() >= start.as_slice() && key.as_ref() < end.as_slice()
         });
         // If the rows cannot be read, there may be some.
-        is_new || self.scan(&start, &end, 1).map_or(true, |rows| !rows.is_empty())
+        is_new || table.rows(&start, &end, 1).map_or(true, |rows| !rows.is_empty())
     }
 }
 
@@ -108,16 +116,16 @@ impl Shard {
 mod tests {
     use std::sync::Arc;
 
-    use everspan_storage::{Batch, MemStore, Table};
+    use everspan_storage::{Batch, MemStore};
     use everspan_types::{SlotMap, SlotMove};
 
     use super::*;
-    use crate::{rows::letter::Letter, slots::ShardMap};
+    use crate::{rows::letter::Letter, shard::Shard};
 
     /// Checks the paths through shard 1, as giving slots there does. Returns true if some are left.
     fn ends_ways(shard: &mut Shard) -> bool {
         loop {
-            match shard.end_ways(ShardId(1)) {
+            match shard.mail.end_ways(&shard.table, &shard.map, ShardId(1)) {
                 Some(TransferStep::Write(outcome)) => shard.table.apply(1, outcome.batch),
                 other => return other.is_none(),
             }
@@ -148,11 +156,14 @@ mod tests {
             shard.table.apply(1, out.batch);
             shard.mail.sent
         };
+        let lane_of_a = |shard: &mut Shard| {
+            shard.mail.lane_for(&shard.table, &map, namespace, "a", &mut Outcome::default())
+        };
         let mut now = send(&mut shard, ShardId(1));
         shard.mail.posting.as_mut().expect("posting").draining[0].2 = now;
         for _ in 0..16 {
             assert!(!ends_ways(&mut shard));
-            let lane = shard.lane_for(namespace, "a", &mut Outcome::default());
+            let lane = lane_of_a(&mut shard);
             assert_eq!(lane, ShardId(1), "what was sent before is not there yet");
             let before = std::mem::replace(&mut now, send(&mut shard, lane));
             let mut taken = Batch::default();
@@ -168,6 +179,6 @@ mod tests {
         taken.delete(keys::outbox_message(ShardId(1), now));
         shard.table.apply(1, taken);
         assert!(ends_ways(&mut shard));
-        assert_eq!(shard.lane_for(namespace, "a", &mut Outcome::default()), ShardId(2));
+        assert_eq!(lane_of_a(&mut shard), ShardId(2));
     }
 }

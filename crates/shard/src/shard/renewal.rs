@@ -83,7 +83,7 @@ mod tests {
         shard.load_sent(Time::ZERO).expect("sent");
         assert_eq!(shard.sent(), 1_700_000_000_000_000_000);
         let namespace = NamespaceId(Uuid::from_u128(1));
-        let found = (0..99).map(|n| shard.ownership_of_message(namespace, &n.to_string()));
+        let found = (0..99).map(|n| shard.slots.ownership_of_message(namespace, &n.to_string()));
         let mut owned = 0;
         for ownership in found {
             match ownership {

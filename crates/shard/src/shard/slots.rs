@@ -32,6 +32,24 @@ impl OwnSlots {
     pub(crate) fn founded(slots: Slots) -> Self {
         Self { slot_record: SlotRecord { slots, ..SlotRecord::default() }, ..Self::default() }
     }
+
+    /// The owner of a workflow ID, for a message. The shard takes messages for slots that it is
+    /// about to give away. Messages for slots that are on their way here wait.
+    pub(super) fn ownership_of_message(
+        &self,
+        namespace: NamespaceId,
+        workflow_id: &str,
+    ) -> Ownership {
+        let slot = slot(namespace, workflow_id);
+        if self.slot_record.slots.has(slot) {
+            return Ownership::Owned;
+        }
+        if self.slot_record.giving.as_ref().is_some_and(|giving| giving.slots.has(slot)) {
+            return Ownership::Leaving;
+        }
+        let given = self.slot_record.given.iter().rev().find(|(slots, _)| slots.has(slot));
+        given.map_or(Ownership::Leaving, |(slots, to)| Ownership::Elsewhere(*slots, *to))
+    }
 }
 
 impl Shard {
@@ -79,20 +97,5 @@ impl Shard {
             Some((slots, to)) => Ownership::Elsewhere(*slots, *to),
             None => Ownership::Elsewhere(Slots::one(slot), self.map.latest().of(slot)),
         }
-    }
-
-    /// The owner of a workflow ID, for a message. The shard takes messages for slots that it is
-    /// about to give away. Messages for slots that are on their way here wait.
-    #[must_use]
-    pub fn ownership_of_message(&self, namespace: NamespaceId, workflow_id: &str) -> Ownership {
-        let slot = slot(namespace, workflow_id);
-        if self.slots.slot_record.slots.has(slot) {
-            return Ownership::Owned;
-        }
-        if self.slots.slot_record.giving.as_ref().is_some_and(|giving| giving.slots.has(slot)) {
-            return Ownership::Leaving;
-        }
-        let given = self.slots.slot_record.given.iter().rev().find(|(slots, _)| slots.has(slot));
-        given.map_or(Ownership::Leaving, |(slots, to)| Ownership::Elsewhere(*slots, *to))
     }
 }

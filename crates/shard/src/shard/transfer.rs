@@ -166,7 +166,7 @@ impl Shard {
         if self.has_parked(left) {
             return Ok(TransferStep::Wait);
         }
-        if let Some(step) = self.end_ways(to) {
+        if let Some(step) = self.mail.end_ways(&self.table, &self.map, to) {
             return Ok(step);
         }
         let end = if is_from_end { left.end - 1 } else { left.start };
@@ -435,8 +435,10 @@ impl Shard {
     /// `UNAVAILABLE` for a message whose slot is moving to or from this shard. The sender must
     /// retry.
     pub fn take_letter(&mut self, from: ShardId, letter: &Letter) -> Result<Option<Outcome>> {
-        if let Letter::Early { after, .. } = letter {
-            self.check_early(from, *after)?;
+        if let Letter::Early { after, .. } = letter
+            && (!self.mail.has_room_for_early() || !self.is_taken(from, *after)?)
+        {
+            return Err(Error::unavailable("the message must wait for earlier ones"));
         }
         match letter {
             Letter::Rows { rows, open_runs } => self.take_rows_of(rows, *open_runs).map(Some),
@@ -447,7 +449,7 @@ impl Shard {
             Letter::Message(message)
             | Letter::Forwarded(_, message)
             | Letter::Early { message, .. } => {
-                match self.ownership_of_message(message.namespace, &message.workflow_id) {
+                match self.slots.ownership_of_message(message.namespace, &message.workflow_id) {
                     Ownership::Owned if self.is_behind(from, message)? => Err(Error::unavailable(
                         "an earlier message was forwarded, and has to return first",
                     )),

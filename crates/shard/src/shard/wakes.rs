@@ -23,8 +23,8 @@ use self::{
 use crate::{
     rows::wake::{Wake, WakeRange},
     shard::{
-        Shard,
         overdue::OverdueSearch,
+        protocol::SpokenProtocol,
         suspensions::{RESUME_INTERVAL, Suspensions},
     },
 };
@@ -69,24 +69,28 @@ pub struct Wakes {
     skipped: BTreeMap<NamespaceId, Time>,
 }
 
-impl Shard {
+impl Wakes {
     /// Moves a run's wake-up, and its row.
-    pub(crate) fn move_wake(&mut self, info: &mut Info, new: Option<Time>, batch: &mut Batch) {
+    pub(crate) fn move_wake(
+        &mut self,
+        protocol: &SpokenProtocol,
+        info: &mut Info,
+        new: Option<Time>,
+        batch: &mut Batch,
+    ) {
         let own = WakeRange::Of(info.namespace);
         if let Some(at) = std::mem::replace(&mut info.wake_at, new) {
-            self.wakes.delete(own, (at, info.run_id), batch);
-            if self.wakes.rows != WakeRows::ByNamespace {
-                self.wakes.delete(WakeRange::Mixed, (at, info.run_id), batch);
+            self.delete(own, (at, info.run_id), batch);
+            if self.rows != WakeRows::ByNamespace {
+                self.delete(WakeRange::Mixed, (at, info.run_id), batch);
             }
         }
         if let Some(at) = new {
-            let range = if self.protocol.get() >= NAMESPACE_TURNS { own } else { WakeRange::Mixed };
-            self.wakes.put(range, (at, info.run_id), batch);
+            let range = if protocol.get() >= NAMESPACE_TURNS { own } else { WakeRange::Mixed };
+            self.put(range, (at, info.run_id), batch);
         }
     }
-}
 
-impl Wakes {
     pub(super) fn with_suspensions(self, suspensions: Suspensions) -> Self {
         Self { suspensions, ..self }
     }
