@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass
 from typing import Any
 
 import requests
+
+from polling import until
 
 TIMEOUT = 30
 
@@ -44,10 +45,12 @@ class Limits:
     def set(self, places: int | None, **scope: Any) -> int:
         """Returns the limit's number once it is in force. None stands for unlimited."""
         amount = {"unlimited": True} if places is None else {"places": places}
-        deadline = time.monotonic() + TIMEOUT
-        while (limit := self.call("SetConcurrencyLimit", scope=scope, **amount)).get("isCounting"):
-            assert time.monotonic() < deadline, f"{limit} still counts"
-        return int(limit["number"])
+
+        def look() -> Any:
+            limit = self.call("SetConcurrencyLimit", scope=scope, **amount)
+            return not limit.get("isCounting") and limit
+
+        return int(until(look, f"{scope} still counts", TIMEOUT)["number"])
 
     def override(self, key: str, places: int | None, **scope: Any) -> None:
         self.call("SetConcurrencyLimit", scope=scope, overrides=[{"key": key, "places": places}])
@@ -66,10 +69,9 @@ class Limits:
 
     def await_gate(self, holders: int, waiters: int, key: str = "", **scope: Any) -> dict[str, Any]:
         """The gate, once it has these counts."""
-        deadline = time.monotonic() + TIMEOUT
-        while True:
+
+        def look() -> Any:
             gate = self.gate(key, **scope)
-            if (gate["holderCount"], gate["waiterCount"]) == (holders, waiters):
-                return gate
-            assert time.monotonic() < deadline, gate
-            time.sleep(0.02)
+            return (gate["holderCount"], gate["waiterCount"]) == (holders, waiters) and gate
+
+        return until(look, lambda: self.gate(key, **scope), TIMEOUT, every=0.02)

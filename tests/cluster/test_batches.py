@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 
 import pytest
 from temporalio.api.batch.v1 import BatchOperationSignal
@@ -16,7 +15,7 @@ from temporalio.api.workflowservice.v1 import (
 from temporalio.client import Client
 
 from nodes import PATIENCE, Cluster
-from polling import until
+from polling import eventually, until
 
 pytestmark = pytest.mark.everspan
 
@@ -43,13 +42,12 @@ async def test_another_node_goes_on(cluster: Cluster) -> None:
     async def reached(at: Client, count: int) -> DescribeBatchOperationResponse:
         """The job, once it is through with so many."""
         request = DescribeBatchOperationRequest(namespace=at.namespace, job_id="signal")
-        deadline = time.monotonic() + PATIENCE
-        while True:
+
+        async def look() -> DescribeBatchOperationResponse | bool:
             job = await at.workflow_service.describe_batch_operation(request)
-            if job.complete_operation_count + job.failure_operation_count >= count:
-                return job
-            assert time.monotonic() < deadline, job
-            await asyncio.sleep(0.1)
+            return job.complete_operation_count + job.failure_operation_count >= count and job
+
+        return await eventually(look, f"{count} operations", PATIENCE, every=0.1)
 
     await reached(client, 1)
     runner = next(node for node in cluster.nodes if BEGUN in node.messages())

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import pathlib
-import time
 from collections import defaultdict
 from datetime import datetime, timedelta
 
@@ -20,6 +19,7 @@ from temporalio.client import (
 )
 
 from nodes import cluster as make
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 
@@ -49,19 +49,24 @@ async def test_no_second_is_lost_or_doubled(tmp_path: pathlib.Path) -> None:
 
         client = await Client.connect(cluster.nodes[1].address)
         handles = [client.get_schedule_handle(f"schedule-{n}") for n in range(SCHEDULES)]
-        deadline = time.monotonic() + PATIENCE
-        while min([(await handle.describe()).info.num_actions for handle in handles]) <= 3:
-            assert time.monotonic() < deadline, "nothing is started"
-            await asyncio.sleep(0.1)
+        times: dict[str, list[datetime]] = {}
+
+        async def counts() -> list[int]:
+            return [(await handle.describe()).info.num_actions for handle in handles]
+
+        async def have_acted() -> bool:
+            return min(await counts()) > 3
+
+        async def agree() -> bool:
+            nonlocal times
+            times = await started(client)
+            return await counts() == [len(times.get(handle.id, [])) for handle in handles]
+
+        await eventually(have_acted, "four actions of each schedule", PATIENCE)
         for handle in handles:
             await handle.pause()
         # Of those that were being started at the pause, the schedule hears in a moment.
-        deadline = time.monotonic() + PATIENCE
-        counts, times = [0], {}
-        while counts != [len(times.get(handle.id, [])) for handle in handles]:
-            assert time.monotonic() < deadline, f"{counts} actions, but {times}"
-            times = await started(client)
-            counts = [(await handle.describe()).info.num_actions for handle in handles]
+        await eventually(agree, lambda: f"the actions differ from {times}", PATIENCE)
         for found in times.values():
             assert found == [found[0] + n * SECOND for n in range(len(found))]
 

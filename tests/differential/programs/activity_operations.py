@@ -71,11 +71,6 @@ def pending(t: Tape, activity_id: str = "a") -> Any:
     return next(a for a in response.pending_activities if a.activity_id == activity_id)
 
 
-def await_pending(t: Tape, is_so: Callable[[Any], bool], what: str) -> None:
-    """Waits until the pending activity `a` is so."""
-    t.await_condition(lambda: is_so(pending(t)), what)
-
-
 def nothing_for_activities(t: Tape) -> None:
     """Polls activities for a moment, and finds none."""
     request = api.PollActivityTaskQueueRequest(
