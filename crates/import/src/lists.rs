@@ -5,6 +5,7 @@ use everspan_execution::state::import::DIVISION;
 use everspan_proto::{
     common::WorkflowExecution, workflow::WorkflowExecutionInfo, workflowservice as api,
 };
+use everspan_types::filter::quoted;
 use futures::{StreamExt, stream};
 
 use crate::{error::Result, remote::Remote};
@@ -120,7 +121,7 @@ pub(crate) fn pending() -> String {
 
 /// The filter for all runs of a workflow ID.
 pub(crate) fn runs_of(workflow_id: &str) -> String {
-    format!("WorkflowId = '{}'", workflow_id.replace('\\', "\\\\").replace('\'', "\\'"))
+    format!("WorkflowId = {}", quoted(workflow_id))
 }
 
 /// Narrows a filter to a status.

@@ -7,7 +7,7 @@ use everspan_clock::now;
 use everspan_meta::{DeploymentName, DeploymentOrder, LeaderRounds, MetaHandle};
 use everspan_proto::workflowservice::CountWorkflowExecutionsRequest;
 use everspan_rpcs::{Rpcs, Sender};
-use everspan_types::Version;
+use everspan_types::{Version, filter::quoted};
 use tonic::Status;
 use tracing::{debug, info};
 
@@ -22,11 +22,6 @@ pub(crate) struct Drainage<R> {
     /// Interval between two checks. A version drains for at least this long, because a run is only pinned once its
     /// first workflow task is completed.
     pub(crate) interval: Duration,
-}
-
-/// Quotes a string for a visibility filter.
-fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
 impl<R: Rpcs> Drainage<R> {

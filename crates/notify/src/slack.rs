@@ -4,6 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use everspan_types::{
     Time,
+    filter::quoted,
     notification::{Notification, NotificationSubject, NotifyOn, Subscription, WorkflowClose},
 };
 use serde_json::json;
@@ -82,13 +83,13 @@ fn closed_filter(first: &WorkflowClose) -> String {
         NotifyOn::Completed => "Completed",
         NotifyOn::Stuck => "Running",
     };
-    let name = first.workflow_type.replace('\\', "\\\\").replace('\'', "\\'");
+    let name = quoted(&first.workflow_type);
     // Lists round times down.
     let from = rfc3339(first.close_time - Duration::from_millis(1));
     let cause = first.failure.as_ref().map(|failure| format!(" AND {}", failure.filter()));
     let cause = cause.unwrap_or_default();
     format!(
-        "WorkflowType = '{name}' AND ExecutionStatus = '{status}' AND CloseTime >= '{from}'{cause}"
+        "WorkflowType = {name} AND ExecutionStatus = '{status}' AND CloseTime >= '{from}'{cause}"
     )
 }
 

@@ -6,6 +6,7 @@ use everspan_proto::{
     enums::ExecutionType,
     workflowservice::{StartBatchOperationRequest, start_batch_operation_request::Operation},
 };
+use everspan_types::filter::quoted;
 
 /// The type of the executions that a request applies to.
 #[must_use]
@@ -51,8 +52,8 @@ pub fn filter(request: &StartBatchOperationRequest) -> String {
     if let Some(Operation::UnpauseActivitiesOperation(unpause)) = &request.operation
         && let Some(Activity::Type(name)) = &unpause.activity
     {
-        let name = name.replace('\\', "\\\\").replace('\'', "\\'");
-        query = format!("TemporalPauseInfo = 'property:activityType={name}' AND ({query})");
+        let paused = quoted(&format!("property:activityType={name}"));
+        query = format!("TemporalPauseInfo = {paused} AND ({query})");
     }
     match &request.operation {
         Some(

@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use everspan_archive_format::Table;
+use everspan_types::filter::quoted;
 use rusqlite::Connection;
 
 use crate::{
@@ -73,10 +74,6 @@ fn field_of(table: Table, column: &str) -> Option<FilterField> {
         (true, "execution_time") => Time("ExecutionTime"),
         _ => return None,
     })
-}
-
-fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
 fn joined(mut filters: Vec<String>, operator: &str) -> Option<String> {

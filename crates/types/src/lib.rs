@@ -8,6 +8,7 @@ pub mod concurrency;
 mod error;
 pub mod failure;
 mod fair;
+pub mod filter;
 mod limits;
 pub mod lost_attempt;
 pub mod notification;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use everspan_types::Time;
+use everspan_types::{Time, filter::quoted};
 use uuid::Uuid;
 
 use crate::{
@@ -16,11 +16,6 @@ const SIGNS: [char; 3] = ['=', '<', '>'];
 const WORDS: [&str; 5] = [" IN ", " IS ", " BETWEEN ", " STARTS_WITH ", " NOT "];
 /// Most beginnings of IDs, and most types, in the filter for a part of a name.
 pub(crate) const NAMES_MAX: usize = 30;
-
-/// A text as a value in a filter.
-pub(crate) fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
-}
 
 /// Executions of some statuses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

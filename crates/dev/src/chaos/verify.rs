@@ -17,6 +17,7 @@ use everspan_proto::{
         ListWorkflowExecutionsRequest,
     },
 };
+use everspan_types::filter::quoted;
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
@@ -163,11 +164,10 @@ fn execution(subject: &Subject, run_id: &str) -> WorkflowExecution {
 
 /// All runs of a workflow that are in lists.
 async fn listed(client: &NodeClient, subject: &Subject) -> Result<Vec<String>, Status> {
-    let id = subject.workflow_id.replace('\\', "\\\\").replace('\'', "\\'");
     let mut request = ListWorkflowExecutionsRequest {
         namespace: subject.namespace.clone(),
         page_size: 1_000,
-        query: format!("WorkflowId = '{id}'"),
+        query: format!("WorkflowId = {}", quoted(&subject.workflow_id)),
         ..Default::default()
     };
     let mut runs = Vec::new();

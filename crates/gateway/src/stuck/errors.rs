@@ -5,9 +5,12 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use everspan_execution::state::failing;
 use everspan_shard::ErrorRuns;
-use everspan_types::stuck::{OTHER_ERRORS, StuckCause, StuckGroup};
+use everspan_types::{
+    filter::quoted,
+    stuck::{OTHER_ERRORS, StuckCause, StuckGroup},
+};
 
-use super::verdict::{cause_of, of_running, problem, quoted};
+use super::verdict::{cause_of, of_running, problem};
 
 /// Most errors of one step with a line of their own.
 const LINES_MAX: usize = 10;

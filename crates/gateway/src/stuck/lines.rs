@@ -9,10 +9,11 @@ use everspan_execution::{RunDependency, gate::GateId, state::permits};
 use everspan_shard::GateReport;
 use everspan_types::{
     Time,
+    filter::quoted,
     stuck::{StuckCause, StuckGroup},
 };
 
-use super::verdict::{of_running, quoted};
+use super::verdict::of_running;
 
 /// Most holders that a verdict names.
 const NAMED_MAX: usize = 5;

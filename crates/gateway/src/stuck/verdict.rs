@@ -11,6 +11,7 @@ use everspan_execution::{FailingPart, LongAttempt, RunObstacles, state::failing}
 use everspan_shard::{ErrorRuns, FailingRuns, StuckFacts, TASKS_READ, WorkerRuns};
 use everspan_types::{
     FairShare, NamespaceId, QueueKey, RESERVED_QUEUE, TaskKind, Time, UNVERSIONED, Version,
+    filter::quoted,
     plain_queue,
     stuck::{RunVerdict, StuckCause, StuckGroup, StuckListing, tasks_name},
 };
@@ -364,9 +365,4 @@ pub(super) fn problem(start: &str, name: &str) -> String {
 
 pub(super) fn of_running(filter: &str) -> String {
     format!("{filter} AND ExecutionStatus = 'Running'")
-}
-
-/// A text as a literal of the filter language.
-pub(super) fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
 }

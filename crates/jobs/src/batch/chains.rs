@@ -15,7 +15,7 @@ use everspan_proto::{
 };
 use everspan_rpcs::{Rpcs, Sender, batch};
 use everspan_shard::Shards;
-use everspan_types::{Error, NamespaceId, Time};
+use everspan_types::{Error, NamespaceId, Time, filter::quoted};
 use everspan_visibility::{AttributeType, PageToken, Query, Record};
 use tonic::{Code, Status};
 use uuid::Uuid;
@@ -255,8 +255,7 @@ pub(super) async fn find_continued(
 }
 
 fn quoted_ids(runs: &[BatchTarget]) -> String {
-    let escaped = runs.iter().map(|run| run.workflow_id.replace('\\', "\\\\").replace('\'', "\\'"));
-    escaped.map(|id| format!("'{id}'")).collect::<Vec<_>>().join(", ")
+    runs.iter().map(|run| quoted(&run.workflow_id)).collect::<Vec<_>>().join(", ")
 }
 
 async fn list_all(

@@ -3,11 +3,11 @@
 use std::{ops::Range, time::Duration};
 
 use everspan_admin_api::{PART_BYTES_MAX, ReadTableRequest, SeenRuns, TableColumn};
-use everspan_types::Time;
+use everspan_types::{Time, filter::quoted};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use crate::{filter::quoted, pieces::time, trends::Intervals, visit::Visit};
+use crate::{pieces::time, trends::Intervals, visit::Visit};
 
 /// Time after which a scan requests no further page.
 const SCAN_TIME: Duration = Duration::from_secs(4);

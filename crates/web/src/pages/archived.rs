@@ -5,12 +5,13 @@ use std::time::Duration;
 use actix_web::{HttpResponse, web};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use everspan_proto::workflowservice as api;
+use everspan_types::filter::quoted;
 use maud::{Markup, html};
 use tonic::{Code, Status};
 
 use crate::{
     extract::Segments,
-    filter::{STATES, Search, StateChoice, quoted},
+    filter::{STATES, Search, StateChoice},
     frame::{Place, Screen},
     listing::{ExecutionKind, Listed, ListedPage},
     live::{self, View},

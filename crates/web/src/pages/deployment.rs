@@ -8,14 +8,13 @@ use everspan_proto::{
     enums::WorkerDeploymentVersionStatus as Status,
     workflowservice as api,
 };
-use everspan_types::{Time, Version};
+use everspan_types::{Time, Version, filter::quoted};
 use futures::future;
 use maud::{Markup, html};
 
 use super::deployments::{routing, share};
 use crate::{
     extract::Segments,
-    filter::quoted,
     frame::{Parts, Place, Screen},
     live::{self, View},
     paths::{Address, ROOT},

@@ -12,6 +12,7 @@ use everspan_proto::{
     history::HistoryEvent, workflow::WorkflowExecutionInfo,
     workflowservice::DescribeWorkflowExecutionResponse,
 };
+use everspan_types::filter::quoted;
 use futures::future;
 use maud::{Markup, html};
 
@@ -326,7 +327,7 @@ impl Shown<'_> {
             reader::HistorySource::Archive => "It can no longer be queried or reset",
             reader::HistorySource::Missing => "Its history was not kept",
         };
-        let runs = format!("WorkflowId = {}", crate::filter::quoted(&self.run.id));
+        let runs = format!("WorkflowId = {}", quoted(&self.run.id));
         let list = super::archived::address(&self.run.namespace, &runs).get();
         html! {
             p."strip calm" #archived {

@@ -13,6 +13,7 @@ use everspan_proto::{
 use everspan_rpcs::ListedQueue;
 use everspan_types::{
     TaskKind, Time,
+    filter::quoted,
     stuck::{StuckCause, tasks_name},
 };
 use maud::{Markup, html};
@@ -26,7 +27,6 @@ use super::{
 use crate::{
     extract::Segments,
     fetch::lists,
-    filter::quoted,
     frame::{Parts, Place, Screen},
     listing::{ExecutionKind, KINDS, Listed},
     live::{self, View},

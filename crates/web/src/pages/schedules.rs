@@ -9,7 +9,7 @@ use everspan_proto::{
     schedule::{ScheduleActionResult, ScheduleListEntry, ScheduleListInfo},
     workflowservice as api,
 };
-use everspan_types::{Time, stuck::BlockedSchedule};
+use everspan_types::{Time, filter::quoted, stuck::BlockedSchedule};
 use futures::future;
 use maud::{Markup, html};
 
@@ -17,7 +17,6 @@ use crate::{
     counts::{self, CountQuery},
     extract::Segments,
     fetch::lists,
-    filter::quoted,
     frame::{Parts, Place, Screen},
     listing::ExecutionKind,
     live::{self, View},

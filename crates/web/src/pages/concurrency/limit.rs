@@ -6,12 +6,11 @@ use everspan_admin_api::{
     ConcurrencyLimit, ConcurrencyLimitDescription, DescribeConcurrencyLimitRequest, Gate,
     GateMember,
 };
-use everspan_types::Time;
+use everspan_types::{Time, filter::quoted};
 use maud::{Markup, html};
 
 use super::{LIST, TITLE, amount, counts, mark, number_in, rule};
 use crate::{
-    filter::quoted,
     frame::{Parts, Place, Screen},
     live::View,
     paths::Address,

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use everspan_types::filter::quoted;
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -12,7 +13,6 @@ use super::{
     warning,
 };
 use crate::{
-    filter::quoted,
     frame::{Place, Screen},
     paths::{self, Address},
     pieces::{text, time},

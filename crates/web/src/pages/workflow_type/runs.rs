@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use actix_web::{HttpResponse, web};
 use everspan_admin_api::TableColumn;
-use everspan_types::Time;
+use everspan_types::{Time, filter::quoted};
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -12,7 +12,6 @@ use super::{archive_warning, chart::took, warning, with_or_without_archive};
 use crate::{
     extract::Segments,
     fetch::tables::{RunSources, TableScan, TypeRuns, time_in, within},
-    filter::quoted,
     frame::{Place, Screen},
     live::{self, View},
     paths::{self, Address},
