@@ -517,7 +517,7 @@ fn count_answer(kind: TaskKind, is_task: bool, is_sync: bool) {
         (true, false) => [metrics::TASKS_STARTED.as_ref(), None],
     };
     for counter in counters.into_iter().flatten() {
-        counter.with_label_values(&[metrics::kind_label(kind)]).inc();
+        counter.with_label_values(&[kind.name()]).inc();
     }
 }
 
@@ -525,7 +525,7 @@ fn set_gauge(key: &QueueKey, count: u64) {
     if let Some(gauge) = metrics::BACKLOG.as_ref() {
         let namespace = key.namespace.to_string();
         gauge
-            .with_label_values(&[namespace.as_str(), &key.name, metrics::kind_label(key.kind)])
+            .with_label_values(&[namespace.as_str(), &key.name, key.kind.name()])
             .set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 }
@@ -534,10 +534,6 @@ fn remove_gauge(key: &QueueKey) {
     if let Some(gauge) = metrics::BACKLOG.as_ref() {
         let namespace = key.namespace.to_string();
         // The gauge may not exist: a queue can be dropped before it is counted.
-        let _ = gauge.remove_label_values(&[
-            namespace.as_str(),
-            &key.name,
-            metrics::kind_label(key.kind),
-        ]);
+        let _ = gauge.remove_label_values(&[namespace.as_str(), &key.name, key.kind.name()]);
     }
 }

@@ -69,7 +69,7 @@ pub use brokers::Brokers;
 pub use config::{QueueConfig, QueueConfigs};
 pub use division::{Division, PartitionLayout, ShardLeaders};
 pub use eviction::{CacheId, EVICTION_EVENT_ID};
-pub use metrics::{count_eager, kind_label};
+pub use metrics::count_eager;
 pub use owners::Owners;
 pub use partition::{Partition, PartitionEffects, PartitionStep};
 pub use plans::{OpenPoll, PartitionKey, Plans};

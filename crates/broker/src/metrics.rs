@@ -47,7 +47,7 @@ pub(crate) static QUEUES: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
 /// Counts one.
 pub(crate) fn count(counter: &LazyLock<Option<IntCounterVec>>, kind: TaskKind) {
     if let Some(counter) = counter.as_ref() {
-        counter.with_label_values(&[kind_label(kind)]).inc();
+        counter.with_label_values(&[kind.name()]).inc();
     }
 }
 
@@ -55,16 +55,6 @@ pub(crate) fn count(counter: &LazyLock<Option<IntCounterVec>>, kind: TaskKind) {
 /// them.
 pub fn count_eager(kind: TaskKind, tasks: usize) {
     if let Some(counter) = TASKS_STARTED.as_ref() {
-        counter.with_label_values(&[kind_label(kind)]).inc_by(tasks as u64);
-    }
-}
-
-/// The kind's label in metrics.
-#[must_use]
-pub fn kind_label(kind: TaskKind) -> &'static str {
-    match kind {
-        TaskKind::Workflow => "workflow",
-        TaskKind::Activity => "activity",
-        TaskKind::Nexus => "nexus",
+        counter.with_label_values(&[kind.name()]).inc_by(tasks as u64);
     }
 }

@@ -27,7 +27,7 @@ pub(crate) struct NamespaceCommandArgs<C: Subcommand> {
 #[derive(Debug, Default, Args)]
 pub(crate) struct NamespaceFlag {
     /// Namespace [default: the variable TEMPORAL_NAMESPACE, or else "default"]
-    #[arg(long, short = 'n', value_name = "NAME", value_parser = parse, global = true)]
+    #[arg(long, short = 'n', value_name = "NAME", value_parser = not_blank, global = true)]
     namespace: Option<String>,
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn without_default(flag: Arg) -> Arg {
 }
 
 /// Refuses what an unset variable of a script leaves behind.
-pub(crate) fn parse(text: &str) -> Result<String, &'static str> {
+pub(crate) fn not_blank(text: &str) -> Result<String, &'static str> {
     if text.trim().is_empty() { Err("it is empty") } else { Ok(text.to_owned()) }
 }
 

@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use everspan_broker::kind_label;
 use everspan_memory::{Pool, budget};
 use everspan_meta::ClusterMode;
 use everspan_types::{LimitKind, QueueKey, Time, Usage};
@@ -213,7 +212,7 @@ pub(crate) fn backlog<'a>(
     let help =
         "Tasks of the whole cluster that wait for a worker, on the node that leads the meta group";
     let labels = |queue: &QueueKey| {
-        [queue.namespace.to_string(), queue.name.clone(), kind_label(queue.kind).to_owned()]
+        [queue.namespace.to_string(), queue.name.clone(), queue.kind.name().to_owned()]
     };
     let series = queues.map(|(queue, tasks)| (labels(queue), *tasks));
     gauge(("everspan_task_backlog", help), ["namespace_id", "queue", "kind"], series)

@@ -20,6 +20,7 @@ use uuid::Uuid;
 
 pub(crate) const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
 pub(crate) const RUN: RunId = RunId(Uuid::from_u128(2));
+pub(crate) const NOW: Time = Time::from_millis(1_000);
 const BEGIN: Time = Time::from_millis(1_700_000_000_000);
 const CALL: CallId = CallId(1);
 
@@ -30,6 +31,11 @@ pub(crate) struct Life {
     /// All offers so far, in order. Some may be outdated.
     pub(crate) offers: Vec<Offer>,
     changes: u64,
+}
+
+/// Start parameters of a run.
+pub(crate) fn starting(new_run: RunId) -> StartParams {
+    StartParams { now: NOW, id: CallId(1), namespace: NAMESPACE, new_run, deadline: NOW }
 }
 
 pub(crate) fn queue(name: &str) -> Option<TaskQueue> {

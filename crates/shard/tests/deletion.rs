@@ -25,9 +25,8 @@ use everspan_types::{Limits, NamespaceId, Result, RunId, ShardId, Time};
 use everspan_visibility::Query;
 use uuid::Uuid;
 
-const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
-const RUN: RunId = RunId(Uuid::from_u128(2));
-const NOW: Time = Time::from_millis(1_000);
+use crate::common::{NAMESPACE, NOW, RUN, starting};
+
 const KEPT: Duration = Duration::from_secs(3_600);
 const MINUTE: Duration = Duration::from_secs(60);
 const MONTH: Duration = Duration::from_secs(30 * 86_400);
@@ -261,11 +260,6 @@ fn a_shorter_retention_counts_for_a_run_that_skipped_time() {
     seconds.store(KEPT.as_secs(), Ordering::Relaxed);
     life.pass(NOW + day * 2, NOW + day * 3);
     assert_eq!(life.rows(), 0);
-}
-
-/// Start parameters of a run.
-fn starting(new_run: RunId) -> StartParams {
-    StartParams { now: NOW, id: CallId(1), namespace: NAMESPACE, new_run, deadline: NOW }
 }
 
 /// A closed run in a namespace whose archival the test switches.

@@ -10,15 +10,14 @@ use everspan_execution::{
 };
 use everspan_proto::{common::WorkflowType, taskqueue::TaskQueue, workflowservice as api};
 use everspan_shard::{
-    CallId, Letter, Outcome, Ownership, Shard, ShardMap, StartParams, TransferStep,
+    Letter, Outcome, Ownership, Shard, ShardMap, TransferStep,
     call::{Call, ShardCall},
 };
 use everspan_storage::{MemStore, Table};
-use everspan_types::{Error, Limits, NamespaceId, RunId, SLOTS, ShardId, Slots, Time, slot};
+use everspan_types::{Error, Limits, RunId, SLOTS, ShardId, Slots, slot};
 use uuid::Uuid;
 
-const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
-const NOW: Time = Time::from_millis(1_000);
+use crate::common::{NAMESPACE, NOW, starting};
 
 struct One {
     shard: Shard,
@@ -198,9 +197,4 @@ fn only_what_is_at_an_end_is_given() {
     // No slots are quiet: nothing is given, and nothing is lost.
     assert!(one.shard.begin_giving(ShardId(3)).is_err());
     assert_eq!(one.shard.slot_record().slots, Slots { start: 0, end: 8_192 });
-}
-
-/// Start parameters of a run.
-fn starting(new_run: RunId) -> StartParams {
-    StartParams { now: NOW, id: CallId(1), namespace: NAMESPACE, new_run, deadline: NOW }
 }

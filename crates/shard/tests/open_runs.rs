@@ -6,15 +6,14 @@ use std::sync::Arc;
 
 use everspan_proto::{common::WorkflowType, taskqueue::TaskQueue, workflowservice as api};
 use everspan_shard::{
-    CallId, Outcome, Shard, ShardMap, StartParams,
+    Outcome, Shard, ShardMap,
     call::{Call, ShardCall},
 };
 use everspan_storage::{Batch, MemStore, Table};
-use everspan_types::{Limits, NamespaceId, RunId, ShardId, Time};
+use everspan_types::{Limits, RunId, ShardId};
 use uuid::Uuid;
 
-const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
-const NOW: Time = Time::from_millis(1_000);
+use crate::common::starting;
 
 fn shard() -> Shard {
     let id = ShardId(1);
@@ -59,9 +58,4 @@ fn what_was_decided_and_refused_after_all_does_not_count() {
     other.put(&b"x"[..], &b""[..]);
     shard.count_open_runs(&mut other);
     assert_eq!((shard.open_runs(), other.ops.len()), (0, 1));
-}
-
-/// Start parameters of a run.
-fn starting(new_run: RunId) -> StartParams {
-    StartParams { now: NOW, id: CallId(1), namespace: NAMESPACE, new_run, deadline: NOW }
 }

@@ -12,19 +12,17 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_shard::{
-    CallId, Effect, Outcome, Run, Shard, ShardMap, StartParams,
+    CallId, Effect, Outcome, Run, Shard, ShardMap,
     call::{Call, Reply, ShardCall},
 };
 use everspan_storage::{MemStore, Table};
 use everspan_types::{
-    Limits, NamespaceId, Poller, QueueKey, QueueRoute, Routing, RunId, ShardId, StartedTask,
-    TaskRef, Time, Version, VersionTarget,
+    Limits, Poller, QueueKey, QueueRoute, Routing, ShardId, StartedTask, TaskRef, Time, Version,
+    VersionTarget,
 };
-use uuid::Uuid;
 
-const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
-const RUN: RunId = RunId(Uuid::from_u128(2));
-const NOW: Time = Time::from_millis(1_000);
+use crate::common::{NOW, RUN, starting};
+
 const LATER: Time = Time::from_millis(60_000);
 
 struct Life {
@@ -193,9 +191,4 @@ fn a_query_goes_to_the_version_that_has_the_runs_tasks() {
     assert_eq!(query(11), Some("sticky".into()));
     *current.lock().unwrap() = "2";
     assert_eq!(query(12), Some(version("2").queue("q")));
-}
-
-/// Start parameters of a run.
-fn starting(new_run: RunId) -> StartParams {
-    StartParams { now: NOW, id: CallId(1), namespace: NAMESPACE, new_run, deadline: NOW }
 }

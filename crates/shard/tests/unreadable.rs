@@ -17,19 +17,17 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_shard::{
-    CallId, RunKey, Shard, ShardMap, StartParams,
+    RunKey, Shard, ShardMap,
     call::{Call, ShardCall},
 };
 use everspan_storage::{Batch, Error, MemStore, Ops, Result, Store, Table};
 use everspan_types::{
-    Limits, NamespaceId, RunId, ShardId, Time,
+    Limits, ShardId,
     notification::{Notification, NotificationCall, NotificationSubject},
 };
 use uuid::Uuid;
 
-const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
-const RUN: RunId = RunId(Uuid::from_u128(2));
-const NOW: Time = Time::from_millis(1_000);
+use crate::common::{NAMESPACE, NOW, RUN, starting};
 
 /// A store whose reads fail while a flag is set.
 #[derive(Debug, Default)]
@@ -190,9 +188,4 @@ fn damaged_notifications_are_given_up_only_without_other_replicas() {
     }
     let (_, batch) = shard.notifications(NOW, &NotificationCall::Clear(id), true).unwrap();
     assert_eq!(batch.ops.len(), 3, "the event, the head and the journal");
-}
-
-/// Start parameters of a run.
-fn starting(new_run: RunId) -> StartParams {
-    StartParams { now: NOW, id: CallId(1), namespace: NAMESPACE, new_run, deadline: NOW }
 }

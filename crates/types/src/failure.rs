@@ -5,7 +5,7 @@ mod attributes;
 mod cause;
 
 use everspan_proto::{
-    enums::TimeoutType,
+    enums::{ApplicationErrorCategory, TimeoutType},
     failure::{Failure, failure::FailureInfo},
     history::{HistoryEvent, history_event::Attributes},
 };
@@ -143,6 +143,13 @@ pub fn step(failure: &Failure) -> Option<(i64, String)> {
         }
         _ => None,
     })
+}
+
+/// True if a worker marked the failure as expected.
+#[must_use]
+pub fn is_benign(failure: &Failure) -> bool {
+    matches!(&failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(info))
+        if info.category() == ApplicationErrorCategory::Benign)
 }
 
 /// Like [`FailureRecord::headline`], without the cost of a cause. Empty if the failure says nothing.

@@ -20,6 +20,18 @@ pub enum TaskKind {
     Nexus,
 }
 
+impl TaskKind {
+    /// The kind's name in metrics, addresses and JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Workflow => "workflow",
+            Self::Activity => "activity",
+            Self::Nexus => "nexus",
+        }
+    }
+}
+
 /// One task queue of one namespace and kind. A sticky queue is separate, under the name that its worker
 /// chose.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]

@@ -27,11 +27,6 @@ pub(super) fn message(listing: StuckListing, now: Time) -> StuckExecutions {
 }
 
 fn group(group: StuckGroup, now: Time) -> Shown {
-    let kind = group.kind.map_or("", |kind| match kind {
-        TaskKind::Workflow => "workflow",
-        TaskKind::Activity => "activity",
-        TaskKind::Nexus => "nexus",
-    });
     Shown {
         cause: group.cause.name().to_owned(),
         message: group.sentence(now),
@@ -41,7 +36,7 @@ fn group(group: StuckGroup, now: Time) -> Shown {
         },
         seconds: now.since(group.since).as_secs(),
         deadline: group.deadline.map(|at| at.to_proto().to_string()).unwrap_or_default(),
-        kind: kind.to_owned(),
+        kind: group.kind.map_or("", TaskKind::name).to_owned(),
         version: group.version,
         subject: group.subject,
         detail: group.detail,

@@ -220,7 +220,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             if partitions != current {
                 tracing::info!(
                     queue = queue.name,
-                    kind = metrics::kind_label(queue.kind),
+                    kind = queue.kind.name(),
                     partitions,
                     "the number of a task queue's partitions changes"
                 );

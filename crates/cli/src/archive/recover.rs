@@ -12,7 +12,7 @@ use everspan_types::duration;
 use super::{ArchiveArgs, get};
 use crate::{
     matching_runs::{all_pages, filter_of, runs},
-    namespace::parse as not_blank,
+    namespace::not_blank,
 };
 
 const NAMESAKE: &str = "If you deleted a namespace of this name, it has its own archive: `everspan archive attach \

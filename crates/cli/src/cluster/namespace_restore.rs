@@ -31,22 +31,17 @@ const SHOWN_MAX: usize = 20;
 #[derive(Debug, Args)]
 pub(crate) struct NamespaceArgs {
     /// Restore only this namespace, into a cluster that is in use
-    #[arg(long, short = 'n', value_name = "NAME", value_parser = crate::namespace::parse)]
+    #[arg(long, short = 'n', value_name = "NAME", value_parser = crate::namespace::not_blank)]
     #[arg(requires = "new_name", conflicts_with_all = ["check", "frozen"])]
     pub(crate) namespace: Option<String>,
     /// New name of the restored namespace
     #[arg(long = "as", value_name = "NAME", requires = "namespace")]
     new_name: Option<String>,
     /// Restore only the workflows that matched this list filter at that moment, with their parents and children
-    #[arg(long, value_name = "FILTER", requires = "namespace", value_parser = not_blank)]
+    #[arg(long, value_name = "FILTER", requires = "namespace", value_parser = crate::namespace::not_blank)]
     query: Option<String>,
     #[command(flatten)]
     scratch: ScratchArgs,
-}
-
-/// An unset variable in a script must not select the whole namespace.
-fn not_blank(text: &str) -> Result<String, &'static str> {
-    if text.trim().is_empty() { Err("it is empty") } else { Ok(text.to_owned()) }
 }
 
 /// Why a namespace was not restored, or not all of it.

@@ -112,7 +112,7 @@ pub(crate) struct ImportArgs {
     pub(crate) to: ToArgs,
     /// Namespace; repeatable [default: all of the old server; for files, the variable TEMPORAL_NAMESPACE, or else
     /// "default"]
-    #[arg(long, short = 'n', value_name = "NAME", value_parser = namespace::parse)]
+    #[arg(long, short = 'n', value_name = "NAME", value_parser = namespace::not_blank)]
     pub(crate) namespace: Vec<String>,
     /// Only workflows that this list filter finds, with their parents and children
     #[arg(long, short = 'q', value_name = "FILTER", requires = "from-address")]

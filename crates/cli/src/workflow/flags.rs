@@ -8,6 +8,7 @@ use everspan_proto::common::WorkflowExecution;
 use everspan_types::duration;
 use uuid::Uuid;
 
+pub(super) use crate::namespace::not_blank;
 use crate::{namespace::NamespaceFlag, temporal_only};
 
 /// Flags of all workflow commands.
@@ -138,11 +139,6 @@ impl RequestIdFlag {
 /// The name of the user who runs the command.
 pub(super) fn user() -> String {
     std::env::var("USER").or_else(|_| std::env::var("LOGNAME")).unwrap_or_else(|_| "unknown".into())
-}
-
-/// Refuses what an unset variable of a script leaves behind.
-pub(super) fn not_blank(text: &str) -> Result<String, &'static str> {
-    if text.trim().is_empty() { Err("it is empty") } else { Ok(text.to_owned()) }
 }
 
 pub(super) fn pair(text: &str) -> Result<(String, String), &'static str> {

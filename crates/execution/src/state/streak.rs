@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 
 use everspan_proto::{
-    enums::{ApplicationErrorCategory, TimeoutType},
+    enums::TimeoutType,
     failure::{Failure, failure::FailureInfo},
 };
-use everspan_types::{Time, failure::headline};
+use everspan_types::{
+    Time,
+    failure::{headline, is_benign},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -114,11 +117,6 @@ impl State {
             self.streaks.remove(&key);
         }
     }
-}
-
-fn is_benign(failure: &Failure) -> bool {
-    matches!(&failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(info))
-        if info.category() == ApplicationErrorCategory::Benign)
 }
 
 /// A failure in a few words: "KeyError: 'customer'".

@@ -46,14 +46,6 @@ fn kind_in(name: &str) -> (TaskKind, TaskQueueType) {
     }
 }
 
-fn segment(kind: TaskKind) -> &'static str {
-    match kind {
-        TaskKind::Workflow => "workflow",
-        TaskKind::Activity => "activity",
-        TaskKind::Nexus => "nexus",
-    }
-}
-
 /// The limits as a reader types them.
 #[derive(Debug, Default, PartialEq)]
 struct TypedLimits {
@@ -177,7 +169,7 @@ async fn question(
         text: html! {
             nav.tabs aria-label="Kind of tasks" {
                 @for (other, _) in KIND_TYPES {
-                    a href=(here.clone().with("kind", segment(other)).get())
+                    a href=(here.clone().with("kind", other.name()).get())
                         aria-current=[(other == kind).then_some("page")] { (capital(tasks_name(other))) }
                 }
             }
@@ -195,7 +187,7 @@ async fn question(
 
 fn fields(kind: TaskKind, typed: &TypedLimits, errors: &FieldErrors) -> Markup {
     html! {
-        input type="hidden" name="kind" value=(segment(kind));
+        input type="hidden" name="kind" value=(kind.name());
         @if kind == TaskKind::Workflow {
             p."hint soft small" { "Workflow tasks have weights, but no rate limit." }
         } @else {

@@ -8,7 +8,7 @@ use everspan_proto::{
     failure::Failure,
     nexus_api::NexusOperationExecutionInfo,
 };
-use everspan_types::Time;
+use everspan_types::{Time, failure::is_benign};
 
 use super::{
     failure,
@@ -22,7 +22,7 @@ use crate::{
 /// What fails, and when it is tried again.
 fn failing(failure: &Failure, attempt: i32, next: Option<Time>, now: Time) -> RunState {
     let next = next.filter(|next| *next > now);
-    let verb = if super::trouble::is_benign(failure) { "Waits" } else { "Fails" };
+    let verb = if is_benign(failure) { "Waits" } else { "Fails" };
     let line = Sentence::new(format!("{verb}: {}", failure::headline(failure)));
     let line = match next {
         Some(next) => line.plain(format!(". Try {attempt} {}", time::seen(next, now))),

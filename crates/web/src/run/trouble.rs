@@ -1,14 +1,14 @@
 //! Why a run does not go on, or what tries again. The server decides what is stuck; the description adds the details.
 
 use everspan_proto::{
-    enums::{ApplicationErrorCategory, PendingActivityState, PendingNexusOperationState},
-    failure::{Failure, failure::FailureInfo},
+    enums::{PendingActivityState, PendingNexusOperationState},
+    failure::Failure,
     workflow::{PendingActivityInfo, PendingNexusOperationInfo},
     workflowservice::DescribeWorkflowExecutionResponse,
 };
 use everspan_types::{
     Time,
-    failure::FailureRecord,
+    failure::{FailureRecord, is_benign},
     stuck::{RunVerdict, StuckCause, StuckGroup},
 };
 
@@ -113,12 +113,6 @@ pub(crate) fn calm_heading(troubles: &[Trouble]) -> &'static str {
 
 fn next_try(activity: &PendingActivityInfo) -> Option<Time> {
     time::read(activity.next_attempt_schedule_time.as_ref())
-}
-
-/// True if a worker marked the failure as expected.
-pub(crate) fn is_benign(failure: &Failure) -> bool {
-    matches!(&failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(info))
-        if info.category() == ApplicationErrorCategory::Benign)
 }
 
 fn activity(info: &PendingActivityInfo, verdicts: &[RunVerdict], now: Time) -> Option<Trouble> {
