@@ -165,12 +165,25 @@ async def test_failing_calls_end_a_drill(willing: Cluster) -> None:
     assert sees(willing, one, two)
 
 
-@pytest.mark.long
-def test_a_node_copies_its_data_again(willing: Cluster) -> None:
-    drill = begin(willing, "empty-disk", "2", "--for", "4s")
+@pytest.mark.parametrize(
+    ("what", "reason"),
+    [
+        ("old-disk", "the log is an older copy"),
+        ("damaged-log", ".raftlog"),
+        pytest.param("empty-disk", "the disk is empty", marks=pytest.mark.long),
+    ],
+)
+def test_a_node_copies_its_data_again(willing: Cluster, what: str, reason: str) -> None:
+    two = willing.nodes[1]
+    until(two.is_ready, two.tail)
+    before = set(two.data.glob("set-aside/*"))
+    drill = begin(willing, what, "2", "--for", "2s")
     text, _ = drill.communicate(timeout=120)
-    assert drill.returncode == 0, text
-    assert (willing.nodes[1].data / "set-aside/1/log").is_dir()
+    assert drill.returncode == 0 and "callers suffered for" in text, text
+    until(two.is_ready, two.tail)
+    [aside] = set(two.data.glob("set-aside/*")) - before
+    assert (aside / "log").is_dir()
+    assert any("a drill: " in line and reason in line for line in two.log.read_text().splitlines())
 
 
 @pytest.mark.parametrize(

@@ -134,6 +134,8 @@ impl DrillMember {
             DrillKind::Kill => DrillAction::Kill,
             DrillKind::Starve => DrillAction::Starve,
             DrillKind::DamagedRows => DrillAction::DamagedRows,
+            DrillKind::DamagedLog => DrillAction::DamagedLog,
+            DrillKind::OldDisk => DrillAction::OldDisk,
         };
         let watched = watched.filter(|watched| watched.drill.id == drill.id);
         Some(KnownDrill {

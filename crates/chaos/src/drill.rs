@@ -34,6 +34,18 @@ pub enum DrillKind {
     Starve,
     /// They treat the rows of their shards as damaged.
     DamagedRows,
+    /// Like `EmptyDisk`, once they have found a flipped bit in a copy of their logs.
+    DamagedLog,
+    /// Like `EmptyDisk`, once another node has shown that a stand-in for their logs lacks writes.
+    OldDisk,
+}
+
+impl DrillKind {
+    /// True if the nodes return as new incarnations.
+    #[must_use]
+    pub fn loses_log(self) -> bool {
+        matches!(self, Self::EmptyDisk | Self::DamagedLog | Self::OldDisk)
+    }
 }
 
 /// A drill, as all nodes of the cluster know it.
@@ -98,7 +110,8 @@ impl Drill {
     pub fn part(&self, node: u64) -> DrillPart {
         match (self.kind, self.nodes.contains(&node)) {
             (DrillKind::StepBack, true) => DrillPart::StepBack,
-            (DrillKind::Stop | DrillKind::EmptyDisk | DrillKind::Kill, true) => DrillPart::Stop,
+            (DrillKind::Stop | DrillKind::Kill, true) => DrillPart::Stop,
+            (kind, true) if kind.loses_log() => DrillPart::Stop,
             (DrillKind::Starve, true) => DrillPart::Starve,
             (DrillKind::DamagedRows, true) => DrillPart::DamagedRows,
             (DrillKind::CutOff, false) => DrillPart::CutOff(self.nodes.clone()),
@@ -272,6 +285,7 @@ mod tests {
                 [DrillKind::EmptyDisk, DrillKind::Kill, DrillKind::Starve, DrillKind::DamagedRows]
                     .map(join),
             )
+            .and([DrillKind::DamagedLog, DrillKind::OldDisk].map(join))
             .check(env!("CARGO_MANIFEST_DIR"), "drill-questions");
         let mut calls = CallSums::default();
         calls.add(Duration::from_millis(3), true);

@@ -286,7 +286,7 @@ impl<'c> Chaos<'c> {
         // What earlier faults left would fill the disk.
         disks::remove(&dir.join("set-aside"))?;
         match breakage {
-            Breakage::DamagedLog => disks::damage_log(&dir),
+            Breakage::DamagedLog => everspan_node::damage_log(&dir.join("log")),
             Breakage::OldDisk => {
                 let older = dir.with_extension("older");
                 disks::copy(&dir, &older)?;

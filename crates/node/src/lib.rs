@@ -18,6 +18,7 @@ mod compression;
 mod concurrency;
 pub mod data_dir;
 mod declared;
+mod disk_drill;
 mod founders;
 mod founding;
 mod health;
@@ -43,6 +44,7 @@ mod twins;
 mod versions;
 
 pub use data_dir::DataDir;
+pub use disk_drill::damage_log;
 pub use founding::with_stored_founding;
 pub use memory::memory_budget;
 pub use node::{Node, machine_cores};

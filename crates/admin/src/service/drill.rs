@@ -66,6 +66,8 @@ fn requested(
         DrillAction::Kill => DrillKind::Kill,
         DrillAction::Starve => DrillKind::Starve,
         DrillAction::DamagedRows => DrillKind::DamagedRows,
+        DrillAction::DamagedLog => DrillKind::DamagedLog,
+        DrillAction::OldDisk => DrillKind::OldDisk,
     };
     let nodes: BTreeSet<u64> = match request.zone.as_str() {
         "" => [request.node].into(),

@@ -35,6 +35,10 @@ pub(crate) enum DrillTarget {
     Starve,
     /// A node treats the rows of its shards as damaged, and repairs them
     DamagedRows,
+    /// A node finds a flipped bit in a copy of its log, and copies all its data again
+    DamagedLog,
+    /// A node learns from the others that its log is old, and copies all its data again
+    OldDisk,
 }
 
 /// Flags of `everspan cluster drill`.
@@ -65,6 +69,8 @@ impl DrillArgs {
             DrillTarget::Kill => DrillAction::Kill,
             DrillTarget::Starve => DrillAction::Starve,
             DrillTarget::DamagedRows => DrillAction::DamagedRows,
+            DrillTarget::DamagedLog => DrillAction::DamagedLog,
+            DrillTarget::OldDisk => DrillAction::OldDisk,
         };
         let is_zone = self.what == DrillTarget::Zone;
         let node = if is_zone { Ok(0) } else { self.name.parse() };

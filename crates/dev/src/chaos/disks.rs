@@ -25,14 +25,3 @@ pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
     }
     Ok(())
 }
-
-/// Flips a bit in the middle of the log's last file.
-pub(super) fn damage_log(dir: &Path) -> io::Result<()> {
-    let files = fs::read_dir(dir.join("log"))?.flatten().map(|entry| entry.path());
-    let last = files.filter(|path| path.extension().is_some_and(|e| e == "raftlog")).max();
-    let path = last.ok_or(io::ErrorKind::NotFound)?;
-    let mut bytes = fs::read(&path)?;
-    let end = bytes.iter().rposition(|byte| *byte != 0).ok_or(io::ErrorKind::UnexpectedEof)?;
-    bytes[end / 2] ^= 0x10;
-    fs::write(path, bytes)
-}

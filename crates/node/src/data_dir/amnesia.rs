@@ -32,6 +32,10 @@ impl DataDir {
         AmnesiaFile { dir: self.path.clone() }
     }
 
+    pub(crate) fn set_aside_path(&self) -> PathBuf {
+        self.path.join(SET_ASIDE)
+    }
+
     /// Lets the node use its log again.
     pub(crate) fn end_amnesia(&self) -> Result<(), Error> {
         match fs::remove_file(self.path.join(AMNESIA)) {
@@ -49,7 +53,7 @@ impl DataDir {
         node_id: Uuid,
         incarnation: u32,
     ) -> Result<Option<PathBuf>, Error> {
-        let aside = self.path.join(SET_ASIDE).join(incarnation.to_string());
+        let aside = self.set_aside_path().join(incarnation.to_string());
         let aside = self.has_joined().then_some(aside);
         let renew = || {
             self.amnesia().write("the node was interrupted while it set its files aside")?;

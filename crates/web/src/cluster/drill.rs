@@ -27,6 +27,8 @@ pub(super) fn line(drill: &KnownDrill) -> Sentence {
         DrillAction::Stop => ("A drill stops ", ""),
         DrillAction::CutLink => ("A drill cuts one link of ", ""),
         DrillAction::SlowDisk => ("A drill slows the disk of ", ""),
+        DrillAction::DamagedLog => ("A drill damages the log of ", ""),
+        DrillAction::OldDisk => ("A drill gives ", " an old disk"),
         DrillAction::EmptyDisk => ("A drill empties the disk of ", ""),
         DrillAction::Kill => ("A drill kills ", ""),
         DrillAction::Starve => ("A drill starves the processor of ", ""),
