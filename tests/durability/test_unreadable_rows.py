@@ -98,6 +98,8 @@ def set_aside(db: sqlite3.Connection) -> None:
 async def test_an_unreadable_message_is_asked_for_again(
     own: harness.Process, damage: Callable[[sqlite3.Connection], None]
 ) -> None:
+    """No checkpoint removes its row meanwhile."""
+    own.environment = {"EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "3600000"}
     with own:
         prefix = await damaged_parent(own, "order")
         limits = Limits(own.http)
@@ -113,9 +115,7 @@ async def test_an_unreadable_message_is_asked_for_again(
         await await_event(
             client.get_workflow_handle("order"), "CHILD_WORKFLOW_EXECUTION_TERMINATED"
         )
-        # The checkpoint of a stop removes the row. A new limit needs a readable outbox.
-        own.stop()
-        own.start()
+        # A new limit needs a readable outbox.
         limits.set(1, workflow_type="Later")
 
 

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, iter::Peekable, ops::Bound};
 use bytes::{Bytes, BytesMut};
 
 use super::{Table, prefixed};
-use crate::Result;
+use crate::{Error, Result};
 
 /// Rows read from the store at a time. The first read takes no more than the scan wants.
 const CHUNK: usize = 64;
@@ -78,10 +78,7 @@ impl Table {
     pub fn first_key(&self, start: &[u8], end: &[u8], reverse: bool) -> Result<Option<Bytes>> {
         let stored =
             StoreRows { has_values: false, ..StoreRows::new(self, start, end, 1, reverse) };
-        Ok(self
-            .merge_layers(stored, (start, end), (1, usize::MAX), true)?
-            .pop()
-            .map(|(key, _)| key))
+        Ok(self.merge_layers(stored, (start, end), (1, usize::MAX))?.pop().map(|(key, _)| key))
     }
 
     fn part(&self, start: &[u8], end: &[u8], limit: usize, with_staged: bool) -> Result<ScanPart> {
@@ -100,8 +97,8 @@ impl Table {
         reverse: bool,
         with_staged: bool,
     ) -> Result<Vec<(Bytes, Bytes)>> {
-        let stored = StoreRows::new(self, start, end, limit, reverse);
-        self.merge_layers(stored, (start, end), (limit, bytes_max), with_staged)
+        let stored = StoreRows { with_staged, ..StoreRows::new(self, start, end, limit, reverse) };
+        self.merge_layers(stored, (start, end), (limit, bytes_max))
     }
 
     fn merge_layers(
@@ -109,7 +106,6 @@ impl Table {
         mut stored: StoreRows<'_>,
         (start, end): (&[u8], &[u8]),
         (limit, bytes_max): (usize, usize),
-        with_staged: bool,
     ) -> Result<Vec<(Bytes, Bytes)>> {
         let (mut found, reverse) = (Vec::new(), stored.reverse);
         if start >= end || limit == 0 {
@@ -117,7 +113,7 @@ impl Table {
         }
         let bounds = (Bound::Included(start), Bound::Excluded(end));
         let mut layers: Vec<Peekable<Box<dyn Iterator<Item = Head<'_>> + '_>>> = Vec::new();
-        if with_staged {
+        if stored.with_staged {
             let (newer, older) = self.staged.layers(bounds);
             layers.extend([directed(newer, reverse), directed(older, reverse)]);
         }
@@ -186,6 +182,8 @@ struct StoreRows<'a> {
     is_done: bool,
     /// False if only keys are read.
     has_values: bool,
+    /// False if the scan sees only committed rows.
+    with_staged: bool,
 }
 
 impl<'a> StoreRows<'a> {
@@ -203,6 +201,7 @@ impl<'a> StoreRows<'a> {
             chunk: VecDeque::new(),
             is_done,
             has_values: true,
+            with_staged: true,
         }
     }
 
@@ -216,7 +215,12 @@ impl<'a> StoreRows<'a> {
                 let keys = table.store.keys(start, end, wanted, *reverse);
                 keys.map(|keys| keys.into_iter().map(|key| (key, Bytes::new())).collect())
             };
-            let rows = rows.map_err(|error| self.table.record_damage(error))?;
+            let (rows, wanted) = match rows.map_err(|error| self.table.record_damage(error)) {
+                Err(error @ Error::Corrupt(_)) => {
+                    (vec![self.next_beside_damage().ok_or(error)?], 1)
+                }
+                rows => (rows?, wanted),
+            };
             self.is_done = rows.len() < wanted && value_bytes(&rows) < PART_BYTES;
             if let Some((last, _)) = rows.last() {
                 if self.reverse {
@@ -230,6 +234,27 @@ impl<'a> StoreRows<'a> {
             self.chunk = rows.into_iter().map(|(k, v)| (k.slice(4..), v)).collect();
         }
         Ok(self.chunk.front())
+    }
+
+    /// The next row, if it is intact or a change in memory has replaced it. Only a checkpoint removes a damaged value.
+    #[cold]
+    fn next_beside_damage(&self) -> Option<(Bytes, Bytes)> {
+        let Self { table, start, end, reverse, .. } = self;
+        let stored_key = table.store.keys(start, end, 1, *reverse).ok()?.pop()?;
+        // Only a scan reports the rows that a rebuild has lost on the way there.
+        let after = [&stored_key[..], &[0]].concat();
+        let (from, until) =
+            if *reverse { (&after[..], &end[..]) } else { (&start[..], &stored_key[..]) };
+        if from < until && !table.store.scan(from, until, 1, false).ok()?.is_empty() {
+            return None;
+        }
+        let key = &stored_key[4..];
+        let is_replaced = (self.with_staged && table.staged.get(key).is_some())
+            || table.committed.contains_key(key)
+            || table.frozen.as_ref().is_some_and(|frozen| frozen.rows.contains_key(key));
+        let value =
+            if is_replaced { Bytes::new() } else { table.store.get(&stored_key).ok()?? };
+        Some((stored_key, value))
     }
 
     fn next(&mut self) -> Option<(Bytes, Bytes)> {
