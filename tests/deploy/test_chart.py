@@ -186,6 +186,8 @@ def test_a_pod_gets_the_number_of_its_node(chart: Chart) -> None:
         cluster = found[f"everspan-{pod}"]["cluster"]
         assert cluster["advertised_address"] == peer.format(pod)
         assert [seed.split("=")[0] for seed in cluster["seeds"]] == [other]
+    seeds = [f"102={peer.format(2)}", f"4={peer.format(4)}"]
+    assert found["everspan-1"]["cluster"]["seeds"] == seeds, "empty founders wait for these"
 
 
 def test_nodes_and_the_check_have_the_identity_for_the_store(chart: Chart) -> None:

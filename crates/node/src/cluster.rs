@@ -181,7 +181,7 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
     let mut checks = 0;
     let began = tokio::time::Instant::now();
     let mut advised = began;
-    let mut watch = FounderWatch::new(&awaited);
+    let mut watch = FounderWatch::new(&awaited, &config.cluster.nodes);
     while !data.has_joined() {
         let waited = began.elapsed();
         if founds && checks % PROBE == PROBE - 1 {

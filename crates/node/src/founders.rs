@@ -9,7 +9,7 @@ use everspan_config::ClusterNode;
 use futures::future::join_all;
 use tokio::{net::TcpStream, time::timeout};
 
-/// How long fewer than three founders listen first. Their cluster may have grown, and its other nodes then call them.
+/// How long founders listen first. Their cluster may have grown, and its other nodes then call them.
 const LISTEN: Duration = Duration::from_millis(1_500);
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 
@@ -17,6 +17,8 @@ const CONNECT_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct FounderWatch {
     all: BTreeSet<u64>,
+    /// True for three or more founders on one host. Such a cluster is for tests, and should start at once.
+    is_local: bool,
     /// Founders that answer now, including this node.
     present: BTreeSet<u64>,
     /// Founders that have listened, and not answered since. One that stops stays here, because it may only restart.
@@ -24,9 +26,11 @@ pub(crate) struct FounderWatch {
 }
 
 impl FounderWatch {
-    pub(crate) fn new(founders: &[u64]) -> Self {
-        let all = founders.iter().copied().collect();
-        Self { all, present: BTreeSet::new(), refusing: BTreeSet::new() }
+    pub(crate) fn new(awaited: &[u64], founders: &[ClusterNode]) -> Self {
+        let all = awaited.iter().copied().collect();
+        let hosts = founders.iter().map(|node| node.address.rsplit_once(':').map(|(host, _)| host));
+        let is_local = founders.len() >= 3 && hosts.collect::<BTreeSet<_>>().len() == 1;
+        Self { all, is_local, present: BTreeSet::new(), refusing: BTreeSet::new() }
     }
 
     pub(crate) fn record_answers(&mut self, nodes: impl IntoIterator<Item = u64>) {
@@ -46,7 +50,7 @@ impl FounderWatch {
     }
 
     pub(crate) fn are_enough(&self, waited: Duration) -> bool {
-        self.present == self.all && (self.all.len() >= 3 || waited >= LISTEN)
+        self.present == self.all && (self.is_local || waited >= LISTEN)
     }
 }
 
@@ -54,9 +58,15 @@ impl FounderWatch {
 mod tests {
     use super::*;
 
+    fn watch_of(hosts: &[&str]) -> FounderWatch {
+        let node = |(id, host)| ClusterNode { id, address: format!("{host}:{id}") };
+        let founders: Vec<ClusterNode> = (1_u64..).zip(hosts).map(node).collect();
+        FounderWatch::new(&founders.iter().map(|node| node.id).collect::<Vec<_>>(), &founders)
+    }
+
     #[test]
     fn a_majority_of_empty_disks_never_founds_a_cluster() {
-        let mut watch = FounderWatch::new(&[1, 2, 3]);
+        let mut watch = watch_of(&["a"; 3]);
         watch.record_answers([2, 3, 4]);
         assert!(!watch.are_enough(Duration::MAX));
         watch.refusing.insert(1);
@@ -65,9 +75,11 @@ mod tests {
     }
 
     #[test]
-    fn a_single_founder_listens_first() {
-        let mut watch = FounderWatch::new(&[1]);
-        watch.record_answers([1]);
-        assert!(!watch.are_enough(Duration::ZERO) && watch.are_enough(LISTEN));
+    fn founders_listen_first() {
+        for hosts in [&["a"][..], &["a", "b", "c"]] {
+            let mut watch = watch_of(hosts);
+            watch.record_answers([1, 2, 3]);
+            assert!(!watch.are_enough(Duration::ZERO) && watch.are_enough(LISTEN));
+        }
     }
 }

@@ -161,8 +161,8 @@ capabilities: {drop: [ALL]}
 {{- /* It joins by way of the founders or of others that joined. */}}
 {{- $_ := set $own "advertised_address" (include "everspan.peer" .) }}
 {{- end }}
-{{- /* A sole founder with an empty volume asks the others before it creates a cluster. */}}
-{{- if or $own.advertised_address (and (eq (int .root.Values.founders) 1) (gt (int .root.Values.nodes) 1)) }}
+{{- /* Founders with empty volumes ask the other nodes before they create a cluster. */}}
+{{- if or $own.advertised_address (gt (int .root.Values.nodes) (int .root.Values.founders)) }}
 {{- $seeds := list }}
 {{- range $other := untilStep 1 (int (add1 .root.Values.nodes)) 1 }}
 {{- $number := get $numbers (toString $other) | default $other | int }}
