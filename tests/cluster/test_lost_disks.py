@@ -129,7 +129,8 @@ def test_a_replaced_disk_or_a_missing_log_is_not_used(own: Cluster) -> None:
     assert_kept(three, ids)
 
 
-def test_an_older_copy_makes_no_majority_with_a_node_that_lags(own: Cluster) -> None:
+@pytest.mark.parametrize("asks", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_an_older_copy_makes_no_majority_with_a_node_that_lags(own: Cluster, asks: bool) -> None:
     """Only node 1 has the last starts. Node 2 remembers what that told it, also without it."""
     one, two, three = own.nodes
     older = snapshot(two)
@@ -144,7 +145,13 @@ def test_an_older_copy_makes_no_majority_with_a_node_that_lags(own: Cluster) -> 
     two.spawn()
     three.spawn()
     until(lambda: two.messages().count(LOST) == 2, two.tail)
-    until(lambda: "has lost its data" in own.command("status", node=two).stderr, two.tail)
+    until(lambda: "start them" in own.command("status", node=two).stderr, two.tail)
+    advice = "start the nodes that are down"
+    until(lambda: advice in own.command("status", node=three).stdout, three.tail)
+    for node in (two, three):
+        assert requests.get(f"http://{node.http}/quorumz", timeout=30).status_code == 503
+    if asks:
+        assert requests.get(url(three, ids[0]), timeout=90).status_code == 503
     assert incarnation(two) == 0 and not (two.data / "set-aside").exists()
     one.spawn()
     heals(two)
