@@ -102,6 +102,23 @@ def test_the_third_node_relays_a_dead_link(breakable: Cluster) -> None:
 
 
 @pytest.mark.long
+def test_no_call_fails_if_the_relay_of_a_repaired_link_hangs(breakable: Cluster) -> None:
+    one, two, relay = breakable.nodes
+    break_node(one, lasts_ms=LASTS_MS, cut_from=[2], cut_to=[2])
+    becomes(lambda: relayed(breakable), [1, 1, 0])
+    call(one, "EndFault")
+    # Probes have the pace of the heartbeats to each node.
+    beats = 'everspan_peer_requests_total{topic="heartbeat"}'
+    before = one.metric(beats)
+    until(lambda: one.metric(beats) > before + 50, one.tail)
+    assert relayed(breakable) == [1, 1, 0]
+    relay.pause()
+    for node in [one, two] * 12:
+        start(node)
+    relay.go_on()
+
+
+@pytest.mark.long
 def test_a_lossy_link_is_relayed_until_it_is_well(breakable: Cluster) -> None:
     """Neither end counts as slow."""
     break_node(breakable.nodes[0], lasts_ms=LASTS_MS, cut_from=[2], cut_to=[2], is_lossy=True)

@@ -13,6 +13,10 @@ const LOSSES_MAX: u32 = 6;
 /// Good rounds in a row that clear a suspected link, and that bring an abandoned one back into use.
 const CLEARED_AFTER: u32 = 25;
 const RESTORED_AFTER: u32 = 100;
+/// Good rounds in a row after which an abandoned link takes over at the relay's first failure.
+const USABLE_AFTER: u32 = 5;
+/// How long the relay's probe may take then. The link must be in use before its node counts as unreachable.
+const RELAY_TRIP_MAX: Duration = Duration::from_millis(500);
 
 /// What follows from a round of probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +40,15 @@ pub struct RouteTrial {
 }
 
 impl RouteTrial {
+    /// A limit for the relay's next probe, if it is shorter than the usual one.
+    pub(crate) fn relay_trip_max(&self) -> Option<Duration> {
+        self.has_usable_link().then_some(RELAY_TRIP_MAX)
+    }
+
+    fn has_usable_link(&self) -> bool {
+        self.is_relayed && self.good_rounds >= USABLE_AFTER
+    }
+
     /// Takes the round trips of two simultaneous probes; `None` for one without an answer.
     pub fn record(&mut self, direct: Option<Duration>, relayed: Option<Duration>) -> RouteChoice {
         let in_a_row = |count: u32, is_so: bool| if is_so { count.saturating_add(1) } else { 0 };
@@ -46,7 +59,8 @@ impl RouteTrial {
         self.relay_failures = in_a_row(self.relay_failures, relayed.is_none());
         self.good_rounds = in_a_row(self.good_rounds, !loses(direct, relayed));
         if self.is_relayed {
-            let is_over = self.relay_failures >= FAILURES_MAX || self.good_rounds >= RESTORED_AFTER;
+            let failures_max = if self.has_usable_link() { 1 } else { FAILURES_MAX };
+            let is_over = self.relay_failures >= failures_max || self.good_rounds >= RESTORED_AFTER;
             return if is_over { RouteChoice::Direct } else { RouteChoice::Relay };
         }
         if loses(relayed, direct) || self.good_rounds >= CLEARED_AFTER {
@@ -97,5 +111,7 @@ mod tests {
         assert_eq!(choice(&flapping, ""), Relay);
         assert_eq!(choice(&(flapping + "."), ""), Direct);
         assert_eq!(choice("xxxx", "..xx"), Direct);
+        assert_eq!(choice("xx..", "...x"), Relay);
+        assert_eq!(choice("xx......", ".......x"), Direct);
     }
 }

@@ -210,9 +210,12 @@ impl Peers {
             let (late, news) = self.inner.watch.lock().news();
             let (mut client, hello) = (heartbeats.client(), Hello { late, ..self.hello() });
             metrics::count_heartbeat();
+            let mut route = heartbeats.dialer.route.subscribe();
             let answer = tokio::select! {
                 answer = timeout(TIMEOUT, client.hello(self.head(hello))) => answer,
                 never = self.review() => never,
+                // The old route may hang.
+                _ = route.changed() => continue,
             };
             drop(client);
             let trip = now().since(began);

@@ -87,8 +87,10 @@ impl Peers {
         };
         let (mut trial, mut gauge) = (RouteTrial::default(), None);
         loop {
-            let trips = tokio::join!(self.round_trip(&direct), self.round_trip(&relayed));
-            match trial.record(trips.0, trips.1) {
+            let via_relay =
+                timeout(trial.relay_trip_max().unwrap_or(TIMEOUT), self.round_trip(&relayed));
+            let trips = tokio::join!(self.round_trip(&direct), via_relay);
+            match trial.record(trips.0, trips.1.ok().flatten()) {
                 RouteChoice::Direct => break,
                 RouteChoice::Relay if gauge.is_none() => {
                     warn!(node, via, "the link to a node is down or lossy: a third node relays");
