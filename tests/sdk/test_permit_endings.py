@@ -177,11 +177,23 @@ def then_reply(ending: Ending) -> Ending:
             return (await run.describe()).close_time is not None
 
         await eventually(is_closed, "the close", every=0.1)
-        if s.name in ATTEMPTS:
-            with pytest.raises(RPCError):
-                await s.task().complete()
+        await reply_late(s)
 
     return Ending(act)
+
+
+async def reply_late(s: Subject) -> None:
+    if s.name in ATTEMPTS:
+        with pytest.raises(RPCError):
+            await s.task().complete()
+
+
+async def delete_then_reply(s: Subject) -> None:
+    if s.run:
+        await OF_RUNS["deleted"].act(s)
+    else:
+        await s.call("delete_activity_execution", activity_id=s.name)
+    await reply_late(s)
 
 
 OF_WORKFLOWS_ACTIVITIES = {
@@ -190,14 +202,14 @@ OF_WORKFLOWS_ACTIVITIES = {
         f"workflow {name}": then_reply(ending)
         for name, ending in {**OF_RUNS, **BY_ITS_CODE}.items()
     },
-    "workflow deleted": OF_RUNS["deleted"],
+    "workflow deleted": Ending(delete_then_reply),
     "workflow paused": PAUSED_RUN,
     "workflow reset": then_reply(Ending(lambda s: reset(s.client, s.run))),
 }
 OF_STANDALONE_ACTIVITIES = {
     **OF_ACTIVITIES,
     "terminated": then_reply(Ending(lambda s: s.standalone.terminate())),
-    "deleted": Ending(lambda s: s.call("delete_activity_execution", activity_id=s.name)),
+    "deleted": Ending(delete_then_reply),
 }
 
 
@@ -318,3 +330,32 @@ async def test_each_ending_frees_the_place(
         await Gate(limits, "", whole).has(moved_on if kind is Workflows else [])
     limits.remove(**by_key)
     limits.remove(**whole)
+
+
+async def test_an_attempt_outlasts_its_deleted_workflow(
+    client: Client, server: Process, name: str
+) -> None:
+    limits, sort = Limits(server.http, "default"), Activities(client, name)
+    by_key, _ = sort.scopes()
+    limits.set(1, **by_key)
+    reports = {
+        "reply": lambda s: s.task().complete(),
+        "reply by ID": complete_by_id,
+        "heartbeat": lambda s: s.task().heartbeat(),
+    }
+    deleted = {}
+    async with working(client, name, [Holder], [hold]):
+        for key in reports:
+            deleted[key] = await sort.start(f"{key}/deleted", key, {})
+            await sort.runs(deleted[key])
+            await OF_RUNS["deleted"].act(deleted[key])
+            await sort.start(f"{key}/next", key, {})
+    server.restart()
+    client = await Client.connect(server.address)
+    for key, report in reports.items():
+        await Gate(limits, key, by_key).has([f"{key}/deleted"], [f"{key}/next"])
+        deleted[key].client = client
+        with pytest.raises(RPCError, match="not found"):
+            await report(deleted[key])
+    for key in reports:
+        await Gate(limits, key, by_key).has([f"{key}/next"])

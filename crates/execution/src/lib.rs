@@ -89,7 +89,7 @@ pub use cron::validate as validate_cron;
 pub use describe::{describe, visibility_status};
 pub use failure_record::failure_record;
 pub use in_flight::{InFlightTasks, TAKEN_WITHIN};
-pub use permits::{PassedPlaces, add_tickets};
+pub use permits::{OrphanedAttempt, PassedPlaces, add_tickets};
 pub use responses::WorkflowTaskCompletion;
 pub use start::{Chain, Start, may_repeat, start};
 pub use state::State;

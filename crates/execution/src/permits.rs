@@ -10,6 +10,7 @@ mod imported;
 mod lineage;
 mod lingering;
 mod order;
+mod orphans;
 mod plan;
 mod provisional;
 
@@ -24,6 +25,7 @@ pub use self::{
     family::PassedPlaces,
     imported::{FixedKeys, completes_task},
     order::add_tickets,
+    orphans::OrphanedAttempt,
 };
 
 use self::plan::PermitPlan;

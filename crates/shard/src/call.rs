@@ -2,6 +2,7 @@
 //! wrapped in one enum each so that they fit one mailbox. Both enums come from the table of RPCs,
 //! [`everspan_types::rpcs!`].
 
+pub(crate) mod activity_report;
 pub mod activity_reset;
 pub(crate) mod attempt;
 pub(crate) mod import;

@@ -14,7 +14,7 @@ use crate::{
 
 /// How long an attempt may take to stop after a heartbeat has told it that its run is closed. Most SDKs send no reply
 /// then.
-const STOP_WAIT: Duration = Duration::from_secs(5);
+pub(super) const STOP_WAIT: Duration = Duration::from_secs(5);
 
 impl State {
     /// When a phase of the run's permits ends next, by the node's clock. A closed run may have one too.

@@ -141,7 +141,8 @@ impl Permit {
     }
 
     /// The key in [`State::permits`] of the permit with this number.
-    pub(crate) fn owner(number: u64) -> i64 {
+    #[must_use]
+    pub fn owner(number: u64) -> i64 {
         i64::from(number as u32)
     }
 

@@ -76,6 +76,9 @@ impl Run {
             out.effects.push(Effect::Reply(call, Err(missing.clone())));
         }
         self.forget(|_| true);
+        for orphan in self.state.take_orphans() {
+            shard.gates.put_orphan(&orphan, &mut out.batch);
+        }
         self.release_all_places(shard, out);
         if !self.state.mode().rules().advances {
             // It counts as open, but never closed.

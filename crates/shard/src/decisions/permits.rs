@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use everspan_execution::{
-    ActivityRef, Transaction,
+    Transaction,
     import::{FixedKeys, completes_task},
     message::{Body, Message},
     state::permits::WORKFLOW,
 };
 use everspan_types::{
-    Error, Result, TaskRef, TaskToken, Time,
+    Error, Result, TaskRef, Time,
     concurrency::{KnownLimits, LimitStatus},
     wire::PERMIT_AUDITS,
 };
 
 use crate::{
-    call::Call,
+    call::{Call, activity_report::ActivityReport},
     decisions::{calls::CallCx, tasks::TaskCx},
     outcome::{Effect, Outcome},
     run::Run,
@@ -89,24 +89,10 @@ impl Run {
         if self.state.permits.is_empty() || self.state.is_running() {
             return Ok(());
         }
-        let by_id = |id: &str| self.state.lingering_attempt(ActivityRef::Id(id));
-        let by_token = |raw: &bytes::Bytes| {
-            self.state.lingering_attempt(ActivityRef::Token(&TaskToken::from_bytes(raw).ok()?))
-        };
-        let (owner, is_heartbeat) = match call {
-            Call::RespondActivityTaskCompleted(r) => (by_token(&r.task_token), false),
-            Call::RespondActivityTaskFailed(r) => (by_token(&r.task_token), false),
-            Call::RespondActivityTaskCanceled(r) => (by_token(&r.task_token), false),
-            Call::RecordActivityTaskHeartbeat(r) => (by_token(&r.task_token), true),
-            Call::RespondActivityTaskCompletedById(r) => (by_id(&r.activity_id), false),
-            Call::RespondActivityTaskFailedById(r) => (by_id(&r.activity_id), false),
-            Call::RespondActivityTaskCanceledById(r) => (by_id(&r.activity_id), false),
-            Call::RecordActivityTaskHeartbeatById(r) => (by_id(&r.activity_id), true),
-            _ => (None, false),
-        };
-        let Some(owner) = owner else { return Ok(()) };
+        let Some(report) = ActivityReport::of(call) else { return Ok(()) };
+        let Some(owner) = self.state.lingering_attempt(report.activity()) else { return Ok(()) };
         self.change(cx.shard, cx.now, cx.out, |tx| {
-            tx.take_late_report(owner, is_heartbeat);
+            tx.take_late_report(owner, report.is_heartbeat);
             Ok(())
         })
     }

@@ -65,6 +65,9 @@ impl Shard {
     /// Handles a message for which there is no run.
     pub fn receive_without_run(&mut self, message: &Message) -> Outcome {
         let mut out = Outcome::default();
+        if self.is_for_orphan(message) {
+            return out;
+        }
         let answer = if message.start().is_some() {
             Some(message.not_started())
         } else {

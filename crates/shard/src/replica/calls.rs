@@ -87,6 +87,9 @@ impl<D: Driver> Replica<D> {
                 return self.submit(at, Outcome::refuse(id, error));
             }
         }
+        if let Some(outcome) = self.shard.take_orphan_report(at.now, &request) {
+            self.submit(at, outcome);
+        }
         let refused = match self.route_attempt(at, &request) {
             Ok(CallRoute::Run(run_id)) => self
                 .load(at, RunKey { namespace, workflow_id: &request.workflow_id, run_id })

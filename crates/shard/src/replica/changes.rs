@@ -83,6 +83,7 @@ impl<D: Driver> Replica<D> {
         self.shard.seal_histories(&mut outcome.batch);
         self.shard.compress_histories(&mut outcome.batch);
         self.report_usage();
+        self.resume_scan(BackgroundScan::Orphans);
         // A sum that could not be read is counted again.
         self.resume_scan(BackgroundScan::Counting);
         let note = outcome.note.take();

@@ -119,6 +119,7 @@ impl<D: Driver> Replica<D> {
         // Continue what the last leader began.
         self.go_on_giving(at);
         self.resume_scan(BackgroundScan::Gates);
+        self.resume_scan(BackgroundScan::Orphans);
         self.resume_scan(BackgroundScan::Parked);
         if !std::mem::replace(&mut self.has_led, true) {
             self.act(Action::Leads(Ok(())));

@@ -13,7 +13,7 @@ use crate::{
     shard::{
         Shard,
         scans::{
-            BackgroundScan::{self, Counting, Gates, Parked, Waits},
+            BackgroundScan::{self, Counting, Gates, Orphans, Parked, Waits},
             ScanPace,
         },
     },
@@ -35,6 +35,8 @@ impl<D: Driver> Replica<D> {
             Waits => self.schedule_scan(scan, ScanPace::WAITS.next),
             Parked if self.shard.mail.parked.is_empty() => {}
             Parked => self.schedule_scan(scan, ScanPace::PARKED.next),
+            Orphans if !self.shard.gates.may_have_orphans() => {}
+            Orphans => self.schedule_scan(scan, ScanPace::ORPHANS.wait),
         }
     }
 
@@ -49,7 +51,7 @@ impl<D: Driver> Replica<D> {
     /// Does the next step, and schedules the one after it.
     pub(super) fn step_scan(&mut self, at: &ReplicaContext<'_, D>, scan: BackgroundScan) {
         self.scheduled_scans.retain(|other| *other != scan);
-        let sends_messages = matches!(scan, Gates | Waits | Parked);
+        let sends_messages = matches!(scan, Gates | Waits | Parked | Orphans);
         if !self.is_active_leader() || (sends_messages && self.shard.is_halted()) {
             // The next leader, or the thaw, continues.
             return;
@@ -63,6 +65,7 @@ impl<D: Driver> Replica<D> {
             Gates => (ScanPace::GATES, self.shard.continue_gates(at.now, self.options.is_alone)),
             Waits => (ScanPace::WAITS, self.shard.continue_wait_sweep()),
             Parked => (ScanPace::PARKED, self.retry_parked(at)),
+            Orphans => (ScanPace::ORPHANS, self.shard.expire_orphans(at.now)),
         };
         let has_advanced = step.transpose().map(|step| -> Result<bool> {
             let step = step?;
@@ -75,7 +78,7 @@ impl<D: Driver> Replica<D> {
             (Counting, Some(Err(error))) => {
                 warn!(shard = %self.shard.id, %error, "executions cannot be counted for their namespaces now");
             }
-            (Gates, Some(Err(error))) => {
+            (Gates | Orphans, Some(Err(error))) => {
                 warn!(shard = %self.shard.id, %error, "a change of concurrency limits cannot be applied now");
                 at.driver.suspect(error);
             }

@@ -10,12 +10,13 @@
 //! | 5 | gate, priority, fairness key | [`KeyTurns`], while the key has waiters |
 //! | 6 | gate, permit | the sum of the released parts of a holder's place |
 //! | 7 | gate, and see [`super::roster`] | cohorts and loans, since protocol 14 |
+//! | 8 | slot of the run, run, scheduled event | [`everspan_execution::OrphanedAttempt`], since protocol 14 |
 //!
 //! A gate is its namespace, limit, slot, and its key after the key's length. So a limit's rows of one kind are a
 //! range, and so are those of some slots within it. A gate without holders and waiters has no rows.
 
 use everspan_execution::gate::{GateId, PermitId, PermitOwner};
-use everspan_types::{Error, NamespaceId, Result, Time, concurrency::Places, slot};
+use everspan_types::{Error, NamespaceId, Result, RunId, Time, concurrency::Places, slot};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
@@ -27,6 +28,8 @@ const HEAD_WITH_ROSTER: u8 = 2;
 const GATES: u8 = b'g';
 /// Prefix of the sums of limits.
 pub(crate) const SUMS: &[u8] = &[GATES, 0];
+/// Prefix of the attempts of deleted runs.
+pub(crate) const ORPHANS: &[u8] = &[GATES, 8];
 /// Prefix of the [`LimitMarks`] of namespaces.
 pub(crate) const MARKS: &[u8] = b"G";
 /// Length of the part of a key that ends with the limit.
@@ -74,6 +77,14 @@ pub(crate) fn sums_key(limit: LimitId) -> Vec<u8> {
 
 pub(crate) fn marks_key(namespace: NamespaceId) -> Vec<u8> {
     [MARKS, namespace.0.as_bytes()].concat()
+}
+
+pub(crate) fn orphans_of(slot: u16) -> Vec<u8> {
+    [ORPHANS, &slot.to_be_bytes()].concat()
+}
+
+pub(crate) fn orphan_key(slot: u16, run: RunId, scheduled_event_id: i64) -> Vec<u8> {
+    [&orphans_of(slot)[..], run.0.as_bytes(), &scheduled_event_id.to_be_bytes()].concat()
 }
 
 /// True for the rows of gates and their sums.

@@ -8,6 +8,7 @@ pub(crate) mod invariants;
 mod loans;
 mod marks;
 pub(crate) mod moves;
+mod orphans;
 pub(crate) mod reports;
 mod review;
 mod roster;
@@ -15,6 +16,7 @@ mod sweep;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use everspan_execution::{
     gate::{GateCall, GateId},
     message::{Body, Message},
@@ -59,6 +61,8 @@ pub struct Gates {
     sweeps: BTreeMap<LimitId, GateSweep>,
     reviews: BTreeMap<NamespaceId, RunReview>,
     audit: Option<GateAudit>,
+    /// Where the search for expired orphans goes on. None if the shard has no orphans.
+    next_orphan: Option<Bytes>,
     /// The sequences of the messages of sweeps and reviews that may be undelivered, by receiver.
     posted: BTreeMap<ShardId, Vec<u64>>,
     /// Sweeps take turns, and so do reviews.
@@ -125,6 +129,9 @@ impl Gates {
         }
         for (key, raw) in table.rows_under(gate::MARKS, usize::MAX)? {
             gates.marks.insert(marks::namespace_of(&key)?, gate::decode(&raw)?);
+        }
+        if !matches!(table.next_key(gate::ORPHANS, &keys::past(gate::ORPHANS)), Ok(None)) {
+            gates.expect_orphans();
         }
         *self = gates;
         self.request_audit();

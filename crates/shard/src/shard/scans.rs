@@ -36,6 +36,8 @@ pub enum BackgroundScan {
     Waits,
     /// Delivers the messages that are set aside.
     Parked,
+    /// Frees the places of timed-out attempts of deleted runs.
+    Orphans,
 }
 
 /// The delays between the steps of a scan.
@@ -56,6 +58,8 @@ impl ScanPace {
     pub(crate) const GATES: Self = Self::from_millis(1, 20, 1_000);
     /// It waits for slots.
     pub(crate) const WAITS: Self = Self::from_millis(20, 200, 10_000);
+    /// It waits for timeouts.
+    pub(crate) const ORPHANS: Self = Self::from_millis(20, 500, 1_000);
     /// Damage rarely goes away.
     pub(crate) const PARKED: Self = Self::from_millis(1_000, 10_000, 10_000);
     /// It waits between rounds, and before the first: a node that has just started may not know the retentions yet.

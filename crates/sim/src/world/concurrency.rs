@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use everspan_execution::{gate::PermitId, state::permits::WORKFLOW};
+use everspan_execution::{OrphanedAttempt, gate::PermitId, state::permits::WORKFLOW};
 use everspan_meta::{Change, ConcurrencyAction, ConcurrencyChange};
 use everspan_shard::{BusiestQuery, GateQuery, Shard};
 use everspan_types::{
@@ -147,7 +147,16 @@ impl Simulation {
             let node = self.pick_node();
             self.change_limit(node, limit.scope.clone(), action);
         }
-        self.limits_are_noticed() && self.record.places.lingering.is_empty()
+        self.limits_are_noticed()
+            && self.record.places.lingering.is_empty()
+            && self.orphans().is_some_and(|all| all.is_empty())
+    }
+
+    /// None unless all shards can be read.
+    fn orphans(&self) -> Option<Vec<OrphanedAttempt>> {
+        let leaders = self.leaders()?;
+        let all: Result<Vec<_>> = leaders.iter().map(|s| s.replica.shard.orphans()).collect();
+        Some(all.ok()?.concat())
     }
 
     /// Checks that the gates have exactly the permits of the runs, and ends a circle. No change or message may be on its
@@ -194,6 +203,17 @@ impl Simulation {
                     )
                 },
             ));
+        }
+        let Some(orphans) = self.orphans() else { return };
+        for OrphanedAttempt { run_id, permits, .. } in orphans {
+            for p in permits.into_iter().filter(|p| limits.limits.contains_key(&p.gate.limit)) {
+                of_runs.insert((
+                    p.gate.limit,
+                    p.gate.key,
+                    PermitId { run_id, number: p.number },
+                    true,
+                ));
+            }
         }
         if let Some(leaked) = at_gates.difference(&of_runs).next() {
             self.record

@@ -60,9 +60,14 @@ impl Gates {
         rows: &mut Batch,
         (mut size, size_max): (usize, usize),
     ) -> Result<bool> {
-        for (limit, kind) in self.sums.keys().flat_map(|id| ORDER.map(|kind| (*id, kind))) {
-            let end = kind.of_slot(limit, slots.end);
-            let mut next = Some(Bytes::from(kind.of_slot(limit, slots.start)));
+        let bounds = [slots.start, slots.end];
+        let of_gates = self
+            .sums
+            .keys()
+            .flat_map(|id| ORDER.map(|kind| bounds.map(|slot| kind.of_slot(*id, slot))));
+        let of_orphans = self.may_have_orphans().then(|| bounds.map(gate::orphans_of));
+        for [first, end] in of_gates.chain(of_orphans) {
+            let mut next = Some(Bytes::from(first));
             while let Some(start) = next {
                 if size >= size_max {
                     return Ok(false);
@@ -100,6 +105,9 @@ impl Gates {
     /// both shards.
     pub(crate) fn record_taken(&mut self, moving: &MovingGates, rows: &mut Batch) {
         rows.ops.retain(|(key, _)| !key.starts_with(gate::MARKS));
+        if rows.ops.iter().any(|(key, _)| key.starts_with(gate::ORPHANS)) {
+            self.expect_orphans();
+        }
         self.count_moved(moving, rows, |sums, head| sums.replace(&GateHead::default(), head));
         let theirs =
             |namespace: &NamespaceId| moving.marks.get(namespace).copied().unwrap_or_default();

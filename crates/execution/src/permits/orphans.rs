@@ -1,0 +1,89 @@
+//! An attempt also keeps its places after its run is deleted. Its shard then stores this record in place of the run.
+
+use everspan_proto::enums::TimeoutType;
+use everspan_types::{NamespaceId, RunId, TaskRef, Time};
+use serde::{Deserialize, Serialize};
+
+use super::lingering::STOP_WAIT;
+use crate::{
+    activity::ActivityRef,
+    gate::{GateCall, PermitId},
+    message::Message,
+    state::{
+        State,
+        permits::{Permit, PermitPhase},
+    },
+};
+
+/// A running attempt of a deleted run. Times are by the node's clock. Only attempts that linger become one, so it
+/// exists since [`everspan_types::wire::PROVISIONAL_PERMITS`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrphanedAttempt {
+    pub namespace: NamespaceId,
+    pub workflow_id: String,
+    pub run_id: RunId,
+    pub scheduled_event_id: i64,
+    pub activity_id: String,
+    pub attempt: i32,
+    pub permits: Vec<Permit>,
+    /// When its permits end.
+    pub until: Time,
+    /// The timeout that no heartbeat postpones.
+    pub deadline: Time,
+}
+
+impl OrphanedAttempt {
+    /// True if a worker's report to this run is about this attempt.
+    #[must_use]
+    pub fn is(&self, which: ActivityRef<'_>) -> bool {
+        match which {
+            ActivityRef::Id(id) => id == self.activity_id,
+            ActivityRef::Token(token) => {
+                token.attempt == self.attempt
+                    && matches!(token.task, TaskRef::Activity { scheduled_event_id: id, .. }
+                        if id == self.scheduled_event_id)
+            }
+        }
+    }
+
+    /// Records a heartbeat, whose refusal tells the worker to stop.
+    pub fn take_heartbeat(&mut self, now: Time) {
+        self.until = self.deadline.min(now + STOP_WAIT);
+    }
+
+    /// The messages that free its places.
+    pub fn releases(&self) -> impl Iterator<Item = Message> {
+        self.permits.iter().map(|Permit { gate, number, .. }| {
+            let call = GateCall::Release(PermitId { run_id: self.run_id, number: *number });
+            Message::to_gate(self.namespace, &self.workflow_id, gate.clone(), call)
+        })
+    }
+}
+
+impl State {
+    /// Moves the permits of lingering attempts out of a run that is being deleted.
+    #[must_use]
+    pub fn take_orphans(&mut self) -> Vec<OrphanedAttempt> {
+        let orphans = self.permits.iter().filter_map(|(owner, own)| {
+            let PermitPhase::Lingering { until } = own.standing.phase else { return None };
+            let activity = self.activities.get(owner)?;
+            let fixed = activity.timeouts(true).filter(|(_, kind)| *kind != TimeoutType::Heartbeat);
+            Some(OrphanedAttempt {
+                namespace: self.info.namespace,
+                workflow_id: self.info.workflow_id.clone(),
+                run_id: self.info.run_id,
+                scheduled_event_id: *owner,
+                activity_id: activity.activity_id.clone(),
+                attempt: activity.attempt,
+                permits: own.all().cloned().collect(),
+                until,
+                deadline: fixed.map(|(at, _)| self.wall_clock(at)).min().unwrap_or(until),
+            })
+        });
+        let orphans: Vec<_> = orphans.collect();
+        for orphan in &orphans {
+            self.permits.remove(&orphan.scheduled_event_id);
+        }
+        orphans
+    }
+}
