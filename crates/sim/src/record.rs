@@ -1,6 +1,7 @@
 //! What clients and workers saw. The checker trusts only this and the committed runs. An answer counts once
 //! it leaves the node, even if it is lost, because the server has promised it then.
 
+mod attempts;
 mod backups;
 pub(crate) mod calls;
 mod changes;

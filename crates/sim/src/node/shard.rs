@@ -248,7 +248,11 @@ impl ShardShell {
                 }
             }
         }
+        if let Input::Request(ShardRequest::Call(request), _) = &input {
+            cx.record.places.attempts.record_call(cx.sched.now, request);
+        }
         let player = self.player(post, cx, false);
+        cx.record.places.attempts.record_clock(player.now);
         let at = self.moment(post, cx, &player);
         let actions = self.replica.handle(&at, input);
         self.act(post, cx, &player, actions);
@@ -281,6 +285,7 @@ impl ShardShell {
             }
         }
         let player = self.player(post, cx, matches!(input, RunInput::Wake | RunInput::Timer));
+        cx.record.places.attempts.record_clock(player.now);
         let at = self.moment(post, cx, &player);
         let output = self.replica.handle_run(&at, &mut loaded.execution, input);
         if !output.is_over {

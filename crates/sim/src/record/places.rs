@@ -17,6 +17,7 @@ use everspan_types::{
 };
 use uuid::Uuid;
 
+use super::attempts::AttemptLedger;
 use crate::setup::WORKFLOW_TYPE;
 
 /// A workflow (event 0), or an attempt of an activity: the scheduled event, and the attempt.
@@ -76,6 +77,7 @@ pub(crate) struct PlaceLedger {
     upgraded: Time,
     /// The closed runs whose attempts hold places, with their shards.
     pub(crate) lingering: BTreeSet<(u32, RunId)>,
+    pub(crate) attempts: AttemptLedger,
     shown: BTreeMap<u64, Arc<ConcurrencyLimits>>,
     /// What nodes showed earlier, and until when.
     replaced: Vec<(Time, Arc<ConcurrencyLimits>)>,
@@ -148,6 +150,7 @@ impl PlaceLedger {
             self.lingering.insert((shard, run));
         }
         self.record_chain(now, &state);
+        self.attempts.record_state(now, &state);
         let (before, mut after) = (self.work.remove(&run).unwrap_or_default(), BTreeMap::new());
         let mut started = Vec::new();
         for (id, mut work) in work_of(&state, now) {
@@ -219,6 +222,22 @@ impl PlaceLedger {
         (all.len(), working.collect())
     }
 
+    /// How many attempts of closed or deleted runs still run at a gate. Those from before the limit or the upgrade do not
+    /// count.
+    fn running_without_run(&self, limit: &ConcurrencyLimit, key: &str) -> usize {
+        let Some((activated, _)) = self.activated.get(&limit.number) else { return 0 };
+        let is_open = |run: RunId| {
+            self.work.contains_key(&run) && self.rows.keys().any(|(_, other)| *other == run)
+        };
+        let counted = self.attempts.unfinished().filter(|attempt| {
+            attempt.seen > self.upgraded.max(*activated)
+                && limit.scope.task_queue() == Some(attempt.task_queue.as_str())
+                && (key.is_empty() || key == attempt.fairness_key)
+                && !is_open(attempt.run)
+        });
+        counted.count()
+    }
+
     /// True if running workflows have all places that this one could get or borrow under a limit.
     pub(crate) fn holds_back(&self, limit: &ConcurrencyLimit, run: RunId) -> bool {
         let work =
@@ -250,7 +269,8 @@ impl PlaceLedger {
                 continue;
             };
             let count =
-                self.running(limit, key).1.iter().filter(|other| !self.is_old_child(other)).count();
+                self.running(limit, key).1.iter().filter(|other| !self.is_old_child(other)).count()
+                    + self.running_without_run(limit, key);
             self.last_places += u64::from(count == places as usize);
             // What ran before a limit has claimed its place, even beyond the limit, and passes it on.
             let activation = self
