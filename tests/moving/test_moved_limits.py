@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import pathlib
 from collections.abc import AsyncIterator
 from typing import Any
@@ -11,6 +12,7 @@ from temporalio.api.enums.v1 import IndexedValueType
 from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.client import Client, WorkflowHandle
+from temporalio.common import Priority
 from test_files import bring, everspan
 from test_moved_schedules import Move, moving
 
@@ -27,10 +29,10 @@ BARRIER = {"workflow_type": "everspan import"}
 BY_KEY = {"task_queue": QUEUE, "by_fairness_key": True}
 
 
-async def start(client: Client, name: str, customer: str) -> WorkflowHandle:
+async def start(client: Client, name: str, customer: str, **options: Any) -> WorkflowHandle:
     attributes = of_customer(customer)
     return await client.start_workflow(
-        Holder.run, id=name, task_queue=QUEUE, search_attributes=attributes
+        Holder.run, id=name, task_queue=QUEUE, search_attributes=attributes, **options
     )
 
 
@@ -95,7 +97,7 @@ async def check_workflows(limits: Limits) -> None:
     [
         [],
         [("TerminateWorkflowExecution", 1), ("ListConcurrencyLimits", 3)],
-        [("SetConcurrencyLimit", 1), ("RemoveConcurrencyLimit", 2)],
+        [("SetConcurrencyLimit", 2), ("RemoveConcurrencyLimit", 2)],
     ],
     ids=["at once", "killed while it copies", "killed while it counts"],
 )
@@ -118,7 +120,7 @@ async def test_holders_keep_their_places(move: Move, kills: list[tuple[str, int]
 
 async def test_an_undo_removes_the_limit_of_a_killed_move(move: Move) -> None:
     limits = limits_of(move, BY_CUSTOMER)
-    await move.kill_after("SetConcurrencyLimit", 1)
+    await move.kill_after("SetConcurrencyLimit", 2)
     assert limits.gate(**BARRIER) and len(limits.all()) == 1
 
     await move.run("--undo", fails=True)
@@ -185,3 +187,32 @@ async def test_the_limits_of_the_old_server_come_along(move: Move) -> None:
 
     assert [one["places"] for one in new.all()] == [1, 1]
     await check_workflows(new)
+
+
+async def test_nobody_passes_the_runs_that_have_yet_to_arrive(move: Move) -> None:
+    limits, loop, early = limits_of(move, BY_CUSTOMER), asyncio.get_running_loop(), ["a", "c"]
+    await start(move.old, "later-c", "c")
+
+    def start_here(rpc: str, _: bytes) -> None:
+        while rpc == "SetConcurrencyLimit" and early:
+            key = early.pop()
+            started = start(move.new, f"here-{key}", key)
+            asyncio.run_coroutine_threadsafe(started, loop).result()
+
+    assert await move.relayed(lambda _: start_here) == 0
+
+    await Gate(limits, "a", BY_CUSTOMER).has(["a"], ["new-a", "here-a"])
+    await Gate(limits, "c", BY_CUSTOMER).has(["new-c"], ["later-c", "here-c"])
+
+
+@pytest.mark.long
+async def test_limits_grant_again_after_a_killed_move(move: Move) -> None:
+    gate = Gate(limits_of(move, BY_CUSTOMER), "d", BY_CUSTOMER)
+    await move.kill_after("SetConcurrencyLimit", 1)
+    await start(move.new, "plain", "d")
+    urgent = await start(move.new, "urgent", "d", priority=Priority(priority_key=1))
+    await gate.has([], ["urgent", "plain"])
+
+    async with working(move.new, QUEUE, [Holder]):
+        await begins(urgent)
+        await gate.has(["urgent"], ["plain"])

@@ -19,7 +19,7 @@ use crate::{
 const CLAIMS_WAIT: Duration = Duration::from_secs(600);
 const CLAIMS_POLL: Duration = Duration::from_millis(200);
 
-fn scope_of(command: &str) -> ConcurrencyScope {
+pub(crate) fn scope_of(command: &str) -> ConcurrencyScope {
     ConcurrencyScope { workflow_type: command.into(), ..Default::default() }
 }
 

@@ -31,6 +31,7 @@ mod error;
 mod family;
 mod family_move;
 pub mod files;
+mod gate_hold;
 mod histories;
 mod lists;
 mod merge;

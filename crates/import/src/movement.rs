@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     error::{Error, Result, found},
     family::QUIET_PAUSE,
+    gate_hold::GateHold,
     lists,
     migration::{Migration, Selection},
     report::{MovedFamily, Purpose, Report},
@@ -78,18 +79,24 @@ impl Migration {
         };
         lists::for_each(&self.to, &self.namespace, &lists::pending(), &settle).await?;
         let report = &movement.report;
-        for _ in 0..PASSES_MAX {
-            let before = report.lock().runs;
-            // Each pass finds the refused runs again: here if they have ended on the old server, or else there.
-            report.lock().forget_refusals();
-            movement.claimed.lock().clear();
-            lists::for_each(&self.to, &self.namespace, &lists::pending(), &move_one).await?;
-            lists::for_each_open(&self.from, &self.namespace, &selection.query, &move_one).await?;
-            self.begin_ready(&movement).await?;
-            if report.lock().runs == before {
-                break;
+        let passes = Box::pin(async {
+            for _ in 0..PASSES_MAX {
+                let before = report.lock().runs;
+                // Each pass finds the refused runs again: here if they have ended on the old server, or else there.
+                report.lock().forget_refusals();
+                movement.claimed.lock().clear();
+                lists::for_each(&self.to, &self.namespace, &lists::pending(), &move_one).await?;
+                lists::for_each_open(&self.from, &self.namespace, &selection.query, &move_one)
+                    .await?;
+                self.begin_ready(&movement).await?;
+                if report.lock().runs == before {
+                    break;
+                }
             }
-        }
+            Ok(())
+        });
+        let target = self.target();
+        GateHold::begin(target, &selection.query).await?.during(target, passes).await?;
         let mut released = report.lock().clone();
         self.release_schedules(&movement.held, &mut released).await?;
         *report.lock() = released;

@@ -1,13 +1,13 @@
 //! Follows changes of concurrency limits. Each node notifies its shards of them. The node that leads the meta group
-//! activates a new limit once all shards have counted their runs for it.
+//! activates a new limit once all shards have counted their runs for it, and removes the holds of dead imports.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use everspan_meta::{LeaderRounds, MetaHandle};
+use everspan_meta::{ConcurrencyAction, ConcurrencyChange, LeaderRounds, MetaHandle};
 use everspan_shard::Shards;
 use everspan_types::{
     NamespaceId, Result,
-    concurrency::{ConcurrencyLimits, ConcurrencyState},
+    concurrency::{ConcurrencyLimits, ConcurrencyState, HOLD_LEASE},
 };
 use futures::future::join_all;
 use tracing::{debug, info};
@@ -49,6 +49,29 @@ pub(crate) async fn activate_limits(meta: MetaHandle, shards: Shards) {
         let activations = all.iter().map(|limits| activate_counted(&meta, &shards, limits));
         for error in join_all(activations).await.into_iter().filter_map(Result::err) {
             debug!(%error, "a new concurrency limit cannot be activated now");
+        }
+    }
+}
+
+/// Removes the holds that no import renews, while this node leads the meta group. Never returns.
+pub(crate) async fn expire_holds(meta: MetaHandle) {
+    let mut rounds = LeaderRounds::new(&meta, INTERVAL_MAX)
+        .only_if(|now| now.concurrency.values().any(|limits| limits.is_held()));
+    loop {
+        rounds.wait().await;
+        let all: Vec<_> = meta.snapshot().concurrency.values().cloned().collect();
+        let now = everspan_clock::now();
+        for limits in all {
+            for limit in limits.limits.values() {
+                if !limit.is_hold() || now.since(limit.time) < HOLD_LEASE {
+                    continue;
+                }
+                let change =
+                    ConcurrencyChange::new(now, limit.scope.clone(), ConcurrencyAction::Remove);
+                if let Err(error) = meta.change_concurrency(limits.namespace, change).await {
+                    debug!(%error, "the hold of an import cannot be removed now");
+                }
+            }
         }
     }
 }

@@ -100,6 +100,8 @@ impl Jobs {
         tokio::spawn(stopping.clone().run_until_cancelled_owned(erasures));
         let activation = concurrency::activate_limits(meta.clone(), shards.clone());
         tokio::spawn(stopping.clone().run_until_cancelled_owned(activation));
+        let holds = concurrency::expire_holds(meta.clone());
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(holds));
         tokio::spawn(concurrency::notify_shards(meta.clone(), shards.clone()));
         let worker = NexusWorker {
             rpcs,

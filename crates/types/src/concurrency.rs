@@ -3,7 +3,7 @@
 //! The gates that an execution needs follow from the scopes of the limits alone, never from their places. So a key
 //! without a limit also passes its gate, which grants at once. A later limit on that key then counts what runs.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use everspan_base::{NamespaceId, Time};
 use everspan_proto::common::Payload;
@@ -14,6 +14,10 @@ use crate::error::{Error, Result};
 
 /// Longest key of a gate, in bytes. Stored: never changes.
 pub const GATE_KEY_MAX: usize = 255;
+/// The reason of a *hold*: a limit by which an import keeps all gates of its namespace from granting. Stored: never changes.
+pub const HOLD_REASON: &str = "no limit grants a permit until an import has brought all holders";
+/// How long after its last change the server removes a hold.
+pub const HOLD_LEASE: Duration = Duration::from_secs(30);
 
 /// What a concurrency limit counts. A namespace has at most one limit for each scope.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -207,6 +211,12 @@ impl ConcurrencyLimit {
         }
     }
 
+    /// See [`HOLD_REASON`].
+    #[must_use]
+    pub fn is_hold(&self) -> bool {
+        self.reason == HOLD_REASON
+    }
+
     /// The places of the gate with this key, whatever the limit's state.
     #[must_use]
     pub fn places_of(&self, key: &str) -> Places {
@@ -281,6 +291,12 @@ impl ConcurrencyLimits {
             None if number <= self.last_number => LimitStatus::Removed,
             None => LimitStatus::NotYetKnown,
         }
+    }
+
+    /// True while an import keeps the gates from granting.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.limits.values().any(|limit| limit.is_hold())
     }
 
     /// The limit with this scope.

@@ -77,7 +77,7 @@ pub(super) async fn list(
         let (id, until) = (namespace.id, Instant::now() + USAGE_WAIT);
         let limits: Vec<_> = snapshot
             .concurrency_limits_of(id)
-            .filter(|limit| !is_barrier(limit))
+            .filter(|limit| !is_barrier(limit) && !limit.is_hold())
             .cloned()
             .collect();
         let shown = move |limit: Arc<ConcurrencyLimit>| async move {

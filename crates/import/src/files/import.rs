@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     error::{Error, Result},
+    gate_hold::GateHold,
     remote::Remote,
     source::IDENTITY,
     target::Target,
@@ -78,27 +79,39 @@ pub async fn import(
     let mut outage: Option<String> = None;
     let mut files = in_order(files);
     let holders = put_waiters_last(target, &mut files, open).await;
-    for (position, (file, obstacle)) in files.into_iter().enumerate() {
-        let (index, mut warning) = (file.index, None);
-        if holders == Some(position) && outage.is_none() {
-            match target.await_claims(IDENTITY).await {
-                Ok(found) => warning = found,
-                Err(error) => outage = Some(error.to_string()),
-            }
+    let mut hold = GateHold::default();
+    if open == OpenRun::Begin && files.len() > 1 {
+        match GateHold::begin(target, &format!("{paths:?}")).await {
+            Ok(begun) => hold = begun,
+            Err(error) => outage = Some(error.to_string()),
         }
-        let result = match &outage {
-            Some(reason) => Err(reason.clone()),
-            None => import_file(target, file, open, obstacle).await.map_err(|error| {
-                outage = error.is_of_all().then(|| error.to_string());
-                error.to_string()
-            }),
-        };
-        let with_warning = |mut file: ImportedFile| {
-            file.notes.extend(warning);
-            file
-        };
-        report(index, result.map(with_warning));
     }
+    let imports = Box::pin(async {
+        for (position, (file, obstacle)) in files.into_iter().enumerate() {
+            let (index, mut warning) = (file.index, None);
+            if holders == Some(position) && outage.is_none() {
+                match target.await_claims(IDENTITY).await {
+                    Ok(found) => warning = found,
+                    Err(error) => outage = Some(error.to_string()),
+                }
+            }
+            let result = match &outage {
+                Some(reason) => Err(reason.clone()),
+                None => import_file(target, file, open, obstacle).await.map_err(|error| {
+                    outage = error.is_of_all().then(|| error.to_string());
+                    error.to_string()
+                }),
+            };
+            let with_warning = |mut file: ImportedFile| {
+                file.notes.extend(warning);
+                file
+            };
+            report(index, result.map(with_warning));
+        }
+        outage.take().map_or(Ok(()), |reason| Err(Error::Invalid(reason)))
+    });
+    // Each file has its result, and the server ends a hold that is left.
+    let _ = hold.during(target, imports).await;
 }
 
 /// Returns the number of files before the waiters, if concurrency limits must count their runs first.

@@ -156,6 +156,7 @@ impl Gates {
             return GateLimit::Unknown;
         };
         match (limits.limits.get(&number), limits.status(number)) {
+            (Some(limit), _) if limits.is_held() => GateLimit::Held(limit.clone()),
             (Some(limit), _) => GateLimit::Exists(limit.clone()),
             (None, LimitStatus::Removed) => GateLimit::Removed,
             (None, _) => GateLimit::Unknown,
@@ -169,7 +170,7 @@ impl Gates {
         limit: &GateLimit,
         call: &GateCall,
     ) -> Option<GateCall> {
-        let GateLimit::Exists(limit) = limit else { return None };
+        let (GateLimit::Exists(limit) | GateLimit::Held(limit)) = limit else { return None };
         let queue = limit.scope.task_queue().filter(|_| !limit.scope.is_by_key())?;
         let mut call = call.clone();
         let priority = match &mut call {
@@ -226,6 +227,8 @@ impl LimitSums {
 #[derive(Debug)]
 enum GateLimit {
     Exists(Arc<ConcurrencyLimit>),
+    /// Its gates grant nothing until an import has ended, and are swept then.
+    Held(Arc<ConcurrencyLimit>),
     Removed,
     Unknown,
 }
@@ -235,7 +238,7 @@ impl GateLimit {
     fn places(&self, key: &str) -> Places {
         match self {
             Self::Exists(limit) if limit.admits(key, 0) => limit.places_of(key),
-            Self::Exists(_) | Self::Unknown => Places::AtMost(0),
+            Self::Exists(_) | Self::Held(_) | Self::Unknown => Places::AtMost(0),
             Self::Removed => Places::Unlimited,
         }
     }
@@ -243,7 +246,7 @@ impl GateLimit {
     fn revision(&self) -> Option<u64> {
         match self {
             Self::Exists(limit) => Some(limit.revision),
-            Self::Removed | Self::Unknown => None,
+            Self::Removed | Self::Held(_) | Self::Unknown => None,
         }
     }
 }

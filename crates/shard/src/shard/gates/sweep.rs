@@ -41,7 +41,7 @@ impl Gates {
         let due = self.sums.iter().filter(|(id, sums)| match self.gate_limit(**id) {
             GateLimit::Exists(limit) => sums.swept != Some(limit.revision),
             GateLimit::Removed => true,
-            GateLimit::Unknown => false,
+            GateLimit::Held(_) | GateLimit::Unknown => false,
         });
         let due: Vec<LimitId> = due.map(|(id, _)| *id).collect();
         self.sweeps.retain(|id, _| due.binary_search(id).is_ok());
