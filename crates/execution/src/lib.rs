@@ -91,6 +91,7 @@ pub use failure_record::failure_record;
 pub use in_flight::{InFlightTasks, TAKEN_WITHIN};
 pub use permits::{OrphanedAttempt, PassedPlaces, add_tickets};
 pub use responses::WorkflowTaskCompletion;
+pub use standalone_id::UNDO_LEASE_ID;
 pub use start::{Chain, Start, may_repeat, start};
 pub use state::State;
 pub use stuck::{

@@ -4,6 +4,8 @@ use everspan_types::Error;
 
 /// The scheduled event of the activity or operation.
 pub const SCHEDULED_EVENT_ID: i64 = 1;
+/// ID of the activity that an undo of a move runs as its lease. No quota refuses it: that would close the way back.
+pub const UNDO_LEASE_ID: &str = "everspan-import-undo";
 
 /// Type of a standalone execution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

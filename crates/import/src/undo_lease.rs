@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The activity's ID, type and task queue.
-const NAME: &str = "everspan-import-undo";
+const NAME: &str = everspan_execution::UNDO_LEASE_ID;
 const LEASE: Duration = Duration::from_secs(10);
 /// Pause between two heartbeats, and between two attempts to get the lease.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -33,11 +33,8 @@ impl Target<'_> {
         undo: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let started = match self.start_lease().await {
-            // A full quota must not close the way back.
-            Err(Error::Call {
-                code: Code::ResourceExhausted | Code::FailedPrecondition | Code::Unimplemented,
-                ..
-            }) => None,
+            // The server has no activities without a workflow.
+            Err(Error::Call { code: Code::FailedPrecondition | Code::Unimplemented, .. }) => None,
             // A namespace that is not here has nothing to give back.
             started => found(started)?,
         };

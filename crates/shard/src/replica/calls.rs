@@ -1,13 +1,14 @@
 //! Routes calls from their callers to runs, and starts tasks.
 
 use everspan_broker::StartError;
+use everspan_execution::UNDO_LEASE_ID;
 use everspan_memory::{Fill, Pool};
 use everspan_replication::EntryNote;
 use everspan_types::{Error, Offer, Poller, Result, RunId, TaskRef, wire};
 use tracing::error;
 
 use crate::{
-    call::{CallId, Request},
+    call::{Call, CallId, Request},
     decisions::start::StartParams,
     outcome::Outcome,
     replica::{
@@ -108,7 +109,10 @@ impl<D: Driver> Replica<D> {
     }
 
     fn start(&mut self, at: &ReplicaContext<'_, D>, id: CallId, request: &Request) -> Result<()> {
-        self.shard.usage.admission().check(at.now, request.namespace, StartEffect::Another)?;
+        if !matches!(&request.call, Call::StartActivityExecution(r) if r.activity_id == UNDO_LEASE_ID)
+        {
+            self.shard.usage.admission().check(at.now, request.namespace, StartEffect::Another)?;
+        }
         let start = |shard: &mut Shard| shard.start(starting(at, id, request), &request.call);
         let (mut run, mut outcome) = self.shard.on_behalf_of(request.principal.clone(), start)?;
         self.start_scheduled_task(at, &mut run, &mut outcome);
