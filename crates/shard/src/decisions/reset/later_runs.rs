@@ -78,7 +78,7 @@ impl Shard {
 
     /// `base` and the later stored runs of its chain. Clocks differ, so start times order only the runs without a link.
     fn runs_since(&self, base: &Info, latest: &Info) -> Result<Vec<Info>> {
-        let (key, mut listed) = (RunKey::of(base), self.started_since(base)?);
+        let (key, (mut listed, is_whole)) = (RunKey::of(base), self.started_since(base)?);
         let mut previous = base.continued_run_id.parse().ok().map(RunId);
         while let Some(at) = listed.iter().position(|id| Some(*id) == previous) {
             let head = self.head(key.with_run(listed.remove(at)))?;
@@ -98,12 +98,19 @@ impl Shard {
                 next = head.new_run_id.parse().ok().map(RunId);
                 runs.push(head);
             }
+            // If links lead from the base to the latest run, no other run needs to be listed.
+            if !is_whole && !seen.contains(&latest.run_id) {
+                return Err(Error::FailedPrecondition(format!(
+                    "over {} runs followed the run to reset: exclude signals and updates",
+                    PAGES_MAX * PAGE
+                )));
+            }
         }
         Ok(runs)
     }
 
-    /// The runs of a chain with a later start time than `base`, oldest first.
-    fn started_since(&self, base: &Info) -> Result<Vec<RunId>> {
+    /// The runs of a chain with a later start time than `base`, oldest first, and whether these are all.
+    fn started_since(&self, base: &Info) -> Result<(Vec<RunId>, bool)> {
         let (query, mut after, mut found) =
             (Query::runs_of(&base.workflow_id), None, BTreeSet::new());
         let is_later =
@@ -112,12 +119,12 @@ impl Shard {
             let page = self.list(base.namespace, &query, after.as_ref(), PAGE)?;
             found.extend(page.records.iter().filter(is_later).map(|r| (r.start_time, r.run_id)));
             let closed = page.records.last().and_then(|record| record.close_time);
-            after = page.next;
-            if after.is_none() || closed.is_some_and(|at| at < base.start_time) {
+            after = page.next.filter(|_| closed.is_none_or(|at| at >= base.start_time));
+            if after.is_none() {
                 break;
             }
         }
-        Ok(found.into_iter().map(|(_, id)| id).collect())
+        Ok((found.into_iter().map(|(_, id)| id).collect(), after.is_none()))
     }
 
     /// Splits a history after the change by which a reset began the run.
