@@ -119,3 +119,24 @@ async def test_the_signal_of_a_job_spares_another_chain(client: Client, name: st
     )
     with raises_status(RPCStatusCode.NOT_FOUND):
         await client.workflow_service.signal_workflow_execution(request)
+
+
+async def test_a_new_leader_counts_a_continued_workflow_once(durable_server) -> None:
+    client = await Client.connect(durable_server.address)
+    for number in range(12):
+        await client.start_workflow(Ward.run, id=f"run-{number}", task_queue="nobody")
+    first = await client.start_workflow(
+        Ward.run, id="run-top", task_queue="q", start_signal="hear", start_signal_args=["continue"]
+    )
+    job = await start(client, "run", "job", max_operations_per_second=3, signal_operation=SIGNAL)
+    async with working(client, "q", [Ward]):
+        run = client.get_workflow_handle(first.id, run_id=first.result_run_id)
+        await await_event(run, "WORKFLOW_EXECUTION_CONTINUED_AS_NEW")
+
+    async def has_saved() -> bool:
+        return (await described(client, job)).complete_operation_count > 0
+
+    await eventually(has_saved, "the job's progress")
+    durable_server.restart()
+    over = await ended(await Client.connect(durable_server.address), job)
+    assert (over.complete_operation_count, over.failure_operation_count) == (13, 0)

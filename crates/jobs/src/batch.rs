@@ -33,7 +33,7 @@ use tonic::{Code, Status};
 use tracing::{debug, info, warn};
 
 use self::{
-    chains::{SeenWorkflows, follows_chains},
+    chains::SeenWorkflows,
     job::{ATTEMPTS_MAX, AttemptOutcome, Job, JobStep, Pace},
     operation::{operate, outcome},
     targets::TargetPage,
@@ -174,7 +174,8 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
 
     /// Runs a job until it ends or moves to another node.
     async fn run_job(self, name: BatchName, known: BatchJob) -> BatchName {
-        let BatchJob { order, progress, creator } = known;
+        let mut seen = SeenWorkflows::of(&known);
+        let BatchJob { order, progress, creator, .. } = known;
         let most = self.limits.batch_executions_per_second_max as f64;
         let requested = f64::from(order.request.max_operations_per_second);
         let per_second = if requested > 0.0 { requested.min(most) } else { most };
@@ -185,8 +186,6 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         let mut job = Job::new(now(), pace, (*progress).clone());
         let mut calls: JoinSet<(u64, AttemptOutcome)> = JoinSet::new();
         let job_id = name.job_id.as_str();
-        let mut seen = SeenWorkflows::default();
-        progress.pending.iter().for_each(|target| _ = seen.insert(target));
         info!(job_id, done = progress.done, "a batch operation starts or continues");
         loop {
             while let Some(answer) = calls.try_join_next() {
@@ -202,7 +201,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                 JobStep::Find(place) => match self.find_while_wanted(&name, &order, &place).await {
                     None => job.not_found(now()),
                     Some(Ok(mut page)) => {
-                        if follows_chains(&order) {
+                        if order.follows_chains() {
                             follow_page(&order, &place, &mut page, &mut seen);
                         }
                         job.found(now(), page.targets, page.next, page.total);
@@ -279,7 +278,7 @@ fn follow_page(
 ) {
     let has_filter = !order.request.visibility_query.is_empty();
     if has_filter || matches!(order.request.operation, Some(Operation::ResetOperation(_))) {
-        page.targets.retain(|target| seen.insert(target));
+        page.targets.retain(|target| seen.insert(order, target));
     }
     if has_filter && page.next == BatchCursor::End && !matches!(place, BatchCursor::Continued(_)) {
         page.next = BatchCursor::Continued(Bytes::new());

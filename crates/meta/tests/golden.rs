@@ -95,6 +95,35 @@ fn golden_meta_rows() {
     });
 }
 
+/// The workflows that a running batch job has found.
+#[test]
+fn golden_meta_batch_seen() {
+    let mut meta = Meta::default();
+    let name = BatchName { namespace: NamespaceId(Uuid::from_u128(2)), job_id: "job".into() };
+    let signal = api::start_batch_operation_request::Operation::SignalOperation(Default::default());
+    let request =
+        Box::new(api::StartBatchOperationRequest { operation: Some(signal), ..Default::default() });
+    let order = BatchOrder { id: Uuid::from_u128(7 << 76), start_time: Time::ZERO, request };
+    let target = BatchTarget { workflow_id: "invoice".into(), run_id: String::new() };
+    let mut ops = meta.start_batch(name.clone(), order.clone(), 5).unwrap().ops;
+    for (version, pending) in [(0, vec![target.clone()]), (1, Vec::new())] {
+        let progress = BatchProgress { version, pending, ..Default::default() };
+        ops.extend(meta.record_batch_progress(&name, order.id, progress).unwrap().ops);
+    }
+    let rows: BTreeMap<_, _> = ops.into_iter().map(|(k, v)| (k, v.unwrap())).collect();
+    let at_cut = everspan_meta::rows_as_of_a_cut(Vec::new(), rows.clone().into_iter().collect());
+    assert_eq!(at_cut.len(), 1, "a restored job must find the workflow again");
+    let seen_row = rows.keys().next_back().unwrap().clone();
+    assert!(meta.stop_batch(Time::ZERO, &name).unwrap().ops.contains(&(seen_row, None)));
+    let rows: Rows = rows.iter().map(|(k, v)| (k.to_vec(), v.to_vec())).collect();
+    let (manifest_dir, version) = (env!("CARGO_MANIFEST_DIR"), rows[0].1[0]);
+    let sample = vec![order.fingerprint(&target)];
+    RecordKind { manifest_dir, name: "meta-batch-seen", version }.check(&sample, &rows, |rows| {
+        let rows: Vec<_> = rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
+        Meta::load(&rows).map(|meta| meta.snapshot().batches[&name].seen_workflows().collect())
+    });
+}
+
 /// A workflow rule.
 #[test]
 fn golden_meta_rules() {

@@ -7,7 +7,7 @@
 use std::{collections::HashSet, sync::Arc};
 
 use bytes::Bytes;
-use everspan_meta::{BatchCursor, BatchOrder, BatchTarget, Namespace, type_name};
+use everspan_meta::{BatchCursor, BatchJob, BatchOrder, BatchTarget, Namespace, type_name};
 use everspan_proto::{
     common::WorkflowExecution,
     workflow::WorkflowExecutionInfo,
@@ -18,7 +18,6 @@ use everspan_shard::Shards;
 use everspan_types::{Error, NamespaceId, Time, filter::quoted};
 use everspan_visibility::{AttributeType, PageToken, Query, Record};
 use tonic::{Code, Status};
-use uuid::Uuid;
 
 use super::{
     archived::is_deletion,
@@ -27,23 +26,8 @@ use super::{
     targets::{PAGE, TargetPage},
 };
 
-/// Most workflow IDs that a job remembers, at 16 bytes each.
+/// Most workflow IDs that a job remembers, at 8 bytes each.
 const SEEN_MAX: usize = 500_000;
-
-/// True if an operation is for a workflow, whichever run it is in. A job that began before protocol 14
-/// must keep its request IDs to its end. Only later jobs have IDs of version 7.
-pub(super) fn follows_chains(order: &BatchOrder) -> bool {
-    order.id.get_version_num() == 7
-        && matches!(
-            order.request.operation,
-            Some(
-                Operation::SignalOperation(_)
-                    | Operation::CancellationOperation(_)
-                    | Operation::TerminationOperation(_)
-                    | Operation::ResetOperation(_)
-            )
-        )
-}
 
 /// True for a deletion by filter that began under protocol 14. It counts runs, not workflows.
 pub(super) fn deletes_successors(order: &BatchOrder) -> bool {
@@ -143,14 +127,18 @@ pub(super) fn is_named_run(order: &BatchOrder, target: &BatchTarget) -> bool {
     batch::named(&order.request).iter().any(|given| given.run_id == target.run_id)
 }
 
-/// The workflows that this node has found for a job, so that it counts each once.
-#[derive(Debug, Default)]
-pub(super) struct SeenWorkflows(HashSet<Uuid>);
+/// The workflows that a job has found, so that it counts each once.
+#[derive(Debug)]
+pub(super) struct SeenWorkflows(HashSet<u64>);
 
 impl SeenWorkflows {
+    pub(super) fn of(job: &BatchJob) -> Self {
+        Self(job.seen_workflows().collect())
+    }
+
     /// Returns true if the workflow is new.
-    pub(super) fn insert(&mut self, target: &BatchTarget) -> bool {
-        let id = Uuid::new_v5(&Uuid::nil(), target.workflow_id.as_bytes());
+    pub(super) fn insert(&mut self, order: &BatchOrder, target: &BatchTarget) -> bool {
+        let id = order.fingerprint(target);
         if self.0.len() < SEEN_MAX { self.0.insert(id) } else { !self.0.contains(&id) }
     }
 }
@@ -244,7 +232,7 @@ pub(super) async fn find_continued(
         let follows = |next: &Record| next.first_run_id == run.first_run_id;
         if let Some(successor) = matching.iter().find(|next| follows(next)) {
             page.targets.push(target(successor));
-        } else if follows_chains(order)
+        } else if order.follows_chains()
             && open.iter().any(follows)
             && filter.matched_while_open(run)
         {

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::{
-    chains::{ChainEnds, delete_with_successors, deletes_successors, follows_chains, is_named_run},
+    chains::{ChainEnds, delete_with_successors, deletes_successors, is_named_run},
     job::AttemptOutcome,
     reset::reset,
     standalone::operate_on_standalone,
@@ -87,7 +87,7 @@ async fn attempt<R: Rpcs>(
         return rpcs.call(&call, &server).await.map(drop);
     };
     let (mut once, mut first_execution_run_id) = (request_id(order, target), String::new());
-    if follows_chains(order)
+    if order.follows_chains()
         && !matches!(operation, Operation::ResetOperation(_))
         && !is_named_run(order, target)
     {

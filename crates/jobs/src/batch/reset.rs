@@ -17,7 +17,7 @@ use everspan_types::{Time, reset_guard};
 use tonic::{Code, Status};
 
 use super::{
-    chains::{ChainEnds, follows_chains, is_named_run},
+    chains::{ChainEnds, is_named_run},
     operation::request_id,
 };
 
@@ -54,7 +54,7 @@ pub(super) async fn reset<R: Rpcs>(
         _ => Target::FirstWorkflowTask(()),
     });
     let mut once = request_id(order, target);
-    if follows_chains(order) && !is_named_run(order, target) {
+    if order.follows_chains() && !is_named_run(order, target) {
         let chain =
             ChainEnds::of(rpcs, server, &request.namespace, target).await.map_err(no_history)?;
         once = request_id(order, &chain.first(target));

@@ -36,17 +36,22 @@ pub fn rows_as_of_a_cut(
     older: Vec<(Bytes, Bytes)>,
     newer: Vec<(Bytes, Bytes)>,
 ) -> Vec<(Bytes, Bytes)> {
-    let is_progress = |(key, _): &(Bytes, Bytes)| key.first() == Some(&PROGRESS);
+    let is_progress = |(key, _): &(Bytes, Bytes)| job_of_progress(key).is_some();
     let mut rows: BTreeMap<Bytes, Bytes> = newer.into_iter().filter(|r| !is_progress(r)).collect();
     super::concurrency::recount_newer(&older, &mut rows);
     for (key, value) in older.into_iter().filter(is_progress) {
         // The job may have been removed since.
-        let order = [&[ORDER], &key[1..]].concat();
+        let order = [&[ORDER], job_of_progress(&key).unwrap_or_default()].concat();
         if rows.contains_key(order.as_slice()) {
             rows.insert(key, value);
         }
     }
     rows.into_iter().collect()
+}
+
+/// The job's name in the key of a row that says how far a batch operation is.
+fn job_of_progress(key: &[u8]) -> Option<&[u8]> {
+    key.strip_prefix(&[PROGRESS]).or_else(|| super::batch_seen::job_in(key))
 }
 
 /// True if backups include a row.

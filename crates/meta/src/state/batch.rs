@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Meta, VERSION};
+use crate::shared_map::SharedMap;
 
 /// Most jobs in all namespaces, including ended ones.
 const JOBS_MAX: usize = 10_000;
@@ -112,9 +113,16 @@ pub struct BatchJob {
     pub progress: Arc<BatchProgress>,
     /// The authenticated caller that started the job. It has a row of its own.
     pub creator: Option<Arc<Principal>>,
+    /// See [`Self::seen_workflows`]. By the number of their row.
+    pub(super) seen: SharedMap<u32, Vec<u64>>,
 }
 
 impl BatchJob {
+    fn new(order: BatchOrder) -> Self {
+        let (order, seen) = (Arc::new(order), SharedMap::default());
+        Self { order, progress: Arc::default(), creator: None, seen }
+    }
+
     /// True if the job is running.
     #[must_use]
     pub fn is_running(&self) -> bool {
@@ -144,8 +152,7 @@ impl Meta {
     /// Loads the row of an order.
     pub(crate) fn load_batch_order(&mut self, value: &[u8]) -> Result<(), EnvelopeError> {
         let (name, order): (BatchName, BatchOrder) = decode(VERSION, value)?;
-        let job = BatchJob { order: Arc::new(order), progress: Arc::default(), creator: None };
-        self.snapshot.batches.insert(name, job);
+        self.snapshot.batches.insert(name, BatchJob::new(order));
         Ok(())
     }
 
@@ -173,6 +180,11 @@ impl Meta {
 
     fn put_batch_progress(&mut self, name: &BatchName, new: BatchProgress, batch: &mut Batch) {
         batch.put(row(PROGRESS, name), encode(VERSION, &(name, &new)));
+        if new.state == BatchState::Running {
+            self.add_batch_seen(name, &new.pending, batch);
+        } else {
+            self.forget_batch_seen(name, batch);
+        }
         if let Some(job) = self.snapshot.batches.get_mut(name) {
             job.progress = Arc::new(new);
         }
@@ -225,8 +237,7 @@ impl Meta {
         }
         let mut batch = Batch::default();
         batch.put(row(ORDER, &name), encode(VERSION, &(&name, &order)));
-        let job = BatchJob { order: Arc::new(order), progress: Arc::default(), creator: None };
-        self.snapshot.batches.insert(name, job);
+        self.snapshot.batches.insert(name, BatchJob::new(order));
         Ok(batch)
     }
 
@@ -312,6 +323,7 @@ impl Meta {
     }
 
     fn forget_batch(&mut self, name: &BatchName, batch: &mut Batch) {
+        self.forget_batch_seen(name, batch);
         if self.snapshot.batches.remove(name).is_some_and(|job| job.creator.is_some()) {
             batch.delete(creator_row(name));
         }

@@ -1,0 +1,97 @@
+//! The workflows that a running batch job has found, so that the next leader does not count them again. Each page of
+//! its list gives a row, in the same change as the job's progress. Since [`everspan_types::wire::REQUEST_INDEX`].
+
+use everspan_proto::workflowservice::start_batch_operation_request::Operation;
+use everspan_storage::Batch;
+use everspan_types::{EnvelopeError, decode, encode};
+use uuid::Uuid;
+
+use super::{
+    Meta, VERSION,
+    batch::{BatchJob, BatchName, BatchOrder, BatchTarget},
+};
+
+/// First bytes of the keys. The page's number and the job's name follow.
+pub(super) const SEEN: &[u8] = b"zw";
+/// Most rows of a job, at up to 100 workflows and 1 kB each.
+const PAGES_MAX: usize = 1_000;
+
+fn row(name: &BatchName, page: u32) -> Vec<u8> {
+    [SEEN, &page.to_be_bytes(), name.namespace.0.as_bytes(), name.job_id.as_bytes()].concat()
+}
+
+/// The job's name in a key. None for other rows.
+pub(super) fn job_in(key: &[u8]) -> Option<&[u8]> {
+    key.strip_prefix(SEEN)?.get(size_of::<u32>()..)
+}
+
+impl BatchOrder {
+    /// True if the operation is for a workflow, whichever run it is in. A job that began before protocol 14 must keep
+    /// its request IDs to its end. Only later jobs have IDs of version 7.
+    #[must_use]
+    pub fn follows_chains(&self) -> bool {
+        self.id.get_version_num() == 7
+            && matches!(
+                self.request.operation,
+                Some(
+                    Operation::SignalOperation(_)
+                        | Operation::CancellationOperation(_)
+                        | Operation::TerminationOperation(_)
+                        | Operation::ResetOperation(_)
+                )
+            )
+    }
+
+    /// A short name for a workflow ID within this job. Stored: never changes.
+    #[must_use]
+    pub fn fingerprint(&self, target: &BatchTarget) -> u64 {
+        let (high, low) = Uuid::new_v5(&self.id, target.workflow_id.as_bytes()).as_u64_pair();
+        high ^ low
+    }
+}
+
+impl BatchJob {
+    /// The fingerprints of the workflows that it has found.
+    pub fn seen_workflows(&self) -> impl Iterator<Item = u64> {
+        let pending = self.progress.pending.iter().map(|target| self.order.fingerprint(target));
+        self.seen.values().flatten().copied().chain(pending)
+    }
+}
+
+impl Meta {
+    /// Loads a row. That of the job's order comes first.
+    pub(super) fn load_batch_seen(&mut self, value: &[u8]) -> Result<(), EnvelopeError> {
+        let (name, page, seen): (BatchName, u32, Vec<u64>) = decode(VERSION, value)?;
+        if let Some(job) = self.snapshot.batches.get_mut(&name) {
+            job.seen.insert(page, seen);
+        }
+        Ok(())
+    }
+
+    /// Records those of `pending` that the job's stored progress lacks.
+    pub(super) fn add_batch_seen(
+        &mut self,
+        name: &BatchName,
+        pending: &[BatchTarget],
+        batch: &mut Batch,
+    ) {
+        let Some(job) = self.snapshot.batches.get_mut(name) else { return };
+        if !job.order.follows_chains() || job.seen.len() >= PAGES_MAX {
+            return;
+        }
+        let new = pending.iter().filter(|target| !job.progress.pending.contains(target));
+        let new: Vec<u64> = new.map(|target| job.order.fingerprint(target)).collect();
+        if !new.is_empty() {
+            let page = job.seen.len() as u32;
+            batch.put(row(name, page), encode(VERSION, &(name, page, &new)));
+            job.seen.insert(page, new);
+        }
+    }
+
+    pub(super) fn forget_batch_seen(&mut self, name: &BatchName, batch: &mut Batch) {
+        let Some(job) = self.snapshot.batches.get_mut(name) else { return };
+        for page in std::mem::take(&mut job.seen).keys() {
+            batch.delete(row(name, *page));
+        }
+    }
+}
