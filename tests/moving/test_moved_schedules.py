@@ -571,3 +571,24 @@ async def test_the_plan_names_what_may_run_twice(move: Move) -> None:
     assert plan["closed_left"] == 1
     await move.new.create_schedule(zone, Schedule(action, ScheduleSpec()))
     assert (await move.run("--plan", "--strict", "--closed", fails=True))["closed_left"] == 0
+
+
+@from_temporal
+async def test_a_schedule_keeps_its_times_in_the_repeated_hour(move: Move) -> None:
+    action = ScheduleActionStartWorkflow(Tick.run, id="tick", task_queue="ticks")
+    zones = ["Europe/Berlin", "Europe/London", "Australia/Sydney", "America/New_York"]
+    for zone in zones:
+        spec = ScheduleSpec(cron_expressions=["0,30 1-3 * * SUN"], time_zone_name=zone)
+        await move.old.create_schedule(zone, Schedule(action, spec))
+
+    async def is_listed() -> bool:
+        return len([one async for one in await move.old.list_schedules()]) == len(zones)
+
+    await eventually(is_listed, "all in the list")
+    await move.run()
+    year = {"start_time": datetime(2035, 1, 1), "end_time": datetime(2036, 1, 1)}
+    for zone in zones:
+        call = ListScheduleMatchingTimesRequest(namespace=move.namespace, schedule_id=zone, **year)
+        before = await move.old.workflow_service.list_schedule_matching_times(call)
+        after = await move.new.workflow_service.list_schedule_matching_times(call)
+        assert len(before.start_time) > 300 and after == before, zone

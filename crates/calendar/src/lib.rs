@@ -33,5 +33,8 @@ mod spec;
 mod zone;
 
 pub use cron::{Cron, Error, InvalidCron, backoff, validate};
-pub use spec::{DueTime, Error as SpecError, SEARCH_MAX, Spec, TooManyExcluded, fill_defaults};
+pub use spec::{
+    DueTime, Error as SpecError, SEARCH_MAX, Spec, TooManyExcluded, exclude_first_pass,
+    fill_defaults,
+};
 pub use zone::Zone;

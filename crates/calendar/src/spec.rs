@@ -25,6 +25,9 @@ const PARTS_MAX: usize = 100;
 /// Most ranges in one field of a calendar.
 const RANGES_MAX: usize = 100;
 
+/// The comment of an exclusion that stands for the times of [`Spec::next_extra_repetition`]. Stored: never changes.
+const FIRST_PASS: &str = "everspan: the first pass of a repeated hour";
+
 const SECOND: i64 = 1_000_000_000;
 const SECOND_U64: u64 = 1_000_000_000;
 
@@ -40,6 +43,7 @@ pub struct Spec {
     start: i64,
     end: Option<i64>,
     jitter_ms: u64,
+    skips_first_pass: bool,
 }
 
 /// A time at which a schedule is due.
@@ -97,6 +101,10 @@ impl Spec {
             start: canonical.start_time.as_ref().map_or(0, unix).max(0),
             end: canonical.end_time.as_ref().map(unix),
             jitter_ms: u64::try_from(nanos(canonical.jitter.as_ref()) / 1_000_000).unwrap_or(0),
+            skips_first_pass: canonical
+                .exclude_structured_calendar
+                .iter()
+                .any(|c| c.comment == FIRST_PASS),
             canonical,
         })
     }
@@ -159,7 +167,13 @@ impl Spec {
 
     /// The first time after `unix` of any calendar or interval, even if it is excluded.
     fn following(&self, unix: i64) -> Option<i64> {
-        let calendars = self.calendars.iter().filter_map(|calendar| calendar.next(unix));
+        let calendars = self.calendars.iter().filter_map(|calendar| {
+            if self.skips_first_pass {
+                calendar.next_without_first_pass(unix)
+            } else {
+                calendar.next(unix)
+            }
+        });
         let intervals = self.intervals.iter().map(|&(interval, phase)| {
             let count = (unix - phase) / interval + 1;
             count.saturating_mul(interval).saturating_add(phase)
@@ -337,6 +351,28 @@ fn zone(spec: &ScheduleSpec) -> Result<Zone, Error> {
             Error(format!("unknown time zone {name}"))
         }
     })
+}
+
+/// Makes a spec keep the times that it has on a Temporal server, if [`Spec::next_extra_repetition`] finds one.
+///
+/// No calendar can tell the two passes of an hour apart, so a comment marks the exclusion. Other servers take it for a day
+/// in the past.
+pub fn exclude_first_pass(spec: &mut ScheduleSpec, now: Time) {
+    if Spec::compile(spec)
+        .is_ok_and(|own| !own.skips_first_pass && own.next_extra_repetition(now).is_some())
+    {
+        let only = |start| vec![Range { start, end: start, step: 1 }];
+        spec.exclude_structured_calendar.push(StructuredCalendarSpec {
+            second: only(0),
+            minute: only(0),
+            hour: only(0),
+            day_of_month: only(1),
+            month: only(1),
+            year: only(2000),
+            day_of_week: only(6),
+            comment: FIRST_PASS.to_owned(),
+        });
+    }
 }
 
 /// Writes the defaults into the ranges of a spec, as in a schedule's description.

@@ -80,6 +80,21 @@ impl Calendar {
         })
     }
 
+    /// Like [`Self::next`], without the times of [`Self::next_extra_repetition`].
+    pub(super) fn next_without_first_pass(&self, mut unix: i64) -> Option<i64> {
+        let zone = &self.zone;
+        loop {
+            let next = self.next(unix)?;
+            let repeats_it = |at: &i64| {
+                zone.offset(*at) >= 0 && at - next <= zone.offset(next) - zone.offset(*at)
+            };
+            match zone.next_change(next).filter(repeats_it) {
+                Some(at) => unix = at - 1,
+                None => return Some(next),
+            }
+        }
+    }
+
     /// The first second after `unix` that matches, up to the end of [`YEAR_MAX`].
     pub(super) fn next(&self, unix: i64) -> Option<i64> {
         if self.month == 0 || self.day_of_month == 0 || self.day_of_week == 0 {

@@ -74,13 +74,13 @@ impl Migration {
         Ok(held)
     }
 
-    /// Warns if a schedule acts once on the old server when daylight saving time ends, and twice here.
+    /// Warns if a schedule needs an exclusion to act only once when daylight saving time ends.
     async fn repetition_warning(&self, id: &str) -> Option<ScheduleReport> {
         let spec = self.old_schedules().describe(id).await.ok()??.schedule?.spec?;
         let at = Spec::compile(&spec).ok()?.next_extra_repetition(now())?.to_proto();
         let reason = format!(
-            "unlike the old server, the new one acts twice in the hour that the clocks repeat, next at {at}: \
-             choose another hour or UTC if it must not"
+            "its spec gets an exclusion, so that it still acts once in the hour that the clocks repeat, next at {at}: \
+             keep that exclusion when you update the spec"
         );
         (!self.from.is_everspan().await)
             .then(|| ScheduleReport { schedule_id: id.to_owned(), reason })

@@ -53,7 +53,8 @@ impl Schedules<'_> {
                 false => self.renew_scheduler(id).await?,
             };
             let shown = self.describe(id).await?.ok_or_else(|| self.deleted())?;
-            let described = described(shown, format!("{source}-{id}"), now());
+            let described =
+                described(self.with_own_times(shown).await, format!("{source}-{id}"), now());
             match run {
                 Some(run) if !is_plan => {
                     held_run = run.run_id;
@@ -69,6 +70,18 @@ impl Schedules<'_> {
         let (stage, source) = (ScheduleStage::Copied, source.to_owned());
         reading.snapshot.import = Some(ScheduleImport { stage, source, held_run });
         Ok(reading)
+    }
+
+    /// Adapts a description, so that its spec has the same times on an Everspan as on this server.
+    pub(super) async fn with_own_times(
+        &self,
+        shown: api::DescribeScheduleResponse,
+    ) -> api::DescribeScheduleResponse {
+        let mut adapted = shown.clone();
+        if let Some(spec) = adapted.schedule.as_mut().and_then(|schedule| schedule.spec.as_mut()) {
+            everspan_calendar::exclude_first_pass(spec, now());
+        }
+        if adapted == shown || self.remote.is_everspan().await { shown } else { adapted }
     }
 
     /// The results of earlier workflows that the next one receives, as far as the recent actions show them.

@@ -123,6 +123,7 @@ impl Migration {
             if !has_moved(&original) {
                 return Err(self.unpaused());
             }
+            let original = self.old_schedules().with_own_times(original).await;
             if let Some(updated) = with_update(copy, original) {
                 new.put(id, updated, ScheduleStage::Ready).await?;
             }
