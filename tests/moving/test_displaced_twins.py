@@ -6,6 +6,7 @@ import asyncio
 import threading
 from contextlib import suppress
 
+from test_files import everspan
 from test_moved_schedules import Move, always_from_both, move, quickly_from_both, temporal  # noqa: F401
 from test_moving import workers
 from test_twins import finish, signal_with_start
@@ -42,8 +43,19 @@ async def test_its_signal_reaches_the_run_that_went_back(move: Move) -> None:  #
 
 
 @quickly_from_both
-async def test_two_undos_at_once_reset_once(move: Move) -> None:  # noqa: F811
+async def test_two_undos_at_a_quota_reset_once(move: Move) -> None:  # noqa: F811
     await move_an_order(move)
+    await move.new.start_workflow("Other", id="other", task_queue="nobody")
+    everspan(
+        "limits",
+        "set",
+        "--address",
+        move.pair.new.address,
+        "--namespace",
+        move.namespace,
+        "--open",
+        "1",
+    )
     calls, both = [], threading.Barrier(2, timeout=2)
 
     def wait_for_the_other(rpc: str, _: bytes) -> None:

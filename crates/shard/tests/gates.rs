@@ -5,10 +5,12 @@
 use std::sync::Arc;
 
 use everspan_execution::{
+    OrphanedAttempt,
     gate::{
         Declaration, GateCall, GateId, PermitId, PermitIntent, PermitOwner, PlacePart, PlaceRequest,
     },
     message::{Body, Message},
+    state::permits::Permit,
 };
 use everspan_shard::{
     BusiestQuery, GateQuery, GateReport, Letter, Outcome, Shard, ShardMap, TransferStep,
@@ -544,4 +546,43 @@ fn golden_rosters() {
     kind("permit-declarations").check(&messages, &rows, |rows| {
         rows.iter().map(|(_, raw)| Message::from_bytes(raw)).collect::<Result<Vec<_>, _>>()
     });
+}
+
+#[test]
+fn golden_an_orphan_moves_with_its_slot_and_expires() {
+    let (PermitId { run_id, number }, until) = (permit(1), Time::from_millis(2_000_000));
+    let orphan = OrphanedAttempt {
+        namespace: NAMESPACE,
+        workflow_id: "order".into(),
+        run_id,
+        scheduled_event_id: 1,
+        activity_id: "mail".into(),
+        attempt: 2,
+        permits: vec![Permit { gate: gate("a"), number, request: None }],
+        until,
+        deadline: Time::from_millis(3_000_000),
+    };
+    let (mut one, mut out) = (Gated::with_places(1), Outcome::default());
+    one.shard.gates.put_orphan(&orphan, &mut out.batch);
+    one.commit(out);
+    let kind = RecordKind {
+        manifest_dir: env!("CARGO_MANIFEST_DIR"),
+        name: "orphaned-attempt",
+        version: 1,
+    };
+    kind.check(&orphan, &one.rows(b'g'), |rows| everspan_types::decode(1, &rows[0].1));
+
+    let mut two = Gated::new(2, &ShardMap::founded(1));
+    one.give(&mut two, Slots::ALL);
+    assert!(one.shard.expire_orphans(until).unwrap().is_none());
+    let grant = Message::grant(NAMESPACE, "order", gate("a"), permit(1));
+    assert!(two.shard.receive_without_run(&grant).batch.is_empty());
+    assert!(two.shard.expire_orphans(NOW).unwrap().unwrap().outcome.is_none());
+    let ops = two.shard.expire_orphans(until).unwrap().unwrap().outcome.unwrap().batch.ops;
+    assert!(ops.contains(&(two.rows(b'g').remove(0).0.into(), None)));
+    let (_, letter) = ops.into_iter().find(|(key, _)| key.starts_with(b"o")).unwrap();
+    let Ok(Letter::Message(sent)) = Letter::from_bytes(&letter.unwrap()) else {
+        panic!("no message")
+    };
+    assert_eq!(sent.body, Body::ToGate { gate: gate("a"), call: GateCall::Release(permit(1)) });
 }

@@ -40,7 +40,8 @@ impl Gates {
         self.next_orphan.get_or_insert(Bytes::from_static(ORPHANS));
     }
 
-    pub(crate) fn put_orphan(&mut self, orphan: &OrphanedAttempt, batch: &mut Batch) {
+    /// Stores an attempt until its reply or its timeout.
+    pub fn put_orphan(&mut self, orphan: &OrphanedAttempt, batch: &mut Batch) {
         batch.put(key_of(orphan), gate::encode(orphan));
         self.expect_orphans();
     }
@@ -107,7 +108,10 @@ impl Shard {
     }
 
     /// Ends those of the next orphans that have timed out, or whose limits are gone. Returns none if there are no orphans.
-    pub(crate) fn expire_orphans(&mut self, now: Time) -> Result<Option<ScanStep>> {
+    ///
+    /// # Errors
+    /// If rows cannot be read.
+    pub fn expire_orphans(&mut self, now: Time) -> Result<Option<ScanStep>> {
         let Some(start) = self.gates.next_orphan.clone() else { return Ok(None) };
         let part = self.table.rows_part(&start, &keys::past(ORPHANS), ROWS_AT_ONCE)?;
         let orphans: Vec<OrphanedAttempt> =
