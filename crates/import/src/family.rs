@@ -94,7 +94,7 @@ impl Source<'_> {
     }
 
     /// The latest run of a child.
-    async fn child(
+    pub(crate) async fn child(
         &self,
         parent: &Member,
         pending: &PendingChildExecutionInfo,

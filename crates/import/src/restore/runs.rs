@@ -16,7 +16,7 @@ use crate::{
     error::{Error, Result, found},
     histories::HistoryReader,
     obstacles,
-    source::Member,
+    source::{Member, execution},
     steps::SourceStatus,
     task_queues::{self, UsedQueues},
 };
@@ -168,6 +168,27 @@ impl Copying<'_> {
                 report.warn(ReportItem::workflow(run, reason));
             }
         });
+        self.report_distant_relatives(&member).await
+    }
+
+    /// Names the relatives of an open run that are not in its namespace.
+    async fn report_distant_relatives(&self, member: &Member) -> Result<()> {
+        let run = &member.execution;
+        let of_parent = member.info().map_or("", |info| info.parent_namespace_id.as_str());
+        if !of_parent.is_empty() && of_parent != self.old_id.to_string() {
+            let reason = "its parent is in another namespace, and does not get the copy's result";
+            self.record(|report| report.warn(ReportItem::workflow(run, reason)));
+        }
+        for child in &member.description.pending_children {
+            if !child.run_id.is_empty() && self.from.child(member, child).await?.is_none() {
+                let reason = format!(
+                    "it is in another namespace or deleted, so the copy of its parent {:?} sees it as terminated",
+                    run.workflow_id
+                );
+                let child = execution(&child.workflow_id, &child.run_id);
+                self.record(|report| report.leave_out(ReportItem::workflow(&child, reason)));
+            }
+        }
         Ok(())
     }
 
