@@ -106,3 +106,14 @@ async def test_the_worker_needs_the_role(guarded: Guarded, make) -> None:
     failed = (await events(near.handle))[3].workflow_task_failed_event_attributes
     assert "orders" in failed.failure.message
     assert not [name for name in await kinds(near.handle) if "INITIATED" in name]
+
+
+async def test_the_history_names_a_missing_namespace(guarded: Guarded) -> None:
+    _, admin = await pair(guarded)
+    await admin.start()
+    with raises_status(RPCStatusCode.INVALID_ARGUMENT):
+        await admin.decide(
+            command("request_cancel_external_workflow_execution", namespace="nope", workflow_id="w")
+        )
+    failed = (await events(admin.handle))[3].workflow_task_failed_event_attributes
+    assert "nope" in failed.failure.message

@@ -46,18 +46,17 @@ impl Frontend {
             return Ok(CommandTarget::Own);
         }
         let snapshot = self.meta().snapshot();
-        // Only a worker that may see the namespace learns that it is missing.
-        if who.may(Needs::ReadOrWorker, Some(name.as_str())) {
-            snapshot.namespace(name)?;
-        }
         let (reason, target) = if !self.limits().cross_namespace_commands {
+            // Only a worker that may see the namespace learns that it is missing.
+            if who.may(Needs::ReadOrWorker, Some(name.as_str())) {
+                snapshot.namespace(name)?;
+            }
             (CROSS_NAMESPACE_OFF.to_owned(), CommandTarget::Refused)
         } else if let Err(error) = who.check(Needs::Write, Some(name.as_str())) {
             (error.to_string(), CommandTarget::Denied(error))
         } else {
-            let namespace = snapshot.namespace(name)?;
-            match namespace.check(is_start) {
-                Ok(()) => return Ok(CommandTarget::Foreign(namespace)),
+            match snapshot.namespace(name).and_then(|found| found.check(is_start).map(|()| found)) {
+                Ok(namespace) => return Ok(CommandTarget::Foreign(namespace)),
                 Err(error) => (error.to_string(), CommandTarget::Refused),
             }
         };
