@@ -53,7 +53,8 @@ pub enum Error {
     /// The identity file is damaged.
     #[error(
         "the data directory {} is damaged: {IDENTITY} is not readable: {reason}; \
-         restore the directory from a backup",
+         in a cluster, move the directory away, and the node copies its data from the others. \
+         Otherwise restore the directory from a backup",
         dir.display()
     )]
     Damaged { dir: PathBuf, reason: String },
