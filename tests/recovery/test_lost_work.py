@@ -18,6 +18,7 @@ from temporalio.client import (
     ScheduleActionStartWorkflow,
     ScheduleSpec,
     WorkflowFailureError,
+    WorkflowHandle,
 )
 from temporalio.service import RPCError
 
@@ -44,6 +45,20 @@ pytestmark = [pytest.mark.everspan, pytest.mark.overlap(sites=own_sites)]
 def erase(site: Site, workflow_id: str) -> None:
     done = site.command("workflow", "erase", "-w", workflow_id, "-y")
     assert done.returncode == 0, done.stderr
+
+
+async def namer(client: Client, name: str) -> tuple[WorkflowHandle, str]:
+    """Starts a parent, and waits for the ID of its child."""
+    parent = await client.start_workflow(
+        Namer.run, id=name, task_queue=QUEUE, task_timeout=timedelta(seconds=2)
+    )
+
+    async def started() -> list[str]:
+        pending = (await parent.describe()).raw_description.pending_children
+        return [child.workflow_id for child in pending if child.run_id]
+
+    [child] = await eventually(started)
+    return parent, child
 
 
 async def test_a_restore_to_an_earlier_moment(sites: Sites) -> None:
@@ -90,15 +105,7 @@ async def test_a_namespace_keeps_its_free_run_ids_and_its_erasures(sites: Sites)
     client, children = await Client.connect(east.address), {}
     async with working(client, QUEUE, WORKFLOWS):
         for name in ("whole", "childless"):
-            parent = await client.start_workflow(
-                Namer.run, id=name, task_queue=QUEUE, task_timeout=timedelta(seconds=2)
-            )
-
-            async def started(parent=parent) -> list[str]:
-                pending = (await parent.describe()).raw_description.pending_children
-                return [child.workflow_id for child in pending if child.run_id]
-
-            [children[name]] = await eventually(started)
+            _, children[name] = await namer(client, name)
     moment, files = (await await_shipped(east.members[0]))["manifest"], sites.directory / "files"
     east.does("cluster", "backup", "--to", str(files))
     erase(east, children["childless"])
@@ -130,6 +137,28 @@ async def test_a_namespace_keeps_its_free_run_ids_and_its_erasures(sites: Sites)
             assert await back.get_workflow_handle("whole").result() == ["end"]
             with pytest.raises(WorkflowFailureError):
                 await back.get_workflow_handle("childless").result()
+
+
+async def test_a_namespace_keeps_the_run_ids_that_a_replay_needs(sites: Sites) -> None:
+    [east] = await primary_with_standbys(sites)
+    client, files = await Client.connect(east.address), str(sites.directory / "files")
+    async with working(client, QUEUE, WORKFLOWS):
+        parent, child = await namer(client, "namer")
+    east.does("cluster", "backup", "--to", files)
+    await parent.terminate()
+    old = {run.run_id async for run in client.list_workflows()}
+    words = ["cluster", "restore", "--from", files, "--scratch-dir", str(sites.directory)]
+    words += ["-n", "default", "--as"]
+    assert f"RunId IN ('{parent.result_run_id}')" in east.refuses(*words, "back")
+    assert east.does(*words, "renamed", "--new-run-ids")["open_workflows"] == 3
+
+    assert east.command("workflow", "delete", "-w", "namer").returncode == 0
+    east.does(*words, "back")
+    back = await Client.connect(east.address, namespace="back")
+    assert {run.run_id async for run in back.list_workflows()} & old == {parent.result_run_id}
+    await back.get_workflow_handle(child).signal(Listener.hear, "end")
+    async with working(back, QUEUE, WORKFLOWS), asyncio.timeout(60):
+        assert await back.get_workflow_handle("namer").result() == ["end"]
 
 
 async def test_a_worker_outlives_the_restore_of_its_namespace(sites: Sites) -> None:

@@ -12,6 +12,7 @@
 mod claim;
 mod concurrency;
 mod messages;
+mod needed_ids;
 mod rename;
 mod report;
 mod run_ids;
@@ -20,7 +21,7 @@ mod schedules;
 mod selection;
 mod settings;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use everspan_admin_api::ImportOrder;
 use everspan_client::connect::Access;
@@ -29,11 +30,13 @@ use everspan_proto::{enums::TaskQueueType, workflowservice as api};
 use everspan_types::{NamespaceId, Time};
 use parking_lot::Mutex;
 
+use self::{
+    claim::KeptIds, messages::Transit, rename::Renaming, run_ids::RunIdSurvey, selection::Selected,
+};
 pub use self::{
     claim::RestoreOrder,
     report::{NamespaceReport, ReportItem, RestoreStage},
 };
-use self::{messages::Transit, rename::Renaming, run_ids::RunIdSurvey, selection::Selected};
 use crate::{
     error::{Error, Result, found},
     lists,
@@ -97,7 +100,7 @@ impl NamespaceRestore {
             stage: RestoreStage::Done,
             was_done_before: true,
             left_out_count: claim.left_out,
-            keeps_run_ids: claim.keeps_run_ids,
+            keeps_run_ids: claim.kept_ids == KeptIds::All,
             ..NamespaceReport::of(&self.order)
         }))
     }
@@ -130,13 +133,30 @@ impl NamespaceRestore {
         let selected = Selected::find(from, &order.query).await?;
         let old_id = namespace_id(&original)?;
         let survey = RunIdSurvey::take(from, &self.to, old_id, &selected).await?;
-        let claim = claim::take(&self.to, order, &original, !survey.has_taken_ids).await?;
+        let earlier = claim::find(&self.to, order).await?;
+        let kept_ids = match earlier {
+            Some(claim) => claim.kept_ids,
+            None if order.wants_new_run_ids => KeptIds::None,
+            None if survey.has_taken_ids => KeptIds::Needed,
+            None => KeptIds::All,
+        };
+        let needed = match kept_ids {
+            KeptIds::Needed => needed_ids::find(from, &selected, &survey).await?,
+            KeptIds::All | KeptIds::None => BTreeSet::new(),
+        };
+        if earlier.is_none() {
+            needed_ids::check_free(&self.to, old_id, &needed).await?;
+        }
+        let claim = claim::take(&self.to, order, &original, kept_ids).await?;
+        if claim.kept_ids != kept_ids {
+            return Err(Error::Invalid("another command has just begun this restore".into()));
+        }
         let retention = original.config.as_ref().and_then(|c| c.workflow_execution_retention_ttl);
         let retention = retention.map_or(0, |ttl| ttl.seconds.unsigned_abs());
         let copying = Copying {
             from,
             to: self.target(),
-            renaming: Renaming::new(&order.namespace, &order.new_name, claim),
+            renaming: Renaming::new(&order.namespace, &order.new_name, claim, needed),
             old_id,
             transit: Transit::of(transit, old_id),
             moment: order.moment,
@@ -147,7 +167,7 @@ impl NamespaceRestore {
             report: Mutex::new(NamespaceReport {
                 relatives: selected.relatives(),
                 erased_runs: survey.erased.len() as u64,
-                keeps_run_ids: claim.keeps_run_ids,
+                keeps_run_ids: claim.kept_ids == KeptIds::All,
                 ..NamespaceReport::of(order)
             }),
             erased: survey.erased,

@@ -12,8 +12,27 @@ use crate::{
 
 /// Key of the record in the namespace's data.
 const KEY: &str = "everspan.restore";
-/// Key of the entry that says whether the runs have kept their IDs.
+/// Key of the entry that says which runs have kept their IDs.
 const KEEPS_RUN_IDS: &str = "everspan.restore.keeps_run_ids";
+
+/// Which runs keep their IDs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeptIds {
+    All,
+    /// Those that a replay needs.
+    Needed,
+    None,
+}
+
+impl KeptIds {
+    fn entry(self) -> &'static str {
+        match self {
+            Self::All => "true",
+            Self::Needed => "needed",
+            Self::None => "false",
+        }
+    }
+}
 
 /// What the user wants restored.
 #[derive(Clone, Debug)]
@@ -26,6 +45,8 @@ pub struct RestoreOrder {
     /// Identifies the backup and its moment.
     pub backup_id: String,
     pub moment: Time,
+    /// True if all runs get new IDs, even if a replay then fails.
+    pub wants_new_run_ids: bool,
 }
 
 impl RestoreOrder {
@@ -82,7 +103,7 @@ pub(super) struct Claim {
     pub(super) stage: RestoreStage,
     /// Known once the restore is done.
     pub(super) left_out: u64,
-    pub(super) keeps_run_ids: bool,
+    pub(super) kept_ids: KeptIds,
 }
 
 /// The new namespace; none if the name is free.
@@ -104,8 +125,10 @@ pub(super) async fn find(to: &Remote, order: &RestoreOrder) -> Result<Option<Cla
     if record == order.record(*stage, *left_out) {
         let id = namespace_id(&existing)?;
         let entry = existing.namespace_info.as_ref().and_then(|info| info.data.get(KEEPS_RUN_IDS));
-        let keeps_run_ids = entry.is_some_and(|text| text == "true");
-        return Ok(Some(Claim { id, stage: *stage, left_out: *left_out, keeps_run_ids }));
+        let is_named = |kept: &KeptIds| entry.is_some_and(|text| text == kept.entry());
+        let kept_ids =
+            [KeptIds::All, KeptIds::Needed].into_iter().find(is_named).unwrap_or(KeptIds::None);
+        return Ok(Some(Claim { id, stage: *stage, left_out: *left_out, kept_ids }));
     }
     let selected =
         if query.is_empty() { String::new() } else { format!(" with the query {query}") };
@@ -124,14 +147,14 @@ pub(super) async fn take(
     to: &Remote,
     order: &RestoreOrder,
     original: &api::DescribeNamespaceResponse,
-    keeps_run_ids: bool,
+    kept_ids: KeptIds,
 ) -> Result<Claim> {
     if let Some(claim) = find(to, order).await? {
         return Ok(claim);
     }
     let mut info = original.namespace_info.clone().unwrap_or_default();
     info.data.extend([order.record(RestoreStage::Copying, 0).entry()]);
-    info.data.insert(KEEPS_RUN_IDS.to_owned(), keeps_run_ids.to_string());
+    info.data.insert(KEEPS_RUN_IDS.to_owned(), kept_ids.entry().to_owned());
     let config = original.config.as_ref();
     let request = api::RegisterNamespaceRequest {
         namespace: order.new_name.clone(),

@@ -6,6 +6,8 @@
 // Events still carry deprecated fields.
 #![allow(deprecated)]
 
+use std::collections::BTreeSet;
+
 use everspan_proto::{
     common::{Link, WorkflowExecution, link::Variant},
     failure::{Failure, failure::FailureInfo},
@@ -15,7 +17,7 @@ use everspan_proto::{
 use everspan_types::NamespaceId;
 use uuid::{Builder, Uuid};
 
-use super::claim::Claim;
+use super::claim::{Claim, KeptIds};
 
 /// The mapping from one namespace to its restored copy.
 #[derive(Clone, Debug)]
@@ -24,17 +26,33 @@ pub(super) struct Renaming {
     new_name: String,
     new_id: NamespaceId,
     keeps_run_ids: bool,
+    /// These stay in any case.
+    needed: BTreeSet<Uuid>,
 }
 
 impl Renaming {
-    pub(super) fn new(old_name: &str, new_name: &str, claim: Claim) -> Self {
-        let Claim { id: new_id, keeps_run_ids, .. } = claim;
-        Self { old_name: old_name.to_owned(), new_name: new_name.to_owned(), new_id, keeps_run_ids }
+    pub(super) fn new(
+        old_name: &str,
+        new_name: &str,
+        claim: Claim,
+        needed: BTreeSet<Uuid>,
+    ) -> Self {
+        let (new_id, keeps_run_ids) = (claim.id, claim.kept_ids == KeptIds::All);
+        Self {
+            old_name: old_name.to_owned(),
+            new_name: new_name.to_owned(),
+            new_id,
+            keeps_run_ids,
+            needed,
+        }
     }
 
     /// Replaces a run ID, unless it is empty or malformed. The new one has the same time, which keeps rows in order.
     pub(super) fn run_id(&self, id: &mut String) {
-        let (Ok(old), false) = (Uuid::parse_str(id), self.keeps_run_ids) else { return };
+        let Ok(old) = Uuid::parse_str(id) else { return };
+        if self.keeps_run_ids || self.needed.contains(&old) {
+            return;
+        }
         let hash = Uuid::new_v5(&self.new_id.0, old.as_bytes()).into_bytes();
         let mut random = [0; 10];
         random.copy_from_slice(&hash[6..]);

@@ -1,6 +1,7 @@
 //! Finds the selected runs that were erased since the backup, and whether the others can keep their IDs.
 //!
-//! All keep them or none: histories name each other's runs, and an ID may become free before a command resumes.
+//! If one is taken, only those of `needed_ids` stay. That choice follows from the backup alone: histories name each
+//! other's runs, and an ID may become free before a command resumes.
 
 use std::collections::HashSet;
 
@@ -21,7 +22,18 @@ use crate::{
 };
 
 /// Runs that one request checks.
-const CHECKED_AT_ONCE: usize = 64;
+pub(super) const CHECKED_AT_ONCE: usize = 64;
+
+/// A server that cannot tell has no free IDs.
+pub(super) async fn check_on_target(
+    to: &Remote,
+    request: CheckRunIdsRequest,
+) -> Result<CheckedRunIds> {
+    match to.check_run_ids(request).await {
+        Err(Error::Call { code: Code::Unimplemented, .. }) => Ok(CheckedRunIds::default()),
+        checked => checked,
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct RunIdSurvey {
@@ -44,10 +56,7 @@ impl RunIdSurvey {
             let in_backup = from.remote.check_run_ids(request.clone()).await?;
             let checks_shards = !survey.lock().has_taken_ids;
             let request = CheckRunIdsRequest { checks_archive: true, checks_shards, ..request };
-            let on_target = match to.check_run_ids(request).await {
-                Err(Error::Call { code: Code::Unimplemented, .. }) => CheckedRunIds::default(),
-                checked => checked?,
-            };
+            let on_target = check_on_target(to, request).await?;
             let mut survey = survey.lock();
             survey.has_taken_ids |= !on_target.are_free;
             survey.erased.extend(in_backup.erased.into_iter().chain(on_target.erased));
