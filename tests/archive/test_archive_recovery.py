@@ -149,7 +149,10 @@ def test_a_restore_undoes_deletions_but_no_erasure_or_hold(site: ArchiveSite) ->
     site.delete_namespace(shop)
     site.pass_days(3)
 
-    shop = site.restore()
+    shop = site.start()
+    site.run("cluster", "restore", "--from", site.directory / "backup", "--frozen")
+    assert shop.live() == 1, "only the archive knows of the erasure"
+    site.run("cluster", "promote")
     assert shop.status()["retention_days"] == 0
     assert [shop.history(run) for run in old] == histories[:2]
     for run in [*erased, deleted_before]:

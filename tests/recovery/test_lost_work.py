@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import subprocess
 from datetime import timedelta
@@ -11,7 +12,7 @@ import pytest
 from continuous import await_shipped
 from restorable import QUEUE, WORKFLOWS, Listener, Namer
 from temporalio.api.operatorservice.v1 import DeleteNamespaceRequest
-from temporalio.api.workflowservice.v1 import UpdateScheduleRequest
+from temporalio.api.workflowservice.v1 import PollWorkflowTaskQueueRequest, UpdateScheduleRequest
 from temporalio.client import (
     Client,
     Schedule,
@@ -81,6 +82,8 @@ async def test_a_restore_to_an_earlier_moment(sites: Sites) -> None:
     new = sites.site("new", 2, EVERSPAN_BACKUP_TO=str(sites.store))
     new.start()
     new.does("cluster", "restore", "--from", str(sites.store), "--at", str(moment), "--frozen")
+    assert await listed(new) == {"first", "signalled"}
+    assert "frozen" in new.refuses("workflow", "delete", "-w", "first")
     lost = new.does("cluster", "promote", "--accept-loss")["lost"]
     changes = {"erased": "deleted", "late": "new", "nightly": "changed", "signalled": "changed"}
     assert {run["id"]: run["change"] for run in lost["executions"]} == changes
@@ -98,6 +101,43 @@ async def test_a_restore_to_an_earlier_moment(sites: Sites) -> None:
         await client.workflow_service.update_schedule(update)
     update.conflict_token = (await schedule.describe()).raw_description.conflict_token
     await client.workflow_service.update_schedule(update)
+
+
+@pytest.mark.parametrize("flags", [[], ["--frozen"]], ids=["running", "frozen"])
+async def test_no_worker_gets_an_erased_run(sites: Sites, flags: list[str]) -> None:
+    [east] = await primary_with_standbys(sites)
+    client = await Client.connect(east.address)
+    async with working(client, QUEUE, WORKFLOWS):
+        _, child = await namer(client, "parent")
+    await client.start_workflow("any", id="erased", task_queue="watched")
+    moment = (await await_shipped(east.members[0]))["manifest"]
+    for name in (child, "erased"):
+        erase(east, name)
+    await await_shipped(east.members[0])
+    new = sites.site("new", 2, EVERSPAN_QUEUES_POLL_MS_MAX="1000")
+    new.start()
+    client = await Client.connect(new.address)
+
+    async def polled() -> str:
+        poll = PollWorkflowTaskQueueRequest(namespace="default", task_queue={"name": "watched"})
+        with contextlib.suppress(RPCError):
+            task = await client.workflow_service.poll_workflow_task_queue(poll)
+            return task.workflow_execution.workflow_id
+        return ""
+
+    first = asyncio.create_task(eventually(polled))
+    words = ["--from", str(sites.store), "--at", str(moment), *flags]
+    await asyncio.to_thread(new.does, "cluster", "restore", *words)
+    assert await listed(new) == {"first", "parent"}
+    new.does("cluster", "thaw")
+    await client.start_workflow("any", id="later", task_queue="watched")
+    assert await first == "later"
+
+    async def has_lost_its_child() -> bool:
+        described = await client.get_workflow_handle("parent").describe()
+        return not described.raw_description.pending_children
+
+    await eventually(has_lost_its_child)
 
 
 async def test_a_namespace_keeps_its_free_run_ids_and_its_erasures(sites: Sites) -> None:

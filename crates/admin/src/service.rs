@@ -21,6 +21,7 @@ mod import;
 mod keys;
 mod limits;
 mod promotion;
+mod restore;
 mod splits;
 mod stuck;
 mod subscriptions;
@@ -515,14 +516,14 @@ impl Admin for AdminService {
         &self,
         parts: Request<Streaming<BackupPart>>,
     ) -> Result<Response<Restored>, Status> {
-        backup::restore(&self.placement, parts.into_inner(), false).await.map(Response::new)
+        restore::restore(self, parts, false).await
     }
 
     async fn restore_frozen(
         &self,
         parts: Request<Streaming<BackupPart>>,
     ) -> Result<Response<Restored>, Status> {
-        backup::restore(&self.placement, parts.into_inner(), true).await.map(Response::new)
+        restore::restore(self, parts, true).await
     }
 
     async fn thaw(&self, _: Request<ThawRequest>) -> Result<Response<Thawed>, Status> {

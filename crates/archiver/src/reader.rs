@@ -193,6 +193,18 @@ impl NamespaceReader {
         find.map(|found| found.is_some()).boxed()
     }
 
+    /// The erased runs that the store has recorded. Each list is sorted.
+    pub fn erased_runs(&self) -> BoxFuture<'_, Result<Vec<Arc<Vec<RunId>>>>> {
+        let read = move |root: Arc<Root>| async move {
+            let mut lists = Vec::new();
+            for file in &root.erasures {
+                lists.push(self.source.erased_runs(*file).await?);
+            }
+            Ok(lists)
+        };
+        async move { self.read(&self.share.lookups, read).await }.boxed()
+    }
+
     /// True if the run was erased. With a workflow ID, also if it is the copy of an erased run's history file.
     pub fn is_erased<'a>(
         &'a self,

@@ -40,5 +40,5 @@ pub use files::{BackupError, BackupReader, BackupWriter, Manifest};
 pub use follower::Follower;
 pub use lost_work::{Loss, lost_work};
 pub use reencrypt::{Reencryption, reencrypt};
-pub use restore::{restore, thaw};
+pub use restore::{KEEPS_ERASED_HEADER, restore, thaw};
 pub use source::{PartStream, begin};

@@ -27,6 +27,9 @@ use uuid::Uuid;
 use crate::buffers::{BufferAccount, buffer_bytes};
 use crate::layout::SourceLayout;
 
+/// With this header, a frozen restore keeps the runs that were erased since. A temporary node shows a backup as it is.
+pub const KEEPS_ERASED_HEADER: &str = "everspan-keeps-erased";
+
 /// Most parts that wait or are being written.
 const BUFFER_PARTS: usize = 1_024;
 /// How long a new cluster may take to agree on its protocol.

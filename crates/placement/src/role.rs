@@ -28,8 +28,9 @@ fn order_of(snapshot: &Snapshot) -> FreezeOrder {
 /// Lets the shards of a node read the cluster's role.
 #[must_use]
 pub fn known_role(meta: MetaHandle) -> KnownRole {
-    let own = meta.clone();
+    let (own, erasures) = (meta.clone(), meta.clone());
     KnownRole::new(move || order_of(&own.snapshot()))
+        .with_erasures(move |namespace, run| erasures.snapshot().awaits_erasure(namespace, run))
         .with_pauses(move || meta.snapshot().mode().rules().changes == ChangeRule::OnlyStops)
 }
 

@@ -21,7 +21,10 @@ use everspan_types::Time;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use tokio::sync::mpsc;
-use tonic::{Code, Status};
+use tonic::{
+    Code, Request, Status,
+    metadata::{MetadataMap, MetadataValue},
+};
 use uuid::Uuid;
 
 use super::{
@@ -236,14 +239,26 @@ impl BackupSource {
         is_frozen: bool,
         is_json: bool,
     ) -> Result<bool, String> {
-        self.restore_observed(client, is_frozen, is_json, |_| {}).await
+        self.send(client, is_frozen, MetadataMap::new(), is_json, |_| {}).await
     }
 
-    /// Like [`Self::restore`], and shows each part to `observe`.
+    /// Like [`Self::restore`], for a temporary, frozen node. It shows each part to `observe`.
     pub(crate) async fn restore_observed(
+        &self,
+        client: Client,
+        is_json: bool,
+        observe: impl FnMut(&BackupPart),
+    ) -> Result<bool, String> {
+        let mut headers = MetadataMap::new();
+        headers.insert(everspan_backup::KEEPS_ERASED_HEADER, MetadataValue::from_static("true"));
+        self.send(client, true, headers, is_json, observe).await
+    }
+
+    async fn send(
         &self,
         mut client: Client,
         is_frozen: bool,
+        headers: MetadataMap,
         is_json: bool,
         mut observe: impl FnMut(&BackupPart),
     ) -> Result<bool, String> {
@@ -263,6 +278,7 @@ impl BackupSource {
             Ok::<_, String>(())
         };
         let sent = stream::unfold(sent, |mut sent| async { Some((sent.recv().await?, sent)) });
+        let sent = Request::from_parts(headers, Default::default(), sent);
         let restoring = async {
             if is_frozen { client.restore_frozen(sent).await } else { client.restore(sent).await }
         };

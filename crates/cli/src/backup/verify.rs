@@ -89,7 +89,7 @@ async fn verify(
     let node = ScratchNode::start(&args.scratch).await.map_err(|e| e.to_string())?;
     let mut audit = RowAudit::default();
     let observe = |part: &BackupPart| audit.record(part);
-    source.restore_observed(node.admin(), true, is_json, observe).await?;
+    source.restore_observed(node.admin(), is_json, observe).await?;
     let findings = audit.finish(source.info());
     report.undelivered_messages = findings.undelivered;
     report.faults.extend(findings.faults);

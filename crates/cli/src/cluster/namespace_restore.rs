@@ -129,7 +129,7 @@ async fn copy(
 ) -> Result<NamespaceReport, NamespaceError> {
     let scratch = ScratchNode::start(&args.scratch).await?;
     let (mut scan, mut scanned) = (TransitScan::default(), Ok(()));
-    let restored = source.restore_observed(scratch.admin(), true, is_json, |part| {
+    let restored = source.restore_observed(scratch.admin(), is_json, |part| {
         if part.begins {
             scan.restart(part.shard);
         }

@@ -68,6 +68,13 @@ impl Snapshot {
         self.erasure_pages(namespace).any(|page| page.runs.binary_search(&run).is_ok())
     }
 
+    /// True if another cluster has erased a run, and this one may still have it.
+    #[must_use]
+    pub fn awaits_erasure(&self, namespace: NamespaceId, run: RunId) -> bool {
+        self.erasure_pages(namespace)
+            .any(|page| page.deleted_by != self.cluster_id && page.runs.binary_search(&run).is_ok())
+    }
+
     /// The namespaces to which a restore or a promotion may have brought erased runs back.
     #[must_use]
     pub fn inherited_erasures(&self) -> BTreeSet<NamespaceId> {

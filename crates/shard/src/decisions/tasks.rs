@@ -66,6 +66,12 @@ impl Run {
         task: &TaskRef,
         poller: &Poller,
     ) -> Outcome {
+        if shard.rewinds.last.is_some()
+            && shard.role.awaits_erasure(self.state.info.namespace, self.id())
+        {
+            out.effects.push(Effect::Task(id, Err(self.key().not_found())));
+            return out;
+        }
         let mut taking = TaskCx { shard, now, poller, out: &mut out };
         if let Err(error) = self.require_permits(&mut taking, task) {
             out.effects.push(Effect::Task(id, Err(error)));

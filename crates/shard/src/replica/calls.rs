@@ -53,7 +53,7 @@ impl<D: Driver> Replica<D> {
             || (self.shard.is_frozen() && is_answered_frozen(&request.call))
         {
             self.readable(at).err()
-        } else if self.is_frozen_pause(&request.call) {
+        } else if self.is_frozen_stop(&request.call) {
             self.refusal_of_own_rows(at)
         } else {
             self.refusal_of_request(at, || request.call.encoded_len()).or_else(|| {

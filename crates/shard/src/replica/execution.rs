@@ -198,9 +198,9 @@ impl<D: Driver> Replica<D> {
         }
         if let RunInput::Call(_, request) = &input
             && self.shard.is_frozen()
-            && matches!(request.call, crate::call::Call::PatchSchedule(_))
+            && super::frozen::stops_work(&request.call)
         {
-            // A frozen shard routes no other patch than a pause.
+            // A frozen shard routes such a call only if its cluster permits it.
             let outcome = self.decide(at, &mut execution.run, input);
             return self.propose(at, outcome.unwrap_or_default());
         }

@@ -32,12 +32,19 @@ pub(super) fn is_answered_frozen(call: &Call) -> bool {
     call.rpc().effect == RpcEffect::Reads && !matches!(call, Call::QueryWorkflow(_))
 }
 
+/// True for the changes that a frozen restore takes.
+pub(super) fn stops_work(call: &Call) -> bool {
+    match call {
+        Call::PatchSchedule(request) => only_pauses(request),
+        other => matches!(other, Call::DeleteWorkflowExecution(_)),
+    }
+}
+
 impl<D: Driver> Replica<D> {
-    /// True if the shard is frozen, and a call may pause a schedule all the same.
-    pub(super) fn is_frozen_pause(&self, call: &Call) -> bool {
-        self.shard.is_frozen()
-            && matches!(call, Call::PatchSchedule(request) if only_pauses(request))
-            && self.shard.role.permits_pauses()
+    /// True if the shard is frozen, and a call may pause a schedule or delete a run all the same. The gateway lets no
+    /// client's deletion pass then.
+    pub(super) fn is_frozen_stop(&self, call: &Call) -> bool {
+        self.shard.is_frozen() && stops_work(call) && self.shard.role.permits_pauses()
     }
 
     /// Freezes or thaws the shard. Answers once that and all earlier decisions are committed.
@@ -166,7 +173,7 @@ impl<D: Driver> Replica<D> {
 
     /// Why a frozen shard does not route a call, if so.
     pub(super) fn refusal_of_frozen_call(&self, call: &Call) -> Option<Error> {
-        match is_answered_frozen(call) || self.is_frozen_pause(call) {
+        match is_answered_frozen(call) || self.is_frozen_stop(call) {
             true => self.shard.refusal_while_torn(),
             false => self.shard.refusal_while_frozen(),
         }

@@ -1,10 +1,10 @@
 //! Whether a shard is frozen, and how far it has followed another cluster. A frozen shard answers reads. Its runs change
-//! only by the rows that a follower sends, and by pauses of schedules after a restore.
+//! only by the rows that a follower sends, and by pauses of schedules and erasures after a restore.
 
 use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
-use everspan_types::{EnvelopeError, Error, Result, decode, encode};
+use everspan_types::{EnvelopeError, Error, NamespaceId, Result, RunId, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use crate::{rows::keys, shard::Shard};
@@ -23,18 +23,37 @@ pub struct FreezeOrder {
 pub struct KnownRole {
     order: Arc<dyn Fn() -> FreezeOrder + Send + Sync>,
     permits_pauses: Arc<dyn Fn() -> bool + Send + Sync>,
+    awaits_erasure: Arc<dyn Fn(NamespaceId, RunId) -> bool + Send + Sync>,
 }
 
 impl KnownRole {
     /// Calls `order` each time.
     pub fn new(order: impl Fn() -> FreezeOrder + Send + Sync + 'static) -> Self {
-        Self { order: Arc::new(order), permits_pauses: Arc::new(|| false) }
+        Self {
+            order: Arc::new(order),
+            permits_pauses: Arc::new(|| false),
+            awaits_erasure: Arc::new(|_, _| false),
+        }
     }
 
-    /// Lets a frozen shard pause schedules while `permits` is true. No other cluster may rely on its rows then.
+    /// Lets a frozen shard pause schedules and delete runs while `permits` is true. No other cluster may rely on its rows.
     #[must_use]
     pub fn with_pauses(self, permits: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self { permits_pauses: Arc::new(permits), ..self }
+    }
+
+    /// Keeps tasks from workers while `awaits` is true of their run.
+    #[must_use]
+    pub fn with_erasures(
+        self,
+        awaits: impl Fn(NamespaceId, RunId) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        Self { awaits_erasure: Arc::new(awaits), ..self }
+    }
+
+    /// True if the run was erased, and a restore has brought it back.
+    pub(crate) fn awaits_erasure(&self, namespace: NamespaceId, run: RunId) -> bool {
+        (self.awaits_erasure)(namespace, run)
     }
 
     pub(crate) fn permits_pauses(&self) -> bool {

@@ -1,0 +1,66 @@
+//! Restores a backup, and deletes the runs that were erased since.
+
+use std::time::Duration;
+
+use everspan_admin_api::{BackupPart, Restored};
+use everspan_backup::KEEPS_ERASED_HEADER;
+use everspan_meta::{Namespace, Snapshot};
+use everspan_types::{Error, Result, RunId};
+use futures::{StreamExt, stream};
+use tokio::time::timeout;
+use tonic::{Request, Response, Status, Streaming};
+use tracing::warn;
+
+use super::AdminService;
+
+/// Longest wait for an archive's record of erasures. Its store may be gone with the old site.
+const ARCHIVE_WAIT_MAX: Duration = Duration::from_secs(5);
+const NAMESPACES_AT_ONCE: usize = 32;
+
+pub(super) async fn restore(
+    service: &AdminService,
+    parts: Request<Streaming<BackupPart>>,
+    is_frozen: bool,
+) -> Result<Response<Restored>, Status> {
+    let keeps_erased = is_frozen && parts.metadata().contains_key(KEEPS_ERASED_HEADER);
+    let restored =
+        everspan_backup::restore(&service.placement, parts.into_inner(), is_frozen).await?;
+    if !keeps_erased {
+        let known = service.placement.meta.snapshot().clone();
+        let all: Vec<_> =
+            known.by_id.values().map(|one| erase_or_warn(service, &known, one)).collect();
+        stream::iter(all).buffer_unordered(NAMESPACES_AT_ONCE).collect::<()>().await;
+    }
+    Ok(Response::new(restored))
+}
+
+/// A primary repeats the erasures in any case, so a failure does not fail the restore.
+async fn erase_or_warn(service: &AdminService, known: &Snapshot, namespace: &Namespace) {
+    if let Err(error) = erase_again(service, known, namespace).await {
+        warn!(namespace = namespace.name, %error, "erased runs may stay until the restored cluster is promoted");
+    }
+}
+
+async fn erase_again(
+    service: &AdminService,
+    known: &Snapshot,
+    namespace: &Namespace,
+) -> Result<()> {
+    let read = async {
+        let Some(reader) = service.frontend.archive_reader() else { return Ok(Vec::new()) };
+        let Some(archive) = reader.open(namespace)? else { return Ok(Vec::new()) };
+        archive.erased_runs().await
+    };
+    let recorded = timeout(ARCHIVE_WAIT_MAX, read).await;
+    let recorded =
+        recorded.unwrap_or_else(|_| Err(Error::unavailable("the archive's store does not answer")));
+    let (id, lists) = (namespace.id, recorded.as_deref().unwrap_or_default());
+    let has_erasures = !lists.is_empty() || known.erased_runs(id).next().is_some();
+    if has_erasures {
+        let is_erased = |run: RunId| {
+            known.is_erased(id, run) || lists.iter().any(|list| list.binary_search(&run).is_ok())
+        };
+        service.placement.shards.repeat_erasures(id, &is_erased).await?;
+    }
+    recorded.map(drop)
+}
