@@ -202,8 +202,8 @@ def test_erasures_outlast_an_older_store_and_reach_its_orphans(site: ArchiveSite
     site.node.stop()
     older = shutil.copytree(folder, site.directory / "older")
     site.node.start()
-    early, late, spared = shop.closed(3)
-    shop.await_archived(5)
+    early, late, rowless, spared = shop.closed(4)
+    shop.await_archived(6)
     site.clock.jump()
     becomes(shop.live, 0)
     newer = objects_in(folder)
@@ -222,11 +222,18 @@ def test_erasures_outlast_an_older_store_and_reach_its_orphans(site: ArchiveSite
         if name.startswith(("workflows", "histories")):
             (folder / name).write_bytes(body)
     site.node.start()
-    becomes(lambda: set(site.stored()), set(ids([kept, late, spared])))
+    becomes(lambda: set(site.stored()), set(ids([kept, late, rowless, spared])))
     assert "Erased 1 run" in site.run("workflow", "erase", "-w", late.workflow_id, "-y")
-    assert set(site.stored()) == set(ids([kept, spared]))
+    assert set(site.stored()) == set(ids([kept, rowless, spared]))
     rows = duckdb.sql(f"select run_id from '{folder}/orphans/*.parquet'").fetchall()
-    assert set(rows) - {(kept.run_id,)} == {(spared.run_id,)}
+    assert set(rows) - {(kept.run_id,)} == {(rowless.run_id,), (spared.run_id,)}
+
+    for table in folder.glob("orphans/*.parquet"):
+        table.unlink()
+    site.run("workflow", "erase", "-q", "HistoryLength = 0", "-y")
+    query = f"WorkflowId = '{rowless.workflow_id}' AND ExecutionStatus = 'Terminated'"
+    assert "Erased 1 run" in site.run("workflow", "erase", "-q", query, "-y")
+    assert set(site.stored()) == set(ids([kept, spared]))
 
     (folder / "orphans" / "junk").write_text(kept.run_id)
     said = site.run("workflow", "erase", "-w", kept.workflow_id, "-y", code=1)

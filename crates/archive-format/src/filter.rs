@@ -46,6 +46,12 @@ impl RowFilter {
         Self { namespace, query, columns }
     }
 
+    /// The filter for whole records.
+    #[must_use]
+    pub fn query(&self) -> &Query {
+        &self.query
+    }
+
     /// The columns that [`Self::matches`] needs.
     #[must_use]
     pub fn columns(&self) -> ColumnSet {

@@ -14,6 +14,7 @@ mod erase;
 mod erasures;
 mod give_up;
 mod grace;
+mod orphan_record;
 mod orphans;
 mod rebuild_catalogue;
 mod rebuild_index;

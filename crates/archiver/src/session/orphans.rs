@@ -9,14 +9,16 @@ use std::{
 use bytes::Bytes;
 use everspan_archive_format::{
     ColumnSet, FormatError, HistoriesWriter, Row, RowFilter, Table, decode_block, first_block,
-    names, recover_table_file, verify_blocks,
+    names, recover_table_file,
 };
-use everspan_proto::history::{History, history_event::Attributes};
 use everspan_shard::RunName;
-use everspan_types::{RunId, Time};
-use prost::Message;
+use everspan_types::RunId;
+use everspan_visibility::Query;
 
-use super::{ArchiveSession, Result, WriteError, name_of, offload};
+use super::{
+    ArchiveSession, Result, WriteError, name_of, offload,
+    orphan_record::{can_answer, record_of},
+};
 use crate::{
     folder::Folder,
     policy,
@@ -69,6 +71,22 @@ fn rows_of(whole: Bytes) -> Result<FileRows, FormatError> {
     FileRows::new(&recover_table_file(TABLE, 0, &whole)?, whole)
 }
 
+/// The runs in an object of histories that match a filter.
+fn matching_histories(mut rest: &[u8], query: &Query) -> Result<Vec<RunName>, FormatError> {
+    let (mut runs, is_answered) = (Vec::new(), can_answer(query));
+    while !rest.is_empty() {
+        let block = first_block(rest)?;
+        rest = &rest[block.len()..];
+        for run in decode_block(block)?.iter().filter_map(record_of) {
+            let is_named = !run.workflow_id.is_empty() && !run.run_id.0.is_nil();
+            if is_answered && is_named && query.matches(&run) {
+                runs.push(RunName { workflow_id: run.workflow_id, run_id: run.run_id });
+            }
+        }
+    }
+    Ok(runs)
+}
+
 impl OrphanedRuns {
     /// Searches the orphans of an archive.
     ///
@@ -90,9 +108,19 @@ impl OrphanedRuns {
             }
             found.runs.truncate(FOUND_MAX);
         }
+        let mut known: BTreeSet<RunId> = found.runs.iter().map(|run| run.run_id).collect();
         for name in list(histories, false).await? {
-            if read(histories, &name, |whole| verify_blocks(&whole)).await?.is_none() {
-                found.damaged = Some(name);
+            let filter = filter.clone();
+            match read(histories, &name, move |whole| matching_histories(&whole, filter.query()))
+                .await?
+            {
+                Some(runs) => {
+                    let room = FOUND_MAX - found.runs.len();
+                    found
+                        .runs
+                        .extend(runs.into_iter().filter(|run| known.insert(run.run_id)).take(room));
+                }
+                None => found.damaged = Some(name),
             }
         }
         Ok(found)
@@ -115,27 +143,11 @@ impl OrphanEraser {
     }
 
     fn has_history(&self, encoded: &Bytes) -> bool {
-        let events = History::decode(encoded.clone()).unwrap_or_default().events;
-        let (mut workflow_id, mut run_id) = ("", "");
-        for event in &events {
-            match &event.attributes {
-                Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => {
-                    (workflow_id, run_id) =
-                        (a.workflow_id.as_str(), a.original_execution_run_id.as_str());
-                }
-                Some(Attributes::WorkflowTaskFailedEventAttributes(a))
-                    if !a.new_run_id.is_empty() =>
-                {
-                    run_id = a.new_run_id.as_str();
-                }
-                _ => {}
-            }
-        }
-        let close = events.last().and_then(|last| last.event_time.as_ref()).map(Time::from_proto);
-        run_id.parse().is_ok_and(|id| self.runs.contains(&RunId(id)))
-            || close.is_some_and(|at| {
-                self.closes.contains(&(workflow_id.to_owned(), policy::micros_of(at)))
-            })
+        let Some(run) = record_of(encoded) else { return false };
+        self.runs.contains(&run.run_id)
+            || run
+                .close_time
+                .is_some_and(|at| self.closes.contains(&(run.workflow_id, policy::micros_of(at))))
     }
 
     /// None if the object has no erased run.
