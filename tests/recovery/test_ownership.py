@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import os
 import pathlib
+import select
 import signal
+import socket
 import subprocess
 import time
 
@@ -71,6 +74,38 @@ async def test_an_empty_cluster_takes_nothing_over(sites: Sites) -> None:
     west.does("cluster", "promote", "--accept-loss")
     empty.await_role("fenced")
     assert await listed(west) == {"first"}
+
+
+async def test_founders_that_failed_still_check_the_store(sites: Sites) -> None:
+    await primary_with_standbys(sites)
+    new = sites.site("new", 1, count=3, EVERSPAN_BACKUP_TO=str(sites.store))
+    # They create the cluster, but agree on no claims, and die while their stores hang.
+    with contextlib.ExitStack() as stack:
+        silent = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
+        for node, store in zip(new.members, silent, strict=True):
+            usual = node.environment
+            node.environment = usual | {
+                "EVERSPAN_CLUSTER_PROTOCOL_MAX": "13",
+                "EVERSPAN_BACKUP_TO": "s3://silent/backup",
+                "EVERSPAN_BACKUP_ENDPOINT": f"http://127.0.0.1:{store.getsockname()[1]}",
+                "AWS_ACCESS_KEY_ID": "any",
+                "AWS_SECRET_ACCESS_KEY": "any",
+            }
+            node.spawn()
+            node.environment = usual
+        for store in select.select(silent, [], [], nodes.PATIENCE)[0]:
+            stack.enter_context(store.accept()[0])
+        first = new.members[silent.index(store)]
+        new.kill()
+    second, absent = (node for node in new.members if node is not first)
+    for node in (first, second):
+        node.spawn()
+    until(lambda: "waits for all its founders" in first.tail(50), lambda: first.tail(20))
+    absent.spawn()
+    for node in new.members:
+        node.await_serving()
+        assert not Site([node]).takes_changes()
+    assert new.status()["role"] == "blocked"
 
 
 async def test_a_primary_with_a_standby_waits_for_its_mount(sites: Sites) -> None:

@@ -10,6 +10,7 @@ use tracing::warn;
 
 use super::{
     claims::{drop_unused_claims, set_claim, unconfirmed, unexamined, with_lease},
+    guard::BackupOwner,
     keeper::{Keeper, KnownBackup, StoreFinding},
 };
 use crate::options::ContinuousOptions;
@@ -29,6 +30,18 @@ pub struct StartFacts {
     pub peers: everspan_peers::Peers,
     /// Why the backup's store has just failed.
     pub store_failure: Option<String>,
+}
+
+/// True if an unused cluster would write to a store that shows another cluster's backup.
+pub fn has_other_owner(meta: MetaHandle, options: ContinuousOptions) -> BoxFuture<'static, bool> {
+    Box::pin(async move {
+        let known = meta.snapshot().clone();
+        let is_unused = !known.has_stored_role() && known.restore.is_none();
+        let would_write = is_unused && options.writing_role(&known).is_some();
+        let Some(store) = options.store.as_ref().filter(|_| would_write) else { return false };
+        let owner = timeout(STORE_WAIT_MAX, BackupOwner::read(store, options.interval)).await;
+        matches!(owner, Ok(Ok(Some(owner))) if owner.cluster().cluster_id != known.cluster_id)
+    })
 }
 
 /// Settles the cluster's claims. It waits for a majority only if one must change.

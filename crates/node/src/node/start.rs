@@ -124,18 +124,30 @@ impl Node {
         };
         let log = open_log(config, data, &start.memory, ports.tls.as_ref()).await?;
         let is_first_start = !log.has_entries(META_GROUP) && data.identity().incarnation == 0;
+        let has_had_shards = data.identity().incarnation > 0
+            || (1..=data.identity().shards).any(|shard| log.has_entries(shard.into()));
         let (log, network) = start.run_log(log).await?;
         let meta = start.open_meta_group(&network, &log, &database).await?;
         let nodes_up = start.join_cluster(&network, &meta).await?;
         if config.cluster.speaks() >= everspan_types::wire::STORE_OWNERS {
             meta.require_heartbeats();
         }
-        let founds_with_store = is_first_start
+        // An earlier start may have ended before its check of the store.
+        let is_unchecked = !has_had_shards
+            && !meta.snapshot().has_stored_role()
+            && meta.snapshot().claims().next().is_none();
+        let founds_with_store = (is_first_start || is_unchecked)
             && backup.store.is_some()
-            && config.cluster.is_set()
-            && network.founders.contains(&network.peers.me());
-        if founds_with_store {
-            standby::enable_claims(&meta, &network.peers, &network.founders).await?;
+            && (!config.cluster.is_set() || network.founders.contains(&network.peers.me()));
+        if founds_with_store && config.cluster.is_set() {
+            standby::await_claims(
+                &start.threads.grpc,
+                &meta,
+                &backup,
+                &network.peers,
+                &network.founders,
+            )
+            .await?;
         }
         // Another founder may have created the namespaces already.
         let is_empty = meta.snapshot().by_id.is_empty()
