@@ -223,6 +223,21 @@ async def test_a_worker_outlives_the_restore_of_its_namespace(sites: Sites) -> N
         assert await run.result() == [20]
 
 
+@pytest.mark.parametrize("count", [0, 3])
+async def test_an_early_client_does_not_spoil_a_restore(sites: Sites, count: int) -> None:
+    [east] = await primary_with_standbys(sites)
+    await await_shipped(east.members[0])
+    new = sites.site("new", 1, count, EVERSPAN_BACKUP_START_FROZEN="true")
+    new.start()
+    with pytest.raises(RPCError, match="frozen"):
+        await begin(new, "early")
+    new.does("cluster", "restore", "--from", str(sites.store))
+    new.does("cluster", "promote")
+    new.members[0].restart()
+    await begin(new, "later")
+    await await_listed(new, {"first", "later"})
+
+
 async def test_verify_reads_a_soft_deleted_namespace(sites: Sites) -> None:
     [east] = await primary_with_standbys(sites)
     Api(east.address, "default").call("SoftDeleteNamespace")

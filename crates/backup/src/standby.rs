@@ -29,5 +29,5 @@ pub use decide::{
 };
 pub use orders::{PromoteOrder, SwitchOverOrder};
 pub use service::StandbyService;
-pub use start::{become_standby, check_take_over};
+pub use start::{become_standby, check_take_over, start_frozen};
 pub use unshipped::UnshippedStream;

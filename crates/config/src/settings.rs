@@ -373,6 +373,9 @@ settings! {
         /// Whether a node with keys also reads objects that are not encrypted. Set it if you add a key to a running
         /// backup, and keep its store.
         allow_unencrypted: bool = false;
+        /// Whether a new cluster begins frozen, so that no early client makes it unfit for `everspan cluster restore`.
+        /// It runs after `everspan cluster promote`. A cluster that has been used ignores this.
+        start_frozen: bool = false;
         /// File with the store's credentials, as lines such as "AWS_ACCESS_KEY_ID=…". The node takes new ones without a
         /// restart. Without it, the node reads the same AWS_*, GOOGLE_* or AZURE_* variables from its environment.
         credentials_file: OptionalPath = OptionalPath::default();

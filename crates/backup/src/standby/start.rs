@@ -86,6 +86,37 @@ pub fn become_standby(
     placement: Placement,
     configured: Vec<String>,
 ) -> BoxFuture<'static, Result<()>> {
+    let standby = ClusterRole::Standby {
+        timeline: None,
+        applied: 0,
+        taken_at: Time::ZERO,
+        primary: OtherCluster::default(),
+        progress: StandbyProgress::default(),
+    };
+    take_first_role(placement, configured, standby)
+}
+
+/// Like [`become_standby`], but freezes the cluster for a restore. It leaves a used one as it is.
+///
+/// # Errors
+/// `UNAVAILABLE` while a group has no leader.
+pub fn start_frozen(
+    placement: Placement,
+    configured: Vec<String>,
+) -> BoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        match take_first_role(placement, configured, ClusterRole::Frozen).await {
+            Err(Error::FailedPrecondition(_)) => Ok(()),
+            other => other,
+        }
+    })
+}
+
+fn take_first_role(
+    placement: Placement,
+    configured: Vec<String>,
+    role: ClusterRole,
+) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let meta = &placement.meta;
         if meta.snapshot().has_stored_role() {
@@ -98,15 +129,8 @@ pub fn become_standby(
             return Ok(());
         }
         unused?;
-        let standby = ClusterRole::Standby {
-            timeline: None,
-            applied: 0,
-            taken_at: Time::ZERO,
-            primary: OtherCluster::default(),
-            progress: StandbyProgress::default(),
-        };
         // The refusal of a changed role, or of a protocol that the nodes have not agreed on yet, passes.
-        set_role(meta, &ClusterRole::default(), standby).await.map_err(|error| match error {
+        set_role(meta, &ClusterRole::default(), role).await.map_err(|error| match error {
             Error::FailedPrecondition(what) => Error::Unavailable(what),
             other => other,
         })

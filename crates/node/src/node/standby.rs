@@ -3,7 +3,7 @@
 use everspan_backup::{
     continuous::{ContinuousBackup, ContinuousOptions},
     ownership::{StartFacts, check_claims, has_other_owner},
-    standby::{StandbyService, become_standby, check_take_over},
+    standby::{StandbyService, become_standby, check_take_over, start_frozen},
 };
 use everspan_config::Config;
 use everspan_meta::MetaHandle;
@@ -89,14 +89,16 @@ pub(super) async fn check_ownership(
     meta.retry_until_answered(check).await.map_err(state)
 }
 
-/// Gives a new cluster with `standby.of` its first role. The node must not take calls yet.
+/// Gives a new cluster with `standby.of` or `backup.start_frozen` its first role. The node must not take calls yet.
 pub(super) async fn take_first_role(config: &Config, placement: &Placement) -> Result<(), Error> {
-    if config.standby.of.get().is_none() {
-        return Ok(());
-    }
+    let take_role = match config.standby.of.get() {
+        Some(_) => become_standby,
+        None if config.backup.start_frozen => start_frozen,
+        None => return Ok(()),
+    };
     let names = config.namespaces.create.iter().map(|name| name.as_str().to_owned());
     let names: Vec<String> = names.collect();
-    let settle = async || become_standby(placement.clone(), names.clone()).await;
+    let settle = async || take_role(placement.clone(), names.clone()).await;
     placement.meta.retry_until_answered(settle).await.map_err(state)
 }
 

@@ -69,7 +69,8 @@ impl Shard {
             )),
             None if self.is_new()? => Ok(()),
             None => refuse(format!(
-                "shard {} has been used: a backup can be restored into a new cluster only",
+                "shard {} has been used: a backup can be restored into a new cluster only. To keep clients \
+                 out of one, start it with backup.start_frozen",
                 self.id
             )),
         }
