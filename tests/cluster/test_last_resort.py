@@ -158,6 +158,16 @@ async def test_a_shard_without_any_replica_begins_anew(tmp_path: pathlib.Path) -
         assert done.returncode == 0, done.stderr
         await asyncio.to_thread(cluster.await_leaders)
         client = await Client.connect(left.address)
+
+        def is_verified() -> bool:
+            backup = left.data.with_name("backup")
+            shutil.rmtree(backup, ignore_errors=True)
+            assert cluster.command("backup", "--to", str(backup)).returncode == 0
+            done = harness.run_everspan("backup", "verify", "--from", backup)
+            assert done.returncode == 0, done.stderr
+            return "compared no messages" not in done.stdout
+
+        await asyncio.to_thread(until, is_verified, "the shards do not settle their loss")
         old = (await client.count_workflows(f"TaskQueue = '{load.queue}'")).count
         assert 0 < old < len(load.started)
         numbers += [await asyncio.to_thread(limits.set, 1, **scope)]

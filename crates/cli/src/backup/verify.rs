@@ -113,6 +113,9 @@ async fn verify(
     if counts.soft_deleted_namespaces > 0 {
         *text += "The executions include those of soft-deleted namespaces.\n";
     }
+    if findings.is_after_loss {
+        *text += "The cluster was recovering from a loss. The check compared no messages between shards.\n";
+    }
     if !findings.moving.is_empty() {
         *text += "Slots were moving between shards. The check skipped their executions, and compared no counts.\n";
     }

@@ -1,12 +1,16 @@
 //! Checks that the shards of a backup fit together: their messages and their slots.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use everspan_storage::Batch;
 use everspan_types::{ShardId, SlotMap, Slots};
 
-use crate::{backup::cut::MessageProgress, rows::keys, slots::SlotRecord};
+use crate::{
+    backup::cut::MessageProgress,
+    rows::{keys, letter::Letter, rewind::SweepCause},
+    slots::SlotRecord,
+};
 
 #[derive(Debug, Default)]
 struct AuditedShard {
@@ -14,6 +18,19 @@ struct AuditedShard {
     /// The last message to each shard whose row a change deleted.
     acknowledged: BTreeMap<ShardId, u64>,
     slot_record: Option<Bytes>,
+    has_rewound: bool,
+    /// True if it has lost messages, and has not told the others yet.
+    has_untold_loss: bool,
+    /// Its undelivered letters about a loss.
+    loss_letters: BTreeSet<(ShardId, u64)>,
+}
+
+impl AuditedShard {
+    /// True after a merge has taken all its slots.
+    fn is_retired(&self) -> bool {
+        let record = self.slot_record.as_deref().and_then(|raw| SlotRecord::from_bytes(raw).ok());
+        record.is_some_and(|record| record.slots.is_empty() && record.giving.is_none())
+    }
 }
 
 /// Sees the rows of a backup pass, and keeps only undelivered messages' numbers and a few counters for each shard.
@@ -31,25 +48,37 @@ pub struct AuditFindings {
     pub undelivered: u64,
     /// Slots between two shards. Nobody serves their executions until the move goes on.
     pub moving: Vec<Slots>,
+    /// True if the shards were still telling each other of a loss, so that their messages cannot be compared.
+    pub is_after_loss: bool,
 }
 
 impl BackupAudit {
     /// Records the next rows of a shard.
     pub fn record(&mut self, shard: ShardId, batch: &Batch) {
         let own = self.shards.entry(shard).or_default();
+        let own_loss = SweepCause::OwnLoss.to_bytes();
+        let loss_letters = [Letter::CheckWaits.to_bytes(), Letter::LossNoted.to_bytes()];
         for (key, value) in &batch.ops {
             let number = || value.as_deref()?.try_into().ok().map(u64::from_be_bytes);
             match key.as_ref() {
                 keys::SENT => own.messages.sent = number().unwrap_or(0),
                 keys::SLOT_RECORD => own.slot_record = value.as_deref().map(Bytes::copy_from_slice),
+                keys::REWIND => own.has_rewound = value.is_some(),
+                keys::WAIT_SWEEP => own.has_untold_loss = value.as_deref() == Some(&own_loss[..]),
                 [b'i', from @ ..] => {
                     let Ok(from) = from.try_into().map(u32::from_be_bytes) else { continue };
                     own.messages.taken.insert(ShardId(from), number().unwrap_or(0));
                 }
                 [b'o', ..] => match (keys::parse_outbox(key), value) {
-                    (Some(message), Some(_)) => drop(own.messages.waiting.insert(message)),
+                    (Some(message), Some(raw)) => {
+                        own.messages.waiting.insert(message);
+                        if loss_letters.iter().any(|letter| letter[..] == raw[..]) {
+                            own.loss_letters.insert(message);
+                        }
+                    }
                     (Some((to, sequence)), None) => {
                         own.messages.waiting.remove(&(to, sequence));
+                        own.loss_letters.remove(&(to, sequence));
                         let last = own.acknowledged.entry(to).or_default();
                         *last = sequence.max(*last);
                     }
@@ -74,9 +103,16 @@ impl BackupAudit {
     }
 
     fn check_messages(&self, findings: &mut AuditFindings) {
+        findings.is_after_loss =
+            self.shards.values().any(|own| own.has_untold_loss || !own.loss_letters.is_empty());
+        let has_rewound = self.shards.values().any(|own| own.has_rewound);
         for (id, own) in &self.shards {
             let MessageProgress { sent, waiting, taken } = &own.messages;
             findings.undelivered += waiting.len() as u64;
+            // Nobody tells a retired shard of a loss. The check of the slots covers its last letters.
+            if findings.is_after_loss || (has_rewound && own.is_retired()) {
+                continue;
+            }
             for (from, last) in taken {
                 if *last > self.shards.get(from).map_or(0, |from| from.messages.sent) {
                     findings.faults.push(format!(

@@ -99,7 +99,10 @@ impl TransitScan {
                         messages.push(message);
                     }
                     Letter::Rows { .. } | Letter::Slots(_) => has_moving_runs = true,
-                    Letter::CheckWaits | Letter::Unreadable | Letter::Early { .. } => {}
+                    Letter::CheckWaits
+                    | Letter::LossNoted
+                    | Letter::Unreadable
+                    | Letter::Early { .. } => {}
                 }
             }
         }

@@ -45,7 +45,8 @@ fn golden_wait_rows() {
         Body::Missing { has_started: true },
     ]
     .map(|body| Letter::Message(Message { body, ..check.clone() }));
-    let letters = [&messages[..], &[Letter::CheckWaits, Letter::Unreadable][..]].concat();
+    let letters =
+        [&messages[..], &[Letter::CheckWaits, Letter::Unreadable, Letter::LossNoted][..]].concat();
     let mut rows: Rows = vec![
         (keys::WAIT_SWEEP.to_vec(), SweepCause::OwnLoss.to_bytes()),
         (keys::parked(3), check.to_bytes()),

@@ -279,7 +279,11 @@ impl<D: Driver> Replica<D> {
             }
             (
                 Ok(None),
-                Letter::Rows { .. } | Letter::Slots(_) | Letter::CheckWaits | Letter::Unreadable,
+                Letter::Rows { .. }
+                | Letter::Slots(_)
+                | Letter::CheckWaits
+                | Letter::LossNoted
+                | Letter::Unreadable,
             ) => {}
         }
     }

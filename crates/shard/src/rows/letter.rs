@@ -33,6 +33,9 @@ pub enum Letter {
         after: u64,
         message: Message,
     },
+    /// Answers [`Letter::CheckWaits`]. Its sequence brings the receiver's count past the letters that were lost, which
+    /// the audit of a backup would report. Since protocol 14.
+    LossNoted,
 }
 
 impl Letter {
@@ -75,6 +78,7 @@ impl Letter {
             Letter::Rows { rows, .. } => format!("{} bytes of rows", rows.len()),
             Letter::Slots(slots) => format!("slots {slots}"),
             Letter::CheckWaits => "a request to check waits".into(),
+            Letter::LossNoted => "an answer to a report of a loss".into(),
             Letter::Unreadable => "an unreadable letter".into(),
         }
     }

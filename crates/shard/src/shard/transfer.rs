@@ -443,6 +443,7 @@ impl Shard {
         match letter {
             Letter::Rows { rows, open_runs } => self.take_rows_of(rows, *open_runs).map(Some),
             Letter::Slots(slots) => self.take_slots(*slots).map(Some),
+            Letter::LossNoted => Ok(Some(Outcome::default())),
             Letter::CheckWaits | Letter::Unreadable => {
                 Ok(Some(self.take_report_of_loss(from, letter)))
             }

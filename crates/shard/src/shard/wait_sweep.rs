@@ -64,6 +64,8 @@ impl Shard {
         if *letter == Letter::Unreadable {
             // It may have been a request, whose sender waits.
             self.send_letter(from, &Letter::CheckWaits, &mut out);
+        } else {
+            self.send_letter(from, &Letter::LossNoted, &mut out);
         }
         out
     }
