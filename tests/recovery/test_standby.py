@@ -243,16 +243,16 @@ async def test_promote_fences_the_old_primary(
     assert east.status()["role"] == "fenced"
     assert west.address in refusal(east, "untouched").details()
     listed = east.command("cluster", "unshipped", "--json")
-    assert (listed.returncode == 0) == keeps_log, listed.stderr
+    assert listed.returncode == 0, listed.stderr
     unshipped = json.loads(listed.stdout)
     found = {(x["namespace"], x["id"], x["change"]) for x in unshipped["executions"]}
     expected = {("default", lost.id, "new"), ("default", "signalled", "changed")}
-    assert found == expected | ({("default", "deleted", "deleted")} if keeps_log else set())
-    assert unshipped["is_complete"] == keeps_log, unshipped
+    assert found == expected | {("default", "deleted", "deleted")}
+    assert unshipped["is_complete"], unshipped
     assert lost.result_run_id in [x["run_id"] for x in unshipped["executions"]]
     text = east.command("cluster", "unshipped").stdout
     assert "\x1b" not in text
-    assert ("not complete" in text) != keeps_log
+    assert "not complete" not in text
     # Its timeout is overdue, and has not fired.
     described = await (await Client.connect(east.address)).get_workflow_handle(lost.id).describe()
     assert described.status == WorkflowExecutionStatus.RUNNING
@@ -297,8 +297,7 @@ async def test_a_living_primary_is_fenced_too(sites: Sites) -> None:
     loading.cancel()
     unshipped = json.loads(east.command("cluster", "unshipped", "--json").stdout)
     lost, kept = {x["id"] for x in unshipped["executions"]}, await listed(west)
-    # A standby that does not keep up passes manifests over, and the logs have freed their entries.
-    assert unshipped["is_complete"] or done["skipped_manifests"] > 0, (unshipped, done)
+    assert unshipped["is_complete"], (unshipped, done)
     assert kept is not None
     assert acknowledged <= lost | kept
     assert not lost & kept

@@ -54,7 +54,7 @@ mod slots;
 mod turns;
 mod usage;
 
-pub use backup::changed_runs::{ChangedRun, LoggedRuns, RunChange, RunScan};
+pub use backup::changed_runs::{ChangedRun, LoggedRuns, RunChange, RunComparison, RunScan};
 pub use backup::transit::TransitScan;
 pub use backup::{
     audit::{AuditFindings, BackupAudit},

@@ -1,9 +1,12 @@
 //! Lists the executions that a fenced cluster changed after the moment from which the new primary went on.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
 use everspan_admin_api::{ListUnshippedRequest, UnshippedPage, status};
 use everspan_backup_format::Manifest;
 use everspan_meta::ClusterRole;
-use everspan_shard::{ChangedRun, LoggedRuns, RunScan, SurveyedShard, VoidCut};
+use everspan_shard::{ChangedRun, LoggedRuns, RunComparison, RunScan, SurveyedShard, VoidCut};
 use everspan_storage::Batch;
 use everspan_types::{Error, Result, ShardId, Time};
 use futures::{
@@ -26,6 +29,8 @@ use crate::{
 
 /// The most executions in a page.
 const PAGE_MAX: usize = 500;
+/// The most runs of a backup that are compared. Each takes about 200 bytes of memory.
+const COMPARED_MAX: usize = 250_000;
 
 /// The stream of pages to the client.
 pub type UnshippedStream = BoxStream<'static, Result<UnshippedPage, Status>>;
@@ -120,6 +125,11 @@ impl Lister {
             if self.read_log(shard, &mut logged).await? {
                 logged.end_shard();
             } else {
+                if scanned.is_empty()
+                    && let Some(shipped) = self.shipped_runs().await
+                {
+                    return self.compare(shipped, shards).await;
+                }
                 logged.abandon_shard();
                 self.scan(shard).await?;
                 scanned.push(shard.shard.to_string());
@@ -168,6 +178,35 @@ impl Lister {
             }
         }
         Ok(after >= led.index)
+    }
+
+    /// The runs at the manifest. None if the store fails, or has too many.
+    async fn shipped_runs(&self) -> Option<RunComparison> {
+        let timeline = Timeline::new(self.service.store().ok()?.clone());
+        let plan = timeline.plan(self.last.clone(), None).await.ok()?;
+        let (mut parts, mut shipped) = (timeline.rows(Arc::new(plan)), RunComparison::default());
+        while let Some(part) = parts.next().await.transpose().ok()? {
+            if shipped.record(part.shard, &part.batch).ok()? > COMPARED_MAX
+                || self.pages.is_closed()
+            {
+                return None;
+            }
+        }
+        Some(shipped)
+    }
+
+    async fn compare(&self, mut shipped: RunComparison, shards: &[SurveyedShard]) -> Result<()> {
+        for led in shards {
+            let mut wanted = Some(Bytes::from_static(RunComparison::ROWS));
+            while let Some(from) = wanted {
+                let page =
+                    self.service.placement.shards.page(led.leader, led.shard, 0, from).await?;
+                let (rows, next) = page.into_rows();
+                self.send_runs(&shipped.compare(&rows)?).await?;
+                wanted = next.filter(|key| key.starts_with(RunComparison::ROWS));
+            }
+        }
+        self.send_runs(&shipped.finish()).await
     }
 
     async fn scan(&self, led: &SurveyedShard) -> Result<()> {

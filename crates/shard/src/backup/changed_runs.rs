@@ -1,4 +1,5 @@
-//! Finds the runs that changed after a moment: exactly in the entries of logs, or by their times in a shard's rows.
+//! Finds the runs that changed after a moment: exactly in the entries of logs or by a backup of the moment, or else by
+//! their times in a shard's rows.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +13,7 @@ use everspan_execution::{
     state::RunHead,
 };
 use everspan_storage::Batch;
-use everspan_types::{Error, NamespaceId, Result, RunId, Time};
+use everspan_types::{Error, NamespaceId, Result, RunId, ShardId, Time, checksum};
 
 use crate::rows::{history, keys};
 
@@ -134,6 +135,64 @@ impl LoggedRuns {
     pub fn finish(self) -> (Vec<ChangedRun>, usize) {
         let unnamed = self.unnamed.iter().filter(|run| !self.done.contains_key(run)).count();
         (self.done.into_values().collect(), unnamed)
+    }
+}
+
+/// Compares the runs of a backup with those of the shards, by their head rows.
+#[derive(Debug, Default)]
+pub struct RunComparison {
+    /// The backup's runs that no shard has shown yet, with the checksums of their rows. A moving run is there twice.
+    unseen: BTreeMap<(RunId, ShardId), (u32, ChangedRun)>,
+}
+
+impl RunComparison {
+    /// Records the backup's next rows of a shard. Returns the number of runs so far.
+    ///
+    /// # Errors
+    /// If a head row is damaged.
+    pub fn record(&mut self, shard: ShardId, batch: &Batch) -> Result<usize> {
+        for (key, value) in &batch.ops {
+            let Some(run) = run_of_head(key) else { continue };
+            if let Some(raw) = value {
+                let deleted = ChangedRun::of(head(run, raw)?, RunChange::Deleted);
+                self.unseen.insert((run, shard), (checksum(raw), deleted));
+            } else {
+                self.unseen.remove(&(run, shard));
+            }
+        }
+        Ok(self.unseen.len())
+    }
+
+    /// The prefix of the rows for [`Self::compare`].
+    pub const ROWS: &'static [u8] = b"r";
+
+    /// The new and the changed runs among a shard's rows.
+    ///
+    /// # Errors
+    /// If a head row is damaged.
+    pub fn compare(&mut self, rows: &[(Bytes, Bytes)]) -> Result<Vec<ChangedRun>> {
+        let mut found = Vec::new();
+        for (key, raw) in rows {
+            let Some(run) = run_of_head(key) else { continue };
+            let copies = self.unseen.range((run, ShardId(0))..=(run, ShardId(u32::MAX)));
+            let copies: Vec<_> = copies.map(|(key, (sum, _))| (*key, *sum)).collect();
+            if copies.iter().all(|(_, sum)| *sum != checksum(raw)) {
+                let change = if copies.is_empty() { RunChange::New } else { RunChange::Changed };
+                found.push(ChangedRun::of(head(run, raw)?, change));
+            }
+            for (key, _) in copies {
+                self.unseen.remove(&key);
+            }
+        }
+        Ok(found)
+    }
+
+    /// The deleted runs, once all shards are compared.
+    #[must_use]
+    pub fn finish(self) -> Vec<ChangedRun> {
+        let mut runs: Vec<_> = self.unseen.into_values().map(|(_, run)| run).collect();
+        runs.dedup();
+        runs
     }
 }
 
