@@ -59,7 +59,7 @@ fn step_id(event: &HistoryEvent) -> Option<&str> {
 /// The UUIDs in a text, with or without hyphens.
 fn uuids_in(text: &str) -> impl Iterator<Item = Uuid> {
     let lengths = [uuid::fmt::Hyphenated::LENGTH, uuid::fmt::Simple::LENGTH];
-    let parts = lengths.into_iter().flat_map(|length| text.as_bytes().windows(length));
+    let parts = lengths.into_iter().flat_map(move |length| text.as_bytes().windows(length));
     parts.filter_map(|part| Uuid::try_parse_ascii(part).ok())
 }
 
