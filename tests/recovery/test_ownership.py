@@ -226,6 +226,27 @@ async def test_one_command_puts_a_restored_cluster_in_charge(sites: Sites, write
     assert east.status()["role"] == "fenced"
 
 
+async def test_a_standby_and_a_restored_cluster_are_promoted_at_once(sites: Sites) -> None:
+    archive = settings(sites.directory / "archive")
+    both = archive | {"EVERSPAN_BACKUP_TO": str(sites.store)}
+    east, new = sites.site("east", 1, **both), sites.site("new", 1, **both)
+    west = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store), **archive)
+    east.start()
+    west.start()
+    shop = Namespace([east.address]).register()
+    shop.echo()
+    shop.await_archived(1)
+    await await_shipped(east.members[0])
+    west.await_following()
+    east.kill()
+    new.start()
+    new.does("cluster", "restore", "--from", str(sites.store), "--frozen")
+    promotions = [asyncio.to_thread(site.command, "cluster", "promote") for site in (west, new)]
+    done = await asyncio.gather(*promotions)
+    assert sorted(one.returncode for one in done) == [0, 1], done
+    assert [site.takes_changes() for site in (west, new)] == [not one.returncode for one in done]
+
+
 async def test_a_forgotten_or_dead_standby_shows(sites: Sites) -> None:
     clock = Clock(sites.directory)
     east, west, north = await primary_with_standbys(sites, "west", "north", **clock.environment)

@@ -175,7 +175,10 @@ impl ContinuousBackup {
             BackupQuestion::Status => {
                 wire::to_bytes(&EncodedStatus(status::describe(context).await))
             }
-            BackupQuestion::TakeOver => wire::to_bytes(&self.take_over_here().await),
+            BackupQuestion::TakeOver => wire::to_bytes(&self.take_over_here(None).await),
+            BackupQuestion::TakeOverEpoch(epoch) => {
+                wire::to_bytes(&self.take_over_here(Some(epoch)).await)
+            }
             BackupQuestion::EarlyCut => {
                 context.log_fills.notify_one();
                 wire::to_bytes(&())

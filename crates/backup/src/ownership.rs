@@ -18,7 +18,9 @@ mod start;
 mod writer;
 
 pub use claims::reclaim;
-pub(crate) use claims::{drop_unused_claims, expect_standby, force_claim, watch_lease};
+pub(crate) use claims::{
+    block_until_taken, drop_unused_claims, expect_standby, force_claim, watch_lease,
+};
 pub(crate) use guard::{BackupOwner, lease_left};
 pub use guard::{alive_refusal, living_archive_owner};
 pub(crate) use heartbeat::HEARTBEATS;

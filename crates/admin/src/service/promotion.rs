@@ -70,24 +70,34 @@ async fn take_stores(
     mode: ClusterMode,
     accepts_loss: bool,
 ) -> Result<Promoted> {
-    let backup = service.backup.check_take_over(accepts_loss).await?;
-    // An archive whose store fails is given up only by a command that has nothing else to do.
-    let takes_failing = accepts_loss && backup.is_none() && mode == ClusterMode::Primary;
-    let archives = WantedArchive::all(service, takes_failing);
-    if !accepts_loss {
+    let check_archives = async {
+        let archives = if accepts_loss { Vec::new() } else { WantedArchive::all(service, false) };
         for some in archives.chunks(ARCHIVES_AT_ONCE) {
             try_join_all(some.iter().map(|archive| archive.check(service, true))).await?;
         }
-    }
+        Ok::<(), Error>(())
+    };
+    // Each guard watches its owner for seconds. One after the other, the first verdict would be outdated.
+    let (backup, checked) =
+        tokio::join!(service.backup.check_take_over(accepts_loss), check_archives);
+    let backup = backup?;
+    checked?;
+    // An archive whose store fails is given up only by a command that has nothing else to do.
+    let takes_failing = accepts_loss && backup.is_none() && mode == ClusterMode::Primary;
+    let archives = WantedArchive::all(service, takes_failing);
     // From here on, the work goes on if the caller goes away.
     let service = service.clone();
     let work = tokio::spawn(async move {
+        if backup.is_some() && mode == ClusterMode::Frozen {
+            service.backup.block_until_taken().await?;
+        }
         everspan_backup::thaw(&service.placement).await?;
         let took_backup = backup.is_some();
         let moment = backup.as_ref().and_then(|checked| checked.restored_moment);
         let moment = moment.map(|time| time.to_proto().to_string()).unwrap_or_default();
         if let Some(checked) = backup {
             service.backup.take_over(checked).await?;
+            service.placement.settle_role().await?;
         }
         let mut failures = Vec::new();
         for some in archives.chunks(ARCHIVES_AT_ONCE) {

@@ -32,6 +32,7 @@ use crate::{
     cutter::Cutter,
     moments::{MomentError, Timeline},
     ownership::{lease_left, reclaim},
+    store_head::cluster_of,
 };
 
 /// Time between two manifests of an idle cluster.
@@ -52,6 +53,8 @@ pub(super) enum Command {
         done: oneshot::Sender<Result<Manifest>>,
     },
     TakeOver {
+        /// The epoch whose writer the guard has checked.
+        epoch: Option<u64>,
         done: oneshot::Sender<Result<()>>,
     },
     RenewBases {
@@ -486,12 +489,12 @@ impl Coordinator {
         // A caller that has given up needs no reply.
         match command {
             Command::HandOver { done, .. } if done.is_closed() => {}
-            Command::TakeOver { done } if done.is_closed() => {}
+            Command::TakeOver { done, .. } if done.is_closed() => {}
             Command::HandOver { to, number, done } => {
                 let _ = done.send(self.hand_over(to, number).await);
             }
-            Command::TakeOver { done } => {
-                let _ = done.send(self.take_over().await);
+            Command::TakeOver { epoch, done } => {
+                let _ = done.send(self.take_over(epoch).await);
             }
             Command::RenewBases { up_to } => {
                 self.record_loss(Loss::UpTo(up_to.saturating_sub(1)));
@@ -527,7 +530,7 @@ impl Coordinator {
         last.ok_or_else(|| RoundError::Overtaken.into())
     }
 
-    async fn take_over(&mut self) -> Result<()> {
+    async fn take_over(&mut self, epoch: Option<u64>) -> Result<()> {
         let Some(role @ ClusterRole::Primary { .. }) = self.role() else {
             return Err(refusal("the backup is not blocked; see `everspan backup status`"));
         };
@@ -536,6 +539,12 @@ impl Coordinator {
             let Some(newest) = self.check_store(&role).await? else {
                 return Err(refusal("the backup is not blocked; see `everspan backup status`"));
             };
+            if epoch.is_some_and(|checked| newest.epoch > checked) {
+                let other = cluster_of(&newest.writer);
+                return Err(refusal(&format!(
+                    "{other} has become the primary meanwhile: stop this cluster"
+                )));
+            }
             // Otherwise the new epoch could look like that of a successor.
             self.set_writes(None).await?;
             self.detach();

@@ -23,6 +23,8 @@ pub(super) enum BackupQuestion {
     TakeOver,
     /// The node's log fills. Answer: `()`.
     EarlyCut,
+    /// Like `TakeOver`, unless the store has a later epoch than this. Since [`everspan_types::wire::STORE_OWNERS`].
+    TakeOverEpoch(u64),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -128,6 +130,7 @@ pub fn message_samples() -> (MessageSamples, MessageSamples) {
         BackupQuestion::Status,
         BackupQuestion::TakeOver,
         BackupQuestion::EarlyCut,
+        BackupQuestion::TakeOverEpoch(2),
     ]);
     let shipped = vec![ShippedRange { shard, last: at(5), bytes: 9 }];
     let answers = MessageSamples::default()

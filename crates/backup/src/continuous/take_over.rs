@@ -5,14 +5,15 @@ use std::time::Duration;
 use everspan_backup_format::NUMBER_MASK;
 use everspan_meta::{BlockCause, StoreName};
 use everspan_placement::Placement;
-use everspan_types::{Error, Result, Time};
+use everspan_types::{Error, Result, Time, wire::STORE_OWNERS};
 use tokio::time::timeout;
 
 use super::{ContinuousBackup, STATUS_MAX, coordinator::Command, questions::BackupQuestion};
 use crate::{
     moments::Timeline,
     ownership::{
-        BackupOwner, EMPTY_STORE, StoreWriter, alive_refusal, force_claim, reclaim, store_writer,
+        BackupOwner, EMPTY_STORE, StoreWriter, alive_refusal, block_until_taken, force_claim,
+        reclaim, store_writer,
     },
     standby_record::has_living_standby,
 };
@@ -24,6 +25,8 @@ const TAKE_OVER_MAX: Duration = Duration::from_secs(90);
 #[derive(Debug)]
 pub struct BackupTakeOver {
     is_store_empty: bool,
+    /// The epoch that the guard has seen. The writer of a later one has passed no guard.
+    epoch: Option<u64>,
     /// The time of the moment to which the cluster was restored, if this store has it.
     pub restored_moment: Option<Time>,
 }
@@ -49,6 +52,9 @@ impl ContinuousBackup {
     async fn check_silence(&self, owner: &BackupOwner) -> Result<()> {
         let store = self.context.store()?;
         if owner.is_alive(store).await? {
+            // The sign of life may be the take-over of a standby.
+            let latest = BackupOwner::read(store, self.context.options.interval).await;
+            let owner = latest.as_ref().ok().and_then(Option::as_ref).unwrap_or(owner);
             let what = format!("the backup in {}", store.url());
             let instead = "Stop it first, or give this cluster a backup.to of its own";
             return Err(alive_refusal(&owner.cluster(), &what, instead, "cluster promote"));
@@ -85,7 +91,9 @@ impl ContinuousBackup {
             return match is_store_empty {
                 true if claim.has_backup && !accepts_loss => refuse(EMPTY_STORE.into()),
                 true if !claim.has_backup && claim.block.is_none() => Ok(None),
-                _ => Ok(Some(BackupTakeOver { is_store_empty, restored_moment: None })),
+                _ => {
+                    Ok(Some(BackupTakeOver { is_store_empty, epoch: None, restored_moment: None }))
+                }
             };
         };
         let Some((owner, writer)) = self.other_owner(owner) else { return Ok(None) };
@@ -137,7 +145,19 @@ impl ContinuousBackup {
             Some(number) => timeline.manifest(number).await.ok().map(|moment| moment.taken_at),
             None => None,
         };
-        Ok(Some(BackupTakeOver { is_store_empty: false, restored_moment }))
+        Ok(Some(BackupTakeOver {
+            is_store_empty: false,
+            epoch: Some(newest.epoch),
+            restored_moment,
+        }))
+    }
+
+    /// Blocks the cluster until [`Self::take_over`] succeeds. So a frozen one does no work if another is faster.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` without a majority.
+    pub async fn block_until_taken(&self) -> Result<()> {
+        block_until_taken(&self.context.placement.meta, &self.context.options).await
     }
 
     /// Begins a new epoch with new bases, which fences the store's other writer.
@@ -155,18 +175,20 @@ impl ContinuousBackup {
             return reclaim(meta, &StoreName::Backup, self.context.store()?).await;
         }
         if !shards.can_hold() || meta.leads() {
-            return self.take_over_here().await;
+            return self.take_over_here(checked.epoch).await;
         }
+        let epoch =
+            checked.epoch.filter(|_| self.context.placement.peers.protocol() >= STORE_OWNERS);
+        let question = epoch.map_or(BackupQuestion::TakeOver, BackupQuestion::TakeOverEpoch);
         let wait = TAKE_OVER_MAX + STATUS_MAX;
-        self.context
-            .request::<Result<()>>(meta.leader(), &BackupQuestion::TakeOver, wait)
-            .await??;
+        self.context.request::<Result<()>>(meta.leader(), &question, wait).await??;
         meta.catch_up().await
     }
 
-    pub(super) async fn take_over_here(&self) -> Result<()> {
+    pub(super) async fn take_over_here(&self, epoch: Option<u64>) -> Result<()> {
         let late = "the store did not answer in time; see `everspan backup status` for the result";
-        let done = timeout(TAKE_OVER_MAX, self.command(|done| Command::TakeOver { done })).await;
+        let done =
+            timeout(TAKE_OVER_MAX, self.command(|done| Command::TakeOver { epoch, done })).await;
         done.unwrap_or_else(|_| Err(Error::unavailable(late)))
     }
 

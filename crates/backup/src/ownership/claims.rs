@@ -121,6 +121,24 @@ pub(crate) async fn force_claim(meta: &MetaHandle, options: &ContinuousOptions) 
     update_claim(meta, &StoreName::Backup, force).await
 }
 
+/// Blocks the cluster until it owns the backup's store.
+pub(crate) async fn block_until_taken(
+    meta: &MetaHandle,
+    options: &ContinuousOptions,
+) -> Result<()> {
+    let reason = "its promotion has not taken the store over. Unless another cluster has become the primary, repeat \
+                  `everspan cluster promote`";
+    let block = |claim: Option<StoreClaim>| {
+        let mut claim = claim.or_else(|| options.new_claim(&StoreName::Backup))?;
+        claim.block.get_or_insert_with(|| StoreBlock {
+            cause: BlockCause::Unconfirmed,
+            reason: reason.into(),
+        });
+        Some(claim)
+    };
+    update_claim(meta, &StoreName::Backup, block).await
+}
+
 /// Records that a standby is about to take an offer, after which the old primary follows it.
 pub(crate) async fn expect_standby(meta: &MetaHandle, options: &ContinuousOptions) -> Result<()> {
     let expect = |claim: Option<StoreClaim>| {
