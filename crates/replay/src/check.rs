@@ -20,7 +20,7 @@ use crate::{
     reason::{NONDETERMINISM, reason_of},
     report::{ReplayReport, RunGroups},
     server::ReplayServer,
-    task::{TaskReply, probe},
+    task::{TaskReply, has_passed, probe},
 };
 
 /// Histories that are read or replayed at a time.
@@ -230,6 +230,9 @@ impl<'a> ReplaySession<'a> {
         for _ in 0..PROBES_MAX {
             // Only after a failure does the worker drop the run from its cache.
             error = match run(probe.clone()).await? {
+                TaskReply::Failed(error) if has_passed(&probe, &error) => {
+                    return Some(TaskReply::Answered);
+                }
                 TaskReply::Failed(error) => error,
                 reply => return Some(reply),
             };

@@ -5,7 +5,8 @@
 //! always fails, and the first difference that it reports tells whether the real events matched.
 //!
 //! A query ignores commands beyond the history's end. So a *probe* comes first: the same query with that event, whose
-//! error names the next command. If that command closes the run, the run could hang.
+//! error names the next command. If that command closes the run, the run could hang. If there is none, the
+//! query itself is not needed.
 
 use everspan_execution::fold::closing_status;
 use everspan_import::files::RunHistory;
@@ -109,6 +110,16 @@ pub(crate) fn probe(task: &PollWorkflowTaskQueueResponse) -> Option<PollWorkflow
     let mut probe = task.clone();
     probe.history.as_mut()?.events.push(mark);
     Some(probe)
+}
+
+/// True if a probe's error, in the words of the Rust core, shows that all real events matched and no command is left.
+pub(crate) fn has_passed(probe: &PollWorkflowTaskQueueResponse, error: &str) -> bool {
+    probe.history.as_ref().and_then(|history| history.events.last()).is_some_and(|mark| {
+        error.contains(&format!(
+            "No command scheduled for event HistoryEvent(id: {},",
+            mark.event_id
+        ))
+    })
 }
 
 impl TaskReply {
