@@ -201,6 +201,32 @@ async def test_pinned_runs_count_only_for_their_version(app: Application) -> Non
     assert f'does not poll the task queue "{app.queue}"' in said
 
 
+async def test_an_empty_choice_and_another_namespace(app: Application) -> None:
+    assert "no open workflows" in app.replay({}, code=1)
+    app.replay({}, "--allow-empty", code=0)
+    await app.run(old := {"one": ["pay", "wait"]})
+    app.worker = ["env", "TEMPORAL_NAMESPACE=other", *PYTHON]
+    assert "a worker of the namespace other" in app.replay(old, "--timeout", "20s", code=0)
+
+
+@pytest.mark.long
+async def test_a_run_that_fails_already(app: Application) -> None:
+    await app.run({"one": ["pay", "wait"]})
+    new = {"one": ["check", "wait"]}
+    handle = (await Client.connect(app.address)).get_workflow_handle(f"{app.queue}_one")
+    await handle.signal("wake")
+
+    async def has_failed() -> bool:
+        return "NON_DETERMINISTIC_ERROR" in (await handle.fetch_history()).to_json()
+
+    with subprocess.Popen(app.worker, env=os.environ | app.variables(new, "real")) as worker:
+        try:
+            await eventually(has_failed, "the task's failure")
+        finally:
+            worker.kill()
+    assert f"{RENAMED} (it fails to replay on its present worker too)" in app.replay(new, code=3)
+
+
 def test_the_worker_inherits_no_access(app: Application) -> None:
     app.worker = ["sh", "-c", "env | grep -E 'TEMPORAL|OUR_'; exit 7"]
     secrets = dict.fromkeys(["TEMPORAL_API_KEY", "OUR_KEY", "TEMPORAL_MTLS_KEY"], "hush")

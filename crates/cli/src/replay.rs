@@ -44,6 +44,9 @@ pub(crate) struct ReplayArgs {
     /// Only the workflows that this list filter finds
     #[arg(long, short = 'q', value_name = "FILTER", conflicts_with = "from")]
     query: Option<String>,
+    /// Succeed even if the filter finds nothing to replay
+    #[arg(long, requires = "query")]
+    allow_empty: bool,
     /// Replay closed workflows instead of open ones
     #[arg(long, group = "source")]
     closed: bool,
@@ -89,6 +92,9 @@ impl ReplayArgs {
 pub(crate) fn run(args: &ReplayArgs) -> Result<ExitCode, String> {
     let report = connect::run(until_signal(report(args)))?;
     crate::backup::show(args.json, &report, || text(&report, args.list().1));
+    if args.query.is_some() && !args.allow_empty && report.runs == report.without_tasks {
+        return Err("the filter finds nothing to replay; --allow-empty accepts that".into());
+    }
     Ok(match (&report.broken[..], &report.not_replayed[..]) {
         // An archive may keep runs without their histories.
         ([], []) if args.archived && report.deleted > 0 => ExitCode::FAILURE,
@@ -193,6 +199,13 @@ fn text(report: &ReplayReport, noun: &str) -> String {
     ];
     for (count, why) in left_out.into_iter().filter(|(count, _)| *count > 0) {
         text += &format!("Left out: {} {why}.\n", runs(count));
+    }
+    for namespace in &report.other_namespaces {
+        text += &format!(
+            "Note: a worker of the namespace {} got histories, since none of theirs polled the queue. Its code \
+             or its codec may differ.\n",
+            escape(namespace)
+        );
     }
     text
 }

@@ -177,6 +177,9 @@ impl<'a> ReplaySession<'a> {
             skip(&format!("the worker does not poll the task queue \"{queue}\""));
             return Ok(());
         };
+        if worker.namespace != self.server.namespace {
+            self.tally.borrow_mut().report.other_namespaces.insert(worker.namespace);
+        }
         if path.pinned_to.is_some() && path.pinned_to != worker.version {
             self.tally.borrow_mut().report.pinned_to_other_versions += 1;
             return Ok(());

@@ -3,7 +3,10 @@
 //! No verdict depends on a reason: an error in unknown words is shown by its first line.
 
 use everspan_import::files::RunHistory;
-use everspan_proto::{enums::EventType, history::HistoryEvent};
+use everspan_proto::{
+    enums::{EventType, WorkflowTaskFailedCause},
+    history::{HistoryEvent, history_event::Attributes},
+};
 
 use crate::{path::name_in, task::END_MARK};
 
@@ -35,7 +38,7 @@ const COMMANDS: [(&str, [&str; 2]); 4] = [
 pub(crate) fn reason_of(error: &str, run: &RunHistory) -> (Option<i64>, String) {
     let error = error.replace(&run.execution.run_id, "RUN");
     let explained = error.contains(NONDETERMINISM).then(|| explain(&error, &run.events)).flatten();
-    explained.unwrap_or_else(|| {
+    let (event_id, reason) = explained.unwrap_or_else(|| {
         let cause = error.rsplit("\nCaused by: ").next().unwrap_or_default();
         let line = cause
             .lines()
@@ -44,6 +47,22 @@ pub(crate) fn reason_of(error: &str, run: &RunHistory) -> (Option<i64>, String) 
             .replace(NONDETERMINISM, "");
         let line = line.replace("Encoded failure", ENCODED);
         (None, line.trim().chars().take(CHARS_MAX).collect())
+    });
+    let remark = if fails_already(&run.events) {
+        " (it fails to replay on its present worker too)"
+    } else {
+        ""
+    };
+    (event_id, reason + remark)
+}
+
+/// True if a worker has reported nondeterminism since the last completed task.
+fn fails_already(events: &[HistoryEvent]) -> bool {
+    let mut latest =
+        events.iter().rev().take_while(|e| e.event_type() != EventType::WorkflowTaskCompleted);
+    latest.any(|event| {
+        matches!(&event.attributes, Some(Attributes::WorkflowTaskFailedEventAttributes(a))
+            if a.cause() == WorkflowTaskFailedCause::NonDeterministicError)
     })
 }
 

@@ -1,6 +1,6 @@
 //! The result of a replay.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -25,6 +25,8 @@ pub struct ReplayReport {
     pub broken: Vec<RunGroup>,
     /// Chosen, but without a verdict.
     pub not_replayed: Vec<RunGroup>,
+    /// Their workers got histories, since no worker of the histories' namespace polled the queue.
+    pub other_namespaces: BTreeSet<String>,
 }
 
 /// Runs of one type that fail for one reason.

@@ -47,7 +47,7 @@ pub(crate) struct QueueWorker {
     pub(crate) method: CheckMethod,
     /// Its deployment and build ID.
     pub(crate) version: Option<(String, String)>,
-    namespace: String,
+    pub(crate) namespace: String,
     arrived_at: Instant,
 }
 
@@ -65,7 +65,7 @@ struct TaskBoard {
 pub struct ReplayServer {
     address: SocketAddr,
     /// The histories' namespace. A worker of another gets only the queues that no worker of this one polls.
-    namespace: String,
+    pub(crate) namespace: String,
     board: Mutex<TaskBoard>,
     changed: Notify,
 }
