@@ -5,12 +5,16 @@ from __future__ import annotations
 import contextlib
 import json
 import pathlib
+from datetime import timedelta
 from urllib.parse import urlsplit
 
 import pytest
+from temporalio.api.workflowservice.v1 import PollActivityTaskQueueRequest
 from temporalio.client import Client
+from temporalio.service import RPCError
 
 from cluster_commands import works
+from harness import process, run_everspan
 from nodes import cluster
 from notified import notify, numbered, orders, subscribe, waiting
 from polling import becomes, until
@@ -59,6 +63,41 @@ async def test_a_stuck_event_keeps_its_id_through_a_failover(tmp_path: pathlib.P
         becomes(queues, ["before", "during"])
         becomes(lambda: waiting(own.running[0].address), 0)
         assert len({request.headers["webhook-id"] for request in receiver.requests}) == 2
+
+
+@pytest.mark.long
+async def test_a_lost_worker_is_one_event_through_a_restart(tmp_path: pathlib.Path) -> None:
+    """The restarted node needs longer for its verdict than a subscription remembers a line."""
+
+    def causes() -> list[str]:
+        return sorted(data["cause"] for data in receiver.events("workflow.stuck"))
+
+    def is_reported() -> bool:
+        return "Worker lost is gone" in run_everspan("stuck", "--address", own.address).stdout
+
+    own, hour = process(tmp_path, tmp_path / "data"), timedelta(hours=1)
+    own.environment = ALLOW_LOOPBACK | {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "1000"}
+    poll = PollActivityTaskQueueRequest(
+        namespace="default", task_queue={"name": "q"}, identity="lost"
+    )
+    with Receiver() as receiver, own:
+        client = await Client.connect(own.address)
+        await client.start_activity("cut", id="cut", task_queue="q", start_to_close_timeout=hour)
+        await client.workflow_service.poll_activity_task_queue(poll)
+        with contextlib.suppress(RPCError):
+            await client.workflow_service.poll_activity_task_queue(
+                poll, timeout=timedelta(seconds=3)
+            )
+        subscribe(own.address, receiver, "--on=stuck")
+        becomes(causes, ["worker_gone"])
+        own.restart()
+        assert not is_reported()
+        until(is_reported, timeout=200, every=2)
+        client = await Client.connect(own.address)
+        await client.start_workflow("Order", id="later", task_queue="nobody")
+        until(lambda: "no_worker" in causes())
+        becomes(lambda: waiting(own.address), 0)
+        assert causes() == ["no_worker", "worker_gone"]
 
 
 async def test_a_standby_and_a_restored_copy_send_once_promoted(tmp_path: pathlib.Path) -> None:

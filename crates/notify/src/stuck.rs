@@ -60,6 +60,8 @@ pub(crate) struct StuckWatch {
     round: u64,
     /// The announced causes, with the last round that saw each.
     announced: BTreeMap<Uuid, u64>,
+    /// The causes that may last unseen, with the last such round. The journal keeps those that it has.
+    unjudged: BTreeMap<Uuid, u64>,
     /// For lines that the filter was applied to: their size then, the matching runs, and the round.
     counted: BTreeMap<Uuid, (u64, u64, u64)>,
     /// True after a failed call, which may have added causes to the journal all the same.
@@ -73,6 +75,7 @@ impl StuckWatch {
             subscription,
             round: 0,
             announced: BTreeMap::new(),
+            unjudged: BTreeMap::new(),
             counted: BTreeMap::new(),
             is_journal_unknown: false,
         }
@@ -86,7 +89,7 @@ impl StuckWatch {
             {
                 listing.groups.retain(|line| !is_premature(line.cause, age, wait_max));
                 // The next round repeats what has failed.
-                if let Ok(counting) = self.announce(listing.groups).await {
+                if let Ok(counting) = self.announce(listing).await {
                     pause = pause.max(counting * REST_FACTOR);
                 }
             }
@@ -95,14 +98,15 @@ impl StuckWatch {
     }
 
     /// Returns how long its counts took; zero if they may have waited for an election.
-    async fn announce(&mut self, mut lines: Vec<StuckGroup>) -> Result<Duration> {
+    async fn announce(&mut self, listing: StuckListing) -> Result<Duration> {
+        let mut lines = listing.groups;
         let (all, began) = (lines.len(), Instant::now());
         lines.retain(|line| line.cause != StuckCause::NoLeader);
         let round = self.round + u64::from(lines.len() == all);
         self.counted.retain(|_, (_, _, at)| *at + ROUNDS_REMEMBERED / 2 > round);
         let (mut announced, mut causes) = (self.announced.clone(), Vec::new());
         for line in lines {
-            let cause = Uuid::new_v5(&self.subscription.id, identity(&line).as_bytes());
+            let cause = self.cause_of(&line);
             if causes.len() == EVENTS_MAX && !announced.contains_key(&cause) {
                 continue;
             }
@@ -112,21 +116,35 @@ impl StuckWatch {
             }
         }
         let counting = if round > self.round { began.elapsed() } else { Duration::ZERO };
-        announced.retain(|_, seen| *seen + ROUNDS_REMEMBERED > round);
+        let mut unjudged = self.unjudged.clone();
+        for filter in listing.unjudged_workers {
+            let line =
+                StuckGroup { cause: StuckCause::WorkerGone, filter, ..StuckGroup::default() };
+            unjudged.insert(self.cause_of(&line), round);
+        }
+        for known in [&mut announced, &mut unjudged] {
+            known.retain(|_, seen| *seen + ROUNDS_REMEMBERED > round);
+        }
         // The causes of an earlier watch get as many rounds to show again.
         if !announced.keys().eq(self.announced.keys())
+            || !unjudged.keys().eq(self.unjudged.keys())
             || round == ROUNDS_REMEMBERED
             || self.is_journal_unknown
         {
-            let keep = (round >= ROUNDS_REMEMBERED).then(|| announced.keys().copied().collect());
+            let keep = (round >= ROUNDS_REMEMBERED)
+                .then(|| announced.keys().chain(unjudged.keys()).copied().collect());
             let call =
                 NotificationCall::Announce { subscription: self.subscription.id, causes, keep };
             let answer = self.notifier.shards.notifications(JOURNAL_SHARD, call, SHARD_WAIT).await;
             self.is_journal_unknown = answer.is_err();
             answer?;
         }
-        (self.round, self.announced) = (round, announced);
+        (self.round, self.announced, self.unjudged) = (round, announced, unjudged);
         Ok(counting)
+    }
+
+    fn cause_of(&self, line: &StuckGroup) -> Uuid {
+        Uuid::new_v5(&self.subscription.id, identity(line).as_bytes())
     }
 
     async fn matching_runs(&mut self, cause: Uuid, line: &StuckGroup) -> Result<u64> {

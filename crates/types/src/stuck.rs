@@ -127,6 +127,8 @@ pub struct StuckListing {
     pub schedules: Vec<BlockedSchedule>,
     /// True if the namespace has more queues or causes than the server looks at. More executions may be stuck.
     pub is_cut: bool,
+    /// The filters of the `worker_gone` lines that may be missing, since a node is away or has just started.
+    pub unjudged_workers: Vec<String>,
 }
 
 /// What people call the tasks of a kind.

@@ -112,7 +112,7 @@ pub(crate) fn folded(items: &[Markup]) -> Markup {
 
 /// The stuck executions by cause, then the schedules that they block, then the executions that only wait.
 pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Markup {
-    let StuckListing { groups, total, is_estimate, delays, schedules, is_cut } = stuck;
+    let StuckListing { groups, total, is_estimate, delays, schedules, is_cut, .. } = stuck;
     let counted: Vec<&StuckGroup> = groups.iter().filter(|group| group.count > 0).collect();
     let count = text::capital(&about(*total, *is_estimate));
     let for_reasons = match counted.len() {

@@ -11,7 +11,7 @@ const GROUPS_MAX: usize = 100;
 
 /// The answer with these groups, the largest of which come first.
 pub(super) fn message(listing: StuckListing, now: Time) -> StuckExecutions {
-    let StuckListing { groups, total, is_estimate, delays, schedules, is_cut } = listing;
+    let StuckListing { groups, total, is_estimate, delays, schedules, is_cut, .. } = listing;
     let (unled, mut groups): (Vec<_>, Vec<_>) =
         groups.into_iter().partition(|group| group.cause == StuckCause::NoLeader);
     let others = groups.split_off(groups.len().min(GROUPS_MAX));

@@ -61,6 +61,8 @@ pub(crate) struct WorkerPresence {
     queues: BTreeMap<String, BTreeMap<(TaskKind, String), QueueWorkers>>,
     /// The workers that are gone, with their last sign.
     gone: HashMap<String, Time>,
+    /// The workers that may be gone, while a node lacks what it knew of them.
+    pub(super) unjudged: BTreeSet<String>,
     /// False if a node did not report all its workers. Nobody is gone then, and a queue may have further workers.
     pub(crate) is_complete: bool,
 }
@@ -94,7 +96,14 @@ impl WorkerPresence {
         let gone = signs.iter().filter(|_| is_complete).filter_map(|(identity, signs)| {
             Some(((*identity).to_owned(), signs.gone_since(now, grace, is_settled)?))
         });
-        let mut all = Self { queues: BTreeMap::new(), gone: gone.collect(), is_complete };
+        let mut all = Self { gone: gone.collect(), is_complete, ..Self::default() };
+        if !is_complete || nodes.iter().flatten().any(|node| now.since(node.since) < HEARTBEAT_MAX)
+        {
+            let silent = signs.iter().filter(|(identity, signs)| {
+                signs.attempt.is_some() && !signs.is_polling && !all.gone.contains_key(**identity)
+            });
+            all.unjudged = silent.map(|(identity, _)| (*identity).to_owned()).collect();
+        }
         for seen in sightings() {
             for (kind, queue, poll) in &seen.polls {
                 // After that, a task that it still works on is among the long attempts.

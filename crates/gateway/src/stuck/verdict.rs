@@ -176,6 +176,7 @@ impl Verdicts {
             delays,
             schedules: Vec::new(),
             is_cut: facts.is_cut,
+            unjudged_workers: presence.unjudged.iter().map(|worker| of_worker(worker)).collect(),
         };
         Self { listing, by_cause, queues, presence }
     }
@@ -327,7 +328,7 @@ fn gone(presence: &WorkerPresence, attempt: &LongAttempt, count: u64) -> Option<
         subject: attempt.worker.clone(),
         detail: attempt.activity_type.clone(),
         count,
-        filter: of_running(&problem(failing::WORKER, &attempt.worker)),
+        filter: of_worker(&attempt.worker),
         deadline: Some(attempt.deadline),
         ..StuckGroup::default()
     })
@@ -361,6 +362,10 @@ fn summed(groups: impl Iterator<Item = StuckGroup>) -> Vec<StuckGroup> {
 
 pub(super) fn problem(start: &str, name: &str) -> String {
     format!("{} = {}", failing::ATTRIBUTE, quoted(&format!("{start}{name}")))
+}
+
+fn of_worker(identity: &str) -> String {
+    of_running(&problem(failing::WORKER, identity))
 }
 
 pub(super) fn of_running(filter: &str) -> String {
