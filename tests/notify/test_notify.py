@@ -109,6 +109,18 @@ async def test_slack_gets_a_cause_once(node: Process, shop: str) -> None:
         notify(node.address, "remove", "slack", "-n", shop)
 
 
+async def test_slack_links_to_the_causes_beyond_its_lines(node: Process, shop: str) -> None:
+    client, soon = await Client.connect(node.address, namespace=shop), timedelta(seconds=0.1)
+    with Receiver() as slack:
+        slack.answer = lambda body: 200 if "other cause" in body else 503
+        subscribe(node.address, slack, "-n", shop, "--on=timed-out", "--format=slack")
+        for name in numbered("Late", 11):
+            await client.start_workflow(name, id=name, task_queue="none", execution_timeout=soon)
+        [text] = until(slack.texts)
+    [link] = re.findall(r"And 1 more event with 1 other cause \(<(.*)\|", text)
+    assert "Late-0010" in requests.get(link, timeout=30).text
+
+
 async def test_a_stuck_cause_is_one_event_through_a_restart(node: Process, shop: str) -> None:
     async def start(workflow_type: str, queue: str) -> None:
         client = await Client.connect(node.address, namespace=shop)
@@ -207,6 +219,9 @@ def test_roles_credentials_and_bad_input(tmp_path: pathlib.Path) -> None:
                 ([url, "--name=a/b"], "letters"),
                 ([url, "-q", "Nothing = 1"], "Nothing"),
                 ([url, "-q", "CloseTime > NOW()"], "NOW()"),
+                ([url, "-q", "EverspanFailedStep = 'charge'"], "never matches a stuck"),
+                ([url, "-q", "ExecutionStatus = 'Running'"], "never matches a failed"),
+                ([url, "-q", "EverspanFailedStep = 'charge' OR CloseTime IS NULL"], "exists"),
                 ([url, "-q", "GROUP BY ExecutionStatus"], "GROUP BY"),
             ]:
                 code, message = run(root, "notify", "add", *flags)

@@ -57,8 +57,17 @@ fn check_name(name: &str) -> Result<()> {
 }
 
 fn check_filter(subscription: &Subscription) -> Result<()> {
-    if filter::parse(subscription, &subscription.filter)?.now().is_some() {
+    let query = filter::parse(subscription, &subscription.filter)?;
+    if query.now().is_some() {
         return Err(Error::invalid("the filter of a subscription cannot have NOW()"));
+    }
+    if let Some(on) =
+        subscription.events.iter().find(|on| !query.may_match(filter::status_of(**on)))
+    {
+        return Err(Error::invalid(format!(
+            "the filter never matches a {} workflow: leave out that event, or change the filter",
+            on.name()
+        )));
     }
     filter::parse(subscription, &filter::narrowed(subscription, "WorkflowId != ''"))
         .map(drop)

@@ -1,14 +1,28 @@
 //! The filters of subscriptions.
 
 use everspan_meta::MetaHandle;
+use everspan_proto::enums::WorkflowExecutionStatus as Status;
 use everspan_shard::SubscriptionLookup;
-use everspan_types::{Result, notification::Subscription};
+use everspan_types::{
+    Result,
+    notification::{NotifyOn, Subscription},
+};
 use everspan_visibility::{AttributeType, Query};
 
 /// Parses a filter with the search attributes of a subscription.
 pub(crate) fn parse(subscription: &Subscription, text: &str) -> Result<Query> {
     let custom = |name: &str| AttributeType::from_name(subscription.attribute_types.get(name)?);
     Query::parse_at(text, &custom, subscription.created)
+}
+
+/// The status of the runs that an event is about.
+pub(crate) fn status_of(kind: NotifyOn) -> Status {
+    match kind {
+        NotifyOn::Failed => Status::Failed,
+        NotifyOn::TimedOut => Status::TimedOut,
+        NotifyOn::Completed => Status::Completed,
+        NotifyOn::Stuck => Status::Running,
+    }
 }
 
 /// A filter for those runs of `wider` that a subscription is about.

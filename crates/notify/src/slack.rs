@@ -7,10 +7,15 @@ use everspan_types::{
     filter::quoted,
     notification::{Notification, NotificationSubject, NotifyOn, Subscription, WorkflowClose},
 };
+use everspan_visibility::status_name;
 use serde_json::json;
 use uuid::Uuid;
 
-use crate::{filter::narrowed, links::PageLinks, webhook::rfc3339};
+use crate::{
+    filter::{narrowed, status_of},
+    links::PageLinks,
+    webhook::rfc3339,
+};
 
 const LINES_MAX: usize = 10;
 /// Most characters of one text of a user.
@@ -77,12 +82,7 @@ fn closed_text(run: &WorkflowClose, count: u64) -> String {
 
 /// The filter for the runs that closed like the `first` of a line, from then on.
 fn closed_filter(first: &WorkflowClose) -> String {
-    let status = match first.kind {
-        NotifyOn::Failed => "Failed",
-        NotifyOn::TimedOut => "TimedOut",
-        NotifyOn::Completed => "Completed",
-        NotifyOn::Stuck => "Running",
-    };
+    let status = status_name(status_of(first.kind) as i32);
     let name = quoted(&first.workflow_type);
     // Lists round times down.
     let from = rfc3339(first.close_time - Duration::from_millis(1));
@@ -130,11 +130,15 @@ fn line(
             format!("This is a test of the subscription {}", subscription.name)
         }
     };
+    Some(with_link(&text, link, links))
+}
+
+fn with_link(text: &str, link: Option<String>, links: &PageLinks) -> String {
     let namespace = escaped(&links.namespace);
-    Some(match link.filter(|link| link.len() <= LINK_MAX).or_else(|| links.list("")) {
+    match link.filter(|link| link.len() <= LINK_MAX).or_else(|| links.list("")) {
         Some(link) => format!("{text} (<{link}|open in {namespace}>)"),
         None => format!("{text} (in {namespace})"),
-    })
+    }
 }
 
 pub(crate) fn body(
@@ -156,7 +160,8 @@ pub(crate) fn body(
         groups.iter().filter_map(|(_, events)| line(subscription, links, events)).collect();
     if !rest.is_empty() {
         let events = many(rest.iter().map(|(_, events)| events.len() as u64).sum(), "more event");
-        lines.push(format!("And {events} with {}", many(rest.len() as u64, "other cause")));
+        let text = format!("And {events} with {}", many(rest.len() as u64, "other cause"));
+        lines.push(with_link(&text, links.list(&subscription.filter), links));
     }
     json!({ "text": lines.join("\n"), "unfurl_links": false, "unfurl_media": false }).to_string()
 }

@@ -9,7 +9,8 @@
 
 use std::{borrow::Cow, cmp::Ordering, collections::BTreeSet, fmt};
 
-use everspan_types::wire::nested;
+use everspan_proto::enums::WorkflowExecutionStatus as Status;
+use everspan_types::{failure, wire::nested};
 use serde::{Deserialize, Serialize};
 
 use crate::{Record, Value, ast::DEPTH_MAX, attribute::Field};
@@ -111,6 +112,24 @@ impl Expr {
             Expr::Or(all) => all.iter().any(|e| e.holds(record)),
             Expr::Test(test) => test.holds(record),
         }
+    }
+
+    /// False if it excludes the status, or needs a field that runs with the status lack.
+    pub(crate) fn may_hold(&self, status: Status) -> bool {
+        let test = match self {
+            Expr::And(all) => return all.iter().all(|e| e.may_hold(status)),
+            Expr::Or(all) => return all.iter().any(|e| e.may_hold(status)),
+            Expr::Test(test) => test,
+        };
+        let is_absent = match &test.field {
+            Field::Status => return test.holds_for_status(status as i32),
+            Field::CloseTime | Field::ExecutionDuration => status == Status::Running,
+            field => {
+                failure::ATTRIBUTES.contains(&field.name())
+                    && !matches!(status, Status::Failed | Status::TimedOut)
+            }
+        };
+        !is_absent || test.holds(&Record::default())
     }
 }
 

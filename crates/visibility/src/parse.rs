@@ -132,6 +132,12 @@ impl Query {
             && self.filter.as_ref().is_none_or(|f| f.holds(record))
     }
 
+    /// False if it is certain that no run with this status matches.
+    #[must_use]
+    pub fn may_match(&self, status: WorkflowExecutionStatus) -> bool {
+        self.filter.as_ref().is_none_or(|filter| filter.may_hold(status))
+    }
+
     /// True if a closed run matched just before its end. False if that depends on its tasks, which no record has.
     #[must_use]
     pub fn matched_while_open(&self, closed: &Record) -> bool {
