@@ -16,7 +16,7 @@ import socket
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta, timezone
 from typing import Any
 
 import grpc
@@ -57,6 +57,9 @@ ENABLED = ArchivalState.ARCHIVAL_STATE_ENABLED
 DISABLED = ArchivalState.ARCHIVAL_STATE_DISABLED
 ARCHIVES = {"history_archival_state": ENABLED, "visibility_archival_state": ENABLED}
 EXPIRES = {"workflow_execution_retention_ttl": timedelta(hours=1)}
+DUE = SearchAttributePair(
+    SearchAttributeKey.for_datetime("Due"), datetime(2020, 5, 6, 1, tzinfo=timezone.utc)
+)
 ENDLESS = "with recursive n(i) as (select 1 union all select i + 1 from n) select {} from n"
 
 
@@ -122,7 +125,7 @@ class Cluster:
 
 async def fill(client: Client) -> None:
     async def order(n: int) -> None:
-        attributes = TypedSearchAttributes([SearchAttributePair(CUSTOMER, f"c{n % 2}")])
+        attributes = TypedSearchAttributes([SearchAttributePair(CUSTOMER, f"c{n % 2}"), DUE])
         try:
             await client.execute_workflow(
                 Order.run, n == 0, id=f"o{n}", task_queue="q", search_attributes=attributes
@@ -142,7 +145,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     (store := directory / "store").mkdir()
     names = ["default", "kept", "crowd"]
     flags = [f"--namespace={name}" for name in names] + ["--search-attribute=CustomerId=Keyword"]
-    server = process(directory, arguments=flags)
+    server = process(directory, arguments=[*flags, "--search-attribute=Due=Datetime"])
     clock, keys = Clock(directory), admin_key_setting(directory, ADMIN_KEY)
     server.environment = settings(store) | clock.environment | keys
     server.start()
@@ -182,6 +185,26 @@ def test_answers(cluster: Cluster) -> None:
     numbers = "select median(value) a, percentile(value, 75) a from json_each('[4, 1, null, 2, 3]')"
     assert cluster.rows(numbers) == [{"a": 2.5, "a:2": 3.25}]
     assert len(cluster.rows("select * from workflows limit 3")) == 3
+
+
+@pytest.mark.parametrize(
+    "due", ["w.search_attributes ->> 'Due'", "json_extract(search_attributes, '$.Due')", "due"]
+)
+def test_an_attributes_time_is_read_right_or_refused(cluster: Cluster, due: str) -> None:
+    select = "select search_attributes ->> 'Due' as due from workflows w where "
+    right = f"""{due} between '2020-05-06' and '2020-05-06T08:00:00Z' and {due} < date(close_time)
+        and unixepoch({due}) < unixepoch('2020-05-06 08:00')
+        and search_attributes ->> 'CustomerId' > '2020-05-06 08:00'"""
+    assert cluster.rows(select + right) == [{"due": "2020-05-06T01:00:00Z"}] * 4
+    for wrong in [
+        "< datetime('now')",
+        "< w.close_time",
+        "> '2020-05-06T02:00+02:00'",
+        "> 9",
+        "- 1",
+    ]:
+        done = cluster.sql(f"{select} {due} {wrong}")
+        assert (done.returncode, done.stdout) == (1, "") and "unixepoch" in done.stderr, wrong
 
 
 def test_the_questions_of_the_manual(cluster: Cluster) -> None:
@@ -230,6 +253,8 @@ def test_texts_stay_texts(cluster: Cluster) -> None:
         ("select \x1b from workflows", "\\u{1b}"),
         ("select percentile(1, 101)", "from 0 to 100"),
         ("select median(type) from workflows", "need numbers"),
+        ("select t - 1 from (select max(w.close_time) t from workflows w)", "year of a time"),
+        ("select date(close_time) d from workflows where d > 2020", "does not compare"),
         ("select ?", "parameter"),
         ("/* */;", "empty"),
     ],

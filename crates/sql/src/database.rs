@@ -12,7 +12,7 @@ use rusqlite::{
 
 use crate::{
     ResultValue, RowWriter, SqlError, StatementPlan, TableRead, percentile, plan::ReportedColumns,
-    schema, time, tokens::tokens,
+    schema, time, time_mistakes, tokens::tokens,
 };
 
 /// SQLite keeps 64 MiB in memory. Nothing needs to survive a crash. The last statement makes SQLite declare its
@@ -135,13 +135,16 @@ impl Database {
     /// Runs a statement over the rows that were inserted.
     ///
     /// # Errors
-    /// If the statement or the writer fails. The writer may have rows by then.
+    /// If the statement misreads the time in an attribute, or it or the writer fails. The writer may have rows by then.
     pub fn run(
         &mut self,
         plan: &StatementPlan,
         writer: &mut dyn RowWriter,
     ) -> Result<(), SqlError> {
         self.read_only(|connection| {
+            if let Some(mistake) = time_mistakes::in_attributes(connection, &plan.statement) {
+                return Err(SqlError::Statement(mistake));
+            }
             let mut prepared = prepare(connection, &plan.statement)?;
             let mut rows = prepared.raw_query();
             // Most errors come with the first row. Then nothing is written.

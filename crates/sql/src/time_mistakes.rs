@@ -1,10 +1,13 @@
 //! Finds uses of times that SQLite accepts and misreads, because times are texts to it.
 
+mod attributes;
+
 use std::ops::Range;
 
 use everspan_archive_format::{ColumnKind, Table};
 use rusqlite::{Connection, types::Value};
 
+pub(crate) use self::attributes::in_attributes;
 use crate::{
     time,
     tokens::{SqlToken, TokenKind},
@@ -21,6 +24,9 @@ const BOUNDS: &str = ", and as case else end except from group having inner inte
 const BEFORE_OPERAND: [&str; 11] =
     ["(", ",", "and", "by", "having", "not", "on", "or", "select", "when", "where"];
 
+/// Finds the tokens of a kind of time at a position.
+type FindTime<T> = fn(&T, usize) -> Option<Range<usize>>;
+
 struct TimeUses<'a> {
     connection: &'a Connection,
     statement: &'a str,
@@ -35,7 +41,9 @@ pub(crate) fn find(
 ) -> Option<String> {
     let uses = TimeUses { connection, statement, tokens };
     (0..tokens.len()).find_map(|at| {
-        uses.in_call(at).or_else(|| uses.mixed_types(at)).or_else(|| uses.around(uses.time_at(at)?))
+        uses.in_call(at)
+            .or_else(|| uses.mixed_types(at))
+            .or_else(|| uses.around(uses.operand_at(at, TimeUses::time_at)?))
     })
 }
 
@@ -133,8 +141,8 @@ impl TimeUses<'_> {
         Some(format!("{text} does not compare with {remedy}"))
     }
 
-    /// True for a name whose only meaning in the statement is a column with a time.
-    fn is_time_alias(&self, at: usize) -> bool {
+    /// True for a name whose only meaning in the statement is an expression that `find` finds.
+    fn is_alias(&self, at: usize, find: FindTime<Self>) -> bool {
         let token = &self.tokens[at];
         let mut columns = Table::ALL.into_iter().flat_map(Table::columns);
         let is_operand = self.is(at + 1, &COMPARISONS) || self.is(at + 1, &["+", "-"]);
@@ -143,22 +151,31 @@ impl TimeUses<'_> {
         }
         let names_time = |name: &usize| {
             let last = (name - 1).saturating_sub(usize::from(self.is(name - 1, &["as"])));
-            let before = self.column_at(last).and_then(|column| column.start.checked_sub(1));
-            before.is_some_and(|before| self.is(before, &["select", ","]))
-                && self.is(name + 1, &[",", "from"])
+            let is_whole = |time: Range<usize>| {
+                time.end == last + 1 && self.is(time.start.saturating_sub(1), &["select", ","])
+            };
+            self.is(name + 1, &[",", "from"])
+                && (0..=last).filter_map(|at| self.extreme_or_plain(at, find)).any(is_whole)
         };
         let definitions = self.definitions(&token.text);
         !definitions.is_empty() && definitions.iter().all(names_time)
     }
 
+    /// The tokens of what `find` finds, or of its maximum or minimum.
+    fn extreme_or_plain(&self, at: usize, find: FindTime<Self>) -> Option<Range<usize>> {
+        let Some(call) = self.call_at(at, &["max", "min"]) else { return find(self, at) };
+        let inside = at + 2..call.end - 1;
+        inside.clone().any(|at| find(self, at).as_ref() == Some(&inside)).then_some(call)
+    }
+
+    /// The same, or a name for it.
+    fn operand_at(&self, at: usize, find: FindTime<Self>) -> Option<Range<usize>> {
+        self.extreme_or_plain(at, find)
+            .or_else(|| self.is_alias(at, find).then(|| self.with_table(at)))
+    }
+
     /// The tokens of an expression that is the text of a time.
     fn time_at(&self, at: usize) -> Option<Range<usize>> {
-        if let Some(call) = self.call_at(at, &["max", "min"]) {
-            return (self.column_at(call.end - 2)?.start == at + 2).then_some(call);
-        }
-        if self.is_time_alias(at) {
-            return Some(self.with_table(at));
-        }
         self.column_at(at).or_else(|| self.call_at(at, &["date", "datetime"]))
     }
 
@@ -178,12 +195,15 @@ impl TimeUses<'_> {
         (is_column || token.is_any(&NOW)).then(|| self.with_table(at))
     }
 
-    fn around(&self, time: Range<usize>) -> Option<String> {
-        let before = time.start.checked_sub(1)?;
-        if self.is(before, &["+", "-"]) || self.is(time.end, &["+", "-"]) {
-            let remedy = "use datetime(TIME, '-14 days'), or subtract unixepoch(…) of two times";
-            return Some(format!("SQLite calculates with the year of a time: {remedy}"));
-        }
+    fn calculation(&self, time: &Range<usize>) -> Option<String> {
+        let remedy = "use datetime(TIME, '-14 days'), or subtract unixepoch(…) of two times";
+        (self.is(time.start.checked_sub(1)?, &["+", "-"]) || self.is(time.end, &["+", "-"]))
+            .then(|| format!("SQLite calculates with the year of a time: {remedy}"))
+    }
+
+    /// The operands that a time is compared with.
+    fn compared_with(&self, time: &Range<usize>) -> Vec<Range<usize>> {
+        let before = time.start.saturating_sub(1);
         let goes_on = |token: &&SqlToken| continues(token, &self.tokens[time.start]);
         let after = |at: usize| self.operand_after(at, time.start);
         let (operator, mut others) =
@@ -197,7 +217,14 @@ impl TimeUses<'_> {
                 before - self.tokens[..before].iter().rev().take_while(goes_on).count()..before,
             );
         }
-        others.into_iter().find_map(|other| match self.constant(other)? {
+        others
+    }
+
+    fn around(&self, time: Range<usize>) -> Option<String> {
+        if let Some(mistake) = self.calculation(&time) {
+            return Some(mistake);
+        }
+        self.compared_with(&time).into_iter().find_map(|other| match self.constant(other)? {
             (_, Value::Null) => None,
             (_, Value::Text(value)) if time::has_form(&value) => None,
             (text, _) => Some(format!(
