@@ -103,6 +103,11 @@ class Steps:
             ],
         )
 
+    async def child_of_run(self, pattern: str) -> None:
+        await workflow.execute_child_workflow(
+            Steps.run, [], id=pattern.format(workflow.info().run_id)
+        )
+
     async def beside(self, *branches: list[Step]) -> None:
         await asyncio.gather(*(self.run(branch) for branch in branches))
 

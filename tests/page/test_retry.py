@@ -369,6 +369,19 @@ def test_a_run_that_no_worker_took(shop: Shop, tab: Page) -> None:
     expect(tab.locator("#facts")).to_contain_text("Reset of", timeout=30_000)
 
 
+def test_ids_from_the_run_id_and_timers_from_zero(shown: Process, shop: Shop, tab: Page) -> None:
+    for name, steps, words, code in [
+        ("built-id", [["child_of_run", "k-{}"], SHIP], "contains the run ID", 1),
+        ("id-of-go", [["child_of_run", "{}_5"], SHIP], "ship", 0),
+        ("long-wait", [["beside", [["sleep", 3600]], [SHIP]]], "starts from zero", 0),
+    ]:
+        start(shop, name, steps)
+        assert closed(shop, name) == Status.FAILED
+        assert words in retry(shown, "-w", name, "--dry-run", code=code).stdout
+        tab.goto(f"{LIST}/{name}/{run_id(shop, name)}/reset")
+        expect(tab.locator(".ask")).to_contain_text(words)
+
+
 def test_a_child_is_left_to_the_retry_of_its_parent(shown: Process, shop: Shop) -> None:
     """Its own retry would take the ID that the parent needs."""
     start(shop, "family", [["child", "ship", [SHIP]]])

@@ -109,9 +109,9 @@ def test_the_last_attempt_stays(tab: Page, stub, tasks) -> None:
 
 
 def test_the_command_spares_a_busy_worker(shown: Process, stub, tasks) -> None:
-    def retry(*flags: str, code: int) -> list[str]:
+    def retry(*flags: str, code: int, says: str = "") -> list[str]:
         done = run_everspan("workflow", "retry", "--now", "--address", shown.address, *flags)
-        assert done.returncode == code, done.stdout + done.stderr
+        assert done.returncode == code and says in done.stderr, done.stdout + done.stderr
         return sorted(done.stdout.splitlines())
 
     assert retry("-q", "WorkflowId != 'page'", "-y", code=1) == [
@@ -123,4 +123,11 @@ def test_the_command_spares_a_busy_worker(shown: Process, stub, tasks) -> None:
     assert retry("-w", "busy", code=1) == retry("-w", "command", code=1) == []
     beat(stub, tasks["busy"])
     retry("-w", "busy", "--worker", "busy", code=0)
-    second_attempt(stub, tasks, "busy")
+    failure = api.RespondActivityTaskFailedRequest(
+        namespace="default",
+        task_token=second_attempt(stub, tasks, "busy").task_token,
+        failure={"application_failure_info": {"type": "Refused"}},
+    )
+    retry("-w", "busy", "--worker", "mistyped", code=1, says='If "new" is gone')
+    stub.RespondActivityTaskFailed(failure, timeout=30)
+    retry("-w", "busy", code=1, says='"Try now"')

@@ -40,6 +40,8 @@ pub struct RunSteps {
     pub origin: Option<ResetOrigin>,
     /// The event by which somebody requested to cancel the run.
     pub cancel_event: Option<i64>,
+    /// The run's own ID; empty if the history lacks it.
+    pub(crate) run_id: String,
     /// Names of admitted updates by their IDs. The event that accepts one lacks its request.
     admitted: HashMap<String, String>,
     /// The latest event that scheduled a workflow task.
@@ -147,10 +149,10 @@ impl RunSteps {
             self.points.push(ResetPoint { event: id, time });
         }
         match attributes {
-            A::WorkflowExecutionStartedEventAttributes(a)
-                if !a.parent_workflow_namespace.is_empty() =>
-            {
-                self.parent_namespace = Some(a.parent_workflow_namespace.clone());
+            A::WorkflowExecutionStartedEventAttributes(a) => {
+                self.run_id.clone_from(&a.original_execution_run_id);
+                self.parent_namespace =
+                    Some(a.parent_workflow_namespace.clone()).filter(|name| !name.is_empty());
             }
             A::WorkflowTaskScheduledEventAttributes(_) => self.task_scheduled = id,
             A::WorkflowTaskFailedEventAttributes(a)
@@ -158,6 +160,7 @@ impl RunSteps {
                     && !a.new_run_id.is_empty() =>
             {
                 let reason = a.failure.as_ref().map(|f| f.message.clone()).unwrap_or_default();
+                self.run_id.clone_from(&a.new_run_id);
                 self.origin =
                     Some(ResetOrigin { event: id, base_run: a.base_run_id.clone(), reason });
             }

@@ -136,11 +136,9 @@ async fn plan_one(
         run_id: flags.run_id.clone().unwrap_or_default(),
     };
     let entries = plan(session, &run, lost).await?;
-    let why = match lost {
+    let why: &str = match lost {
         _ if !entries.is_empty() => return Ok(entries),
-        Some(_) => {
-            "the workflow has no attempt whose worker is known to be gone; --worker names such a worker"
-        }
+        Some(_) => &attempts::why_none(session, &run).await?,
         None => {
             "only the latest run of a workflow can be retried, and only if it failed or timed out"
         }

@@ -162,6 +162,16 @@ impl<'l> RetryPlan<'l> {
         ))
     }
 
+    /// Names the longest timer that waits its whole time again.
+    pub fn restarted_timer(&self, base: &ResetBase<'_>) -> Option<ResetWarning> {
+        let restarts = |step: &&RunStep| {
+            step.kind == StepKind::Timer
+                && base.effect(step, self.point, self.failed.step()) == Some(ResetEffect::RunsAgain)
+        };
+        let timer = base.steps.all.iter().filter(restarts).max_by_key(|step| step.timeout)?;
+        Some(ResetWarning::of_step("The wait of ", timer, " starts from zero."))
+    }
+
     /// Warns if the retry repeats work that had completed.
     pub fn repetition_warnings(&self, base: &ResetBase<'_>) -> Vec<ResetWarning> {
         let mut effects = base.effects(self.point, self.failed.step());

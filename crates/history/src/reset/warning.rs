@@ -73,6 +73,15 @@ fn is_in_doubt(step: &RunStep, untaken: &HashSet<&str>) -> bool {
     }
 }
 
+/// True if the workflow's code seems to have built a step's ID from the run ID.
+fn has_run_id(step: &RunStep, run_id: &str) -> bool {
+    // The Go SDK names children so by itself, and keeps those names through a reset.
+    let number = step.id.strip_prefix(run_id).and_then(|rest| rest.strip_prefix('_'));
+    let is_default =
+        step.kind == StepKind::Child && number.is_some_and(|n| n.parse::<u64>().is_ok());
+    !run_id.is_empty() && !step.is_message() && step.id.contains(run_id) && !is_default
+}
+
 impl ResetBase<'_> {
     /// Warnings that follow from the steps. `failed` is the step that the run failed in.
     pub fn warnings(&self, point: i64, failed: Option<&RunStep>) -> Vec<ResetWarning> {
@@ -172,6 +181,15 @@ impl ResetBase<'_> {
             &is_refused,
             ("The ID reuse policy of ", " refuses a second start under the same ID."),
         );
+        let mut kept = self.steps.all.iter().filter(|step| step.first < point);
+        warnings.extend(kept.find(|step| has_run_id(step, &self.steps.run_id)).map(|step| {
+            ResetWarning::of_step(
+                "The ID of ",
+                step,
+                " contains the run ID. If the code builds it from the current run ID, the new run fails to \
+                 replay. Then go back to that step's start.",
+            )
+        }));
         warnings.extend(self.steps.cancel_event.map(|event| {
             ResetWarning::plain(match event < point {
                 true => "The request to cancel came earlier, so the new run has it too.",

@@ -277,7 +277,10 @@ impl ResetForm<'_> {
         let run = self.run;
         let execution = paths::run(&run.namespace, &run.id, &run.run, "");
         let to = format!("{execution}/reset");
-        let kept_input = self.plan.filter(|_| self.event.is_none()).and_then(|p| p.kept_input());
+        let plan = self.plan.filter(|_| self.event.is_none());
+        let remarks =
+            plan.into_iter().flat_map(|p| [p.kept_input(), p.restarted_timer(&self.base)]);
+        let remarks: Vec<_> = remarks.flatten().collect();
         let question = ChangeQuestion {
             back: back(ExecutionKind::Workflow, run),
             title: &self.title(),
@@ -287,7 +290,7 @@ impl ResetForm<'_> {
                     "A new run takes over the history up to the step below, and goes on from there."
                     @if self.base.is_open { " The present run is terminated." }
                     @if let Some(remark) = self.remark() { " " (remark) }
-                    @for remark in sentences(run, Vec::from_iter(kept_input)) { " " (remark) }
+                    @for remark in sentences(run, remarks) { " " (remark) }
                 }
                 (self.choices())
                 (effects(&self.preview.effects))

@@ -1,6 +1,7 @@
 //! Retries the attempts of activities whose worker is gone.
 
 use everspan_admin_api::ListStuckRequest;
+use everspan_history::reset::undo::is_started;
 use everspan_proto::{
     common::WorkflowExecution, workflow::PendingActivityInfo, workflowservice as api,
 };
@@ -73,6 +74,19 @@ pub(super) async fn plan(
         Some(entry)
     };
     Ok(described.pending_activities.iter().filter_map(entry).collect())
+}
+
+/// What the user can do about a run without a lost attempt.
+pub(super) async fn why_none(session: &Session<'_>, run: &WorkflowExecution) -> Result<String> {
+    let pending = session.describe(run).await?.pending_activities;
+    let mut why = "the workflow has no attempt whose worker is known to be gone".to_owned();
+    if let Some(running) = pending.iter().find(|activity| is_started(activity)) {
+        why += &format!(". If {:?} is gone, name it with --worker", running.last_worker_identity);
+    }
+    if pending.iter().any(|activity| activity.next_attempt_schedule_time.is_some()) {
+        why += ". An activity waits for its next attempt: \"Try now\" on the workflow's page starts it";
+    }
+    Ok(why)
 }
 
 pub(super) async fn retry(session: &Session<'_>, entry: &mut RetryEntry) -> Result<()> {

@@ -54,6 +54,11 @@ pub(super) async fn plan(
 }
 
 fn note(base: &ResetBase<'_>, plan: &RetryPlan<'_>) -> Option<String> {
+    let timer = plan.restarted_timer(base).map(|remark| remark.to_string());
+    note_on_code(base, plan).into_iter().chain(timer).reduce(|one, other| one + " " + &other)
+}
+
+fn note_on_code(base: &ResetBase<'_>, plan: &RetryPlan<'_>) -> Option<String> {
     if matches!(plan.failed, FailedStep::Code) {
         return Some(
             "The workflow's own code failed. It fails again unless you have changed it.".into(),
