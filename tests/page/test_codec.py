@@ -143,6 +143,10 @@ def test_typed_text_reaches_only_the_codec(shop: Shop, tab: Page, codec: CodecSe
     press(tab, "Ask")
     tab.wait_for_url("**input-encoded=*")
     expect(field(tab, "Input, as JSON")).to_have_value('"Norway"')
+    field(tab, "Name").fill("__stack_trace")
+    field(tab, "Input, as JSON").fill(f'"{"Norway" * 12_000}"')
+    press(tab, "Ask")
+    expect(tab.get_by_role("heading", name="Stack trace")).to_be_visible(timeout=30_000)
     assert [request for request in sent if "Norway" in request] == []
     assert codec.last_headers["x-namespace"] == "default"
     assert tab.evaluate("document.body.dataset.codecToken") is None

@@ -138,8 +138,10 @@ def send(verb: str, route: str, client: Client, ids: Ids) -> Answer | None:
     # The page breaks long names.
     text = answer.text.replace("</span><span>", "")
     client.unmarked(text.encode())
-    # A retry of several runs answers with its report.
-    is_refused = verb == "POST" and answer.code == "200" and not route.endswith("/retry")
+    # A retry of several runs answers with its report, and a query with its result.
+    is_refused = (
+        verb == "POST" and answer.code == "200" and not route.endswith(("/retry", "/query"))
+    )
     return Answer("the form again" if is_refused else answer.code, MOMENT.sub("", text))
 
 
@@ -156,9 +158,8 @@ def case_of(verb: str, route: str) -> Case:
     ways = {"the page": partial(send, verb, route)}
     ends = route.endswith(("/settings/deprecate", "/settings/delete", "/settings/soft-delete"))
     is_filter = route.endswith("/workflows")
-    return Case(
-        f"{verb} {route}", kinds, make, ways, verb == "POST", own_codes, ends, is_filter=is_filter
-    )
+    changes = verb == "POST" and not route.endswith("/query")
+    return Case(f"{verb} {route}", kinds, make, ways, changes, own_codes, ends, is_filter=is_filter)
 
 
 @pytest.fixture(scope="module")

@@ -150,6 +150,9 @@ const refuse = (form, reason) => {
   form.querySelector(".acts").before(strip);
 };
 
+// Proxies often refuse an address of 8 kB.
+const ADDRESS_MAX = 4000;
+
 addEventListener("submit", async event => {
   const form = event.target;
   const isPost = form.method === "post";
@@ -162,7 +165,12 @@ addEventListener("submit", async event => {
   } catch (error) {
     return refuse(form, error.message);
   }
-  if (isPost) form.submit();
+  const token = form.querySelector("[data-if-long]");
+  if (token && addressOf(form).href.length > ADDRESS_MAX) {
+    form.append(token.content);
+    Object.assign(form, { method: "post", action: location.pathname });
+  }
+  if (form.method === "post") form.submit();
   else if (form.matches("[data-swap]")) await swap(addressOf(form));
   else location = addressOf(form);
 });

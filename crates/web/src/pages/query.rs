@@ -9,6 +9,7 @@ use tonic::Code;
 use super::question::back;
 use crate::{
     answer,
+    extract::Change,
     fetch::handlers,
     frame::{Frame, Place, Screen},
     listing::ExecutionKind,
@@ -30,7 +31,7 @@ const WAIT: Duration = Duration::from_secs(10);
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/workflows/{{id}}/{{run}}/query");
-    config.route(&path, web::get().to(page));
+    config.route(&path, web::get().to(page)).route(&path, web::post().to(posted));
 }
 
 async fn page(
@@ -38,7 +39,15 @@ async fn page(
     params: web::Query<Vec<(String, String)>>,
     visit: Visit,
 ) -> HttpResponse {
-    let params = FormFields(params.into_inner());
+    screen(run, FormFields(params.into_inner()), visit).await
+}
+
+/// The browser posts a form whose input is too long for an address.
+async fn posted(run: RunName, Change { visit, sent }: Change) -> HttpResponse {
+    screen(run, sent, visit).await
+}
+
+async fn screen(run: RunName, params: FormFields, visit: Visit) -> HttpResponse {
     let (frame, known, result) = futures::join!(
         Frame::read(&visit, Some(&run.namespace)),
         handlers::handlers(&visit, &run),
@@ -55,6 +64,7 @@ async fn page(
             (result)
             @if title == "Query" {
                 form.ask {
+                    template data-if-long { (form::token(&visit.form_token)) }
                     (Field::new("name", "Name").value(params.get("name")).list("names").required())
                     datalist #names { (known.options(handlers::QUERIES)) }
                     (form::json("input", "Input, as JSON", &params.json("input")))
