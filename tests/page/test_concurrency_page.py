@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import pathlib
 from datetime import timedelta
 from typing import Iterator
 
@@ -14,7 +16,9 @@ from test_page import HOSTILE
 from concurrency_limits import Limits
 from harness import Process, process
 from orders import QUEUE
+from polling import until
 from shop import Shop
+from steps import Steps, act
 from tabs import field, press
 
 LIMITS = "/ui/default/concurrency"
@@ -103,6 +107,25 @@ def test_activities_that_wait(shown: Process, shop: Shop, tab: Page) -> None:
     expect(tab.locator(".head")).to_contain_text(f"Waits {line}")
     limits.remove(task_queue=QUEUE)
     expect(tab.locator(".head")).to_contain_text("Completed", timeout=30_000)
+
+
+def test_a_waiters_page_shows_that_its_line_is_stalled(tmp_path: pathlib.Path) -> None:
+    def page(id: str) -> str:
+        return requests.get(f"http://{own.http}{WORKFLOWS}/{id}", timeout=30).text
+
+    own = process(tmp_path)
+    own.environment = {
+        "EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0",
+        "EVERSPAN_LIMITS_LINE_STALL_MS_MAX": "0",
+    }
+    with own, contextlib.closing(Shop(own.address, workflows=[Steps], activities=[act])) as shop:
+        limits, steps = Limits(own.http), [["do", "cut", {"after": "never"}]]
+        limits.set(1, task_queue=QUEUE)
+        for waiters, id in enumerate(["holder", "waiter"]):
+            shop.do(shop.client.start_workflow(Steps.run, steps, id=id, task_queue=QUEUE))
+            limits.await_gate(1, waiters, task_queue=QUEUE)
+        until(lambda: "does not move; its holders: activity 1 of holder" in page("waiter"))
+        assert "does not move" not in page("holder")
 
 
 def test_a_form_keeps_places_that_changed_meanwhile(shown: Process, tab: Page) -> None:

@@ -372,7 +372,12 @@ def test_the_output_fits_the_terminal(three: nodes.Cluster, columns: str) -> Non
     def check() -> None:
         code, output = command(three.nodes[2], "--filters", columns=columns)
         assert code == 3 and "\x1b" not in output
-        assert max(map(len, output.splitlines())) <= (60 if columns == "60" else 80), output
+        lines = set(output.splitlines())
+        if not columns.isdigit():
+            filters = {f"  {group['filter']}" for group in listing(three.nodes[2])["groups"]}
+            assert filters <= lines, "a pipe gets each filter on one line"
+            lines -= filters
+        assert max(map(len, lines)) <= (60 if columns == "60" else 80), output
         words = " ".join(output.split())
         assert "the order " * 9 + "again" in words and f"Not stuck: {BUSY}" in words, output
         assert "Warning: Schedule reports has skipped" in words

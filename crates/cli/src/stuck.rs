@@ -53,15 +53,15 @@ async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
     if args.json {
         say(&(serde_json::to_string_pretty(&found).map_err(|e| e.to_string())? + "\n"));
     } else {
-        let width = terminal::width().unwrap_or(WIDTH_DEFAULT).max(WIDTH_MIN);
-        say(&listed(&found, args.filters, width));
+        say(&listed(&found, args.filters, terminal::width()));
     }
     let is_fine = found.groups.is_empty() && !found.is_cut;
     Ok(if is_fine { ExitCode::SUCCESS } else { ExitCode::from(STUCK) })
 }
 
-/// The causes, each in as many lines of `width` columns as it needs. Then what is not stuck itself.
-fn listed(found: &StuckExecutions, has_filters: bool, width: usize) -> String {
+/// The causes, each in as many lines as it needs. Then what is not stuck itself.
+fn listed(found: &StuckExecutions, has_filters: bool, terminal_width: Option<usize>) -> String {
+    let width = terminal_width.unwrap_or(WIDTH_DEFAULT).max(WIDTH_MIN);
     let mut out = String::new();
     let mut add = |start: &str, text: &str| out += &wrapped(start, &escape(text), width);
     let has_estimate = found.groups.iter().any(|group| group.is_estimate);
@@ -100,7 +100,8 @@ fn listed(found: &StuckExecutions, has_filters: bool, width: usize) -> String {
     }
     for group in found.groups.iter().filter(|group| has_filters && !group.filter.is_empty()) {
         out += &format!("\n{}", wrapped("", &escape(&sentence(group)), width));
-        out += &filter_lines(&escape(&group.filter), width);
+        // A script gets each filter on one line.
+        out += &filter_lines(&escape(&group.filter), terminal_width.map_or(usize::MAX, |_| width));
     }
     out
 }
@@ -184,7 +185,7 @@ mod tests {
         let delays = vec![group("All 2 workers are busy", 1)];
         let found = StuckExecutions { groups, others: 4, delays, ..StuckExecutions::default() };
         assert_eq!(
-            listed(&found, false, 50).lines().collect::<Vec<_>>(),
+            listed(&found, false, Some(50)).lines().collect::<Vec<_>>(),
             [
                 "STUCK  FOR         CAUSE",
                 r"212    1 h 11 min  pay fails: \u{1b}[2J the bank",
@@ -195,9 +196,9 @@ mod tests {
                 "Not stuck: All 2 workers are busy",
             ]
         );
-        assert_eq!(listed(&StuckExecutions::default(), true, 80), "Nothing is stuck\n");
+        assert_eq!(listed(&StuckExecutions::default(), true, None), "Nothing is stuck\n");
         let cut = StuckExecutions { is_cut: true, ..StuckExecutions::default() };
-        assert_eq!(listed(&cut, false, 100), format!("{CUT}\n"));
+        assert_eq!(listed(&cut, false, Some(100)), format!("{CUT}\n"));
     }
 
     #[test]

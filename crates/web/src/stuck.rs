@@ -42,6 +42,7 @@ pub(crate) fn hint(group: &StuckGroup) -> Sentence {
         StuckCause::UpdatesBlocked => {
             "Let their handlers end, or raise limits.updates_in_flight_max"
         }
+        StuckCause::Deadlock | StuckCause::LineStalled => "End a holder, or raise the limit",
         StuckCause::WorkersBusy => "Start more workers, or let each take more tasks at a time",
         _ if !group.version.is_empty() => {
             "Start such a worker for this queue, or send the work to another version"

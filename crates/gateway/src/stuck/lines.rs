@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_execution::{RunDependency, gate::GateId, state::permits};
+use everspan_execution::{RunDependency, gate::GateId, standalone::StandaloneKind, state::permits};
 use everspan_shard::GateReport;
 use everspan_types::{
     Time,
@@ -44,7 +44,10 @@ impl StandingLine {
         let may_deadlock = report.holders.len() < rows as usize
             && report.holders.iter().all(|holder| holder.owner.activity_id.is_none());
         let holders = report.holders.into_iter().map(|holder| match holder.owner.activity_id {
-            Some(id) => format!("activity {id} of run {}", holder.owner.permit.run_id),
+            Some(id) if StandaloneKind::of(&holder.owner.workflow_id).is_some() => {
+                format!("activity {id}")
+            }
+            Some(id) => format!("activity {id} of {}", holder.owner.workflow_id),
             None => holder.owner.workflow_id,
         });
         let (holders, waiters) = (holders.collect(), report.waiter_count);

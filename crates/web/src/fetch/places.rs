@@ -65,12 +65,25 @@ pub(crate) async fn troubles(
     };
     let completions = waits.iter_mut().take(count).map(|wait| complete(visit, wait, position_of));
     future::join_all(completions).await;
+    let mut all = Vec::new();
+    if matches!(detail, WaitDetail::Page) && !waits.is_empty() {
+        let stuck =
+            tokio::time::timeout(GATE_WAIT, visit.stuck(&run.namespace)).await.unwrap_or_default();
+        let lines =
+            stuck.groups.into_iter().filter(|line| waits.iter().any(|wait| wait.is_in(line)));
+        all.extend(lines.map(|line| Trouble {
+            since: line.since,
+            obstacle: Obstacle::Workers(line),
+            is_stuck: true,
+        }));
+    }
     let trouble = |wait| Trouble {
         obstacle: Obstacle::Place(Box::new(wait)),
         since: visit.now,
         is_stuck: false,
     };
-    waits.into_iter().map(trouble).collect()
+    all.extend(waits.into_iter().map(trouble));
+    all
 }
 
 /// The state of an activity without a workflow: `state`, unless it waits for a place.

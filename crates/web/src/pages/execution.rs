@@ -134,6 +134,7 @@ impl View for Execution {
         });
         troubles.extend(stuck_children(visit, children.collect()).await);
         troubles.append(&mut waits);
+        troubles.sort_by_key(|trouble| !trouble.is_stuck);
         let faults = crate::faults::RunFaults::read(visit, &run.namespace, &info).await;
         let read = shared.get();
         let is_whole = read.lanes.next > length;

@@ -2,6 +2,7 @@
 
 use everspan_admin_api::{ConcurrencyLimit, ConcurrencyLimitDescription, Gate, GateMember};
 use everspan_proto::{common::SearchAttributes, workflow::PendingActivityInfo};
+use everspan_types::stuck::{StuckCause, StuckGroup};
 use serde::Deserialize;
 
 use crate::{
@@ -105,6 +106,14 @@ fn owner(limit: &ConcurrencyLimit, key: &str) -> String {
 }
 
 impl PlaceWait {
+    /// True if a verdict is on its line.
+    pub(crate) fn is_in(&self, line: &StuckGroup) -> bool {
+        let (limit, key) = line.subject.split_once('/').unwrap_or((&line.subject, ""));
+        matches!(line.cause, StuckCause::Deadlock | StuckCause::LineStalled)
+            && limit.parse::<u64>() == Ok(self.limit)
+            && key == self.key
+    }
+
     /// "Waits for one of 3 places of customer-42, held by order-1, order-2 and order-3".
     pub(crate) fn line(&self) -> Sentence {
         let more = if self.is_cut { " or more" } else { "" };
