@@ -247,6 +247,26 @@ async def test_a_standby_and_a_restored_cluster_are_promoted_at_once(sites: Site
     assert [site.takes_changes() for site in (west, new)] == [not one.returncode for one in done]
 
 
+@pytest.mark.parametrize("flags", [[], ["--frozen"]], ids=["running", "frozen"])
+async def test_a_restored_cluster_waits_for_the_lease(sites: Sites, flags: list[str]) -> None:
+    lease, mount = {"EVERSPAN_BACKUP_LEASE_MS": "8000"}, sites.directory / "mount"
+    mount.symlink_to(sites.store)
+    east = sites.site("east", 1, EVERSPAN_BACKUP_TO=str(mount), **lease)
+    new = sites.site("new", 1, EVERSPAN_BACKUP_TO=str(sites.store), **lease)
+    east.start()
+    await await_shipped(east.members[0])
+    await_heartbeats(sites.store / "heartbeats", 1)
+    new.start()
+    mount.unlink()
+    new.does("cluster", "restore", "--from", str(sites.store), *flags)
+    new.refuses("cluster", "thaw")
+    promotion = asyncio.to_thread(new.does, "cluster", "promote", "--accept-loss")
+    promoting = asyncio.create_task(promotion)
+    await asyncio.to_thread(becomes, new.takes_changes, True)
+    assert not east.takes_changes()
+    await promoting
+
+
 async def test_a_forgotten_or_dead_standby_shows(sites: Sites) -> None:
     clock = Clock(sites.directory)
     east, west, north = await primary_with_standbys(sites, "west", "north", **clock.environment)

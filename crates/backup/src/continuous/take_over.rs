@@ -71,6 +71,11 @@ impl ContinuousBackup {
         let read =
             timeout(STATUS_MAX, BackupOwner::read(store, self.context.options.interval)).await;
         match read.ok().and_then(|read| self.other_owner(read.ok()??)) {
+            Some((owner, _)) if !self.context.options.lease.is_zero() => refuse(format!(
+                "only the store's owner has a lease, and that is {}. If this cluster replaces it, run `everspan \
+                 cluster promote`. Otherwise give it a backup.to of its own",
+                owner.cluster()
+            )),
             Some((owner, _)) => self.check_silence(&owner).await,
             None => Ok(()),
         }

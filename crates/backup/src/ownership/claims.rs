@@ -126,8 +126,8 @@ pub(crate) async fn block_until_taken(
     meta: &MetaHandle,
     options: &ContinuousOptions,
 ) -> Result<()> {
-    let reason = "its promotion has not taken the store over. Unless another cluster has become the primary, repeat \
-                  `everspan cluster promote`";
+    let reason = "its promotion waits for the former owner's lease, or has failed. Unless another cluster has become \
+                  the primary, repeat `everspan cluster promote`";
     let block = |claim: Option<StoreClaim>| {
         let mut claim = claim.or_else(|| options.new_claim(&StoreName::Backup))?;
         claim.block.get_or_insert_with(|| StoreBlock {

@@ -9,7 +9,7 @@ use everspan_types::{Error, Result, Time};
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use super::heartbeat::{Heartbeat, SLACK, silence_max};
+use super::heartbeat::{HEARTBEATS, Heartbeat, SLACK, silence_max};
 use crate::{
     moments::{MomentError, Timeline},
     store_head::{StoreHead, cluster_of, list_head},
@@ -162,4 +162,17 @@ pub(crate) async fn lease_left(store: &ObjectStore, owner: Uuid) -> Result<Durat
     // A clock that is ahead must not make the wait longer than the lease.
     let left = |beat: Heartbeat| (beat.lease + SLACK).saturating_sub(now().since(beat.written_at));
     Ok(leased.map(left).unwrap_or_default())
+}
+
+/// True while a cluster other than `me` may take changes under its lease.
+pub(super) async fn is_leased_to_another(store: &ObjectStore, me: Uuid) -> Result<bool> {
+    let names = store.list(HEARTBEATS).await.map_err(failure)?;
+    let owners: Vec<Uuid> =
+        names.iter().filter_map(|name| name.rsplit('/').next()?.parse().ok()).collect();
+    for owner in owners {
+        if owner != me && !lease_left(store, owner).await?.is_zero() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

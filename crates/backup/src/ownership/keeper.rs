@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{
     claims::{beat_after, set_claim, unexamined},
-    guard::BackupOwner,
+    guard::{BackupOwner, is_leased_to_another},
     heartbeat::Heartbeat,
     judge::{Authorship, BeatReader, authorship},
     writer::{EMPTY_STORE, StoreWriter, store_writer},
@@ -167,13 +167,20 @@ impl Keeper {
         {
             return Ok(StoreFinding::Undecided);
         }
+        // Its own take-over ends the block only with the former owner's lease.
+        let is_early = claim.block.is_some()
+            && self.name == StoreName::Backup
+            && is_leased_to_another(&self.store, beat.cluster.cluster_id).await?;
         let confirmed = StoreClaim {
             beats: Some((beat.id, beat_after(beat.id))),
             has_backup,
             has_standby: known.has_standby.unwrap_or(claim.has_standby),
             is_forced,
             lease_end,
-            block: claim.block.clone().filter(|_| lease_end.is_some_and(|end| now() >= end)),
+            block: claim
+                .block
+                .clone()
+                .filter(|_| is_early || lease_end.is_some_and(|end| now() >= end)),
             ..claim.clone()
         };
         self.replace(&claim, confirmed).await?;

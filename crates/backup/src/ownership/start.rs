@@ -122,7 +122,13 @@ async fn check_backup(
         _ => with_lease(claim.clone(), options.lease).block,
     };
     if block != claim.block {
-        set_claim(meta, &name, before, Some(StoreClaim { block, ..claim })).await?;
+        set_claim(
+            meta,
+            &name,
+            before,
+            Some(StoreClaim { block, ..with_lease(claim, options.lease) }),
+        )
+        .await?;
     }
     Ok(found.err())
 }

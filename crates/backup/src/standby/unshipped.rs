@@ -80,7 +80,7 @@ impl StandbyService {
         let ClusterRole::Fenced { writes, by, last_own } = &role else {
             return refuse(format!(
                 "this cluster's role is {}: only a fenced cluster has unshipped executions",
-                role.name()
+                self.placement.meta.snapshot().mode().name()
             ));
         };
         let timeline = Timeline::new(self.store()?.clone());

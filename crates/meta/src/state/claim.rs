@@ -138,6 +138,10 @@ impl Meta {
             Some(block) if block.cause == BlockCause::Unused && self.snapshot.restore.is_some() => {
                 false
             }
+            // It takes effect with the thaw.
+            Some(block) if self.snapshot.role == ClusterRole::Frozen => {
+                block.cause == BlockCause::Unconfirmed
+            }
             Some(_) => self.snapshot.role.is_primary(),
         };
         if known != before || !is_apt {
@@ -163,9 +167,15 @@ impl Meta {
     pub(super) fn adapt_claim(&mut self, batch: &mut Batch) {
         let Some(known) = self.snapshot.claim(&StoreName::Backup) else { return };
         let mut claim = known.clone();
-        claim
-            .block
-            .take_if(|block| block.cause == BlockCause::Unused && self.snapshot.restore.is_some());
+        let is_over = |block: &mut StoreBlock| {
+            block.cause == BlockCause::Unused && self.snapshot.restore.is_some()
+        };
+        if claim.block.take_if(is_over).is_some() && claim.lease_end.is_some() {
+            let reason = "this cluster is restored, and the store's owner may still have the lease. If it replaces \
+                          that cluster, run `everspan cluster promote`";
+            claim.block =
+                Some(StoreBlock { cause: BlockCause::Unconfirmed, reason: reason.into() });
+        }
         match self.snapshot.role {
             ClusterRole::Primary { writes } => claim.has_backup |= writes.is_some(),
             ClusterRole::HandingOver { .. } => claim.has_standby = true,
