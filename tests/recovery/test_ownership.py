@@ -267,6 +267,21 @@ async def test_a_restored_cluster_waits_for_the_lease(sites: Sites, flags: list[
     await promoting
 
 
+async def test_a_standby_and_its_copy_do_not_both_take_an_offer(sites: Sites) -> None:
+    east, west = await primary_with_standbys(sites, "west")
+    copy = sites.site("copy", 1)
+    copy.members[0].environment = west.members[0].environment
+    copy.copy_disk_of(west)
+    copy.start()
+    copy.await_following()
+    east.does("cluster", "switch-over")
+    [winner] = until(lambda: [site for site in (west, copy) if site.takes_changes()])
+    loser = copy if winner is west else west
+    await begin(winner, "later")
+    await await_listed(loser, {"first", "later"})
+    assert "seems to be alive" in loser.refuses("cluster", "promote")
+
+
 async def test_a_forgotten_or_dead_standby_shows(sites: Sites) -> None:
     clock = Clock(sites.directory)
     east, west, north = await primary_with_standbys(sites, "west", "north", **clock.environment)

@@ -220,7 +220,10 @@ impl StandbyService {
         let store = self.store().map_err(with_last_resort)?;
         let head = despite_failures(|| fencing_head(store)).await.map_err(with_last_resort)?;
         // A repeated command may find the take-over of the first.
-        if !accepts_loss && head.newest.writer.cluster_id != self.me() {
+        let role = self.role();
+        let is_own = head.newest.writer.cluster_id == self.me()
+            && (role.is_primary() || super::decide::has_claim(&role));
+        if !accepts_loss && !is_own {
             despite_failures(|| check_primary_is_gone(store, &head, self.interval)).await?;
         }
         let order = PromoteOrder { now: now(), accepts_loss };

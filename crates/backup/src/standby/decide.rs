@@ -274,16 +274,21 @@ pub(super) fn is_applied(role: &ClusterRole, manifest: &Manifest) -> bool {
         if (*applied, *taken_at) == (manifest.number, manifest.taken_at))
 }
 
+/// True if a standby may have written its take-over.
+pub(super) fn has_claim(role: &ClusterRole) -> bool {
+    matches!(role, ClusterRole::Standby { progress, .. }
+        if progress.promotion.is_some_and(|promotion| promotion.claim.is_some()))
+}
+
 /// The role to store before a follower changes any row. It marks the rows as torn, and keeps earlier followers from
 /// declaring them whole. None if the follower must not go on.
 #[must_use]
 pub fn before_applying(role: &ClusterRole, follower: u64, next: Applying) -> Option<ClusterRole> {
     let ClusterRole::Standby { applied, progress, .. } = role else { return None };
-    let is_claimed = progress.promotion.is_some_and(|promotion| promotion.claim.is_some());
     // Rows of another manifest may be anywhere.
     let covers = |torn: Applying| next == torn || next.is_refill;
     let may = progress.follower <= follower
-        && !is_claimed
+        && !has_claim(role)
         && next.manifest > *applied
         && progress.applying.is_none_or(covers);
     may.then(|| changed(role, |p| (p.follower, p.applying) = (follower, Some(next))))

@@ -19,8 +19,8 @@ use uuid::Uuid;
 use super::{
     apply::{Applier, StepError, update_role},
     decide::{
-        NextStep, Observation, Succession, changed, decide, is_applied, take_over, withdrawal,
-        without_bases,
+        NextStep, Observation, Succession, changed, decide, has_claim, is_applied, take_over,
+        withdrawal, without_bases,
     },
     head::{HeadReader, readable, succession},
     metrics,
@@ -30,7 +30,7 @@ use crate::{
     moments::{MomentError, Timeline},
     ownership::{Heartbeat, expect_standby, lease_left},
     standby_record::{RECORD_INTERVAL_MAX, StandbyRecord},
-    store_head::cluster_of,
+    store_head::{StoreHead, cluster_of},
 };
 
 /// Longest interval between two reads of the next manifest.
@@ -39,6 +39,8 @@ const POLL_MAX: Duration = Duration::from_secs(1);
 const URGENT_POLL: Duration = Duration::from_millis(100);
 /// Shortest delay after a failed step.
 const RETRY_MIN: Duration = Duration::from_millis(250);
+/// Most attempts of one take-over that a standby remembers.
+const TAKE_OVERS_MAX: usize = 1_024;
 /// After a damaged object, so many polls pass until the next attempt.
 const FAULT_POLLS: u32 = 5;
 /// A primary reads the standbys' records once in so many intervals of the backup.
@@ -124,6 +126,7 @@ impl StandbyService {
                 timeline: Timeline::new(store.clone()),
                 reader: HeadReader::default(),
                 applier: Applier::new(self.placement.clone(), store.clone()),
+                take_overs: None,
                 retry_at: Instant::now(),
                 service: &self,
                 store: &store,
@@ -306,6 +309,8 @@ struct Leader<'a> {
     applier: Applier,
     /// After a damaged object, the time of the next attempt.
     retry_at: Instant,
+    /// The times of all take-overs that this standby has tried for its claim. None if another process may have tried one.
+    take_overs: Option<Vec<Time>>,
     state: watch::Sender<LeaderState>,
 }
 
@@ -380,6 +385,17 @@ impl Leader<'_> {
         {
             ended = succession(&self.timeline, head, writes.epoch).await?;
         }
+        if !has_claim(role) {
+            self.take_overs = peers.is_alone().then(Vec::new);
+        }
+        // A copy of this standby has the same ID, and may have won.
+        let is_of_twin = |(own, head): (&Vec<Time>, &StoreHead)| {
+            has_claim(role)
+                && head.newest.writer.cluster_id == me
+                && !own.contains(&head.newest.taken_at)
+        };
+        let has_twin = self.take_overs.as_ref().zip(head).is_some_and(is_of_twin);
+        let me = if has_twin { Uuid::nil() } else { me };
         let protocol = peers.protocol();
         let moment = self.reader.moment.as_ref();
         let seen = Observation { now: now(), me, protocol, role, head, moment, succession: &ended };
@@ -458,7 +474,7 @@ impl Leader<'_> {
     }
 
     async fn take_over(
-        &self,
+        &mut self,
         role: &ClusterRole,
         claim: TakeOverClaim,
         newest: &Manifest,
@@ -483,6 +499,10 @@ impl Leader<'_> {
             cut.iter().map(|at| LogPosition { index: at.index, fingerprint: at.fingerprint });
         let (logs, writer): (Vec<_>, _) = (logs.collect(), self.service.backup.writer());
         let taken_at = now().max(newest.taken_at);
+        self.take_overs.take_if(|own| own.len() >= TAKE_OVERS_MAX);
+        if let Some(own) = &mut self.take_overs {
+            own.push(taken_at);
+        }
         let manifest = match applied {
             Some(applied) if logs.len() < applied.shards.len() => {
                 return Err(Error::unavailable("this node does not know all shards yet").into());
