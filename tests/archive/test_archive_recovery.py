@@ -257,6 +257,7 @@ def test_a_restore_to_a_moment_before_a_move(site: ArchiveSite) -> None:
         )
 
     becomes(moves, True)
+    assert (site.store / shop.id / "moved-to").exists(), "a kill now must not lose the note"
     later = shop.closed(1)
     site.run("workflow", "erase", "-w", erased.workflow_id, "-y")
     shop.await_archived(2)

@@ -22,7 +22,7 @@ mod stores;
 mod writer;
 
 pub use folder::Folder;
-pub use moved::moved_to;
+pub use moved::{leave_note, moved_to};
 pub use policy::first_kept_day;
 pub use reader::{
     ArchiveReader, ArchivedEvents, ArchivedRun, EventRange, NamespaceReader, RunScope, ScanPage,

@@ -17,7 +17,10 @@ async fn last_root(tables: &dyn Folder) -> Result<Option<u64>, WriteError> {
 }
 
 /// Writes the note, unless the former folder is empty.
-pub(crate) async fn leave_note(
+///
+/// # Errors
+/// If that folder fails.
+pub async fn leave_note(
     stores: &ArchiveStores,
     former: &NamespaceArchive,
     moved: &NamespaceArchive,

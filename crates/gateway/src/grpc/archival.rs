@@ -1,7 +1,9 @@
 //! The RPCs that change archives: their states and URIs, and the deletion of archived runs.
 
+use std::time::Duration;
+
 use everspan_archive_format::names;
-use everspan_archiver::{ArchiveStores, WriteError, newest_root};
+use everspan_archiver::{ArchiveStores, WriteError, leave_note, newest_root};
 use everspan_meta::{ArchivalRequest, ArchiveChange, ArchivePlace, NamespaceArchive};
 use everspan_proto::{
     common::WorkflowExecution, namespace::NamespaceConfig, workflowservice as api,
@@ -11,6 +13,9 @@ use everspan_types::{Error, NamespaceId, Result, RunId};
 use uuid::Uuid;
 
 use super::{CallContext, Frontend};
+
+/// Longest wait for the former store of an archive, which may be gone.
+const NOTE_WAIT_MAX: Duration = Duration::from_secs(3);
 
 impl Frontend {
     /// The stores below which namespaces may have their archives.
@@ -118,9 +123,27 @@ impl Frontend {
                 "Cannot update existing archival URI: {error}. Copy all of {from} to {to} first"
             ))
         })?;
-        let place =
-            ArchivePlace { history_uri: new.history_uri, visibility_uri: new.visibility_uri, root };
-        self.meta().change_archive(old.namespace, ArchiveChange::Move(place)).await.map(|()| r)
+        let place = ArchivePlace {
+            history_uri: new.history_uri.clone(),
+            visibility_uri: new.visibility_uri.clone(),
+            root,
+        };
+        self.meta().change_archive(old.namespace, ArchiveChange::Move(place)).await?;
+        // The writer leaves the note too, but forgets the move if its node stops first.
+        if self.writes_archive(old) {
+            let _ = tokio::time::timeout(NOTE_WAIT_MAX, leave_note(stores, old, &new)).await;
+        }
+        Ok(r)
+    }
+
+    /// False if another cluster writes the archive, or if this one is known to be a copy.
+    fn writes_archive(&self, archive: &NamespaceArchive) -> bool {
+        let known = self.meta().snapshot();
+        let store = self.archive_stores().claimed_store(&archive.visibility_uri);
+        archive.writer == known.cluster_id
+            && archive.problem != WriteError::Foreign.to_string()
+            && store
+                .is_ok_and(|(name, _)| known.claim(&name).is_none_or(|claim| claim.block.is_none()))
     }
 
     /// Registers a namespace, with an archive if the request wants one.
