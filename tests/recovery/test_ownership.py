@@ -427,8 +427,9 @@ async def test_a_recovered_cluster_shows_that_it_is_alive(sites: Sites) -> None:
     lost = {f"lost-{number}" for number in range(20)}
     await begin(east, *lost)
     await await_listed(west, lost)
-    east.kill()
     recover = ("recover", "--config", left.config, "--left", "3", "--accept-loss")
+    assert "still writes its backup" in run_everspan(*recover, environment=left.environment).stderr
+    east.kill()
     done = run_everspan(*recover, environment=left.environment)
     assert done.returncode == 0 and lost <= set(done.stdout.split()), done
     assert "not complete" not in done.stdout

@@ -22,7 +22,7 @@ pub(crate) use claims::{
     block_until_taken, drop_unused_claims, expect_standby, force_claim, watch_lease,
 };
 pub(crate) use guard::{BackupOwner, lease_left};
-pub use guard::{alive_refusal, living_archive_owner};
+pub use guard::{alive_refusal, is_writing_backup, living_archive_owner};
 pub(crate) use heartbeat::HEARTBEATS;
 pub use heartbeat::Heartbeat;
 pub(crate) use keeper::{Keeper, KnownBackup, archives_in};

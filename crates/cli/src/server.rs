@@ -120,16 +120,26 @@ fn check_health(config: &Config, path: &str) -> Result<(), CommandError> {
 pub(crate) fn recover(args: &RecoverArgs) -> Result<(), CommandError> {
     let config = with_stored_founding(Config::load(Some(&args.config), environment())?);
     privacy::keep_private();
+    let open_store = || {
+        let url = config.store_url().ok_or_else(|| "backup.to is not set".to_owned())?;
+        let options = StoreOptions { creates_directory: false, ..config.store_options() };
+        ObjectStore::open(url, &options).map_err(|error| error.to_string())
+    };
+    let is_alive = |cluster_id| {
+        let found: Result<bool, String> = connect::run(async {
+            let (store, interval) = (open_store()?, config.backup.interval_ms);
+            Ok(everspan_backup::ownership::is_writing_backup(&store, cluster_id, interval).await)
+        });
+        found.unwrap_or(false)
+    };
     let describe_loss = |cluster_id, loss| {
         let found: Result<_, String> = connect::run(async {
-            let url = config.store_url().ok_or_else(|| "backup.to is not set".to_owned())?;
-            let options = StoreOptions { creates_directory: false, ..config.store_options() };
-            let store = ObjectStore::open(url, &options).map_err(|error| error.to_string())?;
-            Ok(everspan_backup::lost_work(store, cluster_id, loss).await)
+            Ok(everspan_backup::lost_work(open_store()?, cluster_id, loss).await)
         });
         found.map_or_else(LostWork::unknown, LostWork::from).of_backup()
     };
-    let done = everspan_node::recover(&config, &args.left, args.accept_loss, &describe_loss);
+    let done =
+        everspan_node::recover(&config, &args.left, args.accept_loss, &describe_loss, &is_alive);
     println(&done?);
     Ok(())
 }

@@ -36,6 +36,11 @@ pub enum RecoverError {
     )]
     Standby,
     #[error(
+        "this node's cluster still writes its backup, so it has a majority, which a recovery would damage. Nothing \
+         was changed. Start this node as usual, or stop all nodes first"
+    )]
+    Alive,
+    #[error(
         "{0}. Leave this node out of --left, and recover the others. Name it only if no other node is left"
     )]
     Amnesia(String),
@@ -47,6 +52,7 @@ pub enum RecoverError {
 
 /// Finds the shards without a majority among the remaining nodes. If the user accepts the loss, it lets
 /// these shards continue with the remaining replicas. `describe_loss` gets the cluster's ID, and adds to the report.
+/// `is_alive` gets it too, and tells whether that cluster still runs.
 ///
 /// # Errors
 /// What is wrong with the arguments or the data directory.
@@ -55,6 +61,7 @@ pub fn recover(
     left: &[u64],
     accept_loss: bool,
     describe_loss: &dyn Fn(Uuid, Loss) -> String,
+    is_alive: &dyn Fn(Uuid) -> bool,
 ) -> Result<String, RecoverError> {
     let left: BTreeSet<u64> = left.iter().copied().collect();
     let me = config.cluster.node_id;
@@ -94,8 +101,13 @@ pub fn recover(
     }
     let groups = found.iter().map(|orphaned| orphaned.group).filter(|group| *group != META_GROUP);
     let shards: Vec<_> = groups.filter_map(|group| group.try_into().ok().map(ShardId)).collect();
+    let cluster_id = data.cluster_id().and_then(|id| id.parse().ok()).unwrap_or_default();
+    let has_meta = found.iter().any(|orphaned| orphaned.group == META_GROUP);
+    if has_meta && is_alive(cluster_id) {
+        return Err(RecoverError::Alive);
+    }
     if accept_loss {
-        data.record_recovery(found.iter().any(|orphaned| orphaned.group == META_GROUP))?;
+        data.record_recovery(has_meta)?;
         data.record_rewind(&shards, everspan_clock::now())?;
         log.recover(&left, META_GROUP, true)?;
         data.end_amnesia()?;
@@ -123,7 +135,6 @@ pub fn recover(
     lines.extend(found.iter().map(line));
     let end =
         |orphaned: &OrphanedGroup| Some((ShardId(orphaned.group.try_into().ok()?), orphaned.last));
-    let cluster_id = data.cluster_id().and_then(|id| id.parse().ok()).unwrap_or_default();
     lines += &describe_loss(cluster_id, Loss::Entries(found.iter().filter_map(end).collect()));
     Ok(if accept_loss {
         format!("{lines}\nThese groups now continue with the remaining nodes.\n\n{WARNING}")

@@ -150,6 +150,16 @@ pub async fn living_archive_owner(
     Ok(sign(&first).is_renewed(again).await?.then_some(first.cluster))
 }
 
+/// True if the cluster with this ID goes on writing its backup. A store that fails or hangs shows nothing.
+pub async fn is_writing_backup(store: &ObjectStore, cluster_id: Uuid, interval: Duration) -> bool {
+    let watch = async {
+        let owner = BackupOwner::read(store, interval).await.ok()??;
+        let may_write = owner.cluster().cluster_id == cluster_id && owner.has_written_lately();
+        Some(may_write && owner.is_alive(store).await.ok()?)
+    };
+    tokio::time::timeout(PERIOD_MAX, watch).await == Ok(Some(true))
+}
+
 /// How long a former owner may still take changes under its lease. Call it after the take-over is in the store: an
 /// owner renews its lease only if it finds none after its heartbeat.
 pub(crate) async fn lease_left(store: &ObjectStore, owner: Uuid) -> Result<Duration> {
