@@ -13,11 +13,12 @@ from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.client import Client, WorkflowHandle
 from temporalio.common import Priority
+from temporalio.workflow import ParentClosePolicy
 from test_files import bring, everspan
 from test_moved_schedules import Move, moving
 
 from concurrency_limits import Limits, Refused
-from helpers import working
+from helpers import await_event, working
 from pair import Pair
 from permit_holders import CUSTOMER, Gate, Holder, begins, of_customer, order
 from polling import eventually
@@ -216,3 +217,39 @@ async def test_limits_grant_again_after_a_killed_move(move: Move) -> None:
     async with working(move.new, QUEUE, [Holder]):
         await begins(urgent)
         await gate.has(["urgent"], ["plain"])
+
+
+@pytest.mark.parametrize("way", ["move", "files", "new limit"])
+async def test_abandoned_descendants_still_borrow(
+    move: Move, way: str, tmp_path: pathlib.Path
+) -> None:
+    async def child(parent: WorkflowHandle, name: str, key: str, queue: str) -> WorkflowHandle:
+        options = {"parent_close_policy": ParentClosePolicy.ABANDON, "task_queue": queue}
+        await order(parent, "child", name, key, options)
+        await await_event(parent, "CHILD_WORKFLOW_EXECUTION_STARTED")
+        return move.old.get_workflow_handle(name)
+
+    keys = ["waits", "continues", "skips"]
+    async with working(move.old, QUEUE, [Holder]):
+        parents = {key: await start(move.old, key, key) for key in keys}
+        parents["skips"] = await child(parents["skips"], "between", "skips", QUEUE)
+        for key, parent in parents.items():
+            await child(parent, f"{key}-child", key, "nobody")
+        await order(parents["skips"], "complete")
+        await parents["skips"].result()
+        await order(parents["continues"], "continue")
+        first = move.old.get_workflow_handle("continues", run_id=parents["continues"].result_run_id)
+        await await_event(first, "WORKFLOW_EXECUTION_CONTINUED_AS_NEW")
+        await begins(move.old.get_workflow_handle("continues"))
+    site, client = (move.pair.old, move.old) if way == "new limit" else (move.pair.new, move.new)
+    Limits(site.http, move.namespace).set(1, **BY_CUSTOMER)
+    if way == "move":
+        await move.run()
+    elif way == "files":
+        source = ["--address", move.pair.old.address, "--namespace", move.namespace]
+        everspan("export", *source, tmp_path / "all")
+        bring(move.new, "--begin", tmp_path / "all")
+
+    async with working(client, "nobody", [Holder]):
+        for key in keys:
+            await begins(client.get_workflow_handle(f"{key}-child"))

@@ -276,7 +276,7 @@ pub enum Body {
         /// True if its grant or its release may be lost.
         is_after_loss: bool,
     },
-    /// The sender, a reset run, asks for a [`Body::Lineage`]. Each of its ancestors adds itself, and passes this on.
+    /// The sender asks for a [`Body::Lineage`]. Each of its ancestors adds itself, and passes this on.
     TraceLineage { parent_workflow_id: String, ancestors: Vec<u64>, first_run_id: String },
 }
 
@@ -409,7 +409,8 @@ impl Message {
     /// operation: a reset may have started another run that has it, and the link to that run may be gone.
     #[must_use]
     pub fn to_latest_run(&self) -> Option<Message> {
-        let is_lost = matches!(self.body, Body::Complete(_)) && self.run_id.is_some();
+        let is_lost = matches!(self.body, Body::Complete(_) | Body::TraceLineage { .. })
+            && self.run_id.is_some();
         is_lost.then(|| Message { run_id: None, ..self.clone() })
     }
 

@@ -1,6 +1,6 @@
 //! Tells a workflow which of its ancestors hold places. A gate lends each such place to one descendant at a time.
 
-use everspan_types::Time;
+use everspan_types::{RunId, Time};
 
 use super::order::CONTEST;
 use crate::{
@@ -19,31 +19,44 @@ impl State {
         fingerprint(self.info.first_run_id.0.as_bytes())
     }
 
-    /// The question for the ancestors, if this is a reset child without any. A run forgets them when it closes.
+    /// The questions for the ancestors, if this child may lack some. A run forgets them when it closes, and only a parent
+    /// that still waits for it tells it of a later limit.
     #[must_use]
-    pub fn lineage_question(&self) -> Option<Message> {
-        let info = &self.info;
-        let lacks_ancestors =
-            self.permits.get(&WORKFLOW).is_none_or(|own| own.standing.ancestors.is_empty());
-        let parent = self
-            .parent_in_namespace()
-            .filter(|_| lacks_ancestors && info.original_start_time.is_some())?;
-        Some(Message {
+    pub fn lineage_questions(&self) -> Vec<Message> {
+        let (info, is_imported) = (&self.info, self.import.is_some());
+        let may_lack = is_imported
+            || self.permits.get(&WORKFLOW).is_none_or(|own| own.standing.ancestors.is_empty());
+        let Some(parent) = self.parent_in_namespace().filter(|_| may_lack && self.is_running())
+        else {
+            return Vec::new();
+        };
+        let question = |workflow_id: &str, run_id: RunId| Message {
             namespace: info.namespace,
-            workflow_id: parent.workflow_id.clone(),
-            run_id: Some(parent.run_id),
+            workflow_id: workflow_id.to_owned(),
+            run_id: Some(run_id),
             sender: self.at_event(0),
             body: Body::TraceLineage {
                 parent_workflow_id: parent.workflow_id.clone(),
                 ancestors: Vec::new(),
                 first_run_id: info.first_run_id.to_string(),
             },
-        })
+        };
+        // An import may have left the closed runs in between behind.
+        let root =
+            info.root.as_ref().filter(|root| is_imported && root.workflow_id != parent.workflow_id);
+        let to_root = root
+            .and_then(|root| Some(question(&root.workflow_id, RunId(root.run_id.parse().ok()?))));
+        [question(&parent.workflow_id, parent.run_id)].into_iter().chain(to_root).collect()
     }
 
     /// Adds this run to a [`Body::TraceLineage`]. Returns the question to its parent, or else the answer.
     #[must_use]
     pub fn trace_lineage(&self, mut question: Message) -> Option<Message> {
+        // Only an imported run answers for an earlier one, which may have stayed behind or got another ID.
+        let stands_in = self.import.is_some() && self.info.first_run_id != self.info.run_id;
+        if question.run_id.is_none() && !stands_in {
+            return question.not_found();
+        }
         let Body::TraceLineage { ancestors, .. } = &mut question.body else { return None };
         // Adoptions after resets can make a circle of parents.
         let is_new = !ancestors.contains(&self.chain());
@@ -68,7 +81,13 @@ impl State {
     pub fn set_ancestors(&mut self, ancestors: &[u64], now: Time) {
         let mut own = self.permits.get(&WORKFLOW).cloned().unwrap_or_default();
         let standing = &mut own.standing;
-        (standing.ancestors, standing.cohort) = (ancestors.to_vec(), None);
+        // An imported run gets several answers, each with some of them.
+        let kept = standing
+            .ancestors
+            .iter()
+            .filter(|known| self.import.is_some() && !ancestors.contains(known));
+        let all = ancestors.iter().chain(kept).copied().take(ANCESTORS_MAX).collect();
+        (standing.ancestors, standing.cohort) = (all, None);
         // Siblings now race for the loan.
         standing.contested_until = standing.contested_until.map(|_| now + CONTEST);
         self.permits.insert(WORKFLOW, own);

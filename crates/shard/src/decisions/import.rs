@@ -219,6 +219,7 @@ impl Run {
         let has_begun = self.state.mode().rules().advances;
         self.change(shard, now, out, |tx| tx.begin_import(&events, &keys))?;
         if !has_begun {
+            self.request_lineage(shard, out);
             self.check_relatives(shard, out);
         }
         shard.mark_pending(&self.state, &mut out.batch);

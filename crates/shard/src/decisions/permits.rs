@@ -11,7 +11,6 @@ use everspan_execution::{
 use everspan_types::{
     Error, Result, TaskRef, Time,
     concurrency::{KnownLimits, LimitStatus},
-    wire::PERMIT_AUDITS,
 };
 
 use crate::{
@@ -209,12 +208,9 @@ impl Run {
         })
     }
 
-    /// Has a reset child find the ancestors that may lend it a place.
+    /// Has a child find the ancestors that may lend it a place.
     pub(crate) fn request_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
-        if shard.protocol.get() >= PERMIT_AUDITS
-            && shard.gates.limits(self.state.info.namespace) != KnownLimits::None
-            && let Some(question) = self.state.lineage_question()
-        {
+        for question in shard.lineage_questions(&self.state) {
             shard.post(&question, out);
         }
     }

@@ -226,6 +226,9 @@ impl Run {
                 Ok(())
             })?;
             self.write_list_record(shard, &mut out.batch);
+            if self.state.import.is_some() {
+                self.request_lineage(shard, &mut out);
+            }
         }
         reports.into_iter().for_each(|report| shard.post(&message.answer(report), &mut out));
         Ok(out)

@@ -8,6 +8,7 @@ use everspan_storage::Batch;
 use everspan_types::{
     NamespaceId, Result, Time,
     concurrency::{ConcurrencyLimits, KnownLimits},
+    wire::PERMIT_AUDITS,
 };
 use everspan_visibility::{Cursor, Query};
 use tracing::error;
@@ -70,6 +71,15 @@ impl Gates {
     }
 }
 
+impl Shard {
+    /// See [`State::lineage_questions`]. There are none in a namespace that never had a limit.
+    pub(crate) fn lineage_questions(&self, state: &State) -> Vec<Message> {
+        let may_borrow = self.protocol.get() >= PERMIT_AUDITS
+            && self.gates.limits(state.info.namespace) != KnownLimits::None;
+        if may_borrow { state.lineage_questions() } else { Vec::new() }
+    }
+}
+
 /// Does the next step of a namespace's review.
 pub(super) fn step(
     shard: &mut Shard,
@@ -115,12 +125,23 @@ fn review_runs(
     // Lists have the open runs first.
     let open = page.records.iter().take_while(|record| record.close_time.is_none());
     let (limits, mut due) = (shard.gates.limits(namespace), Vec::new());
+    let counts_workflows = matches!(&limits, KnownLimits::Some(all)
+        if all.limits.values().any(|limit| limit.scope.task_queue().is_none()));
     for record in open.clone() {
         match shard.load_any(record.run_id) {
-            Ok(run) if run.as_ref().is_some_and(|run| needs_review(&run.state, &limits, now)) => {
-                due.push(Message::review_permits(namespace, &record.workflow_id, record.run_id));
+            Ok(Some(run)) => {
+                if needs_review(&run.state, &limits, now) {
+                    due.push(Message::review_permits(
+                        namespace,
+                        &record.workflow_id,
+                        record.run_id,
+                    ));
+                }
+                if counts_workflows {
+                    due.extend(shard.lineage_questions(&run.state));
+                }
             }
-            Ok(_) => {}
+            Ok(None) => {}
             // Such a run starts no task either. It must not keep the whole limit from granting.
             Err(error) if is_lasting(&error, is_alone) => {
                 error!(run_id = %record.run_id, %error, "a run cannot be counted for a new concurrency limit");
