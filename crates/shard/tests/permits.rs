@@ -439,3 +439,34 @@ fn an_audit_repairs_the_loss_of_any_message() {
         }
     }
 }
+
+#[test]
+fn workers_wait_for_only_a_few_tasks_that_have_yielded() {
+    let mut family = Family::new(one_place(ConcurrencyState::Active));
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        family.start_on(name, name);
+        family.deliver();
+        assert!(family.wake_next(Duration::from_secs(1)));
+        family.deliver();
+    }
+    family.start("holder");
+    let is_answered = [0, 1, 2, 3, 4, 5].map(|at: usize| {
+        let task = everspan_execution::waiting_tasks(family.runs[at].state())
+            .into_iter()
+            .next()
+            .unwrap()
+            .task;
+        let out = family.runs[at].start_task(
+            &mut family.shard,
+            family.now,
+            CALL,
+            &task,
+            &Poller::default(),
+        );
+        family.commit(out);
+        family.deliver();
+        family.runs[at].continue_held_start(&mut family.shard, family.now).is_some()
+    });
+    assert_eq!(is_answered, [false, false, false, true, true, true]);
+    assert_eq!(family.gate(), ["holder", "a b c d e f"]);
+}

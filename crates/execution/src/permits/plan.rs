@@ -247,7 +247,9 @@ impl<'a> PermitPlan<'a> {
             chain: (self.owner == WORKFLOW).then(|| self.state.chain()),
             cohort: self.next.standing.cohort.unwrap_or_default(),
             ancestors: self.next.standing.ancestors.clone(),
-            wants_notice: !permit.is_held() && self.next.permits.iter().any(Permit::is_held),
+            wants_notice: !permit.is_held()
+                && self.next.permits.iter().any(Permit::is_held)
+                && !matches!(self.next.standing.phase, PermitPhase::Confirming { .. }),
             is_reset: self.next.is_reset,
         };
         self.calls.push((permit.gate.clone(), GateCall::Declare(Box::new(declaration))));

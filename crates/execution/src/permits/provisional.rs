@@ -71,6 +71,9 @@ impl Transaction<'_> {
             let holds_later = own.permits.iter().any(|permit| permit.gate.rank() > gate.rank());
             let until = now + if holds_later { LATER_PATIENCE } else { EARLIER_PATIENCE };
             own.standing.phase = PermitPhase::Queued { until };
+        } else if let PermitPhase::Confirming { until } = &mut own.standing.phase {
+            // Others wait for those places too, so the worker had better try its next task.
+            *until = now;
         }
     }
 }

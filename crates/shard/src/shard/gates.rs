@@ -282,7 +282,10 @@ impl Shard {
             )?;
             let has_more = change.grant_free_places(GRANTS_MAX)?;
             let queued = match call {
-                GateCall::Declare(declared) if declared.wants_notice => {
+                GateCall::Declare(declared)
+                    if declared.wants_notice
+                        || change.resumes_in_crowd(declared.request.owner.permit)? =>
+                {
                     let owner = &declared.request.owner;
                     change.position(owner.permit)?.map(|_| owner)
                 }

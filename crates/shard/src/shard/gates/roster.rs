@@ -20,7 +20,28 @@ use crate::rows::{
     roster::{Cohort, EntryState, RosterEntry, RosterKey, RosterRow},
 };
 
+/// With so many permits in line after a yield, no worker waits for another one. Its poll would keep the tasks that have
+/// places from starting, since those are further back in the backlog.
+const RESUMING_CROWD: usize = 4;
+
 impl GateChange<'_> {
+    /// True if a permit waits after a yield, and [`RESUMING_CROWD`] such permits are next.
+    pub(super) fn resumes_in_crowd(&self, permit: PermitId) -> Result<bool> {
+        let state = |permit| self.entry(permit).map(|entry| entry.map(|e| e.state));
+        let Some(EntryState::Resuming(own)) = state(permit)? else { return Ok(false) };
+        let mut start = RosterRow::Eligible.group(&self.keys, 0);
+        start.push(own.priority);
+        let end = keys::past(&start);
+        for _ in 0..RESUMING_CROWD {
+            let Some((key, raw)) = self.first(start, &end)? else { return Ok(false) };
+            if !matches!(state(gate::decode(&raw)?)?, Some(EntryState::Resuming(_))) {
+                return Ok(false);
+            }
+            start = [&key[..], &[0]].concat();
+        }
+        Ok(true)
+    }
+
     pub(super) fn entry(&self, permit: PermitId) -> Result<Option<RosterEntry>> {
         if self.head.roster.entries == 0 {
             return Ok(None);
