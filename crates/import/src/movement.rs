@@ -6,10 +6,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_admin_api::{ImportOrder, ImportStage};
+use everspan_admin_api::{ImportDescription, ImportOrder, ImportStage, ImportStep};
 use everspan_proto::common::WorkflowExecution;
 use everspan_types::Time;
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -272,7 +273,9 @@ impl Migration {
 
     async fn copy_closed_run(&self, run: &WorkflowExecution) -> Result<bool> {
         let on_target = self.target().order(run, ImportOrder::Look).await?;
-        if on_target.is_here && on_target.stage() != ImportStage::Arriving {
+        if on_target.is_here
+            && !matches!(on_target.stage(), ImportStage::Arriving | ImportStage::Ready)
+        {
             return Ok(false);
         }
         let member = self.source().inspect(run, None).await?;
@@ -280,10 +283,21 @@ impl Migration {
         if member.on_source == SourceStatus::Ended || member.is_ended_twin() {
             return Ok(false);
         }
+        // A child that is ready begins with its family.
+        let is_child = member.info().is_some_and(|info| info.parent_execution.is_some());
+        if on_target.stage() == ImportStage::Ready && (is_child || !on_target.is_closed) {
+            return Ok(false);
+        }
         let copied = self.copy_history(&member, on_target).await?;
         if let Err(error) = self.check_known(&copied.unknown_fields) {
             self.target().order(run, ImportOrder::Discard).await?;
             return Err(error);
+        }
+        if !is_child {
+            // Only the description has the ID of the request that started the run.
+            let description = member.description.encode_to_vec().into();
+            let step = ImportDescription { description, parent_run_id: String::new() };
+            self.target().import(run, ImportStep::Description(step)).await?;
         }
         self.target().order(run, ImportOrder::Keep).await?;
         Ok(true)

@@ -1,0 +1,26 @@
+"""A closed run that has moved still answers for the request that started it."""
+
+from __future__ import annotations
+
+from temporalio.api.workflowservice.v1 import StartWorkflowExecutionRequest
+from test_moved_schedules import moving
+
+from pair import Pair
+
+
+async def test_a_repeated_start_finds_its_run(pair: Pair, name: str) -> None:
+    start = StartWorkflowExecutionRequest(
+        namespace=name,
+        workflow_id="w",
+        workflow_type={"name": "Order"},
+        task_queue={"name": "q"},
+        request_id="once",
+    )
+    async with moving(pair, name) as move:
+        first = await move.old.workflow_service.start_workflow_execution(start)
+        await move.old.get_workflow_handle("w").terminate()
+        # The look, the events, and the description.
+        await move.kill_after("ImportRun", 3, "--closed")
+        await move.run("--closed")
+        again = await move.new.workflow_service.start_workflow_execution(start)
+        assert again.run_id == first.run_id
