@@ -282,6 +282,36 @@ async def test_a_standby_and_its_copy_do_not_both_take_an_offer(sites: Sites) ->
     assert "seems to be alive" in loser.refuses("cluster", "promote")
 
 
+async def test_a_primary_that_reaches_only_its_archive(sites: Sites) -> None:
+    archive, mount = settings(sites.directory / "archive"), sites.directory / "mount"
+    mount.symlink_to(sites.store)
+    east = sites.site("east", 1, EVERSPAN_BACKUP_TO=str(mount), **archive)
+    west = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store), **archive)
+    east.start()
+    west.start()
+    shop = Namespace([east.address]).register()
+    before, after = shop.closed(2)
+    shop.await_archived(2)
+    shop.call("DeleteWorkflowExecution", workflow_execution=before)
+    shop.await_archived(1)
+    await await_shipped(east.members[0])
+    west.await_following()
+    mount.unlink()
+    shop.call("DeleteWorkflowExecution", workflow_execution=after)
+    shop.await_archived(0)
+    assert "writes its archives" in west.refuses("cluster", "promote")
+    east.kill()
+    west.does("cluster", "promote", "--accept-loss")
+    becomes(Namespace([west.address], shop.name).archived, [after.run_id])
+
+
+async def test_a_standby_without_its_store_is_not_healthy(sites: Sites) -> None:
+    _, west = await primary_with_standbys(sites, "west")
+    del west.members[0].environment["EVERSPAN_STANDBY_OF"]
+    west.members[0].restart()
+    assert "follows nothing" in west.refuses("backup", "status")
+
+
 async def test_a_forgotten_or_dead_standby_shows(sites: Sites) -> None:
     clock = Clock(sites.directory)
     east, west, north = await primary_with_standbys(sites, "west", "north", **clock.environment)

@@ -430,6 +430,11 @@ impl NamespaceWriter {
         if !archive.predecessors.is_empty() && session.has_erasures_after(archive.promised_root) {
             orders::repeat_erasures(cx, archive.namespace, session).await?;
         }
+        if !archive.predecessors.is_empty() {
+            // The promotion has lost these deletions, or the shards still have them pending.
+            let _place = BATCHES[1].acquire().await;
+            session.undelete_after(archive.promised_root).await?;
+        }
         session.store_settings().await?;
         // No run is acknowledged before a lost store would be noticed.
         if !source.promise(archive, session.root_number()).await

@@ -78,8 +78,12 @@ pub(super) async fn describe(context: &Context) -> BackupStatus {
         ..BackupStatus::default()
     };
     let Some(store) = &context.options.store else {
-        let detail = "backup.to is not set".into();
-        return BackupStatus { state: "off".into(), detail, is_healthy: true, ..status };
+        let is_healthy = !matches!(meta.snapshot().role, ClusterRole::Standby { .. });
+        let detail = match is_healthy {
+            true => "backup.to is not set".into(),
+            false => "this standby follows nothing: set standby.of".into(),
+        };
+        return BackupStatus { state: "off".into(), detail, is_healthy, ..status };
     };
     status.kept_log_bytes = exchange(context).await;
     let view = context.view.lock().clone();

@@ -6,7 +6,8 @@ use everspan_clock::now;
 use everspan_meta::{OtherCluster, StoreName};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_types::{Error, Result, Time};
-use tokio::time::{Instant, sleep};
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::heartbeat::{HEARTBEATS, Heartbeat, SLACK, silence_max};
@@ -99,7 +100,10 @@ impl BackupOwner {
     }
 
     pub(crate) fn cluster(&self) -> OtherCluster {
-        cluster_of(&self.head.newest.writer)
+        // The node that wrote the manifest may be gone.
+        let newest = &self.head.newest;
+        let later = self.heartbeat.as_ref().filter(|beat| beat.written_at > newest.taken_at);
+        later.map_or_else(|| cluster_of(&newest.writer), |beat| beat.cluster.clone())
     }
 
     fn sign_of_life(&self) -> SignOfLife {
@@ -150,6 +154,23 @@ pub async fn living_archive_owner(
     Ok(sign(&first).is_renewed(again).await?.then_some(first.cluster))
 }
 
+/// Checks that a primary writes to none of these stores. One that fails or hangs may be gone with the primary's site.
+pub(crate) async fn check_archives_are_silent(stores: &[ObjectStore], primary: Uuid) -> Result<()> {
+    let watches: Vec<_> = stores
+        .iter()
+        .map(|store| timeout(PERIOD_MAX, living_archive_owner(store, primary)))
+        .collect();
+    let Some(owner) = join_all(watches).await.into_iter().find_map(|seen| seen.ok()?.ok()?) else {
+        return Ok(());
+    };
+    Err(alive_refusal(
+        &owner,
+        "its archives",
+        "Stop it, or mend its backup and switch over",
+        "cluster promote",
+    ))
+}
+
 /// True if the cluster with this ID goes on writing its backup. A store that fails or hangs shows nothing.
 pub async fn is_writing_backup(store: &ObjectStore, cluster_id: Uuid, interval: Duration) -> bool {
     let watch = async {
@@ -157,7 +178,7 @@ pub async fn is_writing_backup(store: &ObjectStore, cluster_id: Uuid, interval: 
         let may_write = owner.cluster().cluster_id == cluster_id && owner.has_written_lately();
         Some(may_write && owner.is_alive(store).await.ok()?)
     };
-    tokio::time::timeout(PERIOD_MAX, watch).await == Ok(Some(true))
+    timeout(PERIOD_MAX, watch).await == Ok(Some(true))
 }
 
 /// How long a former owner may still take changes under its lease. Call it after the take-over is in the store: an

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     moments::{MomentError, Timeline},
-    ownership::{BackupOwner, alive_refusal},
+    ownership::{BackupOwner, alive_refusal, check_archives_are_silent},
     standby_record::StandbyRecord,
     store_head::{StoreHead, cluster_of, list_head},
 };
@@ -224,7 +224,14 @@ impl StandbyService {
         let is_own = head.newest.writer.cluster_id == self.me()
             && (role.is_primary() || super::decide::has_claim(&role));
         if !accepts_loss && !is_own {
-            despite_failures(|| check_primary_is_gone(store, &head, self.interval)).await?;
+            let (in_backup, in_archives) = tokio::join!(
+                despite_failures(|| check_primary_is_gone(store, &head, self.interval)),
+                check_archives_are_silent(
+                    &self.backup.options().archive_stores,
+                    head.newest.writer.cluster_id
+                )
+            );
+            in_backup.and(in_archives)?;
         }
         let order = PromoteOrder { now: now(), accepts_loss };
         let mut last = update_role(meta, |role| order.begin(role, &head)).await?;
