@@ -349,6 +349,18 @@ async def has_scratch(site: Restorer) -> bool:
     return any(site.scratch.glob("*/admin.key"))
 
 
+async def test_two_commands_at_once_leave_nothing_out(site: Restorer) -> None:
+    client = await site.namespace("twice")
+    for number in range(40):
+        run = await client.start_workflow("any", id=str(number), task_queue="nobody")
+        if number % 4:
+            await run.terminate()
+    words = site.words(await site.backup(), "twice")
+    await asyncio.gather(site.run(*words), site.run(*words))
+    restored = await site.client("twice-restored")
+    assert (await count(restored), await count(restored, RUNNING)) == (40, 10)
+
+
 async def test_a_query_brings_whole_families(site: Restorer) -> None:
     client = await site.namespace("some")
     async with worker(client):

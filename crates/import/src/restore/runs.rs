@@ -25,6 +25,14 @@ pub(super) const OPEN: &str = "CloseTime IS NULL";
 pub(super) const CLOSED: &str = "CloseTime IS NOT NULL";
 const GONE: &str = "the new namespace lacks it: it was refused or deleted after an earlier attempt";
 
+/// Repeats a refused copy once. A second command of the same restore may have completed the run meanwhile.
+async fn twice(copy: impl AsyncFn() -> Result<()>) -> Result<()> {
+    match copy().await {
+        Err(error) if error.is_definite() && !error.is_of_all() => copy().await,
+        done => done,
+    }
+}
+
 impl Copying<'_> {
     /// Copies the selected runs. Returns false if an open one failed: its relatives must not begin without it.
     pub(super) async fn copy_runs(&self, selected: &Selected) -> Result<bool> {
@@ -38,7 +46,7 @@ impl Copying<'_> {
                 self.record(|report| report.leave_out(ReportItem::workflow(&run, INACTIVE)));
                 return Ok(());
             }
-            let copied = self.copy_open(&run).await;
+            let copied = twice(async || self.copy_open(&run).await).await;
             is_complete.set(is_complete.get() & (copied.is_ok() || self.has_begun));
             self.leave_out_if_failed(&run, copied)
         };
@@ -59,7 +67,8 @@ impl Copying<'_> {
                     has_earlier.set(true);
                     return Ok(());
                 }
-                self.leave_out_if_failed(&run, self.copy_closed(&run, latest).await)
+                let copied = twice(async || self.copy_closed(&run, latest.clone()).await).await;
+                self.leave_out_if_failed(&run, copied)
             };
             if is_complete.get() && (wants_latest || has_earlier.get()) {
                 selected.for_each(self.from, CLOSED, &closed).await?;
