@@ -141,7 +141,8 @@ pub fn recover(
     } else {
         format!(
             "{lines}\nNothing was changed. With --accept-loss, these groups continue with the remaining \
-             nodes.\n\n{WARNING}"
+             nodes, and take calls as soon as they start. To keep work that only the backup has, promote a \
+             standby or restore the backup instead.\n\n{WARNING}"
         )
     })
 }

@@ -102,8 +102,9 @@ impl StandbyService {
         match last {
             Some(last) if last.timeline == writes.timeline => Ok(last),
             _ => refuse(format!(
-                "the store does not tell what {by} has of this cluster: it was no standby, or its take-over \
-                 is older than backup.keep. Give --since the time that its promotion printed. All executions here are \
+                "the store does not tell what {by} has of this cluster: it was no standby, its take-over \
+                 is older than backup.keep, or this cluster was recovered. \
+                 Give --since the time that its promotion printed. All executions here are \
                  still readable"
             )),
         }
