@@ -62,6 +62,8 @@ pub(crate) struct RestartMemory {
     caught_up: BTreeMap<(ShardId, u64), Instant>,
     /// When each node was last reachable without an intention to stop.
     staying: BTreeMap<u64, Instant>,
+    /// Shards that count on an earlier incarnation of this node. Only their leaders can report the end of that.
+    unhealed: BTreeSet<ShardId>,
 }
 
 type Replicas<'a> = BTreeMap<(ShardId, u64), &'a ReplicaStatus>;
@@ -79,9 +81,20 @@ impl RestartMemory {
             works && !self.caught_up.contains_key(&(*shard, report.me))
         };
         let lagging = own_shards(report).into_iter().filter(lags).map(|(shard, _)| shard);
+        let mut shards: BTreeSet<ShardId> = lagging.collect();
         // Until its new incarnation votes, the shard cannot spare another node.
-        let unhealed = leaders.iter().filter(|(_, (_, s))| s.voters.contains(&former(report.me)));
-        let shards = lagging.chain(unhealed.map(|(shard, _)| *shard)).collect();
+        let is_unhealed = |status: &ReplicaStatus| status.voters.contains(&former(report.me));
+        self.unhealed.extend(replicas.values().filter(|s| is_unhealed(s)).map(|s| s.shard));
+        self.unhealed.retain(|shard| leaders.get(shard).is_none_or(|(_, s)| is_unhealed(s)));
+        shards.extend(&self.unhealed);
+        // A leader whose answer is late is not gone.
+        let is_late = |node: u64| {
+            report.presences.contains_key(&node) && !report.statuses.contains_key(&node)
+        };
+        let own = report.statuses.get(&report.me).into_iter().flatten();
+        shards.extend(
+            own.filter(|s| is_late(s.leader) && !leaders.contains_key(&s.shard)).map(|s| s.shard),
+        );
         let misses_me = |presence: &Option<Presence>| presence.is_none_or(|p| p.misses_me);
         let mut nodes: BTreeSet<u64> =
             report.presences.iter().filter(|(_, p)| misses_me(p)).map(|(node, _)| *node).collect();

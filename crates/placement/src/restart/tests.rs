@@ -170,3 +170,18 @@ fn only_shards_that_can_work_and_count_on_the_node_delay_it() {
     change(&mut learns, 1, |replica| replica.voters = [1, 2].into());
     assert!(is_ready(&learns));
 }
+
+#[test]
+fn silence_does_not_make_a_node_ready() {
+    let mut late = report(3, &[Serves, Serves, Lags]);
+    late.statuses.retain(|node, _| *node == 3);
+    assert!(!is_ready(&late));
+    let (mut memory, now) = (RestartMemory::default(), Instant::now());
+    let mut copies = report(3, &[Serves, Serves, Lags]);
+    change(&mut copies, 1, |replica| replica.voters = [1, 2, former(3)].into());
+    let rounds = [copies, report(3, &[Gone, Gone, Lags]), report(3, &[Serves; 3])];
+    assert_eq!(
+        rounds.map(|round| memory.before_ready(now, &round).is_empty()),
+        [false, false, true]
+    );
+}
