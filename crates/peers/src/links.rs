@@ -143,11 +143,13 @@ struct CallHeader {
 
 struct Link {
     address: String,
-    tasks: [AbortHandle; 4],
+    tasks: [AbortHandle; 5],
     /// For the meta group. Heartbeats have a connection of their own.
     meta: GrpcConnection,
     /// Sends questions for shards and brokers.
     sender: QuestionSender,
+    /// See [`Peers::request_bulk`].
+    bulk: QuestionSender,
     log: mpsc::UnboundedSender<Bytes>,
     queued: Arc<AtomicUsize>,
 }
@@ -158,6 +160,7 @@ impl Drop for Link {
             task.abort();
         }
         self.sender.close("the node was removed");
+        self.bulk.close("the node was removed");
     }
 }
 
@@ -344,7 +347,9 @@ impl Peers {
         let greeting = self.clone().greet(node, heartbeats, meta.clone(), trouble);
         let sender = QuestionSender::default();
         let conversing = stream(&meta).converse(sender.clone());
+        let bulk = QuestionSender::default();
         let tasks = [
+            runtime.spawn(stream(&meta).converse_on_demand(bulk.clone())),
             runtime.spawn(feeding),
             runtime.spawn(greeting),
             runtime.spawn(conversing),
@@ -352,7 +357,7 @@ impl Peers {
         ];
         let tasks = tasks.map(|task| task.abort_handle());
         let address = address.to_owned();
-        links.insert(node, Link { address, tasks, meta, sender, log, queued });
+        links.insert(node, Link { address, tasks, meta, sender, bulk, log, queued });
         Ok(())
     }
 
@@ -545,14 +550,39 @@ impl Peers {
     ///
     /// # Errors
     /// If there is no answer: see [`PeerRequestError`].
-    pub async fn request(
+    pub fn request(
         &self,
         to: u64,
         topic: Topic,
         question: Bytes,
         wait: Duration,
+    ) -> impl Future<Output = Result<Bytes, PeerRequestError>> {
+        self.request_on(|link| link.sender.clone(), to, topic, question, wait)
+    }
+
+    /// Like [`Peers::request`], on a connection of its own. On a narrow link, calls would wait behind a large answer.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn request_bulk(
+        &self,
+        to: u64,
+        topic: Topic,
+        question: Bytes,
+        wait: Duration,
+    ) -> impl Future<Output = Result<Bytes, PeerRequestError>> {
+        self.request_on(|link| link.bulk.clone(), to, topic, question, wait)
+    }
+
+    async fn request_on(
+        &self,
+        sender: fn(&Link) -> QuestionSender,
+        to: u64,
+        topic: Topic,
+        question: Bytes,
+        wait: Duration,
     ) -> Result<Bytes, PeerRequestError> {
-        let sender = self.link(to, |link| link.sender.clone())?;
+        let sender = self.link(to, sender)?;
         if !self.is_reachable(to) {
             return Err(PeerRequestError::NotSent(format!("node {to} cannot be reached")));
         }

@@ -107,6 +107,15 @@ impl StreamDialer {
         AbortOnDropHandle::new(self.peers.runtime_of(kind).spawn(task)).map(Result::ok)
     }
 
+    /// Like [`StreamDialer::converse`], from the first question on.
+    pub(super) fn converse_on_demand(self, sender: QuestionSender) -> impl Future<Output = ()> {
+        sender.park();
+        async move {
+            sender.demanded().await;
+            self.converse(sender).await;
+        }
+    }
+
     /// Keeps the stream for questions open.
     pub(super) async fn converse(mut self, sender: QuestionSender) {
         loop {

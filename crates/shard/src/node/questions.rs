@@ -68,8 +68,13 @@ impl Routes {
         question: &ShardQuestion,
         wait: Duration,
     ) -> Result<T> {
-        let question = wire::to_bytes(question);
-        let answer = self.peers().request(node, Topic::Shards, question, wait).await;
+        let raw = wire::to_bytes(question);
+        let answer = match question {
+            ShardQuestion::Rows { .. } => {
+                self.peers().request_bulk(node, Topic::Shards, raw, wait).await
+            }
+            _ => self.peers().request(node, Topic::Shards, raw, wait).await,
+        };
         let answer = answer.map_err(|e| match e {
             PeerRequestError::NotSent(_) => Error::Moved { shard, leader: 0 },
             PeerRequestError::Unknown(reason) => Error::unavailable(reason),
