@@ -57,7 +57,10 @@ pub(super) fn status(cluster: &Cluster) -> String {
             rows.push(cells(["last split", &format!("{}, at {}", splits.last, splits.last_at)]));
         }
     }
-    if cluster.meta_leader == 0 || led < of {
+    if cluster.meta_leader == 0 && led == of && there == members().count() {
+        let what = "if the meta group stays without a leader here, check that the other nodes can connect to this one";
+        rows.push(cells(["advice", what]));
+    } else if cluster.meta_leader == 0 || led < of {
         let what = "start the nodes that are down; if most have lost their data, see `everspan recover --help`";
         rows.push(cells(["advice", what]));
     }
@@ -74,6 +77,13 @@ pub(super) fn status(cluster: &Cluster) -> String {
         rows.push(cells(["warning", &what]));
     }
     for Node { id, slow, relayed, .. } in &cluster.nodes {
+        let placed = |s: &Shard| s.leader != 0 && s.wanted.contains(id);
+        if answers(id) && count(&placed) > 0 && count(&|s| placed(s) && s.close.contains(id)) == 0 {
+            let what = format!(
+                "node {id} answers, but all its replicas lag: it copies rows, its disk fails, or its links work only one way"
+            );
+            rows.push(cells(["warning", &what]));
+        }
         if !slow.is_empty() {
             let what = format!("node {id} has a slow {slow}: other nodes do its work");
             rows.push(cells(["warning", &what]));
