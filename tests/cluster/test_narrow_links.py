@@ -1,0 +1,61 @@
+"""An emptied node whose copy takes long, because each of its connections is narrow."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import pathlib
+
+import pytest
+from test_copies import FORGETFUL, fill, let_go, times
+from test_lost_disks import empty
+
+from nodes import cluster as make
+from polling import until
+
+pytestmark = [pytest.mark.everspan, pytest.mark.long]
+
+BYTES_PER_SECOND = 200_000
+
+
+async def trickle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    with contextlib.closing(writer), contextlib.suppress(OSError):
+        while data := await reader.read(8_192):
+            writer.write(data)
+            await asyncio.sleep(len(data) / BYTES_PER_SECOND)
+
+
+async def narrow_proxy(address: str) -> asyncio.Server:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        far_reader, far_writer = await asyncio.open_connection(*address.split(":"))
+        await asyncio.gather(trickle(reader, far_writer), trickle(far_reader, writer))
+
+    return await asyncio.start_server(serve, "127.0.0.1")
+
+
+async def test_a_copying_node_reaches_the_leaders_and_is_not_ready(tmp_path: pathlib.Path) -> None:
+    with make(tmp_path, environment=FORGETFUL) as cluster, contextlib.ExitStack() as proxies:
+        one, two, three = cluster.nodes
+        until(lambda: cluster.look()["protocol"] >= 14, "no protocol")
+        empty(three)
+        await fill(one, 2_000)
+        await let_go([one, two])
+        founders = [f"3={cluster.founders[3]}"]
+        for number in (1, 2):
+            proxy = await narrow_proxy(cluster.founders[number])
+            proxies.callback(proxy.close)
+            founders.append(f"{number}=127.0.0.1:{proxy.sockets[0].getsockname()[1]}")
+        three.environment = {"EVERSPAN_CLUSTER_NODES": ",".join(sorted(founders))}
+        three.spawn()
+
+        def watch() -> None:
+            warning = "node 3 answers, but all its replicas lag"
+            until(lambda: warning in cluster.command("status").stdout, three.tail)
+            leaders = "4 of 4 have a leader"
+            until(lambda: leaders in cluster.command("status", node=three).stdout, three.tail)
+            assert all(shard["leader"] for shard in cluster.look(three)["shards"])
+            assert times(three, "copied the rows") == 0
+            until(three.is_ready, three.tail, timeout=180)
+            assert times(three, "copied the rows") >= 4
+
+        await asyncio.to_thread(watch)
