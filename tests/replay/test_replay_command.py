@@ -14,10 +14,12 @@ import uuid
 from typing import Any
 
 import pytest
+from temporalio.api.workflowservice import v1 as api
 from temporalio.client import Client
 
+from archives import settings
 from builds import RUN_TIMEOUT, build_hello, call
-from harness import binary
+from harness import binary, process
 from polling import eventually, until
 from temporal_server import TemporalServer
 from timing import long_case
@@ -190,6 +192,25 @@ async def test_the_source_may_be_a_temporal_server(
     await eventually(is_listed, "both runs in the list")
     said = app.replay(old | {"renamed": ["check", "wait"]}, "--all", code=3)
     assert "1 of 2 open workflows would break" in said and RENAMED in said
+
+
+async def test_the_source_may_be_the_archive(tmp_path: pathlib.Path) -> None:
+    async def archived() -> Any:
+        request = api.ListArchivedWorkflowExecutionsRequest(namespace="default", page_size=1)
+        return (await service.list_archived_workflow_executions(request)).executions
+
+    (store := tmp_path / "store").mkdir()
+    own = process(tmp_path)
+    own.environment = settings(store)
+    on = {f"{kind}_archival_state": "ARCHIVAL_STATE_ENABLED" for kind in ("history", "visibility")}
+    with own:
+        app = Application(own.address, tmp_path)
+        service = (await Client.connect(own.address)).workflow_service
+        await service.update_namespace(api.UpdateNamespaceRequest(namespace="default", config=on))
+        await app.run({"one": ["pay"]})
+        await eventually(archived, "the archived run")
+        said = app.replay({"one": ["check"]}, "--archived", code=3)
+    assert "1 of 1 archived workflows would break" in said and RENAMED in said
 
 
 async def test_pinned_runs_count_only_for_their_version(app: Application) -> None:
