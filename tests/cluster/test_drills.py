@@ -165,6 +165,20 @@ async def test_failing_calls_end_a_drill(willing: Cluster) -> None:
     assert sees(willing, one, two)
 
 
+@pytest.mark.long
+def test_a_drill_ends_if_its_supervisor_dies(willing: Cluster) -> None:
+    """The other two need each other for a majority."""
+    one, two, three = willing.nodes
+    drill = begin(willing, "cut-off", "2", "--for", "4m")
+    until(lambda: not sees(willing, three, two), three.tail)
+    one.kill9()
+    assert "The drill ends by itself" in drill.communicate(timeout=60)[0]
+    until(lambda: sees(willing, three, two), three.tail)
+    until(lambda: "drill" not in willing.command("status", node=two).stdout, two.tail)
+    one.spawn()
+    until(one.is_ready, one.tail)
+
+
 @pytest.mark.parametrize(
     ("what", "reason"),
     [

@@ -26,7 +26,7 @@ use everspan_types::wire;
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tracing::info;
 
@@ -39,6 +39,9 @@ pub(crate) const BEGIN: Duration = Duration::from_secs(1);
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// How long the supervising node keeps reporting a drill's outcome.
 const REMEMBERED: Duration = Duration::from_secs(600);
+/// Silence of a node outside the drill that ends it. A living supervisor acts sooner, and reports the reason.
+const SILENCE_MAX: Duration = Duration::from_secs(6);
+const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A node's part in drills. Cloning is cheap.
 #[derive(Clone, Debug)]
@@ -185,8 +188,30 @@ impl DrillMember {
         let until = Instant::now() + BEGIN + drill.lasts();
         *current = Some(CurrentDrill { drill: drill.clone(), until, end });
         calls.begin();
+        tokio::spawn(self.clone().end_at_real_failure(drill.clone()));
         tokio::spawn(self.clone().take_part(drill, ended));
         Ok(())
+    }
+
+    /// Ends this node's part if a node outside the drill fails. That may be the supervisor.
+    async fn end_at_real_failure(self, drill: Drill) {
+        let peers = &self.0.placement.peers;
+        let others: Vec<u64> =
+            peers.view().nodes().filter(|node| !drill.nodes.contains(node)).collect();
+        while self.current() == Some(drill.id) {
+            let has_failed = |(node, silence): &(u64, Duration)| {
+                others.contains(node) && *silence >= SILENCE_MAX
+            };
+            // A node that the drill cuts off hears none of them.
+            let is_cut_off =
+                drill.loses(peers.me()) && !others.iter().any(|node| peers.is_reachable(*node));
+            if !is_cut_off && let Some((node, _)) = peers.silences().into_iter().find(has_failed) {
+                info!(node, "the drill ends, because another node does not answer");
+                self.take(DrillQuestion::End(drill.id));
+                return;
+            }
+            sleep(SILENCE_CHECK_INTERVAL).await;
+        }
     }
 
     /// Does the part of this node, from the begin of the drill to its end.

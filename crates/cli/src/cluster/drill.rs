@@ -105,7 +105,7 @@ pub(super) async fn drill(
                 is_ending = true;
                 client.end_drill(EndDrillRequest {}).await.map_err(user_message)?;
             }
-            message = messages.message() => match message.map_err(user_message)? {
+            message = messages.message() => match message.ok().flatten() {
                 Some(last) if last.is_over => return Ok(last),
                 Some(progress) => {
                     let line = described(&progress);
