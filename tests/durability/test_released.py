@@ -44,13 +44,12 @@ async def assert_counts(client: Client) -> None:
     await assert_found_by_ancestors_and_start(client)
 
 
-@pytest.mark.parametrize(
-    ("commit", "engine"),
-    [(commit, "auto") for commit in RELEASES] + [("45ea05b", "sled"), ("45ea05b", "sqlite")],
-)
+@pytest.mark.parametrize("commit", RELEASES)
+@pytest.mark.parametrize("engine", ["auto", "sqlite"])
 async def test_released(commit: str, engine: str, tmp_path: pathlib.Path) -> None:
     wanted = unpack(commit, tmp_path)
     rows = tmp_path / "data" / "store" / "rows.db"
+    wants_sqlite = rows.exists() or engine == "sqlite"
     own = harness.process(tmp_path, tmp_path / "data")
     own.environment = {"EVERSPAN_STORAGE_ENGINE": engine}
     with own.killed_afterwards():
@@ -58,7 +57,7 @@ async def test_released(commit: str, engine: str, tmp_path: pathlib.Path) -> Non
         own.restart()
         client = await Client.connect(own.address)
         assert await look(client) == wanted
-        assert rows.exists() == (engine != "sled"), own.tail()
+        assert rows.exists() == wants_sqlite, own.tail()
         assert not list((tmp_path / "data").glob("store.*")), "nothing is left of the move"
         await asyncio.wait_for(go_on(client), 60)
         await assert_counts(client)

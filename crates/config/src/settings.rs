@@ -492,8 +492,8 @@ settings! {
 
     /// The database, the log, and the memory that they use.
     storage: Storage {
-        /// Database engine: "sqlite", "sled" or "auto". "auto" means SQLite.
-        /// Unless it is "sled", the next start moves rows from the sled database of an
+        /// Database engine: "sqlite", "sled" or "auto". "auto" uses the engine of an existing data directory,
+        /// and SQLite for a new one. With "sqlite", the next start moves rows from the sled database of an
         /// earlier release to SQLite. They cannot be moved back.
         engine: StorageEngine = StorageEngine(None);
         /// Size of the database's cache in memory, in bytes. It gets a twelfth of node.memory_bytes at most.

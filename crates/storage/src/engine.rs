@@ -58,7 +58,7 @@ pub fn set_aside(path: &Path, cache_bytes: u64) -> Result<Arc<dyn Store>> {
 
 /// Opens the database in the directory `path`, or creates one. Without `wanted`, a directory keeps its
 /// engine. If `wanted` is SQLite, rows in sled are moved to it. That takes a second or two for each 100 MB,
-/// and earlier releases cannot read the rows afterwards. If the copy fails, the rows stay in sled.
+/// and earlier releases cannot read the rows afterwards. If the disk refuses the copy, the rows stay in sled.
 ///
 /// # Errors
 /// If the database does not open, or if `wanted` is sled and the rows are in SQLite.
@@ -76,14 +76,17 @@ pub fn open(path: &Path, wanted: Option<Engine>, cache_bytes: u64) -> Result<Arc
         (Some(Engine::Sled), Some(Engine::Sqlite)) => {
             info!(path = %path.display(), "moving the rows from sled to SQLite");
             let old = sled()?;
-            if let Err(Error::Io(error) | Error::Corrupt(error)) = convert::convert(&old, path) {
-                convert::discard(path)?;
-                error!(
-                    path = %path.display(), error,
-                    "the rows cannot be moved to SQLite: the node goes on with sled, and tries again when \
-                     it starts"
-                );
-                return Ok(Arc::new(old));
+            match convert::convert(&old, path) {
+                Err(Error::Io(error)) => {
+                    convert::discard(path)?;
+                    error!(
+                        path = %path.display(), error,
+                        "the rows cannot be moved to SQLite: the node goes on with sled, and tries again when \
+                         it starts"
+                    );
+                    return Ok(Arc::new(old));
+                }
+                copied => copied?,
             }
             drop(old);
             convert::finish(path)?;

@@ -24,8 +24,7 @@ pub(super) fn open_database(
     let opened = if is_gone && knows_others {
         Err(storage::Error::Corrupt("it is missing".into()))
     } else {
-        let engine = config.storage.engine.0.unwrap_or(storage::Engine::Sqlite);
-        storage::open_store(&path, Some(engine), cache_bytes)
+        storage::open_store(&path, config.storage.engine.0, cache_bytes)
     };
     match opened {
         Err(storage::Error::Corrupt(reason)) if config.cluster.is_set() && knows_others => {
