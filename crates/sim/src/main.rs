@@ -1,6 +1,7 @@
 //! Runs seeds, and prints which of them fail.
 
 use std::{
+    panic::resume_unwind,
     process::ExitCode,
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
@@ -107,7 +108,7 @@ fn main() -> ExitCode {
     };
     let results: Vec<_> = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().filter_map(|w| w.join().ok()).collect()
+        workers.into_iter().map(|w| w.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
     });
     let (mut failed, mut done, mut counts) = (0, 0, Counts::default());
     for (f, d, c) in results {
