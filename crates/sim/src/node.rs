@@ -31,7 +31,7 @@ use self::{
     shard::ShardShell,
 };
 pub(crate) use self::{
-    machine::Machine,
+    machine::{Machine, OpenError},
     mailboxes::{LogMessage, MailboxMessage, Mailboxes},
 };
 use crate::{

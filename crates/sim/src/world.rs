@@ -28,6 +28,7 @@ use std::{collections::BTreeMap, panic::catch_unwind, sync::Arc, time::Duration}
 
 use bytes::Bytes;
 use everspan_peers::View;
+use everspan_replication::Error as LogError;
 use everspan_shard::FreezeOrder;
 use everspan_types::Error;
 
@@ -37,7 +38,7 @@ use self::{
 };
 use crate::{
     message::{Packet, PeerMessage},
-    node::{Machine, NodeContext, NodeProcess, meta::META},
+    node::{Machine, NodeContext, NodeProcess, OpenError, meta::META},
     record::{
         Observations,
         lists::{FILTERS, RunFilter},
@@ -284,7 +285,11 @@ impl Simulation {
                 cx.sched.log(|| format!("node {node} does not start: {error}"));
                 self.lose_power(node);
             }
-            Err(error) => cx.record.fail(Check::NodeFailures, error),
+            Err(OpenError::Log(LogError::Corrupt(_))) if machine.identity.has_forgotten => {
+                self.lose_power(node);
+                self.await_incarnation(node);
+            }
+            Err(error) => cx.record.fail(Check::NodeFailures, error.to_string()),
         }
     }
 

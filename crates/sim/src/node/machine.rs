@@ -43,6 +43,15 @@ pub(crate) struct Machine {
     pub(crate) is_broken: bool,
 }
 
+/// Why a log or a replica does not open.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpenError {
+    #[error("the log does not open: {0}")]
+    Log(#[from] everspan_replication::Error),
+    #[error("the rows of group {0} do not open: {1}")]
+    Rows(u32, String),
+}
+
 /// Directory for the files of simulated machines, which are empty.
 fn base() -> std::path::PathBuf {
     let memory = Path::new("/dev/shm");
@@ -99,7 +108,7 @@ impl Machine {
         &mut self,
         cx: &mut NodeContext<'_>,
         placing: Placements,
-    ) -> Result<(), String> {
+    ) -> Result<(), OpenError> {
         if self.identity.new_dir.is_some() || cx.sched.now < self.identity.absent_until {
             return Ok(());
         }
@@ -113,8 +122,7 @@ impl Machine {
         if cx.mutated(Mutation::SkipChecksums) {
             self.store.skip_checksums();
         }
-        let log = self.open_log(setup);
-        let mut log = log.map_err(|e| format!("the log does not open after a crash: {e}"))?;
+        let mut log = self.open_log(setup)?;
         log.set_waiting_bytes_max(setup.waiting_bytes_max);
         let mut post = Mailboxes::new(self.id, setup, self.versions.clone(), new_broker(cx));
         post.routes.set_placed(placing);

@@ -12,7 +12,7 @@ use everspan_shard::{Retention, Shard, message::Input};
 use everspan_storage::{Table, remove_rows};
 use everspan_types::{ShardId, ShardPlacement, Time, founding};
 
-use super::{Machine, NodeContext, NodeProcess, meta::META, shard::ShardShell};
+use super::{Machine, NodeContext, NodeProcess, OpenError, meta::META, shard::ShardShell};
 use crate::{
     commands::nexus::endpoints,
     message::ShardCaller,
@@ -71,18 +71,17 @@ impl NodeProcess {
         cx: &mut NodeContext<'_>,
         store: &std::sync::Arc<crate::store::SimStore>,
         id: u32,
-    ) -> Result<(), String> {
+    ) -> Result<(), OpenError> {
         let group = u64::from(id);
-        let unread = |e| format!("shard {id}'s rows do not open: {e}");
-        let unopened = |e| format!("shard {id}'s log does not open: {e}");
-        if let Trace::Removed(_) = self.log.trace(group).map_err(unopened)? {
+        let unread = |e| OpenError::Rows(id, format!("{e}"));
+        if let Trace::Removed(_) = self.log.trace(group)? {
             // A crash may have interrupted the removal.
             remove_rows(&**store, ShardId(id)).map_err(unread)?;
         }
         let table = Table::open(ShardId(id), store.clone()).map_err(unread)?;
         let rows = RowsAt { applied: table.applied(), restored: table.restored().map_err(unread)? };
         let founders = founding(&cx.setup.nodes(), ShardId(id));
-        self.log.add_replica(group, rows, &founders).map_err(unopened)?;
+        self.log.add_replica(group, rows, &founders)?;
         self.log.allow_holding(group);
         let retention = match cx.setup.mutation {
             Some(Mutation::ExpireEarly) => cx.setup.retention / 2,
@@ -106,10 +105,10 @@ impl NodeProcess {
         &mut self,
         cx: &mut NodeContext<'_>,
         store: &std::sync::Arc<crate::store::SimStore>,
-    ) -> Result<(), String> {
+    ) -> Result<(), OpenError> {
         for id in 1..=cx.setup.all_shards() {
             // A replica that leaves is needed until it may be removed.
-            let trace = self.log.trace(u64::from(id)).map_err(|e| e.to_string())?;
+            let trace = self.log.trace(u64::from(id))?;
             let is_wanted = self.post.routes.wanted(ShardId(id)).contains(&cx.at.node);
             if trace == Trace::Replica || is_wanted {
                 self.open_replica(cx, store, id)?;

@@ -17,7 +17,7 @@ use everspan_types::{Error, ShardId, Time};
 use uuid::Uuid;
 
 use super::{
-    LogMessage, MailboxMessage, Mailboxes, NodeContext, questions::PendingQuestion,
+    LogMessage, MailboxMessage, Mailboxes, NodeContext, OpenError, questions::PendingQuestion,
     snapshot::SharedSnapshot,
 };
 use crate::{
@@ -84,8 +84,8 @@ impl MetaShell {
         store: &Arc<SimStore>,
         log: &mut Log<FaultyFs>,
         known: SharedSnapshot,
-    ) -> Result<Self, String> {
-        let unread = |e| format!("the meta group's rows do not open: {e}");
+    ) -> Result<Self, OpenError> {
+        let unread = |e| OpenError::Rows(META, format!("{e}"));
         let table = Table::open(ShardId(META), store.clone()).map_err(unread)?;
         let rows = RowsAt { applied: table.applied(), restored: table.restored().map_err(unread)? };
         let founders = cx.setup.nodes();
@@ -96,9 +96,9 @@ impl MetaShell {
             cluster_id: Uuid::from_u128(u128::from(cx.sched.rng.next()) + 1),
             is_system: |_| false,
         };
-        let replica = Replica::open(table, options, &moment(post)).map_err(|e| e.to_string())?;
-        let unopened = |e| format!("the meta group's log does not open: {e}");
-        log.add_replica(GROUP, rows, &founders).map_err(unopened)?;
+        let replica = Replica::open(table, options, &moment(post))
+            .map_err(|e| OpenError::Rows(META, e.to_string()))?;
+        log.add_replica(GROUP, rows, &founders)?;
         Ok(Self { replica, known })
     }
 

@@ -117,7 +117,7 @@ impl Simulation {
         }
     }
 
-    fn await_incarnation(&mut self, node: u64) {
+    pub(super) fn await_incarnation(&mut self, node: u64) {
         let (machine, cx) = self.at(node);
         cx.sched.log(|| format!("node {node} has lost its log"));
         machine.identity.has_forgotten = true;
