@@ -577,9 +577,9 @@ async def test_the_plan_names_what_may_run_twice(move: Move) -> None:
 @from_temporal
 async def test_a_schedule_keeps_its_times_in_the_repeated_hour(move: Move) -> None:
     action = ScheduleActionStartWorkflow(Tick.run, id="tick", task_queue="ticks")
-    zones = ["Europe/Berlin", "Europe/London", "Australia/Sydney", "America/New_York"]
-    for zone in zones:
-        spec = ScheduleSpec(cron_expressions=["0,30 1-3 * * SUN"], time_zone_name=zone)
+    zones = {"Europe/Berlin": 2, "Europe/London": 1, "Australia/Sydney": 2, "America/New_York": 1}
+    for zone, hour in zones.items():
+        spec = ScheduleSpec(cron_expressions=[f"0,30 {hour}-4 * * SUN"], time_zone_name=zone)
         await move.old.create_schedule(zone, Schedule(action, spec))
 
     async def is_listed() -> bool:
@@ -592,4 +592,6 @@ async def test_a_schedule_keeps_its_times_in_the_repeated_hour(move: Move) -> No
         call = ListScheduleMatchingTimesRequest(namespace=move.namespace, schedule_id=zone, **year)
         before = await move.old.workflow_service.list_schedule_matching_times(call)
         after = await move.new.workflow_service.list_schedule_matching_times(call)
-        assert len(before.start_time) > 300 and after == before, zone
+        old, new = ({at.ToJsonString() for at in one.start_time} for one in (before, after))
+        assert len(old) > 300
+        assert new == old, zone

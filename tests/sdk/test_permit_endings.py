@@ -332,9 +332,9 @@ async def test_each_ending_frees_the_place(
     limits.remove(**whole)
 
 
-async def test_an_attempt_outlasts_its_deleted_workflow(
-    client: Client, server: Process, name: str
-) -> None:
+async def test_an_attempt_outlasts_its_deleted_workflow(durable_server: Process, name: str) -> None:
+    server = durable_server
+    client = await Client.connect(server.address)
     limits, sort = Limits(server.http, "default"), Activities(client, name)
     by_key, _ = sort.scopes()
     limits.set(1, **by_key)
