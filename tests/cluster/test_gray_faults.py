@@ -215,3 +215,37 @@ def test_a_poll_gets_its_task_although_broker_and_leader_die(
         )
         if polls_first:
             sent.result()
+
+
+@pytest.mark.long
+def test_queries_outlive_the_node_that_had_their_polls(breakable: Cluster) -> None:
+    """Most of their shards keep their leaders."""
+    one, two, _ = breakable.nodes
+    poll = api.PollWorkflowTaskQueueRequest(namespace="default", task_queue={"name": "asked"})
+    with service(one) as stub, service(two) as doomed:
+        queries = []
+        for _ in range(8):
+            start(one, "asked")
+            task = stub.PollWorkflowTaskQueue(poll, timeout=30)
+            stub.RespondWorkflowTaskCompleted(
+                api.RespondWorkflowTaskCompletedRequest(
+                    namespace="default", task_token=task.task_token
+                )
+            )
+            query = api.QueryWorkflowRequest(
+                namespace="default", execution=task.workflow_execution, query={"query_type": "q"}
+            )
+            queries.append(stub.QueryWorkflow.future(query, timeout=30))
+            assert doomed.PollWorkflowTaskQueue(poll, timeout=30).HasField("query")
+        two.kill9()
+        while not all(query.done() for query in queries):
+            with contextlib.suppress(grpc.RpcError):
+                token = stub.PollWorkflowTaskQueue(poll, timeout=3).task_token
+                stub.RespondQueryTaskCompleted(
+                    api.RespondQueryTaskCompletedRequest(
+                        namespace="default",
+                        task_token=token,
+                        completed_type="QUERY_RESULT_TYPE_ANSWERED",
+                    )
+                )
+        assert [query.exception() for query in queries] == [None] * 8

@@ -1,6 +1,6 @@
 //! RPCs for workflow queries.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use everspan_meta::{DeploymentName, Namespace};
 use everspan_proto::{
@@ -10,7 +10,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_types::{Error, Result, Version};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{CallContext, Frontend};
 use crate::validate;
@@ -19,6 +19,8 @@ use crate::validate;
 const QUERY_MARGIN: Duration = Duration::from_millis(5);
 /// Wait after which the server checks whether any worker could answer a query.
 const POLLER_CHECK_DELAY: Duration = Duration::from_secs(1);
+/// Interval at which an unanswered query checks whether a node has failed.
+const NODE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Frontend {
     pub(crate) async fn query_workflow(
@@ -37,7 +39,7 @@ impl Frontend {
         validate::blob(query.query_args.as_ref(), self.limits())?;
         let execution = r.execution.clone().unwrap_or_default();
         let end = Instant::now() + cx.wait().saturating_sub(QUERY_MARGIN);
-        let answer = self.unless_stopping(self.send_request(&cx, &namespace, &workflow_id, r));
+        let answer = self.unless_stopping(self.send_query(&cx, &namespace, &workflow_id, r));
         tokio::pin!(answer);
         if Instant::now() + POLLER_CHECK_DELAY < end {
             if let Ok(answer) = timeout(POLLER_CHECK_DELAY, &mut answer).await {
@@ -58,6 +60,31 @@ impl Frontend {
         tokio::time::timeout_at(end, answer).await.unwrap_or_else(|_| {
             Err(Error::DeadlineExceeded("query timed out before a worker could process it".into()))
         })
+    }
+
+    /// Sends a query, and once more if nodes come or go meanwhile: its task may be lost with a worker's poll.
+    async fn send_query(
+        &self,
+        cx: &CallContext,
+        namespace: &Namespace,
+        workflow_id: &str,
+        request: api::QueryWorkflowRequest,
+    ) -> Result<api::QueryWorkflowResponse> {
+        let peers = &self.inner.peers;
+        if peers.is_alone() {
+            return self.send_request(cx, namespace, workflow_id, request).await;
+        }
+        let (view, copy) = (peers.view(), request.clone());
+        let again = Box::pin(async {
+            while Arc::ptr_eq(&view, &peers.view()) {
+                sleep(NODE_CHECK_INTERVAL).await;
+            }
+            self.send_request(cx, namespace, workflow_id, copy).await
+        });
+        tokio::select! {
+            answer = self.send_request(cx, namespace, workflow_id, request) => answer,
+            Ok(answer) = again => Ok(answer),
+        }
     }
 
     /// The version that a workflow is pinned to, if it has no workers any more.
