@@ -579,7 +579,7 @@ async def test_a_schedule_keeps_its_times_in_the_repeated_hour(move: Move) -> No
     action = ScheduleActionStartWorkflow(Tick.run, id="tick", task_queue="ticks")
     zones = {"Europe/Berlin": 2, "Europe/London": 1, "Australia/Sydney": 2, "America/New_York": 1}
     for zone, hour in zones.items():
-        spec = ScheduleSpec(cron_expressions=[f"0,30 {hour}-4 * * SUN"], time_zone_name=zone)
+        spec = ScheduleSpec(cron_expressions=[f"30 {hour} * * *"], time_zone_name=zone)
         await move.old.create_schedule(zone, Schedule(action, spec))
 
     async def is_listed() -> bool:
