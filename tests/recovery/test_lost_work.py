@@ -39,6 +39,7 @@ from sites import (
     own_sites,
     primary_with_standbys,
 )
+from timing import long_case
 
 pytestmark = [pytest.mark.everspan, pytest.mark.overlap(sites=own_sites)]
 
@@ -223,7 +224,7 @@ async def test_a_worker_outlives_the_restore_of_its_namespace(sites: Sites) -> N
         assert await run.result() == [20]
 
 
-@pytest.mark.parametrize("count", [0, 3])
+@pytest.mark.parametrize("count", [0, long_case(3)])
 async def test_an_early_client_does_not_spoil_a_restore(sites: Sites, count: int) -> None:
     [east] = await primary_with_standbys(sites)
     await await_shipped(east.members[0])

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import os
 import pathlib
-import select
 import signal
-import socket
 import subprocess
 import time
 
@@ -37,6 +34,7 @@ from sites import (
     own_sites,
     primary_with_standbys,
 )
+from timing import long_case
 
 pytestmark = [pytest.mark.everspan, pytest.mark.overlap(sites=own_sites)]
 
@@ -79,25 +77,18 @@ async def test_an_empty_cluster_takes_nothing_over(sites: Sites) -> None:
 async def test_founders_that_failed_still_check_the_store(sites: Sites) -> None:
     await primary_with_standbys(sites)
     new = sites.site("new", 1, count=3, EVERSPAN_BACKUP_TO=str(sites.store))
-    # They create the cluster, but agree on no claims, and die while their stores hang.
-    with contextlib.ExitStack() as stack:
-        silent = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
-        for node, store in zip(new.members, silent, strict=True):
-            usual = node.environment
-            node.environment = usual | {
-                "EVERSPAN_CLUSTER_PROTOCOL_MAX": "13",
-                "EVERSPAN_BACKUP_TO": "s3://silent/backup",
-                "EVERSPAN_BACKUP_ENDPOINT": f"http://127.0.0.1:{store.getsockname()[1]}",
-                "AWS_ACCESS_KEY_ID": "any",
-                "AWS_SECRET_ACCESS_KEY": "any",
-            }
-            node.spawn()
-            node.environment = usual
-        for store in select.select(silent, [], [], nodes.PATIENCE)[0]:
-            stack.enter_context(store.accept()[0])
-        first = new.members[silent.index(store)]
-        new.kill()
-    second, absent = (node for node in new.members if node is not first)
+    # They create the cluster, but agree on no claims. A refused limit then ends their start.
+    for node in new.members:
+        usual = node.environment
+        node.environment = usual | {
+            "EVERSPAN_CLUSTER_PROTOCOL_MAX": "13",
+            "EVERSPAN_CONCURRENCY_LIMITS_CREATE": "by-attribute=Unknown places=1",
+        }
+        node.spawn()
+        node.environment = usual
+    until(lambda: sum(node.running for node in new.members) <= 1, lambda: node.tail(20))
+    first, second, absent = sorted(new.members, key=lambda node: node.running)
+    new.kill()
     for node in (first, second):
         node.spawn()
     until(lambda: "waits for all its founders" in first.tail(50), lambda: first.tail(20))
@@ -247,7 +238,7 @@ async def test_a_standby_and_a_restored_cluster_are_promoted_at_once(sites: Site
     assert [site.takes_changes() for site in (west, new)] == [not one.returncode for one in done]
 
 
-@pytest.mark.parametrize("flags", [[], ["--frozen"]], ids=["running", "frozen"])
+@pytest.mark.parametrize("flags", [long_case([]), ["--frozen"]], ids=["running", "frozen"])
 async def test_a_restored_cluster_waits_for_the_lease(sites: Sites, flags: list[str]) -> None:
     lease, mount = {"EVERSPAN_BACKUP_LEASE_MS": "8000"}, sites.directory / "mount"
     mount.symlink_to(sites.store)
