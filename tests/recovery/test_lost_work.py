@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import subprocess
+import tempfile
 from datetime import timedelta
 
 import pytest
@@ -237,6 +238,40 @@ async def test_an_early_client_does_not_spoil_a_restore(sites: Sites, count: int
     new.members[0].restart()
     await begin(new, "later")
     await await_listed(new, {"first", "later"})
+
+
+@pytest.mark.long
+async def test_verify_accepts_the_messages_that_a_recovered_shard_has_lost(sites: Sites) -> None:
+    site = sites.site("site", 20, count=5)
+    site.start()
+    # Only some shards go back. The others remember what they sent to those.
+    lagging, *lost = site.does("cluster", "status")["shards"][0]["wanted"]
+    site.members[lagging - 1].stop()
+    client = await Client.connect(site.address)
+
+    async def finish(name: str) -> None:
+        parent, child = await namer(client, name)
+        await client.get_workflow_handle(child).signal(Listener.hear, "end")
+        await parent.result()
+
+    def verified() -> str:
+        files = tempfile.mkdtemp(dir=sites.directory) + "/files"
+        site.does("cluster", "backup", "--to", files)
+        done = harness.run_everspan("backup", "verify", "--from", files)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    async with working(client, QUEUE, WORKFLOWS):
+        await asyncio.gather(*(finish(str(number)) for number in range(30)))
+    site.kill()
+    left = [node for node in range(1, 6) if node not in lost]
+    site = Site([site.members[node - 1] for node in left])
+    for node in site.members:
+        assert isinstance(node, nodes.Node)
+        words = ("--config", node.config, "--left", ",".join(map(str, left)), "--accept-loss")
+        assert harness.run_everspan("recover", *words, environment=node.environment).returncode == 0
+    site.start()
+    becomes(lambda: "compared no messages" in verified(), False)
 
 
 async def test_verify_reads_a_soft_deleted_namespace(sites: Sites) -> None:

@@ -77,12 +77,12 @@ async def test_an_empty_cluster_takes_nothing_over(sites: Sites) -> None:
 async def test_founders_that_failed_still_check_the_store(sites: Sites) -> None:
     await primary_with_standbys(sites)
     new = sites.site("new", 1, count=3, EVERSPAN_BACKUP_TO=str(sites.store))
-    # They create the cluster, but agree on no claims. A refused limit then ends their start.
+    # They create the cluster, but agree on no claims. A refused attribute then ends their start.
     for node in new.members:
         usual = node.environment
         node.environment = usual | {
             "EVERSPAN_CLUSTER_PROTOCOL_MAX": "13",
-            "EVERSPAN_CONCURRENCY_LIMITS_CREATE": "by-attribute=Unknown places=1",
+            "EVERSPAN_SEARCH_ATTRIBUTES_CREATE": "WorkflowId=Int",
         }
         node.spawn()
         node.environment = usual
