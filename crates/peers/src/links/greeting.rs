@@ -30,6 +30,8 @@ use crate::{
 pub(super) const HELLO_EVERY: Duration = Duration::from_millis(200);
 /// How often a node checks whether an answer is late.
 const REVIEW_EVERY: Duration = Duration::from_millis(100);
+/// How much the best round trip grows with each heartbeat, so that a longer route becomes the usual one.
+const BEST_TRIP_DRIFT: Duration = Duration::from_micros(100);
 /// The release of this node.
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
@@ -202,7 +204,7 @@ impl Peers {
         meta: GrpcConnection,
         trouble: Arc<Notify>,
     ) {
-        let mut last_trip = TIMEOUT;
+        let mut best_trip = TIMEOUT;
         let mut refused = String::new();
         let mut was_silent = false;
         loop {
@@ -220,7 +222,10 @@ impl Peers {
             drop(client);
             let trip = now().since(began);
             let is_troubled = match &answer {
-                Ok(Ok(_)) => trip >= std::mem::replace(&mut last_trip, trip) + LATE_BY,
+                Ok(Ok(_)) => {
+                    best_trip = trip.min(best_trip + BEST_TRIP_DRIFT);
+                    trip >= best_trip + LATE_BY
+                }
                 // A relay must not get around a node's refusal.
                 Ok(Err(status)) => {
                     TlsFailure::of(status).is_none() && status.code() != Code::FailedPrecondition
