@@ -135,6 +135,7 @@ impl<D: Driver> Replica<D> {
             RunInput::Passivate => self.passivate(execution),
             RunInput::Evict => self.evict(at, execution),
             input => {
+                let is_timer = matches!(input, RunInput::Timer);
                 self.take(at, execution, input);
                 if !execution.run.state.is_running()
                     && let Some(loaded) = self.loaded(execution)
@@ -147,12 +148,8 @@ impl<D: Driver> Replica<D> {
                     self.runs.resize(execution.run.id(), execution.number, bytes);
                 }
                 let timer = match execution.arm(at.now) {
-                    // The deadline of a speculative task stays in the past while its run stands still.
-                    RunTimer::Set(Duration::ZERO)
-                        if self.shard.wakes.is_suspended(execution.run.state.info.namespace) =>
-                    {
-                        RunTimer::Set(RESUME_INTERVAL)
-                    }
+                    // A deadline stays in the past if its run is suspended, frozen, unreadable or of an ended term.
+                    RunTimer::Set(Duration::ZERO) if is_timer => RunTimer::Set(RESUME_INTERVAL),
                     timer => timer,
                 };
                 let is_over = self.leaves_deleted(execution);
