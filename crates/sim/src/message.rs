@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everspan_broker::{BrokerQuestion, PollReply};
-use everspan_replication::Message;
+use everspan_replication::{Beat, Message};
 use everspan_shard::{
     call::Request,
     message::{self, ShardRequest},
@@ -51,6 +51,7 @@ pub(crate) enum PeerMessage {
     Compactable(u64, u64),
     /// The sender's replica of this group fetches rows.
     Fetching(u64),
+    Beat(Beat),
     Question(QuestionId, Box<Question>),
     Answer(QuestionId, Box<ReplyResult>),
     /// The sender no longer waits for the answer.

@@ -219,9 +219,7 @@ impl CountedCluster {
     /// Handles the next event. Returns false if there is none until `end`.
     fn step(&mut self, end: Time) -> Result<bool, ScaleError> {
         let Some(event) = self.world.sched.pop(end) else { return Ok(false) };
-        let mut node = None;
         match &event {
-            SimEvent::Node(at, _) => node = Some(at.node),
             SimEvent::Wire { from, wire, .. } => self.traffic.count(*from, wire),
             SimEvent::Answer(_, Err(error)) => return Err(ScaleError::Call(error.clone())),
             SimEvent::Answer(attempt, Ok(_)) => {
@@ -236,22 +234,10 @@ impl CountedCluster {
             _ => {}
         }
         self.world.handle(event);
-        node.into_iter().for_each(|node| self.deliver_beats(node));
         self.world
             .record
             .violations
             .pop()
             .map_or(Ok(true), |what| Err(ScaleError::Violation(what.to_string())))
-    }
-
-    /// The simulated network does not carry the beats of sleeping shards.
-    fn deliver_beats(&mut self, from: u64) {
-        let beats = self.world.at(from).0.up.as_mut().map(|up| up.log.take_beats());
-        for (to, beat) in beats.unwrap_or_default() {
-            self.traffic.count_beat(from, &beat);
-            if let Some(up) = &mut self.world.at(to).0.up {
-                up.log.receive_beat(from, &beat);
-            }
-        }
     }
 }

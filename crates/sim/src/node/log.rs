@@ -44,6 +44,9 @@ impl NodeProcess {
                 MailboxMessage::Log(LogMessage::Fetching(group, node)) => {
                     self.log.receive_fetching(group, node);
                 }
+                MailboxMessage::Log(LogMessage::Beat(from, beat)) => {
+                    self.log.receive_beat(from, &beat)
+                }
                 _ => {}
             }
         }
@@ -130,6 +133,9 @@ impl NodeProcess {
         }
         for (node, group, index) in self.log.take_shared_indexes() {
             cx.send(node, PeerMessage::Compactable(group, index));
+        }
+        for (node, beat) in self.log.take_beats() {
+            cx.send(node, PeerMessage::Beat(beat));
         }
         let mut by_shard: BTreeMap<u32, Vec<LogEvent>> = BTreeMap::new();
         for (group, event) in reported {

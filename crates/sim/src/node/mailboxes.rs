@@ -8,7 +8,7 @@ use std::{
 use everspan_broker::{Owners, broker::message::Input as BrokerInput};
 use everspan_meta::replica::Input as MetaInput;
 use everspan_peers::{Health, HealthMonitor, SlowCause};
-use everspan_replication::{LogAction, LogEvent, Message as LogTalk};
+use everspan_replication::{Beat, LogAction, LogEvent, Message as LogTalk};
 use everspan_shard::{
     Routes, ShardMap,
     message::{Input, RunInput},
@@ -50,6 +50,7 @@ pub(crate) enum LogMessage {
     Received(Vec<(u64, LogTalk)>),
     Compactable(u64, u64),
     Fetching(u64, u64),
+    Beat(u64, Beat),
 }
 
 /// The mailboxes of a node, and its connections to other nodes. Each mailbox is first in, first out, and

@@ -225,6 +225,7 @@ impl Mailboxes {
             PeerMessage::Log(messages) => LogMessage::Received(messages),
             PeerMessage::Compactable(group, index) => LogMessage::Compactable(group, index),
             PeerMessage::Fetching(group) => LogMessage::Fetching(group, from),
+            PeerMessage::Beat(beat) => LogMessage::Beat(from, beat),
             PeerMessage::Question(question_id, question) => {
                 return self.handle_question(cx, question_id, *question);
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use everspan_broker::BrokerQuestion;
-use everspan_replication::{Beat, beat_len, message_len};
+use everspan_replication::{beat_len, message_len};
 use everspan_shard::{answer_len, message::ShardRequest, request_len};
 use everspan_types::wire::to_bytes;
 
@@ -48,10 +48,6 @@ impl TrafficCounter {
         self.by_sender.clear();
     }
 
-    pub(super) fn count_beat(&mut self, from: u64, beat: &Beat) {
-        self.add(from, "log: sleeping shards", Some(beat_len(beat)));
-    }
-
     pub(super) fn count(&mut self, from: u64, message: &PeerMessage) {
         match message {
             PeerMessage::Log(messages) => {
@@ -81,6 +77,7 @@ impl TrafficCounter {
                 let kind = self.open.remove(id).unwrap_or(OTHER);
                 self.add(from, kind, bytes);
             }
+            PeerMessage::Beat(beat) => self.add(from, "log: sleeping shards", Some(beat_len(beat))),
             PeerMessage::Drop(_) => self.add(from, OTHER, None),
         }
     }
