@@ -324,3 +324,14 @@ fn a_longer_whole_lengthens_the_wait_for_a_worker_but_no_attempt() {
     // Without a schedule-to-close timeout, only those of an attempt are left.
     assert_eq!(change(&mut life, 0), [10, 1_000]);
 }
+
+#[test]
+fn a_closed_run_refuses_to_restore_options() {
+    let mut life = Life::new(LONG);
+    life.transact(|t| t.terminate(&api::TerminateWorkflowExecutionRequest::default())).unwrap();
+    let request =
+        api::UpdateActivityOptionsRequest { restore_original: true, ..Default::default() };
+    let refusal =
+        life.transact(|t| t.update_activity_options(Selector::All, &request, &[])).unwrap_err();
+    assert!(refusal.to_string().contains("already completed"), "{refusal}");
+}

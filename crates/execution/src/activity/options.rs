@@ -314,8 +314,8 @@ impl Transaction<'_> {
         originals: &[OriginalOptions],
     ) -> Result<ActivityOptions> {
         let changes = if request.restore_original {
-            let ids = select(self.state, which)?;
-            ids.iter()
+            self.selected(which)?
+                .iter()
                 .filter_map(|id| original_of(originals, *id))
                 .map(|o| (o.scheduled_event_id, original_options(&o.attributes)))
                 .collect()
