@@ -76,24 +76,27 @@ pub(crate) fn start(request_id: &str) -> api::StartWorkflowExecutionRequest {
     }
 }
 
+pub(crate) fn empty_replica(is_alone: bool) -> Replica<Numbers> {
+    let table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
+    let shard = Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1));
+    let options = ReplicaOptions {
+        me: 1,
+        is_alone,
+        checkpoint_every: Duration::from_secs(3_600),
+        checkpoint_bytes: usize::MAX / 4,
+        table_bytes_max: usize::MAX,
+        idle_ticks: 10,
+        page_bytes: 1 << 20,
+        records_at_once: 100,
+        rows_at_once: 100,
+    };
+    Replica::new(shard, options, Duration::ZERO)
+}
+
 impl Leader {
     pub(crate) fn new() -> Self {
-        let table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
-        let shard =
-            Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1));
-        let options = ReplicaOptions {
-            me: 1,
-            is_alone: true,
-            checkpoint_every: Duration::from_secs(3_600),
-            checkpoint_bytes: usize::MAX / 4,
-            table_bytes_max: usize::MAX,
-            idle_ticks: 10,
-            page_bytes: 1 << 20,
-            records_at_once: 100,
-            rows_at_once: 100,
-        };
         let mut leader = Self {
-            replica: Replica::new(shard, options, Duration::ZERO),
+            replica: empty_replica(true),
             now: Time::from_millis(1_700_000_000_000),
             changes: 0,
             offers: Vec::new(),

@@ -18,6 +18,7 @@ mod overload;
 mod permits;
 mod queries;
 mod query_moments;
+mod repair;
 mod repetitions;
 mod resting;
 mod run_keys;

@@ -51,9 +51,10 @@ impl<D: Driver> Replica<D> {
         self.fetch(at);
     }
 
-    /// Reports to the replica that offered the copy that the copy is still running.
+    /// Reports to the replica that offered the copy that the copy is still running. Nobody offered a copy over
+    /// damage: its signs would keep the leader from repeating a lost offer.
     pub(super) fn sign_of_copy(&mut self) {
-        if let Some(copy) = &self.copy {
+        if let Some(copy) = self.copy.as_ref().filter(|copy| copy.index() > 0) {
             let from = copy.from();
             self.log(LogAction::Fetching(from));
         }
