@@ -191,8 +191,11 @@ async def test_a_namespace_keeps_the_run_ids_that_a_replay_needs(sites: Sites) -
     old = {run.run_id async for run in client.list_workflows()}
     words = ["cluster", "restore", "--from", files, "--scratch-dir", str(sites.directory)]
     words += ["-n", "default", "--as"]
-    assert f"RunId IN ('{parent.result_run_id}')" in east.refuses(*words, "back")
-    assert east.does(*words, "renamed", "--new-run-ids")["open_workflows"] == 3
+    done = east.command(*words, "renamed", "--json")
+    report = json.loads(done.stdout)
+    assert (done.returncode, report["stage"], report["begun_workflows"]) == (1, "done", 3)
+    [named] = report["left_out"]
+    assert named["id"] == "namer" and f"RunId IN ('{parent.result_run_id}')" in named["reason"]
 
     assert east.command("workflow", "delete", "-w", "namer").returncode == 0
     east.does(*words, "back")

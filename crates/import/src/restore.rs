@@ -133,20 +133,23 @@ impl NamespaceRestore {
         let selected = Selected::find(from, &order.query).await?;
         let old_id = namespace_id(&original)?;
         let survey = RunIdSurvey::take(from, &self.to, old_id, &selected).await?;
-        let earlier = claim::find(&self.to, order).await?;
+        let earlier = claim::find(&self.to, order).await?.map(|claim| claim.kept_ids);
+        let keeps_all = earlier.map_or(!survey.has_taken_ids, |kept| kept == KeptIds::All);
+        let dependents = match keeps_all {
+            true => Vec::new(),
+            false => needed_ids::find(from, &selected, &survey).await?,
+        };
+        let needed: BTreeSet<_> = dependents.iter().flat_map(|run| &run.needs).copied().collect();
         let kept_ids = match earlier {
-            Some(claim) => claim.kept_ids,
-            None if order.wants_new_run_ids => KeptIds::None,
-            None if survey.has_taken_ids => KeptIds::Needed,
-            None => KeptIds::All,
+            Some(kept) => kept,
+            None if keeps_all => KeptIds::All,
+            None if needed_ids::are_free(&self.to, old_id, &needed).await? => KeptIds::Needed,
+            None => KeptIds::None,
         };
-        let needed = match kept_ids {
-            KeptIds::Needed => needed_ids::find(from, &selected, &survey).await?,
-            KeptIds::All | KeptIds::None => BTreeSet::new(),
+        let (needed, endangered) = match kept_ids {
+            KeptIds::None => (BTreeSet::new(), dependents),
+            KeptIds::All | KeptIds::Needed => (needed, Vec::new()),
         };
-        if earlier.is_none() {
-            needed_ids::check_free(&self.to, old_id, &needed).await?;
-        }
         let claim = claim::take(&self.to, order, &original, kept_ids).await?;
         if claim.kept_ids != kept_ids {
             return Err(Error::Invalid("another command has just begun this restore".into()));
@@ -185,6 +188,9 @@ impl NamespaceRestore {
             copying.send_messages(&selected).await?;
             copying.copy_schedules(&selected).await?;
             copying.name_the_rest(&selected).await?;
+            for run in &endangered {
+                copying.record(|report| report.leave_out(run.item()));
+            }
             copying.copy_limits().await?;
             let left_out = copying.report.lock().left_out_count;
             claim::advance(&self.to, order, RestoreStage::Done, left_out).await?;

@@ -40,9 +40,6 @@ pub(crate) struct NamespaceArgs {
     /// Restore only the workflows that matched this list filter at that moment, with their parents and children
     #[arg(long, value_name = "FILTER", requires = "namespace", value_parser = crate::namespace::not_blank)]
     query: Option<String>,
-    /// Give all runs new IDs. Workflows that have built the ID of a step from a run ID then need a reset
-    #[arg(long, requires = "namespace")]
-    new_run_ids: bool,
     #[command(flatten)]
     scratch: ScratchArgs,
 }
@@ -90,7 +87,6 @@ pub(crate) async fn restore(
         query: args.query.clone().unwrap_or_default(),
         backup_id: source.info().id.clone(),
         moment: source.taken_at().unwrap_or_else(now),
-        wants_new_run_ids: args.new_run_ids,
     };
     let restore = NamespaceRestore::check(order.clone(), to).await?;
     let report = match restore.completed().await? {

@@ -45,8 +45,6 @@ pub struct RestoreOrder {
     /// Identifies the backup and its moment.
     pub backup_id: String,
     pub moment: Time,
-    /// True if all runs get new IDs, even if a replay then fails.
-    pub wants_new_run_ids: bool,
 }
 
 impl RestoreOrder {

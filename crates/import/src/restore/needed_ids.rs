@@ -13,19 +13,31 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 
 use super::{
+    report::ReportItem,
     run_ids::{CHECKED_AT_ONCE, RunIdSurvey, check_on_target},
     runs::OPEN,
     selection::Selected,
 };
-use crate::{
-    error::{Error, Result},
-    histories::HistoryReader,
-    remote::Remote,
-    source::Source,
-};
+use crate::{error::Result, histories::HistoryReader, remote::Remote, source::Source};
 
-/// Most run IDs that a refusal names.
-const NAMED_MAX: usize = 100;
+/// An open run, and the run IDs that its replay needs.
+pub(super) struct DependentRun {
+    run: WorkflowExecution,
+    pub(super) needs: BTreeSet<Uuid>,
+}
+
+impl DependentRun {
+    /// The report of a run whose copy has other IDs.
+    pub(super) fn item(&self) -> ReportItem {
+        let ids: Vec<String> = self.needs.iter().map(|id| format!("'{id}'")).collect();
+        let reason = format!(
+            "its copy may fail to replay, since it has built the ID of a step from a run ID. Reset the copy to before \
+             that step. Or delete the originals with RunId IN ({}), and restore under another name",
+            ids.join(", ")
+        );
+        ReportItem::workflow(&self.run, reason)
+    }
+}
 
 /// The run IDs that an event shows to workflow code.
 fn shown_ids(event: &HistoryEvent) -> Vec<Uuid> {
@@ -67,13 +79,14 @@ pub(super) async fn find(
     from: Source<'_>,
     selected: &Selected,
     survey: &RunIdSurvey,
-) -> Result<BTreeSet<Uuid>> {
-    let needed = Mutex::new(BTreeSet::new());
+) -> Result<Vec<DependentRun>> {
+    let dependents = Mutex::new(Vec::new());
     let visit = async |run: WorkflowExecution, _| {
         if survey.erased.contains(&run.run_id) {
             return Ok(());
         }
         let mut shown: BTreeSet<Uuid> = Uuid::parse_str(&run.run_id).into_iter().collect();
+        let mut needs = BTreeSet::new();
         let mut reader = HistoryReader::new(from.remote, from.namespace, &run);
         // The copy reports a history that cannot be read.
         while let Some(page) = match reader.next().await {
@@ -86,53 +99,35 @@ pub(super) async fn find(
                 let is_needed = |id: &Uuid| {
                     shown.contains(id) && uuids_in(&run.workflow_id).all(|own| own != *id)
                 };
-                needed
-                    .lock()
-                    .extend(step_id(event).into_iter().flat_map(uuids_in).filter(is_needed));
+                needs.extend(step_id(event).into_iter().flat_map(uuids_in).filter(is_needed));
             }
+        }
+        if !needs.is_empty() {
+            dependents.lock().push(DependentRun { run: run.clone(), needs });
         }
         Ok(())
     };
     selected.for_each(from, OPEN, &visit).await?;
-    Ok(needed.into_inner())
+    Ok(dependents.into_inner())
 }
 
-/// Refuses the restore while the target has a run with one of the needed IDs.
-pub(super) async fn check_free(
+/// True if the target has no run with one of the needed IDs.
+pub(super) async fn are_free(
     to: &Remote,
     namespace: NamespaceId,
     needed: &BTreeSet<Uuid>,
-) -> Result<()> {
-    let are_free = async |ids: &[String]| {
+) -> Result<bool> {
+    let all: Vec<String> = needed.iter().map(Uuid::to_string).collect();
+    for some in all.chunks(CHECKED_AT_ONCE) {
         let request = CheckRunIdsRequest {
             namespace_id: namespace.to_string(),
-            run_ids: ids.to_vec(),
+            run_ids: some.to_vec(),
             checks_shards: true,
             ..Default::default()
         };
-        check_on_target(to, request).await.map(|checked| checked.are_free)
-    };
-    let all: Vec<String> = needed.iter().map(Uuid::to_string).collect();
-    let mut taken = Vec::new();
-    for some in all.chunks(CHECKED_AT_ONCE) {
-        if taken.len() > NAMED_MAX || are_free(some).await? {
-            continue;
-        }
-        for id in some {
-            if !are_free(std::slice::from_ref(id)).await? {
-                taken.push(format!("'{id}'"));
-            }
+        if !check_on_target(to, request).await?.are_free {
+            return Ok(false);
         }
     }
-    if taken.is_empty() {
-        return Ok(());
-    }
-    let more = if taken.len() > NAMED_MAX { "\nand more" } else { "" };
-    taken.truncate(NAMED_MAX);
-    Err(Error::Invalid(format!(
-        "nothing was restored. Open workflows have built the IDs of children or activities from run IDs, and need \
-         those to replay. This cluster still has their runs:\nRunId IN ({}){more}\nDelete these runs and repeat the \
-         command, or restore into another cluster. With --new-run-ids, you must reset those workflows afterwards",
-        taken.join(", ")
-    )))
+    Ok(true)
 }

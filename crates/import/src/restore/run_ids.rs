@@ -1,6 +1,6 @@
 //! Finds the selected runs that were erased since the backup, and whether the others can keep their IDs.
 //!
-//! If one is taken, only those of `needed_ids` stay. That choice follows from the backup alone: histories name each
+//! If one is taken, all or none of `needed_ids` stay. That set follows from the backup alone: histories name each
 //! other's runs, and an ID may become free before a command resumes.
 
 use std::collections::HashSet;
