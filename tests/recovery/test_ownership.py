@@ -258,13 +258,23 @@ async def test_a_restored_cluster_waits_for_the_lease(sites: Sites, flags: list[
     await promoting
 
 
-async def test_a_standby_and_its_copy_do_not_both_take_an_offer(sites: Sites) -> None:
-    east, west = await primary_with_standbys(sites, "west")
-    copy = sites.site("copy", 1)
-    copy.members[0].environment = west.members[0].environment
-    copy.copy_disk_of(west)
-    copy.start()
-    copy.await_following()
+@pytest.mark.parametrize("count", [0, 3], ids=["single", "cluster"])
+async def test_a_standby_and_its_copy_do_not_both_take_an_offer(sites: Sites, count: int) -> None:
+    [east] = await primary_with_standbys(sites)
+    west, copy = (
+        sites.site(name, 1, count, EVERSPAN_STANDBY_OF=str(sites.store))
+        for name in ("west", "copy")
+    )
+    west.start()
+    await await_listed(west, {"first"})
+    west.kill()
+    for original, node in zip(west.members, copy.members, strict=True):
+        node.environment = original.environment
+        Site([node]).copy_disk_of(Site([original]))
+    # The copies move to their own addresses while the originals cannot answer.
+    for site in (copy, west):
+        site.start()
+        site.await_following()
     east.does("cluster", "switch-over")
     [winner] = until(lambda: [site for site in (west, copy) if site.takes_changes()])
     loser = copy if winner is west else west

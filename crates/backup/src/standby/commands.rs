@@ -222,7 +222,8 @@ impl StandbyService {
         // A repeated command may find the take-over of the first.
         let role = self.role();
         let is_own = head.newest.writer.cluster_id == self.me()
-            && (role.is_primary() || super::decide::has_claim(&role));
+            && (role.is_primary() || super::decide::has_claim(&role))
+            && super::token::matches(&role, &head.newest.writer);
         if !accepts_loss && !is_own {
             let (in_backup, in_archives) = tokio::join!(
                 despite_failures(|| check_primary_is_gone(store, &head, self.interval)),

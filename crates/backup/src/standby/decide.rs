@@ -12,6 +12,7 @@ use everspan_meta::{
 use everspan_types::{ShardId, Time};
 use uuid::Uuid;
 
+use super::token;
 use crate::store_head::{StoreHead, cluster_of};
 
 /// After losing this many numbers to a living primary, a promotion no longer applies the winners.
@@ -222,11 +223,14 @@ fn follow(
             NextStep::Withdraw
         } else if head.number < claim.number {
             NextStep::TakeOver(claim)
-        } else if writer.cluster_id == seen.me && *epoch == claim.epoch {
+        } else if writer.cluster_id == seen.me
+            && *epoch == claim.epoch
+            && token::matches(seen.role, writer)
+        {
             let writes = Some(TimelineEpoch { timeline: *timeline, epoch: *epoch });
             NextStep::SetRole(ClusterRole::Primary { writes })
         } else {
-            promote(Some(Promotion { claim: None, chases: promotion.chases + 1, ..promotion }))
+            promote(Some(token::after_lost_claim(promotion)))
         };
     }
     if promotion.is_some_and(|promotion| head.newest.epoch > promotion.epoch) {

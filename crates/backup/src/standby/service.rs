@@ -8,7 +8,7 @@ use everspan_meta::{ClusterRole, MetaHandle, StoreName, TakeOverClaim};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_placement::Placement;
 use everspan_shard::VoidCut;
-use everspan_types::{Error, Time};
+use everspan_types::{Error, Time, wire::STORE_OWNERS};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -23,14 +23,14 @@ use super::{
         withdrawal, without_bases,
     },
     head::{HeadReader, readable, succession},
-    metrics,
+    metrics, token,
 };
 use crate::{
     continuous::ContinuousBackup,
     moments::{MomentError, Timeline},
     ownership::{Heartbeat, expect_standby, lease_left},
     standby_record::{RECORD_INTERVAL_MAX, StandbyRecord},
-    store_head::{StoreHead, cluster_of},
+    store_head::cluster_of,
 };
 
 /// Longest interval between two reads of the next manifest.
@@ -39,8 +39,6 @@ const POLL_MAX: Duration = Duration::from_secs(1);
 const URGENT_POLL: Duration = Duration::from_millis(100);
 /// Shortest delay after a failed step.
 const RETRY_MIN: Duration = Duration::from_millis(250);
-/// Most attempts of one take-over that a standby remembers.
-const TAKE_OVERS_MAX: usize = 1_024;
 /// After a damaged object, so many polls pass until the next attempt.
 const FAULT_POLLS: u32 = 5;
 /// A primary reads the standbys' records once in so many intervals of the backup.
@@ -126,7 +124,6 @@ impl StandbyService {
                 timeline: Timeline::new(store.clone()),
                 reader: HeadReader::default(),
                 applier: Applier::new(self.placement.clone(), store.clone()),
-                take_overs: None,
                 retry_at: Instant::now(),
                 service: &self,
                 store: &store,
@@ -309,8 +306,6 @@ struct Leader<'a> {
     applier: Applier,
     /// After a damaged object, the time of the next attempt.
     retry_at: Instant,
-    /// The times of all take-overs that this standby has tried for its claim. None if another process may have tried one.
-    take_overs: Option<Vec<Time>>,
     state: watch::Sender<LeaderState>,
 }
 
@@ -385,22 +380,14 @@ impl Leader<'_> {
         {
             ended = succession(&self.timeline, head, writes.epoch).await?;
         }
-        if !has_claim(role) {
-            self.take_overs = peers.is_alone().then(Vec::new);
-        }
-        // A copy of this standby has the same ID, and may have won.
-        let is_of_twin = |(own, head): (&Vec<Time>, &StoreHead)| {
-            has_claim(role)
-                && head.newest.writer.cluster_id == me
-                && !own.contains(&head.newest.taken_at)
-        };
-        let has_twin = self.take_overs.as_ref().zip(head).is_some_and(is_of_twin);
-        let me = if has_twin { Uuid::nil() } else { me };
         let protocol = peers.protocol();
         let moment = self.reader.moment.as_ref();
         let seen = Observation { now: now(), me, protocol, role, head, moment, succession: &ended };
         match (decide(&seen), head.map(|head| head.newest.clone())) {
-            (NextStep::SetRole(next), _) => {
+            (NextStep::SetRole(mut next), _) => {
+                if !has_claim(role) && protocol >= STORE_OWNERS {
+                    token::assign(&mut next, Uuid::new_v4().as_fields().0);
+                }
                 if let Some(replaced) = replaced.filter(|_| next.is_primary()) {
                     sleep(lease_left(self.store, replaced).await?).await;
                 } else if next.is_primary() {
@@ -474,7 +461,7 @@ impl Leader<'_> {
     }
 
     async fn take_over(
-        &mut self,
+        &self,
         role: &ClusterRole,
         claim: TakeOverClaim,
         newest: &Manifest,
@@ -497,12 +484,9 @@ impl Leader<'_> {
         }
         let logs =
             cut.iter().map(|at| LogPosition { index: at.index, fingerprint: at.fingerprint });
-        let (logs, writer): (Vec<_>, _) = (logs.collect(), self.service.backup.writer());
+        let (logs, mut writer): (Vec<_>, _) = (logs.collect(), self.service.backup.writer());
         let taken_at = now().max(newest.taken_at);
-        self.take_overs.take_if(|own| own.len() >= TAKE_OVERS_MAX);
-        if let Some(own) = &mut self.take_overs {
-            own.push(taken_at);
-        }
+        writer.version += &token::suffix(role);
         let manifest = match applied {
             Some(applied) if logs.len() < applied.shards.len() => {
                 return Err(Error::unavailable("this node does not know all shards yet").into());
