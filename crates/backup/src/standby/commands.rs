@@ -233,6 +233,11 @@ impl StandbyService {
                 )
             );
             in_backup.and(in_archives)?;
+            // The primary may have returned while an archive's store hung.
+            let primary = BackupOwner::of(store, head.clone(), self.interval).await;
+            if primary.is_ok_and(|primary| primary.has_written_lately()) {
+                despite_failures(|| check_primary_is_gone(store, &head, self.interval)).await?;
+            }
         }
         let order = PromoteOrder { now: now(), accepts_loss };
         let mut last = update_role(meta, |role| order.begin(role, &head)).await?;
