@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import pathlib
+import shutil
 import signal
 import subprocess
 import time
@@ -459,7 +460,9 @@ async def test_a_recovered_cluster_shows_that_it_is_alive(sites: Sites) -> None:
     await begin(east, *lost)
     await await_listed(west, lost)
     recover = ("recover", "--config", left.config, "--left", "3", "--accept-loss")
-    assert "still writes its backup" in run_everspan(*recover, environment=left.environment).stderr
+    # Without its certificate, the command cannot ask the other nodes.
+    cut_off = left.environment | {"EVERSPAN_CLUSTER_TLS": str(sites.directory)}
+    assert "still writes its backup" in run_everspan(*recover, environment=cut_off).stderr
     east.kill()
     done = run_everspan(*recover, environment=left.environment)
     assert done.returncode == 0 and lost <= set(done.stdout.split()), done
@@ -471,6 +474,38 @@ async def test_a_recovered_cluster_shows_that_it_is_alive(sites: Sites) -> None:
     assert "seems to be alive" in west.refuses("cluster", "promote")
     assert east.does("cluster", "promote")["took_backup"]
     west.await_status(lambda status: "keeps its data" in status["detail"])
+
+
+async def test_a_recovery_spares_running_nodes_and_leaves_a_choice(sites: Sites) -> None:
+    east = sites.site("east", 1, count=3, EVERSPAN_BACKUP_TO=str(sites.store))
+    west, left = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store)), east.members[2]
+    assert isinstance(left, nodes.Node)
+    east.start()
+    west.start()
+    west.await_following()
+    left.stop()
+    recover = ("recover", "--config", left.config, "--left", "3")
+    no_store = {name: text for name, text in left.environment.items() if "BACKUP" not in name}
+    running = "still run with their data: 1,2"
+    assert running in run_everspan(*recover, environment=no_store).stdout
+    assert running in run_everspan(*recover, "--accept-loss", environment=no_store).stderr
+    await begin(east, "late")
+    await await_listed(west, {"late"})
+    east.kill()
+    # A node that has returned without its disk is no obstacle.
+    emptied = east.members[0]
+    assert isinstance(emptied, nodes.Node)
+    shutil.rmtree(emptied.data)
+    emptied.log.write_text("")
+    emptied.spawn()
+    until(lambda: "waiting for all founders" in emptied.tail(50), emptied.tail)
+    done = run_everspan(*recover, "--accept-loss", environment=left.environment)
+    assert "late" in done.stdout.split() and "can still promote" in done.stdout, done
+    east.kill()
+    west.does("cluster", "promote")
+    left.start()
+    assert not Site([left]).takes_changes()
+    assert await listed(west) == {"late"}
 
 
 @pytest.mark.long

@@ -1,5 +1,7 @@
 //! `everspan recover`: the last resort when a cluster has permanently lost most replicas of some shards.
 
+mod running;
+
 use std::collections::BTreeSet;
 
 use everspan_backup::Loss;
@@ -40,6 +42,11 @@ pub enum RecoverError {
          was changed. Start this node as usual, or stop all nodes first"
     )]
     Alive,
+    #[error(
+        "nodes outside --left still run with their data: {0}. A recovery would damage their replicas. Nothing was \
+         changed. Start this node as usual, or stop all nodes first"
+    )]
+    Running(String),
     #[error(
         "{0}. Leave this node out of --left, and recover the others. Name it only if no other node is left"
     )]
@@ -103,17 +110,23 @@ pub fn recover(
     let shards: Vec<_> = groups.filter_map(|group| group.try_into().ok().map(ShardId)).collect();
     let cluster_id = data.cluster_id().and_then(|id| id.parse().ok()).unwrap_or_default();
     let has_meta = found.iter().any(|orphaned| orphaned.group == META_GROUP);
-    if has_meta && is_alive(cluster_id) {
-        return Err(RecoverError::Alive);
-    }
+    let list =
+        |nodes: &BTreeSet<u64>| nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
+    let lost = found.iter().flat_map(|orphaned| orphaned.voters.difference(&left)).copied();
+    let running = running::among(config, &data, &lost.collect());
+    let obstacle = match running.is_empty() {
+        true => (has_meta && is_alive(cluster_id)).then_some(RecoverError::Alive),
+        false => Some(RecoverError::Running(list(&running))),
+    };
     if accept_loss {
+        if let Some(obstacle) = obstacle {
+            return Err(obstacle);
+        }
         data.record_recovery(has_meta)?;
         data.record_rewind(&shards, everspan_clock::now())?;
         log.recover(&left, META_GROUP, true)?;
         data.end_amnesia()?;
     }
-    let list =
-        |nodes: &BTreeSet<u64>| nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
     let line = |orphaned: &OrphanedGroup| {
         let OrphanedGroup { group, voters, left, last, committed } = orphaned;
         let what = match group {
@@ -137,7 +150,12 @@ pub fn recover(
         |orphaned: &OrphanedGroup| Some((ShardId(orphaned.group.try_into().ok()?), orphaned.last));
     lines += &describe_loss(cluster_id, Loss::Entries(found.iter().filter_map(end).collect()));
     Ok(if accept_loss {
-        format!("{lines}\nThese groups now continue with the remaining nodes.\n\n{WARNING}")
+        format!(
+            "{lines}\nThese groups now continue with the remaining nodes, and take calls as soon as they start. Until \
+             then, you can still promote a standby or restore the backup instead.\n\n{WARNING}"
+        )
+    } else if let Some(obstacle) = obstacle {
+        format!("{lines}\nDo not recover this node: {obstacle}.")
     } else {
         format!(
             "{lines}\nNothing was changed. With --accept-loss, these groups continue with the remaining \
