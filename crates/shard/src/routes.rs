@@ -142,7 +142,8 @@ impl<N: Nodes> Routes<N> {
     }
 
     /// If too few replicas can be reached to make progress, the numbers of reachable and of all
-    /// replicas. While a shard moves, a majority of either its new or its old nodes may be enough.
+    /// replicas. While a shard moves, a majority of its new or its old nodes may be enough. So may a
+    /// mix of both, after a further move of which this node has yet to learn.
     pub(crate) fn lacks_quorum(&self, shard: ShardId) -> Option<(usize, usize)> {
         let reachable = |nodes: &[u64]| {
             let there = nodes.iter().filter(|node| self.inner.nodes.reaches(**node)).count();
@@ -156,7 +157,8 @@ impl<N: Nodes> Routes<N> {
             Some(placed) => reachable(&placed.before),
             None => found,
         };
-        Some(found).filter(|found| is_lacking(found) && is_lacking(&before))
+        let all = reachable(&self.replicas(shard));
+        [found, before, all].iter().all(is_lacking).then_some(found)
     }
 
     /// The IDs of all shards.
@@ -268,6 +270,16 @@ mod tests {
         assert_eq!(routes.founding(ShardId(1)), [1, 2, 3]);
         assert_eq!(routes.wanted(ShardId(2)), [2, 3, 1]);
         assert_eq!(routes.lacks_quorum(ShardId(1)), Some((0, 3)));
+    }
+
+    #[test]
+    fn an_old_and_a_new_replica_may_be_a_quorum() {
+        for (reached, lack) in [(vec![3, 4, 5], None), (vec![3, 4], Some((1, 3)))] {
+            let routes = Routes::new(FixedNodes(reached), vec![1, 2, 3, 4, 5], 1);
+            let placed = ShardPlacement { wanted: vec![1, 2, 4], before: vec![5, 1, 2] };
+            routes.set_placed([(ShardId(1), placed)].into());
+            assert_eq!(routes.lacks_quorum(ShardId(1)), lack);
+        }
     }
 
     #[test]
