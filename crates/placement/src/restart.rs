@@ -27,6 +27,8 @@ pub(crate) struct RestartReport {
     pub(crate) statuses: Statuses,
     /// The other reachable nodes; `None` for those that did not answer.
     pub(crate) presences: BTreeMap<u64, Option<Presence>>,
+    /// The shards that are assigned to this node, with their wanted numbers of replicas. Empty if it never lost its log.
+    pub(crate) assigned: BTreeMap<ShardId, usize>,
 }
 
 /// The meta group, as a stopping node sees it.
@@ -62,7 +64,7 @@ pub(crate) struct RestartMemory {
     caught_up: BTreeMap<(ShardId, u64), Instant>,
     /// When each node was last reachable without an intention to stop.
     staying: BTreeMap<u64, Instant>,
-    /// Shards that count on an earlier incarnation of this node. Only their leaders can report the end of that.
+    /// Shards that miss a replica which this node has lost. Only their leaders can report the end of that.
     unhealed: BTreeSet<ShardId>,
 }
 
@@ -82,8 +84,16 @@ impl RestartMemory {
         };
         let lagging = own_shards(report).into_iter().filter(lags).map(|(shard, _)| shard);
         let mut shards: BTreeSet<ShardId> = lagging.collect();
+        // A recovery has removed the old incarnation. The new one votes only once all lost nodes are back.
+        let lacks_copy = |ReplicaStatus { shard, voters, .. }: &ReplicaStatus| {
+            report.assigned.get(shard).is_some_and(|wanted| voters.len() < *wanted)
+                && !voters.contains(&report.me)
+                && !self.caught_up.contains_key(&(*shard, report.me))
+        };
         // Until its new incarnation votes, the shard cannot spare another node.
-        let is_unhealed = |status: &ReplicaStatus| status.voters.contains(&former(report.me));
+        let is_unhealed = |status: &ReplicaStatus| {
+            status.voters.contains(&former(report.me)) || lacks_copy(status)
+        };
         self.unhealed.extend(replicas.values().filter(|s| is_unhealed(s)).map(|s| s.shard));
         self.unhealed.retain(|shard| leaders.get(shard).is_none_or(|(_, s)| is_unhealed(s)));
         shards.extend(&self.unhealed);

@@ -147,7 +147,11 @@ impl Placement {
             self.peers.presences(),
         );
         statuses.extend(own.ok().map(|own| (me, own)));
-        RestartReport { me, statuses, presences }
+        let has_lost_log = self.meta.snapshot().incarnation(me) > 0;
+        let wanted =
+            self.wanted().into_iter().filter(|(_, nodes)| has_lost_log && nodes.contains(&me));
+        let assigned = wanted.map(|(shard, nodes)| (shard, nodes.len())).collect();
+        RestartReport { me, statuses, presences, assigned }
     }
 
     async fn meta_report(&self) -> MetaReport {

@@ -185,3 +185,13 @@ fn silence_does_not_make_a_node_ready() {
         [false, false, true]
     );
 }
+
+#[test]
+fn after_a_recovery_an_emptied_node_is_ready_once_it_has_copied() {
+    for (state, expected) in [(Lags, false), (Serves, true)] {
+        let mut reported = report(3, &[Serves, Gone, state]);
+        reported.assigned.insert(SHARD, 3);
+        change(&mut reported, 1, |replica| replica.voters = [1].into());
+        assert_eq!(is_ready(&reported), expected);
+    }
+}
