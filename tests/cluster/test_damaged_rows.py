@@ -142,19 +142,24 @@ async def test_a_node_copies_the_cluster_s_rows_though_it_knows_no_leader(
         await client.workflow_service.describe_namespace(request)
 
 
-async def test_verify_finds_a_replica_that_lacks_rows(tmp_path: pathlib.Path) -> None:
+@pytest.mark.parametrize("how", [["--lose"], []], ids=["lost", "damaged"])
+async def test_verify_finds_a_bad_replica(tmp_path: pathlib.Path, how: list[str]) -> None:
     with make(tmp_path) as cluster:
         node = cluster.nodes[2]
         client = await Client.connect(cluster.nodes[0].address)
-        await client.start_workflow("Kept", id="forgotten", task_queue="nobody")
+        handle = await client.start_workflow("Kept", "forgotten", id="unread", task_queue="nobody")
+        await handle.terminate()
         # The node may lag behind the others, which are enough for a start.
         same = await asyncio.to_thread(cluster.command, "verify")
         assert same.returncode == 0, same.stderr
         node.stop()
-        assert damage(node, "forgotten", "--lose") > 0
+        assert damage(node, "forgotten", *how) > 0
         node.spawn()
         await asyncio.to_thread(node.await_serving)
         done = await asyncio.to_thread(cluster.command, "verify")
-        assert done.returncode == 1 and "replicas of 1 shards differ" in done.stderr, done.stderr
+        assert done.returncode == 1, done.stdout
+        if not how and f"storage is damaged: {node.data}" in done.stderr:
+            return  # The node leads the shard again, and names the row itself.
+        assert "replicas of 1 shards differ" in done.stderr, done.stderr
         lines = [line for line in done.stdout.splitlines() if "OTHERS ON" in line]
         assert len(lines) == 1 and ", the same on 1,2, OTHERS ON 3" in lines[0], done.stdout

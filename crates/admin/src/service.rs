@@ -142,15 +142,18 @@ impl Admin for AdminService {
         let VerifyRowsRequest { shard, from, skipped } = request.into_inner();
         let id = self.known(shard)?;
         let Placement { shards, routes, .. } = &self.placement;
-        let (sum, found) = shards.verify(id, from.into(), &skipped).await.map_err(status)?;
+        let (sum, found, damaged) =
+            shards.verify(id, from.into(), &skipped).await.map_err(status)?;
         let nodes = routes.replicas(id).into_iter();
         let of = |what: &dyn Fn(&u64) -> bool| nodes.clone().filter(|node| what(node)).collect();
         Ok(Response::new(Verified {
             index: sum.index,
             rows: sum.rows,
             same: of(&|node| found.get(node) == Some(&sum)),
-            differ: of(&|node| found.get(node).is_some_and(|other| *other != sum)),
-            silent: of(&|node| !found.contains_key(node)),
+            differ: of(&|node| {
+                damaged.contains(node) || found.get(node).is_some_and(|other| *other != sum)
+            }),
+            silent: of(&|node| !found.contains_key(node) && !damaged.contains(node)),
             next: sum.next.clone().unwrap_or_default().to_vec(),
         }))
     }

@@ -111,7 +111,7 @@ async fn compare(placement: &Placement, shard: ShardId) {
         let absent: Vec<u64> = placement.peers.silences().into_keys().collect();
         let began = Instant::now();
         let sums = placement.shards.verify(shard, from, &absent).await.ok();
-        let decided = sums.filter(|(usual, all)| {
+        let decided = sums.map(|(usual, all, _)| (usual, all)).filter(|(usual, all)| {
             all.contains_key(&me)
                 && all.values().filter(|sum| *sum == usual).count() * 2 > replicas.len()
         });

@@ -294,7 +294,7 @@ impl<D: Driver> Replica<D> {
             }
             ShardRequest::Rows { index, from } => self.rows(index, &from).map(Answer::Rows),
             ShardRequest::Mark { from } => return self.mark(at, from, caller),
-            ShardRequest::Sum { index } => self.sums.at(index).map(Answer::Sum),
+            ShardRequest::Sum { index } => self.sums.at(index, self.is_damaged).map(Answer::Sum),
             ShardRequest::Repair { reason } => {
                 self.record_damage(reason);
                 self.see_to_damage(at);

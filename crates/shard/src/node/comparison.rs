@@ -17,8 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Shards {
     /// Checksums some rows, beginning at `from`, on all replicas of a shard. Returns the most common
-    /// checksum, or the leader's on a tie, and the checksum of each node that replied. Pass the nodes
-    /// that did not as `skipped` for the next rows, or each call waits for them.
+    /// checksum, or the leader's on a tie, the checksum of each node that sent one, and the nodes with
+    /// damaged rows. Pass the other nodes as `skipped` for the next rows, or each call waits for them.
     ///
     /// # Errors
     /// If the shard has no leader, or its leader cannot read the rows.
@@ -27,7 +27,7 @@ impl Shards {
         shard: ShardId,
         from: Bytes,
         skipped: &[u64],
-    ) -> Result<(RowSum, BTreeMap<u64, RowSum>)> {
+    ) -> Result<(RowSum, BTreeMap<u64, RowSum>, Vec<u64>)> {
         let routes = self.routes();
         let me = routes.peers().me();
         let send = |node| {
@@ -54,7 +54,8 @@ impl Shards {
                         .await
                 };
                 match found {
-                    Ok(found) => return (node, found),
+                    Ok(found) => return (node, Some(found)),
+                    Err(Error::Damaged(_)) => return (node, None),
                     // The replica applies the mark a little later, or was not running.
                     Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
                 }
@@ -66,8 +67,15 @@ impl Shards {
                 others.push(tokio::time::timeout(MARK_MAX, poll(node)));
             }
         }
-        let found = futures::future::join_all(others).await.into_iter().flatten().collect();
-        Ok((usual(sum, &found), found))
+        let (mut found, mut damaged) = (BTreeMap::new(), Vec::new());
+        for (node, answer) in futures::future::join_all(others).await.into_iter().flatten() {
+            if let Some(answer) = answer {
+                found.insert(node, answer);
+            } else {
+                damaged.push(node);
+            }
+        }
+        Ok((usual(sum, &found), found, damaged))
     }
 
     /// Makes this node's replica of a shard, if it has one, replace its rows with another's, as after a wrong checksum.

@@ -52,8 +52,8 @@ pub struct RowSum {
 /// Checksums that this replica computed.
 #[derive(Debug)]
 pub(crate) struct RowSums<C> {
-    /// Latest last.
-    made: VecDeque<std::result::Result<RowSum, String>>,
+    /// With the log index of each mark, latest last.
+    made: VecDeque<(u64, std::result::Result<RowSum, String>)>,
     /// Marks written by this leader, with the callers that wait for their checksums.
     waiting: Vec<(Uuid, C)>,
 }
@@ -65,13 +65,13 @@ impl<C> Default for RowSums<C> {
 }
 
 impl<C> RowSums<C> {
-    /// The checksum computed at a log index.
-    pub(super) fn at(&self, index: u64) -> Result<RowSum> {
-        let mut found = self.made.iter().filter_map(|sum| sum.as_ref().ok());
-        let found = found.find(|sum| sum.index == index);
-        found
-            .cloned()
-            .ok_or_else(|| Error::not_found(format!("there is no checksum for entry {index}")))
+    /// The checksum computed at a log index. A damaged replica may copy rows instead of applying the mark.
+    pub(super) fn at(&self, index: u64, is_damaged: bool) -> Result<RowSum> {
+        match self.made.iter().find(|(at, _)| *at == index) {
+            Some((_, sum)) => sum.clone().map_err(Error::Damaged),
+            None if is_damaged => Err(Error::Damaged("the replica repairs its rows".into())),
+            None => Err(Error::not_found(format!("there is no checksum for entry {index}"))),
+        }
     }
 }
 
@@ -143,7 +143,7 @@ impl<D: Driver> Replica<D> {
         if self.sums.made.len() >= SUMS_MAX {
             self.sums.made.pop_front();
         }
-        self.sums.made.push_back(made);
+        self.sums.made.push_back((index, made));
     }
 
     /// Refuses callers when the leadership is lost, since their marks may never be committed.
