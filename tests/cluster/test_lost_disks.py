@@ -261,6 +261,17 @@ def elsewhere(own: Cluster, directory: pathlib.Path) -> Node:
     return make_node(directory, 2, address, own.founders | {2: address}, None, None, own.network)
 
 
+def test_a_moved_node_without_a_majority_says_so(own: Cluster) -> None:
+    for node in own.nodes:
+        node.kill9()
+    moved = elsewhere(own, own.directory / "moved")
+    own.nodes[1].data.rename(moved.data)
+    own.nodes[1] = moved
+    moved.spawn()
+    until(lambda: "has moved" in own.command("status", node=moved).stderr, moved.tail)
+    own.start()
+
+
 @pytest.mark.parametrize("has_data", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_a_founder_returns_at_another_address(own: Cluster, has_data: bool) -> None:
     """The other nodes keep their settings, even over a restart."""

@@ -14,8 +14,8 @@ const CONNECTIONS_MAX: usize = 256;
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(2);
 /// Nodes that start together need less, and their clients see a closed port until they serve.
 const OPEN_AFTER: Duration = Duration::from_secs(2);
-const FORMING: &str = "this node is new or has lost its data, and waits for the other nodes of its cluster; \
-    start them. Its log says which. If most have lost their data, see `everspan recover --help`";
+const FORMING: &str = "this node is new, has moved or has lost its data, and waits for the other nodes of its cluster; \
+    start them. If they run, its log says why it waits. If most have lost their data, see `everspan recover --help`";
 
 /// Answers every call with UNAVAILABLE and the reason. Dropping the future frees the port.
 pub async fn refuse_while_forming(address: &Address, tls: Option<&Tls>) -> Infallible {

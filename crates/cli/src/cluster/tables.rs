@@ -61,7 +61,7 @@ pub(super) fn status(cluster: &Cluster) -> String {
         let what = "if the meta group stays without a leader here, check that the other nodes can connect to this one";
         rows.push(cells(["advice", what]));
     } else if cluster.meta_leader == 0 || led < of {
-        let what = "start the nodes that are down; if most have lost their data, see `everspan recover --help`";
+        let what = "start the nodes that are down; if they run, read this node's log; if most have lost their data, see `everspan recover --help`";
         rows.push(cells(["advice", what]));
     }
     if !cluster.faults.is_empty() {

@@ -128,7 +128,11 @@ impl Node {
             || (1..=data.identity().shards).any(|shard| log.has_entries(shard.into()));
         let (log, network) = start.run_log(log).await?;
         let meta = start.open_meta_group(&network, &log, &database).await?;
-        let nodes_up = start.join_cluster(&network, &meta).await?;
+        let nodes_up = tokio::select! {
+            biased;
+            joined = start.join_cluster(&network, &meta) => joined?,
+            never = everspan_gateway::refuse_while_forming(&config.grpc.address, ports.tls.as_ref()) => match never {},
+        };
         if config.cluster.speaks() >= everspan_types::wire::STORE_OWNERS {
             meta.require_heartbeats();
         }
