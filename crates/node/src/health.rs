@@ -54,7 +54,7 @@ impl DiskProbe {
 }
 
 /// Starts a thread that only sleeps, and records its longest oversleep. It ends when the result is dropped.
-fn watch_scheduler() -> Arc<Mutex<Duration>> {
+pub(crate) fn watch_scheduler() -> std::io::Result<Arc<Mutex<Duration>>> {
     let longest = Arc::new(Mutex::new(Duration::ZERO));
     let shared = Arc::downgrade(&longest);
     let watch = move || {
@@ -65,18 +65,21 @@ fn watch_scheduler() -> Arc<Mutex<Duration>> {
             *longest = due.elapsed().max(*longest);
         }
     };
-    if let Err(error) = std::thread::Builder::new().name("health".into()).spawn(watch) {
-        warn!(%error, "this node will not notice a starved processor");
-    }
-    longest
+    std::thread::Builder::new().name("health".into()).spawn(watch)?;
+    Ok(longest)
 }
 
 /// Keeps the health that this node reports up to date, and never returns. `dir` has the log.
-pub(crate) async fn follow(peers: Peers, log: Handle, dir: PathBuf, threshold: Duration) {
+pub(crate) async fn follow(
+    peers: Peers,
+    log: Handle,
+    dir: PathBuf,
+    threshold: Duration,
+    oversleep: Arc<Mutex<Duration>>,
+) {
     let (mut monitor, mut probe) =
         (HealthMonitor::new(threshold), DiskProbe { dir, running: None });
     let (began, mut slow) = (Instant::now(), None);
-    let oversleep = watch_scheduler();
     loop {
         let due = Instant::now() + SAMPLE_INTERVAL;
         sleep(SAMPLE_INTERVAL).await;

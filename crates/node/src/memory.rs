@@ -1,9 +1,10 @@
 //! Chooses the node's budget of memory, and measures the process against it.
 
-use std::{sync::Once, time::Duration};
+use std::{io, time::Duration};
 
 use everspan_config::{Config, MEMORY_BYTES_MIN};
 use everspan_memory::{Pressure, budget, machine};
+use parking_lot::Mutex;
 use tracing::{info, warn};
 
 /// The budget on a system that does not report its memory.
@@ -46,8 +47,8 @@ impl MemoryPlan {
     }
 
     /// Sets the budget of the process, and keeps measuring against it.
-    pub(crate) fn apply(config: &Config) -> Self {
-        static MEASURING: Once = Once::new();
+    pub(crate) fn apply(config: &Config) -> io::Result<Self> {
+        static IS_MEASURING: Mutex<bool> = Mutex::new(false);
         let available = machine::limit();
         let plan = Self::of(config, available);
         if available.is_some_and(|available| available < plan.budget) {
@@ -57,13 +58,13 @@ impl MemoryPlan {
             );
         }
         budget().set_limit(plan.budget);
-        MEASURING.call_once(|| {
+        let mut is_measuring = IS_MEASURING.lock();
+        if !*is_measuring {
             // A thread of its own, since a node that is short of memory is busy.
-            if let Err(error) = std::thread::Builder::new().name("memory".into()).spawn(measure) {
-                warn!(%error, "the node cannot measure its memory");
-            }
-        });
-        plan
+            std::thread::Builder::new().name("memory".into()).spawn(measure)?;
+            *is_measuring = true;
+        }
+        Ok(plan)
     }
 }
 

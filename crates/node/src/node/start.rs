@@ -86,6 +86,10 @@ struct JoinedCluster {
     nodes_up: usize,
 }
 
+fn no_thread(error: impl std::fmt::Display) -> Error {
+    state(format!("a thread does not start: {error}; raise the limit on threads"))
+}
+
 impl Node {
     /// Starts a node on the actix system of this thread, and returns once it serves.
     ///
@@ -102,7 +106,7 @@ impl Node {
         data: &DataDir,
         faults: Option<FaultPlan>,
     ) -> Result<Self, Error> {
-        let memory = MemoryPlan::apply(config);
+        let memory = MemoryPlan::apply(config).map_err(no_thread)?;
         let archive_stores = archive::stores(config)?;
         let backup = backup::options(config, &memory, data.path(), &archive_stores)?;
         let mut database = open_database(config, data, memory.cache_bytes)?;
@@ -441,7 +445,11 @@ impl StartContext<'_> {
         let is_cluster = self.config.cluster.is_set();
         let dir = self.data.path().to_owned();
         let slow_delay = self.config.cluster.slow_delay_ms;
-        let health = crate::health::follow(peers.clone(), log, self.data.log_path(), slow_delay);
+        let oversleep =
+            is_cluster.then(crate::health::watch_scheduler).transpose().map_err(no_thread)?;
+        let health = oversleep.map(|oversleep| {
+            crate::health::follow(peers.clone(), log, self.data.log_path(), slow_delay, oversleep)
+        });
         let heartbeats = self.threads.peers.clone();
         let patrol_interval = self.config.storage.patrol_interval_ms;
         let following = async move {
@@ -450,9 +458,8 @@ impl StartContext<'_> {
             tokio::spawn(versions::follow(meta.clone(), shards.clone()));
             tokio::spawn(shards.clone().follow_clock());
             tokio::spawn(placement.clone().keep_role());
-            if !is_cluster {
-                return;
-            }
+            // Only a cluster's node has one.
+            let Some(health) = health else { return };
             tokio::spawn(crate::data_dir::standby_mark::follow(meta.clone(), dir));
             tokio::spawn(placement.run());
             tokio::spawn(shards.clone().lead_elsewhere_while_rows_fail());
