@@ -8,8 +8,10 @@ import pathlib
 
 import pytest
 from test_copies import FORGETFUL, fill, let_go, times
+from test_last_resort import recover
 from test_lost_disks import empty
 
+from nodes import Cluster
 from nodes import cluster as make
 from polling import until
 
@@ -27,10 +29,22 @@ async def trickle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) ->
 
 async def narrow_proxy(address: str) -> asyncio.Server:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        far_reader, far_writer = await asyncio.open_connection(*address.split(":"))
-        await asyncio.gather(trickle(reader, far_writer), trickle(far_reader, writer))
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            far_reader, far_writer = await asyncio.open_connection(*address.split(":"))
+            await asyncio.gather(trickle(reader, far_writer), trickle(far_reader, writer))
 
     return await asyncio.start_server(serve, "127.0.0.1")
+
+
+async def spawn_narrow(cluster: Cluster, proxies: contextlib.ExitStack) -> None:
+    three = cluster.nodes[2]
+    founders = [f"3={cluster.founders[3]}"]
+    for number in (1, 2):
+        proxy = await narrow_proxy(cluster.founders[number])
+        proxies.callback(proxy.close)
+        founders.append(f"{number}=127.0.0.1:{proxy.sockets[0].getsockname()[1]}")
+    three.environment = {"EVERSPAN_CLUSTER_NODES": ",".join(sorted(founders))}
+    three.spawn()
 
 
 async def test_a_copying_node_reaches_the_leaders_and_is_not_ready(tmp_path: pathlib.Path) -> None:
@@ -40,13 +54,7 @@ async def test_a_copying_node_reaches_the_leaders_and_is_not_ready(tmp_path: pat
         empty(three)
         await fill(one, 2_000)
         await let_go([one, two])
-        founders = [f"3={cluster.founders[3]}"]
-        for number in (1, 2):
-            proxy = await narrow_proxy(cluster.founders[number])
-            proxies.callback(proxy.close)
-            founders.append(f"{number}=127.0.0.1:{proxy.sockets[0].getsockname()[1]}")
-        three.environment = {"EVERSPAN_CLUSTER_NODES": ",".join(sorted(founders))}
-        three.spawn()
+        await spawn_narrow(cluster, proxies)
 
         def watch() -> None:
             warning = "node 3 answers, but all its replicas lag"
@@ -59,3 +67,20 @@ async def test_a_copying_node_reaches_the_leaders_and_is_not_ready(tmp_path: pat
             assert times(three, "copied the rows") >= 4
 
         await asyncio.to_thread(watch)
+
+
+async def test_after_a_recovery_a_node_is_ready_with_its_rows(tmp_path: pathlib.Path) -> None:
+    """It does not wait for the other lost node."""
+    with make(tmp_path, environment=FORGETFUL) as cluster, contextlib.ExitStack() as proxies:
+        one, two, three = cluster.nodes
+        until(lambda: cluster.look()["protocol"] >= 14, "no protocol")
+        empty(three)
+        await fill(one, 600)
+        await let_go([one, two])
+        empty(two)
+        one.kill9()
+        assert recover(one, "--left", "1", "--accept-loss").returncode == 0
+        one.spawn()
+        await spawn_narrow(cluster, proxies)
+        await asyncio.to_thread(until, three.is_ready, three.tail, timeout=180)
+        assert times(three, "copied the rows") >= 4
