@@ -39,6 +39,8 @@ struct LimitedWork {
     /// When an entry first had it. It got its places later, unless it inherits them.
     seen: Time,
     is_running: bool,
+    /// The time and the stamp of an attempt's start. A reset changes the number of a running attempt, but not these.
+    start: Option<(Time, u32)>,
     /// True if it may have the place of an ancestor, of the previous run, or of its own earlier task.
     may_inherit: bool,
 }
@@ -154,7 +156,11 @@ impl PlaceLedger {
         let (before, mut after) = (self.work.remove(&run).unwrap_or_default(), BTreeMap::new());
         let mut started = Vec::new();
         for (id, mut work) in work_of(&state, now) {
-            let old = before.get(&id);
+            let renumbered = || {
+                let (_, old) = before.range((id.0, i32::MIN)..=(id.0, i32::MAX)).next()?;
+                (work.start.is_some() && old.start == work.start).then_some(old)
+            };
+            let old = before.get(&id).or_else(renumbered);
             work.seen = old.map_or(now, |old| old.seen);
             let was_running = old.is_some_and(|old| old.is_running);
             work.may_inherit |= was_running || old.is_some_and(|old| old.may_inherit);
@@ -314,6 +320,7 @@ fn work_of(state: &State, seen: Time) -> Vec<(WorkId, LimitedWork)> {
                 .fairness_key,
             seen,
             is_running: activity.started.is_some(),
+            start: activity.started.as_ref().map(|started| (started.time, started.stamp)),
             chain: None,
             children: Vec::new(),
             may_inherit: false,
@@ -328,6 +335,7 @@ fn work_of(state: &State, seen: Time) -> Vec<(WorkId, LimitedWork)> {
         fairness_key: Priority::of(None, info.priority.as_ref()).fairness_key,
         seen,
         is_running: state.started_workflow_task().is_some() || (has_run && !is_reset),
+        start: None,
         chain: Some(info.first_run_id),
         children: state.children.values().map(|child| child.run_id.clone()).collect(),
         may_inherit: info.parent.is_some() || info.first_run_id != info.run_id || has_run,
