@@ -8,6 +8,7 @@ use everspan_shard::Shards;
 use everspan_types::{
     NamespaceId, Result,
     concurrency::{ConcurrencyLimits, ConcurrencyState, HOLD_LEASE},
+    wire::PROVISIONAL_PERMITS,
 };
 use futures::future::join_all;
 use tracing::{debug, info};
@@ -53,12 +54,20 @@ pub(crate) async fn activate_limits(meta: MetaHandle, shards: Shards) {
     }
 }
 
-/// Removes the holds that no import renews, while this node leads the meta group. Never returns.
+/// Removes the holds that no import renews. The meta group's leader does that, or any node while the leader may be of a
+/// release without holds. Never returns.
 pub(crate) async fn expire_holds(meta: MetaHandle) {
-    let mut rounds = LeaderRounds::new(&meta, INTERVAL_MAX)
-        .only_if(|now| now.concurrency.values().any(|limits| limits.is_held()));
     loop {
-        rounds.wait().await;
+        let changed = meta.changed();
+        if !meta.snapshot().concurrency.values().any(|limits| limits.is_held()) {
+            changed.await;
+            continue;
+        }
+        tokio::time::sleep(INTERVAL_MAX).await;
+        let is_in_charge = meta.leads() || meta.snapshot().protocol < PROVISIONAL_PERMITS;
+        if !is_in_charge || !meta.snapshot().mode().takes_changes() {
+            continue;
+        }
         let all: Vec<_> = meta.snapshot().concurrency.values().cloned().collect();
         let now = everspan_clock::now();
         for limits in all {
