@@ -50,6 +50,10 @@ impl Frontend {
     async fn standing_lines(&self, namespace: NamespaceId) -> Vec<StandingLine> {
         let snapshot = self.meta().snapshot();
         let limits: Vec<_> = snapshot.concurrency_limits_of(namespace).cloned().collect();
+        // An import stops loans too, so each family would look like a deadlock.
+        if limits.iter().any(|limit| limit.is_hold()) {
+            return Vec::new();
+        }
         let mut gates = Vec::new();
         for rule in limits {
             let limit = rule.number;
