@@ -16,6 +16,7 @@ import uuid
 from collections.abc import Iterator
 
 import pytest
+from temporalio.api.workflowservice.v1 import SignalWithStartWorkflowExecutionRequest
 from temporalio.client import Client
 from temporalio.worker import Worker
 from test_copies import FORGETFUL, fill, let_go, times
@@ -25,6 +26,7 @@ from test_split import Talk, run
 from test_upgrade import again, protocol
 
 import harness
+from concurrency_limits import Limits
 from nodes import Cluster
 from nodes import cluster as make
 from polling import until
@@ -112,6 +114,50 @@ async def test_a_single_node_counts_what_the_release_changed(tmp_path: pathlib.P
             assert by_status == {"Running": 5 * turn, "Terminated": 3 * turn}
             early = "StartTime < '2200-01-01T00:00:00Z'"
             assert (await client.count_workflows(early)).count == 8 * turn
+
+
+async def test_a_signal_with_start_is_known_after_an_upgrade(tmp_path: pathlib.Path) -> None:
+    async def start(request_id: str) -> str:
+        request = SignalWithStartWorkflowExecutionRequest(
+            namespace="default",
+            workflow_id="order",
+            workflow_type={"name": "Any"},
+            task_queue={"name": "nobody"},
+            signal_name="s",
+            request_id=request_id,
+            workflow_id_conflict_policy="WORKFLOW_ID_CONFLICT_POLICY_TERMINATE_EXISTING",
+        )
+        service = (await Client.connect(own.address)).workflow_service
+        return (await service.signal_with_start_workflow_execution(request)).run_id
+
+    own = harness.process(tmp_path, tmp_path / "data")
+    own.release = pathlib.Path(RELEASED)
+    with own:
+        runs = [await start(request_id) for request_id in "abc"]
+        own.release = None
+        own.restart()
+        assert [await start(request_id) for request_id in "abc"] == runs
+
+
+@pytest.mark.long
+async def test_the_hold_of_a_dead_import_ends_under_a_released_leader(
+    tmp_path: pathlib.Path,
+) -> None:
+    cluster = make(tmp_path)
+    for node in cluster.nodes:
+        node.release = pathlib.Path(RELEASED)
+    with cluster:
+        leader = cluster.nodes[cluster.look()["meta_leader"] - 1]
+        upgraded = cluster.others(leader)[0]
+        upgraded.release = None
+        await asyncio.to_thread(again, cluster, upgraded, {})
+        # The release lists a hold like any limit.
+        limits = Limits(leader.http)
+        reason = "no limit grants a permit until an import has brought all holders"
+        limits.call("SetConcurrencyLimit", scope={"workflow_type": "hold"}, places=0, reason=reason)
+        assert limits.all()
+        until(lambda: not limits.all(), "the hold stays", 60, every=1)
+        assert cluster.nodes[cluster.look()["meta_leader"] - 1].release
 
 
 async def test_each_node_serves_a_busy_queue(mixed: Cluster) -> None:

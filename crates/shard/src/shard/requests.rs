@@ -125,14 +125,32 @@ impl Shard {
     ) -> Result<Vec<RunId>> {
         let mut runs = vec![first];
         if !self.indexes_requests() || matches!(key, RequestKey::Start(_) | RequestKey::Reset(_)) {
-            let query = Query::runs_of(latest.workflow_id);
-            let page = self.list(latest.namespace, &query, None, 1 + UNINDEXED_RUNS_MAX)?;
-            runs.extend(page.records.iter().rev().map(|record| record.run_id));
+            runs.extend(self.newest_runs(latest)?);
         } else if first != latest.run_id {
             let before = self.head(latest)?.and_then(|head| head.continued_run_id.parse().ok());
             runs.extend(before.map(RunId));
         }
         Ok(runs)
+    }
+
+    fn newest_runs(&self, latest: RunKey<'_>) -> Result<Vec<RunId>> {
+        let query = Query::runs_of(latest.workflow_id);
+        let page = self.list(latest.namespace, &query, None, 1 + UNINDEXED_RUNS_MAX)?;
+        Ok(page.records.iter().rev().map(|record| record.run_id).collect())
+    }
+
+    /// Searches as many runs from before the index as a start does.
+    pub(crate) fn find_unindexed_request(
+        &self,
+        latest: RunKey<'_>,
+        key: &RequestKey,
+    ) -> Result<Option<RunId>> {
+        for run in self.newest_runs(latest)? {
+            if self.has_taken(latest.with_run(run), key)? {
+                return Ok(Some(run));
+            }
+        }
+        Ok(None)
     }
 
     /// True if a run's rows have a request.

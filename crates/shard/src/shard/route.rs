@@ -9,7 +9,7 @@ use crate::{
     call::{
         Call, multi_operation,
         named_run::{base_of, named_run},
-        start::terminates,
+        start::{ends_open_one, terminates},
     },
     rows::{keys::Current, request::RequestKey},
     run_key::RunKey,
@@ -117,7 +117,10 @@ impl Shard {
         let key = key_of(call).filter(|key| !matches!(key, RequestKey::Reset(_)));
         let Some(key) = key else { return Ok(None) };
         let Some(run) = self.find_request(latest, current.first_run_id, &key)? else {
-            return Ok(None);
+            let starts_run = matches!(call, Call::SignalWithStartWorkflowExecution(r)
+                if !current.is_running()
+                    || ends_open_one(r.workflow_id_conflict_policy(), r.workflow_id_reuse_policy));
+            return if starts_run { self.find_unindexed_request(latest, &key) } else { Ok(None) };
         };
         // The start took effect, but an open run may still accept the update.
         if let Call::ExecuteMultiOperation(r) = call
