@@ -94,6 +94,20 @@ async def test_a_workflow_learns_that_its_signal_did_not_fit(client: Client, nam
     await await_event(sender.handle, "SIGNAL_EXTERNAL_WORKFLOW_EXECUTION_FAILED")
 
 
+@pytest.mark.parametrize("is_buffered", [False, True])
+async def test_the_result_that_does_not_fit_is_refused(
+    client: Client, name: str, is_buffered: bool
+) -> None:
+    worker = RawWorker(client, name)
+    first, second, _ = await three_attempts(worker)
+    await worker.call("RespondActivityTaskCompleted", task_token=first, result=blob(60_000))
+    if is_buffered:
+        await worker.call("PollWorkflowTaskQueue", task_queue=worker.queue)
+    with raises_status(INVALID, "history size exceeds limit"):
+        await worker.call("RespondActivityTaskCompleted", task_token=second, result=blob(60_000))
+    assert (await worker.handle.describe()).status == WorkflowExecutionStatus.TERMINATED
+
+
 async def test_heartbeats_count_while_they_are_kept(
     server: Process, client: Client, name: str
 ) -> None:

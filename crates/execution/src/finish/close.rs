@@ -143,7 +143,8 @@ impl Transaction<'_> {
 
     /// Terminates a run that is too large, and returns the reason.
     pub(super) fn limit_sizes(&mut self) -> Option<&'static str> {
-        let reason = self.exceeded_limit(0, 0).filter(|_| self.state.is_running())?;
+        let reason =
+            self.exceeded_limit(0, self.unwritten_bytes()).filter(|_| self.state.is_running())?;
         self.abandon_workflow_task();
         self.write_terminated(reason, None, SERVER_IDENTITY);
         Some(reason)

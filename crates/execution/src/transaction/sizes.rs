@@ -22,6 +22,15 @@ impl Transaction<'_> {
         exceeded.is_none()
     }
 
+    /// The size of this change's events and of the buffered ones. Those of a start count from the next change on.
+    pub(crate) fn unwritten_bytes(&self) -> usize {
+        if self.first_event_id <= 1 {
+            return 0;
+        }
+        let own: usize = self.events.iter().map(prost::Message::encoded_len).sum();
+        own + self.state.info.buffered_bytes
+    }
+
     /// The reason to terminate the run, if its history grows by so many events and bytes.
     pub(crate) fn exceeded_limit(&self, events: usize, bytes: usize) -> Option<&'static str> {
         let before = match self.size_check {
