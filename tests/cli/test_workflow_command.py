@@ -304,6 +304,9 @@ async def test_a_reset_warns_of_repeated_steps(own: Cli, name: str) -> None:
     first, second = warnings("FirstWorkflowTask"), warnings("LastWorkflowTask")
     assert "may repeat 2 activities or children" in first and "later runs" not in first
     assert "may repeat" not in second and "later runs" in second
+    batch = ["workflow", "reset", "-q", f"RunId = '{run_id}'", "--reason", "r"]
+    asked = run_everspan(*batch, "-t", "FirstWorkflowTask", "--address", own.address, input="")
+    assert "a later run has replaced it, so the job fails" in asked.stderr
 
 
 async def test_batch_jobs(own: Cli, cli: Cli, name: str) -> None:

@@ -18,6 +18,8 @@ use super::{
 };
 
 pub(super) const LATER_RUNS: &str = "the steps of this workflow's later runs may run again, too";
+const REPLACED: &str = "a later run has replaced it, so the job fails for it; but until an upgrade from 0.4 is \
+    complete, the job resets it, and the steps of later runs may run again";
 /// Most runs of a batch job that are checked before it starts, and the time for that.
 const PREVIEW_RUNS_MAX: i32 = 100;
 const PREVIEW_TIME_MAX: Duration = Duration::from_secs(10);
@@ -36,7 +38,7 @@ pub(super) async fn print_for_batch(
         let page = session.call(&list).await?;
         for run in page.executions.into_iter().filter_map(|info| info.execution) {
             let warnings = match point(run.clone()).await {
-                Ok((base, event)) => before_reset(session, &base, event).await?,
+                Ok((base, event)) => before_reset(session, &run, &base, event).await?,
                 Err(WorkflowError::Outcome(why)) => vec![why],
                 Err(error) => return Err(error),
             };
@@ -58,10 +60,14 @@ pub(super) async fn print_for_batch(
 
 async fn before_reset(
     session: &Session<'_>,
+    listed: &WorkflowExecution,
     run: &WorkflowExecution,
     point: i64,
 ) -> Result<Vec<String>> {
     let latest = session.latest(&run.workflow_id).await?.unwrap_or_default();
+    if latest.execution.as_ref().is_some_and(|latest| latest != listed) {
+        return Ok(vec![REPLACED.to_owned()]);
+    }
     let is_latest = latest.execution.as_ref() == Some(run);
     let is_open = is_latest && session::is_open(latest.status());
     let mut warnings = of_run(session, run, is_open, point, i64::MAX).await?;

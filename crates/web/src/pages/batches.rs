@@ -103,8 +103,9 @@ impl Bulk {
             Self::Signal => "Each gets the signal once.",
             Self::Reset => {
                 "Each begins again at its last workflow task, in a new run. What ended before keeps its result; what \
-                 was under way is done again. Signals are sent again. Resetting an earlier run terminates the open run \
-                 with its ID, even outside the filter, and repeats the work of all later runs."
+                 was under way is done again. Signals are sent again. The reset fails for a run that a later run has \
+                 already replaced, and leaves that workflow alone. But until an upgrade from 0.4 is complete, it \
+                 terminates the open run, and repeats the work of all later runs."
             }
             Self::Cancel => "Each is asked to stop. It can clean up first.",
             Self::Terminate => "They end at once: they cannot clean up, and this cannot be undone.",
