@@ -7,6 +7,7 @@ import pathlib
 import uuid
 
 import pytest
+import requests
 from temporalio.api.workflowservice.v1 import (
     DeleteWorkflowExecutionRequest,
 )
@@ -19,7 +20,7 @@ from harness import Server, run_everspan
 from helpers import await_event, events
 from movable import QUEUE, WORKFLOWS, Acts, Waits
 from pair import Pair
-from polling import eventually
+from polling import eventually, until
 from rpcs import register_namespace
 
 
@@ -74,6 +75,31 @@ async def test_a_file_is_replayed_and_looked_at(
         await other.signal(Waits.hear, "end")
         assert await other.result() == ["end"]
     assert [run.run_id async for run in new.list_workflows(f"RunId = '{run_id}'")] == [run_id]
+
+
+async def test_an_inactive_copy_says_so(pair: Pair, name: str, tmp_path: pathlib.Path) -> None:
+    source = await namespace(pair.new)
+    await source.start_workflow(Waits.run, id=name, task_queue=QUEUE)
+    file, address = tmp_path / "one.json", ("--address", pair.new.address)
+    everspan("export", *address, "-n", source.namespace, "--workflow-id", name, file)
+    # The second and the third import find their usual run IDs taken.
+    for flags in [], [], ["--begin"]:
+        to = await namespace(pair.new)
+        bring(to, file, *flags)
+        described = everspan("workflow", "describe", *address, "-n", to.namespace, "-w", name)
+        assert ("Inactive copy" in described) == (not flags)
+        assert ("Pending workflow task" in described) == bool(flags)
+        listing = f"http://{pair.new.http}/ui/{to.namespace}/workflows"
+
+        def shows(url: str, text: str) -> bool:
+            return text in requests.get(url, timeout=30).text
+
+        if flags:
+            assert shows(f"{listing}/{name}", "Terminate…")
+            continue
+        for url in listing, f"{listing}/{name}":
+            until(lambda url=url: shows(url, "Inactive copy"), url)
+        assert not shows(f"{listing}/{name}", "Terminate…")
 
 
 async def test_closed_and_open_runs_from_a_directory(

@@ -9,6 +9,7 @@
 //!                        └─▶ TaskSearch, UndoPointSearch ─▶ the event to reset to
 //! ```
 
+pub mod copy;
 pub mod failure;
 mod fold;
 mod pager;

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use everspan_client::terminal::Overflow;
+use everspan_history::copy;
 use everspan_proto::{
     common::WorkflowExecution,
     enums::VersioningBehavior,
@@ -55,7 +56,15 @@ pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Re
         return if out.is_json() { out.json(&json) } else { print_all(out, "Workflow", &json) };
     }
     let waiters = Waiters::take(&mut info);
-    print_workflow(session, &reply, info)?;
+    if close.is_none() && copy::may_be_copy(&run.run_id) {
+        let (steps, _) = history::steps(session, &run).await?;
+        if copy::is_copy(&steps, &session.namespace(), &run) {
+            let status = "Inactive copy\nIt does not run until you import its file with --begin";
+            return print_workflow(session, &reply, info, status.into());
+        }
+    }
+    let status = text::status(info.status());
+    print_workflow(session, &reply, info, status)?;
     let is_retried = reply.pending_workflow_task.as_ref().is_some_and(|task| task.attempt > 1);
     let failure = if is_retried { task_failure(session, &run).await? } else { String::new() };
     print_pending(out, &reply, failure, &waiters)?;
@@ -121,8 +130,9 @@ fn print_workflow(
     session: &Session<'_>,
     reply: &DescribeWorkflowExecutionResponse,
     info: WorkflowExecutionInfo,
+    status: String,
 ) -> Result<()> {
-    let (out, status) = (&session.out, text::status(info.status()));
+    let out = &session.out;
     let execution = info.execution.unwrap_or_default();
     let extended = reply.workflow_extended_info.clone().unwrap_or_default();
     let config = reply.execution_config.clone().unwrap_or_default();

@@ -73,8 +73,9 @@ impl RunIdentity {
             OpenRun::Copy => self.copy_id,
             OpenRun::Begin => self.run_id,
         };
-        let name = format!("{}:{namespace}{}", namespace.len(), self.workflow_id);
-        [usual, Uuid::new_v5(&usual, name.as_bytes())].map(|run_id| WorkflowExecution {
+        let fallback =
+            everspan_history::copy::fallback_id(RunId(usual), namespace, &self.workflow_id);
+        [usual, fallback.0].map(|run_id| WorkflowExecution {
             workflow_id: self.workflow_id.clone(),
             run_id: run_id.to_string(),
         })

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use actix_web::web;
 use bytes::Bytes;
-use everspan_history::{RunSteps, next_run_id};
+use everspan_history::{RunSteps, copy, next_run_id};
 use everspan_proto::{
     history::HistoryEvent, workflow::WorkflowExecutionInfo,
     workflowservice::DescribeWorkflowExecutionResponse,
@@ -91,6 +91,7 @@ struct Shown<'s> {
     state: RunState,
     troubles: Vec<Trouble>,
     is_open: bool,
+    is_inactive: bool,
     faults: crate::faults::RunFaults,
 }
 
@@ -138,7 +139,11 @@ impl View for Execution {
         let faults = crate::faults::RunFaults::read(visit, &run.namespace, &info).await;
         let read = shared.get();
         let is_whole = read.lanes.next > length;
-        let state = if is_open {
+        let is_inactive = is_open && copy::is_copy(&read.lanes, &run.namespace, &run.execution());
+        let state = if is_inactive {
+            troubles.clear();
+            state::inactive_copy()
+        } else if is_open {
             state::open(&described, (&read.lanes, is_whole), &troubles, visit.now)
         } else {
             state::closed(&info, &seen.table.latest)
@@ -150,6 +155,7 @@ impl View for Execution {
             state,
             troubles,
             is_open,
+            is_inactive,
             faults,
         };
         let screen = self.draw(visit, &shown, &seen, &read.lanes);
@@ -192,7 +198,7 @@ impl Execution {
     fn draw(&self, visit: &Visit, shown: &Shown<'_>, seen: &Seen, lanes: &RunSteps) -> Screen {
         let mut parts = Parts::default();
         let RunName { namespace, id, .. } = shown.run;
-        let may_write = visit.may_write(namespace);
+        let may_write = visit.may_write(namespace) && !shown.is_inactive;
         let head = parts.keep("head", shown.head(visit, may_write, seen));
         let current = if shown.is_open { self.details.metadata.details() } else { String::new() };
         let about = parts.keep("about", progress::about(shown.run, shown.described, &current));

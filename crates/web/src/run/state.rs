@@ -56,6 +56,12 @@ pub(crate) fn bare(status: Status) -> RunState {
     RunState::new(mark, Sentence::new(text))
 }
 
+/// An open run that an import has copied from a file.
+pub(crate) fn inactive_copy() -> RunState {
+    let text = "Inactive copy: it does not run until you import its file with --begin";
+    RunState::new(Mark::Paused, Sentence::new(text))
+}
+
 /// A closed run, by its last events, the latest first.
 pub(crate) fn closed(info: &WorkflowExecutionInfo, last: &[HistoryEvent]) -> RunState {
     let state = bare(info.status());
