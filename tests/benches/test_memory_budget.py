@@ -8,6 +8,7 @@ import pathlib
 import re
 import struct
 import subprocess
+import time
 import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -86,6 +87,24 @@ async def test_an_sdk_finishes_more_large_workflows_than_fit(node: harness.Proce
             client.execute_workflow(Produces.run, given, id=str(n), **options) for n in range(100)
         ]
         assert await asyncio.gather(*runs) == [2_000_000] * 100
+    assert peak(node) < BUDGET
+
+
+@pytest.mark.parametrize("status", ["TimedOut", pytest.param("Terminated", marks=pytest.mark.long)])
+async def test_runs_with_large_memos_close_together(node: harness.Process, status: str) -> None:
+    client, memo = await Client.connect(node.address), {"large": os.urandom(900_000)}
+    due, handles = time.monotonic() + 5, []
+    for n in range(80):
+        left = max(due - time.monotonic(), 1) if status == "TimedOut" else 3600
+        options = {"task_queue": "nobody", "memo": memo, "run_timeout": timedelta(seconds=left)}
+        handles.append(await client.start_workflow("T", id=str(n), **options))
+    if status == "Terminated":
+        await asyncio.gather(*(handle.terminate() for handle in handles))
+
+    async def are_closed() -> bool:
+        return (await client.count_workflows(f"ExecutionStatus = '{status}'")).count == len(handles)
+
+    await eventually(are_closed, "all runs close", 60, 0.3)
     assert peak(node) < BUDGET
 
 

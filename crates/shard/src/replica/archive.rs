@@ -4,7 +4,7 @@ use crate::{
     outcome::Outcome,
     replica::{
         Replica,
-        message::{Action, Answer, Driver, ReplicaContext, RunInput},
+        message::{Action, Answer, Driver, ReplicaContext},
     },
     shard::archive::{ArchiveStep, calls::ArchiveCall},
 };
@@ -34,9 +34,7 @@ impl<D: Driver> Replica<D> {
         }
         self.answer_after_pending(at, caller, Answer::Archive(answer));
         for run in released {
-            if let Some(run) = self.runs.find_any(run).or_else(|| self.load_due(at, run)) {
-                self.send_to_run(run, RunInput::Wake);
-            }
+            self.wake_run(at, run);
         }
     }
 }

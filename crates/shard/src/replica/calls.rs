@@ -15,6 +15,7 @@ use crate::{
         Replica,
         attempts::refusal_of_attempt,
         frozen::is_answered_frozen,
+        large_memos::RationedWork,
         loaded_runs::RunHandle,
         memory::short_of_memory,
         message::{Action, Answer, Driver, ReplicaBug, ReplicaContext, RunInput},
@@ -65,6 +66,11 @@ impl<D: Driver> Replica<D> {
             return self.act(Action::Answer(caller, Err(refusal_of_attempt(&request, error))));
         }
         let id = self.admit(caller);
+        if let Some(memo) = self.terminated_memo(&request)
+            && !self.spend_memo_ration(memo)
+        {
+            return self.memo_ration.defer(memo, RationedWork::Call(id, Box::new(request)));
+        }
         self.route(at, id, request);
     }
 

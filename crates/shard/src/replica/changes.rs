@@ -238,7 +238,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    fn answer(&mut self, id: CallId, answer: Result<Answer>) {
+    pub(super) fn answer(&mut self, id: CallId, answer: Result<Answer>) {
         if let Some(caller) = self.callers.remove(&id) {
             self.act(Action::Answer(caller, answer));
         }

@@ -88,7 +88,7 @@ impl<D: Driver> Replica<D> {
         let number = self.last_execution;
         let handle = self.runs.insert(run.key(), number, self.tick, !run.state.is_running());
         let bytes = run.memory_bytes();
-        self.runs.resize(run.id(), number, bytes);
+        self.runs.resize(&run, number, bytes);
         metrics::add(&metrics::EXECUTION_ACTORS, 1);
         let execution = Execution { run, number, term: Some(term), timer: None, left: None, bytes };
         self.act(Action::Load(Box::new(execution)));
@@ -145,7 +145,7 @@ impl<D: Driver> Replica<D> {
                 let bytes = execution.run.memory_bytes();
                 if bytes.abs_diff(execution.bytes) >= RESIZE_MIN {
                     execution.bytes = bytes;
-                    self.runs.resize(execution.run.id(), execution.number, bytes);
+                    self.runs.resize(&execution.run, execution.number, bytes);
                 }
                 let timer = match execution.arm(at.now) {
                     // A deadline stays in the past if its run is suspended, frozen, unreadable or of an ended term.

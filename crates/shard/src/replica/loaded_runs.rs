@@ -2,8 +2,13 @@
 //! that handle only by the run's whole [`RunKey`].
 
 use everspan_types::{NamespaceId, RunId};
+use prost::Message;
 
-use crate::{replica::Map, run_key::RunKey};
+use crate::{
+    replica::{Map, large_memos::LargeMemo},
+    run::Run,
+    run_key::RunKey,
+};
 
 /// Ticks without input after which a closed run leaves memory. Its client has the result by then.
 const CLOSED_TICKS: u64 = 2;
@@ -34,6 +39,7 @@ pub(super) struct LoadedRun {
     pub(super) is_waited_on: bool,
     /// Approximate memory, in bytes.
     bytes: usize,
+    memo_bytes: usize,
 }
 
 impl LoadedRun {
@@ -70,6 +76,7 @@ impl LoadedRuns {
             is_closed,
             is_waited_on: false,
             bytes: 0,
+            memo_bytes: 0,
         };
         self.bytes -= self.runs.insert(key.run_id, run).map_or(0, |old| old.bytes);
         RunHandle(key.run_id)
@@ -107,11 +114,17 @@ impl LoadedRuns {
     }
 
     /// Records the memory of a run, if its current execution has this number.
-    pub(super) fn resize(&mut self, run: RunId, number: u64, bytes: usize) {
-        let Some(loaded) = self.of_execution(run, number) else { return };
+    pub(super) fn resize(&mut self, run: &Run, number: u64, bytes: usize) {
+        let Some(loaded) = self.of_execution(run.id(), number) else { return };
+        loaded.memo_bytes = run.state.info.memo.encoded_len();
         let before = std::mem::replace(&mut loaded.bytes, bytes);
         self.bytes = self.bytes + bytes - before;
         self.growth += bytes.saturating_sub(before);
+    }
+
+    pub(super) fn large_memo(&self, run: RunHandle) -> Option<LargeMemo> {
+        let loaded = self.runs.get(&run.0)?;
+        LargeMemo::new(loaded.namespace, run.0, loaded.memo_bytes)
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -20,6 +20,7 @@ pub(crate) struct Pipeline<R> {
 #[derive(Debug)]
 struct PendingCommit<R> {
     seq: u64,
+    bytes: usize,
     effects: Vec<Effect>,
     later: Vec<Effect>,
     reads: Vec<R>,
@@ -79,6 +80,7 @@ impl<R> Pipeline<R> {
         table.stage(seq, batch);
         self.commits.push_back(PendingCommit {
             seq,
+            bytes: data.len(),
             effects,
             later: Vec::new(),
             reads: Vec::new(),
@@ -109,6 +111,11 @@ impl<R> Pipeline<R> {
     /// Removes and returns the waiting reads, to be refused since the log cannot be written.
     pub(crate) fn take_reads(&mut self) -> Vec<R> {
         self.commits.iter_mut().flat_map(|commit| std::mem::take(&mut commit.reads)).collect()
+    }
+
+    /// Size of the uncommitted proposals, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.commits.iter().map(|commit| commit.bytes).sum()
     }
 
     /// True if all proposals are committed.

@@ -8,9 +8,10 @@ use tracing::error;
 use crate::{
     replica::{
         Replica,
-        loaded_runs::RunHandle,
+        large_memos::{LargeMemo, RationedWork},
         message::{Action, Driver, ReplicaContext, RunInput},
     },
+    run::Run,
     slots::Ownership,
 };
 
@@ -59,9 +60,7 @@ impl<D: Driver> Replica<D> {
             self.shard.wakes.pause_overdue(at.now);
         }
         for run in due {
-            if let Some(run) = self.runs.find_any(run).or_else(|| self.load_due(at, run)) {
-                self.send_to_run(run, RunInput::Wake);
-            }
+            self.wake_run(at, run);
         }
     }
 
@@ -83,8 +82,40 @@ impl<D: Driver> Replica<D> {
         earlier.is_none()
     }
 
-    /// Loads a run whose wake-up is due, if it can be woken now.
-    pub(super) fn load_due(&mut self, at: &ReplicaContext<'_, D>, run: RunId) -> Option<RunHandle> {
+    /// Wakes a run now, or in its turn if it has a large memo.
+    pub(super) fn wake_run(&mut self, at: &ReplicaContext<'_, D>, run: RunId) {
+        let loaded = self.runs.find_any(run);
+        let (memo, stored) = if let Some(loaded) = loaded {
+            (self.runs.large_memo(loaded), None)
+        } else {
+            let Some(stored) = self.read_due(at, run) else { return };
+            (LargeMemo::of(&stored.state().info), Some(stored))
+        };
+        if let Some(memo) = memo
+            && !self.spend_memo_ration(memo)
+        {
+            self.memo_ration.defer(memo, RationedWork::Wake);
+        } else if let Some(run) = loaded.or_else(|| self.load_run(stored?)) {
+            self.send_to_run(run, RunInput::Wake);
+        }
+    }
+
+    /// Wakes a run whose turn has come.
+    pub(super) fn wake_deferred(&mut self, at: &ReplicaContext<'_, D>, run: RunId) {
+        if !self.wakes_runs() {
+            // A hand-over may fail, and the run's lane has passed its row.
+            return self.shard.wakes.wake_later(run, at.now);
+        }
+        let loaded = self.runs.find_any(run);
+        match loaded.or_else(|| self.read_due(at, run).and_then(|stored| self.load_run(stored))) {
+            Some(run) => self.send_to_run(run, RunInput::Wake),
+            // An unreadable or suspended run comes again.
+            None => self.rearm(at),
+        }
+    }
+
+    /// Reads a run whose wake-up is due, if it can be woken now.
+    fn read_due(&mut self, at: &ReplicaContext<'_, D>, run: RunId) -> Option<Run> {
         let loaded = match self.shard.load_any(run) {
             Ok(loaded) => loaded?,
             Err(error) => {
@@ -101,7 +132,7 @@ impl<D: Driver> Replica<D> {
         if self.shard.wakes.postpones(info.namespace, at.now) {
             return None;
         }
-        self.load_run(loaded)
+        Some(loaded)
     }
 
     /// Sets the timer for the first wake-up.
