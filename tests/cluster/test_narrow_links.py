@@ -75,7 +75,7 @@ async def test_after_a_recovery_a_node_is_ready_with_its_rows(tmp_path: pathlib.
         one, two, three = cluster.nodes
         until(lambda: cluster.look()["protocol"] >= 14, "no protocol")
         empty(three)
-        await fill(one, 200)
+        await fill(one, 600)
         await let_go([one, two])
         empty(two)
         one.kill9()
