@@ -1,7 +1,10 @@
 //! Measures how work grows with nodes: the same echoes on clusters of several sizes, and what their nodes send while
 //! idle. The sizes alternate, because the load of a shared machine changes over time.
 
-use std::time::{Duration, Instant};
+use std::{
+    num::NonZeroU32,
+    time::{Duration, Instant},
+};
 
 use clap::Args;
 
@@ -27,6 +30,9 @@ pub(crate) struct Scale {
     /// Number of workflows in each run
     #[arg(short, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1..))]
     n: u64,
+    /// Starts a second for each node, so that all sizes are equally busy [default: no limit]
+    #[arg(long)]
+    rate_per_node: Option<NonZeroU32>,
     /// Length of the idle time, in seconds; 0: do not measure it
     #[arg(long, default_value_t = 15)]
     idle_seconds: u64,
@@ -84,8 +90,10 @@ impl Scale {
         // The defaults of `echo`.
         let load =
             Load { n: self.n, starters: 64, pollers: 32, size: 100, ..Load::of(Scenario::Echo) };
+        let rate = self.rate_per_node.zip(NonZeroU32::new(nodes.into()));
+        let rate = rate.map(|(rate, nodes)| rate.saturating_mul(nodes));
         let before = totals(&server)?;
-        let report = Load { is_spread: true, insists: true, ..load }.run(&server).await?;
+        let report = Load { rate, is_spread: true, insists: true, ..load }.run(&server).await?;
         println!("[nodes: {nodes}] {report}");
         if report.done < self.n {
             return Err(format!("only {} of {} workflows have ended", report.done, self.n).into());
