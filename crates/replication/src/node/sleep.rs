@@ -22,6 +22,9 @@
 //! the next beat corrects any loss or restart. A follower sleeps only while its leader repeats, several times
 //! a second, that it leads. If the leader's beats omit the group, or stop, the follower's clock continues as
 //! if it had never stopped. A leader sleeps only while it receives beats from its followers' nodes.
+//!
+//! A leader may sleep without an unreachable member. Its beats list the group for that node too, and the first beat
+//! in return wakes the group. The member itself may never start an election: it may not know that it has a vote.
 
 use std::collections::HashSet;
 
@@ -50,8 +53,10 @@ const LEADER_TICKS: usize = 5 * ELECTION_TICKS;
 /// Another node that shares sleeping groups with this one.
 #[derive(Debug, Default)]
 pub(crate) struct Neighbour {
-    /// Sleeping groups that this node leads and the other follows.
+    /// Sleeping groups that this node leads and the other is a member of.
     led: GroupSet,
+    /// Those of `led` that fell asleep while the other node did not answer.
+    missed: GroupSet,
     /// Sleeping groups that the other node leads and this one follows.
     followed: GroupSet,
     cannot_sleep: GroupSet,
@@ -62,9 +67,8 @@ pub(crate) struct Neighbour {
 }
 
 impl RaftGroup {
-    /// Returns the followers if this node leads the group and it may sleep. For that, every reachable node
-    /// must have all entries and know that they are committed, and nothing may be pending. An unreachable
-    /// node sends a message when it returns.
+    /// Returns the reachable followers if this node leads the group and it may sleep. For that, each of them
+    /// must have all entries and know that they are committed, and nothing may be pending.
     fn sleeps_with(&self, me: u64, witness: &Witness) -> Option<Vec<u64>> {
         let (raft, conf) = (&self.raw.raft, self.raw.store().conf_state());
         let (log, last) = (&raft.raft_log, raft.raft_log.last_index());
@@ -88,7 +92,7 @@ impl RaftGroup {
                 }
                 there.insert(*node);
             } else if conf.learners.contains(node) {
-                // A learner never starts an election, so it would send nothing when it returns.
+                // A learner is often about to start, and should get its entries at once.
                 return None;
             }
         }
@@ -100,6 +104,12 @@ impl RaftGroup {
         }
         there.remove(&me);
         Some(there.into_iter().map(node_of).collect())
+    }
+
+    /// The nodes of the other members.
+    fn other_nodes(&self) -> impl Iterator<Item = u64> {
+        let me = node_of(self.raw.raft.id);
+        self.raw.raft.prs().iter().map(|(id, _)| node_of(*id)).filter(move |node| *node != me)
     }
 
     /// True if the replica may sleep while `leader` reports that it leads.
@@ -142,6 +152,7 @@ impl<F: FileSystem> RaftNode<F> {
                 for node in followers {
                     if let Some(neighbour) = self.neighbours.get_mut(&node) {
                         neighbour.led.remove(id);
+                        neighbour.missed.remove(id);
                     }
                 }
             }
@@ -187,13 +198,17 @@ impl<F: FileSystem> RaftNode<F> {
             if group.idle_ticks < sleep_ticks {
                 return true;
             }
-            let Some(followers) = group.sleeps_with(me, &self.witness) else { return true };
+            let Some(reachable) = group.sleeps_with(me, &self.witness) else { return true };
+            let followers: Vec<u64> = group.other_nodes().collect();
             for node in &followers {
                 let neighbour = neighbours.entry(*node).or_default();
                 if neighbour.led.is_empty() && neighbour.followed.is_empty() {
                     neighbour.silence = 0;
                 }
                 neighbour.led.insert(*id);
+                if !reachable.contains(node) {
+                    neighbour.missed.insert(*id);
+                }
             }
             group.sleep = Sleep::Leads(followers);
             group.raw.raft.maybe_free_inflight_buffers();
@@ -216,7 +231,7 @@ impl<F: FileSystem> RaftNode<F> {
                 silent.extend(neighbour.followed.those(false, &GroupSet::default()));
             }
             if neighbour.silence >= LEADER_TICKS {
-                silent.extend(neighbour.led.those(false, &GroupSet::default()));
+                silent.extend(neighbour.led.those(false, &neighbour.missed));
             }
         }
         for id in silent {
@@ -246,7 +261,8 @@ impl<F: FileSystem> RaftNode<F> {
         neighbour.silence = 0;
         let woken = neighbour.followed.those(false, &beat.leads);
         let cannot_sleep = neighbour.led.those(true, &beat.cannot_sleep);
-        for id in woken.into_iter().chain(cannot_sleep) {
+        let missed = neighbour.led.those(true, &neighbour.missed);
+        for id in woken.into_iter().chain(cannot_sleep).chain(missed) {
             self.keep_awake(id);
         }
         let Some(neighbour) = self.neighbours.get_mut(&from) else { return };

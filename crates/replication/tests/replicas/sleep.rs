@@ -2,7 +2,7 @@
 
 use everspan_replication::RaftNode;
 
-use super::{DELAY_MAX, NODES, WAIT_MAX, World};
+use super::{DELAY_MAX, GROUP, NODES, REPLICAS, WAIT_MAX, World};
 
 /// Events that wake a sleeping group.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -96,4 +96,43 @@ fn a_group_that_sleeps_is_silent_and_wakes() {
     assert!(mean < 25, "nobody led for {mean} ticks: {waits:?}");
     // A proposal does not wait for a clock either. The round trip takes a tick or two in most cases.
     assert!(commits < 30 * 4, "{commits} ticks for 30 commits");
+}
+
+#[test]
+fn a_learner_that_missed_its_promotion_wakes_the_group_when_it_returns() {
+    const LEARNER: u64 = NODES[3];
+    let pass = |world: &mut World| {
+        for _ in 0..WAIT_MAX {
+            world.network.iter_mut().for_each(|(arrival, ..)| *arrival = 0);
+            world.beats.iter_mut().for_each(|(arrival, ..)| *arrival = 0);
+            world.tick().unwrap();
+        }
+        world.replicas.iter().filter_map(|r| r.node.as_ref()).map(RaftNode::asleep).sum::<usize>()
+    };
+    for crashes in [true, false] {
+        let mut world = World::of(0, &NODES[..4], &REPLICAS);
+        world.members.learners.insert(LEARNER);
+        world.run(0).unwrap();
+        world.is_calm = true;
+        assert_eq!(pass(&mut world), 4);
+
+        for other in REPLICAS {
+            world.cut.extend([((LEARNER, other), u64::MAX), ((other, LEARNER), u64::MAX)]);
+        }
+        if crashes {
+            world.replicas[3].node = None;
+            world.replicas[3].disk.fs.crash(0);
+        }
+        world.members.voters.append(&mut world.members.learners);
+        for node in world.replicas.iter_mut().filter_map(|r| r.node.as_mut()) {
+            node.set_members(GROUP, world.members.clone());
+        }
+        assert_eq!(pass(&mut world), 3, "the others sleep without it");
+        assert!(world.is_settled());
+
+        world.cut.clear();
+        assert_eq!(pass(&mut world), 4, "crashes: {crashes}");
+        let statuses = world.replicas[3].node.as_ref().unwrap().statuses();
+        assert_eq!(statuses[0].voters, world.members.voters, "crashes: {crashes}");
+    }
 }
