@@ -9,8 +9,9 @@ from typing import Any, Iterator
 
 import grpc
 import pytest
+from temporalio.api.workflowservice.v1 import StartActivityExecutionRequest
 from temporalio.client import Client
-from temporalio.service import TLSConfig
+from temporalio.service import RPCError, TLSConfig
 
 from certificates import Authority
 from harness import Process, admin_key_setting, process, run_everspan
@@ -99,6 +100,24 @@ def move(old: Side, new: Side, keys: tuple[str, str], *flags: str) -> tuple[Any,
     variables = {"EVERSPAN_FROM_API_KEY": keys[0], "EVERSPAN_TO_API_KEY": keys[1]}
     done = run_everspan(*words, environment=variables, timeout=120)
     return json.loads(done.stdout or "null"), done.stderr
+
+
+async def test_no_tenant_gets_the_lease_of_an_undo(tmp_path: pathlib.Path) -> None:
+    request = StartActivityExecutionRequest(
+        namespace="default",
+        activity_id="everspan-import-undo",
+        activity_type={"name": "any"},
+        task_queue={"name": "nobody"},
+        start_to_close_timeout={"seconds": 60},
+    )
+    new = side(tmp_path / "new")
+    with new.server:
+        client = await new.connect()
+        client.api_key = new.create_key("admin")
+        with pytest.raises(RPCError, match="system:admin"):
+            await client.workflow_service.start_activity_execution(request)
+        client.api_key = ADMIN_KEY
+        assert (await client.workflow_service.start_activity_execution(request)).run_id
 
 
 async def test_each_server_gets_its_own_credentials(sides: tuple[Side, Side], name: str) -> None:

@@ -5,6 +5,7 @@ use everspan_types::Error;
 /// The scheduled event of the activity or operation.
 pub const SCHEDULED_EVENT_ID: i64 = 1;
 /// ID of the activity that an undo of a move runs as its lease. No quota refuses it: that would close the way back.
+/// So only those who may change quotas can use it.
 pub const UNDO_LEASE_ID: &str = "everspan-import-undo";
 
 /// Type of a standalone execution.

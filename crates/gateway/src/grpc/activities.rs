@@ -1,6 +1,7 @@
 //! Activities without a workflow. Operators' calls for them are in `operations.rs`.
 
 use everspan_execution::{
+    UNDO_LEASE_ID,
     convert::checked_duration,
     retry::RetryPolicy,
     standalone::{StandaloneKind, activity, id_of},
@@ -14,7 +15,10 @@ use everspan_proto::{
     workflowservice::{self as api, count_activity_executions_response::AggregationGroup},
 };
 use everspan_shard::call::ShardCall;
-use everspan_types::{Error, Limits, QueueKey, Result, TaskKind, rpc::Request};
+use everspan_types::{
+    Error, Limits, QueueKey, Result, TaskKind,
+    rpc::{Needs, Request},
+};
 use everspan_visibility::{Division, Query};
 use uuid::Uuid;
 
@@ -55,6 +59,9 @@ impl Frontend {
         let namespace = self.namespace_for_start(&r.namespace)?;
         self.check_has(StandaloneKind::Activity)?;
         self.check_activity_start(&mut r, &namespace)?;
+        if r.activity_id == UNDO_LEASE_ID {
+            cx.who.check(Needs::Admin, None)?;
+        }
         let activity_id = r.activity_id.clone();
         let workflow_id = StandaloneKind::Activity.workflow_id(&activity_id);
         if r.request_eager_execution {
