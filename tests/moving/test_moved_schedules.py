@@ -538,8 +538,11 @@ async def test_a_schedule_that_is_unpaused_during_the_move_acts_once(move: Move)
 
 
 @quickly_from_both
-async def test_an_edited_note_hides_no_schedule(move: Move) -> None:
+@pytest.mark.parametrize("has_backfill", [False, True])
+async def test_an_edited_note_hides_no_schedule(move: Move, has_backfill: bool) -> None:
     await move.create(DAY, Overlap.SKIP)
+    if has_backfill:
+        await move.backfill(3, Overlap.BUFFER_ALL)
     await move.run()
     await move.there.pause(note="ask Ada")
     assert (await move.run())["verified_schedules"] == 1

@@ -166,9 +166,22 @@ impl Migration {
         }
         let Some(copy) = self.new_schedules().snapshot(id).await? else { return Ok(false) };
         let source = self.old_schedules().namespace_id().await?;
-        let created = original.info.as_ref().and_then(|info| info.create_time);
-        Ok(stage_of(&copy, &source) == Some(ScheduleStage::Begun)
-            && created == copy.info.create_time)
+        if stage_of(&copy, &source) != Some(ScheduleStage::Begun) {
+            return Ok(false);
+        }
+        let info = original.info.clone().unwrap_or_default();
+        if info.create_time == copy.info.create_time {
+            return Ok(true);
+        }
+        // The move creates an original again if it has triggers or backfills. That one has never acted.
+        let times = |found: &api::DescribeScheduleResponse| {
+            let spec = found.schedule.as_ref()?.spec.clone()?;
+            Some((spec.interval, spec.structured_calendar, spec.timezone_name))
+        };
+        let Some(copy) = self.new_schedules().describe(id).await? else { return Ok(false) };
+        Ok(info.action_count == 0
+            && times(original) == times(&copy)
+            && verify::difference(original, &copy).is_none())
     }
 
     /// Pauses an original with the notes of a move.

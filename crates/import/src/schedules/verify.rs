@@ -106,7 +106,7 @@ impl Schedules<'_> {
 }
 
 /// Names the part in which two schedules differ, besides their times.
-fn difference(
+pub(super) fn difference(
     on_source: &DescribeScheduleResponse,
     on_target: &DescribeScheduleResponse,
 ) -> Option<&'static str> {
