@@ -13,7 +13,7 @@ import pytest
 import requests
 from guarded import ADMIN_KEY
 
-from harness import admin_key_setting, process
+from harness import admin_key_setting, process, run_everspan
 from newer_api import Api, kind_of
 from nodes import PATIENCE
 from nodes import cluster as make
@@ -65,6 +65,8 @@ async def test_the_states(server) -> None:
     assert api.call("DescribeNamespace").namespace_info.state == SOFT_DELETED
     for rpc in ("ListWorkflowExecutions", "DeprecateNamespace"):
         assert api.refusal(rpc).startswith("FAILED_PRECONDITION: Namespace states-")
+    stuck = run_everspan("stuck", "--address", server.address, "-n", api.namespace)
+    assert stuck.returncode == 0 and "soft-deleted" in stuck.stdout
     # A refusal would make workers exit.
     for kind in ("Workflow", "Activity", "Nexus"):
         assert not api.poll(kind, "open", timeout=1.3).task_token

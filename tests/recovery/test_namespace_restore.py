@@ -525,6 +525,8 @@ async def test_what_stays_behind_is_named(site: Restorer) -> None:
     assert not (await restored.get_workflow_handle("handler").describe()).raw_description.callbacks
     with pytest.raises(RPCError, match="stands still"):
         await restored.get_workflow_handle("caller").cancel()
+    copies = restored.list_workflows("EverspanRunMode = 'InactiveCopy'")
+    assert [run.id async for run in copies] == ["caller"]
 
     # Nothing may let an inactive copy run.
     report = await site.restore(await site.backup(), "linked-restored", code=1)

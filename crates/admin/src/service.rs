@@ -347,9 +347,9 @@ impl Admin for AdminService {
                 "only a primary knows what is stuck: {reason}"
             )));
         }
-        let found = self.frontend.stuck(&request.get_ref().namespace).await;
-        found
-            .map(|found| Response::new(stuck::message(found, everspan_clock::now())))
+        stuck::list(&self.frontend, &request.get_ref().namespace)
+            .await
+            .map(Response::new)
             .map_err(status)
     }
 

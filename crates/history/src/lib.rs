@@ -9,13 +9,14 @@
 //!                        └─▶ TaskSearch, UndoPointSearch ─▶ the event to reset to
 //! ```
 
-pub mod copy;
 pub mod failure;
 mod fold;
 mod pager;
 pub mod reset;
+mod standstill;
 mod step;
 
 pub use fold::{RunSteps, StepWording, is_about_tasks};
 pub use pager::{HistoryPager, next_run_id};
+pub use standstill::Standstill;
 pub use step::{ChildOptions, ResetOrigin, ResetPoint, RunStep, StepEnd, StepKind, StepOutcome};

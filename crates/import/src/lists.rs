@@ -1,14 +1,17 @@
 //! Lists of runs, and their filters.
 
 use bytes::Bytes;
+use everspan_admin_api::{ImportOrder, ImportStage};
 use everspan_execution::state::import::DIVISION;
+use everspan_history::Standstill;
 use everspan_proto::{
     common::WorkflowExecution, workflow::WorkflowExecutionInfo, workflowservice as api,
 };
 use everspan_types::filter::quoted;
 use futures::{StreamExt, stream};
+use uuid::Uuid;
 
-use crate::{error::Result, remote::Remote};
+use crate::{error::Result, remote::Remote, target::Target};
 
 /// Runs on a page of a list.
 const PAGE: i32 = 200;
@@ -73,32 +76,72 @@ pub(crate) async fn for_each(
     query: &str,
     visit: &impl AsyncFn(WorkflowExecution) -> Result<()>,
 ) -> Result<()> {
-    let mut token = Bytes::new();
+    walk(remote, namespace, query, CopyRule::Visit, visit).await.map(drop)
+}
+
+/// What a walk through a list does with inactive copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CopyRule {
+    Visit,
+    Skip,
+}
+
+/// Returns the number of skipped runs.
+async fn walk(
+    remote: &Remote,
+    namespace: &str,
+    query: &str,
+    copies: CopyRule,
+    visit: &impl AsyncFn(WorkflowExecution) -> Result<()>,
+) -> Result<u64> {
+    let (mut token, mut skipped) = (Bytes::new(), 0);
     loop {
-        let (runs, next) = page(remote, namespace, query, token).await?;
-        visit_all(runs.into_iter().filter_map(|info| info.execution).collect(), visit).await?;
+        let (listed, next) = page(remote, namespace, query, token).await?;
+        let mut runs = Vec::new();
+        for info in listed {
+            if copies == CopyRule::Skip && is_inactive_copy(remote, namespace, &info).await {
+                skipped += 1;
+            } else {
+                runs.extend(info.execution);
+            }
+        }
+        visit_all(runs, visit).await?;
         token = next;
         if token.is_empty() {
-            return Ok(());
+            return Ok(skipped);
         }
     }
 }
 
-/// Calls `visit` for each open run that a user's filter matches.
+async fn is_inactive_copy(remote: &Remote, namespace: &str, info: &WorkflowExecutionInfo) -> bool {
+    if Standstill::of(info) == Some(Standstill::InactiveCopy) {
+        return true;
+    }
+    // Release 0.4.0 tells the mode only to an admin. Its copies of files have derived IDs.
+    let is_derived = |id: &str| Uuid::parse_str(id).is_ok_and(|id| id.get_version_num() == 5);
+    let Some(run) = info.execution.as_ref().filter(|run| is_derived(&run.run_id)) else {
+        return false;
+    };
+    let server = Target { remote, namespace, source: "" };
+    server.order(run, ImportOrder::Look).await.is_ok_and(|run| run.stage() == ImportStage::Copy)
+}
+
+/// Calls `visit` for each open run that a user's filter matches. Returns the number of skipped copies.
 pub(crate) async fn for_each_open(
     remote: &Remote,
     namespace: &str,
     query: &str,
+    copies: CopyRule,
     visit: &impl AsyncFn(WorkflowExecution) -> Result<()>,
-) -> Result<()> {
-    for_each(remote, namespace, &with_status(query, "Running"), visit).await?;
+) -> Result<u64> {
+    let skipped = walk(remote, namespace, &with_status(query, "Running"), copies, visit).await?;
     let paused = with_status(query, "Paused");
     match page(remote, namespace, &paused, Bytes::new()).await {
         // Older servers do not know this status.
-        Err(error) if error.is_unsupported() => Ok(()),
+        Err(error) if error.is_unsupported() => Ok(skipped),
         Err(error) => Err(error),
-        Ok((runs, next)) if runs.is_empty() && next.is_empty() => Ok(()),
-        Ok(_) => for_each(remote, namespace, &paused, visit).await,
+        Ok((runs, next)) if runs.is_empty() && next.is_empty() => Ok(skipped),
+        Ok(_) => Ok(skipped + walk(remote, namespace, &paused, copies, visit).await?),
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
     error::{Error, Result, found},
     family::QUIET_PAUSE,
     gate_hold::GateHold,
-    lists,
+    lists::{self, CopyRule},
     migration::{Migration, Selection},
     report::{MovedFamily, Purpose, Report},
     schedules::HeldSchedules,
@@ -87,8 +87,8 @@ impl Migration {
                 report.lock().forget_refusals();
                 movement.claimed.lock().clear();
                 lists::for_each(&self.to, &self.namespace, &lists::pending(), &move_one).await?;
-                lists::for_each_open(&self.from, &self.namespace, &selection.query, &move_one)
-                    .await?;
+                let (from, namespace, query) = (&self.from, &self.namespace, &selection.query);
+                lists::for_each_open(from, namespace, query, CopyRule::Skip, &move_one).await?;
                 self.begin_ready(&movement).await?;
                 if report.lock().runs == before {
                     break;

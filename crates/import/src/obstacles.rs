@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use everspan_history::reset::undo::is_started;
+use everspan_history::{Standstill, reset::undo::is_started};
 use everspan_proto::{
     enums::ParentClosePolicy,
     history::{HistoryEvent, history_event::Attributes},
@@ -13,6 +13,9 @@ use everspan_proto::{
 /// Returns why the run cannot move, if so.
 #[must_use]
 pub fn obstacle(description: &DescribeWorkflowExecutionResponse) -> Option<String> {
+    if let Some(mode) = Standstill::described(description) {
+        return Some(format!("it does not run on the old server {}", mode.until()));
+    }
     if !description.callbacks.is_empty() {
         return Some(
             "a Nexus operation or another service waits for its result, and would learn of the end on the old server"

@@ -18,7 +18,7 @@ use crate::{
     admission::about,
     error::{Error, Result, found},
     histories::{self, HistoryReader},
-    lists,
+    lists::{self, CopyRule},
     migration::{Migration, Selection},
     obstacles,
     report::{QueueReport, Report},
@@ -64,7 +64,10 @@ impl Migration {
             progress(&findings.lock().report);
             Ok(())
         };
-        lists::for_each_open(&self.from, &self.namespace, &selection.query, &plan_one).await?;
+        let (from, namespace, query) = (&self.from, &self.namespace, &selection.query);
+        let copies =
+            lists::for_each_open(from, namespace, query, CopyRule::Skip, &plan_one).await?;
+        findings.lock().report.inactive_copies = copies;
         if selection.closed {
             findings.lock().report.closed = self.count_closed(&selection.query).await?;
         }

@@ -76,6 +76,8 @@ pub struct Report {
     pub closed: u64,
     /// Finished runs that the command does not copy. Terminated ones do not count, since a move terminates runs too.
     pub closed_left: u64,
+    /// Inactive copies on the old server. They stay there.
+    pub inactive_copies: u64,
     /// Twins that were or would be ended. Their signals go to the workflows that have moved.
     pub merged: u64,
     /// Runs that went back to the old server.

@@ -1,6 +1,6 @@
 //! Reads the state of a run on the old server: whether it is open, and what closed it.
 
-use everspan_history::next_run_id;
+use everspan_history::{Standstill, next_run_id};
 use everspan_proto::{
     common::WorkflowExecution,
     enums::WorkflowExecutionStatus as Status,
@@ -280,6 +280,9 @@ impl Source<'_> {
         if is_missing {
             parent = found(self.inspect_alone(&execution(&named.workflow_id, "")).await)?;
         }
+        parent.take_if(|run| {
+            Standstill::described(&run.description) == Some(Standstill::InactiveCopy)
+        });
         Ok(parent.filter(|parent| parent.pending_child(child).is_some()))
     }
 

@@ -13,7 +13,8 @@ use uuid::Uuid;
 
 use crate::{
     error::{Error, Result, found},
-    histories, lists,
+    histories,
+    lists::{self, CopyRule},
     migration::{Migration, Selection},
     report::Report,
     schedules::HeldSchedules,
@@ -94,7 +95,7 @@ impl Migration {
         lists::for_each(&self.to, namespace, &lists::pending(), &give_back).await?;
         self.await_lists(began).await;
         // The lists of the old server lag: a run that has ended may be listed as open.
-        lists::for_each_open(from, namespace, &selection.query, &give_back).await?;
+        lists::for_each_open(from, namespace, &selection.query, CopyRule::Skip, &give_back).await?;
         let ended = lists::with_status(&selection.query, "Terminated");
         lists::for_each(from, namespace, &ended, &give_back).await?;
         self.await_lists(Instant::now()).await;

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::{
     error::{Result, found},
-    lists,
+    lists::{self, CopyRule},
     migration::{Migration, Selection},
     report::{Purpose, Report},
     steps::TargetStatus,
@@ -114,7 +114,10 @@ impl<'v, T: Fn(&Report)> Verification<'v, T> {
         let visit = async |run: WorkflowExecution| self.compare_family(run).await;
         self.migration.await_lists(since).await;
         found(lists::for_each(to, namespace, &lists::pending(), &visit).await)?;
-        lists::for_each_open(from, namespace, &selection.query, &visit).await
+        let copies =
+            lists::for_each_open(from, namespace, &selection.query, CopyRule::Skip, &visit).await?;
+        self.report.lock().inactive_copies = copies;
+        Ok(())
     }
 
     /// Compares the families of these runs.

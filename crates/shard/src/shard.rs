@@ -10,6 +10,7 @@ mod events;
 pub(crate) mod filling;
 pub(crate) mod freezing;
 pub(crate) mod gates;
+mod imported;
 pub(crate) mod invariants;
 mod list_sums;
 mod lists;

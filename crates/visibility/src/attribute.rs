@@ -115,10 +115,14 @@ const PREDEFINED: &[(&str, AttributeType, bool)] = &[
 /// Names the task queue in which a run waits for a worker. No record has it: see [`crate::Query::with_waiting_runs`].
 pub(crate) const WAITS_IN_QUEUE: &str = "EverspanWaitsInQueue";
 
-/// Attributes that the Temporal server lacks. Filters know them, but lists do not show them.
+/// Marks an inactive copy.
+const RUN_MODE: &str = "EverspanRunMode";
+
+/// Attributes that the Temporal server lacks. Filters know them, but lists show only [`RUN_MODE`].
 const OWN: &[(&str, AttributeType)] = &[
     ("EverspanReportedProblems", AttributeType::KeywordList),
     (WAITS_IN_QUEUE, AttributeType::Keyword),
+    (RUN_MODE, AttributeType::Keyword),
     ("EverspanWaitsFor", AttributeType::KeywordList),
     ("EverspanFailedStep", AttributeType::Keyword),
     ("EverspanErrorType", AttributeType::Keyword),
@@ -131,8 +135,8 @@ const OWN: &[(&str, AttributeType)] = &[
 const PREFIX: &str = "Temporal";
 
 /// True if lists do not show this attribute.
-pub(crate) fn is_own(name: &str) -> bool {
-    OWN.iter().any(|(own, _)| *own == name)
+pub(crate) fn is_hidden(name: &str) -> bool {
+    name != RUN_MODE && OWN.iter().any(|(own, _)| *own == name)
 }
 
 /// The type of a system attribute that is stored like custom ones.

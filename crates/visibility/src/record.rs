@@ -119,7 +119,8 @@ impl Record {
         let run_id = self.run_id.to_string();
         let time = |t: Time| Some(Time::from_nanos(t.as_nanos() / 1000 * 1000).to_proto());
         let memo = self.memo.clone().and_then(|raw| Memo::decode(raw).ok()).unwrap_or_default();
-        let attributes = self.search_attributes.iter().filter(|(name, _)| !attribute::is_own(name));
+        let attributes =
+            self.search_attributes.iter().filter(|(name, _)| !attribute::is_hidden(name));
         let indexed_fields = attributes.map(|(n, v)| (n.clone(), v.to_payload())).collect();
         let parent = self.parent_workflow_id.clone().filter(|id| !id.is_empty());
         let closed = |n: i64| if self.close_time.is_some() { n } else { 0 };

@@ -1,16 +1,46 @@
 //! Stuck executions, as the admin service shows them.
 
+use std::time::Duration;
+
 use everspan_admin_api::{StuckExecutions, StuckGroup as Shown, StuckSchedule};
+use everspan_gateway::Frontend;
 use everspan_types::{
-    TaskKind, Time,
+    Result, TaskKind, Time,
     stuck::{BlockedSchedule, StuckCause, StuckGroup, StuckListing},
 };
 
 /// Most causes in an answer, besides shards without a leader. The same holds for queues with busy workers.
 const GROUPS_MAX: usize = 100;
+/// Longest wait for the number of inactive copies. Slow searches must not hide what is stuck.
+const COUNT_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// What is stuck in a namespace, and what stands still on purpose.
+pub(super) async fn list(frontend: &Frontend, namespace: &str) -> Result<StuckExecutions> {
+    let listing = frontend.stuck(namespace).await?;
+    let has_leaders = listing.groups.iter().all(|group| group.cause != StuckCause::NoLeader);
+    let mut answer = message(listing, everspan_clock::now());
+    let line = |cause: &str, message| Shown {
+        cause: cause.to_owned(),
+        subject: namespace.to_owned(),
+        message,
+        ..Shown::default()
+    };
+    if frontend.is_suspended(namespace) {
+        let text = format!("Namespace {namespace} is soft-deleted: nothing runs until its restore");
+        answer.delays.push(line("namespace_deleted", text));
+    } else if has_leaders
+        && let Ok(Ok((count @ 1.., filter))) =
+            tokio::time::timeout(COUNT_WAIT_MAX, frontend.inactive_copies(namespace)).await
+    {
+        let copies = if count == 1 { "copy does" } else { "copies do" };
+        let text = format!("{count} inactive {copies} not run ({filter})");
+        answer.delays.push(Shown { count, filter, ..line("inactive_copy", text) });
+    }
+    Ok(answer)
+}
 
 /// The answer with these groups, the largest of which come first.
-pub(super) fn message(listing: StuckListing, now: Time) -> StuckExecutions {
+fn message(listing: StuckListing, now: Time) -> StuckExecutions {
     let StuckListing { groups, total, is_estimate, delays, schedules, is_cut, .. } = listing;
     let (unled, mut groups): (Vec<_>, Vec<_>) =
         groups.into_iter().partition(|group| group.cause == StuckCause::NoLeader);

@@ -90,6 +90,12 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
             counted(report.closed_left, "closed workflow")
         );
     }
+    if report.inactive_copies > 0 {
+        text += &format!(
+            "  inactive copies left out: {}. To take them along, export them and import the files\n",
+            report.inactive_copies
+        );
+    }
     if report.merged > 0 {
         let verb = if is_plan { "would be" } else { "were" };
         text +=

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use everspan_client::terminal::Overflow;
-use everspan_history::copy;
+use everspan_history::Standstill;
 use everspan_proto::{
     common::WorkflowExecution,
     enums::VersioningBehavior,
@@ -56,12 +56,9 @@ pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Re
         return if out.is_json() { out.json(&json) } else { print_all(out, "Workflow", &json) };
     }
     let waiters = Waiters::take(&mut info);
-    if close.is_none() && copy::may_be_copy(&run.run_id) {
-        let (steps, _) = history::steps(session, &run).await?;
-        if copy::is_copy(&steps, &session.namespace(), &run) {
-            let status = "Inactive copy\nIt does not run until you import its file with --begin";
-            return print_workflow(session, &reply, info, status.into());
-        }
+    if let Some(mode) = Standstill::of(&info) {
+        let status = format!("{}\nIt does not run {}", mode.name(), mode.until());
+        return print_workflow(session, &reply, info, status);
     }
     let status = text::status(info.status());
     print_workflow(session, &reply, info, status)?;

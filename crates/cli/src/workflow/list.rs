@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use clap::Args;
 use everspan_client::terminal::Overflow;
+use everspan_history::Standstill;
 use everspan_proto::{workflow::WorkflowExecutionInfo, workflowservice as api};
 
 use super::{
@@ -76,7 +77,8 @@ pub(super) async fn list(session: &Session<'_>, flags: &ListFlags) -> Result<()>
         } else {
             let row = |info: WorkflowExecutionInfo| {
                 vec![
-                    text::status(info.status()),
+                    Standstill::of(&info)
+                        .map_or_else(|| text::status(info.status()), |mode| mode.name().into()),
                     info.execution.unwrap_or_default().workflow_id,
                     info.r#type.unwrap_or_default().name,
                     out.time(info.start_time),

@@ -38,6 +38,7 @@ pub fn durable(state: &State) -> Durable {
                 !["BuildIds", failing::ATTRIBUTE, pause::ATTRIBUTE, problems::ATTRIBUTE]
                     .contains(&k.as_str())
                     && !priority::ATTRIBUTES.contains(&k.as_str())
+                    && k.as_str() != crate::state::import::MODE_ATTRIBUTE
                     && !failure::ATTRIBUTES.contains(&k.as_str())
             })
             .map(|(k, v)| format!("{k}={v:?}"))

@@ -237,6 +237,7 @@ impl State {
             shown.indexed_fields.remove(name);
         }
         self.show_waiters(&mut shown);
+        self.show_mode(&mut shown);
         shown
     }
 }

@@ -1,12 +1,24 @@
 //! The import state of a run from another server, the mode that follows from it, and what each mode permits.
 
-use everspan_types::Time;
+use everspan_proto::common::SearchAttributes;
+use everspan_types::{RunId, Time};
 use serde::{Deserialize, Serialize};
 
 use super::State;
+use crate::convert::keyword;
 
 /// Namespace division in lists of the runs that have not begun here.
 pub const DIVISION: &str = "EverspanImport";
+/// The search attribute with the mode of a run that is not live.
+pub const MODE_ATTRIBUTE: &str = "EverspanRunMode";
+/// Its value for [`RunMode::Copy`].
+pub const INACTIVE_COPY: &str = "InactiveCopy";
+
+/// The ID that a run from a file gets if another namespace or workflow has the `usual` one.
+#[must_use]
+pub fn fallback_id(usual: RunId, namespace: &str, workflow_id: &str) -> RunId {
+    usual.copy_id(&format!("{}:{namespace}{workflow_id}", namespace.len()))
+}
 
 /// The import state of a run from another server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,6 +121,31 @@ impl State {
             (info.start_time, is_last, info.close_time.is_none(), info.close_time, info.run_id)
         };
         rank(self) > rank(other)
+    }
+
+    /// Adds the mode to the attributes of a description, unless the run is live.
+    pub(crate) fn show_mode(&self, shown: &mut SearchAttributes) {
+        let name = match self.mode() {
+            RunMode::Live => return,
+            RunMode::Importing => "Importing",
+            RunMode::Copy => INACTIVE_COPY,
+        };
+        shown.indexed_fields.insert(MODE_ATTRIBUTE.to_owned(), keyword(name));
+    }
+
+    /// True for an inactive copy that lists do not show as one.
+    #[must_use]
+    pub fn lacks_mode_index(&self) -> bool {
+        self.mode() == RunMode::Copy
+            && !self.info.search_attributes.indexed_fields.contains_key(MODE_ATTRIBUTE)
+    }
+
+    /// Stores the mode of an inactive copy as a search attribute. So every release derives the same rows of lists.
+    pub fn index_mode(&mut self) {
+        if self.mode() == RunMode::Copy {
+            let fields = &mut self.info.search_attributes.indexed_fields;
+            fields.insert(MODE_ATTRIBUTE.to_owned(), keyword(INACTIVE_COPY));
+        }
     }
 
     /// The run's mode.

@@ -214,6 +214,12 @@ impl State {
         decode(VERSION, value).map(|BufferedEvent(event)| event)
     }
 
+    /// Key of the row with the import state within the run.
+    #[must_use]
+    pub fn import_row() -> Vec<u8> {
+        vec![IMPORT]
+    }
+
     /// For the row with a run's import state, whether the run is an inactive copy. None for other rows.
     #[must_use]
     pub fn is_copy_row(row: &[u8], value: Option<&[u8]>) -> Option<bool> {

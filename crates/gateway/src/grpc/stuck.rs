@@ -9,7 +9,11 @@ use std::{
 
 use everspan_broker::PolledQueue;
 use everspan_clock::{now, unskipped};
-use everspan_execution::{SkippingSchedule, standalone::StandaloneKind};
+use everspan_execution::{
+    SkippingSchedule,
+    standalone::StandaloneKind,
+    state::import::{INACTIVE_COPY, MODE_ATTRIBUTE},
+};
 use everspan_peers::Topic;
 use everspan_shard::ObstaclesCall;
 use everspan_types::{
@@ -105,6 +109,9 @@ impl Frontend {
     /// `NOT_FOUND` if there is no such namespace, and those of [`everspan_shard::Shards::stuck`].
     pub async fn stuck(&self, namespace: &str) -> Result<StuckListing> {
         let id = self.meta().snapshot().namespace(namespace)?.id;
+        if self.is_suspended(namespace) {
+            return Ok(StuckListing::default());
+        }
         let ShardRound { facts, mut schedules, unled } = self.shard_round(id).await?;
         let verdicts = self.judge(id, facts).await;
         schedules.retain(|_| !verdicts.listing.groups.is_empty());
@@ -125,6 +132,26 @@ impl Frontend {
         }
         listing.groups.extend(unled);
         Ok(listing)
+    }
+
+    /// True if nothing runs in a namespace, since it is soft-deleted.
+    #[must_use]
+    pub fn is_suspended(&self, namespace: &str) -> bool {
+        let snapshot = self.meta().snapshot();
+        snapshot
+            .namespace(namespace)
+            .is_ok_and(|known| !snapshot.mode_of(known.id).rules().advances)
+    }
+
+    /// The number of a namespace's inactive copies, and the filter that lists them.
+    ///
+    /// # Errors
+    /// Those of a count.
+    pub async fn inactive_copies(&self, namespace: &str) -> Result<(u64, String)> {
+        let namespace = self.meta().snapshot().namespace(namespace)?;
+        let filter = format!("{MODE_ATTRIBUTE} = '{INACTIVE_COPY}'");
+        let counted = self.count_runs(&namespace, self.parse(&namespace, &filter)?).await?;
+        Ok((counted.count.unsigned_abs(), filter))
     }
 
     /// Why one execution does not go on; empty if nothing holds it up. An empty `run_id` names the latest run.

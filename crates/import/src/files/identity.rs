@@ -1,6 +1,6 @@
 //! Identifies the run of a history, and the IDs under which a server may store it.
 
-use everspan_execution::fold::closing_status;
+use everspan_execution::{fold::closing_status, state::import::fallback_id};
 use everspan_proto::{
     common::WorkflowExecution,
     enums::WorkflowTaskFailedCause,
@@ -73,8 +73,7 @@ impl RunIdentity {
             OpenRun::Copy => self.copy_id,
             OpenRun::Begin => self.run_id,
         };
-        let fallback =
-            everspan_history::copy::fallback_id(RunId(usual), namespace, &self.workflow_id);
+        let fallback = fallback_id(RunId(usual), namespace, &self.workflow_id);
         [usual, fallback.0].map(|run_id| WorkflowExecution {
             workflow_id: self.workflow_id.clone(),
             run_id: run_id.to_string(),

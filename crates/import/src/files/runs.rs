@@ -8,7 +8,8 @@ use everspan_proto::{common::WorkflowExecution, history::HistoryEvent};
 use super::export::{HistoryFile, file_name};
 use crate::{
     error::{Error, Result, found},
-    histories, lists,
+    histories,
+    lists::{self, CopyRule},
     remote::Remote,
 };
 
@@ -82,7 +83,9 @@ impl RunList {
         };
         let mut token = Bytes::new();
         match self {
-            Self::Open => lists::for_each_open(from, namespace, query, &add).await?,
+            Self::Open => {
+                lists::for_each_open(from, namespace, query, CopyRule::Visit, &add).await?;
+            }
             Self::Closed => lists::for_each(from, namespace, &lists::closed(query), &add).await?,
             Self::Archived => loop {
                 let (page, next) = lists::archived_page(from, namespace, query, token).await?;

@@ -147,6 +147,7 @@ impl Run {
             }
             ImportStep::Keep => {
                 self.state.keep_import(now)?;
+                self.state.index_mode();
                 if self.state.is_from_file() && self.state.info.close_time.is_some() {
                     self.check_relatives(shard, out);
                 }
@@ -302,7 +303,7 @@ impl Run {
         let id = self.workflow_id();
         Err(match self.state.mode() == RunMode::Copy {
             true => Error::FailedPrecondition(format!(
-                "the workflow {id:?} is a copy that stands still: it can be read, queried and deleted"
+                "the workflow {id:?} is an inactive copy that stands still: it can be read, queried and deleted"
             )),
             false => Error::unavailable(format!(
                 "the workflow {id:?} is on its way here from {}",

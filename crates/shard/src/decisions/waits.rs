@@ -103,6 +103,11 @@ impl Run {
         is_after_loss: bool,
     ) -> Result<Outcome> {
         let mut out = Outcome::default();
+        if self.state.lacks_mode_index() {
+            self.state.index_mode();
+            self.record_rows(shard, &mut out);
+            self.write_list_record(shard, &mut out.batch);
+        }
         if !self.state.is_running() {
             return Ok(out);
         }

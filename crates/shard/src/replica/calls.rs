@@ -74,7 +74,7 @@ impl<D: Driver> Replica<D> {
         self.route(at, id, request);
     }
 
-    pub(super) fn route(&mut self, at: &ReplicaContext<'_, D>, id: CallId, request: Request) {
+    pub(super) fn route(&mut self, at: &ReplicaContext<'_, D>, id: CallId, mut request: Request) {
         let (namespace, is_frozen) = (request.namespace, self.shard.is_frozen());
         if is_frozen && let Some(error) = self.refusal_of_frozen_call(&request.call) {
             return self.submit(at, Outcome::refuse(id, error));
@@ -97,7 +97,9 @@ impl<D: Driver> Replica<D> {
         if let Some(outcome) = self.shard.take_orphan_report(at.now, &request) {
             self.submit(at, outcome);
         }
-        let refused = match self.route_attempt(at, &request) {
+        let followed =
+            self.shard.follow_renamed_run(&mut request, &|key| self.runs.find(key).is_some());
+        let refused = match followed.and_then(|()| self.route_attempt(at, &request)) {
             Ok(CallRoute::Run(run_id)) => self
                 .load(at, RunKey { namespace, workflow_id: &request.workflow_id, run_id })
                 .map(|run| {

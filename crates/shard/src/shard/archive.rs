@@ -61,7 +61,7 @@ impl ArchivalLookup {
         Self(Arc::new(lookup))
     }
 
-    fn of(&self, namespace: NamespaceId) -> Archival {
+    pub(super) fn of(&self, namespace: NamespaceId) -> Archival {
         (self.0)(namespace)
     }
 }

@@ -267,6 +267,10 @@ impl Shard {
                 let records =
                     visibility::records_after(&Rows(self), keys::VISIBILITY, &last, STEP)?;
                 records.iter().for_each(|record| self.lists.derive(kind, None, Some(record)));
+                if kind == DerivedKind::ValueIndex {
+                    // The releases that lack this index also lack the modes.
+                    self.index_modes(&records, &mut out);
+                }
                 let last = records.last().filter(|_| records.len() == STEP);
                 let last = last.map(|record| visibility::record_key(keys::VISIBILITY, record));
                 Some(last.map_or(IncludedRecords::All, IncludedRecords::UpTo))

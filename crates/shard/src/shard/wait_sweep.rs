@@ -11,7 +11,7 @@ use tracing::error;
 use crate::{
     outcome::Outcome,
     rows::{ReadRows, keys, letter::Letter, rewind::SweepCause},
-    shard::{Shard, scans::ScanStep},
+    shard::{Shard, imported::index_message, scans::ScanStep},
 };
 
 /// Runs read in one step. Calls wait meanwhile.
@@ -133,6 +133,9 @@ impl Shard {
         let mut due = Vec::new();
         for record in open.clone() {
             match self.load_any(record.run_id) {
+                Ok(Some(run)) if run.state.lacks_mode_index() => {
+                    due.push(index_message(&run.state))
+                }
                 Ok(Some(run))
                     if !run.state.waits().is_empty()
                         || run.state.schedule.is_some()

@@ -1,6 +1,6 @@
 //! Asks how executions are, for lists and for single pages.
 
-use everspan_history::{RunSteps, copy};
+use everspan_history::{RunSteps, Standstill};
 use everspan_proto::{
     failure::Failure,
     history::{HistoryEvent, history_event::Attributes},
@@ -128,13 +128,8 @@ async fn open_workflow(
     run: &RunName,
     described: &api::DescribeWorkflowExecutionResponse,
 ) -> Result<RunState, Status> {
-    if copy::may_be_copy(&run.run) {
-        let length =
-            described.workflow_execution_info.as_ref().map_or(0, |info| info.history_length);
-        let shared = reader::lanes(visit, run, length).await;
-        if copy::is_copy(&shared.get().lanes, &run.namespace, &run.execution()) {
-            return Ok(state::inactive_copy());
-        }
+    if let Some(mode) = Standstill::described(described) {
+        return Ok(state::standing(mode));
     }
     // Only these need the history: others say in their description what they wait for.
     let is_quiet = described.pending_activities.is_empty()

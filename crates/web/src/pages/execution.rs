@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use actix_web::web;
 use bytes::Bytes;
-use everspan_history::{RunSteps, copy, next_run_id};
+use everspan_history::{RunSteps, Standstill, next_run_id};
 use everspan_proto::{
     history::HistoryEvent, workflow::WorkflowExecutionInfo,
     workflowservice::DescribeWorkflowExecutionResponse,
@@ -139,10 +139,10 @@ impl View for Execution {
         let faults = crate::faults::RunFaults::read(visit, &run.namespace, &info).await;
         let read = shared.get();
         let is_whole = read.lanes.next > length;
-        let is_inactive = is_open && copy::is_copy(&read.lanes, &run.namespace, &run.execution());
-        let state = if is_inactive {
+        let standstill = Standstill::of(&info);
+        let state = if let Some(mode) = standstill {
             troubles.clear();
-            state::inactive_copy()
+            state::standing(mode)
         } else if is_open {
             state::open(&described, (&read.lanes, is_whole), &troubles, visit.now)
         } else {
@@ -155,7 +155,7 @@ impl View for Execution {
             state,
             troubles,
             is_open,
-            is_inactive,
+            is_inactive: standstill.is_some(),
             faults,
         };
         let screen = self.draw(visit, &shown, &seen, &read.lanes);

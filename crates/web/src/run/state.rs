@@ -1,6 +1,6 @@
 //! One sentence for the state of a workflow: who does what, until when.
 
-use everspan_history::{RunStep, RunSteps};
+use everspan_history::{RunStep, RunSteps, Standstill};
 use everspan_proto::{
     enums::{PendingActivityState, PendingWorkflowTaskState, WorkflowExecutionStatus as Status},
     history::{HistoryEvent, history_event::Attributes},
@@ -56,9 +56,9 @@ pub(crate) fn bare(status: Status) -> RunState {
     RunState::new(mark, Sentence::new(text))
 }
 
-/// An open run that an import has copied from a file.
-pub(crate) fn inactive_copy() -> RunState {
-    let text = "Inactive copy: it does not run until you import its file with --begin";
+/// An imported run that has not begun.
+pub(crate) fn standing(mode: Standstill) -> RunState {
+    let text = format!("{}: it does not run {}", mode.name(), mode.until());
     RunState::new(Mark::Paused, Sentence::new(text))
 }
 

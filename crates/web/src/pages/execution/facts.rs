@@ -150,5 +150,6 @@ impl Shown<'_> {
 pub(in crate::pages) fn is_own(name: &str) -> bool {
     name.starts_with("Temporal")
         || places::is_attribute(name)
+        || name == everspan_history::Standstill::ATTRIBUTE
         || matches!(name, "BuildIds" | "BinaryChecksums")
 }
