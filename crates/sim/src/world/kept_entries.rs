@@ -20,7 +20,10 @@ impl Simulation {
         let needed: BTreeMap<u64, u64> = self.backup.timeline.kept().into_iter().collect();
         let bytes_of = |shard: u32| {
             let first = self.backup.log_starts.get(&(at, shard)).copied().unwrap_or(0);
-            let count = self.record.mirrors.applied(shard).saturating_sub(first) as usize;
+            // The mirror ends with the last change. The node's log also keeps the empty entries of later elections.
+            let own = extents.iter().find(|extent| extent.group == u64::from(shard));
+            let last = self.record.mirrors.applied(shard).max(own.map_or(0, |extent| extent.last));
+            let count = last.saturating_sub(first) as usize;
             let entries = self.record.ledger.range(shard, first, u64::MAX);
             count * ENTRY_OVERHEAD + entries.map(|(_, data)| data.len()).sum::<usize>()
         };
