@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 from raw_worker import RawWorker, command
 from temporalio.client import Client, WorkflowExecutionStatus
-from temporalio.service import RPCStatusCode
+from temporalio.service import RPCError, RPCStatusCode
 
-from harness import Process, process
+from harness import Process, process, run_everspan
 from helpers import await_event, kinds
 from rpcs import raises_status, reset_request
 
@@ -20,7 +20,7 @@ INVALID = RPCStatusCode.INVALID_ARGUMENT
 LIMITS = {
     "EVERSPAN_LIMITS_HISTORY_EVENTS_MAX": "20",
     "EVERSPAN_LIMITS_HISTORY_BYTES_MAX": "100000",
-    "EVERSPAN_LIMITS_STATE_BYTES_MAX": "100000",
+    "EVERSPAN_LIMITS_STATE_BYTES_MAX": "70000",
 }
 
 
@@ -151,3 +151,89 @@ async def test_a_reset_that_does_not_fit_changes_nothing(client: Client, name: s
         await client.workflow_service.reset_workflow_execution(request)
     latest = await handle.describe()
     assert (latest.run_id, latest.close_time) == (handle.result_run_id, None)
+
+
+async def start_by(way: str, worker: RawWorker, **fields: dict) -> None:
+    """Clients replace the worker's open run."""
+    run = {"workflow_type": {"name": "Raw"}, "task_queue": worker.queue, **fields}
+    other = {**run, "workflow_id": f"{worker.name}-other"}
+    start = {
+        **run,
+        "workflow_id": worker.name,
+        "workflow_id_conflict_policy": "WORKFLOW_ID_CONFLICT_POLICY_TERMINATE_EXISTING",
+    }
+    if way == "start":
+        await worker.call("StartWorkflowExecution", **start)
+    elif way == "signal":
+        start["signal_input"] = start.pop("input", None)
+        await worker.call("SignalWithStartWorkflowExecution", signal_name="s", **start)
+    elif way == "update":
+        update = {
+            "workflow_execution": {"workflow_id": worker.name},
+            "request": {"meta": {"update_id": "u"}, "input": {"name": "u"}},
+        }
+        namespace = {"namespace": worker.client.namespace}
+        steps = [{"start_workflow": start | namespace}, {"update_workflow": update | namespace}]
+        await worker.call("ExecuteMultiOperation", operations=steps)
+    elif way == "child":
+        await worker.decide(command("start_child_workflow_execution", **other))
+    elif way == "continue":
+        await worker.decide(command("continue_as_new_workflow_execution", **run))
+    else:
+        schedule = {"action": {"start_workflow": other}}
+        await worker.call(way, schedule_id=worker.name, request_id="r", schedule=schedule)
+
+
+LARGE = {
+    "mutable state": {"memo": {"fields": {"m": {"data": bytes(80_000)}}}},
+    "history": {"input": blob(110_000)},
+}
+
+
+@pytest.mark.parametrize("limit", LARGE)
+@pytest.mark.parametrize(
+    "way", ["start", "signal", "update", "child", "continue", "CreateSchedule", "UpdateSchedule"]
+)
+async def test_a_start_that_does_not_fit_is_refused(
+    client: Client, name: str, way: str, limit: str
+) -> None:
+    worker = RawWorker(client, name)
+    first = await worker.start()
+    with pytest.raises(RPCError) as refused:
+        await start_by(way, worker, **LARGE[limit])
+    error = refused.value
+    assert error.status == INVALID
+    assert f"{limit} size exceeds limit" in f"{error.message} {error.raw_grpc_status!r}"
+    latest = await worker.handle.describe()
+    assert (latest.run_id, latest.close_time) == (first.result_run_id, None)
+    assert (await client.count_workflows(f"TaskQueue = '{name}'")).count == 1
+
+
+async def test_an_activity_that_does_not_fit_is_refused(client: Client, name: str) -> None:
+    with raises_status(INVALID, "history size exceeds limit"):
+        await RawWorker(client, name).call(
+            "StartActivityExecution",
+            activity_id=name,
+            activity_type={"name": "step"},
+            task_queue={"name": name},
+            start_to_close_timeout={"seconds": 60},
+            **LARGE["history"],
+        )
+
+
+async def test_larger_chains_schedules_and_imports_go_on(
+    server: Process, client: Client, name: str, tmp_path: pathlib.Path
+) -> None:
+    memo = LARGE["mutable state"]
+    with process(tmp_path, tmp_path / "data") as old:
+        worker = RawWorker(await Client.connect(old.address), name)
+        await start_by("start", worker, **memo)
+        await start_by("CreateSchedule", worker, **memo)
+        run_everspan("import", "--from", old.address, "--to", server.address, check=True)
+    worker.client = client
+    await start_by("continue", worker, **memo)
+    await client.get_schedule_handle(name).trigger()
+    await worker.decide()
+    await worker.decide()
+    running = f"TaskQueue = '{name}' AND ExecutionStatus = 'Running'"
+    assert (await client.count_workflows(running)).count == 2

@@ -99,7 +99,13 @@ def test_a_start_that_ends_its_run_frees_the_id_and_the_poll(
             namespace="default", execution={"workflow_id": "order"}
         )
         for _ in range(2):
-            start(stub, input_bytes=20_000)
+            # The largest start that fits leaves no room for the start of its task.
+            for size in range(10_000, 9_000, -10):
+                try:
+                    start(stub, input_bytes=size)
+                    break
+                except grpc.RpcError as error:
+                    assert "history size exceeds limit" in error.details()
             becomes(
                 lambda: stub.DescribeWorkflowExecution(describe).workflow_execution_info.status,
                 WorkflowExecutionStatus.WORKFLOW_EXECUTION_STATUS_TERMINATED,

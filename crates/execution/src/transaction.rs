@@ -17,6 +17,7 @@ use everspan_types::{
 
 pub use self::{
     nexus::{callback_id, callback_of, waiting_deliveries},
+    sizes::check_start_sizes,
     tasks::{PendingTask, TaskChange, soft_task, waiting_tasks},
 };
 pub(crate) use self::{

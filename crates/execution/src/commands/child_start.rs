@@ -209,6 +209,8 @@ fn request(
         CAUSE,
         "StartChildWorkflowExecutionCommandAttributes.Memo exceeds size limit.",
     )?;
+    tx.check_start_sizes(a.input.as_ref(), a.memo.as_ref())
+        .map_err(|e| CommandError::task(CAUSE, e))?;
     check_count(
         tx.state.children.len(),
         tx.ctx.limits.pending_children_max,

@@ -137,6 +137,8 @@ fn complete(
         CAUSE,
         "ContinueAsNewWorkflowExecutionCommandAttributes. Memo exceeds size limit.",
     )?;
+    tx.check_start_sizes(a.input.as_ref(), a.memo.as_ref())
+        .map_err(|e| CommandError::task(CAUSE, e))?;
     let or = |d: Option<prost_types::Duration>, inherited: Duration| match d {
         Some(d) if d.seconds != 0 || d.nanos != 0 => Some(d),
         _ => Some(proto_duration(inherited)),

@@ -1,6 +1,52 @@
 //! Checks the sizes of a run: the events and bytes of its history, and the bytes of its state.
 
+use everspan_proto::common::{Memo, Payloads};
+use everspan_types::{Error, Limits, Result};
+use prost::Message;
+
 use super::Transaction;
+use crate::state::State;
+
+/// The limit that a history and a state of so many bytes exceed.
+fn exceeded_bytes(limits: &Limits, history: i64, state: usize) -> Option<&'static str> {
+    if history > limits.history_bytes_max {
+        Some("Workflow history size exceeds limit.")
+    } else {
+        (state > limits.state_bytes_max).then_some("Workflow mutable state size exceeds limit.")
+    }
+}
+
+fn check_bytes(limits: &Limits, history: i64, state: usize) -> Result<()> {
+    exceeded_bytes(limits, history, state).map_or(Ok(()), |reason| Err(Error::invalid(reason)))
+}
+
+/// Checks the input and the memo of a run that starts later, when no caller waits for a reply.
+///
+/// # Errors
+/// `INVALID_ARGUMENT` if that run would be too large.
+pub fn check_start_sizes(
+    limits: &Limits,
+    input: Option<&Payloads>,
+    memo: Option<&Memo>,
+) -> Result<()> {
+    let memo = memo.map_or(0, Message::encoded_len);
+    let history = memo + input.map_or(0, Message::encoded_len);
+    check_bytes(limits, i64::try_from(history).unwrap_or(i64::MAX), memo)
+}
+
+impl State {
+    /// Checks a run that a client has started, before it is stored.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if it is too large.
+    pub fn check_sizes(&self, limits: &Limits) -> Result<()> {
+        check_bytes(limits, self.info.history_bytes, self.limited_bytes())
+    }
+
+    fn limited_bytes(&self) -> usize {
+        if self.is_standalone() { 0 } else { self.bytes() }
+    }
+}
 
 /// How far a change is with the check of the run's sizes.
 #[derive(Clone, Copy, Debug)]
@@ -12,6 +58,18 @@ pub(crate) enum SizeCheck {
 }
 
 impl Transaction<'_> {
+    /// Checks a child or the next run. A run that is too large already may pass its memo on.
+    pub(crate) fn check_start_sizes(
+        &self,
+        input: Option<&Payloads>,
+        memo: Option<&Memo>,
+    ) -> Result<()> {
+        let limits = self.ctx.limits;
+        let is_larger =
+            matches!(self.size_check, SizeCheck::Due(before) if before > limits.state_bytes_max);
+        check_start_sizes(limits, input, memo.filter(|_| !is_larger))
+    }
+
     /// Checks the sizes before a signal is recorded. If it does not fit, the end of the change terminates the run. The
     /// signal must leave no trace then, or a retry would be acknowledged, and a reset would deliver it.
     pub(crate) fn reserve_signal(&mut self, bytes: usize) -> bool {
@@ -22,12 +80,12 @@ impl Transaction<'_> {
         exceeded.is_none()
     }
 
-    /// The size of this change's events and of the buffered ones. Those of a start count from the next change on.
+    /// The size of this change's events and of the buffered ones. A start has its own check.
     pub(crate) fn unwritten_bytes(&self) -> usize {
         if self.first_event_id <= 1 {
             return 0;
         }
-        let own: usize = self.events.iter().map(prost::Message::encoded_len).sum();
+        let own: usize = self.events.iter().map(Message::encoded_len).sum();
         own + self.state.info.buffered_bytes
     }
 
@@ -39,19 +97,13 @@ impl Transaction<'_> {
         };
         let (info, limits) = (&self.state.info, self.ctx.limits);
         let sum = |size: i64, more: usize| size.saturating_add_unsigned(more as u64);
-        // A larger run was started or imported so, or is older than the limit.
+        // A larger run was imported so, or is older than the limit, or follows such a run.
         let was_within = before <= limits.state_bytes_max && self.first_event_id > 1;
         if sum(info.next_event_id - 1, events) > limits.history_events_max {
             Some("Workflow history count exceeds limit.")
-        } else if sum(info.history_bytes, bytes) > limits.history_bytes_max {
-            Some("Workflow history size exceeds limit.")
-        } else if was_within
-            && !self.state.is_standalone()
-            && self.state.bytes() > limits.state_bytes_max
-        {
-            Some("Workflow mutable state size exceeds limit.")
         } else {
-            None
+            let state = if was_within { self.state.limited_bytes() } else { 0 };
+            exceeded_bytes(limits, sum(info.history_bytes, bytes), state)
         }
     }
 }

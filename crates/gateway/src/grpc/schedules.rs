@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use everspan_execution::{
+    check_start_sizes,
     convert::normal_queue,
     schedule::{
         DIVISION, LIST_INFO, NEXT_ACTION_TIME, RUNNING_WORKFLOW_COUNT, ScheduleSnapshot,
@@ -58,6 +59,7 @@ impl Frontend {
         let (schedule, memo) = (r.schedule.get_or_insert_default(), r.memo.as_ref());
         name_workflow(schedule, &r.schedule_id);
         self.check_schedule(schedule, memo, &namespace, cx.now)?;
+        self.check_run_sizes(schedule)?;
         if let Some(patch) = &r.initial_patch {
             self.check_patch(patch)?;
         }
@@ -79,6 +81,7 @@ impl Frontend {
         }
         name_workflow(schedule, &r.schedule_id);
         self.check_schedule(schedule, memo, &namespace, cx.now)?;
+        self.check_run_sizes(schedule)?;
         check_attributes(r.search_attributes.as_mut(), &namespace)?;
         let workflow_id = execution(&r.schedule_id);
         self.send_request(&cx, &namespace, &workflow_id, r).await
@@ -193,6 +196,13 @@ impl Frontend {
             return Err(Error::invalid("Blob data size exceeds limit."));
         }
         Ok(())
+    }
+
+    /// Imports and restores skip this check, so that a schedule with larger runs goes on.
+    fn check_run_sizes(&self, schedule: &Schedule) -> Result<()> {
+        let action = schedule.action.as_ref().and_then(|action| action.action.as_ref());
+        let Some(Action::StartWorkflow(action)) = action else { return Ok(()) };
+        check_start_sizes(self.limits(), action.input.as_ref(), action.memo.as_ref())
     }
 
     fn check_action(

@@ -45,15 +45,17 @@ impl Shard {
         namespace: NamespaceId,
         kind: StandaloneKind,
         begin: impl FnOnce(Ctx<'_>) -> (State, Transition),
-    ) -> (Run, Outcome) {
+    ) -> Result<(Run, Outcome)> {
         let mut out = Outcome::default();
         let concurrency = self.gates.limits(namespace);
-        let (state, transition) = begin(self.ctx(now, namespace, &concurrency));
+        let ctx = self.ctx(now, namespace, &concurrency);
+        let (state, transition) = begin(ctx);
+        state.check_sizes(ctx.limits)?;
         let mut run = Run::new(state);
         self.record_start(&run.state, &mut out.batch);
         run.record(self, &transition, &mut out);
         out.effects.push(Effect::Reply(id, Ok(started(kind, run.id(), true))));
-        (run, out)
+        Ok((run, out))
     }
 }
 

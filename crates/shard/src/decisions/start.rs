@@ -40,7 +40,7 @@ impl Shard {
     /// [`CallRoute::Start`](crate::shard::route::CallRoute::Start).
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` for invalid settings. Nothing changes then.
+    /// `INVALID_ARGUMENT` for invalid settings, or a run that is too large. Nothing changes then.
     pub fn start(&mut self, starting: StartParams, call: &Call) -> Result<(Run, Outcome)> {
         let StartParams { now, id, namespace, new_run, .. } = starting;
         let mut out = Outcome::default();
@@ -72,7 +72,7 @@ impl Shard {
             Call::StartActivityExecution(r) => {
                 let begin = |ctx: Ctx<'_>| activity::start(ctx, namespace, new_run, r);
                 let (mut run, mut out) =
-                    self.start_standalone(now, id, namespace, StandaloneKind::Activity, begin);
+                    self.start_standalone(now, id, namespace, StandaloneKind::Activity, begin)?;
                 if r.request_eager_execution {
                     let mut task = run.start_eagerly(self, now, r, &mut out);
                     for effect in &mut out.effects {
@@ -84,9 +84,9 @@ impl Shard {
                 Ok((run, out))
             }
             Call::StartNexusOperationExecution(r) => {
-                Ok(self.start_standalone(now, id, namespace, StandaloneKind::Operation, |ctx| {
+                self.start_standalone(now, id, namespace, StandaloneKind::Operation, |ctx| {
                     operation::start(ctx, namespace, new_run, r)
-                }))
+                })
             }
             other => Err(Error::internal(format!("{} starts no run", other.name()))),
         }
@@ -106,7 +106,12 @@ impl Shard {
     ) -> Result<Run> {
         let concurrency = self.gates.limits(start.namespace);
         let ctx = self.ctx(now, start.namespace, &concurrency);
+        // Parents and schedules have had their reply. Their starts were checked then.
+        let is_of_client = start.parent.is_none() && schedule.is_none();
         let (mut state, transition) = execution::start(ctx, start)?;
+        if is_of_client {
+            state.check_sizes(ctx.limits)?;
+        }
         self.alarm.check_new_run(&state)?;
         state.info.scheduled_by = schedule;
         let mut run = Run::new(state);
