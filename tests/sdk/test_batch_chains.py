@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from families import Ward
+from raw_worker import RawWorker, command
 from temporalio.api.batch.v1 import (
     BatchOperationCancellation,
     BatchOperationDeletion,
@@ -19,6 +20,7 @@ from temporalio.common import WorkflowIDConflictPolicy
 from temporalio.service import RPCStatusCode
 from test_batch import SIGNAL, counted, described, done, ended, start
 
+from harness import process
 from helpers import await_event, working
 from polling import eventually
 from rpcs import raises_status
@@ -140,3 +142,48 @@ async def test_a_new_leader_counts_a_continued_workflow_once(durable_server) -> 
     durable_server.restart()
     over = await ended(await Client.connect(durable_server.address), job)
     assert (over.complete_operation_count, over.failure_operation_count) == (13, 0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "operation",
+    [
+        {"signal_operation": SIGNAL},
+        {"cancellation_operation": BatchOperationCancellation()},
+        {"reset_operation": RESET},
+    ],
+    ids=["signal", "cancel", "reset"],
+)
+async def test_a_job_counts_once_beyond_its_memory(tmp_path, operation: dict[str, Any]) -> None:
+    """A job remembers 1,000 pages. It lists the newest workflow first."""
+    server = process(tmp_path, tmp_path / "data")
+    server.environment = {
+        "EVERSPAN_LIMITS_VISIBILITY_PAGE_EXECUTIONS_MAX": "1",
+        "EVERSPAN_LIMITS_BATCH_EXECUTIONS_PER_SECOND_MAX": "200",
+    }
+    with server:
+        client = await Client.connect(server.address)
+        had, missed = RawWorker(client, "run-had"), RawWorker(client, "run-missed")
+        again = command("continue_as_new_workflow_execution")
+
+        async def fill(numbers: range) -> None:
+            for number in numbers:
+                await client.start_workflow("Any", id=f"run-{number}", task_queue="nobody")
+
+        await missed.start()
+        await fill(range(300))
+        await had.start()
+        await had.decide(again)
+        await had.decide()
+        await fill(range(300, 1_300))
+        job = await start(client, "run", "job", **operation)
+
+        async def has_passed() -> bool:
+            now = await described(client, job)
+            return now.complete_operation_count + now.failure_operation_count > 1_000
+
+        await eventually(has_passed, "the job's first pages", timeout=120)
+        await had.decide(again)
+        await missed.decide(again)
+        assert not (await described(client, job)).HasField("close_time")
+        assert (await ended(client, job)).total_operation_count == 1_302

@@ -16,6 +16,7 @@ mod chains;
 mod job;
 mod operation;
 mod reset;
+mod seen;
 mod standalone;
 mod targets;
 
@@ -24,18 +25,18 @@ use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 use bytes::Bytes;
 use everspan_clock::now;
 use everspan_meta::{BatchCursor, BatchJob, BatchName, BatchOrder, LeaderRounds, MetaHandle};
-use everspan_proto::workflowservice::start_batch_operation_request::Operation;
 use everspan_rpcs::Rpcs;
 use everspan_shard::Shards;
 use everspan_types::{Error, Limits};
+use futures::future::try_join_all;
 use tokio::task::{JoinError, JoinSet};
 use tonic::{Code, Status};
 use tracing::{debug, info, warn};
 
 use self::{
-    chains::SeenWorkflows,
     job::{ATTEMPTS_MAX, AttemptOutcome, Job, JobStep, Pace},
     operation::{operate, outcome},
+    seen::SeenWorkflows,
     targets::TargetPage,
 };
 use crate::metrics;
@@ -123,6 +124,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         name: &BatchName,
         order: &BatchOrder,
         place: &BatchCursor,
+        seen: &SeenWorkflows,
     ) -> Result<TargetPage, Status> {
         if let BatchCursor::Archived(token) = place {
             let is_pending = |run| async move {
@@ -147,6 +149,11 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
             }
             page
         };
+        if seen.may_miss(order, place) {
+            let is_new = |run| seen::is_new((&self.rpcs, &self.shards), name.namespace, order, run);
+            let mut are_new = try_join_all(page.targets.iter().map(is_new)).await?.into_iter();
+            page.targets.retain(|_| are_new.next().unwrap_or(true));
+        }
         let has_filter = !order.request.visibility_query.is_empty();
         if page.next == BatchCursor::End && has_filter && self.erases(name, order) {
             page.next = BatchCursor::Archived(Bytes::new());
@@ -160,8 +167,9 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         name: &BatchName,
         order: &BatchOrder,
         place: &BatchCursor,
+        seen: &SeenWorkflows,
     ) -> Option<Result<TargetPage, Status>> {
-        let mut found = pin!(self.find(name, order, place));
+        let mut found = pin!(self.find(name, order, place, seen));
         loop {
             if let Ok(found) = tokio::time::timeout(POLL_INTERVAL, &mut found).await {
                 return Some(found);
@@ -198,7 +206,10 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                 JobState::Gone => return name,
             }
             match job.next(now()) {
-                JobStep::Find(place) => match self.find_while_wanted(&name, &order, &place).await {
+                JobStep::Find(place) => match self
+                    .find_while_wanted(&name, &order, &place, &seen)
+                    .await
+                {
                     None => job.not_found(now()),
                     Some(Ok(mut page)) => {
                         if order.follows_chains() {
@@ -277,9 +288,7 @@ fn follow_page(
     seen: &mut SeenWorkflows,
 ) {
     let has_filter = !order.request.visibility_query.is_empty();
-    if has_filter || matches!(order.request.operation, Some(Operation::ResetOperation(_))) {
-        page.targets.retain(|target| seen.insert(order, target));
-    }
+    seen.keep_new(order, &mut page.targets);
     if has_filter && page.next == BatchCursor::End && !matches!(place, BatchCursor::Continued(_)) {
         page.next = BatchCursor::Continued(Bytes::new());
     }

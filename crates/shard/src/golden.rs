@@ -505,6 +505,14 @@ fn golden_shard_questions() {
             shard,
             call: everspan_types::notification::NotificationCall::Survey { with_idle: true },
         }])
+        .and([ShardQuestion::FindRequest {
+            shard,
+            query: crate::RequestQuery {
+                namespace,
+                workflow_id: "order".into(),
+                request_id: "r".into(),
+            },
+        }])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 

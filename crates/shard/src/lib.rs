@@ -119,6 +119,7 @@ pub use shard::{
     outbox::{Delivery, Outbox, Receipt},
     overlaps::{FactIndex, RunOverlap, RunOverlaps},
     queue_sums::{BacklogSurvey, QueueBacklog, TASKS_READ, WaitingRuns},
+    requests::RequestQuery,
     retention::Retention,
     route::CallRoute,
     rules::WorkflowRules,

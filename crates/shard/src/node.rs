@@ -17,6 +17,7 @@ pub(crate) mod members;
 mod notifications;
 pub(crate) mod opening;
 pub(crate) mod questions;
+mod requests;
 mod skipping;
 pub(crate) mod started_tasks;
 mod stuck;

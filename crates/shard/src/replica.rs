@@ -269,6 +269,10 @@ impl<D: Driver> Replica<D> {
             ShardRequest::Stuck(namespace) => {
                 return self.report_stuck(at, namespace, at.now, caller);
             }
+            ShardRequest::FindRequest(query) => self
+                .readable(at)
+                .and_then(|()| self.shard.query_request(&query))
+                .map(Answer::RequestRun),
             ShardRequest::Dependency(call) => self
                 .readable(at)
                 .and_then(|()| self.shard.dependency(&call))

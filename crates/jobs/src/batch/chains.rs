@@ -4,10 +4,10 @@
 //! before it is listed, and its successor is at the top of the list, which the job has passed. So the job ends with a
 //! search for the runs that closed meanwhile. Request IDs name the chain, so each call takes effect once.
 
-use std::{collections::HashSet, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use everspan_meta::{BatchCursor, BatchJob, BatchOrder, BatchTarget, Namespace, type_name};
+use everspan_meta::{BatchCursor, BatchOrder, BatchTarget, Namespace, type_name};
 use everspan_proto::{
     common::WorkflowExecution,
     workflow::WorkflowExecutionInfo,
@@ -25,9 +25,6 @@ use super::{
     operation::outcome,
     targets::{PAGE, TargetPage},
 };
-
-/// Most workflow IDs that a job remembers, at 8 bytes each.
-const SEEN_MAX: usize = 500_000;
 
 /// True for a deletion by filter that began under protocol 14. It counts runs, not workflows.
 pub(super) fn deletes_successors(order: &BatchOrder) -> bool {
@@ -127,22 +124,6 @@ pub(super) fn is_named_run(order: &BatchOrder, target: &BatchTarget) -> bool {
     batch::named(&order.request).iter().any(|given| given.run_id == target.run_id)
 }
 
-/// The workflows that a job has found, so that it counts each once.
-#[derive(Debug)]
-pub(super) struct SeenWorkflows(HashSet<u64>);
-
-impl SeenWorkflows {
-    pub(super) fn of(job: &BatchJob) -> Self {
-        Self(job.seen_workflows().collect())
-    }
-
-    /// Returns true if the workflow is new.
-    pub(super) fn insert(&mut self, order: &BatchOrder, target: &BatchTarget) -> bool {
-        let id = order.fingerprint(target);
-        if self.0.len() < SEEN_MAX { self.0.insert(id) } else { !self.0.contains(&id) }
-    }
-}
-
 /// A run, and the latest one of its workflow ID if that is of the same chain.
 pub(super) struct ChainEnds {
     pub(super) listed: WorkflowExecutionInfo,
@@ -179,6 +160,11 @@ impl ChainEnds {
         };
         let latest = latest.filter(|latest| latest.first_run_id == listed.first_run_id);
         Ok(Self { listed, latest: latest.and_then(|latest| latest.execution) })
+    }
+
+    /// True if the listed run was open at some time during the job.
+    pub(super) fn was_open(&self, order: &BatchOrder) -> bool {
+        self.listed.close_time.as_ref().is_none_or(|at| Time::from_proto(at) >= order.start_time)
     }
 
     /// The first run, which stands for the chain in request IDs.

@@ -13,7 +13,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_rpcs::{Rpcs, Sender};
-use everspan_types::{Time, reset_guard};
+use everspan_types::reset_guard;
 use tonic::{Code, Status};
 
 use super::{
@@ -59,11 +59,7 @@ pub(super) async fn reset<R: Rpcs>(
             ChainEnds::of(rpcs, server, &request.namespace, target).await.map_err(no_history)?;
         once = request_id(order, &chain.first(target));
         // Only a chain that was open during the job can be found twice, so its request ID never has the condition.
-        let goes_on = chain
-            .listed
-            .close_time
-            .as_ref()
-            .is_none_or(|closed| Time::from_proto(closed) >= order.start_time);
+        let goes_on = chain.was_open(order);
         match chain.latest.filter(|_| goes_on) {
             // An event ID means nothing in another run.
             Some(_) if matches!(to, Target::WorkflowTaskId(_)) => {}

@@ -51,6 +51,12 @@ impl BatchOrder {
 }
 
 impl BatchJob {
+    /// How many more pages of its list it may remember.
+    #[must_use]
+    pub fn seen_pages_left(&self) -> usize {
+        PAGES_MAX.saturating_sub(self.seen.len())
+    }
+
     /// The fingerprints of the workflows that it has found.
     pub fn seen_workflows(&self) -> impl Iterator<Item = u64> {
         let pending = self.progress.pending.iter().map(|target| self.order.fingerprint(target));
@@ -76,7 +82,7 @@ impl Meta {
         batch: &mut Batch,
     ) {
         let Some(job) = self.snapshot.batches.get_mut(name) else { return };
-        if !job.order.follows_chains() || job.seen.len() >= PAGES_MAX {
+        if !job.order.follows_chains() || job.seen_pages_left() == 0 {
             return;
         }
         let new = pending.iter().filter(|target| !job.progress.pending.contains(target));

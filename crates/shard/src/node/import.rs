@@ -85,7 +85,7 @@ impl Shards {
     }
 
     /// Sends a request to the leader of the shard that owns a workflow ID.
-    async fn request_from_owner<T: FromAnswer + DeserializeOwned>(
+    pub(super) async fn request_from_owner<T: FromAnswer + DeserializeOwned>(
         &self,
         namespace: NamespaceId,
         workflow_id: &str,

@@ -29,7 +29,9 @@ use crate::{
     rows::letter::Letter,
     shard::archive::calls::ArchiveCall,
     shard::gates::reports::{BusiestQuery, GateQuery},
-    shard::{freezing::FreezeOrder, outbox::Delivery, stuck::ObstaclesCall},
+    shard::{
+        freezing::FreezeOrder, outbox::Delivery, requests::RequestQuery, stuck::ObstaclesCall,
+    },
     usage::sums::SumsPosition,
 };
 
@@ -282,6 +284,11 @@ pub(crate) enum ShardQuestion {
         shard: ShardId,
         call: NotificationCall,
     },
+    /// The run that took a request: an `Option<RunId>`. Since [`wire::REQUEST_INDEX`].
+    FindRequest {
+        shard: ShardId,
+        query: RequestQuery,
+    },
 }
 
 impl ShardQuestion {
@@ -376,6 +383,9 @@ impl ShardQuestion {
                 (shard, ShardRequest::Notifications(call))
             }
             ShardQuestion::Archive { shard, call } => (shard, ShardRequest::Archive(call)),
+            ShardQuestion::FindRequest { shard, query } => {
+                (shard, ShardRequest::FindRequest(query))
+            }
             ShardQuestion::Dependency { shard, call } => (shard, ShardRequest::Dependency(call)),
             ShardQuestion::Obstacles { shard, call } => (shard, ShardRequest::Obstacles(call)),
             ShardQuestion::Backlogs { shard, namespace } => {
@@ -442,6 +452,7 @@ pub(crate) fn answer_bytes(answer: Result<Answer>) -> Bytes {
         Ok(Answer::Listed(page)) => bytes(page),
         Ok(Answer::Counted(counts)) => bytes(counts),
         Ok(Answer::Stuck(report)) => bytes(report),
+        Ok(Answer::RequestRun(found)) => bytes(found),
         Ok(Answer::Dependency(found)) => bytes(found),
         Ok(Answer::Obstacles(found)) => bytes(found),
         Ok(Answer::Backlogs(backlogs)) => bytes(backlogs),

@@ -209,7 +209,7 @@ impl Shard {
         self.ownership(namespace, workflow_id) == Ownership::Owned
     }
 
-    fn check_owns(&self, namespace: NamespaceId, workflow_id: &str) -> Result<()> {
+    pub(crate) fn check_owns(&self, namespace: NamespaceId, workflow_id: &str) -> Result<()> {
         match self.ownership(namespace, workflow_id) {
             Ownership::Owned => Ok(()),
             Ownership::Leaving => {

@@ -10,8 +10,9 @@ use everspan_execution::{
     state::Info,
 };
 use everspan_storage::Batch;
-use everspan_types::{Result, RunId, wire::REQUEST_INDEX};
+use everspan_types::{NamespaceId, Result, RunId, wire::REQUEST_INDEX};
 use everspan_visibility::Query;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     call::{Call, multi_operation},
@@ -25,6 +26,14 @@ use crate::{
 
 /// Most runs that are searched because they may have been replaced before the cluster had the index.
 const UNINDEXED_RUNS_MAX: usize = 16;
+
+/// Asks which run of a workflow ID took a signal, a cancel request or a reset.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RequestQuery {
+    pub namespace: NamespaceId,
+    pub workflow_id: String,
+    pub request_id: String,
+}
 
 /// The key by which a repetition of a call is recognized, if it has one.
 pub(crate) fn key_of(call: &Call) -> Option<RequestKey> {
@@ -84,6 +93,21 @@ impl Shard {
             return Ok(Vec::new());
         }
         Ok(RequestKey::all(state).map(|key| key.row(run)).collect())
+    }
+
+    pub(crate) fn query_request(&self, query: &RequestQuery) -> Result<Option<RunId>> {
+        let (namespace, workflow_id, id) =
+            (query.namespace, &*query.workflow_id, &query.request_id);
+        self.check_owns(namespace, workflow_id)?;
+        let Some(current) = self.current(namespace, workflow_id)? else { return Ok(None) };
+        let latest = RunKey { namespace, workflow_id, run_id: current.run_id };
+        let keys = [
+            RequestKey::Change(id.clone()),
+            RequestKey::Change(RequestKind::Cancel.key(id)),
+            RequestKey::Reset(id.clone()),
+        ];
+        let find = |key| self.find_request(latest, current.first_run_id, key).transpose();
+        keys.iter().find_map(find).transpose()
     }
 
     /// The run that took a request: `latest` if it has it, and otherwise the oldest. `first` begins its chain.

@@ -7,7 +7,7 @@ use everspan_execution::{
 };
 use everspan_storage::Page;
 use everspan_types::{
-    Error, NamespaceId, Offer, Poller, QueueKey, Result, Slots, StartedTask,
+    Error, NamespaceId, Offer, Poller, QueueKey, Result, RunId, Slots, StartedTask,
     notification::{NotificationAnswer, NotificationCall},
 };
 use everspan_visibility as visibility;
@@ -34,6 +34,7 @@ use crate::{
         gates::reports::{BusiestGates, BusiestQuery, GateQuery, GateReport},
         outbox::{Delivery, Receipt},
         queue_sums::BacklogSurvey,
+        requests::RequestQuery,
         stuck::{ObstaclesCall, StuckFacts},
     },
 };
@@ -73,6 +74,8 @@ pub enum ShardRequest {
     Obstacles(ObstaclesCall),
     /// What one workflow waits for: [`Answer::Dependency`].
     Dependency(ObstaclesCall),
+    /// The run that took a request: [`Answer::RequestRun`].
+    FindRequest(RequestQuery),
     /// The waiting tasks of a namespace by queue, or of all: [`Answer::Backlogs`].
     Backlogs(Option<NamespaceId>),
     /// The holders and waiters of a gate: [`Answer::Gate`].
@@ -161,6 +164,7 @@ pub enum Answer {
     /// What holds up a run, if the shard has it.
     Obstacles(Option<RunObstacles>),
     Dependency(Option<RunDependency>),
+    RequestRun(Option<RunId>),
     /// Queues with waiting tasks.
     Backlogs(BacklogSurvey),
     /// A gate, if the shard owns its slot.
@@ -222,6 +226,7 @@ from_answer! {
     Stuck: StuckFacts;
     Obstacles: Option<RunObstacles>;
     Dependency: Option<RunDependency>;
+    RequestRun: Option<RunId>;
     Backlogs: BacklogSurvey;
     Gate: Option<GateReport>;
     BusiestGates: (Slots, BusiestGates);
