@@ -307,6 +307,7 @@ async def test_a_reset_warns_of_repeated_steps(own: Cli, name: str) -> None:
     batch = ["workflow", "reset", "-q", f"RunId = '{run_id}'", "--reason", "r"]
     asked = run_everspan(*batch, "-t", "FirstWorkflowTask", "--address", own.address, input="")
     assert "a later run has replaced it, so the job fails" in asked.stderr
+    assert "Reset 0 runs, but not 1 that later runs have replaced," in asked.stderr
 
 
 async def test_batch_jobs(own: Cli, cli: Cli, name: str) -> None:

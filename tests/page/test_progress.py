@@ -122,3 +122,19 @@ def test_a_part_of_an_id_finds_it_and_only_open_runs_get_signals(shop: Shop, tab
     expect(tab.get_by_role("heading", name="There is nothing to cancel")).to_be_visible()
     tab.goto(f"{LIST}?query=teps")
     expect(tab.get_by_role("link", name="waiter")).to_be_visible()
+
+
+def test_a_batch_reset_counts_latest_runs_and_explains_failures(shop: Shop, tab: Page) -> None:
+    for name in ("redo-once", "redo-<b>twice"):
+        shop.do(start(shop, name, []).result())
+    start(shop, "redo-<b>twice", [WAITS])
+    query = "WorkflowId STARTS_WITH 'redo-' AND ExecutionStatus = 'Completed'"
+    tab.goto(f"/ui/default/batches/new?do=Reset&kind=workflows&query={query}")
+    expect(tab.locator(".ask")).to_contain_text("Later runs have replaced 1 more.")
+    tab.get_by_label("Reason").fill("tested")
+    tab.get_by_label("Type 1 to go on").fill("1")
+    tab.get_by_role("button", name="Reset 1 workflow").click()
+    expect(tab.locator("#job")).to_contain_text("1 of 2 are done, 1 failed", timeout=PATIENCE)
+    expect(tab.locator("#failures p")).to_have_text(
+        "redo-<b>twice: another run of the workflow has begun, so nothing was reset"
+    )

@@ -5,6 +5,7 @@ use std::{fmt, net::SocketAddr};
 use ::http::{Request, Response};
 use bytes::Bytes;
 use everspan_access::{AccessError, IdentityClaims};
+use everspan_proto::common::Execution;
 use everspan_rpcs::{
     CLIENT_NAME, PAGE_CLIENT, PageBackend, PassiveRole, QueueListing, ReaderCredentials, Rpcs,
     Sender,
@@ -87,6 +88,18 @@ impl PageBackend for LocalServices {
             }
             self.api.frontend.run_verdicts(namespace, subject, run).await.unwrap_or_default()
         })
+    }
+
+    fn batch_failures(
+        &self,
+        sender: &Sender,
+        namespace: &str,
+        job_id: &str,
+    ) -> Vec<(Execution, String)> {
+        let allowed = sender.check(Needs::Read, Some(namespace)).ok();
+        allowed
+            .and_then(|()| self.api.frontend.batch_failures(namespace, job_id))
+            .unwrap_or_default()
     }
 
     fn task_queues<'a>(

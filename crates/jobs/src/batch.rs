@@ -24,10 +24,12 @@ use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_clock::now;
-use everspan_meta::{BatchCursor, BatchJob, BatchName, BatchOrder, LeaderRounds, MetaHandle};
+use everspan_meta::{
+    BatchCursor, BatchFailure, BatchJob, BatchName, BatchOrder, LeaderRounds, MetaHandle,
+};
 use everspan_rpcs::Rpcs;
 use everspan_shard::Shards;
-use everspan_types::{Error, Limits};
+use everspan_types::{Error, Limits, failure::shortened};
 use futures::future::try_join_all;
 use tokio::task::{JoinError, JoinSet};
 use tonic::{Code, Status};
@@ -45,6 +47,11 @@ use crate::metrics;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before progress is stored again after a failure.
 const AGAIN: Duration = Duration::from_secs(1);
+/// Most failures of a job whose reasons are stored.
+const FAILURES_MAX: usize = 10;
+
+/// The number of an execution within its job, the outcome of an attempt, and its error.
+type AttemptReport = (u64, AttemptOutcome, Option<BatchFailure>);
 
 /// State of a job in the meta group.
 enum JobState {
@@ -183,6 +190,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
     /// Runs a job until it ends or moves to another node.
     async fn run_job(self, name: BatchName, known: BatchJob) -> BatchName {
         let mut seen = SeenWorkflows::of(&known);
+        let mut failures = known.failures.to_vec();
         let BatchJob { order, progress, creator, .. } = known;
         let most = self.limits.batch_executions_per_second_max as f64;
         let requested = f64::from(order.request.max_operations_per_second);
@@ -192,12 +200,12 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         let attempts_max = if self.erases(&name, &order) { u32::MAX } else { ATTEMPTS_MAX };
         let pace = Pace { per_second, at_once, attempts_max };
         let mut job = Job::new(now(), pace, (*progress).clone());
-        let mut calls: JoinSet<(u64, AttemptOutcome)> = JoinSet::new();
+        let mut calls: JoinSet<AttemptReport> = JoinSet::new();
         let job_id = name.job_id.as_str();
         info!(job_id, done = progress.done, "a batch operation starts or continues");
         loop {
             while let Some(answer) = calls.try_join_next() {
-                answered(&mut job, answer);
+                answered(&mut job, &mut failures, answer);
             }
             let changed = self.meta.changed();
             match self.state_of(&name, &order) {
@@ -229,7 +237,11 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                     }
                 },
                 JobStep::Save(progress) => {
-                    match self.meta.record_batch_progress(&name, order.id, progress).await {
+                    match self
+                        .meta
+                        .record_batch_progress(&name, order.id, progress, &failures)
+                        .await
+                    {
                         Ok(()) => job.saved(now()),
                         // Another node runs the job.
                         Err(Error::FailedPrecondition(_)) => return name,
@@ -247,7 +259,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                         let answer = operate(&rpcs, &order, creator, &target).await;
                         if !meta.snapshot().mode_of(namespace).rules().advances {
                             // The call may have been refused for that. It is repeated after a restore.
-                            return (id, AttemptOutcome::Later);
+                            return (id, AttemptOutcome::Later, None);
                         }
                         if let Err(error) = &answer {
                             let (workflow_id, job_id) =
@@ -258,14 +270,15 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                                 workflow_id, error, "a batch operation failed for one execution"
                             );
                         }
-                        (id, outcome(&answer))
+                        let reason = answer.as_ref().err().map(|error| shortened(error.message()));
+                        (id, outcome(&answer), reason.map(|reason| BatchFailure { target, reason }))
                     });
                 }
                 JobStep::Wait(until) => {
                     let wait =
                         until.map_or(POLL_INTERVAL, |until| until.since(now()).min(POLL_INTERVAL));
                     tokio::select! {
-                        Some(answer) = calls.join_next() => answered(&mut job, answer),
+                        Some(answer) = calls.join_next() => answered(&mut job, &mut failures, answer),
                         () = changed => {}
                         () = tokio::time::sleep(wait) => {}
                     }
@@ -294,11 +307,18 @@ fn follow_page(
     }
 }
 
-fn answered(job: &mut Job, answer: Result<(u64, AttemptOutcome), JoinError>) {
+fn answered(
+    job: &mut Job,
+    failures: &mut Vec<BatchFailure>,
+    answer: Result<AttemptReport, JoinError>,
+) {
     // A call only fails when the process ends.
-    if let Ok((id, outcome)) = answer
+    if let Ok((id, outcome, failure)) = answer
         && job.answered(now(), id, outcome)
     {
         metrics::batch_execution(outcome == AttemptOutcome::Done);
+        if outcome != AttemptOutcome::Done && failures.len() < FAILURES_MAX {
+            failures.extend(failure);
+        }
     }
 }

@@ -16,7 +16,7 @@ use crate::{
         Meta,
         api_keys::ApiKey,
         archive::ArchiveChange,
-        batch::{BatchName, BatchOrder, BatchProgress},
+        batch::{BatchFailure, BatchName, BatchOrder, BatchProgress},
         claim::{StoreClaim, StoreName},
         concurrency::ConcurrencyChange,
         copysets::Copysets,
@@ -151,6 +151,8 @@ pub enum Change {
     Subscriptions(SubscriptionChange),
     /// See [`Meta::change_erasures`].
     Erasures(NamespaceId, ErasureChange),
+    /// See [`Meta::record_batch_failures`].
+    RecordBatchFailures(BatchName, Uuid, Box<BatchProgress>, Vec<BatchFailure>),
 }
 
 impl Change {
@@ -257,6 +259,9 @@ impl Change {
             }
             Change::RecordBatchProgress(name, id, progress) => {
                 meta.record_batch_progress(&name, id, progress)
+            }
+            Change::RecordBatchFailures(name, id, progress, failures) => {
+                meta.record_batch_failures(&name, id, *progress, failures)
             }
             Change::StartBatchAs(name, order, running_max, creator) => {
                 let running_max = usize::try_from(running_max).unwrap_or(usize::MAX);

@@ -44,7 +44,10 @@ pub use state::{
     archive::{ArchivalRequest, ArchiveChange, ArchivePlace, ArchiveTakeOver, NamespaceArchive},
     archive_orders::{ArchiveOrder, ArchiveOrderKind},
     backup::{Restore, rows_as_of_a_cut},
-    batch::{BatchCursor, BatchJob, BatchName, BatchOrder, BatchProgress, BatchState, BatchTarget},
+    batch::{
+        BatchCursor, BatchFailure, BatchJob, BatchName, BatchOrder, BatchProgress, BatchState,
+        BatchTarget,
+    },
     claim::{BeatId, BlockCause, StoreBlock, StoreClaim, StoreName},
     concurrency::{
         CONCURRENCY_LIMITS_MAX, CONCURRENCY_OVERRIDES_MAX, ConcurrencyAction, ConcurrencyChange,

@@ -8,6 +8,7 @@ pub(crate) mod archive;
 pub(crate) mod archive_orders;
 pub(crate) mod backup;
 pub(crate) mod batch;
+mod batch_failures;
 mod batch_seen;
 pub(crate) mod claim;
 pub(crate) mod concurrency;

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use everspan_meta::{
-    ApiKey, AttributeTypes, BatchCursor, BatchName, BatchOrder, BatchProgress, BatchTarget,
-    DeploymentName, DeploymentOrder, Meta, Rule, Settings,
+    ApiKey, AttributeTypes, BatchCursor, BatchFailure, BatchName, BatchOrder, BatchProgress,
+    BatchTarget, Change, DeploymentName, DeploymentOrder, Meta, Rule, Settings,
 };
 use everspan_proto::{
     common::Payload,
@@ -17,7 +17,7 @@ use everspan_proto::{
 };
 use everspan_types::{
     LimitKind, NamespaceId, ShardId, SlotMove, Slots, Time,
-    golden::{RecordKind, Rows},
+    golden::{MessageSamples, RecordKind, Rows},
 };
 use uuid::Uuid;
 
@@ -122,6 +122,37 @@ fn golden_meta_batch_seen() {
         let rows: Vec<_> = rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
         Meta::load(&rows).map(|meta| meta.snapshot().batches[&name].seen_workflows().collect())
     });
+}
+
+#[test]
+fn golden_meta_batch_failures() {
+    let (mut meta, id) = (Meta::default(), Uuid::from_u128(7));
+    let name = BatchName { namespace: NamespaceId(Uuid::from_u128(2)), job_id: "job".into() };
+    let order = BatchOrder { id, start_time: Time::ZERO, request: Box::default() };
+    let target = BatchTarget { workflow_id: "invoice".into(), run_id: "run".into() };
+    let sample = vec![BatchFailure { target, reason: "replaced".into() }];
+    let mut ops = meta.start_batch(name.clone(), order, 5).unwrap().ops;
+    ops.extend(
+        meta.record_batch_failures(&name, id, BatchProgress::default(), sample.clone())
+            .unwrap()
+            .ops,
+    );
+    let rows: Vec<_> = ops.into_iter().map(|(k, v)| (k, v.unwrap())).collect();
+    assert_eq!(everspan_meta::rows_as_of_a_cut(Vec::new(), rows.clone()).len(), 1);
+    assert_eq!(meta.forget_batches(Time::ZERO).ops.len(), rows.len());
+    let rows: Rows = rows.iter().map(|(k, v)| (k.to_vec(), v.to_vec())).collect();
+    let (manifest_dir, version) = (env!("CARGO_MANIFEST_DIR"), rows[0].1[0]);
+    RecordKind { manifest_dir, name: "meta-batch-failures", version }.check(
+        &sample,
+        &rows,
+        |rows| {
+            let rows: Vec<_> =
+                rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
+            Meta::load(&rows).map(|meta| meta.snapshot().batches[&name].failures.to_vec())
+        },
+    );
+    let change = Change::RecordBatchFailures(name, id, Box::default(), sample);
+    MessageSamples::default().and([change]).check(manifest_dir, "batch-changes");
 }
 
 /// A workflow rule.

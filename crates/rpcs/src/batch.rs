@@ -1,12 +1,21 @@
 //! Finds which executions the request for a batch operation selects.
 
+use std::collections::BTreeMap;
+
 use everspan_proto::{
     batch::batch_operation_unpause_activities,
-    common::Execution,
+    common::{Execution, WorkflowExecution},
     enums::ExecutionType,
-    workflowservice::{StartBatchOperationRequest, start_batch_operation_request::Operation},
+    workflowservice::{
+        self as api, StartBatchOperationRequest, start_batch_operation_request::Operation,
+    },
 };
 use everspan_types::filter::quoted;
+use futures::{StreamExt, stream};
+
+/// Most closed runs that are checked before a reset, and how many at once.
+const CHECKED_RUNS_MAX: i32 = 500;
+const CHECKS_AT_ONCE: usize = 8;
 
 /// The type of the executions that a request applies to.
 #[must_use]
@@ -63,5 +72,68 @@ pub fn filter(request: &StartBatchOperationRequest) -> String {
             | Operation::DeleteNexusOperationsOperation(_),
         ) => query,
         _ => format!("({query}) AND (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')"),
+    }
+}
+
+/// The matches of a filter that later runs have replaced. A job does not reset them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReplacedRuns {
+    pub count: u64,
+    /// True if some runs were not checked, so that there may be more.
+    pub is_partial: bool,
+}
+
+impl ReplacedRuns {
+    /// Counts them with the caller's calls, which return None if they fail.
+    pub async fn find(
+        namespace: &str,
+        filter: &str,
+        list: impl AsyncFn(
+            api::ListWorkflowExecutionsRequest,
+        ) -> Option<api::ListWorkflowExecutionsResponse>,
+        describe: impl AsyncFn(
+            api::DescribeWorkflowExecutionRequest,
+        ) -> Option<api::DescribeWorkflowExecutionResponse>,
+    ) -> Self {
+        let closed = "CloseTime IS NOT NULL";
+        let query = match filter.trim() {
+            "" => closed.to_owned(),
+            filter => format!("({filter}) AND {closed}"),
+        };
+        let request = api::ListWorkflowExecutionsRequest {
+            namespace: namespace.to_owned(),
+            page_size: CHECKED_RUNS_MAX,
+            query,
+            ..Default::default()
+        };
+        let Some(page) = list(request).await else { return Self { count: 0, is_partial: true } };
+        let mut runs = BTreeMap::<String, Vec<String>>::new();
+        for run in page.executions.into_iter().filter_map(|info| info.execution) {
+            runs.entry(run.workflow_id).or_default().push(run.run_id);
+        }
+        let describe = &describe;
+        let counts = stream::iter(runs).map(|(workflow_id, runs)| async move {
+            let execution = Some(WorkflowExecution { workflow_id, run_id: String::new() });
+            let request = api::DescribeWorkflowExecutionRequest {
+                namespace: namespace.to_owned(),
+                execution,
+            };
+            let latest = describe(request).await?.workflow_execution_info?.execution?.run_id;
+            Some(runs.iter().filter(|run| **run != latest).count() as u64)
+        });
+        let mut counts = counts.buffer_unordered(CHECKS_AT_ONCE);
+        let mut found = Self { count: 0, is_partial: !page.next_page_token.is_empty() };
+        while let Some(count) = counts.next().await {
+            // Further calls would each wait for the same shard.
+            let Some(count) = count else { return Self { is_partial: true, ..found } };
+            found.count += count;
+        }
+        found
+    }
+
+    /// The words before the number of the other matches.
+    #[must_use]
+    pub fn qualifier(self) -> &'static str {
+        if self.is_partial { "at most " } else { "" }
     }
 }

@@ -11,6 +11,7 @@ use std::{
 use actix_web::{HttpRequest, http::header::AUTHORIZATION, web::ServiceConfig};
 use bytes::Bytes;
 use everspan_access::{AccessError, IdentityClaims};
+use everspan_proto::common::Execution;
 use everspan_types::{
     rpc::{Request, RpcSubject},
     stuck::{RunVerdict, StuckListing},
@@ -96,6 +97,15 @@ pub trait PageBackend: fmt::Debug + Send + Sync {
         sender: &'a Sender,
         namespace: &'a str,
     ) -> BoxFuture<'a, Result<QueueListing, Status>>;
+
+    /// The first executions for which a batch job failed, each with the reason. Empty if the sender may not read the
+    /// namespace.
+    fn batch_failures(
+        &self,
+        sender: &Sender,
+        namespace: &str,
+        job_id: &str,
+    ) -> Vec<(Execution, String)>;
 
     /// The cluster's role, unless it is a primary.
     fn role(&self) -> Option<PassiveRole>;

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use actix_web::{HttpRequest, web};
 use everspan_access::{AccessError, IdentityClaims};
 use everspan_admin_api::BackupStatus;
+use everspan_proto::common::Execution;
 use everspan_rpcs::{
     LocalChannel, PageBackend, PassiveRole, QueueListing, ReaderCredentials, Sender,
 };
@@ -112,6 +113,10 @@ impl Visit {
     /// Those of [`PageBackend::task_queues`].
     pub(crate) async fn task_queues(&self, namespace: &str) -> Result<QueueListing, Status> {
         self.backend.task_queues(&self.sender, namespace).await
+    }
+
+    pub(crate) fn batch_failures(&self, namespace: &str, job_id: &str) -> Vec<(Execution, String)> {
+        self.backend.batch_failures(&self.sender, namespace, job_id)
     }
 
     /// Identifies the sender of a request, who may be a stranger. `None` if the HTTP port lacks the page's data.

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use everspan_proto::workflowservice::{self as api, start_batch_operation_request::Operation};
+use everspan_rpcs::batch::ReplacedRuns;
 use tonic::Code;
 use uuid::Uuid;
 
@@ -104,13 +105,27 @@ async fn count(
     // The user's own filter goes first, so that an error points into it.
     count(job.visibility_query.clone()).await?;
     let count = count(everspan_rpcs::batch::filter(job)).await?;
+    let mut replaced = ReplacedRuns::default();
+    if matches!(job.operation, Some(Operation::ResetOperation(_))) {
+        replaced = ReplacedRuns::find(
+            &job.namespace,
+            &job.visibility_query,
+            async |list| session.call(&list).await.ok(),
+            async |describe| session.call(&describe).await.ok(),
+        )
+        .await;
+    }
+    let count = count.unsigned_abs().saturating_sub(replaced.count);
     let plural = if count == 1 { "" } else { "s" };
     let archived = match job.operation {
         Some(Operation::DeletionOperation(_)) => count_archived(session, job).await?,
         _ => None,
     };
     let archived = archived.map(|count| format!(", and {count} from the archive,"));
-    Ok(format!("{count} {kind}{plural}{}", archived.unwrap_or_default()))
+    let spared = (replaced.count > 0)
+        .then(|| format!(", but not {} that later runs have replaced,", replaced.count));
+    let others = archived.or(spared).unwrap_or_default();
+    Ok(format!("{}{count} {kind}{plural}{others}", replaced.qualifier()))
 }
 
 /// The number of archived runs that match, in words. None if the namespace has no archive.

@@ -6,6 +6,7 @@ use everspan_execution::{standalone::StandaloneKind, state::priority};
 use everspan_meta::{BatchJob, BatchName, BatchOrder, BatchState, Namespace};
 use everspan_proto::{
     batch::BatchOperationInfo,
+    common::Execution,
     enums::{BatchOperationState, BatchOperationType, ExecutionType},
     workflowservice::{self as api, start_batch_operation_request::Operation},
 };
@@ -214,6 +215,23 @@ impl Frontend {
             query: job.order.request.visibility_query.clone(),
             executions: batch::named(&job.order.request),
         })
+    }
+
+    /// The first failures of a job. The API has no field for them.
+    pub(crate) fn batch_failures(
+        &self,
+        namespace: &str,
+        job_id: &str,
+    ) -> Option<Vec<(Execution, String)>> {
+        let name =
+            BatchName { namespace: self.namespace(namespace).ok()?.id, job_id: job_id.to_owned() };
+        let job = self.meta().snapshot().batches.get(&name)?.clone();
+        let r#type = batch::execution_type(&job.order.request) as i32;
+        let failures = job.failures.iter().cloned().map(|failure| {
+            let (business_id, run_id) = (failure.target.workflow_id, failure.target.run_id);
+            (Execution { r#type, business_id, run_id }, failure.reason)
+        });
+        Some(failures.collect())
     }
 
     pub(crate) async fn list_batch_operations(

@@ -13,7 +13,7 @@ use crate::{
     namespace::{AttributeTypes, Namespace},
     queue_config::QueueName,
     state::{
-        batch::{BatchName, BatchOrder, BatchProgress},
+        batch::{BatchFailure, BatchName, BatchOrder, BatchProgress},
         deployment::{DeploymentName, DeploymentOrder},
         endpoint::EndpointSpec,
     },
@@ -219,7 +219,7 @@ impl MetaHandle {
         self.change(change).await
     }
 
-    /// Records the progress of a batch operation. Other nodes see it a little later than this one.
+    /// Records the progress and the first failures of a batch operation. Other nodes see them a little later.
     ///
     /// # Errors
     /// See [`crate::Meta::record_batch_progress`].
@@ -228,8 +228,15 @@ impl MetaHandle {
         name: &BatchName,
         id: Uuid,
         progress: BatchProgress,
+        failures: &[BatchFailure],
     ) -> Result<()> {
-        self.decide(Change::RecordBatchProgress(name.clone(), id, progress)).await.map(drop)
+        let change = if failures.is_empty() || self.protocol() < everspan_types::wire::REQUEST_INDEX
+        {
+            Change::RecordBatchProgress(name.clone(), id, progress)
+        } else {
+            Change::RecordBatchFailures(name.clone(), id, Box::new(progress), failures.to_vec())
+        };
+        self.decide(change).await.map(drop)
     }
 
     /// Stops a batch operation.

@@ -51,7 +51,9 @@ pub fn rows_as_of_a_cut(
 
 /// The job's name in the key of a row that says how far a batch operation is.
 fn job_of_progress(key: &[u8]) -> Option<&[u8]> {
-    key.strip_prefix(&[PROGRESS]).or_else(|| super::batch_seen::job_in(key))
+    key.strip_prefix(&[PROGRESS])
+        .or_else(|| key.strip_prefix(super::batch_failures::FAILURES))
+        .or_else(|| super::batch_seen::job_in(key))
 }
 
 /// True if backups include a row.

@@ -86,6 +86,13 @@ pub struct BatchTarget {
     pub run_id: String,
 }
 
+/// An execution for which a job failed for good.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BatchFailure {
+    pub target: BatchTarget,
+    pub reason: String,
+}
+
 /// The progress of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchProgress {
@@ -113,6 +120,8 @@ pub struct BatchJob {
     pub progress: Arc<BatchProgress>,
     /// The authenticated caller that started the job. It has a row of its own.
     pub creator: Option<Arc<Principal>>,
+    /// Its first failures.
+    pub failures: Arc<[BatchFailure]>,
     /// See [`Self::seen_workflows`]. By the number of their row.
     pub(super) seen: SharedMap<u32, Vec<u64>>,
 }
@@ -120,7 +129,7 @@ pub struct BatchJob {
 impl BatchJob {
     fn new(order: BatchOrder) -> Self {
         let (order, seen) = (Arc::new(order), SharedMap::default());
-        Self { order, progress: Arc::default(), creator: None, seen }
+        Self { order, progress: Arc::default(), creator: None, failures: Arc::default(), seen }
     }
 
     /// True if the job is running.
@@ -324,6 +333,7 @@ impl Meta {
 
     fn forget_batch(&mut self, name: &BatchName, batch: &mut Batch) {
         self.forget_batch_seen(name, batch);
+        self.forget_batch_failures(name, batch);
         if self.snapshot.batches.remove(name).is_some_and(|job| job.creator.is_some()) {
             batch.delete(creator_row(name));
         }

@@ -131,6 +131,9 @@ impl Meta {
                 self.load_erasures(decode(VERSION, value)?);
             }
             _ if key.starts_with(super::batch::CREATOR) => self.load_batch_creator(value)?,
+            _ if key.starts_with(super::batch_failures::FAILURES) => {
+                self.load_batch_failures(value)?;
+            }
             _ if key.starts_with(super::batch_seen::SEEN) => self.load_batch_seen(value)?,
             _ => return Err(bad()),
         }

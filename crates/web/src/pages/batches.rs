@@ -9,9 +9,10 @@ use everspan_proto::{
         BatchOperationTermination,
     },
     common::{ResetOptions, reset_options::Target},
-    enums::{BatchOperationState as State, BatchOperationType as Kind},
+    enums::{BatchOperationState as State, BatchOperationType as Kind, ExecutionType},
     workflowservice::{self as api, start_batch_operation_request::Operation},
 };
+use everspan_rpcs::batch::ReplacedRuns;
 use everspan_types::Time;
 use maud::{Markup, html};
 
@@ -27,7 +28,7 @@ use crate::{
     frame::{Frame, Parts, Place, Screen},
     listing::{ExecutionKind, KINDS},
     live::{self, View},
-    paths::{Address, ROOT},
+    paths::{self, Address, ROOT},
     pieces::{
         form::{self, Field, FormFields},
         mark::{Mark, Tone},
@@ -183,12 +184,24 @@ async fn question(
     let matches = StateChoice::All.count(&counts);
     let count = if bulk.changes_closed() { matches } else { StateChoice::Running.count(&counts) };
     let (closed, failed) = (matches - count, StateChoice::Failed.count(&counts));
-    let number = text::number(count);
+    let mut replaced = ReplacedRuns::default();
+    if bulk == Bulk::Reset {
+        replaced = ReplacedRuns::find(
+            namespace,
+            &params.query,
+            async |list| visit.call(&list).await.ok(),
+            async |describe| visit.call(&describe).await.ok(),
+        )
+        .await;
+    }
+    let count = count.saturating_sub(replaced.count);
+    let number = format!("{}{}", replaced.qualifier(), text::number(count));
     let many = if count == 1 { kind.one().to_owned() } else { kind.name().to_lowercase() };
     let back = Address::within(namespace, &[kind.segment()]).with("query", &params.query).get();
     if count == 0 {
         let title = format!("There is nothing to {}", bulk.name().to_lowercase());
         let why = match closed {
+            _ if replaced.count > 0 => "Later runs have replaced all that match.".to_owned(),
             0 => format!("No {} matches.", kind.one()),
             _ => format!("Every {} that matches has closed.", kind.one()),
         };
@@ -211,9 +224,12 @@ async fn question(
                     @else { " more have closed, and stay as they are." }
                 }
             }
+            @if replaced.count > 0 {
+                p.soft { "Later runs have replaced " (text::number(replaced.count)) " more." }
+            }
             @if bulk == Bulk::Reset && failed > 0 {
                 p.wait {
-                    (text::number(failed)) " of them failed, and this reset keeps the failure of a step. "
+                    (text::number(failed)) " of the matches failed, and this reset keeps the failure of a step. "
                     a href=(failures::address(namespace, &params.query).get()) { "Retry from the failed step" }
                     " instead."
                 }
@@ -498,6 +514,7 @@ impl BatchJob {
         let start = time::read(job.start_time.as_ref()).unwrap_or(visit.now);
         let tone = if failed > 0 { Tone::Fail } else { Tone::Soft };
         let matches = Address::within(&self.namespace, &["workflows"]).with("query", &job.query);
+        let failures = visit.batch_failures(&self.namespace, &self.job);
         html! {
             div #job {
                 div.head {
@@ -525,6 +542,23 @@ impl BatchJob {
                         dt { "Reason" } dd { (job.reason) }
                         @if !job.query.is_empty() {
                             dt { "Filter" } dd { a.link href=(matches.get()) { code { (job.query) } } }
+                        }
+                    }
+                }
+                @if !failures.is_empty() {
+                    section #failures {
+                        h2 {
+                            @if failed.unsigned_abs() > failures.len() as u64 { "The first failures" }
+                            @else { "Failures" }
+                        }
+                        @for (run, reason) in &failures {
+                            @let id = &run.business_id;
+                            p {
+                                @if run.r#type() == ExecutionType::Workflow {
+                                    a.link href=(paths::run(&self.namespace, id, &run.run_id, "")) { (text::id(id)) }
+                                } @else { (text::id(id)) }
+                                ": " (reason)
+                            }
                         }
                     }
                 }

@@ -1,0 +1,55 @@
+//! Why a batch job failed for its first executions. Since [`everspan_types::wire::REQUEST_INDEX`].
+
+use everspan_storage::Batch;
+use everspan_types::{EnvelopeError, Result, decode, encode};
+use uuid::Uuid;
+
+use super::{
+    Meta, VERSION,
+    batch::{BatchFailure, BatchName, BatchProgress},
+};
+
+/// First bytes of the keys. The job's name follows.
+pub(super) const FAILURES: &[u8] = b"zf";
+
+fn row(name: &BatchName) -> Vec<u8> {
+    [FAILURES, name.namespace.0.as_bytes(), name.job_id.as_bytes()].concat()
+}
+
+impl Meta {
+    /// Loads a row. That of the job's order comes first.
+    pub(super) fn load_batch_failures(&mut self, value: &[u8]) -> Result<(), EnvelopeError> {
+        let (name, failures): (BatchName, Vec<BatchFailure>) = decode(VERSION, value)?;
+        if let Some(job) = self.snapshot.batches.get_mut(&name) {
+            job.failures = failures.into();
+        }
+        Ok(())
+    }
+
+    /// Records the progress of a job together with its first failures.
+    ///
+    /// # Errors
+    /// Like [`Meta::record_batch_progress`].
+    pub fn record_batch_failures(
+        &mut self,
+        name: &BatchName,
+        id: Uuid,
+        progress: BatchProgress,
+        failures: Vec<BatchFailure>,
+    ) -> Result<Batch> {
+        let mut batch = self.record_batch_progress(name, id, progress)?;
+        if let Some(job) = self.snapshot.batches.get_mut(name)
+            && job.failures.len() < failures.len()
+        {
+            batch.put(row(name), encode(VERSION, &(name, &failures)));
+            job.failures = failures.into();
+        }
+        Ok(batch)
+    }
+
+    pub(super) fn forget_batch_failures(&self, name: &BatchName, batch: &mut Batch) {
+        if self.snapshot.batches.get(name).is_some_and(|job| !job.failures.is_empty()) {
+            batch.delete(row(name));
+        }
+    }
+}
