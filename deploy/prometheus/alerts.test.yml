@@ -213,3 +213,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: east, namespace: shop}
             exp_annotations: {summary: Runs of shop have waited 32m 0s for the archive}
+
+  - name: the manual's query for autoscalers, through a failover and a count that lacks shards
+    interval: 10s
+    input_series:
+      - {series: 'everspan_task_backlog{instance="a", namespace="shop", queue="mail"}', values: 7 7 stale}
+      - {series: 'everspan_uncounted_shards{instance="a", list="backlog"}', values: 0 0 stale}
+      - {series: 'everspan_uncounted_shards{instance="b", list="backlog"}', values: _ _ _ 2 0}
+    promql_expr_test:
+      - expr: &backlog >-
+          last_over_time((sum(everspan_task_backlog{namespace="shop", queue="mail"})
+          or sum(everspan_uncounted_shards{list="backlog"}) == 0)[5m:5s])
+        eval_time: 25s
+        exp_samples: [{labels: '{}', value: 7}]
+      - {expr: *backlog, eval_time: 35s, exp_samples: [{labels: '{}', value: 7}]}
+      - {expr: *backlog, eval_time: 1m, exp_samples: [{labels: '{}', value: 0}]}
