@@ -277,7 +277,13 @@ pub enum Body {
         is_after_loss: bool,
     },
     /// The sender asks for a [`Body::Lineage`]. Each of its ancestors adds itself, and passes this on.
-    TraceLineage { parent_workflow_id: String, ancestors: Vec<u64>, first_run_id: String },
+    TraceLineage {
+        parent_workflow_id: String,
+        ancestors: Vec<u64>,
+        first_run_id: String,
+        /// The ancestor's run. If it is gone, a later run of its chain answers.
+        asked: RunId,
+    },
 }
 
 /// The sender of a message that needs no event.
@@ -501,9 +507,9 @@ impl Message {
                 Some(self.answer(Body::Missing { has_started: true }))
             }
             Body::WatchScheduled { .. } => Some(self.not_started()),
-            Body::TraceLineage { ref parent_workflow_id, ref ancestors, ref first_run_id }
-                if !ancestors.is_empty() =>
-            {
+            Body::TraceLineage {
+                ref parent_workflow_id, ref ancestors, ref first_run_id, ..
+            } if !ancestors.is_empty() => {
                 let (ancestors, first_run_id) = (ancestors.clone(), first_run_id.clone());
                 let mut answer = self.answer(Body::Lineage { ancestors, first_run_id });
                 answer.sender.workflow_id.clone_from(parent_workflow_id);

@@ -537,6 +537,7 @@ fn golden_rosters() {
         Body::TraceLineage {
             parent_workflow_id: "parent".into(),
             ancestors: vec![7],
+            asked: permit(1).run_id,
             first_run_id: "first".into(),
         },
     ]);

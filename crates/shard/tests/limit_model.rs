@@ -102,25 +102,29 @@ impl Model {
             .flat_map(|kind| [(Some(kind), true), (Some(kind), false)])
             .chain([(None, true)])
             .collect();
-        let mut all = ConcurrencyLimits::new(NAMESPACE);
-        for number in 1..=2 + model.below(5) as u64 {
+        for _ in 0..2 + model.below(5) {
             let (kind, is_by_key) = scopes.swap_remove(model.below(scopes.len()));
             let places = 1 + model.below(PLACES_MAX);
             model.limits.push(Limit { kind, is_by_key, places });
+        }
+        model.server = Family::new(model.known_limits(ConcurrencyState::Active));
+        model
+    }
+
+    fn known_limits(&self, state: ConcurrencyState) -> KnownLimits {
+        let revision = 1 + u64::from(state == ConcurrencyState::Active);
+        let mut all = ConcurrencyLimits { revision, ..ConcurrencyLimits::new(NAMESPACE) };
+        for (number, &Limit { kind, is_by_key, places }) in (1..).zip(&self.limits) {
             let scope = match kind {
                 Some(ACTIVITY) => ConcurrencyScope::of(Some("q".into()), None, None, is_by_key),
                 _ => ConcurrencyScope::of(None, kind.map(String::from), None, is_by_key),
             };
             let limit =
                 ConcurrencyLimit::new(number, scope.unwrap(), Places::AtMost(places as u32));
-            all.limits.insert(
-                number,
-                Arc::new(ConcurrencyLimit { state: ConcurrencyState::Active, ..limit }),
-            );
+            all.limits.insert(number, Arc::new(ConcurrencyLimit { state, revision, ..limit }));
             all.last_number = number;
         }
-        model.server = Family::new(KnownLimits::Some(Arc::new(all)));
-        model
+        KnownLimits::Some(Arc::new(all))
     }
 
     fn below(&mut self, bound: usize) -> usize {
@@ -230,6 +234,12 @@ impl Model {
         }
     }
 
+    fn continue_as_new(&mut self, id: usize) {
+        let attributes =
+            Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(Default::default());
+        self.close_run(id, command(CommandType::ContinueAsNewWorkflowExecution, attributes));
+    }
+
     fn end(&mut self, id: usize) {
         self.work[id].stage = Stage::Ended;
         let Some((run, task_token)) = self.work[id].attempt.take() else {
@@ -258,12 +268,7 @@ impl Model {
                 self.server.work(&id.to_string(), commands);
             }
             (8, Some(id)) if self.work[id].kind != ACTIVITY => {
-                let attributes =
-                    Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(Default::default());
-                self.close_run(
-                    id,
-                    command(CommandType::ContinueAsNewWorkflowExecution, attributes),
-                );
+                self.continue_as_new(id);
             }
             (_, Some(id)) => self.end(id),
         }
@@ -468,5 +473,45 @@ fn a_backlog_delays_neither_another_key_nor_a_higher_priority() {
             "{ahead:?} under {:?}",
             model.limits
         );
+    }
+}
+
+#[test]
+fn descendants_borrow_under_new_limits_after_closed_runs_are_gone() {
+    for mut model in seeds().step_by(2).map(Model::new) {
+        let limits = std::mem::take(&mut model.limits);
+        model.server = Family::new(KnownLimits::None);
+        model.start_workflow(TYPES[0], "a", 3);
+        model.rest();
+        let parent = model.below(3);
+        for id in 0..=parent {
+            model.throttled = (id == parent).then_some("a");
+            let count = if id == parent { 4 } else { 1 };
+            let commands = (0..count).map(|_| model.command(id, TYPES[0], "a", 3)).collect();
+            model.server.work(&id.to_string(), commands);
+            model.rest();
+        }
+        let ends = model.below(2) == 0;
+        for id in 0..=parent {
+            if ends && id > 0 {
+                model.end(id);
+            } else {
+                model.continue_as_new(id);
+                model.rest();
+                model.server.work(&id.to_string(), Vec::new());
+            }
+            model.rest();
+        }
+        model.server.runs.retain(|run| run.state().is_running());
+        (model.limits, model.throttled) = (limits, None);
+        for state in [ConcurrencyState::Counting, ConcurrencyState::Active] {
+            model.server.set_limits(model.known_limits(state));
+        }
+        model.rest();
+        while let Some(id) = model.at(Stage::Running).pop().filter(|id| *id > parent) {
+            model.end(id);
+            model.rest();
+        }
+        assert!(model.at(Stage::Waiting).is_empty());
     }
 }

@@ -107,6 +107,12 @@ impl Family {
         family
     }
 
+    /// Replaces the limits, and lets the runs and the gates follow.
+    pub(crate) fn set_limits(&mut self, limits: KnownLimits) {
+        *self.limits.0.lock() = limits;
+        self.settle();
+    }
+
     fn speaking(self, protocol: u8) -> Self {
         Self { shard: self.shard.with_protocol(move || protocol), ..self }
     }
@@ -183,6 +189,7 @@ impl Family {
                 };
                 match self.runs.iter_mut().rfind(is_receiver) {
                     Some(run) => run.receive(&mut self.shard, self.now, &message),
+                    None if !message.is_start() => Ok(self.shard.receive_without_run(&message)),
                     None => self.shard.start_child(self.now, new_run, &message),
                 }
             }

@@ -19,15 +19,12 @@ impl State {
         fingerprint(self.info.first_run_id.0.as_bytes())
     }
 
-    /// The questions for the ancestors, if this child may lack some. A run forgets them when it closes, and only a parent
+    /// A child's questions for its ancestors. A run forgets them when it closes, and only a parent
     /// that still waits for it tells it of a later limit.
     #[must_use]
     pub fn lineage_questions(&self) -> Vec<Message> {
-        let (info, is_imported) = (&self.info, self.import.is_some());
-        let may_lack = is_imported
-            || self.permits.get(&WORKFLOW).is_none_or(|own| own.standing.ancestors.is_empty());
-        let Some(parent) = self.parent_in_namespace().filter(|_| may_lack && self.is_running())
-        else {
+        let info = &self.info;
+        let Some(parent) = self.parent_in_namespace().filter(|_| self.is_running()) else {
             return Vec::new();
         };
         let question = |workflow_id: &str, run_id: RunId| Message {
@@ -39,11 +36,11 @@ impl State {
                 parent_workflow_id: parent.workflow_id.clone(),
                 ancestors: Vec::new(),
                 first_run_id: info.first_run_id.to_string(),
+                asked: run_id,
             },
         };
-        // An import may have left the closed runs in between behind.
-        let root =
-            info.root.as_ref().filter(|root| is_imported && root.workflow_id != parent.workflow_id);
+        // The workflows in between may be gone.
+        let root = info.root.as_ref().filter(|root| root.workflow_id != parent.workflow_id);
         let to_root = root
             .and_then(|root| Some(question(&root.workflow_id, RunId(root.run_id.parse().ok()?))));
         [question(&parent.workflow_id, parent.run_id)].into_iter().chain(to_root).collect()
@@ -52,24 +49,34 @@ impl State {
     /// Adds this run to a [`Body::TraceLineage`]. Returns the question to its parent, or else the answer.
     #[must_use]
     pub fn trace_lineage(&self, mut question: Message) -> Option<Message> {
-        // Only an imported run answers for an earlier one, which may have stayed behind or got another ID.
-        let stands_in = self.import.is_some() && self.info.first_run_id != self.info.run_id;
-        if question.run_id.is_none() && !stands_in {
+        let Body::TraceLineage { ancestors, asked, .. } = &mut question.body else { return None };
+        if question.run_id.is_none() && !self.may_follow(*asked) {
             return question.not_found();
         }
-        let Body::TraceLineage { ancestors, .. } = &mut question.body else { return None };
         // Adoptions after resets can make a circle of parents.
         let is_new = !ancestors.contains(&self.chain());
         ancestors.extend(is_new.then(|| self.chain()));
         let has_room = is_new && ancestors.len() < ANCESTORS_MAX;
         match self.parent_in_namespace().filter(|_| has_room) {
-            Some(next) => Some(Message {
-                workflow_id: next.workflow_id.clone(),
-                run_id: Some(next.run_id),
-                ..question
-            }),
+            Some(next) => {
+                *asked = next.run_id;
+                Some(Message {
+                    workflow_id: next.workflow_id.clone(),
+                    run_id: Some(next.run_id),
+                    ..question
+                })
+            }
             None => question.not_found(),
         }
+    }
+
+    /// False if this run's chain began after another run of its workflow ID.
+    fn may_follow(&self, earlier: RunId) -> bool {
+        let first = self.info.first_run_id;
+        let time = |run: RunId| run.0.get_timestamp().map(|time| time.to_unix());
+        // An import may have given new IDs, and those of another server may have no time.
+        let times = time(first).zip(time(earlier)).filter(|_| self.import.is_none());
+        first != self.info.run_id && times.is_none_or(|(first, earlier)| first <= earlier)
     }
 
     /// Places do not cross namespaces.
@@ -81,13 +88,15 @@ impl State {
     pub fn set_ancestors(&mut self, ancestors: &[u64], now: Time) {
         let mut own = self.permits.get(&WORKFLOW).cloned().unwrap_or_default();
         let standing = &mut own.standing;
-        // An imported run gets several answers, each with some of them.
-        let kept = standing
-            .ancestors
-            .iter()
-            .filter(|known| self.import.is_some() && !ancestors.contains(known));
-        let all = ancestors.iter().chain(kept).copied().take(ANCESTORS_MAX).collect();
-        (standing.ancestors, standing.cohort) = (all, None);
+        // A run gets several answers in any order, each with some of them.
+        if ancestors.len() >= standing.ancestors.len()
+            || ancestors.iter().any(|new| !standing.ancestors.contains(new))
+        {
+            let kept = standing.ancestors.iter().filter(|known| !ancestors.contains(known));
+            standing.ancestors =
+                ancestors.iter().chain(kept).copied().take(ANCESTORS_MAX).collect();
+        }
+        standing.cohort = None;
         // Siblings now race for the loan.
         standing.contested_until = standing.contested_until.map(|_| now + CONTEST);
         self.permits.insert(WORKFLOW, own);
