@@ -98,6 +98,25 @@ pub enum GateCall {
     ReleasePart(PlacePart),
     /// Replaces requests and most claims since [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Declare(Box<Declaration>),
+    /// Do the first stop, and pass the rest on. Sent since the same protocol.
+    Relay(Box<ReleaseRelay>),
+}
+
+/// Releases places at several gates in the order of acquisition. It travels behind the messages of the waiter that gets
+/// the first place. So that waiter is in line at the next gate before the place there is free.
+///
+/// It must not overtake the owner's earlier messages. So the owner releases a [`PlacePart`] at each later gate, and a
+/// gate that lacks the part sends the relay through the owner.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseRelay {
+    pub workflow_id: String,
+    pub run_id: RunId,
+    /// The gates that are left, each with the number of the permit to release, if any.
+    pub stops: Vec<(GateId, Option<u64>)>,
+    /// The workflow ID of the latest waiter that got one of the places.
+    pub recipient: Option<String>,
+    /// True if it reaches the first stop behind all messages of the owner.
+    pub is_from_owner: bool,
 }
 
 /// A run's statement of what one of its permits is for, and of what it wants from the gate now.

@@ -18,7 +18,7 @@ use everspan_types::{EnvelopeError, NamespaceId, RunId, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    gate::{GateCall, GateId, PermitId, PlacePart},
+    gate::{GateCall, GateId, PermitId, PlacePart, ReleaseRelay},
     proto_serde,
     state::{Parent, Root, versioning::InheritedVersion},
 };
@@ -284,6 +284,9 @@ pub enum Body {
         /// The ancestor's run. If it is gone, a later run of its chain answers.
         asked: RunId,
     },
+    /// The receiver's shard sends this to its first stop, whether the run exists or not. Sent since
+    /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
+    Relay(Box<ReleaseRelay>),
 }
 
 /// The sender of a message that needs no event.
@@ -303,6 +306,7 @@ impl Message {
         let run_id = match &call {
             GateCall::Request(request) => request.owner.permit.run_id,
             GateCall::Declare(declared) => declared.request.owner.permit.run_id,
+            GateCall::Relay(relay) => relay.run_id,
             GateCall::Claim { owner, .. } => owner.permit.run_id,
             GateCall::Release(permit) | GateCall::ReleasePart(PlacePart { permit, .. }) => {
                 permit.run_id
@@ -332,6 +336,23 @@ impl Message {
             sender: plain_sender(namespace, gate.address(), permit.run_id),
             body: Body::Grant { gate, number: permit.number },
         }
+    }
+
+    /// Builds a gate's message that passes a relay on. None after the last stop.
+    #[must_use]
+    pub fn relay(namespace: NamespaceId, from: &GateId, relay: Box<ReleaseRelay>) -> Option<Self> {
+        let next = relay.stops.first()?.0.clone();
+        let owner = relay.is_from_owner.then_some(&relay.workflow_id);
+        Some(match owner.or(relay.recipient.as_ref()).cloned() {
+            Some(workflow_id) => Self {
+                namespace,
+                workflow_id,
+                run_id: None,
+                sender: plain_sender(namespace, from.address(), relay.run_id),
+                body: Body::Relay(relay),
+            },
+            None => Self::to_gate(namespace, &from.address(), next, GateCall::Relay(relay)),
+        })
     }
 
     /// Builds a shard's message that has one of its runs review its permits.
@@ -394,6 +415,7 @@ impl Message {
             Body::Ticket { .. } => "Ticket",
             Body::CheckPermit { .. } => "CheckPermit",
             Body::TraceLineage { .. } => "TraceLineage",
+            Body::Relay(_) => "Relay",
         }
     }
 
@@ -519,6 +541,10 @@ impl Message {
             | Body::CheckPermit { ref gate, number, is_after_loss: true } => {
                 let release = GateCall::Release(PermitId { run_id: self.run_id?, number });
                 Some(Self::to_gate(self.namespace, &self.workflow_id, gate.clone(), release))
+            }
+            Body::Relay(ref relay) => {
+                let (gate, call) = (relay.stops.first()?.0.clone(), GateCall::Relay(relay.clone()));
+                Some(Self::to_gate(self.namespace, &self.workflow_id, gate, call))
             }
             Body::PassPlace { ref gate, part, .. } => {
                 let release = GateCall::ReleasePart(part);

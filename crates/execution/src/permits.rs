@@ -13,6 +13,7 @@ mod order;
 mod orphans;
 mod plan;
 mod provisional;
+mod relay;
 
 use std::collections::{BTreeSet, HashSet};
 

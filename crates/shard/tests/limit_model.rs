@@ -31,6 +31,8 @@ use crate::{
 const ACTIVITY: &str = "activity";
 const TYPES: [&str; 2] = ["Order", "Sync"];
 const KEYS: [&str; 3] = ["a", "b", "c"];
+/// A key with eight times the weight of the others.
+const HEAVY: &str = "heavy";
 const PLACES_MAX: usize = 3;
 /// No timeout of the program is this near.
 const HORIZON: Duration = Duration::from_secs(60);
@@ -111,6 +113,15 @@ impl Model {
         model
     }
 
+    /// Has a limit on all work of the first type, and any others.
+    fn with_whole_limit(seed: u64, places: usize) -> Self {
+        let mut model = Self::new(seed);
+        model.limits.retain(|limit| limit.is_by_key);
+        model.limits.push(Limit { kind: Some(TYPES[0]), is_by_key: false, places });
+        model.server = Family::new(model.known_limits(ConcurrencyState::Active));
+        model
+    }
+
     fn known_limits(&self, state: ConcurrencyState) -> KnownLimits {
         let revision = 1 + u64::from(state == ConcurrencyState::Active);
         let mut all = ConcurrencyLimits { revision, ..ConcurrencyLimits::new(NAMESPACE) };
@@ -176,8 +187,11 @@ impl Model {
             attempt: None,
             passed: 0,
         });
-        let priority =
-            Priority { priority_key: priority, fairness_key: key.into(), ..Default::default() };
+        let priority = Priority {
+            priority_key: priority,
+            fairness_key: key.into(),
+            fairness_weight: if key == HEAVY { 8.0 } else { 1.0 },
+        };
         ((self.work.len() - 1).to_string(), Some(priority))
     }
 
@@ -513,5 +527,41 @@ fn descendants_borrow_under_new_limits_after_closed_runs_are_gone() {
             model.rest();
         }
         assert!(model.at(Stage::Waiting).is_empty());
+    }
+}
+
+#[test]
+fn only_its_own_limit_lets_a_lower_priority_pass_a_key() {
+    for seed in seeds().step_by(2) {
+        let mut model = Model::with_whole_limit(seed, 1 + seed as usize % PLACES_MAX);
+        for _ in 0..18 {
+            let (key, priority) = model.pick(&[("a", 1), ("b", 3), ("c", 5)]);
+            model.start_workflow(TYPES[0], key, priority);
+            model.rest();
+        }
+        while let Some(started) = model.end_any() {
+            for id in model.at(Stage::Waiting) {
+                let is_passed =
+                    started.iter().any(|n| model.work[*n].priority > model.work[id].priority);
+                let is_at_limit = model
+                    .gates(id)
+                    .iter()
+                    .any(|(limit, running, _)| limit.is_by_key && running.len() >= limit.places);
+                assert!(is_at_limit || !is_passed, "{started:?} pass {id}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_key_at_its_own_limit_keeps_its_weight() {
+    for mut model in seeds().step_by(5).map(|seed| Model::with_whole_limit(seed, 1)) {
+        for key in [HEAVY; 22].into_iter().chain(["a", "b"].repeat(5)) {
+            model.start_workflow(TYPES[0], key, 3);
+            model.rest();
+        }
+        let started: Vec<usize> = (0..20).flat_map(|_| model.end_any().unwrap()).collect();
+        let heavy = started.iter().filter(|id| model.work[**id].key == HEAVY).count();
+        assert!((15..=17).contains(&heavy), "{started:?}");
     }
 }

@@ -310,6 +310,7 @@ impl<'a> PermitPlan<'a> {
     }
 
     fn release_all(&mut self) {
+        self.release_by_relay();
         self.release(|_| true);
         (self.next.standing.phase, self.next.standing.misses) = (PermitPhase::Steady, 0);
     }

@@ -73,6 +73,14 @@ impl Gates {
                 GateCall::Release(permit) => {
                     assert!(self.members.remove(&(gate, permit)).is_some(), "released once");
                 }
+                GateCall::Relay(relay) => {
+                    for (stop, number) in relay.stops {
+                        let Some(number) = number else { continue };
+                        let member = (stop, PermitId { run_id: relay.run_id, number });
+                        assert_eq!(parts.remove(&member).is_some(), member.0 != gate);
+                        assert_eq!(self.members.remove(&member), Some(true));
+                    }
+                }
                 GateCall::ReleasePart(part) => {
                     *parts.entry((gate, part.permit)).or_insert(0) += part.size;
                 }

@@ -202,7 +202,7 @@ impl Run {
                 }
                 Ok(out)
             }
-            Body::PassPlace { .. } => Ok(shard.receive_without_run(message)),
+            Body::PassPlace { .. } | Body::Relay(_) => Ok(shard.receive_without_run(message)),
             Body::ReviewPermits | Body::SharePlaces { .. } => Ok(Outcome::default()),
             _ => return None,
         })

@@ -295,6 +295,11 @@ impl<D: Driver> Replica<D> {
         sequence: u64,
         message: Message,
     ) {
+        if matches!(message.body, Body::Relay(_)) {
+            // An unreadable run must not keep the places of another.
+            let outcome = self.shard.receive_without_run(&message);
+            return self.taken(at, from, sequence, Some(outcome));
+        }
         if from != PARKING && self.shard.is_behind_parked(&message) {
             if !self.park(at, from) {
                 self.not_now(from, Error::internal("too many messages are set aside"));

@@ -40,7 +40,7 @@ impl<D: Driver> Replica<D> {
                 declared.intent == PermitIntent::Hold && at.driver.has(ReplicaBug::IgnoreClaims)
             }
             GateCall::Claim { .. } => at.driver.has(ReplicaBug::IgnoreClaims),
-            GateCall::Release(_) | GateCall::ReleasePart(_) => {
+            GateCall::Release(_) | GateCall::ReleasePart(_) | GateCall::Relay(_) => {
                 at.driver.has(ReplicaBug::IgnoreReleases)
             }
         };

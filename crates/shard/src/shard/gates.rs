@@ -141,8 +141,12 @@ impl Gates {
 
     /// Call this when the node's copy of the concurrency limits has changed.
     pub(crate) fn on_concurrency_changed(&mut self) {
-        self.has_work =
-            !self.sums.is_empty() || !self.marks.is_empty() || !self.concurrency.all().is_empty();
+        self.has_work = !self.sums.is_empty() || !self.marks.is_empty() || self.knows_limits();
+    }
+
+    /// True if any namespace has or had a limit.
+    pub(crate) fn knows_limits(&self) -> bool {
+        !self.concurrency.all().is_empty()
     }
 
     /// True until the shard has done what the last change of concurrency limits needs.
@@ -320,7 +324,7 @@ impl Shard {
         swept: Option<u64>,
         out: &mut Outcome,
     ) {
-        let GateResult { keys, old, new, batch, granted } = result;
+        let GateResult { keys, old, new, batch, relay, granted } = result;
         out.batch.merge(batch);
         self.gates.change_sums(keys.limit(), &mut out.batch, |sums| {
             sums.replace(&old, &new);
@@ -330,6 +334,11 @@ impl Shard {
             metrics::waited_for_place(now.since(waiter.since));
             let (owner, gate) = (&waiter.owner, keys.gate.clone());
             self.post(&Message::grant(keys.namespace, &owner.workflow_id, gate, owner.permit), out);
+        }
+        if let Some(next) =
+            relay.and_then(|relay| Message::relay(keys.namespace, &keys.gate, relay))
+        {
+            self.post(&next, out);
         }
     }
 

@@ -60,7 +60,10 @@ impl Shard {
     /// Handles [`Letter::CheckWaits`] and [`Letter::Unreadable`].
     pub(super) fn take_report_of_loss(&mut self, from: ShardId, letter: &Letter) -> Outcome {
         let mut out = Outcome::default();
-        self.sweep_waits(SweepCause::Loss, &mut out.batch);
+        // A lost relay leaves places taken at the gates of any shard.
+        let concerns_all = *letter == Letter::Unreadable && self.gates.knows_limits();
+        let cause = if concerns_all { SweepCause::OwnLoss } else { SweepCause::Loss };
+        self.sweep_waits(cause, &mut out.batch);
         if *letter == Letter::Unreadable {
             // It may have been a request, whose sender waits.
             self.send_letter(from, &Letter::CheckWaits, &mut out);

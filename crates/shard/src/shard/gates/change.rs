@@ -10,7 +10,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use everspan_execution::gate::{GateCall, PermitId, PermitOwner, PlacePart, PlaceRequest};
+use everspan_execution::gate::{
+    GateCall, PermitId, PermitOwner, PlacePart, PlaceRequest, ReleaseRelay,
+};
 use everspan_storage::{Batch, Table};
 use everspan_types::{Error, Result, Time, concurrency::Places};
 use serde::{Serialize, de::DeserializeOwned};
@@ -39,6 +41,7 @@ pub(super) struct GateChange<'a> {
     pub(super) head: GateHead,
     written: BTreeMap<Vec<u8>, Option<Bytes>>,
     pub(super) granted: Vec<GateMember>,
+    relay: Option<Box<ReleaseRelay>>,
 }
 
 /// A finished change.
@@ -47,6 +50,8 @@ pub(super) struct GateResult {
     pub(super) old: GateHead,
     pub(super) new: GateHead,
     pub(super) batch: Batch,
+    /// To be sent behind the grants.
+    pub(super) relay: Option<Box<ReleaseRelay>>,
     /// The new holders, as they waited.
     pub(super) granted: Vec<GateMember>,
 }
@@ -64,7 +69,17 @@ impl<'a> GateChange<'a> {
     ) -> Result<Self> {
         let head = gate_head(table, &keys)?;
         let (written, granted) = (BTreeMap::new(), Vec::new());
-        Ok(Self { table, keys, places, now, old: head.clone(), head, written, granted })
+        Ok(Self {
+            table,
+            keys,
+            places,
+            now,
+            old: head.clone(),
+            head,
+            written,
+            granted,
+            relay: None,
+        })
     }
 
     pub(super) fn apply(&mut self, call: &GateCall) -> Result<()> {
@@ -74,6 +89,7 @@ impl<'a> GateChange<'a> {
             GateCall::Claim { owner, replaces } => self.claim(owner, *replaces),
             GateCall::Release(permit) => self.release(*permit),
             GateCall::ReleasePart(part) => self.release_part(*part),
+            GateCall::Relay(relay) => self.take_relay(relay.clone()),
         }
     }
 
@@ -178,6 +194,22 @@ impl<'a> GateChange<'a> {
         Ok(())
     }
 
+    fn take_relay(&mut self, mut relay: Box<ReleaseRelay>) -> Result<()> {
+        let Some(&(_, number)) = relay.stops.first() else { return Ok(()) };
+        let permit = number.map(|number| PermitId { run_id: relay.run_id, number });
+        let may_be_early = match permit.filter(|_| !relay.is_from_owner) {
+            Some(permit) => self.get(&self.keys.of_permit(GateRow::Released, permit))?.is_none(),
+            None => false,
+        };
+        if !may_be_early {
+            relay.stops.remove(0);
+            permit.map_or(Ok(()), |permit| self.release(permit))?;
+        }
+        relay.is_from_owner = may_be_early;
+        self.relay = Some(relay);
+        Ok(())
+    }
+
     /// Grants at most `most` places. Returns true if more are free and wanted.
     pub(super) fn grant_free_places(&mut self, most: usize) -> Result<bool> {
         if self.unblock_cohorts(most)? {
@@ -246,8 +278,11 @@ impl<'a> GateChange<'a> {
             self.written.insert(self.keys.prefix(GateRow::Head), head);
         }
         let ops = self.written.into_iter().map(|(key, value)| (key.into(), value)).collect();
-        let Self { keys, old, head, granted, .. } = self;
-        Ok(GateResult { keys, old, new: head, batch: Batch { ops }, granted })
+        let Self { keys, old, head, granted, mut relay, .. } = self;
+        if let Some((relay, first)) = relay.as_mut().zip(granted.first()) {
+            relay.recipient = Some(first.owner.workflow_id.clone());
+        }
+        Ok(GateResult { keys, old, new: head, batch: Batch { ops }, relay, granted })
     }
 
     /// Grants a free place, or that of `lender`.

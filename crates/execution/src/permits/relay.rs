@@ -1,0 +1,36 @@
+//! Begins a [`ReleaseRelay`], so that a key at its own limit keeps its priority and its weight at the later gates.
+
+use super::plan::PermitPlan;
+use crate::gate::{GateCall, PermitId, PlacePart, ReleaseRelay};
+
+impl PermitPlan<'_> {
+    /// Releases the places if there are several, and none is awaited.
+    pub(super) fn release_by_relay(&mut self) {
+        if !self.declares || self.next.permits.len() < 2 || self.next.waiting().is_some() {
+            return;
+        }
+        let (info, mut held) = (&self.state.info, std::mem::take(&mut self.next.permits));
+        held.sort_by_key(|permit| permit.gate.rank());
+        let mut stops = Vec::new();
+        for (at, permit) in held.iter().enumerate() {
+            stops.push((permit.gate.clone(), Some(permit.number)));
+            if at + 1 < held.len() {
+                // The recipient first asks again for the places that it has yielded.
+                stops.extend(held[..at].iter().map(|earlier| (earlier.gate.clone(), None)));
+            }
+        }
+        for later in &held[1..] {
+            let permit = PermitId { run_id: info.run_id, number: later.number };
+            self.calls
+                .push((later.gate.clone(), GateCall::ReleasePart(PlacePart { permit, size: 1 })));
+        }
+        let relay = ReleaseRelay {
+            workflow_id: info.workflow_id.clone(),
+            run_id: info.run_id,
+            stops,
+            recipient: None,
+            is_from_owner: true,
+        };
+        self.calls.push((held[0].gate.clone(), GateCall::Relay(Box::new(relay))));
+    }
+}
