@@ -125,7 +125,7 @@ pub struct Declaration {
     pub request: PlaceRequest,
     pub intent: PermitIntent,
     /// Equal for permits with the same gates, task queue, side of a ramp, priority, fairness key and ancestors. What
-    /// holds up one of them would hold up the others.
+    /// holds up one of them would hold up the others. See also [`ROUTE_MASK`].
     pub cohort: u64,
     /// The [`fingerprint`] of the first run ID of a workflow's chain. None for an activity.
     pub chain: Option<u64>,
@@ -148,7 +148,12 @@ pub enum PermitIntent {
     Yield,
     /// Return the place, and wait behind the earlier waiters of the cohort.
     Requeue,
+    /// Yield, since no worker has taken the task.
+    Standby,
 }
+
+/// The bits of a cohort that name its *route*: the task queue and the side of a ramp. Stored: never changes.
+pub const ROUTE_MASK: u64 = 0xffff << 48;
 
 /// A short name for a chain of runs or a cohort. Stored: never changes.
 #[must_use]

@@ -287,6 +287,8 @@ pub enum Body {
     /// The receiver's shard sends this to its first stop, whether the run exists or not. Sent since
     /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Relay(Box<ReleaseRelay>),
+    /// Others wait for the receiver's place, and workers have left a task like its own. Sent since the same protocol.
+    Hurry { gate: GateId, number: u64 },
 }
 
 /// The sender of a message that needs no event.
@@ -416,6 +418,7 @@ impl Message {
             Body::CheckPermit { .. } => "CheckPermit",
             Body::TraceLineage { .. } => "TraceLineage",
             Body::Relay(_) => "Relay",
+            Body::Hurry { .. } => "Hurry",
         }
     }
 

@@ -110,7 +110,10 @@ impl Transaction<'_> {
         if is_offered {
             return;
         }
-        (own.admitted_time, own.standing.phase) = (now, PermitPhase::Steady);
+        own.admitted_time = now;
+        if own.standing.phase != PermitPhase::Hurried {
+            own.standing.phase = PermitPhase::Steady;
+        }
         self.offer_task_of(owner);
     }
 

@@ -446,6 +446,7 @@ fn golden_declared_permit_rows() {
         Phase::Confirming { until },
         Phase::Returning { until },
         Phase::Lingering { until },
+        Phase::Hurried,
     ];
     for (owner, phase) in (0..).zip(phases) {
         let gate = GateId { limit: 1, key: "customer".into() };

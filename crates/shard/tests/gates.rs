@@ -504,12 +504,13 @@ fn a_gate_that_contradicts_its_sums_refuses_changes() {
 
 #[test]
 fn golden_rosters() {
-    use PermitIntent::{Hold, Requeue, Wait, Yield};
+    use PermitIntent::{Hold, Requeue, Standby, Wait, Yield};
     let kind = |name| RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name, version: 1 };
     let calls = [
         declared(1, 1, &[], Wait),
         declared(2, 1, &[], Wait),
         declared(1, 1, &[], Yield),
+        declared(1, 1, &[], Standby),
         declared(3, 2, &[], Hold),
         declared(4, 3, &[3], Wait),
         declared(5, 3, &[3], Wait),
@@ -526,7 +527,17 @@ fn golden_rosters() {
         Ok::<_, everspan_types::Error>(read.grants)
     });
 
+    let relay = Box::new(everspan_execution::gate::ReleaseRelay {
+        workflow_id: "order".into(),
+        run_id: permit(1).run_id,
+        stops: vec![(gate("a"), Some(1)), (gate("b"), None)],
+        recipient: Some("next".into()),
+        is_from_owner: true,
+    });
     let bodies = calls.into_iter().map(|call| Body::ToGate { gate: gate("a"), call }).chain([
+        Body::ToGate { gate: gate("a"), call: GateCall::Relay(relay.clone()) },
+        Body::Relay(relay),
+        Body::Hurry { gate: gate("a"), number: 1 },
         Body::Queued { gate: gate("a"), number: 1 },
         Body::Lineage {
             ancestors: vec![everspan_execution::gate::fingerprint(b"chain")],

@@ -33,6 +33,8 @@ const TYPES: [&str; 2] = ["Order", "Sync"];
 const KEYS: [&str; 3] = ["a", "b", "c"];
 /// A key with eight times the weight of the others.
 const HEAVY: &str = "heavy";
+/// A task queue without workers, and the prefix of the keys of its workflows.
+const UNPOLLED: &str = "unpolled";
 const PLACES_MAX: usize = 3;
 /// No timeout of the program is this near.
 const HORIZON: Duration = Duration::from_secs(60);
@@ -201,7 +203,7 @@ impl Model {
         self.server.begin(api::StartWorkflowExecutionRequest {
             workflow_id,
             workflow_type,
-            task_queue: queue("q"),
+            task_queue: queue(if key.starts_with(UNPOLLED) { UNPOLLED } else { "q" }),
             priority,
             ..Default::default()
         });
@@ -313,7 +315,8 @@ impl Model {
     }
 
     fn wants_to_start(&self, id: usize) -> bool {
-        self.work[id].stage == Stage::Waiting && self.throttled != Some(self.work[id].key)
+        let Work { stage, key, .. } = self.work[id];
+        stage == Stage::Waiting && self.throttled != Some(key) && !key.starts_with(UNPOLLED)
     }
 
     fn record_starts(&mut self, run: usize, effects: Vec<Effect>) {
@@ -563,5 +566,19 @@ fn a_key_at_its_own_limit_keeps_its_weight() {
         let started: Vec<usize> = (0..20).flat_map(|_| model.end_any().unwrap()).collect();
         let heavy = started.iter().filter(|id| model.work[**id].key == HEAVY).count();
         assert!((15..=17).contains(&heavy), "{started:?}");
+    }
+}
+
+#[test]
+fn a_queue_without_workers_holds_up_others_once_and_not_for_each_key() {
+    let keys: Vec<&str> = (0..40).map(|n| &*format!("{UNPOLLED} {n}").leak()).collect();
+    for seed in seeds().step_by(5) {
+        let mut model = Model::with_whole_limit(seed, 1 + seed as usize % PLACES_MAX);
+        let deadline = model.server.now + Duration::from_secs(2);
+        keys.iter().for_each(|key| model.start_workflow(TYPES[0], key, 3));
+        model.start_workflow(TYPES[0], "a", 5);
+        while model.started.is_empty() {
+            assert!(model.advance() && model.server.now < deadline);
+        }
     }
 }

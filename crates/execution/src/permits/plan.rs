@@ -10,7 +10,7 @@ use everspan_types::{
 use crate::{
     gate::{
         Declaration, GateCall, GateId, PermitId, PermitIntent, PermitOwner, PlaceRequest,
-        fingerprint,
+        ROUTE_MASK, fingerprint,
     },
     state::{
         State,
@@ -211,7 +211,10 @@ impl<'a> PermitPlan<'a> {
             }
             Permit::number(self.state.info.transitions, self.owner)
         };
-        if !matches!(self.next.standing.phase, PermitPhase::Confirming { .. }) {
+        if !matches!(
+            self.next.standing.phase,
+            PermitPhase::Confirming { .. } | PermitPhase::Hurried
+        ) {
             self.next.standing.phase = PermitPhase::Steady;
         }
         self.add(Permit { gate: gate.clone(), number, request: Some(request) });
@@ -258,7 +261,7 @@ impl<'a> PermitPlan<'a> {
     /// Tells the cohort to the gates that this plan has not told yet.
     fn declare_again(&mut self) {
         let kept = self.next.permits.iter().map(|permit| (permit.clone(), intent_of(permit)));
-        let yielded = self.next.standing.yielded.iter().map(|p| (p.clone(), PermitIntent::Yield));
+        let yielded = self.next.standing.yielded.iter().map(|p| (p.clone(), self.yield_intent()));
         for (permit, intent) in kept.chain(yielded).collect::<Vec<_>>() {
             if self.calls.iter().all(|(gate, _)| *gate != permit.gate) {
                 self.declare(&permit, intent);
@@ -273,8 +276,7 @@ impl<'a> PermitPlan<'a> {
             None => (TaskKind::Workflow, state.queue_of(&state.info.task_queue, false)),
         };
         let Priority { key, fairness_key, .. } = priority(state, self.owner);
-        let mut traits =
-            encode(0, &(gates, &name, key, fairness_key, &self.next.standing.ancestors));
+        let mut traits = encode(0, &name);
         let queue = QueueKey { namespace: state.info.namespace, kind, name };
         if let Some(route) = routing.and_then(|routing| routing.of(&queue))
             && let Some(ramp) = &route.ramp
@@ -284,7 +286,9 @@ impl<'a> PermitPlan<'a> {
                 route.target(&state.info.workflow_id, self.owner == WORKFLOW && state.ramps());
             traits.extend(encode(0, &(ramp.percentage.to_bits(), *target == ramp.target)));
         }
-        fingerprint(&traits)
+        let route = fingerprint(&traits) & ROUTE_MASK;
+        traits.extend(encode(0, &(gates, key, fairness_key, &self.next.standing.ancestors)));
+        route | (fingerprint(&traits) & !ROUTE_MASK)
     }
 
     pub(super) fn pending_request(&self) -> PendingRequest {

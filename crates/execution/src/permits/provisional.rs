@@ -14,10 +14,17 @@ use everspan_types::{
     concurrency::{ConcurrencyLimits, Places},
 };
 
-use super::{order::CONTEST, owner_of, plan::PermitPlan};
+use super::{
+    order::CONTEST,
+    owner_of,
+    plan::{PermitPlan, has_started},
+};
 use crate::{
     gate::{GateId, PermitIntent},
-    state::{State, permits::PermitPhase},
+    state::{
+        State,
+        permits::{Permit, PermitPhase},
+    },
     transaction::Transaction,
 };
 
@@ -25,6 +32,8 @@ use crate::{
 const WORKER_PATIENCE: Duration = Duration::from_secs(1);
 /// That time doubles whenever a worker has waited in vain, up to so many times. So a slow cluster still starts the task.
 const DOUBLINGS_MAX: u8 = 4;
+/// How long it keeps them after a gate has hurried it. That is enough for a poll that waits.
+const HURRIED_PATIENCE: Duration = Duration::from_millis(20);
 /// How long a waiter keeps the places of earlier gates.
 const EARLIER_PATIENCE: Duration = Duration::from_millis(200);
 /// How long it keeps its places if one is of a later gate. Of two that wait for each other, the other one yields first.
@@ -63,11 +72,24 @@ impl Transaction<'_> {
         }
     }
 
+    /// Handles a [`crate::message::Body::Hurry`]. A task for which a worker has waited in vain keeps its time.
+    pub fn hurry_permit(&mut self, number: u64) {
+        let owner = Permit::owner(number);
+        let is_due = !has_started(self.state, owner);
+        if let Some(own) = self.state.permits.get_mut(&owner)
+            && is_due
+            && own.standing.misses == 0
+            && matches!(own.standing.phase, PermitPhase::Steady | PermitPhase::Offered { .. })
+        {
+            own.standing.phase = PermitPhase::Hurried;
+        }
+    }
+
     /// Records a gate's notice that a permit has to wait.
     pub fn take_queued_notice(&mut self, gate: &GateId, number: u64) {
         let now = self.wall_clock();
         let Some(own) = self.state.waiter_mut(gate, number) else { return };
-        if own.standing.phase == PermitPhase::Steady {
+        if matches!(own.standing.phase, PermitPhase::Steady | PermitPhase::Hurried) {
             let holds_later = own.permits.iter().any(|permit| permit.gate.rank() > gate.rank());
             let until = now + if holds_later { LATER_PATIENCE } else { EARLIER_PATIENCE };
             own.standing.phase = PermitPhase::Queued { until };
@@ -97,6 +119,10 @@ impl PermitPlan<'_> {
             }
             (PermitPhase::Confirming { .. }, Some(_)) => {
                 self.next.standing.misses = DOUBLINGS_MAX.min(self.next.standing.misses + 1);
+                // The task is no longer on standby.
+                for permit in self.next.standing.yielded.clone() {
+                    self.declare(&permit, PermitIntent::Yield);
+                }
                 PermitPhase::Queued { until: self.now + EARLIER_PATIENCE }
             }
             (PermitPhase::Returning { .. }, Some(permit)) => {
@@ -134,6 +160,8 @@ impl PermitPlan<'_> {
             PermitPhase::Returning { until: now + CONTEST }
         } else if matches!(phase, PermitPhase::Offered { .. }) {
             phase
+        } else if phase == PermitPhase::Hurried {
+            PermitPhase::Offered { until: now + HURRIED_PATIENCE }
         } else {
             PermitPhase::Offered {
                 until: now + WORKER_PATIENCE * (1 << own.standing.misses.min(DOUBLINGS_MAX)),
@@ -141,10 +169,14 @@ impl PermitPlan<'_> {
         };
     }
 
+    pub(super) fn yield_intent(&self) -> PermitIntent {
+        if self.next.waiting().is_some() { PermitIntent::Yield } else { PermitIntent::Standby }
+    }
+
     fn yield_places(&mut self) {
         let held: Vec<_> = self.next.permits.extract_if(.., |permit| permit.is_held()).collect();
         for permit in held {
-            self.declare(&permit, PermitIntent::Yield);
+            self.declare(&permit, self.yield_intent());
             self.next.standing.yielded.push(permit);
         }
     }

@@ -110,12 +110,14 @@ pub enum PermitPhase {
     Returning { until: Time },
     /// The run has closed while a worker had the attempt. They will end.
     Lingering { until: Time },
+    /// Nothing, but [`Self::Offered`] will be short.
+    Hurried,
 }
 
 impl PermitPhase {
     pub(crate) fn deadline(self) -> Option<Time> {
         match self {
-            Self::Steady | Self::Standby => None,
+            Self::Steady | Self::Standby | Self::Hurried => None,
             Self::Queued { until }
             | Self::Offered { until }
             | Self::Confirming { until }

@@ -58,7 +58,7 @@ impl Gates {
                     let waits =
                         matches!(declared.intent, PermitIntent::Wait | PermitIntent::Requeue);
                     let before = self.members.insert(member.clone(), !waits);
-                    assert!(declared.intent != PermitIntent::Yield || before == Some(true));
+                    assert!(waits || declared.intent == PermitIntent::Hold || before == Some(true));
                     if waits && before != Some(false) {
                         assert!(!self.requests.contains(&member), "a number is used once");
                         self.requests.push(member);

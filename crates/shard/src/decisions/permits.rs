@@ -126,6 +126,11 @@ impl Run {
             Body::Queued { gate, number } if self.state.has_permit(gate, *number) => {
                 self.change_permits(shard, now, |tx| tx.take_queued_notice(gate, *number))
             }
+            Body::Hurry { gate, number }
+                if self.state.is_running() && self.state.has_permit(gate, *number) =>
+            {
+                self.change_permits(shard, now, |tx| tx.hurry_permit(*number))
+            }
             Body::Ticket { request_id, time, is_first }
                 if self.state.is_running()
                     && self.state.permits.contains(&WORKFLOW)
@@ -146,6 +151,7 @@ impl Run {
                 Ok(out)
             }
             Body::Queued { .. }
+            | Body::Hurry { .. }
             | Body::Ticket { .. }
             | Body::Lineage { .. }
             | Body::CheckPermit { .. } => Ok(Outcome::default()),

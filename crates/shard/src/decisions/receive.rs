@@ -189,6 +189,7 @@ impl Run {
             | Body::SharePlaces { .. }
             | Body::PassPlace { .. }
             | Body::Queued { .. }
+            | Body::Hurry { .. }
             | Body::Relay(_)
             | Body::Lineage { .. }
             | Body::Ticket { .. }

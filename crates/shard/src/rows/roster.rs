@@ -32,6 +32,8 @@ pub(crate) enum RosterRow {
     Blocked = 9,
     Idle = 10,
     Away = 11,
+    /// The permits of a cohort that have yielded for lack of a worker. Their entries do not show that.
+    Standby = 12,
 }
 
 impl RosterRow {

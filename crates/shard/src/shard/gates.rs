@@ -12,13 +12,14 @@ mod orphans;
 pub(crate) mod reports;
 mod review;
 mod roster;
+mod standby;
 mod sweep;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use everspan_execution::{
-    gate::{GateCall, GateId},
+    gate::{GateCall, GateId, PermitOwner},
     message::{Body, Message},
 };
 use everspan_storage::{Batch, Table};
@@ -324,7 +325,7 @@ impl Shard {
         swept: Option<u64>,
         out: &mut Outcome,
     ) {
-        let GateResult { keys, old, new, batch, relay, granted } = result;
+        let GateResult { keys, old, new, batch, hurried, relay, granted } = result;
         out.batch.merge(batch);
         self.gates.change_sums(keys.limit(), &mut out.batch, |sums| {
             sums.replace(&old, &new);
@@ -334,6 +335,11 @@ impl Shard {
             metrics::waited_for_place(now.since(waiter.since));
             let (owner, gate) = (&waiter.owner, keys.gate.clone());
             self.post(&Message::grant(keys.namespace, &owner.workflow_id, gate, owner.permit), out);
+        }
+        for PermitOwner { workflow_id, permit, .. } in hurried {
+            let grant = Message::grant(keys.namespace, &workflow_id, keys.gate.clone(), permit);
+            let body = Body::Hurry { gate: keys.gate.clone(), number: permit.number };
+            self.post(&Message { body, ..grant }, out);
         }
         if let Some(next) =
             relay.and_then(|relay| Message::relay(keys.namespace, &keys.gate, relay))

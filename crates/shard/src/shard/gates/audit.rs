@@ -53,6 +53,8 @@ impl GateAudit {
             self.next = keys::past(&self.kind.of_limit(gate.limit()));
         } else if self.kind == GateRow::Roster && key[..] < first_away[..] {
             self.next = first_away;
+        } else if self.kind == GateRow::Roster && !key.starts_with(&first_away) {
+            self.next = keys::past(&gate.prefix(GateRow::Roster));
         } else if let Some((permit, workflow_id)) = self.owner_to_check(table, &gate, &key)? {
             let (number, is_after_loss) = (permit.number, self.is_after_loss);
             let body = Body::CheckPermit { gate: gate.gate.clone(), number, is_after_loss };

@@ -41,6 +41,8 @@ pub(super) struct GateChange<'a> {
     pub(super) head: GateHead,
     written: BTreeMap<Vec<u8>, Option<Bytes>>,
     pub(super) granted: Vec<GateMember>,
+    /// A holder that may have a new route, since a ramp has changed while it waited.
+    pub(super) redeclared: Option<PermitOwner>,
     relay: Option<Box<ReleaseRelay>>,
 }
 
@@ -50,6 +52,7 @@ pub(super) struct GateResult {
     pub(super) old: GateHead,
     pub(super) new: GateHead,
     pub(super) batch: Batch,
+    pub(super) hurried: Vec<PermitOwner>,
     /// To be sent behind the grants.
     pub(super) relay: Option<Box<ReleaseRelay>>,
     /// The new holders, as they waited.
@@ -78,6 +81,7 @@ impl<'a> GateChange<'a> {
             head,
             written,
             granted,
+            redeclared: None,
             relay: None,
         })
     }
@@ -273,6 +277,7 @@ impl<'a> GateChange<'a> {
 
     pub(super) fn finish(mut self) -> Result<GateResult> {
         check_head(&self.head)?;
+        let hurried = self.holders_to_hurry()?;
         if self.head != self.old {
             let head = (!self.head.is_empty()).then(|| self.head.to_bytes().into());
             self.written.insert(self.keys.prefix(GateRow::Head), head);
@@ -282,7 +287,7 @@ impl<'a> GateChange<'a> {
         if let Some((relay, first)) = relay.as_mut().zip(granted.first()) {
             relay.recipient = Some(first.owner.workflow_id.clone());
         }
-        Ok(GateResult { keys, old, new: head, batch: Batch { ops }, relay, granted })
+        Ok(GateResult { keys, old, new: head, batch: Batch { ops }, hurried, relay, granted })
     }
 
     /// Grants a free place, or that of `lender`.

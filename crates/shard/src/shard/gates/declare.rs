@@ -12,14 +12,14 @@ use crate::rows::{
 impl GateChange<'_> {
     pub(super) fn declare(&mut self, declared: &Declaration) -> Result<()> {
         use EntryState::{Away, Holding, Idle, Resuming, Waiting};
-        use PermitIntent::{Hold, Requeue, Wait, Yield};
+        use PermitIntent::{Hold, Requeue, Standby, Wait, Yield};
 
         let (request, permit) = (&declared.request, declared.request.owner.permit);
         let at_front = || GateWaiter { member: member_of(request), turn: 0, fairness_key: None };
         let state = match (declared.intent, self.state_of(permit)?) {
             (Wait | Requeue, None) => return self.admit(declared),
             // The limit was removed.
-            (Yield, None) => return Ok(()),
+            (Yield | Standby, None) => return Ok(()),
             (Wait, Some(Waiting(at))) => Waiting(self.move_waiter(at, at.turn, request.time)?),
             (Wait | Requeue, Some(Idle | Away)) => {
                 self.release(permit)?;
@@ -29,8 +29,8 @@ impl GateChange<'_> {
                 self.release(permit)?;
                 Waiting(self.add_waiter(&at_front()))
             }
-            (Yield, Some(Holding(links))) if links == LoanLinks::default() => Idle,
-            (Yield, Some(Holding(_))) => {
+            (Yield | Standby, Some(Holding(links))) if links == LoanLinks::default() => Idle,
+            (Yield | Standby, Some(Holding(_))) => {
                 self.release(permit)?;
                 Away
             }
@@ -44,6 +44,11 @@ impl GateChange<'_> {
         };
         let entry = entry_of(declared, state);
         self.set_entry(permit, Some(entry.clone()))?;
+        if state.has_yielded() {
+            self.set_standby(entry.cohort, permit, declared.intent == Standby)?;
+        } else if declared.intent == Hold {
+            self.redeclared = Some(request.owner.clone());
+        }
         if matches!(state, Holding(_)) { self.join_relatives(permit, &entry) } else { Ok(()) }
     }
 

@@ -57,6 +57,11 @@ impl GateChange<'_> {
 
     pub(super) fn set_entry(&mut self, permit: PermitId, new: Option<RosterEntry>) -> Result<()> {
         let old = self.entry(permit)?;
+        if let Some(old) = old.as_ref().filter(|old| old.state.has_yielded())
+            && new.as_ref().is_none_or(|new| !new.state.has_yielded() || new.cohort != old.cohort)
+        {
+            self.set_standby(old.cohort, permit, false)?;
+        }
         if old == new {
             return Ok(());
         }

@@ -1,0 +1,59 @@
+//! A task on standby shows that its route lacks workers, or that a rate limit holds its cohort back. The gate hurries the
+//! next holders of that route or cohort, so that each does not keep other work waiting to learn the same.
+//!
+//! It hurries nobody for waiters that would fare no better. They would only move from the line to the backlog.
+
+use everspan_execution::gate::{PermitId, PermitOwner, ROUTE_MASK};
+use everspan_types::Result;
+
+use super::change::GateChange;
+use crate::rows::{keys, roster::RosterRow};
+
+impl GateChange<'_> {
+    pub(super) fn set_standby(
+        &mut self,
+        cohort: u64,
+        permit: PermitId,
+        is_on_standby: bool,
+    ) -> Result<()> {
+        let key = RosterRow::Standby.of(cohort, permit).to_bytes(&self.keys);
+        if is_on_standby {
+            self.write(key, &permit);
+        } else if self.read::<PermitId>(&key)?.is_some() {
+            self.erase(key);
+        }
+        Ok(())
+    }
+
+    /// The holders of this change that should yield soon.
+    pub(super) fn holders_to_hurry(&self) -> Result<Vec<PermitOwner>> {
+        let (head, mut hurried) = (&self.head, Vec::new());
+        let may_have_yielded =
+            head.roster.idle > 0 || head.roster.entries > head.holders + head.roster.waiters;
+        if head.lines.is_empty() || !may_have_yielded {
+            return Ok(hurried);
+        }
+        for owner in self.granted.iter().map(|member| &member.owner).chain(&self.redeclared) {
+            if let Some(entry) = self.entry(owner.permit)?
+                && (self.holds_up_others(entry.cohort, ROUTE_MASK)?
+                    || self.holds_up_others(entry.cohort, u64::MAX)?)
+            {
+                hurried.push(owner.clone());
+            }
+        }
+        Ok(hurried)
+    }
+
+    /// True if a cohort that equals this one within `mask` has a task on standby, and one that differs has a waiter.
+    fn holds_up_others(&self, cohort: u64, mask: u64) -> Result<bool> {
+        let start = |kind: RosterRow| kind.group(&self.keys, cohort & mask);
+        let end = |kind: RosterRow| keys::past(&kind.group(&self.keys, cohort | !mask));
+        let has_row = |start: Vec<u8>, end: Vec<u8>| -> Result<bool> {
+            Ok(start < end && self.first(start, &end)?.is_some())
+        };
+        let waiters = RosterRow::ByTurn.prefix(&self.keys);
+        Ok(has_row(start(RosterRow::Standby), end(RosterRow::Standby))?
+            && (has_row(end(RosterRow::ByTurn), keys::past(&waiters))?
+                || has_row(waiters, start(RosterRow::ByTurn))?))
+    }
+}
