@@ -321,7 +321,7 @@ impl Workers {
         let id = task.workflow_execution.clone().unwrap_or_default().workflow_id;
         let token = &task.task_token;
         let mut wait = cx.think();
-        if cx.is_lazy() {
+        if cx.is_lazy() || (cx.setup.limits_only_activities && !cx.is_calm) {
             return;
         }
         while cx.sched.rng.chance(if cx.is_calm { 10 } else { 35 }) {

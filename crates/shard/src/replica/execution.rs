@@ -207,6 +207,11 @@ impl<D: Driver> Replica<D> {
                 && self.loaded(execution).is_some_and(|loaded| loaded.pending == 0);
         if let Some(mut outcome) = self.decide(at, &mut execution.run, input) {
             execution.run.release_queries(&self.shard, at.now, &mut outcome);
+            if at.driver.has(ReplicaBug::ReleaseAtClose) && !execution.run.state.is_running() {
+                for message in execution.run.state.clone().release_all_places() {
+                    self.shard.post(&message, &mut outcome);
+                }
+            }
             if may_start {
                 self.start_scheduled_task(at, &mut execution.run, &mut outcome);
             }

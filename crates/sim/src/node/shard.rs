@@ -116,6 +116,7 @@ impl Driver for SimReplicaDriver {
             ReplicaBug::IgnoreReleases => Mutation::IgnoreReleases,
             ReplicaBug::LendToAll => Mutation::LendToAll,
             ReplicaBug::LendToNone => Mutation::LendToNone,
+            ReplicaBug::ReleaseAtClose => Mutation::ReleaseAtClose,
         };
         // One case in five is enough for the checker to notice.
         let is_rare = matches!(

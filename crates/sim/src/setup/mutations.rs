@@ -124,6 +124,8 @@ mutations! {
     LendToAll: [Concurrency], |s| s.families();
     /// A child waits for the place of its parent, which waits for the child.
     LendToNone: [IdlePlaces], |s| s.families();
+    /// A closed run frees the places of its running attempts.
+    ReleaseAtClose: [Concurrency], |s| s.long_attempts();
     /// Gates lose some releases.
     IgnoreReleases: [Permits], |s| s.concurrency();
 

@@ -242,6 +242,12 @@ impl Setup {
         self.seconds(20).calls(&["start"])
     }
 
+    pub(super) fn long_attempts(&mut self) -> &mut Self {
+        (self.limits_only_activities, self.clients, self.think_ms, self.laziness) =
+            (true, 2, 2_000, 0);
+        self.concurrency().calls(&["start", "terminate"]).favor(&["activity"])
+    }
+
     pub(super) fn concurrency(&mut self) -> &mut Self {
         (self.has_concurrency_limits, self.workflow_ids) = (true, 5);
         self.seconds(30)

@@ -49,6 +49,10 @@ impl Simulation {
             let scope = ConcurrencyScope::Workflows { workflow_type: WORKFLOW_TYPE.to_owned() };
             return self.change_limit(node, scope, ConcurrencyAction::set(Places::AtMost(1)));
         }
+        if self.setup.limits_only_activities {
+            let scope = ConcurrencyScope::Activities { task_queue: QUEUE.to_owned() };
+            return self.change_limit(node, scope, ConcurrencyAction::set(Places::AtMost(1)));
+        }
         let rng = &mut self.sched.rng;
         let (task_queue, workflow_type) = (QUEUE.to_owned(), WORKFLOW_TYPE.to_owned());
         let scope = match rng.below(8) {

@@ -126,6 +126,8 @@ pub enum ReplicaBug {
     LendToAll,
     /// A gate lends no place.
     LendToNone,
+    /// A closed run frees the places of its running attempts.
+    ReleaseAtClose,
 }
 
 /// A replica's view of its node when it takes an input.
