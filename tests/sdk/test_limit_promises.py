@@ -33,7 +33,7 @@ from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 import deployments
 from concurrency_limits import Limits
 from harness import binary, process
-from helpers import await_event, working
+from helpers import PATIENCE, await_event, working
 from permit_holders import (
     HOUR,
     Gate,
@@ -47,6 +47,7 @@ from permit_holders import (
     reset,
 )
 from polling import eventually
+from timing import long_case
 
 pytestmark = pytest.mark.everspan
 
@@ -198,6 +199,65 @@ async def test_a_limit_on_a_type_keeps_fairness_and_priority(shop: Shop) -> None
     await shop.limit(1, **JOBS)
     await ran(8)
     assert BEGAN[0] == "urgent" and "small" in BEGAN[:8]
+
+
+async def test_a_key_at_its_own_limit_keeps_its_priority(shop: Shop) -> None:
+    await shop.limit(1, **JOBS, **BY_KEY)
+    whole = await shop.limit(0, **JOBS)
+    for n in range(4):
+        await shop.start("Job", f"later-{n}", f"other-{n}", priority=5)
+        await shop.start("Job", f"urgent-{n}", priority=1)
+    await counts(whole, 0, 5)
+    await counts(Gate(shop.limits, "a", JOBS | BY_KEY), 1, 3)
+    await shop.limit(1, **JOBS)
+    await ran(8)
+    assert BEGAN[:4] == [f"urgent-{n}" for n in range(4)]
+
+
+@pytest.mark.parametrize("is_ramped", [False, long_case(True)])
+async def test_many_keys_without_workers_hold_up_no_others(shop: Shop, is_ramped: bool) -> None:
+    gate = await shop.limit(0, **JOBS)
+    # A second for each would outlast the wait below.
+    keys = [f"key-{n}" for n in range(int(PATIENCE) + 10)]
+    await asyncio.gather(*(shop.start("Job", key, key, task_queue="idle") for key in keys))
+    await shop.start("Job", "polled", priority=5)
+    await counts(gate, 0, len(keys) + 1)
+    if is_ramped:
+        deployment = deployments.Shop(shop.client, "idle")
+        async with deployment.workers("1"):
+            pass
+        await deployment.ramp("1", 100)
+    await shop.limit(1, **JOBS)
+    await eventually(lambda: BEGAN, "the polled workflow", timeout=PATIENCE)
+
+
+@pytest.mark.parametrize("is_same_chain", [True, False])
+async def test_a_child_borrows_after_its_parents_run_is_gone(
+    shop: Shop, is_same_chain: bool
+) -> None:
+    parent = await shop.running("Holder", "parent")
+    first = {"workflow_id": "parent", "run_id": (await parent.describe()).run_id}
+    options = {"task_queue": "later", "parent_close_policy": workflow.ParentClosePolicy.ABANDON}
+    await order(parent, "child", "child", None, options)
+    await await_event(parent, "CHILD_WORKFLOW_EXECUTION_STARTED")
+    if not is_same_chain:
+        await parent.terminate()
+        await shop.running("Holder", "parent")
+    latest = shop.client.get_workflow_handle("parent", run_id=(await parent.describe()).run_id)
+    await order(parent, "continue")
+    await await_event(latest, "WORKFLOW_EXECUTION_CONTINUED_AS_NEW")
+    await begins(parent)
+    await shop.client.workflow_service.delete_workflow_execution(
+        api.DeleteWorkflowExecutionRequest(namespace="default", workflow_execution=first)
+    )
+    with pytest.raises(RPCError):
+        await shop.client.get_workflow_handle(**first).describe()
+    gate = await shop.limit(1, workflow_type="Holder")
+    async with working(shop.client, "later", [Holder]):
+        if not is_same_chain:
+            await gate.has(["parent"], ["child"])
+            await parent.terminate()
+        await begins(shop.client.get_workflow_handle("child"))
 
 
 async def test_a_parent_lends_its_place_to_one_child_at_a_time(shop: Shop) -> None:
