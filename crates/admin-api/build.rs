@@ -49,7 +49,7 @@ const SHOWN: [&str; 35] = [
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 50] = [
+const NEEDS: [(&str, &str); 51] = [
     ("AbandonArchive", "Admin"),
     ("AttachArchive", "Admin"),
     ("Backup", "Admin"),
@@ -78,6 +78,7 @@ const NEEDS: [(&str, &str); 50] = [
     ("RestoreFrozen", "Admin"),
     ("RevokeApiKey", "Admin"),
     ("SetNamespaceLimits", "Admin"),
+    ("SetNodes", "Admin"),
     ("SplitShards", "Admin"),
     ("StartDrill", "Admin"),
     ("StartFault", "Admin"),

@@ -117,6 +117,12 @@ class Cluster:
 
     def add(self) -> Node:
         """One more node, that joins the others: started, and taken in when it serves."""
+        node = self.new_node()
+        node.start()
+        return node
+
+    def new_node(self) -> Node:
+        """One more node, not yet started."""
         environment = self.nodes[0].environment
         number = max(node.number for node in self.nodes) + 1
         address = f"{self.network.host(number)}:{harness.free_port()}"
@@ -125,8 +131,6 @@ class Cluster:
         )
         node.arguments = self.nodes[0].arguments
         self.nodes.append(node)
-        node.spawn()
-        node.await_serving()
         return node
 
     def command(

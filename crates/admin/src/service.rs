@@ -35,7 +35,7 @@ use everspan_admin_api::{
     GetNewNodeRequest, ImportRunRequest, ImportScheduleRequest, ImportedRun, ImportedSchedule,
     ListApiKeysRequest, ListNamespaceLimitsRequest, ListStuckRequest, MergeShardsRequest,
     NO_CLUSTER, NamespaceLimits, NewNode, RebalanceRequest, Rebalanced, RemoveNodeRequest,
-    RenewShardRequest, Restored, RevokeApiKeyRequest, SetNamespaceLimitsRequest,
+    RenewShardRequest, Restored, RevokeApiKeyRequest, SetNamespaceLimitsRequest, SetNodesRequest,
     SplitShardsRequest, StartDrillRequest, StartFaultRequest, StuckExecutions, ThawRequest, Thawed,
     TransferLeaderRequest, Verified, VerifyRowsRequest, status,
 };
@@ -115,18 +115,21 @@ impl Admin for AdminService {
 
     async fn get_new_node(
         &self,
-        _: Request<GetNewNodeRequest>,
+        request: Request<GetNewNodeRequest>,
     ) -> Result<Response<NewNode>, Status> {
         self.check_is_cluster()?;
-        let snapshot = self.placement.meta.snapshot();
+        let snapshot = self.placement.meta.snapshot().clone();
         let known = snapshot.members.keys().chain(snapshot.nodes.keys());
-        let last = known.chain(&self.placement.founders).max();
+        let node = known.chain(&self.placement.founders).max().map_or(1, |last| last + 1);
+        if request.into_inner().admit {
+            self.placement.meta.admit(node).await.map_err(status)?;
+        }
         let is_seed = |(node, member): &(&u64, &Member)| {
             member.state == MemberState::Up && !self.placement.founders.contains(node)
         };
         let seeds = snapshot.members.iter().filter(is_seed);
         Ok(Response::new(NewNode {
-            node: last.map_or(1, |last| last + 1),
+            node,
             name: self.name.clone(),
             shards: self.placement.founded,
             founders: self.founders.clone(),
@@ -190,6 +193,13 @@ impl Admin for AdminService {
         self.check_is_cluster()?;
         let DrainNodeRequest { node, undo } = request.into_inner();
         done(self.placement.drain(node, undo).await)
+    }
+
+    async fn set_nodes(&self, request: Request<SetNodesRequest>) -> Result<Response<Done>, Status> {
+        self.check_is_cluster()?;
+        let SetNodesRequest { wanted, known } = request.into_inner();
+        let (wanted, known) = (wanted.into_iter().collect(), known.into_iter().collect());
+        done(self.placement.meta.set_nodes(wanted, known).await)
     }
 
     async fn remove_node(

@@ -74,8 +74,8 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
             show(args, &cluster.shards, || shards(&cluster))
         }
         ClusterCommand::AddNode { peer_address, config } => {
-            let new =
-                client.get_new_node(GetNewNodeRequest {}).await.map_err(user_message)?.into_inner();
+            let request = GetNewNodeRequest { admit: true };
+            let new = client.get_new_node(request).await.map_err(user_message)?.into_inner();
             let text = new.configuration(&peer_address.to_string());
             let Some(path) = config else {
                 return show(args, &new, || text);

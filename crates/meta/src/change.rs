@@ -153,6 +153,10 @@ pub enum Change {
     Erasures(NamespaceId, ErasureChange),
     /// See [`Meta::record_batch_failures`].
     RecordBatchFailures(BatchName, Uuid, Box<BatchProgress>, Vec<BatchFailure>),
+    /// See [`Meta::set_nodes`].
+    SetNodes(BTreeSet<u64>, BTreeSet<u64>),
+    /// See [`Meta::admit`].
+    Admit(u64),
 }
 
 impl Change {
@@ -180,6 +184,8 @@ impl Change {
                 | Change::Join(..)
                 | Change::Reincarnate(..)
                 | Change::SetMember(..)
+                | Change::SetNodes(..)
+                | Change::Admit(_)
                 | Change::Place(..)
                 | Change::Cut
                 | Change::BeginRestore(..)
@@ -222,6 +228,8 @@ impl Change {
             }
             Change::Reincarnate(node, dir, address) => meta.reincarnate(node, dir, &address),
             Change::SetMember(node, state, founding) => meta.set_member(node, state, &founding),
+            Change::SetNodes(wanted, known) => meta.set_nodes(wanted, &known),
+            Change::Admit(node) => Ok(meta.admit(node)),
             Change::Place(shard, before, replicas) => meta.place(shard, &before, &replicas),
             Change::MoveSlots(founded, order, nodes) => meta.move_slots(founded, order, &nodes),
             Change::SlotsMoved(founded, order) => meta.slots_moved(founded, order),

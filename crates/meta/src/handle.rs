@@ -233,7 +233,9 @@ impl MetaHandle {
             let Ok(answer) = answer else { continue };
             match wire::from_bytes::<Result<u64>>(&answer) {
                 Ok(Ok(_)) => return Ok(()),
-                Ok(Err(error @ Error::FailedPrecondition(_))) => return Err(error),
+                Ok(Err(error @ (Error::FailedPrecondition(_) | Error::NotFound(_)))) => {
+                    return Err(error);
+                }
                 // That node does not lead, or cannot answer now.
                 Ok(Err(_)) | Err(_) => {}
             }

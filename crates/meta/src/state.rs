@@ -29,6 +29,7 @@ pub(crate) mod rules;
 pub(crate) mod sizing;
 pub(crate) mod soft_deletion;
 pub(crate) mod subscriptions;
+mod wanted_nodes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -142,6 +143,8 @@ pub struct Snapshot {
     pub(crate) erasures: SharedMap<erasures::ErasurePageId, Arc<erasures::ErasurePage>>,
     pub(crate) claims: claim::StoreClaims,
     pub(crate) incarnations: incarnations::Incarnations,
+    /// None admits every node.
+    pub(crate) wanted_nodes: Option<BTreeSet<u64>>,
 }
 
 impl Snapshot {
@@ -244,7 +247,7 @@ impl Meta {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the node was removed, or if it joined before with another directory. In that
-    /// case it needs [`Meta::reincarnate`].
+    /// case it needs [`Meta::reincarnate`]. `NOT_FOUND` if [`Meta::set_nodes`] left a new node out.
     pub fn join(
         &mut self,
         node: u64,
@@ -252,6 +255,11 @@ impl Meta {
         address: &str,
         zone: Option<&str>,
     ) -> Result<Batch> {
+        if !self.snapshot.admits(node) && !self.snapshot.members.contains_key(&node) {
+            return Err(Error::not_found(format!(
+                "`everspan cluster set-nodes` left node {node} out: repeat that command with this node"
+            )));
+        }
         let mut batch = Batch::default();
         match self.snapshot.nodes.get(&node) {
             Some(known) if *known == dir => {}
@@ -318,6 +326,9 @@ impl Meta {
                 "node {node} has replicas of shards: drain it first, and wait until it has none"
             ));
         }
+        if state == MemberState::Up {
+            batch = self.admit(node);
+        }
         member.state = state;
         self.put_member(node, member, &mut batch);
         Ok(batch)
@@ -360,6 +371,7 @@ impl Meta {
         }
         let may = |node: &u64| {
             self.snapshot.members.get(node).is_none_or(|m| m.state != MemberState::Removed)
+                && (self.snapshot.admits(*node) || before.contains(node))
         };
         if replicas.is_empty() || !replicas.iter().all(may) {
             return Err(Error::FailedPrecondition(format!(

@@ -8,3 +8,4 @@ mod golden;
 mod registry;
 mod roles;
 mod subscriptions;
+mod wanted_nodes;

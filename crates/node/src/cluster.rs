@@ -181,6 +181,7 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
     let mut checks = 0;
     let began = tokio::time::Instant::now();
     let mut advised = began;
+    let mut excluded_at: Option<u32> = None;
     let mut watch = FounderWatch::new(&awaited, &config.cluster.nodes);
     while !data.has_joined() {
         let waited = began.elapsed();
@@ -203,6 +204,12 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
                 Ok(()) => data.join("").map_err(|e| e.to_string())?,
                 Err(Error::FailedPrecondition(reason)) => {
                     match reincarnation::reincarnate(peers, data, config, &reason).await? {}
+                }
+                Err(Error::NotFound(reason)) => {
+                    if excluded_at.is_none_or(|at| checks - at >= REMIND) {
+                        excluded_at = Some(checks);
+                        warn!(reason, "waiting until the cluster wants this node");
+                    }
                 }
                 Err(error) if advised.elapsed() >= CHECK_INTERVAL * REMIND / 2 => {
                     advised = tokio::time::Instant::now();

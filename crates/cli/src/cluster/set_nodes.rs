@@ -1,10 +1,11 @@
-//! `everspan cluster set-nodes`. It uses only calls that earlier releases have, because it runs before their upgrade.
+//! `everspan cluster set-nodes`. It also works with nodes of earlier releases, because it runs before their upgrade.
 
 use std::{collections::BTreeSet, io::ErrorKind, path::PathBuf};
 
 use clap::Args;
-use everspan_admin_api::{Cluster, DrainNodeRequest};
+use everspan_admin_api::{Cluster, DrainNodeRequest, SetNodesRequest};
 use everspan_client::connect::Client;
+use everspan_types::wire;
 
 use super::{
     ClusterArgs, POLL_INTERVAL, POLLS_MAX, ProgressLog, changed, fetch_cluster,
@@ -49,7 +50,15 @@ pub(super) async fn run(args: &ClusterArgs, flags: &SetNodesArgs) -> Result<(), 
         }
         connected => connected?,
     };
-    let mut next = plan(&cluster, &wanted).map_err(|e| format!("{e}; nothing was changed"))?;
+    plan(&cluster, &wanted).map_err(|e| format!("{e}; nothing was changed"))?;
+    let mut next = match store(&mut client, &wanted).await {
+        Err(reason) if flags.keeps_previous()? && !has_others(&mut client, &wanted).await => {
+            progress
+                .say(format!("no node leaves, but new ones may wait for this command: {reason}\n"));
+            return Ok(());
+        }
+        stored => stored?,
+    };
     let mut failures = 0;
     while next != MembershipPlan::default() {
         if !next.awaited.is_empty() {
@@ -92,6 +101,39 @@ async fn fetch_led(client: &mut Client) -> Result<Cluster, String> {
     let cluster = fetch_cluster(client).await?;
     let is_led = cluster.nodes.iter().any(|node| node.id == cluster.meta_leader && node.is_there);
     is_led.then_some(cluster).ok_or_else(|| "the meta group has no leader".into())
+}
+
+/// True if the cluster reports a node that has to leave, or is still needed.
+async fn has_others(client: &mut Client, wanted: &BTreeSet<u64>) -> bool {
+    fetch_cluster(client).await.is_ok_and(|cluster| {
+        let mut others = cluster.nodes.iter().filter(|node| !wanted.contains(&node.id));
+        others.any(|node| node.state == "up" || cluster.needs(node))
+    })
+}
+
+/// Has the cluster keep out all other nodes, and returns what is left to do. It checks again if one has just joined.
+async fn store(client: &mut Client, wanted: &BTreeSet<u64>) -> Result<MembershipPlan, String> {
+    for _ in 0..POLLS_MAX {
+        if let Ok(next) = try_store(client, wanted).await {
+            return Ok(next);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    try_store(client, wanted).await
+}
+
+async fn try_store(client: &mut Client, wanted: &BTreeSet<u64>) -> Result<MembershipPlan, String> {
+    let cluster = fetch_led(client).await?;
+    let next = plan(&cluster, wanted)?;
+    if cluster.protocol < u32::from(wire::INCARNATIONS) {
+        return Ok(next);
+    }
+    let request = SetNodesRequest {
+        wanted: wanted.iter().copied().collect(),
+        known: cluster.nodes.iter().map(|node| node.id).collect(),
+    };
+    client.set_nodes(request).await.map_err(user_message)?;
+    plan(&fetch_led(client).await?, wanted)
 }
 
 /// Applies a plan, and returns what is left to do.

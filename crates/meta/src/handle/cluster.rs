@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use everspan_types::{Error, Result, ShardId, SlotMove, Time};
+use everspan_types::{Error, Result, ShardId, SlotMove, Time, wire};
 use uuid::Uuid;
 
 use super::{MetaHandle, SEEN_MAX, misfit};
@@ -51,6 +51,36 @@ impl MetaHandle {
     /// See [`crate::Meta::set_member`].
     pub async fn set_member(&self, node: u64, state: MemberState, founding: &[u64]) -> Result<()> {
         self.change(Change::SetMember(node, state, founding.to_vec())).await
+    }
+
+    /// Stores the wanted nodes. Afterwards [`Self::votes`] has each vote that another node was about to get.
+    ///
+    /// # Errors
+    /// See [`crate::Meta::set_nodes`]. `UNIMPLEMENTED` until all nodes are upgraded. `UNAVAILABLE` while voters change.
+    pub async fn set_nodes(&self, wanted: BTreeSet<u64>, known: BTreeSet<u64>) -> Result<()> {
+        if self.protocol() < wire::INCARNATIONS {
+            return Err(Error::Unimplemented("some nodes run an earlier release".into()));
+        }
+        let change = Change::SetNodes(wanted, known);
+        self.change(change.clone()).await?;
+        // The leader may have proposed a promotion behind that entry. A second entry follows the promotion.
+        self.decide(change).await?;
+        self.catch_up().await?;
+        match self.votes().await.before.is_empty() {
+            true => Ok(()),
+            false => Err(Error::unavailable("the voters of the meta group are changing")),
+        }
+    }
+
+    /// Lets a node join although [`Self::set_nodes`] left it out.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if that needs a leader, and there is none.
+    pub async fn admit(&self, node: u64) -> Result<()> {
+        if self.snapshot().admits(node) {
+            return Ok(());
+        }
+        self.change(Change::Admit(node)).await
     }
 
     /// Changes the nodes that should have a shard's replicas.

@@ -86,6 +86,7 @@ impl Snapshot {
             cluster_id: own.cluster_id,
             nodes: own.nodes,
             incarnations: own.incarnations,
+            wanted_nodes: own.wanted_nodes,
             added: own.added,
             copysets: own.copysets,
             lost: own.lost,

@@ -73,7 +73,9 @@ impl Snapshot {
                     .filter(|other| !zone(node).is_empty() && zone(other) == zone(node))
                     .count()
             };
-            let rank = |node: &u64| (self.lost.contains(node), !is_up(node), together(node), *node);
+            let rank = |node: &u64| {
+                (!self.admits(*node), self.lost.contains(node), !is_up(node), together(node), *node)
+            };
             let Some(next) = rest.iter().copied().min_by_key(rank) else { break };
             rest.remove(&next);
             voters.insert(next);

@@ -70,6 +70,9 @@ impl Meta {
             _ if key == super::incarnations::INCARNATIONS => {
                 self.snapshot.incarnations = decode(VERSION, value)?;
             }
+            _ if key == super::wanted_nodes::WANTED_NODES => {
+                self.snapshot.wanted_nodes = Some(decode(VERSION, value)?);
+            }
             Some((b'g', _)) => self.snapshot.lost = decode(VERSION, value)?,
             Some((&COPYSETS, _)) => self.snapshot.copysets = decode(VERSION, value)?,
             Some((&SIZING, _)) => self.snapshot.sizing = Some(decode(VERSION, value)?),

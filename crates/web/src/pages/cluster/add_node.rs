@@ -54,7 +54,7 @@ async fn show(
     params: web::Query<NodeParameters>,
     visit: Visit,
 ) -> HttpResponse {
-    let new = match visit.admin().get_new_node(GetNewNodeRequest {}).await {
+    let new = match visit.admin().get_new_node(GetNewNodeRequest::default()).await {
         Ok(new) => new.into_inner(),
         Err(status) if status.code() == Code::Unimplemented => {
             let status = Status::failed_precondition(status.message());

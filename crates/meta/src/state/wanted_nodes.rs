@@ -1,0 +1,72 @@
+//! The nodes that `everspan cluster set-nodes` named. Its caller may stop all others, so the cluster must not come to
+//! need one of them. Members outside the set are draining or removed.
+
+use std::collections::BTreeSet;
+
+use everspan_storage::Batch;
+use everspan_types::{Error, Result, encode};
+
+use super::{
+    Meta, Snapshot, VERSION,
+    members::{Member, MemberState, removed},
+};
+
+/// The key of the row. Since `wire::INCARNATIONS`.
+pub(crate) const WANTED_NODES: &[u8] = b"gw";
+/// Most nodes that one call may name.
+const NODES_MAX: usize = 10_000;
+
+impl Snapshot {
+    /// True if a node may join, and get new replicas.
+    #[must_use]
+    pub fn admits(&self, node: u64) -> bool {
+        self.wanted_nodes.as_ref().is_none_or(|wanted| wanted.contains(&node))
+    }
+}
+
+impl Meta {
+    /// Drains all but the `wanted` nodes, and admits no others. The caller has checked that the cluster can spare the
+    /// others among the `known` ones. It always writes a row.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if a further node has joined, a wanted one was removed, or no member would stay.
+    /// `INVALID_ARGUMENT` for too many nodes.
+    pub fn set_nodes(&mut self, wanted: BTreeSet<u64>, known: &BTreeSet<u64>) -> Result<Batch> {
+        if wanted.len() > NODES_MAX {
+            return Err(Error::invalid(format!("a cluster has at most {NODES_MAX} nodes")));
+        }
+        let members = self.snapshot.members.clone();
+        if !members.keys().any(|node| wanted.contains(node)) {
+            return Err(Error::FailedPrecondition("none of these nodes has joined".into()));
+        }
+        let mut batch = Batch::default();
+        for (node, member) in members {
+            let state = match (member.state, wanted.contains(&node)) {
+                (MemberState::Removed, true) => return Err(removed(node)),
+                (MemberState::Removed, false) => continue,
+                (_, true) => MemberState::Up,
+                (_, false) if known.contains(&node) => MemberState::Draining,
+                (_, false) => {
+                    return Err(Error::FailedPrecondition(format!("node {node} has just joined")));
+                }
+            };
+            if state != member.state {
+                self.put_member(node, Member { state, ..member }, &mut batch);
+            }
+        }
+        batch.put(WANTED_NODES, encode(VERSION, &wanted));
+        self.snapshot.wanted_nodes = Some(wanted);
+        Ok(batch)
+    }
+
+    /// Adds a node to the wanted ones, if there is such a set.
+    pub fn admit(&mut self, node: u64) -> Batch {
+        let mut batch = Batch::default();
+        if let Some(wanted) = &mut self.snapshot.wanted_nodes
+            && wanted.insert(node)
+        {
+            batch.put(WANTED_NODES, encode(VERSION, &*wanted));
+        }
+        batch
+    }
+}

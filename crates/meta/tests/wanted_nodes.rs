@@ -1,0 +1,62 @@
+//! Tests each order of a join and a reduction.
+
+#![allow(clippy::unwrap_used)]
+
+use bytes::Bytes;
+use everspan_meta::{Change, MemberState, Meta};
+use everspan_storage::Batch;
+use everspan_types::{
+    Error, Result, ShardId,
+    golden::{MessageSamples, RecordKind},
+};
+use uuid::Uuid;
+
+fn join(meta: &mut Meta, node: u64) -> Result<Batch> {
+    meta.join(node, Uuid::from_u128(node.into()), "host:7253", None)
+}
+
+fn cluster_of(nodes: u64) -> Meta {
+    let mut meta = Meta::default();
+    for node in 1..=nodes {
+        join(&mut meta, node).unwrap();
+    }
+    meta
+}
+
+#[test]
+fn a_join_after_the_check_refuses_the_reduction() {
+    let refused = cluster_of(3).set_nodes([1].into(), &[1, 2].into());
+    assert_eq!(refused.unwrap_err(), Error::FailedPrecondition("node 3 has just joined".into()));
+    assert!(cluster_of(1).set_nodes([2].into(), &[1].into()).is_err(), "no member stays");
+}
+
+#[test]
+fn other_nodes_get_nothing_until_they_are_admitted() {
+    let mut meta = cluster_of(4);
+    meta.set_nodes([1, 2, 3].into(), &[1, 2, 3, 4].into()).unwrap();
+    assert!(matches!(join(&mut meta, 5), Err(Error::NotFound(_))));
+    join(&mut meta, 4).unwrap();
+    assert!(meta.place(ShardId(1), &[1, 2, 3], &[1, 2, 4]).is_err());
+    meta.place(ShardId(2), &[1, 2, 4], &[1, 3, 4]).unwrap();
+    meta.record_lost([3].into());
+    assert_eq!(meta.snapshot().meta_members(&[1]).0, [1, 2, 3].into());
+    meta.set_member(4, MemberState::Up, &[]).unwrap();
+    meta.place(ShardId(1), &[1, 2, 3], &[1, 2, 4]).unwrap();
+    meta.admit(5);
+    join(&mut meta, 5).unwrap();
+}
+
+#[test]
+fn golden_wanted_nodes() {
+    let ops = cluster_of(1).set_nodes([1, 3].into(), &[1].into()).unwrap().ops.into_iter();
+    let rows = ops.map(|(key, value)| (key.to_vec(), value.unwrap().to_vec())).collect();
+    let manifest_dir = env!("CARGO_MANIFEST_DIR");
+    let changes = [Change::SetNodes([1, 3].into(), [1, 2].into()), Change::Admit(4)];
+    MessageSamples::default().and(changes).check(manifest_dir, "node-changes");
+    let kind = RecordKind { manifest_dir, name: "wanted-nodes", version: 1 };
+    kind.check(&[true, false, true], &rows, |rows| {
+        let rows: Vec<(Bytes, Bytes)> =
+            rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
+        Meta::load(&rows).map(|meta| [1, 2, 3].map(|node| meta.snapshot().admits(node)))
+    });
+}
