@@ -24,8 +24,6 @@ use crate::{
 pub const GROUP: u64 = 0;
 /// Most operations in one write of a checkpoint.
 const CHECKPOINT_BATCH: usize = 1_000;
-/// Timeout for a page from another node.
-const PAGE_MAX: Duration = Duration::from_secs(10);
 
 /// Receives the answer to a request.
 pub(crate) type MetaReplySender = oneshot::Sender<Result<MetaReply>>;
@@ -175,7 +173,8 @@ impl MetaGroup {
         let question = wire::to_bytes(&MetaQuestion::Rows(index, from));
         let (peers, inputs) = (self.peers.clone(), self.inputs.clone());
         tokio::spawn(async move {
-            let page = match peers.request(node, Topic::Meta, question, PAGE_MAX).await {
+            let answer = peers.request_bulk(node, Topic::Meta, question, Peers::BULK_WAIT_MAX);
+            let page = match answer.await {
                 Ok(answer) => wire::from_bytes::<Result<Page>>(&answer)
                     .unwrap_or_else(|e| Err(Error::internal(e.to_string()))),
                 Err(error) => Err(Error::unavailable(error.to_string())),

@@ -560,6 +560,9 @@ impl Peers {
         self.request_on(|link| link.sender.clone(), to, topic, question, wait)
     }
 
+    /// Longest wait for a page of rows. The pages of all copying groups share a link, which may be narrow.
+    pub const BULK_WAIT_MAX: Duration = Duration::from_secs(300);
+
     /// Like [`Peers::request`], on a connection of its own. On a narrow link, calls would wait behind a large answer.
     ///
     /// # Errors

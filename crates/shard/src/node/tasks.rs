@@ -9,6 +9,7 @@ use std::{
 use actix::Addr;
 use bytes::Bytes;
 use everspan_broker::{BacklogCounts, BacklogPage, BacklogRequest, StartError, TaskSource};
+use everspan_peers::Peers;
 use everspan_storage::Page;
 use everspan_types::{Error, Offer, Poller, QueueKey, Result, ShardId, StartedTask, wire};
 use futures::future::{LocalBoxFuture, join, join_all};
@@ -26,8 +27,6 @@ use crate::{
     shard::outbox::{Delivery, Receipt},
 };
 
-/// Longest wait for a page of rows. The pages of all copying shards share a link, which may be narrow.
-const PAGE_WAIT_MAX: Duration = Duration::from_secs(300);
 /// Delay between the loss of a broker's node and the search on the other nodes for the task that it had
 /// started. The start may still be on its way to their disks.
 const TAKEN_AFTER: Duration = Duration::from_millis(100);
@@ -167,7 +166,7 @@ impl ClusterAccess for ShardTasks {
             let shards = this.shards.get();
             let shards = shards.ok_or_else(|| Error::unavailable("the node is starting"))?;
             let question = ShardQuestion::Rows { shard, index, from };
-            shards.routes().request(node, shard, &question, PAGE_WAIT_MAX).await
+            shards.routes().request(node, shard, &question, Peers::BULK_WAIT_MAX).await
         })
     }
 
