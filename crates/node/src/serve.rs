@@ -147,13 +147,14 @@ fn serve_boxed(
             };
             serving(&node, &data);
             // A drill is to hurt, and the end of the input stops all nodes.
-            let (mut drill, mut waits) = (None, false);
+            let (mut drill, mut waits, mut restarts) = (None, false, false);
             tokio::select! {
                 biased;
                 () = becomes_ready => {}
                 () = signals.first() => waits = true,
                 () = input.ends() => info!("standard input ended: stopping"),
                 stopped_by = drills::stop_ordered() => drill = Some(stopped_by),
+                () = node.await_room_to_move(config, &data) => (waits, restarts) = (true, true),
                 reason = node.is_unfit() => {
                     error!(reason, "the process ends so that it is restarted");
                     data.discard();
@@ -177,6 +178,9 @@ fn serve_boxed(
                 }
             }
             info!("stopped");
+if restarts {
+return Err(ServeError::Restart(stop_drill::start_again()));
+}
             if let Some(drill) = drill {
                 tokio::select! {
                     () = signals.first() => {}
