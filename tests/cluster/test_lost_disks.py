@@ -111,6 +111,41 @@ def test_all_disks_are_lost_one_after_the_other(own: Cluster) -> None:
     assert_kept(three, ids)
 
 
+def test_a_damaged_identity_is_restored(tmp_path: pathlib.Path) -> None:
+    """That needs no majority. Another node's directory and a newer format stay refused."""
+    with make(tmp_path, 1) as cluster:
+        [node] = cluster.nodes
+        ids = start_some(node)
+        own, spare = node.data / "everspan.json", node.data / "everspan.spare"
+        text = own.read_text()
+        flipped = text.replace('"shards": 4', '"shards": 5')
+        for file, content in [(spare, "\0\0"), (own, None), (own, "{"), (own, flipped)]:
+            file.unlink()
+            if content:
+                file.write_text(content)
+            node.restart()
+            assert (own.read_text(), spare.read_text()) == (text, text * 2)
+        assert (node.data / "everspan.json.damaged").read_text() == flipped
+        assert_kept(node, ids)
+        node.kill9()
+        other = cluster.new_node()
+        other.environment = {"EVERSPAN_NODE_DATA_DIR": str(node.data)}
+        for who, content, words in [
+            (other, "{", "belongs to"),
+            (node, '{"format": 9}', "format 9"),
+        ]:
+            own.write_text(content)
+            who.spawn()
+            assert who.ends() == 1 and words in who.tail()
+            assert own.read_text() == content
+        shutil.rmtree(node.data)
+        node.data.mkdir()
+        spare.write_text(text * 2)
+        node.start()
+        assert json.loads(own.read_text())["node_id"] != json.loads(text)["node_id"]
+        assert spare.read_text() == own.read_text() * 2
+
+
 @pytest.mark.long
 def test_a_replaced_disk_or_a_missing_log_is_not_used(own: Cluster) -> None:
     one, two, three = own.nodes

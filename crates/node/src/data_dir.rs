@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! everspan.json   format version, node, number of shards
+//! everspan.spare  the same twice, on a cluster's node
 //! everspan.joined exists once the node has taken part in its cluster; holds the cluster's ID
 //! everspan.lock   locked while a process uses the directory; holds its process ID and its [`Eras`]
 //! everspan.ephemeral  exists if the directory is removed when that process ends
@@ -30,7 +31,7 @@ use std::{
 use everspan_config::SHARDS_DEFAULT;
 use everspan_storage::dirs;
 use everspan_types::{ShardId, Time};
-use tracing::info;
+use tracing::{info, warn};
 use uuid::Uuid;
 
 pub use self::{
@@ -40,8 +41,8 @@ pub use self::{
     lock::Eras,
 };
 use self::{
-    files::{IDENTITY, JOINED, LOCK, replace, unfinished},
-    identity::{read_identity, write_identity},
+    files::{IDENTITY, JOINED, LOCK, SPARE, replace, unfinished},
+    identity::{identity_text, read_identity, repair_identity, write_identity},
     lock::{ENDING_MAX, lock},
 };
 use crate::{abandoned, privacy};
@@ -134,14 +135,15 @@ impl DataDir {
         }
         dirs::create(path).map_err(failed("create it"))?;
         // Check this before creating the lock file, which would make the directory look like ours.
-        if !path.join(IDENTITY).exists() && !is_vacant(path).map_err(failed("read it"))? {
+        let is_ours = path.join(IDENTITY).exists() || identity_text(path).is_ok();
+        if !is_ours && !is_vacant(path).map_err(failed("read it"))? {
             return Err(Error::Foreign { dir: path.to_owned() });
         }
         privacy::restrict(path);
         let (lock, eras) = lock(path, ENDING_MAX, || {
             info!(dir = %path.display(), "another process uses the data directory; waiting for it to end");
         })?;
-        let identity = match fs::read(path.join(IDENTITY)) {
+        let identity = match identity_text(path) {
             Ok(raw) => read_identity(path, &raw, shards)?,
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 let identity = Identity {
@@ -167,6 +169,12 @@ impl DataDir {
     pub fn take(&mut self, membership: Option<&Membership>) -> Result<(), Error> {
         let stored = &self.identity.membership;
         if stored.as_ref() == membership {
+            // A full disk must not keep the node from starting.
+            if stored.is_some()
+                && let Err(error) = repair_identity(&self.path)
+            {
+                warn!(%error, "everspan.json or its spare cannot be written");
+            }
             return Ok(());
         }
         let is_new = !self.log_path().exists() && !self.store_path().exists();
@@ -311,7 +319,7 @@ impl Drop for DataDir {
 
 /// The identity of a directory that is not open yet, if it has a readable one.
 pub(crate) fn stored_identity(path: &Path) -> Option<Identity> {
-    read_identity(path, &fs::read(path.join(IDENTITY)).ok()?, None).ok()
+    read_identity(path, &identity_text(path).ok()?, None).ok()
 }
 
 /// True if the directory has no files of others. A killed first start leaves its lock file and an unfinished
@@ -319,7 +327,7 @@ pub(crate) fn stored_identity(path: &Path) -> Option<Identity> {
 fn is_vacant(path: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name();
-        if ![LOCK, LOST_AND_FOUND, FINDER_FILE, &unfinished(IDENTITY)]
+        if ![LOCK, LOST_AND_FOUND, FINDER_FILE, SPARE, &unfinished(IDENTITY)]
             .iter()
             .any(|known| name == **known)
         {

@@ -12,6 +12,7 @@ pub const FORMAT: u32 = 1;
 pub const FORMAT_NEWEST: u32 = 2;
 
 pub(super) const IDENTITY: &str = "everspan.json";
+pub(super) const SPARE: &str = "everspan.spare";
 pub(super) const LOCK: &str = "everspan.lock";
 pub(super) const JOINED: &str = "everspan.joined";
 

@@ -1,15 +1,20 @@
 //! The file that says which node owns the directory.
+//!
+//! A cluster's node also has a spare file with the same text twice. It is written first, so it is right if its halves agree.
 
-use std::{io, path::Path};
+use std::{fs, io, path::Path};
 
 use everspan_storage::dirs;
 use serde::{Deserialize, Serialize};
+use tracing::warn;
 use uuid::Uuid;
 
 use super::{
     error::Error,
-    files::{FORMAT, FORMAT_NEWEST, IDENTITY, replace},
+    files::{FORMAT, FORMAT_NEWEST, IDENTITY, JOINED, SPARE, replace},
 };
+
+const DAMAGED: &str = "everspan.json.damaged";
 
 /// A node's place in its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,7 +94,43 @@ pub(super) fn read_identity(
 pub(super) fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
     let mut text = serde_json::to_vec_pretty(identity)?;
     text.push(b'\n');
+    if identity.membership.is_some() {
+        replace(path, SPARE, &text.repeat(2))?;
+    } else if path.join(SPARE).exists() {
+        fs::remove_file(path.join(SPARE))?;
+    }
     replace(path, IDENTITY, &text)?;
     // Sync the directory's own entry too, in case it is new.
     dirs::sync_entry(path)
+}
+
+fn read_spare(path: &Path) -> Option<Vec<u8>> {
+    let both = fs::read(path.join(SPARE)).ok()?;
+    let (first, second) = both.split_at(both.len() / 2);
+    // A zeroed file has equal halves, too.
+    let is_whole = first == second && serde_json::from_slice::<serde_json::Value>(first).is_ok();
+    is_whole.then(|| first.to_vec())
+}
+
+/// The text of the identity. No spare overrules the format of another release.
+pub(super) fn identity_text(path: &Path) -> io::Result<Vec<u8>> {
+    match fs::read(path.join(IDENTITY)) {
+        Ok(raw) if matches!(read_identity(path, &raw, None), Err(Error::Format { .. })) => Ok(raw),
+        // Someone has emptied the directory file by file. The node must not vote under its old identity.
+        Err(e) if !path.join(JOINED).exists() => Err(e),
+        own => read_spare(path).map_or(own, Ok),
+    }
+}
+
+/// Restores the identity from its spare, or the other way round.
+pub(super) fn repair_identity(path: &Path) -> io::Result<()> {
+    let own = fs::read(path.join(IDENTITY));
+    let Some(spare) = read_spare(path) else { return replace(path, SPARE, &own?.repeat(2)) };
+    match own {
+        Ok(own) if own == spare => return Ok(()),
+        Ok(own) => replace(path, DAMAGED, &own)?,
+        Err(_) => {}
+    }
+    warn!(dir = %path.display(), "everspan.json is damaged: restoring it from its spare");
+    replace(path, IDENTITY, &spare)
 }
