@@ -15,7 +15,7 @@ x-node: &node
   # Longer than cluster.stop_wait_ms_max, node.shutdown_timeout_ms and the last checkpoint together.
   stop_grace_period: 90s
   healthcheck:
-    # Unlike the image's own check, this one fails without a majority of the nodes, when no shard has a leader.
+    # Unlike the image's own check, this one fails without a majority of the nodes, or when no shard has a leader.
     test: ["CMD", "/usr/local/bin/everspan", "server", "--config", "/etc/everspan/everspan.toml", "--check-health", "--quorum"]
     interval: 10s
     timeout: 20s

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import pathlib
+import re
 
 import pytest
 import requests
@@ -129,6 +131,33 @@ def test_statuses_follow_the_loss_of_nodes(tmp_path: pathlib.Path) -> None:
         assert exit_codes() == [0, 1]
         third.start()
         becomes(checks, [200, 200, 200])
+
+
+def test_the_check_of_the_compose_file_needs_a_leader(tmp_path: pathlib.Path) -> None:
+    """The only shard loses its majority, while the meta group keeps its own."""
+    [line] = re.findall(r"test: (.*)", (harness.ROOT / "deploy/docker-compose.yml").read_text())
+
+    def check(node: Node) -> int:
+        words = [node.config if word.endswith(".toml") else word for word in json.loads(line)[2:]]
+        return harness.run_everspan(*words).returncode
+
+    cluster = make(tmp_path, 5, {"EVERSPAN_SHARDS_COUNT": "1"})
+    cluster.shards = 1
+    with cluster:
+        cluster.await_settled({})
+        becomes(lambda: list(map(check, cluster.nodes)), [0] * 5)
+        [shard] = cluster.look()["shards"]
+        followers = [cluster.nodes[n - 1] for n in shard["voters"] if n != shard["leader"]]
+        for node in followers:
+            node.kill9()
+        becomes(lambda: list(map(check, cluster.running)), [1] * 3)
+        other = cluster.running[0]
+        answer = requests.get(f"http://{other.http}/quorumz", timeout=10)
+        assert answer.text == "no shard has a leader\n"
+        becomes(lambda: harness.health(other.address, "everspan.Primary"), 2)
+        followers[0].spawn()
+        becomes(lambda: list(map(check, cluster.running)), [0] * 4)
+        becomes(lambda: harness.health(other.address, "everspan.Primary"), 1)
 
 
 def test_configured_namespaces_follow_a_thaw(tmp_path: pathlib.Path) -> None:

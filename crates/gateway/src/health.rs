@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use everspan_meta::MetaHandle;
+use everspan_shard::Shards;
 use futures::{StreamExt, stream, stream::BoxStream};
 use tonic::{Request, Response, Status};
 use tonic_health::{
@@ -21,12 +22,12 @@ pub(crate) const PRIMARY: &str = "everspan.Primary";
 const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the status of [`PRIMARY`] and the role's gauge. Never returns.
-pub(crate) async fn report_role(reporter: HealthReporter, meta: MetaHandle) {
+pub(crate) async fn report_role(reporter: HealthReporter, meta: MetaHandle, shards: Shards) {
     let mut reported = None;
     loop {
         // Subscribe before reading, so that no change is missed.
         let (changed, health_changed) = (meta.changed(), meta.health_changed());
-        let has_majority = meta.reaches_majority().await;
+        let has_majority = meta.reaches_majority().await && shards.reaches_a_leader().await;
         let mode = meta.snapshot().mode();
         let state = (mode, has_majority && meta.impairment().is_none() && meta.invites_clients());
         if reported.replace(state) != Some(state) {

@@ -168,7 +168,8 @@ impl Gateway {
         for service in SERVICES {
             health.set_service_status(service, ServingStatus::Serving).await;
         }
-        let reporting = health::report_role(health.clone(), frontend.meta().clone());
+        let reporting =
+            health::report_role(health.clone(), frontend.meta().clone(), frontend.shards().clone());
         let following = tokio::spawn(join(reporting, frontend.follow_mode()));
         let serving = tokio::spawn(accepting);
         let http = http_server.addr();

@@ -26,7 +26,7 @@ pub(super) enum HealthCheck {
     Liveness,
     /// Whether the node has caught up, does not stop, and is neither slow nor diverged.
     Readiness,
-    /// Whether the node is ready, and reaches a majority.
+    /// Whether the node is ready, and reaches a majority and a shard's leader.
     Quorum,
     /// The same, and whether its cluster takes changes.
     Primary,
@@ -69,7 +69,10 @@ impl Readiness {
         if let Some(obstacle) = self.own_obstacle(frontend) {
             return Some(obstacle);
         }
-        (!frontend.meta().reaches_majority().await).then_some("no majority\n")
+        if !frontend.meta().reaches_majority().await {
+            return Some("no majority\n");
+        }
+        (!frontend.shards().reaches_a_leader().await).then_some("no shard has a leader\n")
     }
 }
 

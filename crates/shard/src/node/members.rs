@@ -142,6 +142,24 @@ impl Shards {
         futures::future::join_all(requests).await.into_iter().flatten().collect()
     }
 
+    /// True if this node reaches the leader of at least one shard. It asks others only if no replica here knows one.
+    pub async fn reaches_a_leader(&self) -> bool {
+        let (routes, peers) = (self.routes(), self.routes().peers());
+        // A sleeping leader does not notice that it has lost its majority.
+        let has_quorum = |id| routes.lacks_quorum(id).is_none();
+        let is_led = |id| routes.leads(id) || peers.is_reachable(routes.leader(id));
+        if peers.is_alone()
+            || routes.shards().any(|id| self.addr(id).is_some() && is_led(id) && has_quorum(id))
+        {
+            return true;
+        }
+        let others: Vec<u64> = peers.statuses().into_keys().collect();
+        let statuses = self.statuses(others).await;
+        statuses
+            .iter()
+            .any(|(node, all)| all.iter().any(|s| s.leader == *node && has_quorum(s.shard)))
+    }
+
     /// Waits until every shard with a replica here has a leader, at most for `at_most`. With too
     /// few nodes there is no leader.
     pub async fn await_leaders(&self, at_most: Duration) {
