@@ -14,6 +14,7 @@ from datetime import timedelta
 import pytest
 from families import FAMILY, Ward, family, result
 from temporalio.client import Client
+from temporalio.workflow import ParentClosePolicy
 
 import harness
 from concurrency_limits import Limits
@@ -117,6 +118,48 @@ async def test_an_unreadable_message_is_asked_for_again(
         )
         # A new limit needs a readable outbox.
         limits.set(1, workflow_type="Later")
+
+
+@pytest.mark.parametrize(
+    ("policy", "event"),
+    [
+        (ParentClosePolicy.TERMINATE, "WORKFLOW_EXECUTION_TERMINATED"),
+        (ParentClosePolicy.REQUEST_CANCEL, "WORKFLOW_EXECUTION_CANCEL_REQUESTED"),
+    ],
+)
+async def test_a_lost_close_policy_is_repeated(
+    own: harness.Process, policy: ParentClosePolicy, event: str
+) -> None:
+    """It reaches a child that has continued as new, and spares one that was reset afterwards."""
+    with own:
+        client = await Client.connect(own.address)
+        async with working(client, "q", FAMILY, max_cached_workflows=0):
+            parent, child = await family(client, "lost", "q", policy)
+            first = client.get_workflow_handle(child.id, run_id=(await child.describe()).run_id)
+            await child.signal(Ward.hear, "continue")
+            await await_event(first, "WORKFLOW_EXECUTION_CONTINUED_AS_NEW")
+            await await_event(child, "WORKFLOW_TASK_COMPLETED")
+            ended, revived = await family(client, "revived", "q", ParentClosePolicy.TERMINATE)
+            leaving, abandoned = await family(client, "abandoned", "q")
+            _, awaited = await family(client, "awaited", "q", ParentClosePolicy.TERMINATE)
+        await leaving.terminate()
+        await ended.terminate()
+        await await_event(revived, "WORKFLOW_EXECUTION_TERMINATED")
+        reset = ["workflow", "reset", "-w", revived.id, "--event-id=4", "--reason=again"]
+        done = harness.run_everspan(*reset, "--address", own.address)
+        assert done.returncode == 0, done.stderr
+        prefix = b"r" + uuid.UUID((await child.describe()).run_id).bytes
+        with stopped(own) as db:
+            flip(db, prefix)
+        await parent.terminate()
+        until(lambda: "is set aside" in own.log.read_text(), "the policy is not set aside")
+        with stopped(own) as db:
+            flip(db, prefix)
+            set_aside(db)
+        await await_event(child, event)
+        # The sweep has reached these newer runs before.
+        for spared in (revived, abandoned, awaited):
+            assert (await spared.describe()).close_time is None
 
 
 async def test_all_timers_fire_despite_a_damaged_one(own: harness.Process) -> None:

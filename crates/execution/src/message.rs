@@ -229,6 +229,7 @@ pub enum Body {
     },
     /// From the receiver's own shard, or from a child that was just imported: check the wait of the sender's event, or
     /// all waits if that is 0. Sent since protocol 14, like the next three: see [`crate::waits`].
+    /// If it names the receiving run after a loss, it is a [`crate::State::parent_check`].
     CheckWaits {
         /// True if the cluster has lost executions or messages.
         is_after_loss: bool,

@@ -1,17 +1,69 @@
 //! Notifies others that a run closed: its starter, its children, and the targets of its callbacks.
 
+use std::time::Duration;
+
 use everspan_proto::{
     enums::ParentClosePolicy, history::HistoryEvent,
     workflowservice::RequestCancelWorkflowExecutionRequest,
 };
+use everspan_types::Time;
 
 use super::close::is_reset;
 use crate::{
     fold::closing_status,
     message::{Body, Message},
-    state::{Child, Parent},
+    state::{Child, Parent, State},
     transaction::{SERVER_IDENTITY, Transaction},
 };
+
+fn close_policy(child: &Child, first_run_id: String) -> Option<Body> {
+    Some(match ParentClosePolicy::try_from(child.parent_close_policy) {
+        Ok(ParentClosePolicy::Abandon) => return None,
+        Ok(ParentClosePolicy::RequestCancel) => Body::Cancel {
+            request: Box::new(RequestCancelWorkflowExecutionRequest {
+                identity: SERVER_IDENTITY.into(),
+                first_execution_run_id: first_run_id,
+                ..Default::default()
+            }),
+            child_only: true,
+            answer: false,
+        },
+        _ => Body::Terminate { first_run_id },
+    })
+}
+
+impl State {
+    /// The message that asks this run's parent for its close policy, which may be lost.
+    #[must_use]
+    pub fn parent_check(&self) -> Option<Message> {
+        // A restore brings a run back on purpose.
+        let parent = self.info.parent.as_ref().filter(|_| self.import.is_none())?;
+        Some(Message {
+            namespace: parent.namespace,
+            workflow_id: parent.workflow_id.clone(),
+            run_id: Some(parent.run_id),
+            sender: self.at_event(parent.initiated_event_id),
+            body: Body::CheckWaits { is_after_loss: true },
+        })
+    }
+
+    /// The answer to a [`State::parent_check`], if this run has closed and its policy was meant for the sender.
+    #[must_use]
+    pub fn repeat_close_policy(&self, check: &Message) -> Option<Message> {
+        let closed = self.info.close_time.filter(|_| self.info.reset_to.is_none())?;
+        let Parent { initiated_event_id, run_id, .. } = check.sender;
+        let child = self.children.get(&initiated_event_id)?;
+        // A later run may be the reset of a child that has obeyed.
+        let is_earlier = run_id.0.get_timestamp().is_some_and(|began| {
+            let (seconds, nanos) = began.to_unix();
+            Time::ZERO + Duration::new(seconds, nanos) < self.wall_clock(closed)
+        });
+        let body = close_policy(child, String::new())?;
+        let is_meant = is_earlier || child.run_id == run_id.to_string();
+        is_meant
+            .then(|| Message { sender: self.at_event(initiated_event_id), ..check.answer(body) })
+    }
+}
 
 impl Transaction<'_> {
     /// Notifies others that the run closed: the parent, unless another run follows, and the children, by
@@ -42,19 +94,7 @@ impl Transaction<'_> {
             // Without its first run, a child obeys only the run that is its parent. So one that a reset's new run has
             // adopted goes on.
             let first_run_id = if is_reset { String::new() } else { child.run_id.clone() };
-            let body = match ParentClosePolicy::try_from(child.parent_close_policy) {
-                Ok(ParentClosePolicy::Abandon) => continue,
-                Ok(ParentClosePolicy::RequestCancel) => Body::Cancel {
-                    request: Box::new(RequestCancelWorkflowExecutionRequest {
-                        identity: SERVER_IDENTITY.into(),
-                        first_execution_run_id: first_run_id,
-                        ..Default::default()
-                    }),
-                    child_only: true,
-                    answer: false,
-                },
-                _ => Body::Terminate { first_run_id },
-            };
+            let Some(body) = close_policy(&child, first_run_id) else { continue };
             let message = self.message(&child.workflow_id, child.initiated_event_id, body);
             self.messages.push(message);
         }

@@ -70,6 +70,15 @@ impl Run {
     ) -> Option<Result<Outcome>> {
         let id = message.sender.initiated_event_id;
         Some(match &message.body {
+            Body::CheckWaits { is_after_loss: true } if message.run_id.is_some() => {
+                let mut out = Outcome::default();
+                if self.state.mode() == RunMode::Live
+                    && let Some(policy) = self.state.repeat_close_policy(message)
+                {
+                    shard.post(&policy, &mut out);
+                }
+                Ok(out)
+            }
             Body::CheckWaits { is_after_loss } => self.check_waits(shard, now, id, *is_after_loss),
             // It has its parent ask again when it begins.
             Body::CheckChild { .. } if self.state.mode() == RunMode::Importing => {

@@ -139,14 +139,17 @@ impl Shard {
                 Ok(Some(run)) if run.state.lacks_mode_index() => {
                     due.push(index_message(&run.state))
                 }
-                Ok(Some(run))
-                    if !run.state.waits().is_empty()
-                        || run.state.schedule.is_some()
-                        || (cause >= SweepCause::Loss && !run.state.permits.is_empty()) =>
-                {
-                    due.push(check_message(run.state.at_event(0), cause >= SweepCause::Loss));
+                Ok(Some(run)) => {
+                    let (state, is_after_loss) = (&run.state, cause >= SweepCause::Loss);
+                    if !state.waits().is_empty()
+                        || state.schedule.is_some()
+                        || (is_after_loss && !state.permits.is_empty())
+                    {
+                        due.push(check_message(state.at_event(0), is_after_loss));
+                    }
+                    due.extend(state.parent_check().filter(|_| is_after_loss));
                 }
-                Ok(_) => {}
+                Ok(None) => {}
                 Err(error @ (Error::Internal(_) | Error::Damaged(_))) => {
                     error!(run_id = %record.run_id, %error, "a run cannot check what it waits for");
                 }
