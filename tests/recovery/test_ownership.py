@@ -32,6 +32,7 @@ from sites import (
     begin,
     is_primary,
     listed,
+    newest,
     own_sites,
     primary_with_standbys,
 )
@@ -447,7 +448,8 @@ async def test_expiry_spares_the_moment_of_a_restore(sites: Sites) -> None:
     becomes(lambda: run_everspan("cluster", "restore", "--check", *source).returncode, 1)
 
 
-async def test_a_recovered_cluster_shows_that_it_is_alive(sites: Sites) -> None:
+@pytest.mark.parametrize("is_forced", [False, long_case(True)])
+async def test_a_recovered_cluster_shows_that_it_is_alive(sites: Sites, is_forced: bool) -> None:
     east = sites.site("east", 1, count=3, EVERSPAN_BACKUP_TO=str(sites.store))
     west, left = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store)), east.members[2]
     assert isinstance(left, nodes.Node)
@@ -468,11 +470,16 @@ async def test_a_recovered_cluster_shows_that_it_is_alive(sites: Sites) -> None:
     assert done.returncode == 0 and lost <= set(done.stdout.split()), done
     assert "not complete" not in done.stdout
     left.start()
-    east.await_state("blocked")
+    assert not Site([left]).takes_changes()
+    if is_forced:
+        east.does("cluster", "promote", "--without-fencing")
+        east.await_state("blocked")
+    else:
+        assert east.does("cluster", "promote")["took_backup"]
     await_heartbeats(sites.store / "heartbeats", 2)
     assert Site([left]).takes_changes()
     assert "seems to be alive" in west.refuses("cluster", "promote")
-    assert east.does("cluster", "promote")["took_backup"]
+    assert east.does("cluster", "promote")["took_backup"] == is_forced
     west.await_status(lambda status: "keeps its data" in status["detail"])
 
 
@@ -502,10 +509,38 @@ async def test_a_recovery_spares_running_nodes_and_leaves_a_choice(sites: Sites)
     done = run_everspan(*recover, "--accept-loss", environment=left.environment)
     assert "late" in done.stdout.split() and "can still promote" in done.stdout, done
     east.kill()
-    west.does("cluster", "promote")
-    left.start()
-    assert not Site([left]).takes_changes()
+    last = newest(sites.store)
+    for start in (left.start, left.restart):
+        start()
+        assert not Site([left]).takes_changes() and not is_primary(left)
+    east.await_status(lambda status: "is recovered" in status["detail"])
+    assert west.does("cluster", "promote")["manifest"] == last
+    east.await_role("fenced")
     assert await listed(west) == {"late"}
+
+
+async def test_a_recovery_without_a_loss_keeps_the_standby(sites: Sites) -> None:
+    east = sites.site("east", 1, count=3, EVERSPAN_BACKUP_TO=str(sites.store))
+    west = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store))
+    east.start()
+    west.start()
+    await begin(east, "first")
+    await await_listed(west, {"first"})
+    # Without the store, the backup stays behind what this gives to every replica.
+    away = sites.store.rename(sites.directory / "away")
+    east.does("cluster", "verify")
+    east.kill()
+    away.rename(sites.directory / "store")
+    left = east.members[0]
+    assert isinstance(left, nodes.Node)
+    recover = ("recover", "--config", left.config, "--left", "1", "--accept-loss")
+    run_everspan(*recover, environment=left.environment).check_returncode()
+    left.start()
+    assert not east.takes_changes()
+    east.does("cluster", "promote")
+    await begin(east, "second")
+    await await_listed(west, {"first", "second"})
+    run_everspan("backup", "verify", "--from", sites.store).check_returncode()
 
 
 @pytest.mark.long
@@ -526,4 +561,7 @@ async def test_a_recovered_cluster_keeps_its_lease(sites: Sites) -> None:
     left.start()
     east.await_role("blocked")
     away.rename(store)
-    becomes(east.takes_changes, True)
+    east.does("cluster", "promote")
+    assert east.takes_changes()
+    store.rename(away)
+    east.await_role("blocked")

@@ -151,15 +151,16 @@ pub fn recover(
     lines += &describe_loss(cluster_id, Loss::Entries(found.iter().filter_map(end).collect()));
     Ok(if accept_loss {
         format!(
-            "{lines}\nThese groups now continue with the remaining nodes, and take calls as soon as they start. Until \
-             then, you can still promote a standby or restore the backup instead.\n\n{WARNING}"
+            "{lines}\nThese groups now continue with the remaining nodes. With a continuous backup, the cluster \
+             takes no changes until `everspan cluster promote`. Until then, you can still promote a standby or \
+             restore the backup instead. During an upgrade from 0.4.0, it takes changes at once.\n\n{WARNING}"
         )
     } else if let Some(obstacle) = obstacle {
         format!("{lines}\nDo not recover this node: {obstacle}.")
     } else {
         format!(
             "{lines}\nNothing was changed. With --accept-loss, these groups continue with the remaining \
-             nodes, and take calls as soon as they start. To keep work that only the backup has, promote a \
+             nodes. To keep work that only the backup has, promote a \
              standby or restore the backup instead.\n\n{WARNING}"
         )
     })

@@ -57,7 +57,8 @@ async fn serve_without_stores(service: &AdminService, mode: ClusterMode) -> Resu
     let snapshot = service.placement.meta.snapshot().clone();
     let claim = snapshot.claim(&everspan_meta::StoreName::Backup);
     let serves = mode == ClusterMode::Primary && service.placement.meta.invites_clients();
-    if !serves && claim.is_none_or(|claim| claim.lasting_block().is_none()) {
+    if !serves && claim.is_none_or(|claim| claim.lasting_block().is_none() || claim.is_recovered())
+    {
         service.backup.serve_unconfirmed().await?;
         everspan_backup::thaw(&service.placement).await?;
     }

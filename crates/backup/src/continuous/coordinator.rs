@@ -23,7 +23,7 @@ use super::{
     bases::BaseCopies,
     context::{Context, CoordinatorView, RoundError},
     cut::ClusterCut,
-    divergence::{DIVERGED_EPOCH, Divergence, diverged_shard},
+    divergence::{DIVERGED_EPOCH, Divergence, diverged_shard, lossless_take_over},
     metrics::{self, FailedWork, ObjectKind},
     shipping::Shipper,
     upkeep::{Loss, Upkeep},
@@ -218,7 +218,9 @@ impl Coordinator {
         let placement = &self.context.placement;
         // A fenced cluster lists its unshipped changes from its logs.
         let is_fenced = matches!(placement.meta.snapshot().role, ClusterRole::Fenced { .. });
-        if is_fenced || !placement.meta.leads() {
+        // A recovered one compares its logs with the store when it is promoted.
+        let is_recovered = self.claim().is_some_and(|claim| claim.is_recovered());
+        if is_fenced || is_recovered || !placement.meta.leads() {
             self.releasable = None;
         } else if self.releasable.as_ref().is_none_or(|(at, _)| at.elapsed() >= RELEASE_DELAY) {
             let kept = self.releasable.take().map(|(_, kept)| kept).unwrap_or_default();
@@ -545,12 +547,20 @@ impl Coordinator {
                     "{other} has become the primary meanwhile: stop this cluster"
                 )));
             }
+            let lossless = lossless_take_over(&self.context, &self.store, &newest).await?;
             // Otherwise the new epoch could look like that of a successor.
             self.set_writes(None).await?;
             self.detach();
             let former = newest.writer.cluster_id;
-            self.progress = Some(Progress::take_over(newest, self.context.writer()));
-            match self.write_despite_voids(ManifestKind::TakeOver, None).await {
+            let written = if let Some(manifest) = lossless {
+                let created = self.create(manifest.clone()).await;
+                self.progress = Some(Progress::resume(manifest, self.context.writer()));
+                created.map(|()| self.publish())
+            } else {
+                self.progress = Some(Progress::take_over(newest, self.context.writer()));
+                self.write_despite_voids(ManifestKind::TakeOver, None).await
+            };
+            match written {
                 Ok(()) => break former,
                 Err(RoundError::Overtaken) if tries < COMMAND_TRIES => tries += 1,
                 Err(error) => {

@@ -1,12 +1,20 @@
 //! Notices that the newest manifest has this cluster's ID, but comes from other logs. Two clusters share an ID if one
 //! began with a copy of the other's data directories.
 
-use everspan_backup_format::{LogPosition, Manifest, ShardPosition};
-use everspan_meta::Snapshot;
+use everspan_backup_format::{LogPosition, Manifest, ManifestKind, ShardPosition};
+use everspan_meta::{Snapshot, StoreClaim, StoreName};
+use everspan_objects::ObjectStore;
 use everspan_shard::SurveyedShard;
 use everspan_types::ShardId;
 
-use super::cut::ClusterCut;
+use super::{
+    context::{Context, RoundError},
+    cut::ClusterCut,
+};
+use crate::{
+    moments::{MomentError, Timeline},
+    ownership::{StoreWriter, store_writer},
+};
 
 /// The epoch in the role of a cluster that has diverged. Every manifest has a later one.
 pub(super) const DIVERGED_EPOCH: u64 = 0;
@@ -35,6 +43,43 @@ pub(super) fn diverged_shard(
         let found = divergence(LogPosition { index, fingerprint }, log, reached.index);
         Some((shard, found.filter(|_| !is_renewed)?))
     })
+}
+
+/// The take-over of a recovered cluster whose logs have all of `newest`: the same cut in the next epoch. Its bases stay,
+/// so standbys go on following. None for any other cluster.
+pub(super) async fn lossless_take_over(
+    context: &Context,
+    store: &ObjectStore,
+    newest: &Manifest,
+) -> Result<Option<Manifest>, RoundError> {
+    let meta = context.placement.meta.snapshot().clone();
+    let writer = store_writer(meta.cluster_id, meta.role.writes(), newest, newest.number);
+    let is_recovered = meta.claim(&StoreName::Backup).is_some_and(StoreClaim::is_recovered);
+    if !is_recovered || writer != StoreWriter::This {
+        return Ok(None);
+    }
+    // `newest` may only stand for an unreadable manifest.
+    let stored = match Timeline::new(store.clone()).manifest(newest.number).await {
+        Err(MomentError::Fault(_)) => return Ok(None),
+        read => read?,
+    };
+    let kept: Vec<_> = stored.shards.iter().map(|at| (at.shard, at.index)).collect();
+    let survey = context.placement.shards.survey(&kept).await;
+    let logs = survey.map_err(|void| RoundError::Void(void.into_error()))?.shards;
+    let has_all = logs.len() >= stored.shards.len()
+        && stored.shards.iter().zip(&logs).all(|(at, log)| {
+            let entry = LogPosition { index: at.index, fingerprint: at.fingerprint };
+            divergence(entry, log, log.index).is_none()
+        });
+    Ok(has_all.then(|| Manifest {
+        number: stored.number + 1,
+        previous: stored.number,
+        epoch: stored.epoch + 1,
+        writer: context.writer(),
+        kind: ManifestKind::TakeOver,
+        segments: Vec::new(),
+        ..stored
+    }))
 }
 
 /// Compares a manifest's entry with a log as of the survey, and the index that the cut reached afterwards.

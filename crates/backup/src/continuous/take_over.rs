@@ -125,6 +125,7 @@ impl ContinuousBackup {
             }
             // An earlier moment is usually the operator's choice. These are the signs of a forgotten trial.
             let is_outdated = snapshot.restore.is_some()
+                && !claim.is_recovered()
                 && restored != Some(newest.number)
                 && (claim.lasting_block().is_some() || has_living_standby(store).await?);
             let rows = timeline.meta_rows(&owner.head.newest).await;

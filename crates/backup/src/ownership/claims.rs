@@ -112,7 +112,7 @@ pub async fn reclaim(meta: &MetaHandle, name: &StoreName, store: &ObjectStore) -
 pub(crate) async fn force_claim(meta: &MetaHandle, options: &ContinuousOptions) -> Result<()> {
     let force = |claim: Option<StoreClaim>| {
         let claim = claim.or_else(|| options.new_claim(&StoreName::Backup))?;
-        let block = claim.lasting_block().cloned();
+        let block = claim.lasting_block().filter(|_| !claim.is_recovered()).cloned();
         // The store that a standby has followed may only be unmounted.
         let has_backup =
             claim.has_backup || meta.snapshot().mode() == everspan_meta::ClusterMode::Standby;
@@ -135,6 +135,20 @@ pub(crate) async fn block_until_taken(
             reason: reason.into(),
         });
         Some(claim)
+    };
+    update_claim(meta, &StoreName::Backup, block).await
+}
+
+/// Keeps a recovered cluster silent, so that an operator can still promote a standby or a restore instead.
+pub(super) async fn block_recovered(meta: &MetaHandle, options: &ContinuousOptions) -> Result<()> {
+    let reason = "this cluster is recovered, and its backup may have work that it lacks. To keep that work, promote a \
+                  standby or restore the backup. To go on with this cluster, run `everspan cluster promote`. If the \
+                  store is gone and no standby was promoted, add --without-fencing";
+    let block = |claim: Option<StoreClaim>| {
+        let claim = claim.or_else(|| options.new_claim(&StoreName::Backup))?;
+        let recovered = StoreBlock { cause: BlockCause::Recovered, reason: reason.into() };
+        let block = claim.lasting_block().cloned().or(Some(recovered));
+        Some(StoreClaim { block, is_forced: true, ..claim })
     };
     update_claim(meta, &StoreName::Backup, block).await
 }

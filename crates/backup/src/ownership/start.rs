@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::{
-    claims::{drop_unused_claims, set_claim, unconfirmed, unexamined, with_lease},
+    claims::{block_recovered, drop_unused_claims, set_claim, unconfirmed, unexamined, with_lease},
     guard::BackupOwner,
     keeper::{Keeper, KnownBackup, StoreFinding},
 };
@@ -79,6 +79,10 @@ async fn check(meta: &MetaHandle, options: &ContinuousOptions, facts: &StartFact
         if options.writing_role(&snapshot).is_some_and(|role| role.is_primary()) {
             failure = check_backup(meta, options, facts).await?;
         }
+    }
+    // Also if other nodes serve: they may have had nothing to recover.
+    if facts.is_recovered && meta.snapshot().role.is_primary() {
+        block_recovered(meta, options).await?;
     }
     if let Some(error) = failure.filter(|_| meta.snapshot().block().is_none()) {
         warn!(error, "cannot check in the store whether a standby has taken over; serving anyway");

@@ -129,7 +129,7 @@ pub(super) fn promoted(reply: &Promoted) -> String {
                 writeln!(text, "it lacks what the old primary acknowledged after {}", reply.moment);
         }
         if reply.took_backup {
-            text += "it has taken the backup's store over. Start each standby again with empty data directories\n";
+            text += "it has taken the backup's store over. If a standby no longer follows, start it with empty data directories\n";
         }
         if reply.took_subscriptions {
             text += "it sends the notifications of the old primary\n";

@@ -39,6 +39,8 @@ pub enum BlockCause {
     OtherOwner,
     /// This cluster is empty, and the store has the backup of another. A restore ends this.
     Unused,
+    /// After `everspan recover`, the store and its standbys may have more than this cluster.
+    Recovered,
 }
 
 /// Keeps a cluster from writing a store. That of the backup's store also stops all changes.
@@ -68,12 +70,18 @@ pub struct StoreClaim {
 }
 
 impl StoreClaim {
+    /// True from a recovery until an operator chooses this cluster.
+    #[must_use]
+    pub fn is_recovered(&self) -> bool {
+        self.block.as_ref().is_some_and(|block| block.cause == BlockCause::Recovered)
+    }
+
     /// The block, if only an operator can end it.
     #[must_use]
     pub fn lasting_block(&self) -> Option<&StoreBlock> {
-        self.block
-            .as_ref()
-            .filter(|block| matches!(block.cause, BlockCause::Copy | BlockCause::OtherOwner))
+        self.block.as_ref().filter(|block| {
+            matches!(block.cause, BlockCause::Copy | BlockCause::OtherOwner | BlockCause::Recovered)
+        })
     }
 }
 

@@ -105,8 +105,9 @@ impl<D: Driver> Replica<D> {
             metrics::add(&metrics::SHARD_ACTORS, 1);
         }
         self.role = Role::Leading { term };
-        self.freeze_by_role(at);
+        // Before the freeze: the leader at the thaw may be a new replica, which knows nothing of a recovery.
         self.write_rewind(at);
+        self.freeze_by_role(at);
         // Offers that were in flight when the leadership was lost reached nobody.
         self.act(Action::Refresh { is_adopted: false });
         self.act(Action::SetLeader(self.options.me));
