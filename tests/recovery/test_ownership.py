@@ -9,6 +9,7 @@ import pathlib
 import shutil
 import signal
 import subprocess
+import threading
 import time
 
 import pytest
@@ -260,11 +261,15 @@ async def test_a_restored_cluster_waits_for_the_lease(sites: Sites, flags: list[
     await promoting
 
 
-@pytest.mark.parametrize("count", [0, 3], ids=["single", "cluster"])
-async def test_a_standby_and_its_copy_do_not_both_take_an_offer(sites: Sites, count: int) -> None:
-    [east] = await primary_with_standbys(sites)
+@pytest.mark.parametrize("count", [long_case(0), 3], ids=["single", "cluster"])
+async def test_a_standby_and_its_copy_do_not_both_take_an_offer(
+    sites: Sites, bucket: stores.Bucket, store_proxy: stores.StoreProxy, count: int
+) -> None:
+    east = sites.site("east", 1, EVERSPAN_BACKUP_TO=bucket.url, **bucket.environment)
+    east.start()
+    await begin(east, "first")
     west, copy = (
-        sites.site(name, 1, count, EVERSPAN_STANDBY_OF=str(sites.store))
+        sites.site(name, 1, count, EVERSPAN_STANDBY_OF=bucket.url, **store_proxy.bucket.environment)
         for name in ("west", "copy")
     )
     west.start()
@@ -277,7 +282,17 @@ async def test_a_standby_and_its_copy_do_not_both_take_an_offer(sites: Sites, co
     for site in (copy, west):
         site.start()
         site.await_following()
-    east.does("cluster", "switch-over")
+    both, held = threading.Barrier(2, timeout=nodes.PATIENCE), []
+
+    def hold(request: stores.Handler) -> None:
+        held.append((request.path, request.body))
+        both.wait()
+        store_proxy.pass_on(request)
+
+    store_proxy.inject(hold, times=2, only="PUT .*/manifests/")
+    east.does("cluster", "switch-over", "--timeout", "60s")
+    (name, body), (other_name, other_body) = held
+    assert name == other_name and body != other_body, "two take-overs race for one number"
     [winner] = until(lambda: [site for site in (west, copy) if site.takes_changes()])
     loser = copy if winner is west else west
     await begin(winner, "later")

@@ -20,7 +20,6 @@ mod metrics;
 mod orders;
 mod service;
 mod start;
-mod token;
 mod unshipped;
 
 pub use crate::{standby_record::StandbyRecord, store_head::StoreHead};
@@ -31,5 +30,4 @@ pub use decide::{
 pub use orders::{PromoteOrder, SwitchOverOrder};
 pub use service::StandbyService;
 pub use start::{become_standby, check_take_over, start_frozen};
-pub use token::release_of;
 pub use unshipped::UnshippedStream;

@@ -418,6 +418,7 @@ impl Model {
             me: id(at),
             protocol: 12,
             role,
+            take_over_at: None,
             head: (!is_silent).then_some(&head),
             moment: (!is_silent).then_some(&head.newest),
             succession: &succession,
@@ -530,7 +531,16 @@ fn a_standby_stays_behind_a_newer_protocol_until_it_is_upgraded() {
     let head = StoreHead { number: newest.number, newest, fault: String::new() };
     let step = |role: &ClusterRole, protocol| {
         let (head, moment, succession) = (Some(&head), Some(&head.newest), &Succession::default());
-        decide(&Observation { now: model.now, me: id(1), protocol, role, head, moment, succession })
+        decide(&Observation {
+            now: model.now,
+            me: id(1),
+            protocol,
+            role,
+            take_over_at: None,
+            head,
+            moment,
+            succession,
+        })
     };
     let NextStep::SetRole(behind) = step(&model.clusters[1].role, 12) else { panic!() };
     assert_eq!(step(&behind, 12), NextStep::Wait);
@@ -554,7 +564,16 @@ fn a_claim_to_an_offer_lapses_with_the_offer() {
     head.newest.kind = ManifestKind::HandOver { to: id(1), until };
     let step = |role: &ClusterRole, now| {
         let (head, moment, succession) = (Some(&head), Some(&head.newest), &Succession::default());
-        decide(&Observation { now, me: id(1), protocol: 12, role, head, moment, succession })
+        decide(&Observation {
+            now,
+            me: id(1),
+            protocol: 12,
+            role,
+            take_over_at: None,
+            head,
+            moment,
+            succession,
+        })
     };
     let NextStep::SetRole(claimed) = step(&model.clusters[1].role, model.now) else { panic!() };
     assert!(matches!(step(&claimed, model.now), NextStep::TakeOver(_)));

@@ -17,6 +17,7 @@ fn blocked(cause: BlockCause) -> StoreClaim {
         is_forced: false,
         lease_end: Some(Time::from_millis(9)),
         block: Some(StoreBlock { cause, reason: "why".into() }),
+        take_over_at: Some(Time::from_nanos(10)),
     }
 }
 

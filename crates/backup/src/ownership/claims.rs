@@ -5,7 +5,7 @@ use std::time::Duration;
 use everspan_clock::now;
 use everspan_meta::{BeatId, BlockCause, MetaHandle, StoreBlock, StoreClaim, StoreName};
 use everspan_objects::{ObjectStore, StoreOptions};
-use everspan_types::{Error, Result};
+use everspan_types::{Error, Result, Time};
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 use uuid::Uuid;
@@ -21,6 +21,8 @@ const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const BEATS_SKIPPED: u64 = 1_000;
 /// How long a cluster watches a store that it leaves, in periods.
 const FAREWELL_PERIODS: u32 = 2;
+/// The time of a take-over is later by a random number of nanoseconds below this.
+const JITTER_NANOS: u32 = 10_000_000;
 
 pub(super) fn beat_after(last: BeatId) -> BeatId {
     BeatId { number: last.number + 1, token: Uuid::new_v4() }
@@ -151,6 +153,23 @@ pub(super) async fn block_recovered(meta: &MetaHandle, options: &ContinuousOptio
         Some(StoreClaim { block, is_forced: true, ..claim })
     };
     update_claim(meta, &StoreName::Backup, block).await
+}
+
+/// Chooses the time of a standby's next take-over. It differs from that of a copy even if both clocks are behind `newest`.
+pub(crate) async fn announce_take_over(
+    meta: &MetaHandle,
+    options: &ContinuousOptions,
+    newest: Time,
+) -> Result<()> {
+    let jitter = Duration::from_nanos((Uuid::new_v4().as_fields().0 % JITTER_NANOS).into());
+    let take_over_at = Some(now().max(newest) + jitter);
+    let announce = |claim: Option<StoreClaim>| {
+        Some(StoreClaim {
+            take_over_at,
+            ..claim.or_else(|| options.new_claim(&StoreName::Backup))?
+        })
+    };
+    update_claim(meta, &StoreName::Backup, announce).await
 }
 
 /// Records that a standby is about to take an offer, after which the old primary follows it.

@@ -17,6 +17,7 @@ use tracing::{info, warn};
 
 use super::{
     apply::update_role,
+    decide::is_announced,
     head::{newest_moment, succession},
     orders::{PROMOTION_MAX, PromoteOrder, SwitchOverOrder},
     service::{IDLE_SILENCE_MAX, StandbyService, role_changed},
@@ -220,10 +221,10 @@ impl StandbyService {
         let store = self.store().map_err(with_last_resort)?;
         let head = despite_failures(|| fencing_head(store)).await.map_err(with_last_resort)?;
         // A repeated command may find the take-over of the first.
-        let role = self.role();
+        let (role, take_over_at) = (self.role(), meta.snapshot().take_over_at());
         let is_own = head.newest.writer.cluster_id == self.me()
-            && (role.is_primary() || super::decide::has_claim(&role))
-            && super::token::matches(&role, &head.newest.writer);
+            && (role.is_primary()
+                || (role.is_taking_over() && is_announced(take_over_at, &head.newest)));
         if !accepts_loss && !is_own {
             let (in_backup, in_archives) = tokio::join!(
                 despite_failures(|| check_primary_is_gone(store, &head, self.interval)),

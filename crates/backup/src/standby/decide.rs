@@ -12,7 +12,6 @@ use everspan_meta::{
 use everspan_types::{ShardId, Time};
 use uuid::Uuid;
 
-use super::token;
 use crate::store_head::{StoreHead, cluster_of};
 
 /// After losing this many numbers to a living primary, a promotion no longer applies the winners.
@@ -43,6 +42,8 @@ pub struct Observation<'a> {
     /// The protocol that all of its nodes speak.
     pub protocol: u8,
     pub role: &'a ClusterRole,
+    /// See [`everspan_meta::StoreClaim::take_over_at`].
+    pub take_over_at: Option<Time>,
     /// None if the store is empty or does not answer.
     pub head: Option<&'a StoreHead>,
     /// On a standby, the newest moment.
@@ -225,12 +226,12 @@ fn follow(
             NextStep::TakeOver(claim)
         } else if writer.cluster_id == seen.me
             && *epoch == claim.epoch
-            && token::matches(seen.role, writer)
+            && is_announced(seen.take_over_at, &head.newest)
         {
             let writes = Some(TimelineEpoch { timeline: *timeline, epoch: *epoch });
             NextStep::SetRole(ClusterRole::Primary { writes })
         } else {
-            promote(Some(token::after_lost_claim(promotion)))
+            promote(Some(Promotion { claim: None, chases: promotion.chases + 1, ..promotion }))
         };
     }
     if promotion.is_some_and(|promotion| head.newest.epoch > promotion.epoch) {
@@ -278,10 +279,9 @@ pub(super) fn is_applied(role: &ClusterRole, manifest: &Manifest) -> bool {
         if (*applied, *taken_at) == (manifest.number, manifest.taken_at))
 }
 
-/// True if a standby may have written its take-over.
-pub(super) fn has_claim(role: &ClusterRole) -> bool {
-    matches!(role, ClusterRole::Standby { progress, .. }
-        if progress.promotion.is_some_and(|promotion| promotion.claim.is_some()))
+/// False for the take-over of a copy of this standby, which has the same cluster ID.
+pub(super) fn is_announced(take_over_at: Option<Time>, manifest: &Manifest) -> bool {
+    take_over_at.is_none_or(|own| own == manifest.taken_at)
 }
 
 /// The role to store before a follower changes any row. It marks the rows as torn, and keeps earlier followers from
@@ -292,7 +292,7 @@ pub fn before_applying(role: &ClusterRole, follower: u64, next: Applying) -> Opt
     // Rows of another manifest may be anywhere.
     let covers = |torn: Applying| next == torn || next.is_refill;
     let may = progress.follower <= follower
-        && !has_claim(role)
+        && !role.is_taking_over()
         && next.manifest > *applied
         && progress.applying.is_none_or(covers);
     may.then(|| changed(role, |p| (p.follower, p.applying) = (follower, Some(next))))

@@ -91,8 +91,7 @@ impl PromoteOrder {
         let claim = progress.promotion.and_then(|promotion| promotion.claim);
         Ok(changed(role, |progress| {
             let (accepts_loss, epoch) = (self.accepts_loss, head.newest.epoch);
-            let chases = super::token::of(role);
-            progress.promotion = Some(Promotion { until, accepts_loss, chases, claim, epoch });
+            progress.promotion = Some(Promotion { until, accepts_loss, chases: 0, claim, epoch });
             // The standby tries once more to get further.
             progress.problem.clear();
         }))

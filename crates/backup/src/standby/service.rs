@@ -8,7 +8,7 @@ use everspan_meta::{ClusterRole, MetaHandle, StoreName, TakeOverClaim};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_placement::Placement;
 use everspan_shard::VoidCut;
-use everspan_types::{Error, Time, wire::STORE_OWNERS};
+use everspan_types::{Error, Time};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -19,16 +19,16 @@ use uuid::Uuid;
 use super::{
     apply::{Applier, StepError, update_role},
     decide::{
-        NextStep, Observation, Succession, changed, decide, has_claim, is_applied, take_over,
-        withdrawal, without_bases,
+        NextStep, Observation, Succession, changed, decide, is_applied, take_over, withdrawal,
+        without_bases,
     },
     head::{HeadReader, readable, succession},
-    metrics, token,
+    metrics,
 };
 use crate::{
     continuous::ContinuousBackup,
     moments::{MomentError, Timeline},
-    ownership::{Heartbeat, expect_standby, lease_left},
+    ownership::{Heartbeat, announce_take_over, expect_standby, lease_left},
     standby_record::{RECORD_INTERVAL_MAX, StandbyRecord},
     store_head::cluster_of,
 };
@@ -380,13 +380,25 @@ impl Leader<'_> {
         {
             ended = succession(&self.timeline, head, writes.epoch).await?;
         }
-        let protocol = peers.protocol();
+        let (protocol, take_over_at) = (peers.protocol(), meta.snapshot().take_over_at());
         let moment = self.reader.moment.as_ref();
-        let seen = Observation { now: now(), me, protocol, role, head, moment, succession: &ended };
+        let seen = Observation {
+            now: now(),
+            me,
+            protocol,
+            role,
+            take_over_at,
+            head,
+            moment,
+            succession: &ended,
+        };
         match (decide(&seen), head.map(|head| head.newest.clone())) {
-            (NextStep::SetRole(mut next), _) => {
-                if !has_claim(role) && protocol >= STORE_OWNERS {
-                    token::assign(&mut next, Uuid::new_v4().as_fields().0);
+            (NextStep::SetRole(next), newest) => {
+                if let Some(newest) =
+                    newest.filter(|_| next.is_taking_over() && !role.is_taking_over())
+                {
+                    announce_take_over(meta, self.service.backup.options(), newest.taken_at)
+                        .await?;
                 }
                 if let Some(replaced) = replaced.filter(|_| next.is_primary()) {
                     sleep(lease_left(self.store, replaced).await?).await;
@@ -484,9 +496,9 @@ impl Leader<'_> {
         }
         let logs =
             cut.iter().map(|at| LogPosition { index: at.index, fingerprint: at.fingerprint });
-        let (logs, mut writer): (Vec<_>, _) = (logs.collect(), self.service.backup.writer());
-        let taken_at = now().max(newest.taken_at);
-        writer.version += &token::suffix(role);
+        let (logs, writer): (Vec<_>, _) = (logs.collect(), self.service.backup.writer());
+        let announced = placement.meta.snapshot().take_over_at();
+        let taken_at = announced.unwrap_or_else(|| now().max(newest.taken_at));
         let manifest = match applied {
             Some(applied) if logs.len() < applied.shards.len() => {
                 return Err(Error::unavailable("this node does not know all shards yet").into());

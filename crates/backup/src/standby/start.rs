@@ -56,6 +56,7 @@ pub fn check_take_over(
             me,
             protocol: 0,
             role: &role,
+            take_over_at: None,
             head,
             moment: None,
             succession,

@@ -117,7 +117,7 @@ impl BackupListing {
             cluster: writer.name,
             cluster_id: writer.cluster_id.to_string(),
             address: writer.address,
-            version: everspan_backup::standby::release_of(&stretch.writer),
+            version: writer.version,
         });
     }
 }

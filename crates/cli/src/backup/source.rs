@@ -112,7 +112,7 @@ fn info_of(manifest: &Manifest) -> BackupInfo {
         founded_shards: manifest.founded_shards,
         shards: u32::try_from(manifest.shards.len()).unwrap_or(u32::MAX),
         taken_at: when::rfc3339(manifest.taken_at),
-        version: everspan_backup::standby::release_of(&manifest.writer),
+        version: manifest.writer.version.clone(),
         protocol: manifest.protocol.into(),
     }
 }

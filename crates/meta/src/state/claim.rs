@@ -67,6 +67,8 @@ pub struct StoreClaim {
     /// When the cluster stops taking changes, unless the store confirms it again.
     pub lease_end: Option<Time>,
     pub block: Option<StoreBlock>,
+    /// The time in the manifest of a standby's latest take-over. A copy of the standby announces another.
+    pub take_over_at: Option<Time>,
 }
 
 impl StoreClaim {
@@ -114,6 +116,12 @@ impl Snapshot {
         self.claims.by_store.get(store)
     }
 
+    /// See [`StoreClaim::take_over_at`].
+    #[must_use]
+    pub fn take_over_at(&self) -> Option<Time> {
+        self.claim(&StoreName::Backup)?.take_over_at
+    }
+
     /// All claims.
     pub fn claims(&self) -> impl Iterator<Item = (&StoreName, &StoreClaim)> {
         self.claims.by_store.iter()
@@ -131,6 +139,7 @@ impl Meta {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the claim differs from `before`, or if it would block a cluster that is no primary.
+    /// Also if it announces a take-over while another may be on its way.
     pub fn set_claim(
         &mut self,
         store: StoreName,
@@ -152,7 +161,11 @@ impl Meta {
             }
             Some(_) => self.snapshot.role.is_primary(),
         };
-        if known != before || !is_apt {
+        let announced = after.as_ref().and_then(|after| after.take_over_at);
+        let is_late = self.snapshot.role.is_taking_over()
+            && announced.is_some()
+            && announced != self.snapshot.take_over_at();
+        if known != before || !is_apt || is_late {
             let what = "the cluster's role or its claim to the store has changed meanwhile";
             return Err(Error::FailedPrecondition(what.into()));
         }

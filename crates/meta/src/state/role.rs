@@ -143,6 +143,13 @@ impl ClusterRole {
         matches!(self, Self::Primary { .. })
     }
 
+    /// True if a standby may have written its take-over.
+    #[must_use]
+    pub fn is_taking_over(&self) -> bool {
+        matches!(self, Self::Standby { progress, .. }
+            if progress.promotion.is_some_and(|promotion| promotion.claim.is_some()))
+    }
+
     /// The epoch that the cluster writes.
     #[must_use]
     pub fn writes(&self) -> Option<TimelineEpoch> {
