@@ -7,6 +7,7 @@ import os
 
 from temporalio import workflow
 from temporalio.client import Client
+from temporalio.service import GrpcCompression
 from temporalio.worker import Worker
 
 
@@ -37,7 +38,10 @@ class Account:
 
 
 async def main() -> None:
-    client = await Client.connect(os.environ["EVERSPAN_ADDRESS"], identity="worker")
+    # A proxy edits its requests.
+    client = await Client.connect(
+        os.environ["EVERSPAN_ADDRESS"], identity="worker", grpc_compression=GrpcCompression.NONE
+    )
     await Worker(client, task_queue="accounts", workflows=[Account]).run()
 
 

@@ -34,6 +34,8 @@ pytestmark = pytest.mark.everspan
 QUEUE = "accounts"
 # Each is named after what a stale worker gets of it first. The second worker lacks the last.
 ACCOUNTS = ("signal", "update", "query", "closed", "uncached")
+# The tag of a poll's `worker_instance_key`, and one that no field has.
+INSTANCE_KEY, UNKNOWN_FIELD = re.compile(rb"\x42(?=\x24[-0-9a-f]{36})"), b"\x7a"
 
 
 def program(sdk: str) -> list[str]:
@@ -48,6 +50,7 @@ class RoutedWorker:
 
     def __init__(self, command: list[str]) -> None:
         self.command, self.address = command, ""
+        self.hides_key, self.hidden_keys = False, 0
         self.has_site = asyncio.Event()
         self.connections: list[asyncio.StreamWriter] = []
         self.cleanup = contextlib.ExitStack()
@@ -71,6 +74,9 @@ class RoutedWorker:
         async def copy(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
             with contextlib.suppress(OSError), contextlib.closing(target):
                 while data := await source.read(65536):
+                    if self.hides_key and source is reader:
+                        data, count = INSTANCE_KEY.subn(UNKNOWN_FIELD, data)
+                        self.hidden_keys += count
                     target.write(data)
 
         with contextlib.suppress(OSError, asyncio.CancelledError), contextlib.closing(writer):
@@ -202,6 +208,13 @@ async def test_a_restore(sites: Sites, bank: Bank) -> None:
     await bank.check(await restored(sites, "new"))
 
 
+async def test_workers_without_instance_keys(sites: Sites, bank: Bank) -> None:
+    """Their polls are those of older SDKs on the Rust core."""
+    bank.first.hides_key = bank.second.hides_key = True
+    await test_a_restore(sites, bank)
+    assert bank.first.hidden_keys and bank.second.hidden_keys
+
+
 async def lose_primary(sites: Sites, bank: Bank) -> None:
     """Leaves a copy of the store that lacks the last deposits."""
     old = await started(sites, "old", EVERSPAN_BACKUP_TO=str(sites.store))
@@ -265,12 +278,27 @@ async def test_a_recovery(sites: Sites, bank: Bank) -> None:
     assert evictions(site) == 0, "a restart is no further recovery"
 
 
-async def test_a_silent_worker_does_not_keep_a_run(sites: Sites) -> None:
+async def with_restored_run(sites: Sites) -> Site:
     old = await started(sites, "old")
     client = await Client.connect(old.address)
     await client.start_workflow("Account", id=QUEUE, task_queue=QUEUE)
     await run(old, "backup", "--to", sites.directory / "backup")
-    client = await Client.connect((await restored(sites, "new")).address)
+    return await restored(sites, "new")
+
+
+async def test_a_connection_for_each_poll_gets_the_task_at_last(sites: Sites) -> None:
+    site = await with_restored_run(sites)
+    for _ in range(100):
+        worker = tokens.Subject(await Client.connect(site.address), "", QUEUE)
+        task = await worker.call("PollWorkflowTaskQueue", task_queue=worker.queue)
+        if task.started_event_id != tokens.EVICTION_EVENT_ID:
+            break
+        await worker.call("RespondWorkflowTaskFailed", task_token=task.task_token)
+    assert (task.started_event_id, evictions(site)) == (3, 65)
+
+
+async def test_a_silent_worker_does_not_keep_a_run(sites: Sites) -> None:
+    client = await Client.connect((await with_restored_run(sites)).address)
     silent = tokens.Subject(client, "", QUEUE)
     task = await silent.call("PollWorkflowTaskQueue", task_queue=silent.queue)
     assert task.started_event_id == tokens.EVICTION_EVENT_ID

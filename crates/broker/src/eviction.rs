@@ -12,17 +12,30 @@ pub const EVICTION_EVENT_ID: i64 = 1_000_000_000;
 /// Most runs that a queue remembers. A forgotten run costs only another eviction.
 const RUNS_MAX: usize = 1_024;
 
+/// Begins the instance key that a gateway gives a poll without one. The rest names the poll's connection.
+pub const CONNECTION_KEY: &str = "connection:";
+
 /// Identifies a worker's cache of runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheId(pub u32);
 
 impl CacheId {
-    /// The cache behind a poll. Without an instance key, only the sticky queue distinguishes equal identities.
+    /// The cache behind a poll. Without an instance key, the connection or the sticky queue distinguishes equal identities.
     #[must_use]
     pub fn of(poller: &Poller) -> Self {
-        Self(match poller.worker_instance_key.as_str() {
-            "" => checksum(&(&poller.identity, &poller.queue)),
-            key => checksum(&key),
+        match &poller.worker_instance_key {
+            key if key.starts_with(CONNECTION_KEY) => Self(checksum(&(&poller.identity, key))),
+            _ => Self::across_connections(poller),
+        }
+    }
+
+    /// The same, but equal for all connections of a worker.
+    #[must_use]
+    pub fn across_connections(poller: &Poller) -> Self {
+        let key = &poller.worker_instance_key;
+        Self(match key.is_empty() || key.starts_with(CONNECTION_KEY) {
+            true => checksum(&(&poller.identity, &poller.queue)),
+            false => checksum(key),
         })
     }
 }

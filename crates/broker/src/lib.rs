@@ -68,7 +68,7 @@ pub use broker::Broker;
 pub use brokers::Brokers;
 pub use config::{QueueConfig, QueueConfigs};
 pub use division::{Division, PartitionLayout, ShardLeaders};
-pub use eviction::{CacheId, EVICTION_EVENT_ID};
+pub use eviction::{CONNECTION_KEY, CacheId, EVICTION_EVENT_ID};
 pub use metrics::count_eager;
 pub use owners::Owners;
 pub use partition::{Partition, PartitionEffects, PartitionStep};

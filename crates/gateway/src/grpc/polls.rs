@@ -18,7 +18,7 @@ use everspan_types::{
 use uuid::Uuid;
 
 use super::{CallContext, Frontend};
-use crate::{call_tracking, validate};
+use crate::{call_tracking, connection_loss::ConnectionLoss, validate};
 
 /// Time before the caller's deadline at which a poll returns empty.
 pub(super) const POLL_MARGIN: Duration = Duration::from_secs(1);
@@ -67,7 +67,7 @@ impl Frontend {
         namespace: &Namespace,
         kind: TaskKind,
         queue: Option<&TaskQueue>,
-        poller: Poller,
+        mut poller: Poller,
     ) -> Result<Option<StartedTask>> {
         let wait = poll_wait(cx, self.inner.poll_max)?;
         validate::identity(&poller.identity, self.limits())?;
@@ -97,6 +97,15 @@ impl Frontend {
         }
         let request_id = Uuid::new_v4().to_string();
         let open = self.begin_poll((!is_sticky).then_some(&key), &poller);
+        // Evictions must tell workers with one identity apart. Go and Java drop a cached run for each full history.
+        if poller.worker_instance_key.is_empty()
+            && kind == TaskKind::Workflow
+            && !is_sticky
+            && !["temporal-go", "temporal-java"].iter().any(|sdk| cx.client.is_named(sdk))
+            && let Some(connection) = ConnectionLoss::current()
+        {
+            poller.worker_instance_key = connection.instance_key();
+        }
         let peers = &self.inner.peers;
         let is_sticky = is_sticky && (peers.is_alone() || peers.protocol() >= QUEUE_LISTS);
         let principal = self.principal(cx);

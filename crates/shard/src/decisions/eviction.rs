@@ -77,8 +77,8 @@ impl Run {
         if !rewind.affects(taking.now, self.id()) || !self.would_use_cache(taking, task) {
             return Ok(None);
         }
-        let (now, cache) = (taking.now, CacheId::of(taking.poller));
         let evictions = self.load_evictions(taking.shard)?;
+        let (now, cache) = (taking.now, evictions.clean.identify(rewind, taking.poller));
         if evictions.is_held() {
             evictions.record_spent_offer(now);
             return Err(Error::not_found("a worker is dropping the run from its cache"));

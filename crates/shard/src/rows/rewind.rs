@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everspan_broker::CacheId;
-use everspan_types::{EnvelopeError, RunId, Time, decode, encode};
+use everspan_types::{EnvelopeError, Poller, RunId, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
@@ -11,6 +11,8 @@ const VERSION: u8 = 1;
 pub(crate) const SKEW_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Most caches remembered for a run. A forgotten one gets another eviction.
 const CACHES_MAX: usize = 256;
+/// From so many caches on, a new connection counts as no new one. A proxy may open a connection for each poll.
+const CONNECTIONS_MAX: usize = 64;
 
 /// The last rewind of a shard, or of one from which it got runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +54,14 @@ pub(crate) struct CleanCaches {
 }
 
 impl CleanCaches {
+    /// The cache behind a poll.
+    pub(crate) fn identify(&self, rewind: Rewind, poller: &Poller) -> CacheId {
+        match self.since == rewind.until && self.caches.len() >= CONNECTIONS_MAX {
+            true => CacheId::across_connections(poller),
+            false => CacheId::of(poller),
+        }
+    }
+
     pub(crate) fn has(&self, rewind: Rewind, cache: CacheId) -> bool {
         self.since == rewind.until && self.caches.contains(&cache)
     }
