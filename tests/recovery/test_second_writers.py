@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shutil
 import signal
 
 import pytest
@@ -72,6 +73,17 @@ async def test_only_one_of_two_promotions_succeeds(sites: Sites) -> None:
     winner, loser = standbys if done[0].returncode == 0 else reversed(standbys)
     await begin(winner, "new")
     await await_listed(loser, {"first", "new"})
+
+
+async def test_a_wiped_standby_replaces_its_record(sites: Sites) -> None:
+    east, west = await primary_with_standbys(sites, "west")
+    [old] = until(lambda: east.status()["standbys"])
+    west.kill()
+    shutil.rmtree(str(west.members[0].data_dir))
+    west.start()
+    east.await_status(lambda s: any(x["cluster_id"] != old["cluster_id"] for x in s["standbys"]))
+    assert len(east.does("backup", "status")["standbys"]) == 1
+    east.does("cluster", "switch-over")
 
 
 async def test_a_standby_that_cannot_follow_names_a_better_one(sites: Sites) -> None:

@@ -63,13 +63,27 @@ impl StandbyRecord {
         now.since(self.written_at) >= RECORD_INTERVAL_MAX * 2
     }
 
+    fn has_place_of(&self, other: &OtherCluster) -> bool {
+        (&other.name, &other.address) == (&self.cluster.name, &self.cluster.address)
+    }
+
+    /// Deletes the records that a node wrote before it was wiped. A living namesake writes its own again.
+    pub(crate) async fn delete_former(
+        store: &ObjectStore,
+        me: &OtherCluster,
+    ) -> Result<(), StoreError> {
+        for record in Self::read_all(store, me.cluster_id).await? {
+            if record.has_place_of(me) {
+                Self::delete(store, record.cluster.cluster_id).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// True if the standby is long gone, or if a new one has its name and address.
     fn is_obsolete(&self, now: Time, all: &[Self]) -> bool {
-        let replaces = |other: &Self| {
-            other.written_at > self.written_at
-                && (&other.cluster.name, &other.cluster.address)
-                    == (&self.cluster.name, &self.cluster.address)
-        };
+        let replaces =
+            |other: &Self| other.written_at > self.written_at && self.has_place_of(&other.cluster);
         now.since(self.written_at) >= FORGOTTEN_AFTER
             || (self.is_silent(now) && all.iter().any(replaces))
     }

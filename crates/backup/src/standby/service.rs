@@ -223,8 +223,15 @@ impl StandbyService {
     /// Writes a standby's record, and deletes it once the cluster is a primary.
     async fn report(&self, store: &ObjectStore, state: &watch::Receiver<LeaderState>) {
         let (mut last, mut warned_at) = (None::<StandbyRecord>, None::<Instant>);
+        // Each node does this, since a record has the address of the node that led.
+        let mut may_have_former = matches!(self.role(), ClusterRole::Standby { .. });
         loop {
             sleep(self.poll_interval()).await;
+            if may_have_former {
+                let me = cluster_of(&self.backup.writer());
+                let deleted = StandbyRecord::delete_former(store, &me).await;
+                may_have_former = matches!(deleted, Err(StoreError::Unavailable(_)));
+            }
             let role = self.led_role();
             let is_primary = role.as_ref().is_some_and(ClusterRole::is_primary);
             let Some(mut record) = role.and_then(|role| self.own_record(role)) else {
