@@ -170,7 +170,7 @@ async def test_a_namespace_keeps_its_free_run_ids_and_its_erasures(sites: Sites)
             "--as",
             "back",
         ]
-        report = site.does("cluster", "restore", *map(str, words))
+        report = site.does("cluster", "restore", "--keep-run-ids", *map(str, words))
         assert (report["keeps_run_ids"], report["erased_runs"]) == (True, 1)
         back = await Client.connect(site.address, namespace="back")
         assert {run.id: run.run_id async for run in back.list_workflows()} == runs
@@ -198,6 +198,9 @@ async def test_a_namespace_keeps_the_run_ids_that_a_replay_needs(sites: Sites) -
     assert named["id"] == "namer" and f"RunId IN ('{parent.result_run_id}')" in named["reason"]
 
     assert east.command("workflow", "delete", "-w", "namer").returncode == 0
+    assert "an earlier command" in east.refuses(*words, "renamed", "--keep-run-ids")
+    refusal = east.refuses(*words, "back", "--keep-run-ids")
+    assert {run for run in old if run in refusal} == old - {parent.result_run_id}
     east.does(*words, "back")
     back = await Client.connect(east.address, namespace="back")
     assert {run.run_id async for run in back.list_workflows()} & old == {parent.result_run_id}

@@ -86,7 +86,14 @@ impl NamespaceRestore {
         let restore = Self { to: Remote::new(to, &order.new_name), order };
         let missing = execution("everspan-restore", "00000000-0000-4000-8000-000000000000");
         found(restore.target().order(&missing, ImportOrder::Look).await)?;
-        claim::find(&restore.to, &restore.order).await?;
+        let earlier = claim::find(&restore.to, &restore.order).await?;
+        if restore.order.keeps_run_ids
+            && earlier.is_some_and(|claim| claim.kept_ids != KeptIds::All)
+        {
+            let what =
+                "an earlier command has given this namespace's runs new IDs: give --as a new name";
+            return Err(Error::Invalid(what.into()));
+        }
         Ok(restore)
     }
 
@@ -134,7 +141,10 @@ impl NamespaceRestore {
         let old_id = namespace_id(&original)?;
         let survey = RunIdSurvey::take(from, &self.to, old_id, &selected).await?;
         let earlier = claim::find(&self.to, order).await?.map(|claim| claim.kept_ids);
-        let keeps_all = earlier.map_or(!survey.has_taken_ids, |kept| kept == KeptIds::All);
+        let keeps_all = earlier.map_or(survey.first_refused.is_none(), |kept| kept == KeptIds::All);
+        if order.keeps_run_ids && !keeps_all {
+            return Err(Error::Invalid(survey.refusal(&self.to, old_id).await?));
+        }
         let dependents = match keeps_all {
             true => Vec::new(),
             false => needed_ids::find(from, &selected, &survey).await?,

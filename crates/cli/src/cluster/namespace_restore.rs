@@ -40,6 +40,9 @@ pub(crate) struct NamespaceArgs {
     /// Restore only the workflows that matched this list filter at that moment, with their parents and children
     #[arg(long, value_name = "FILTER", requires = "namespace", value_parser = crate::namespace::not_blank)]
     query: Option<String>,
+    /// Restore nothing unless every run can keep its run ID; the originals must be deleted, or in another cluster
+    #[arg(long, requires = "namespace")]
+    keep_run_ids: bool,
     #[command(flatten)]
     scratch: ScratchArgs,
 }
@@ -87,6 +90,7 @@ pub(crate) async fn restore(
         query: args.query.clone().unwrap_or_default(),
         backup_id: source.info().id.clone(),
         moment: source.taken_at().unwrap_or_else(now),
+        keeps_run_ids: args.keep_run_ids,
     };
     let restore = NamespaceRestore::check(order.clone(), to).await?;
     let report = match restore.completed().await? {

@@ -45,6 +45,8 @@ pub struct RestoreOrder {
     /// Identifies the backup and its moment.
     pub backup_id: String,
     pub moment: Time,
+    /// True if the restore must fail rather than change a run ID.
+    pub keeps_run_ids: bool,
 }
 
 impl RestoreOrder {

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use everspan_admin_api::CheckRunIdsRequest;
 use everspan_proto::{
     common::WorkflowExecution,
     history::{HistoryEvent, history_event::Attributes},
@@ -14,7 +13,7 @@ use uuid::Uuid;
 
 use super::{
     report::ReportItem,
-    run_ids::{CHECKED_AT_ONCE, RunIdSurvey, check_on_target},
+    run_ids::{self, CHECKED_AT_ONCE, RunIdSurvey},
     runs::OPEN,
     selection::Selected,
 };
@@ -119,13 +118,7 @@ pub(super) async fn are_free(
 ) -> Result<bool> {
     let all: Vec<String> = needed.iter().map(Uuid::to_string).collect();
     for some in all.chunks(CHECKED_AT_ONCE) {
-        let request = CheckRunIdsRequest {
-            namespace_id: namespace.to_string(),
-            run_ids: some.to_vec(),
-            checks_shards: true,
-            ..Default::default()
-        };
-        if !check_on_target(to, request).await?.are_free {
+        if !run_ids::are_free(to, namespace, some.to_vec()).await? {
             return Ok(false);
         }
     }

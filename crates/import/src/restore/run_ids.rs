@@ -25,20 +25,30 @@ use crate::{
 pub(super) const CHECKED_AT_ONCE: usize = 64;
 
 /// A server that cannot tell has no free IDs.
-pub(super) async fn check_on_target(
-    to: &Remote,
-    request: CheckRunIdsRequest,
-) -> Result<CheckedRunIds> {
+async fn check_on_target(to: &Remote, request: CheckRunIdsRequest) -> Result<CheckedRunIds> {
     match to.check_run_ids(request).await {
         Err(Error::Call { code: Code::Unimplemented, .. }) => Ok(CheckedRunIds::default()),
         checked => checked,
     }
 }
 
+/// True if the target has no run with one of at most [`CHECKED_AT_ONCE`] IDs.
+pub(super) async fn are_free(
+    to: &Remote,
+    namespace: NamespaceId,
+    run_ids: Vec<String>,
+) -> Result<bool> {
+    let namespace_id = namespace.to_string();
+    let request =
+        CheckRunIdsRequest { namespace_id, run_ids, checks_shards: true, ..Default::default() };
+    Ok(check_on_target(to, request).await?.are_free)
+}
+
 #[derive(Debug, Default)]
 pub(super) struct RunIdSurvey {
     pub(super) erased: HashSet<String>,
-    pub(super) has_taken_ids: bool,
+    /// The run IDs of the first request in which not all were free.
+    pub(super) first_refused: Option<Vec<String>>,
 }
 
 impl RunIdSurvey {
@@ -54,11 +64,13 @@ impl RunIdSurvey {
                 (namespace.to_string(), std::mem::take(&mut *waiting.lock()));
             let request = CheckRunIdsRequest { namespace_id, run_ids, ..Default::default() };
             let in_backup = from.remote.check_run_ids(request.clone()).await?;
-            let checks_shards = !survey.lock().has_taken_ids;
+            let checks_shards = survey.lock().first_refused.is_none();
             let request = CheckRunIdsRequest { checks_archive: true, checks_shards, ..request };
-            let on_target = check_on_target(to, request).await?;
+            let on_target = check_on_target(to, request.clone()).await?;
             let mut survey = survey.lock();
-            survey.has_taken_ids |= !on_target.are_free;
+            if !on_target.are_free {
+                survey.first_refused.get_or_insert(request.run_ids);
+            }
             survey.erased.extend(in_backup.erased.into_iter().chain(on_target.erased));
             Ok(())
         };
@@ -72,5 +84,25 @@ impl RunIdSurvey {
         }
         check().await?;
         Ok(survey.into_inner())
+    }
+
+    /// Why the runs cannot keep their IDs, with the first of those that are taken.
+    pub(super) async fn refusal(&self, to: &Remote, namespace: NamespaceId) -> Result<String> {
+        if !are_free(to, namespace, Vec::new()).await? {
+            return Ok(
+                "runs can keep their IDs once all nodes of the cluster run this release".into()
+            );
+        }
+        let mut taken = Vec::new();
+        for id in self.first_refused.iter().flatten() {
+            if !are_free(to, namespace, vec![id.clone()]).await? {
+                taken.push(format!("'{id}'"));
+            }
+        }
+        Ok(format!(
+            "nothing was restored, since the cluster has the originals of some runs. Export and delete those, narrow \
+             --query, or restore into another cluster. The first have RunId IN ({})",
+            taken.join(", ")
+        ))
     }
 }
