@@ -53,3 +53,10 @@ def installed(folder: str, package: str, version: str) -> pathlib.Path:
     """The program of a released package."""
     name = package.rsplit("/", 1)[1]
     return built(name, f"{folder}-{version}", ["install", f"{package}@{version}"])
+
+
+def temporal_cli() -> pathlib.Path:
+    """The `temporal` command: EVERSPAN_CLI names one, otherwise `go install` makes it once."""
+    if named := os.environ.get("EVERSPAN_CLI"):
+        return pathlib.Path(named)
+    return installed("temporal-cli", "github.com/temporalio/cli/cmd/temporal", "v1.5.1")

@@ -30,7 +30,7 @@ from builds import chromium
 from newer_api import Api
 from nodes import PATIENCE
 from polling import becomes
-from programs_in_go import installed
+from programs_in_go import temporal_cli
 
 pytestmark = pytest.mark.everspan
 
@@ -236,11 +236,8 @@ def test_a_bucket_is_read_through_its_faults(
 
 
 def test_the_commands_read_it(old: ArchivedShop, tmp_path: pathlib.Path) -> None:
-    temporal = os.environ.get("EVERSPAN_CLI") or installed(
-        "temporal-cli", "github.com/temporalio/cli/cmd/temporal", "v1.5.1"
-    )
     address, count = ["--address", old.node.address], len(old.histories[old.run("order-2").run_id])
-    for command in (temporal, harness.binary()):
+    for command in (temporal_cli(), harness.binary()):
 
         def workflow(*words: str, command: object = command) -> Any:
             return json.loads(printed(command, "workflow", *words, *address, "-o", "json"))

@@ -2,23 +2,18 @@
 
 from __future__ import annotations
 
-import os
 import pathlib
 import uuid
 
 import pytest
 
 from command import Cli
-from programs_in_go import installed
+from programs_in_go import temporal_cli
 
 
 @pytest.fixture(scope="session")
 def temporal() -> pathlib.Path:
-    """The command: EVERSPAN_CLI names one, otherwise `go install` makes it once."""
-    named = os.environ.get("EVERSPAN_CLI")
-    if named:
-        return pathlib.Path(named)
-    return installed("temporal-cli", "github.com/temporalio/cli/cmd/temporal", "v1.5.1")
+    return temporal_cli()
 
 
 @pytest.fixture
