@@ -9,6 +9,7 @@ import subprocess
 import tempfile
 from datetime import timedelta
 
+import grpc
 import pytest
 from continuous import await_shipped
 from restorable import QUEUE, WORKFLOWS, Listener, Namer
@@ -26,6 +27,7 @@ from temporalio.service import RPCError
 
 import harness
 import nodes
+import stores
 from archives import Namespace, settings
 from helpers import working
 from newer_api import Api
@@ -140,6 +142,33 @@ async def test_no_worker_gets_an_erased_run(sites: Sites, flags: list[str]) -> N
         return not described.raw_description.pending_children
 
     await eventually(has_lost_its_child)
+
+
+def test_no_worker_gets_a_run_whose_erasure_only_the_archive_knows(
+    sites: Sites, store_proxy: stores.StoreProxy
+) -> None:
+    both = settings(store_proxy.bucket.url) | store_proxy.bucket.environment
+    east, new = sites.site("east", 1, **both), sites.site("new", 1, **both)
+    east.start()
+    new.start()
+    shop, files = Namespace([east.address]).register(), str(sites.directory / "files")
+    shop.start("erased")
+    east.does("cluster", "backup", "--to", files)
+    east.command("workflow", "erase", "-n", shop.name, "-w", "erased", "-y").check_returncode()
+    east.kill()
+    restored, polled = Namespace([new.address], shop.name), set()
+
+    def poll_first(request: stores.Handler) -> None:
+        with contextlib.suppress(grpc.RpcError):
+            task = restored.call(
+                "PollWorkflowTaskQueue", retry=False, timeout=1.5, task_queue={"name": "erased"}
+            )
+            polled.add(task.workflow_execution.workflow_id)
+        store_proxy.pass_on(request)
+
+    store_proxy.inject(poll_first, only="GET .*roots")
+    new.does("cluster", "restore", "--from", files)
+    assert polled == {""} and restored.live() == 0
 
 
 async def test_a_namespace_keeps_its_free_run_ids_and_its_erasures(sites: Sites) -> None:

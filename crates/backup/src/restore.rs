@@ -38,10 +38,12 @@ const PROTOCOL_WAIT: Duration = Duration::from_secs(10);
 const AGAIN: Duration = Duration::from_millis(50);
 
 /// Fills the cluster with the parts of a backup. If `is_frozen`, it then only answers reads until [`thaw`].
+/// `before_start` runs once the meta group has its rows, and before the shards start.
 pub async fn restore(
     placement: &Placement,
     mut parts: Streaming<BackupPart>,
     is_frozen: bool,
+    before_start: BoxFuture<'_, ()>,
 ) -> Result<Restored, Status> {
     let broken = || Status::invalid_argument("the backup is incomplete");
     let first = parts.message().await?.ok_or_else(broken)?;
@@ -56,7 +58,7 @@ pub async fn restore(
     let known = placement.meta.snapshot().restore;
     if known.is_some_and(|known| known.backup == backup && known.is_done) {
         // All rows are there, but some shards may not have started yet.
-        attempt.end(is_frozen).await.map_err(status)?;
+        attempt.end(is_frozen, before_start).await.map_err(status)?;
         return Ok(Restored::default());
     }
     attempt.begin(is_frozen).await.map_err(status)?;
@@ -91,7 +93,7 @@ pub async fn restore(
     // Another restore of the same backup may be running. It finds the shards full.
     attempt.seal().await.map_err(status)?;
     placement.meta.end_restore(backup, meta).await.map_err(status)?;
-    attempt.end(is_frozen).await.map_err(status)?;
+    attempt.end(is_frozen, before_start).await.map_err(status)?;
     info!(%backup, "restored a backup");
     Ok(Restored { shards: info.shards })
 }
@@ -267,7 +269,7 @@ impl<'a> RestoreAttempt<'a> {
     }
 
     /// Starts all shards, frozen if the role says so.
-    async fn end(self, is_frozen: bool) -> Result<()> {
+    async fn end(self, is_frozen: bool, before_start: BoxFuture<'_, ()>) -> Result<()> {
         let placement = self.placement;
         placement.meta.catch_up().await?;
         if is_frozen && placement.meta.snapshot().role != ClusterRole::Frozen {
@@ -276,6 +278,7 @@ impl<'a> RestoreAttempt<'a> {
             ));
         }
         placement.settle_role().await?;
+        before_start.await;
         start_shards(placement, self.backup).await
     }
 }

@@ -31,5 +31,10 @@ pub(crate) async fn repeat(meta: MetaHandle, shards: Shards) {
 async fn repeat_in(meta: &MetaHandle, shards: &Shards, namespace: NamespaceId) -> Result<()> {
     let known = meta.snapshot().clone();
     shards.repeat_erasures(namespace, &|run| known.is_erased(namespace, run)).await?;
+    // A restore may have added more meanwhile, which the next round deletes.
+    let latest = meta.snapshot().clone();
+    if !latest.erased_runs(namespace).eq(known.erased_runs(namespace)) {
+        return Ok(());
+    }
     meta.change_erasures(namespace, ErasureChange::Repeated).await
 }

@@ -57,6 +57,7 @@ fn golden_erasures() {
         let rows: Vec<_> = rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
         Meta::load(&rows).map(|meta| meta.snapshot().erased_runs(SHOP).collect::<Vec<_>>())
     });
-    let changes = [add(7..9), ErasureChange::Repeated].map(|change| Change::Erasures(SHOP, change));
+    let changes = [add(7..9), ErasureChange::Repeated, ErasureChange::Inherit(vec![run(7)])]
+        .map(|change| Change::Erasures(SHOP, change));
     MessageSamples::default().and(changes).check(manifest_dir, "erasure-changes");
 }

@@ -1,10 +1,10 @@
 //! Restores a backup, and deletes the runs that were erased since.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use everspan_admin_api::{BackupPart, Restored};
 use everspan_backup::KEEPS_ERASED_HEADER;
-use everspan_meta::{Namespace, Snapshot};
+use everspan_meta::{ErasureChange, Namespace, Snapshot};
 use everspan_types::{Error, Result, RunId};
 use futures::{StreamExt, stream};
 use tokio::time::timeout;
@@ -16,6 +16,8 @@ use super::AdminService;
 /// Longest wait for an archive's record of erasures. Its store may be gone with the old site.
 const ARCHIVE_WAIT_MAX: Duration = Duration::from_secs(5);
 const NAMESPACES_AT_ONCE: usize = 32;
+/// Most runs in one change of the meta group.
+const RUNS_AT_ONCE: usize = 4_000;
 
 pub(super) async fn restore(
     service: &AdminService,
@@ -23,8 +25,13 @@ pub(super) async fn restore(
     is_frozen: bool,
 ) -> Result<Response<Restored>, Status> {
     let keeps_erased = is_frozen && parts.metadata().contains_key(KEEPS_ERASED_HEADER);
-    let restored =
-        everspan_backup::restore(&service.placement, parts.into_inner(), is_frozen).await?;
+    let restored = everspan_backup::restore(
+        &service.placement,
+        parts.into_inner(),
+        is_frozen,
+        Box::pin(inherit_erasures(service)),
+    )
+    .await?;
     if !keeps_erased {
         let known = service.placement.meta.snapshot().clone();
         let all: Vec<_> =
@@ -32,6 +39,45 @@ pub(super) async fn restore(
         stream::iter(all).buffer_unordered(NAMESPACES_AT_ONCE).collect::<()>().await;
     }
     Ok(Response::new(restored))
+}
+
+/// Adds the archives' erasures to the cluster's record, so that the shards give no worker a task of those runs.
+async fn inherit_erasures(service: &AdminService) {
+    let known = service.placement.meta.snapshot().clone();
+    if known.mode().takes_changes() {
+        let all: Vec<_> = known.by_id.values().map(|one| inherit(service, &known, one)).collect();
+        // `erase_again` meets the same failures, and reports them.
+        stream::iter(all).buffer_unordered(NAMESPACES_AT_ONCE).count().await;
+    }
+}
+
+async fn inherit(service: &AdminService, known: &Snapshot, namespace: &Namespace) -> Result<()> {
+    let (id, lists) = (namespace.id, archived_erasures(service, namespace).await?);
+    let runs: Vec<RunId> = lists
+        .iter()
+        .rev()
+        .flat_map(|list| list.iter().rev().copied())
+        .filter(|run| !known.is_erased(id, *run))
+        .take(known.room_for_erasures())
+        .collect();
+    for some in runs.chunks(RUNS_AT_ONCE) {
+        service.placement.meta.change_erasures(id, ErasureChange::Inherit(some.to_vec())).await?;
+    }
+    Ok(())
+}
+
+/// The sorted lists of the runs that a namespace's archive has erased.
+async fn archived_erasures(
+    service: &AdminService,
+    namespace: &Namespace,
+) -> Result<Vec<Arc<Vec<RunId>>>> {
+    let read = async {
+        let Some(reader) = service.frontend.archive_reader() else { return Ok(Vec::new()) };
+        let Some(archive) = reader.open(namespace)? else { return Ok(Vec::new()) };
+        archive.erased_runs().await
+    };
+    let recorded = timeout(ARCHIVE_WAIT_MAX, read).await;
+    recorded.unwrap_or_else(|_| Err(Error::unavailable("the archive's store does not answer")))
 }
 
 /// A primary repeats the erasures in any case, so a failure does not fail the restore.
@@ -46,14 +92,7 @@ async fn erase_again(
     known: &Snapshot,
     namespace: &Namespace,
 ) -> Result<()> {
-    let read = async {
-        let Some(reader) = service.frontend.archive_reader() else { return Ok(Vec::new()) };
-        let Some(archive) = reader.open(namespace)? else { return Ok(Vec::new()) };
-        archive.erased_runs().await
-    };
-    let recorded = timeout(ARCHIVE_WAIT_MAX, read).await;
-    let recorded =
-        recorded.unwrap_or_else(|_| Err(Error::unavailable("the archive's store does not answer")));
+    let recorded = archived_erasures(service, namespace).await;
     let (id, lists) = (namespace.id, recorded.as_deref().unwrap_or_default());
     let has_erasures = !lists.is_empty() || known.erased_runs(id).next().is_some();
     if has_erasures {

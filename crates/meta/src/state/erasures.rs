@@ -29,6 +29,8 @@ pub enum ErasureChange {
     Add(Vec<RunId>),
     /// This cluster's shards have none of the inherited runs any more.
     Repeated,
+    /// Another cluster has erased these runs, and a restore may have brought them back.
+    Inherit(Vec<RunId>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -68,6 +70,12 @@ impl Snapshot {
         self.erasure_pages(namespace).any(|page| page.runs.binary_search(&run).is_ok())
     }
 
+    /// How many more runs the record takes before it forgets any.
+    #[must_use]
+    pub fn room_for_erasures(&self) -> usize {
+        RUNS_MAX.saturating_sub(self.erasures.values().map(|page| page.runs.len()).sum())
+    }
+
     /// True if another cluster has erased a run, and this one may still have it.
     #[must_use]
     pub fn awaits_erasure(&self, namespace: NamespaceId, run: RunId) -> bool {
@@ -95,6 +103,14 @@ impl Meta {
         let changed = match change {
             ErasureChange::Repeated => {
                 pages.map(|page| ErasurePage { deleted_by, ..page.clone() }).collect()
+            }
+            ErasureChange::Inherit(mut runs) => {
+                runs.retain(|run| !known.is_erased(namespace, *run));
+                runs.truncate(known.room_for_erasures());
+                runs.sort_unstable();
+                let id = (namespace, pages.last().map_or(0, |last| last.id.1 + 1));
+                let page = ErasurePage { id, deleted_by: Uuid::nil(), runs };
+                if page.runs.is_empty() { Vec::new() } else { vec![page] }
             }
             ErasureChange::Add(runs) => {
                 let mut page = match pages.last() {
