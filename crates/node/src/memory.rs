@@ -1,9 +1,10 @@
 //! Chooses the node's budget of memory, and measures the process against it.
 
-use std::{io, time::Duration};
+use std::{ffi::c_long, io, time::Duration};
 
 use everspan_config::{Config, MEMORY_BYTES_MIN};
 use everspan_memory::{Pressure, budget, machine};
+use mimalloc::sys::{mi_option_arena_purge_mult, mi_option_purge_delay};
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
@@ -11,8 +12,6 @@ use tracing::{info, warn};
 const UNKNOWN_MACHINE: usize = 4 << 30;
 /// Intervals between two measurements, while the node's use of memory changes and while it does not.
 const EVERY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// Size of a block that gets a page of its own from the allocator.
-const LONE_BLOCK_BYTES: usize = 1 << 20;
 
 /// What a node's settings become within its budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,13 +73,27 @@ pub fn memory_budget(config: &Config) -> usize {
     MemoryPlan::of(config, machine::limit()).budget
 }
 
-/// Lets the allocator return the memory that has been free for a second. mimalloc looks for that only when it gives up a
-/// page, which a calm node may not do for hours. Its own function for this needs unsafe code.
-fn return_free_memory() {
-    drop(std::hint::black_box(Vec::<u8>::with_capacity(LONE_BLOCK_BYTES)));
+/// How long the allocator keeps free pages. A page that it has returned costs a fault at its next use.
+fn purge_delay_ms(pressure: Pressure) -> c_long {
+    match pressure {
+        Pressure::None => 1_000,
+        Pressure::Evict => 100,
+        Pressure::Throttle | Pressure::Refuse => 0,
+    }
+}
+
+/// By itself, the allocator looks for free pages only when it gives one up, which a calm node may not do for hours.
+fn return_free_memory(pressure: Pressure, delay_ms_max: c_long) {
+    let delay_ms = purge_delay_ms(pressure).min(delay_ms_max);
+    let is_shorter = delay_ms < mimalloc::option_get(mi_option_purge_delay);
+    mimalloc::option_set(mi_option_purge_delay, delay_ms);
+    mimalloc::collect(is_shorter);
 }
 
 fn measure() {
+    // From MIMALLOC_PURGE_DELAY, if that is set.
+    let delay_ms_max = mimalloc::option_get(mi_option_purge_delay);
+    mimalloc::option_set(mi_option_arena_purge_mult, 1);
     let (mut before, mut has_reported) = (0, false);
     while let Some(resident) = machine::resident() {
         budget().record_resident(resident);
@@ -96,7 +109,7 @@ fn measure() {
         let is_changing = resident.abs_diff(before) > budget().limit() / 1_000;
         let is_calm = !is_changing && pressure == Pressure::None;
         before = resident;
-        return_free_memory();
+        return_free_memory(pressure, delay_ms_max);
         std::thread::sleep(EVERY.0);
         if is_calm {
             budget().wait_for_growth(EVERY.1);

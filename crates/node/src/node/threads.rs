@@ -1,5 +1,7 @@
 //! The threads on which a node runs its actors and serves its connections.
 
+use std::time::Duration;
+
 use actix_rt::{Arbiter, ArbiterHandle};
 use tokio::runtime::{Builder, Handle, Runtime};
 
@@ -11,6 +13,9 @@ use everspan_config::Threads;
 const TASKS_PER_POLL: u32 = 500;
 /// Most cores that get threads by default. One thread writes the log, and more would only wait for it.
 const CORES_MAX: usize = 32;
+/// Idle time after which a thread for blocking work ends, and frees its heap. Such threads take tasks in turn, so with
+/// a longer time a backup's few tasks keep them all.
+const BLOCKING_IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// How many threads of each kind a node has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +70,7 @@ impl NodeThreads {
             Builder::new_multi_thread()
                 .worker_threads(count)
                 .thread_name(name)
+                .thread_keep_alive(BLOCKING_IDLE_MAX)
                 .enable_all()
                 .build()
                 .map_err(state)
@@ -82,8 +88,11 @@ impl NodeThreads {
             threads.arbiters.resize_with(counts.shards, Arbiter::new);
             return Ok(threads);
         }
-        let shared =
-            Builder::new_current_thread().event_interval(TASKS_PER_POLL).enable_all().build();
+        let shared = Builder::new_current_thread()
+            .event_interval(TASKS_PER_POLL)
+            .thread_keep_alive(BLOCKING_IDLE_MAX)
+            .enable_all()
+            .build();
         let shared = shared.map_err(state)?;
         threads.calls = shared.handle().clone();
         threads.arbiters.push(Arbiter::with_tokio_rt(move || shared));
