@@ -283,6 +283,11 @@ class Process(Server):
         assert self._child is not None
         return self._child.pid
 
+    def peak_bytes(self) -> int:
+        """The most resident memory that the process has had."""
+        status = pathlib.Path(f"/proc/{self.pid}/status").read_text()
+        return int(status.split("VmHWM:")[1].split()[0]) << 10
+
     def tail(self, lines: int = 40) -> str:
         """The end of its log."""
         if not self.log.is_file():

@@ -6,6 +6,7 @@ import asyncio
 import os
 import pathlib
 import re
+import resource
 import struct
 import subprocess
 import time
@@ -38,11 +39,6 @@ def node(tmp_path: pathlib.Path) -> Iterator[harness.Process]:
     own.environment["EVERSPAN_NODE_MEMORY_BYTES"] = str(BUDGET)
     with own.killed_afterwards():
         yield own
-
-
-def peak(node: harness.Process) -> int:
-    status = pathlib.Path(f"/proc/{node.pid}/status").read_text()
-    return int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) << 10
 
 
 def page(node: harness.Process, path: str) -> str:
@@ -87,7 +83,7 @@ async def test_an_sdk_finishes_more_large_workflows_than_fit(node: harness.Proce
             client.execute_workflow(Produces.run, given, id=str(n), **options) for n in range(100)
         ]
         assert await asyncio.gather(*runs) == [2_000_000] * 100
-    assert peak(node) < BUDGET
+    assert node.peak_bytes() < BUDGET
 
 
 @pytest.mark.parametrize("status", ["TimedOut", pytest.param("Terminated", marks=pytest.mark.long)])
@@ -105,7 +101,7 @@ async def test_runs_with_large_memos_close_together(node: harness.Process, statu
         return (await client.count_workflows(f"ExecutionStatus = '{status}'")).count == len(handles)
 
     await eventually(are_closed, "all runs close", 60, 0.3)
-    assert peak(node) < BUDGET
+    assert node.peak_bytes() < BUDGET
 
 
 async def test_a_client_that_reads_nothing_stalls_nobody(node: harness.Process) -> None:
@@ -130,7 +126,7 @@ async def test_a_client_that_reads_nothing_stalls_nobody(node: harness.Process) 
         await eventually(
             lambda: metric(node, 'everspan_memory_bytes{pool="responses"}') == 0, "all is free"
         )
-    assert peak(node) < BUDGET
+    assert node.peak_bytes() < BUDGET
 
 
 async def test_slow_uploads_hold_up_no_other_request(node: harness.Process) -> None:
@@ -177,7 +173,25 @@ async def test_waiting_calls_are_refused_before_they_fill_the_node(node: harness
         (RPCStatusCode.RESOURCE_EXHAUSTED, True)
     }
     await other.start_workflow("T", id="afterwards", task_queue="nobody")
-    assert peak(node) < BUDGET
+    assert node.peak_bytes() < BUDGET
+
+
+def test_a_node_without_memory_takes_few_connections(tmp_path: pathlib.Path) -> None:
+    own = harness.process(tmp_path, tmp_path / "data")
+    own.environment["EVERSPAN_NODE_MEMORY_BYTES"] = str(128 << 20)
+    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+
+    def is_refused(crowd: ExitStack) -> bool:
+        connection = crowd.enter_context(http2.connect(own.address))
+        connection.sendall(http2.PREFACE + http2.frame(http2.SETTINGS))
+        return b"short of memory" in connection.recv(1024)
+
+    with own.killed_afterwards(), ExitStack() as crowd:
+        assert not any(is_refused(crowd) for _ in range(300)), "these fit under any pressure"
+        assert any(is_refused(crowd) for _ in range(5_000))
+        crowd.close()
+        own.await_true(lambda: not is_refused(crowd))
 
 
 async def test_metrics_and_page_show_the_budget(node: harness.Process) -> None:

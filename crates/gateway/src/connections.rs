@@ -33,8 +33,11 @@ use tonic::Status;
 use tracing::debug;
 
 use crate::{
-    connection_loss::ConnectionLoss, intake::Intake, memory::connection::ConnectionMemory,
-    stop::StopSignal, write_buffer::WriteBuffer,
+    connection_loss::ConnectionLoss,
+    intake::Intake,
+    memory::connection::{ConnectionMemory, has_room_beside},
+    stop::StopSignal,
+    write_buffer::WriteBuffer,
 };
 
 /// Most unauthenticated calls in progress on a connection. Each takes some 10 kB, and may never end.
@@ -329,6 +332,10 @@ pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
             accepted = accepted.next() => accepted,
         };
         let Some(Ok(stream)) = accepted else { break };
+        if !has_room_beside(places.in_use()) {
+            everspan_listen::refuse_for_memory(stream, places.in_use());
+            continue;
+        }
         let Some(place) = places.take() else {
             everspan_listen::refuse(stream, places.all());
             continue;

@@ -80,13 +80,26 @@ fn is_of_one(error: &io::Error) -> bool {
 /// Closes a connection that got no permit, and sends an HTTP/2 client the reason. The reason is also logged.
 pub fn refuse(connection: TcpStream, places: usize) {
     static THROTTLE: LogThrottle = LogThrottle::new();
-    static REFUSALS: AtomicUsize = AtomicUsize::new(0);
     let reason = format!(
         "the server has {places} connections, as many as its limit of open files has room for"
     );
     if THROTTLE.may_log(()) {
         warn!("connections are refused: {reason}; raise the limit (ulimit -n, LimitNOFILE)");
     }
+    close_with_reason(connection, reason);
+}
+
+/// Like [`refuse`], for a process that has no memory for another connection.
+pub fn refuse_for_memory(connection: TcpStream, connections: usize) {
+    static THROTTLE: LogThrottle = LogThrottle::new();
+    if THROTTLE.may_log(()) {
+        warn!(connections, "memory is short: new connections are refused");
+    }
+    close_with_reason(connection, "the node is short of memory (node.memory_bytes)".into());
+}
+
+fn close_with_reason(connection: TcpStream, reason: String) {
+    static REFUSALS: AtomicUsize = AtomicUsize::new(0);
     if REFUSALS.fetch_add(1, Ordering::Relaxed) >= REFUSALS_MAX {
         REFUSALS.fetch_sub(1, Ordering::Relaxed);
         return;

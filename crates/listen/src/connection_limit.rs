@@ -56,6 +56,12 @@ impl Permits {
         self.all
     }
 
+    /// The number of permits in use.
+    #[must_use]
+    pub fn in_use(&self) -> usize {
+        self.all - self.free.available_permits()
+    }
+
     /// Takes a permit, if one is free.
     #[must_use]
     pub fn take(&self) -> Option<Permit> {

@@ -24,7 +24,7 @@ mod stream;
 mod throttle;
 mod tls;
 
-pub use accept::{accepted, refuse};
+pub use accept::{accepted, refuse, refuse_for_memory};
 pub use address::{Address, AddressError, bind, own_address};
 pub use connection_limit::{Permit, Permits, raise_open_files};
 pub use handshakes::Handshakes;

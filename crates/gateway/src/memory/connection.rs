@@ -14,6 +14,8 @@ use std::{
 use everspan_memory::{Claim, Fill, Holder, Pool, Pressure, Reservation, Urgency, budget};
 use tokio::time::sleep;
 
+/// Memory of a connection without calls, in bytes.
+const CONNECTION_BYTES: usize = 50_000;
 /// Streams whose windows fit into that of their connection.
 const WINDOWS: usize = 2_000;
 /// Most requests that wait for memory on a connection.
@@ -32,6 +34,11 @@ pub(crate) fn stream_window() -> u32 {
 /// The same for all requests of a connection.
 pub(crate) fn connection_window() -> u32 {
     stream_window() * WINDOWS as u32
+}
+
+/// True if a node with so many connections takes another. They may have an eighth of the budget under any pressure.
+pub(crate) fn has_room_beside(connections: usize) -> bool {
+    connections < budget().limit() / 8 / CONNECTION_BYTES || budget().pressure() < Pressure::Refuse
 }
 
 /// True if others wait for a pool, or would have to.
