@@ -19,7 +19,6 @@ mod frozen;
 mod gates;
 pub(crate) mod hold;
 mod import;
-mod large_memos;
 mod leadership;
 pub(crate) mod lease;
 pub(crate) mod lists;
@@ -28,6 +27,7 @@ pub(crate) mod memory;
 pub mod message;
 mod notifications;
 pub(crate) mod pipeline;
+mod ration;
 mod refusals;
 mod reservations;
 mod scans;
@@ -133,7 +133,7 @@ pub struct Replica<D: Driver> {
     is_ticking: bool,
     /// Time of the first wake-up, as last sent to the driver.
     armed: Time,
-    memo_ration: large_memos::MemoRation,
+    ration: ration::ByteRation,
     wake_ration: Option<wakes::RationStart>,
     last_checkpoint: Duration,
     checkpoint_timer: CheckpointTimer,
@@ -182,7 +182,7 @@ impl<D: Driver> Replica<D> {
             tick: 0,
             is_ticking: false,
             armed: Time::MAX,
-            memo_ration: large_memos::MemoRation::default(),
+            ration: ration::ByteRation::default(),
             wake_ration: None,
             last_checkpoint: counted,
             checkpoint_timer,
@@ -351,7 +351,7 @@ impl<D: Driver> Replica<D> {
                 self.wake_due(at);
                 self.rearm(at);
             }
-            SelfMessage::RenewMemoRation => self.renew_memo_ration(at),
+            SelfMessage::RenewRation => self.renew_ration(at),
             SelfMessage::Tick => self.tick(at),
             SelfMessage::Lead(term) => self.lead_again(at, term),
             SelfMessage::Filled(term) => self.end_filling(at, term),

@@ -9,7 +9,10 @@ pub(crate) mod waiters;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use everspan_execution::{self as execution, State, state::StoredDetails};
+use everspan_execution::{
+    self as execution, State,
+    state::{StoredDetails, schedule::Schedule},
+};
 use everspan_proto::history::HistoryEvent;
 use everspan_types::{Error, Result, RunId, Time, Usage};
 use everspan_visibility as visibility;
@@ -31,6 +34,21 @@ use crate::{
 /// Approximate memory of a run with its actor, and of each activity, timer, child or request in its state, in bytes.
 const RUN_BYTES: usize = 8 << 10;
 const ENTRY_BYTES: usize = 512;
+
+/// Estimates what a wake-up or a termination of a run writes again.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct CopiedBytes {
+    /// The memo, and a schedule's action.
+    pub(crate) always: usize,
+    /// The timeout at which the next run gets the input, and an upper bound of that.
+    input: Option<(Time, usize)>,
+}
+
+impl CopiedBytes {
+    pub(crate) fn by_wake(self, now: Time) -> usize {
+        self.always + self.input.filter(|(at, _)| *at <= now).map_or(0, |(_, bytes)| bytes)
+    }
+}
 
 /// A run in memory.
 #[derive(Debug)]
@@ -128,8 +146,22 @@ impl Run {
         let events = self.recent_events.bytes() + self.largest_events_bytes;
         RUN_BYTES
             + self.state.bytes().max(entries * ENTRY_BYTES)
+            + self.schedule_bytes()
             + events
             + self.pages.as_ref().map_or(0, Pages::bytes)
+    }
+
+    pub(crate) fn copied_bytes(&self) -> CopiedBytes {
+        let info = &self.state.info;
+        let repeats_at = info.run_expiration.filter(|_| execution::may_repeat(&self.state));
+        CopiedBytes {
+            always: prost::Message::encoded_len(&info.memo) + self.schedule_bytes(),
+            input: repeats_at.map(|at| (at, self.history_bytes() as usize)),
+        }
+    }
+
+    fn schedule_bytes(&self) -> usize {
+        self.state.schedule.as_deref().map_or(0, Schedule::action_bytes)
     }
 
     /// True if the run can leave memory without losing anything.

@@ -180,6 +180,14 @@ impl Schedule {
         self.progress.wake_at
     }
 
+    /// Bytes that each start of a workflow copies: the action, and the outcome of the last one.
+    #[must_use]
+    pub fn action_bytes(&self) -> usize {
+        self.definition.action.as_ref().map_or(0, prost::Message::encoded_len)
+            + self.last.result.as_ref().map_or(0, prost::Message::encoded_len)
+            + self.last.failure.as_ref().map_or(0, prost::Message::encoded_len)
+    }
+
     /// True if the schedule is on its way between two servers.
     #[must_use]
     pub fn is_moving(&self) -> bool {

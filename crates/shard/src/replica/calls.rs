@@ -15,10 +15,10 @@ use crate::{
         Replica,
         attempts::refusal_of_attempt,
         frozen::is_answered_frozen,
-        large_memos::RationedWork,
         loaded_runs::RunHandle,
         memory::short_of_memory,
         message::{Action, Answer, Driver, ReplicaBug, ReplicaContext, RunInput},
+        ration::RationedWork,
     },
     run_key::RunKey,
     shard::{Shard, route::CallRoute},
@@ -66,10 +66,10 @@ impl<D: Driver> Replica<D> {
             return self.act(Action::Answer(caller, Err(refusal_of_attempt(&request, error))));
         }
         let id = self.admit(caller);
-        if let Some(memo) = self.terminated_memo(&request)
-            && !self.spend_memo_ration(memo)
+        if let Some((run, bytes)) = self.terminated_run(&request)
+            && !self.spend_ration(bytes)
         {
-            return self.memo_ration.defer(memo, RationedWork::Call(id, Box::new(request)));
+            return self.ration.defer(bytes, RationedWork::Call(run, id, Box::new(request)));
         }
         self.route(at, id, request);
     }

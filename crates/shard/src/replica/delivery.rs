@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use everspan_execution::message::{Body, Message};
 use everspan_types::{Error, NamespaceId, Result, RunId, ShardId};
 use tracing::{error, warn};
@@ -19,6 +20,7 @@ use crate::{
             Action, Answer, Driver, ReceiveOutcome, ReplicaBug, ReplicaContext, RunInput,
             SelfMessage,
         },
+        ration::RationedWork,
     },
     rows::letter::Letter,
     run_key::RunKey,
@@ -40,6 +42,11 @@ const LOOKAHEAD: usize = 16;
 pub(crate) struct Inbox<C> {
     waiting: VecDeque<Incoming<C>>,
     is_busy: bool,
+    /// Bytes of rows that the current message has written.
+    written_bytes: usize,
+    /// Deliveries that wait for the ration of bytes, each with a [`RationedWork::Delivery`]. Others pass them, even
+    /// those of the same sender: each delivery begins with its sender's oldest message.
+    paused: VecDeque<Incoming<C>>,
     /// Deliveries that are taken, but with forwarded messages still in flight.
     forwarded: Vec<(ShardId, u64, C)>,
     /// During a round of retries: the receiver of the parked message that is being tried.
@@ -62,6 +69,8 @@ impl<C> Default for Inbox<C> {
         Self {
             waiting: VecDeque::new(),
             is_busy: false,
+            written_bytes: 0,
+            paused: VecDeque::new(),
             forwarded: Vec::new(),
             retried: None,
             rationed: BTreeMap::new(),
@@ -74,6 +83,12 @@ impl<C> Inbox<C> {
     fn is_early(&self) -> bool {
         let current = self.waiting.front().and_then(|first| first.messages.front());
         current.is_some_and(|(_, letter)| letter.is_early())
+    }
+
+    /// Records the outcome of the current message.
+    pub(super) fn count_written(&mut self, outcome: &Outcome) {
+        let values = outcome.batch.ops.iter().filter_map(|(_, value)| value.as_ref());
+        self.written_bytes = values.map(Bytes::len).sum();
     }
 
     /// True if one of the messages right after the current one is for this workflow ID.
@@ -366,17 +381,32 @@ impl<D: Driver> Replica<D> {
                 self.inbox.is_early(),
                 &mut outcome.batch,
             );
+            self.inbox.count_written(&outcome);
             self.submit(at, outcome);
             self.resume_scan(BackgroundScan::Gates);
             self.resume_scan(BackgroundScan::Waits);
         }
+        let bytes = std::mem::take(&mut self.inbox.written_bytes);
         if let Some(first) = self.inbox.waiting.front_mut()
             && first.from == from
             && first.messages.front().is_some_and(|(n, _)| *n == sequence)
         {
-            first.messages.pop_front();
+            // Calls wait for the rows of moving slots, so those never pause.
+            let is_message =
+                first.messages.pop_front().is_some_and(|(_, letter)| letter.message().is_some());
             self.inbox.is_busy = false;
+            if is_message && !self.spend_ration(bytes) {
+                // Also after the last message: the sender waits for the receipt.
+                self.inbox.paused.extend(self.inbox.waiting.pop_front());
+                self.ration.defer(bytes, RationedWork::Delivery);
+            }
         }
+    }
+
+    /// Continues the delivery that has paused longest.
+    pub(super) fn resume_delivery(&mut self, at: &ReplicaContext<'_, D>) {
+        self.inbox.waiting.extend(self.inbox.paused.pop_front());
+        self.next_message(at);
     }
 
     /// Refuses the current message. Its sender must retry from this message on.
@@ -444,6 +474,7 @@ impl<D: Driver> Replica<D> {
     /// Refuses all waiting deliveries. Their senders try again.
     pub(super) fn refuse_deliveries(&mut self, reason: &str) {
         self.inbox.is_busy = false;
+        self.inbox.waiting.append(&mut self.inbox.paused);
         let waiting =
             std::mem::take(&mut self.inbox.waiting).into_iter().filter_map(|all| all.caller);
         self.inbox.retried = None;

@@ -397,6 +397,7 @@ impl<D: Driver> Replica<D> {
             match is_taken.and_then(|_| run.receive(&mut self.shard, now, message)) {
                 Ok(mut outcome) => {
                     self.shard.mail.record_taken((from, sequence), is_early, &mut outcome.batch);
+                    self.inbox.count_written(&outcome);
                     (ReceiveOutcome::Taken { from, sequence }, Some(outcome))
                 }
                 Err(error) => (ReceiveOutcome::NotNow { from, error }, None),

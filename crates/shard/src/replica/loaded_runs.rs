@@ -2,11 +2,10 @@
 //! that handle only by the run's whole [`RunKey`].
 
 use everspan_types::{NamespaceId, RunId};
-use prost::Message;
 
 use crate::{
-    replica::{Map, large_memos::LargeMemo},
-    run::Run,
+    replica::Map,
+    run::{CopiedBytes, Run},
     run_key::RunKey,
 };
 
@@ -26,7 +25,7 @@ impl RunHandle {
 /// The replica's state of a loaded run.
 #[derive(Debug)]
 pub(super) struct LoadedRun {
-    namespace: NamespaceId,
+    pub(super) namespace: NamespaceId,
     workflow_id: Box<str>,
     /// Number of the run's current [`super::execution::Execution`].
     pub(super) number: u64,
@@ -39,7 +38,7 @@ pub(super) struct LoadedRun {
     pub(super) is_waited_on: bool,
     /// Approximate memory, in bytes.
     bytes: usize,
-    memo_bytes: usize,
+    pub(super) copied: CopiedBytes,
 }
 
 impl LoadedRun {
@@ -76,7 +75,7 @@ impl LoadedRuns {
             is_closed,
             is_waited_on: false,
             bytes: 0,
-            memo_bytes: 0,
+            copied: CopiedBytes::default(),
         };
         self.bytes -= self.runs.insert(key.run_id, run).map_or(0, |old| old.bytes);
         RunHandle(key.run_id)
@@ -93,6 +92,10 @@ impl LoadedRuns {
     /// [`Shard::load_any`](crate::Shard::load_any).
     pub(super) fn find_any(&self, run: RunId) -> Option<RunHandle> {
         self.runs.contains_key(&run).then_some(RunHandle(run))
+    }
+
+    pub(super) fn get(&self, run: RunHandle) -> Option<&LoadedRun> {
+        self.runs.get(&run.0)
     }
 
     pub(super) fn get_mut(&mut self, run: RunHandle) -> Option<&mut LoadedRun> {
@@ -116,15 +119,10 @@ impl LoadedRuns {
     /// Records the memory of a run, if its current execution has this number.
     pub(super) fn resize(&mut self, run: &Run, number: u64, bytes: usize) {
         let Some(loaded) = self.of_execution(run.id(), number) else { return };
-        loaded.memo_bytes = run.state.info.memo.encoded_len();
+        loaded.copied = run.copied_bytes();
         let before = std::mem::replace(&mut loaded.bytes, bytes);
         self.bytes = self.bytes + bytes - before;
         self.growth += bytes.saturating_sub(before);
-    }
-
-    pub(super) fn large_memo(&self, run: RunHandle) -> Option<LargeMemo> {
-        let loaded = self.runs.get(&run.0)?;
-        LargeMemo::new(loaded.namespace, run.0, loaded.memo_bytes)
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -8,8 +8,8 @@ use tracing::error;
 use crate::{
     replica::{
         Replica,
-        large_memos::{LargeMemo, RationedWork},
         message::{Action, Driver, ReplicaContext, RunInput},
+        ration::RationedWork,
     },
     run::Run,
     slots::Ownership,
@@ -82,19 +82,19 @@ impl<D: Driver> Replica<D> {
         earlier.is_none()
     }
 
-    /// Wakes a run now, or in its turn if it has a large memo.
+    /// Wakes a run now, or in its turn if it is large.
     pub(super) fn wake_run(&mut self, at: &ReplicaContext<'_, D>, run: RunId) {
         let loaded = self.runs.find_any(run);
-        let (memo, stored) = if let Some(loaded) = loaded {
-            (self.runs.large_memo(loaded), None)
-        } else {
-            let Some(stored) = self.read_due(at, run) else { return };
-            (LargeMemo::of(&stored.state().info), Some(stored))
+        let (namespace, copied, stored) = match loaded.and_then(|run| self.runs.get(run)) {
+            Some(loaded) => (loaded.namespace, loaded.copied, None),
+            None => {
+                let Some(stored) = self.read_due(at, run) else { return };
+                (stored.key().namespace, stored.copied_bytes(), Some(stored))
+            }
         };
-        if let Some(memo) = memo
-            && !self.spend_memo_ration(memo)
-        {
-            self.memo_ration.defer(memo, RationedWork::Wake);
+        let bytes = copied.by_wake(at.now);
+        if !self.spend_ration(bytes) {
+            self.ration.defer(bytes, RationedWork::Wake(namespace, run));
         } else if let Some(run) = loaded.or_else(|| self.load_run(stored?)) {
             self.send_to_run(run, RunInput::Wake);
         }

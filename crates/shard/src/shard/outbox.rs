@@ -33,8 +33,8 @@ use crate::{
 const CLOCKS_APART: Duration = Duration::from_secs(60);
 /// Most messages in one delivery, without early copies.
 pub(crate) const DELIVERY_MAX: usize = 256;
-/// Bytes after which a delivery takes no more messages.
-const DELIVERY_BYTES: usize = 4 << 20;
+/// Bytes after which a delivery takes no more messages. Each pair of shards can have one in memory.
+const DELIVERY_BYTES: usize = 1 << 20;
 /// Messages read at a time. Each may have some megabytes.
 const PAGE: usize = 16;
 

@@ -105,7 +105,10 @@ impl Overtaking {
         let count: usize = self.waiting.values().map(|waiting| waiting.sequences.len()).sum();
         let mut bytes = 0;
         for _ in 0..INDEX_PAGES {
-            if self.indexed >= committed || count >= INDEX_MAX || bytes >= 2 * DELIVERY_BYTES {
+            if self.indexed >= committed
+                || count >= INDEX_MAX
+                || bytes >= INDEX_PAGES * DELIVERY_BYTES
+            {
                 return;
             }
             let [start, end] = [self.indexed, committed].map(|n| keys::outbox_message(to, n + 1));
