@@ -104,6 +104,31 @@ async def test_runs_with_large_memos_close_together(node: harness.Process, statu
     assert node.peak_bytes() < BUDGET
 
 
+@pytest.mark.long
+async def test_a_restarted_node_closes_overdue_runs_and_returns_their_memory(
+    tmp_path: pathlib.Path,
+) -> None:
+    own, budget, runs = harness.process(tmp_path, tmp_path / "data"), 256 << 20, 600
+    (store := tmp_path / "backup").mkdir()
+    own.environment |= {"EVERSPAN_NODE_MEMORY_BYTES": str(budget), "EVERSPAN_BACKUP_TO": str(store)}
+    with own.killed_afterwards():
+        client, due = await Client.connect(own.address), time.monotonic() + 25
+        for n in range(runs):
+            left = timedelta(seconds=max(due - time.monotonic(), 1))
+            options = {"memo": {"large": os.urandom(100_000)}, "run_timeout": left}
+            await client.start_workflow("T", id=str(n), task_queue="nobody", **options)
+        own.kill9()
+        await asyncio.sleep(due - time.monotonic())
+        own.start()
+
+        async def are_closed() -> bool:
+            return (await client.count_workflows("ExecutionStatus = 'TimedOut'")).count == runs
+
+        await eventually(are_closed, "all runs close", 120, 0.3)
+        assert own.peak_bytes() < budget
+        await eventually(lambda: metric(own, "everspan_memory_pressure") < 2, "relief", 60, 0.3)
+
+
 async def test_a_client_that_reads_nothing_stalls_nobody(node: harness.Process) -> None:
     client = await Client.connect(node.address)
     handle = await client.start_workflow("T", id="large", task_queue="nobody")

@@ -144,7 +144,10 @@ impl Run {
             + updates.len()
             + self.state.permits.len();
         let events = self.recent_events.bytes() + self.largest_events_bytes;
+        // The list record has a copy.
+        let memo = prost::Message::encoded_len(&self.state.info.memo);
         RUN_BYTES
+            + memo
             + self.state.bytes().max(entries * ENTRY_BYTES)
             + self.schedule_bytes()
             + events
