@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use everspan_execution::{OrphanedAttempt, gate::PermitId, state::permits::WORKFLOW};
+use everspan_execution::{
+    OrphanedAttempt,
+    gate::PermitId,
+    state::permits::{PermitPhase, WORKFLOW},
+};
 use everspan_meta::{Change, ConcurrencyAction, ConcurrencyChange};
 use everspan_shard::{BusiestQuery, GateQuery, Shard};
 use everspan_types::{
@@ -196,17 +200,15 @@ impl Simulation {
                     true,
                 ));
             }
-            let permits = state.permits.values().flat_map(|own| &own.permits);
-            of_runs.extend(permits.filter(|p| limits.limits.contains_key(&p.gate.limit)).map(
-                |p| {
-                    (
-                        p.gate.limit,
-                        p.gate.key.clone(),
-                        PermitId { run_id, number: p.number },
-                        p.is_held(),
-                    )
-                },
-            ));
+            for own in state.permits.values() {
+                // The gate counts a grant until the run has returned it.
+                let has_grant = matches!(own.standing.phase, PermitPhase::Returning { .. });
+                for p in own.permits.iter().filter(|p| limits.limits.contains_key(&p.gate.limit)) {
+                    let (id, holds) =
+                        (PermitId { run_id, number: p.number }, p.is_held() || has_grant);
+                    of_runs.insert((p.gate.limit, p.gate.key.clone(), id, holds));
+                }
+            }
         }
         let Some(orphans) = self.orphans() else { return };
         for OrphanedAttempt { run_id, permits, .. } in orphans {
