@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pathlib
 from collections.abc import AsyncIterator
 
 import pytest
@@ -12,11 +13,14 @@ from temporalio.client import Client, WorkflowHandle
 from temporalio.workflow import ParentClosePolicy
 from test_nexus import Place, Transfer
 
+import harness
 from helpers import await_event, working
 from polling import eventually
 from rpcs import reset_request
 
 pytestmark = pytest.mark.everspan
+# The event that completes the parent's first task.
+BEFORE_START = 4
 
 
 @pytest.fixture
@@ -25,8 +29,8 @@ async def worker(client: Client, name: str) -> AsyncIterator[None]:
         yield
 
 
-async def reset(client: Client, name: str, run_id: str = "") -> None:
-    request = reset_request(name, AFTER_START)
+async def reset(client: Client, name: str, run_id: str = "", point: int = AFTER_START) -> None:
+    request = reset_request(name, point)
     request.workflow_execution.run_id = run_id
     await client.workflow_service.reset_workflow_execution(request)
 
@@ -90,6 +94,22 @@ async def test_a_child_belongs_to_the_last_reset(
         assert await result(parent) == "alive"
     else:
         await parent.terminate()
+        await await_event(child, "WORKFLOW_EXECUTION_TERMINATED")
+
+
+async def test_a_second_reset_ends_a_child_that_nobody_adopted(tmp_path: pathlib.Path) -> None:
+    server, name = harness.process(tmp_path, tmp_path / "data"), "parent"
+    # Under this protocol, a child keeps the base run as its parent.
+    server.environment = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}
+    with server:
+        client = await Client.connect(server.address)
+        async with working(client, name, FAMILY):
+            parent, child = await family(client, name, name, ParentClosePolicy.TERMINATE)
+        base = (await parent.describe()).run_id
+        await reset(client, name, base)
+        await reset(client, name, base)
+        await child.signal(Ward.hear, "alive")
+        await reset(client, name, base, BEFORE_START)
         await await_event(child, "WORKFLOW_EXECUTION_TERMINATED")
 
 

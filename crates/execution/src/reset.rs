@@ -303,6 +303,18 @@ fn awaits_answer(state: &State, initiated_event_id: i64) -> bool {
 }
 
 impl Transaction<'_> {
+    /// Marks the children that a reset's new run may adopt. The close policy reaches the others whichever run they take
+    /// for their parent.
+    pub fn leave_children_to(&mut self, next: &ResetState) {
+        let shared = self.state.children.iter().filter(|(id, own)| {
+            next.state.children.get(*id).is_some_and(|child| {
+                child.workflow_id == own.workflow_id
+                    && (child.run_id.is_empty() || child.run_id == own.run_id)
+            })
+        });
+        self.passed_children = shared.map(|(id, _)| *id).collect();
+    }
+
     /// Fails the started activities. The others wait again from the start.
     fn fail_started_activities(&mut self, started: &[(i64, i64, String)], reason: &str) {
         for (scheduled_event_id, started_event_id, identity) in started {

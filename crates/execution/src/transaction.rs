@@ -109,6 +109,8 @@ pub struct Transaction<'a> {
     size_check: SizeCheck,
     /// See [`Transaction::review_permits`].
     pub(crate) permit_check: PermitCheck,
+    /// See [`Transaction::leave_children_to`].
+    pub(crate) passed_children: Vec<i64>,
 }
 
 /// Identity in events that the server causes.
@@ -139,6 +141,7 @@ impl<'a> Transaction<'a> {
             was_running,
             size_check,
             permit_check: PermitCheck::Touched,
+            passed_children: Vec::new(),
         }
     }
 

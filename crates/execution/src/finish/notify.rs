@@ -93,7 +93,8 @@ impl Transaction<'_> {
             }
             // Without its first run, a child obeys only the run that is its parent. So one that a reset's new run has
             // adopted goes on.
-            let first_run_id = if is_reset { String::new() } else { child.run_id.clone() };
+            let is_passed = self.passed_children.contains(&child.initiated_event_id);
+            let first_run_id = if is_passed { String::new() } else { child.run_id.clone() };
             let Some(body) = close_policy(&child, first_run_id) else { continue };
             let message = self.message(&child.workflow_id, child.initiated_event_id, body);
             self.messages.push(message);

@@ -137,6 +137,7 @@ impl Run {
         if self.state.is_running() {
             self.change(shard, now, out, |tx| {
                 tx.terminate_for_reset(&r.reason, own_to);
+                tx.leave_children_to(&begun);
                 tx.forget_passed_places();
                 if is_of_other_chain {
                     tx.abandon_starters();
