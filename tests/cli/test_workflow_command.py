@@ -10,6 +10,8 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+import requests
+from raw_worker import RawWorker
 from temporalio import workflow
 from temporalio.client import Client, WorkflowHistory
 from temporalio.common import RetryPolicy
@@ -275,6 +277,30 @@ async def test_resets_choose_the_same_event(own: Cli, cli: Cli, name: str) -> No
     for more, signals in (((), 1), (("--reapply-exclude", "All"), 0)):
         own.run(*again, *more)
         assert len(of_type(events(own, name), "workflowExecutionSignaled")) == signals
+
+
+@pytest.mark.parametrize("tasks", ["", "Started", "Failed", "Failed Completed", "Completed Failed"])
+async def test_the_page_chooses_the_same_event(server, own: Cli, name: str, tasks: str) -> None:
+    raw = RawWorker(await Client.connect(own.address), name)
+    run_id = (await raw.start()).result_run_id
+    for end in tasks.split():
+        task = await raw.call("PollWorkflowTaskQueue", task_queue=raw.queue)
+        if end != "Started":
+            await raw.call(f"RespondWorkflowTask{end}", task_token=task.task_token)
+        await raw.handle.signal("s")
+    await raw.handle.signal("s")
+    url = f"http://{server.http}/ui/default/workflows/{name}/{run_id}/reset"
+    choices = requests.get(url, timeout=30).text
+
+    def reset(*point: str) -> list[str]:
+        own.run("workflow", "reset", "-w", name, "-r", run_id, "--reason", "r", *point)
+        return [event["eventType"] for event in events(own, name)]
+
+    for label, kind in (("The start", "FirstWorkflowTask"), ("The last", "LastWorkflowTask")):
+        event = re.findall(rf'value="(\d+)">{label}', choices)
+        page = requests.get(url, {"event": event}, timeout=30).text
+        [point] = re.findall(r'name="point" value="(\d+)"', page)
+        assert reset("-e", point) == reset("-t", kind), kind
 
 
 @workflow.defn(name="CliParent")

@@ -17,7 +17,8 @@ use everspan_types::Time;
 
 use crate::{
     failure,
-    step::{ChildOptions, ResetOrigin, ResetPoint, RunStep, StepKind, StepOutcome},
+    step::{ChildOptions, ResetOrigin, RunStep, StepKind, StepOutcome},
+    task_search::TaskSearch,
 };
 
 /// All steps of a run, as far as its history was read.
@@ -29,7 +30,11 @@ pub struct RunSteps {
     /// Places in `all`, by the event that began the step.
     by_event: HashMap<i64, usize>,
     names: HashSet<Arc<str>>,
-    pub points: Vec<ResetPoint>,
+    /// The events that ended workflow tasks. A reset can go to each.
+    pub points: Vec<i64>,
+    /// The first and the last of them that completed a task.
+    completed_tasks: Option<(i64, i64)>,
+    tasks: TaskSearch,
     /// Number of events that only pass work to workers.
     pub task_events: i64,
     /// Time of the first and of the latest event.
@@ -44,8 +49,6 @@ pub struct RunSteps {
     pub(crate) run_id: String,
     /// Names of admitted updates by their IDs. The event that accepts one lacks its request.
     admitted: HashMap<String, String>,
-    /// The latest event that scheduled a workflow task.
-    task_scheduled: i64,
 }
 
 /// How a reader words the names of steps.
@@ -121,7 +124,7 @@ impl RunSteps {
         let at = event.event_time.as_ref().map(Time::from_proto).unwrap_or_default();
         self.times = Some((self.times.map_or(at, |(first, _)| first), at));
         let Some(attributes) = &event.attributes else { return };
-        self.fold_tasks(event.event_id, at, attributes);
+        self.fold_tasks(event, attributes);
         if let Some(mut step) = self.new_step(event, wording) {
             if !matches!(step.kind, StepKind::Timer | StepKind::Signal) {
                 step.summary = (wording.summary)(event).map(|summary| self.shared(&summary));
@@ -139,14 +142,23 @@ impl RunSteps {
         named.filter(|name| !name.is_empty()).unwrap_or(own).to_owned()
     }
 
-    fn fold_tasks(&mut self, id: i64, time: Time, attributes: &Attributes) {
+    /// The events of the API's targets `FirstWorkflowTask` and `LastWorkflowTask`.
+    pub fn first_and_last_task(&self) -> Option<(i64, i64)> {
+        self.completed_tasks.or(self.tasks.fallback().map(|event| (event, event)))
+    }
+
+    fn fold_tasks(&mut self, event: &HistoryEvent, attributes: &Attributes) {
         use Attributes as A;
+        let id = event.event_id;
+        if self.tasks.find(std::slice::from_ref(event)).is_some() {
+            self.completed_tasks.get_or_insert((id, id)).1 = id;
+        }
         self.task_events += i64::from(is_about_tasks(attributes));
         if let A::WorkflowTaskCompletedEventAttributes(_)
         | A::WorkflowTaskFailedEventAttributes(_)
         | A::WorkflowTaskTimedOutEventAttributes(_) = attributes
         {
-            self.points.push(ResetPoint { event: id, time });
+            self.points.push(id);
         }
         match attributes {
             A::WorkflowExecutionStartedEventAttributes(a) => {
@@ -154,7 +166,6 @@ impl RunSteps {
                 self.parent_namespace =
                     Some(a.parent_workflow_namespace.clone()).filter(|name| !name.is_empty());
             }
-            A::WorkflowTaskScheduledEventAttributes(_) => self.task_scheduled = id,
             A::WorkflowTaskFailedEventAttributes(a)
                 if a.cause() == WorkflowTaskFailedCause::ResetWorkflow
                     && !a.new_run_id.is_empty() =>
@@ -166,9 +177,9 @@ impl RunSteps {
             }
             // No worker took the first task in time. A reset offers it again.
             A::WorkflowExecutionTimedOutEventAttributes(_)
-                if self.points.is_empty() && self.task_scheduled > 0 =>
+                if self.points.is_empty() && self.tasks.fallback().is_some() =>
             {
-                self.points.push(ResetPoint { event: id, time });
+                self.points.push(id);
             }
             A::WorkflowExecutionCancelRequestedEventAttributes(_) => self.cancel_event = Some(id),
             _ => {}

@@ -15,8 +15,9 @@ mod pager;
 pub mod reset;
 mod standstill;
 mod step;
+mod task_search;
 
 pub use fold::{RunSteps, StepWording, is_about_tasks};
 pub use pager::{HistoryPager, next_run_id};
 pub use standstill::Standstill;
-pub use step::{ChildOptions, ResetOrigin, ResetPoint, RunStep, StepEnd, StepKind, StepOutcome};
+pub use step::{ChildOptions, ResetOrigin, RunStep, StepEnd, StepKind, StepOutcome};

@@ -14,12 +14,13 @@ use everspan_types::Time;
 
 pub use self::{
     retry::{FailedStep, RetryPlan, is_failed},
-    target::{ResetTargetError, TaskSearch, build_point},
+    target::{ResetTargetError, build_point},
     warning::{ResetWarning, WarningSubject},
 };
+pub use crate::task_search::TaskSearch;
 use crate::{
     fold::RunSteps,
-    step::{ResetPoint, RunStep, StepEnd, StepKind},
+    step::{RunStep, StepEnd, StepKind},
 };
 
 /// Most children of a run that a preview describes. It expects of the others what their close policy says.
@@ -61,11 +62,10 @@ pub struct ResetBase<'b> {
     pub now: Time,
 }
 
-/// The last point at or before an event. Without an event, the last of all.
-pub fn point(steps: &RunSteps, event: Option<i64>) -> Option<ResetPoint> {
-    let mut points = steps.points.iter().rev();
-    let found = points.find(|point| event.is_none_or(|event| point.event <= event));
-    found.or(steps.points.first()).copied()
+/// The last point at or before an event, or the last of all. If there is none, the first workflow task.
+pub fn point(steps: &RunSteps, event: Option<i64>) -> Option<i64> {
+    let found = steps.points.iter().rfind(|point| event.is_none_or(|event| **point <= event));
+    found.copied().or(steps.first_and_last_task().map(|(first, _)| first))
 }
 
 /// Adds up steps of the same kind and name, in the order of their first.
@@ -112,7 +112,7 @@ impl ResetBase<'_> {
     ) -> Option<ResetEffect> {
         use ResetEffect as E;
         if step.is_message() {
-            return (step.first > point).then_some(E::ArrivesAgain);
+            return (step.first >= point).then_some(E::ArrivesAgain);
         }
         let again = if step.end() == StepEnd::Completed { E::RunsTwice } else { E::RunsAgain };
         let outcome = match step.end() {

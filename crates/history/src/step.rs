@@ -145,10 +145,3 @@ impl RunStep {
         (self.kind == StepKind::Timer).then(|| self.begun + self.timeout.unwrap_or_default())
     }
 }
-
-/// A workflow task that ended: a point to reset to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ResetPoint {
-    pub event: i64,
-    pub time: Time,
-}

@@ -245,7 +245,7 @@ async fn workflow_task(
             return Ok(event_id);
         }
     }
-    search.fallback().map_err(no_point)
+    search.fallback().ok_or_else(|| no_point(ResetTargetError::NoTask))
 }
 
 fn no_point(why: ResetTargetError) -> WorkflowError {

@@ -92,15 +92,14 @@ fn latest_point(steps: &RunSteps, step: &RunStep) -> Option<i64> {
         0 => step.last,
         started => started,
     };
-    Some(reset::point(steps, Some(before))?.event)
+    reset::point(steps, Some(before))
 }
 
 /// The point from which the workflow's code begins a step again, so that a fix of its input or options counts. If
 /// that loses other work, the latest point.
 fn best_point(base: &ResetBase<'_>, step: &RunStep) -> Option<i64> {
     let steps = base.steps;
-    let (start, latest) =
-        (reset::point(steps, Some(step.first))?.event, latest_point(steps, step)?);
+    let (start, latest) = (reset::point(steps, Some(step.first))?, latest_point(steps, step)?);
     let is_lost = |other: &RunStep| {
         // It would arrive before the step, where its validator may reject it.
         if other.kind == StepKind::Update {
@@ -130,14 +129,14 @@ impl<'l> RetryPlan<'l> {
         };
         let point = match failed.step() {
             Some(step) => best_point(base, step)?,
-            None => reset::point(steps, None)?.event,
+            None => reset::point(steps, None)?,
         };
         let has_ended =
             |step: &&RunStep| base.effect(step, point, None) == Some(ResetEffect::EndedSince);
         let restarted_child =
             steps.all.iter().filter(|step| ends_with_parent(step)).find(has_ended);
         let point = match restarted_child {
-            Some(child) => reset::point(steps, Some(child.first))?.event,
+            Some(child) => reset::point(steps, Some(child.first))?,
             None => point,
         };
         Some(Self { failed, point, restarted_child })

@@ -111,7 +111,7 @@ impl<R: Rpcs> ResetRun<'_, R> {
                 false => pager.forward(|call| async move { rpcs.call(&call, server).await }).await,
             };
             let Some(events) = page.map_err(no_history)? else {
-                return search.fallback().map_err(no_point);
+                return search.fallback().ok_or_else(|| no_point(ResetTargetError::NoTask));
             };
             if let Some(event) = search.find(&events) {
                 return Ok(event);

@@ -54,7 +54,7 @@ pub(super) fn offers_retry(run: &DescribeWorkflowExecutionResponse) -> bool {
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct ResetParameters {
-    /// The event that is to happen again. Without it, the failed step or the last workflow task.
+    /// The event that is to happen again. Without it, the failed step, or where the code ran last.
     event: String,
 }
 
@@ -99,7 +99,7 @@ async fn screen(
     let plan = last.first().and_then(|last| RetryPlan::new(&base, last));
     let point = match (event, plan) {
         (None, Some(plan)) => Some(plan.point),
-        _ => reset::point(base.steps, event).map(|point| point.event),
+        _ => reset::point(base.steps, event),
     };
     let Some(point) = point else {
         let text = "No worker has decided anything yet, so there is nothing to do again.";
@@ -243,13 +243,14 @@ impl ResetForm<'_> {
     fn choices(&self) -> Markup {
         let lanes = self.base.steps;
         let steps = steps(lanes);
-        let last_task = lanes.points.last().map(|point| point.event);
+        let last_task = lanes.first_and_last_task().map(|(_, last)| last);
+        let default = self.plan.map(|plan| plan.point).or(reset::point(lanes, None));
         let failed = self.plan.and_then(|plan| plan.failed.step());
         let mut choices = vec![match failed {
             Some(step) => (None, format!("The failed step: {}", text::short(&step.name, NAME_MAX))),
             None => (None, "Where the workflow's code ran last".to_owned()),
         }];
-        if failed.is_some() || self.plan.is_some_and(|plan| Some(plan.point) != last_task) {
+        if failed.is_some() || default != last_task {
             choices.push((last_task, "The last workflow task".to_owned()));
         }
         choices.extend(

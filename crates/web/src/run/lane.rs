@@ -33,7 +33,7 @@ pub(crate) mod tests {
     #![allow(clippy::unwrap_used)]
     use std::sync::Arc;
 
-    use everspan_history::{ResetPoint, RunSteps, StepEnd};
+    use everspan_history::{RunSteps, StepEnd};
     use everspan_proto::{
         common,
         history::{self as h, history_event::Attributes},
@@ -84,7 +84,9 @@ pub(crate) mod tests {
     }
 
     pub(crate) fn task_done(id: i64, ms: u64) -> HistoryEvent {
-        event(id, ms, Attributes::WorkflowTaskCompletedEventAttributes(Default::default()))
+        let done = Attributes::WorkflowTaskCompletedEventAttributes(Default::default());
+        let event_type = everspan_proto::enums::EventType::WorkflowTaskCompleted.into();
+        HistoryEvent { event_type, ..event(id, ms, done) }
     }
 
     pub(crate) fn timer(id: i64, ms: u64, name: &str, seconds: i64) -> HistoryEvent {
@@ -148,7 +150,7 @@ pub(crate) mod tests {
         let mut lanes = folded(&events);
         lanes.fold(&events[1]);
         assert_eq!((lanes.all.len(), lanes.next, lanes.task_events), (1, 6, 1));
-        assert_eq!(lanes.points, [ResetPoint { event: 4, time: at(0) }]);
+        assert_eq!(lanes.points, [4]);
         assert_eq!(lanes.times, Some((at(0), at(10))));
     }
 }

@@ -79,7 +79,7 @@ mod tests {
             now: at(0),
         };
         let lines = |event| -> Vec<String> {
-            let effects = base.effects(point(&lanes, event).unwrap().event, None);
+            let effects = base.effects(point(&lanes, event).unwrap(), None);
             effects
                 .iter()
                 .map(|(effect, steps)| format!("{effect:?} {}", step_names(steps).text()))

@@ -64,7 +64,7 @@ fn note_on_code(base: &ResetBase<'_>, plan: &RetryPlan<'_>) -> Option<String> {
             "The workflow's own code failed. It fails again unless you have changed it.".into(),
         );
     }
-    let start = reset::point(base.steps, Some(plan.failed.step()?.first))?.event;
+    let start = reset::point(base.steps, Some(plan.failed.step()?.first))?;
     Some(format!("{} `reset --event-id {start}` does that.", plan.kept_input()?))
 }
 
