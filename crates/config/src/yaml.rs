@@ -39,17 +39,23 @@ pub(crate) fn entries(text: &str) -> Parsed<Vec<(String, Parsed)>> {
 
 /// Reads a malformed file key by key. Release 0.4 starts with tabs for indentation, and with errors under ignored keys.
 fn separate_entries(text: &str, error: YamlError) -> Option<Vec<(String, Parsed)>> {
-    let lines = text.lines().map(|line| (line.len() - line.trim_start().len(), line.trim()));
+    let lines = text.lines().zip(1..);
+    let lines = lines.map(|(line, n)| (line.len() - line.trim_start().len(), line.trim(), n));
     let is_empty = |line: &str| matches!(line, "" | "---" | "...") || line.starts_with('#');
-    let lines: Vec<_> = lines.filter(|(_, line)| !is_empty(line)).collect();
+    let lines: Vec<_> = lines.filter(|(_, line, _)| !is_empty(line)).collect();
     let (left, mut all) = (lines.first()?.0, Vec::new());
     for entry in lines.chunk_by(|_, next| next.0 > left || next.1.starts_with(['-', ']', '}'])) {
         let (key, _) =
             entry[0].1.split_once(':').filter(|(key, _)| !key.starts_with(['-', '[', '{']))?;
         let text: String =
-            entry.iter().map(|(indent, line)| " ".repeat(*indent) + line + "\n").collect();
-        let value = well_formed_entries(&text).ok().and_then(|mut one| one.pop()?.1.ok());
-        all.push((key.trim_matches([' ', '"', '\'']).to_owned(), value.ok_or(error)));
+            entry.iter().map(|(indent, line, _)| " ".repeat(*indent) + line + "\n").collect();
+        let value = well_formed_entries(&text).and_then(|mut one| one.pop().ok_or(error)?.1);
+        let value = value.map_err(|own| match own {
+            YamlError::Syntax(line) => YamlError::Syntax(entry[line.clamp(1, entry.len()) - 1].2),
+            // An anchor may be under another key.
+            _ => error,
+        });
+        all.push((key.trim_matches([' ', '"', '\'']).to_owned(), value));
     }
     Some(all)
 }
