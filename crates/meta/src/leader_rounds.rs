@@ -15,7 +15,8 @@ pub struct LeaderRounds {
     pauses: Backoff,
     pause: Duration,
     follows_changes: bool,
-    has_work: fn(&Snapshot) -> bool,
+    has_work: Box<dyn Fn(&Snapshot) -> bool + Send>,
+    leads: fn(&MetaHandle) -> bool,
     is_due: bool,
     changed: BoxFuture<'static, ()>,
 }
@@ -29,7 +30,8 @@ impl LeaderRounds {
             pauses: Backoff { first: pause, max: pause },
             pause,
             follows_changes: false,
-            has_work: |_| true,
+            has_work: Box::new(|_| true),
+            leads: MetaHandle::leads_primary,
             is_due: false,
             changed: meta.changed().boxed(),
         }
@@ -49,8 +51,14 @@ impl LeaderRounds {
 
     /// While `has_work` is false, there are no rounds and no timers.
     #[must_use]
-    pub fn only_if(self, has_work: fn(&Snapshot) -> bool) -> Self {
-        Self { has_work, ..self }
+    pub fn only_if(self, has_work: impl Fn(&Snapshot) -> bool + Send + 'static) -> Self {
+        Self { has_work: Box::new(has_work), ..self }
+    }
+
+    /// The leader of a standby, or of a frozen or blocked cluster, has rounds too.
+    #[must_use]
+    pub fn in_any_mode(self) -> Self {
+        Self { leads: MetaHandle::leads, ..self }
     }
 
     /// Skips the next pause.
@@ -60,6 +68,11 @@ impl LeaderRounds {
 
     /// Waits for the next round. If it is cancelled, no change is missed.
     pub async fn wait(&mut self) {
+        while !self.tick().await {}
+    }
+
+    /// Like [`Self::wait`], but returns false in place of a round if another node leads.
+    pub async fn tick(&mut self) -> bool {
         let mut is_idle = false;
         loop {
             if !std::mem::take(&mut self.is_due) {
@@ -71,8 +84,8 @@ impl LeaderRounds {
             // Subscribe before reading, so that no change is missed.
             self.changed = self.meta.changed().boxed();
             is_idle = !(self.has_work)(&self.meta.snapshot());
-            if !is_idle && self.meta.leads_primary() {
-                return;
+            if !is_idle {
+                return (self.leads)(&self.meta);
             }
         }
     }

@@ -2,11 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use everspan_meta::{ClusterMode, StoreName};
+use everspan_meta::{ClusterMode, LeaderRounds, Snapshot, StoreName};
 use everspan_objects::ObjectStore;
 use tokio::{
     task::JoinSet,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep_until},
 };
 
 use super::{
@@ -35,13 +35,15 @@ pub(super) fn spawn(context: &Arc<Context>, tasks: &mut JoinSet<()>) {
 
 /// After a restart of one node after the other, the leader's settings decide.
 async fn follow_settings(context: Arc<Context>) {
-    let (meta, options) = (&context.placement.meta, &context.options);
+    let (meta, own) = (&context.placement.meta, context.clone());
+    let mut rounds = LeaderRounds::new(meta, AGAIN)
+        .in_any_mode()
+        .only_if(move |now| now.claims().any(|(name, claim)| !own.options.names(name, claim)));
+    rounds.skip_pause();
     loop {
-        let changed = meta.changed();
-        if meta.snapshot().claims().all(|(name, claim)| options.names(name, claim)) {
-            changed.await;
-        } else if !meta.leads() || drop_unused_claims(meta, options).await.is_err() {
-            sleep(AGAIN).await;
+        rounds.wait().await;
+        if drop_unused_claims(meta, &context.options).await.is_ok() {
+            rounds.skip_pause();
         }
     }
 }
@@ -49,13 +51,14 @@ async fn follow_settings(context: Arc<Context>) {
 async fn keep(context: Arc<Context>, name: StoreName, store: ObjectStore) {
     let meta = &context.placement.meta;
     let mut keeper = Keeper::new(meta.clone(), context.options.clone(), name.clone(), store);
+    let (own, own_name) = (context.clone(), name.clone());
+    let mut rounds = LeaderRounds::new(meta, AGAIN)
+        .in_any_mode()
+        .only_if(move |now| writes_to(&own, now, &own_name));
+    rounds.skip_pause();
     loop {
-        let (changed, began) = (meta.changed(), Instant::now());
-        if !writes_to(&context, &name) {
-            changed.await;
-            continue;
-        }
-        let is_due = meta.leads() && meta.has_heartbeats();
+        rounds.wait().await;
+        let (began, is_due) = (Instant::now(), meta.has_heartbeats());
         let known = match name {
             StoreName::Backup if is_due => Some(known_backup(&context).await),
             StoreName::Archives(_) if is_due => {
@@ -63,23 +66,22 @@ async fn keep(context: Arc<Context>, name: StoreName, store: ObjectStore) {
             }
             _ => None,
         };
-        match known {
-            Some(known) if Box::pin(keeper.beat(&known)).await => {
-                sleep_until(began + keeper.period()).await
-            }
-            _ => sleep(AGAIN).await,
+        if let Some(known) = known
+            && Box::pin(keeper.beat(&known)).await
+        {
+            sleep_until(began + keeper.period()).await;
+            rounds.skip_pause();
         }
     }
 }
 
-fn writes_to(context: &Context, name: &StoreName) -> bool {
-    let snapshot = context.placement.meta.snapshot();
+fn writes_to(context: &Context, snapshot: &Snapshot, name: &StoreName) -> bool {
     let is_blocked = snapshot.claim(name).is_some_and(|claim| claim.lasting_block().is_some());
     match name {
         _ if is_blocked => false,
         StoreName::Backup => context.writing_role().is_some(),
         StoreName::Archives(url) => {
-            snapshot.mode() == ClusterMode::Primary && archives_in(&snapshot, url).next().is_some()
+            snapshot.mode() == ClusterMode::Primary && archives_in(snapshot, url).next().is_some()
         }
     }
 }

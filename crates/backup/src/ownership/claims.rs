@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use everspan_clock::now;
-use everspan_meta::{BeatId, BlockCause, MetaHandle, StoreBlock, StoreClaim, StoreName};
+use everspan_meta::{
+    BeatId, BlockCause, LeaderRounds, MetaHandle, StoreBlock, StoreClaim, StoreName,
+};
 use everspan_objects::{ObjectStore, StoreOptions};
 use everspan_types::{Error, Result, Time};
 use tokio::time::sleep;
@@ -196,19 +198,20 @@ pub(super) fn with_lease(mut claim: StoreClaim, lease: Duration) -> StoreClaim {
 
 /// Blocks the cluster when its lease ends, also while a request to the store hangs. Never returns.
 pub(crate) async fn watch_lease(meta: MetaHandle, lease: Duration) {
+    let mut rounds =
+        LeaderRounds::new(&meta, LEASE_CHECK_INTERVAL).in_any_mode().only_if(move |now| {
+            !lease.is_zero()
+                || now.claim(&StoreName::Backup).is_some_and(|claim| claim.lease_end.is_some())
+        });
+    rounds.skip_pause();
     loop {
-        let changed = meta.changed();
+        rounds.wait().await;
         let claim = meta.snapshot().claim(&StoreName::Backup).cloned();
-        if lease.is_zero() && claim.as_ref().is_none_or(|claim| claim.lease_end.is_none()) {
-            changed.await;
-            continue;
-        }
-        if meta.leads() && meta.snapshot().role.is_primary() {
+        if meta.snapshot().role.is_primary() {
             let after = claim.clone().map(|claim| with_lease(claim, lease));
             // The next check tries again.
             let _ = set_claim(&meta, &StoreName::Backup, claim, after).await;
         }
-        sleep(LEASE_CHECK_INTERVAL).await;
     }
 }
 

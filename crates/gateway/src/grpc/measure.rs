@@ -9,6 +9,7 @@ use std::{
 };
 
 use everspan_clock::unskipped;
+use everspan_meta::LeaderRounds;
 use everspan_shard::StuckFacts;
 use everspan_types::{NamespaceId, OWN_NAMESPACE, QueueKey, Result, stuck::StuckCause};
 use futures::{StreamExt, stream};
@@ -53,9 +54,11 @@ impl Frontend {
 
     async fn measure_backlog(&self) {
         let mut figures = BacklogFigures::default();
+        let mut rounds = LeaderRounds::new(self.meta(), BACKLOG_EVERY).in_any_mode();
+        rounds.skip_pause();
         loop {
-            let (asked, mut pause) = (unskipped(), BACKLOG_EVERY);
-            let answers = match self.meta().leads() {
+            let (leads, asked) = (rounds.tick().await, unskipped());
+            let answers = match leads {
                 // While nodes of earlier releases are there, this fails, and brokers report their queues.
                 true => self.shards().backlogs(None).await.ok(),
                 false => None,
@@ -63,33 +66,34 @@ impl Frontend {
             if let Some(answers) = answers {
                 let surveys = answers.iter().filter_map(|(_, survey)| survey.as_ref());
                 let queues: usize = surveys.map(|survey| survey.queues.len()).sum();
-                pause += PAUSE_PER_QUEUE * u32::try_from(queues).unwrap_or(u32::MAX);
                 let found = figures.update(asked, answers);
                 self.measured().backlog = Some(found);
+                sleep(PAUSE_PER_QUEUE * u32::try_from(queues).unwrap_or(u32::MAX)).await;
             } else {
                 figures = BacklogFigures::default();
                 self.measured().backlog = None;
             }
-            sleep(pause).await;
         }
     }
 
     async fn measure_stuck(&self) {
         let mut reports = LatestReports::default();
+        // A node that takes the meta group over reports soon.
+        let mut rounds = LeaderRounds::new(self.meta(), BACKLOG_EVERY).in_any_mode();
+        rounds.skip_pause();
         loop {
-            let found = match self.meta().leads() {
+            let found = match rounds.tick().await {
                 true => self.count_stuck(&mut reports).await.map(Some),
                 false => Ok(None),
             };
             let found = found.inspect_err(|error| debug!(%error, "nobody knows what is stuck"));
-            let found = found.ok().flatten();
-            // A node that takes the meta group over reports soon.
-            let pause = if found.is_some() { STUCK_EVERY } else { BACKLOG_EVERY };
-            if found.is_none() {
+            if let Ok(Some(found)) = found {
+                self.measured().stuck = Some(found);
+                sleep(STUCK_EVERY - BACKLOG_EVERY).await;
+            } else {
                 reports = LatestReports::default();
+                self.measured().stuck = None;
             }
-            self.measured().stuck = found;
-            sleep(pause).await;
         }
     }
 
