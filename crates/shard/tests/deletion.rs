@@ -178,7 +178,7 @@ impl Life {
     fn pass(&mut self, mut now: Time, until: Time) {
         while now <= until {
             let mut due = self.shard.wakes.take_due(&self.shard.table, now, 1_000).unwrap();
-            due.extend(self.shard.take_overdue(now));
+            while self.shard.continue_overdue(now, &mut due).unwrap().is_some() {}
             for run in due {
                 let Some(mut run) = self.shard.load_any(run).unwrap() else { continue };
                 let out = run.wake(&mut self.shard, now);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everspan_types::{NamespaceId, Result, Time};
-use tracing::warn;
+use tracing::{error, warn};
 
 use crate::{
     replica::{
@@ -13,7 +13,7 @@ use crate::{
     shard::{
         Shard,
         scans::{
-            BackgroundScan::{self, Counting, Gates, Orphans, Parked, Waits},
+            BackgroundScan::{self, Counting, Gates, Orphans, Overdue, Parked, Waits},
             ScanPace,
         },
     },
@@ -37,6 +37,7 @@ impl<D: Driver> Replica<D> {
             Parked => self.schedule_scan(scan, ScanPace::PARKED.next),
             Orphans if !self.shard.gates.may_have_orphans() => {}
             Orphans => self.schedule_scan(scan, ScanPace::ORPHANS.wait),
+            Overdue => self.schedule_scan(scan, ScanPace::OVERDUE.next),
         }
     }
 
@@ -51,13 +52,18 @@ impl<D: Driver> Replica<D> {
     /// Does the next step, and schedules the one after it.
     pub(super) fn step_scan(&mut self, at: &ReplicaContext<'_, D>, scan: BackgroundScan) {
         self.scheduled_scans.retain(|other| *other != scan);
-        let sends_messages = matches!(scan, Gates | Waits | Parked | Orphans);
+        let sends_messages = matches!(scan, Gates | Waits | Parked | Orphans | Overdue);
         if !self.is_active_leader() || (sends_messages && self.shard.is_halted()) {
             // The next leader, or the thaw, continues.
             return;
         }
         let is_full = self.shard.table.memory_bytes() > self.options.table_bytes_max / 2;
-        if is_full || (sends_messages && (at.is_congested || at.stalled.is_some())) {
+        let is_busy = match scan {
+            // Deletions free the disk, so a busy shard must not starve them.
+            Overdue => !self.spend_overdue_ration(at),
+            _ => is_full || (sends_messages && (at.is_congested || at.stalled.is_some())),
+        };
+        if is_busy {
             return self.schedule_scan(scan, BUSY_DELAY);
         }
         let (pace, step) = match scan {
@@ -66,6 +72,7 @@ impl<D: Driver> Replica<D> {
             Waits => (ScanPace::WAITS, self.shard.continue_wait_sweep()),
             Parked => (ScanPace::PARKED, self.retry_parked(at)),
             Orphans => (ScanPace::ORPHANS, self.shard.expire_orphans(at.now)),
+            Overdue => (ScanPace::OVERDUE, self.wake_overdue(at)),
         };
         let has_advanced = step.transpose().map(|step| -> Result<bool> {
             let step = step?;
@@ -84,6 +91,9 @@ impl<D: Driver> Replica<D> {
             }
             (Waits, Some(Err(error))) => {
                 warn!(shard = %self.shard.id, %error, "a run cannot check what it waits for");
+            }
+            (Overdue, Some(Err(error))) => {
+                error!(shard = %self.shard.id, %error, "closed runs cannot be read for their retention");
             }
             _ => {}
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_types::RunId;
+use everspan_types::{Result, RunId};
 use tracing::error;
 
 use crate::{
@@ -12,6 +12,7 @@ use crate::{
         ration::RationedWork,
     },
     run::Run,
+    shard::scans::{BackgroundScan::Overdue, ScanStep},
     slots::Ownership,
 };
 
@@ -28,6 +29,7 @@ const WAKES_PER_CHECKPOINT: usize = 64;
 pub(super) struct RationStart {
     last_checkpoint: Duration,
     last_call: u64,
+    has_searched_overdue: bool,
 }
 
 impl<D: Driver> Replica<D> {
@@ -46,40 +48,54 @@ impl<D: Driver> Replica<D> {
             self.act(Action::Refresh { is_adopted: false });
             self.offer_soft();
         }
-        let is_new_ration = self.ration_wakes(at);
+        self.ration_wakes(at);
         let at_once = if at.driver.is_shared() { WAKES_AT_ONCE_SHARED } else { WAKES_AT_ONCE };
-        let mut due = match self.shard.wakes.take_due(&self.shard.table, at.now, at_once) {
+        let due = match self.shard.wakes.take_due(&self.shard.table, at.now, at_once) {
             Ok(due) => due,
             Err(error) => {
                 return error!(shard = %self.shard.id, %error, "wake-ups cannot be read");
             }
         };
-        if is_new_ration {
-            due.extend(self.shard.take_overdue(at.now));
-        } else {
-            self.shard.wakes.pause_overdue(at.now);
-        }
         for run in due {
             self.wake_run(at, run);
         }
+        if self.shard.needs_overdue_search(at.now) && !self.scheduled_scans.contains(&Overdue) {
+            self.step_scan(at, Overdue);
+        }
     }
 
-    /// Keeps wake-ups from filling the tables, which would refuse calls. Returns false while an earlier ration lasts.
-    fn ration_wakes(&mut self, at: &ReplicaContext<'_, D>) -> bool {
+    pub(super) fn wake_overdue(&mut self, at: &ReplicaContext<'_, D>) -> Result<Option<ScanStep>> {
+        let mut runs = Vec::new();
+        let step = self.shard.continue_overdue(at.now, &mut runs);
+        runs.into_iter().for_each(|run| self.wake_run(at, run));
+        if self.shard.wakes.next_wake() < self.armed {
+            self.rearm(at);
+        }
+        step
+    }
+
+    /// Each ration allows one step of the search for overdue runs.
+    pub(super) fn spend_overdue_ration(&mut self, at: &ReplicaContext<'_, D>) -> bool {
+        self.ration_wakes(at);
+        let ration = self.wake_ration.as_mut();
+        ration.is_none_or(|ration| !std::mem::replace(&mut ration.has_searched_overdue, true))
+    }
+
+    /// Keeps wake-ups from filling the tables, which would refuse calls.
+    fn ration_wakes(&mut self, at: &ReplicaContext<'_, D>) {
         let Self { last_checkpoint, last_call, .. } = *self;
         if !self.awaits_checkpoint(at) && !at.is_congested {
             self.wake_ration = None;
-            self.shard.wakes.set_ration(None);
-            return true;
+            return self.shard.wakes.set_ration(None);
         }
         let earlier = self.wake_ration.filter(|start| start.last_checkpoint == last_checkpoint);
         if earlier.is_none() {
-            self.wake_ration = Some(RationStart { last_checkpoint, last_call });
+            self.wake_ration =
+                Some(RationStart { last_checkpoint, last_call, has_searched_overdue: false });
             self.shard.wakes.renew_rations();
         }
         let calls = earlier.map_or(0, |start| last_call - start.last_call);
         self.shard.wakes.set_ration(Some(WAKES_PER_CHECKPOINT + calls as usize));
-        earlier.is_none()
     }
 
     /// Wakes a run now, or in its turn if it is large.

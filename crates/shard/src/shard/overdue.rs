@@ -9,9 +9,8 @@ use std::{collections::BTreeMap, ops::Bound, time::Duration};
 
 use bytes::Bytes;
 use everspan_storage::Table;
-use everspan_types::{Error, NamespaceId, Result, RunId, ShardId, Time};
+use everspan_types::{Error, NamespaceId, Result, RunId, Time};
 use everspan_visibility as visibility;
-use tracing::error;
 
 use crate::{
     rows::{ReadRows, keys, unreadable},
@@ -31,7 +30,7 @@ pub(super) struct OverdueSearch {
     /// True once `namespaces` has all of them.
     has_all: bool,
     /// None before the shard first wakes.
-    next_step: Option<Time>,
+    next_round: Option<Time>,
     /// The namespace that had the last turn; none between rounds.
     last: Option<NamespaceId>,
     /// True if a namespace had more overdue runs than its turn took.
@@ -64,38 +63,13 @@ impl OverdueSearch {
         known
     }
 
-    /// When the next step is due, while a round is under way.
-    pub(super) fn next_step(&self) -> Option<Time> {
-        self.next_step.filter(|_| self.last.is_some() || self.has_more)
-    }
-
-    /// Delays a step that is due.
-    pub(super) fn postpone(&mut self, now: Time, delay: Duration) {
-        self.next_step = self.next_step.map(|at| if at <= now { now + delay } else { at });
-    }
-
-    /// Does the next step of the search if it is due. Returns the runs to wake.
-    pub(super) fn step(
-        &mut self,
-        shard: ShardId,
-        table: &Table,
-        retention: &Retention,
-        now: Time,
-    ) -> Vec<RunId> {
-        let mut runs = Vec::new();
-        if now < *self.next_step.get_or_insert(now + ScanPace::OVERDUE.wait) {
-            return runs;
-        }
-        let is_under_way =
-            self.find_overdue(table, retention, now, &mut runs).inspect_err(|error| {
-                error!(%shard, %error, "closed runs cannot be read for their retention");
-            });
-        self.next_step = Some(now + ScanPace::OVERDUE.delay(&is_under_way));
-        runs
+    /// True if a round is under way, or should begin.
+    pub(super) fn is_due(&mut self, now: Time) -> bool {
+        now >= *self.next_round.get_or_insert(now + ScanPace::OVERDUE.wait)
     }
 
     /// Gives namespaces their turns. Returns true if more is left to do now.
-    fn find_overdue(
+    pub(super) fn step(
         &mut self,
         table: &Table,
         retention: &Retention,
@@ -119,6 +93,7 @@ impl OverdueSearch {
             }
             self.has_all = true;
             if !std::mem::take(&mut self.has_more) {
+                self.next_round = Some(now + ScanPace::OVERDUE.wait);
                 return Ok(false);
             }
         }

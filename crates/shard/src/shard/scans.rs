@@ -7,7 +7,7 @@
 //! | sweeps and reviews of gates | at [`ScanPace::GATES`] |
 //! | the audit of gates, then the sweep of waits | at [`ScanPace::WAITS`] |
 //! | messages that are set aside | at [`ScanPace::PARKED`] |
-//! | overdue runs | at [`ScanPace::OVERDUE`], with the shard's wake-ups |
+//! | overdue runs | at [`ScanPace::OVERDUE`]; the shard's wake-ups begin each round |
 //! | queue sums, stuck runs | after the waiting inputs, while a caller wants the answer |
 
 use std::time::Duration;
@@ -38,6 +38,8 @@ pub enum BackgroundScan {
     Parked,
     /// Frees the places of timed-out attempts of deleted runs.
     Orphans,
+    /// See [`Shard::continue_overdue`].
+    Overdue,
 }
 
 /// The delays between the steps of a scan.
@@ -120,9 +122,22 @@ impl Shard {
         self.usage.step(&self.table)?.map_or_else(|| self.derive_on(), |step| Ok(Some(step)))
     }
 
-    /// Does the next step of the search for overdue runs if it is due. Returns the runs to wake.
-    pub fn take_overdue(&mut self, now: Time) -> Vec<RunId> {
-        self.wakes.overdue().step(self.id, &self.table, &self.retention, now)
+    pub(crate) fn needs_overdue_search(&mut self, now: Time) -> bool {
+        self.wakes.overdue().is_due(now)
+    }
+
+    /// Does the next step of the search for overdue runs, and adds them to `runs`. Returns none between rounds.
+    ///
+    /// # Errors
+    /// If rows cannot be read. The runs that it found must still wake.
+    pub fn continue_overdue(
+        &mut self,
+        now: Time,
+        runs: &mut Vec<RunId>,
+    ) -> Result<Option<ScanStep>> {
+        let search = self.wakes.overdue();
+        let goes_on = search.is_due(now) && search.step(&self.table, &self.retention, now, runs)?;
+        Ok(goes_on.then_some(ScanStep::READ))
     }
 
     /// Lists a namespace's queues that have waiting tasks, with the age of each oldest task. Without a namespace, it

@@ -242,11 +242,6 @@ impl Wakes {
         self.lanes.values_mut().for_each(|lane| lane.rationed = 0);
     }
 
-    /// Lets the search for overdue runs wait for the next ration.
-    pub(crate) fn pause_overdue(&mut self, now: Time) {
-        self.overdue.postpone(now, RATION_PAUSE);
-    }
-
     /// Wakes a run again after it could not be read. Its row is still there, so nothing is written.
     pub fn wake_later(&mut self, run: RunId, now: Time) {
         self.remember((now + READ_AGAIN, run));
@@ -261,7 +256,7 @@ impl Wakes {
     pub fn next_wake(&self) -> Time {
         let first = self.earliest.into_iter().chain(self.skipped.values().min().copied());
         let first = first.chain(self.salvage.as_ref().map(|search| search.read_at));
-        first.chain(self.overdue.next_step()).fold(self.refill_at(), Time::min)
+        first.fold(self.refill_at(), Time::min)
     }
 
     /// The search for runs that have outlived their retention.
