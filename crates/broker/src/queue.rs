@@ -2,28 +2,29 @@
 
 mod part;
 mod reserve;
+mod status;
 
 use std::{sync::Arc, time::Duration};
 
-use everspan_proto::{enums::RateLimitSource, taskqueue::PollerScalingDecision};
+use everspan_proto::taskqueue::PollerScalingDecision;
 use everspan_types::{
     AllowedRate, Offer, PRIORITY_LAST, Poller, Priority, RateLimiter, RunId, ShardId, StartedTask,
-    TaskRef, Time, wire,
+    TaskRef, Time,
 };
-use foldhash::{HashMap, HashSet};
-use serde::{Deserialize, Serialize};
+use foldhash::HashMap;
 
 use crate::{
     backlog::{BacklogPage, BacklogPosition, BacklogRead},
     config::{Limits, QueueConfig},
     eviction::EvictedRuns,
-    pollers::{POLLER_MEMORY, PollerInfo, Pollers},
+    pollers::{POLLER_MEMORY, Pollers},
     rate::{BURST, Rate},
     unread::UnreadBacklog,
     waiting::{NextTask, WaitingTask, WaitingTasks},
 };
 pub use part::Handover;
 pub(crate) use part::Surplus;
+pub use status::QueueStatus;
 
 /// Most tasks in memory. Further tasks stay in their shards until there is room.
 pub const OFFERS_MAX: usize = 10_000;
@@ -79,44 +80,6 @@ pub enum StartOutcome {
     Unavailable,
     /// Another shard has the task now.
     Elsewhere(ShardId),
-}
-
-/// The state of a queue. Its backlog counts only tasks in memory.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct QueueStatus {
-    /// Pollers of the last five minutes, latest first.
-    pub pollers: Vec<PollerInfo>,
-    /// Tasks a second added and handed out, over the last 30 s, by priority key: index 0 is priority 1. `None`
-    /// for priorities without any task so far.
-    pub rates: [Option<(f64, f64)>; PRIORITY_LAST as usize],
-    /// True if the rate limit delayed tasks in the last 30 s.
-    pub is_rate_limited: bool,
-    /// The rate limit in force, in tasks a second.
-    pub rate_limit: f64,
-    /// The source of the rate limit.
-    #[serde(with = "wire::enumeration")]
-    pub rate_limit_source: RateLimitSource,
-}
-
-impl QueueStatus {
-    /// Adds the status of another partition of the same queue.
-    pub fn add(&mut self, other: QueueStatus) {
-        self.pollers.extend(other.pollers);
-        self.pollers.sort_by_key(|p| std::cmp::Reverse(p.last_access));
-        let mut seen = HashSet::default();
-        self.pollers.retain(|p| seen.insert(p.identity.clone()));
-        for (mine, theirs) in self.rates.iter_mut().zip(other.rates) {
-            *mine = match (*mine, theirs) {
-                (Some(mine), Some(theirs)) => Some((mine.0 + theirs.0, mine.1 + theirs.1)),
-                (mine, theirs) => mine.or(theirs),
-            };
-        }
-        self.is_rate_limited |= other.is_rate_limited;
-        // Workers send their rate with each poll, so only the partition that got the poll knows it.
-        if other.rate_limit < self.rate_limit {
-            (self.rate_limit, self.rate_limit_source) = (other.rate_limit, other.rate_limit_source);
-        }
-    }
 }
 
 type TaskKey = (RunId, TaskRef);
@@ -575,23 +538,6 @@ impl Queue {
     #[must_use]
     pub fn has_unread(&self) -> bool {
         !self.unread.is_empty()
-    }
-
-    /// The state of the queue.
-    #[must_use]
-    pub fn status(&self, now: Time) -> QueueStatus {
-        let mut rates = [None; PRIORITY_LAST as usize];
-        for (out, rates) in rates.iter_mut().zip(&self.rates) {
-            *out = rates.as_ref().map(|r| (r.added.per_second(now), r.dispatched.per_second(now)));
-        }
-        let (rate_limit, rate_limit_source) = self.limits.effective();
-        QueueStatus {
-            pollers: self.pollers.seen(now),
-            rates,
-            is_rate_limited: self.limited.per_second(now) > 0.0,
-            rate_limit,
-            rate_limit_source,
-        }
     }
 }
 

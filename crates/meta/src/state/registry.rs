@@ -4,7 +4,7 @@ use everspan_proto::{enums::IndexedValueType, workflowservice as api};
 use everspan_storage::Batch;
 use everspan_types::{Error, NamespaceId, Result, Time, encode};
 
-use super::{Meta, Snapshot, VERSION, namespace_row, queue_row};
+use super::{Meta, Snapshot, VERSION, namespace_row, queues::queue_row};
 use crate::namespace::{AttributeTypes, Namespace, NamespaceLifecycle, RETENTION_DEFAULT};
 
 /// Longest name of a search attribute, in bytes. All attributes of a namespace share one row.

@@ -1,0 +1,148 @@
+//! The configurations of task queues.
+
+use std::sync::Arc;
+
+use everspan_proto::{taskqueue, workflowservice as api};
+use everspan_storage::Batch;
+use everspan_types::{Error, Result, Time, encode};
+
+use super::{Meta, Snapshot, VERSION, concurrency};
+use crate::queue_config::{self, QueueName};
+
+/// Most task queues with a configuration of their own.
+const QUEUE_CONFIGS_MAX: usize = 10_000;
+
+pub(crate) fn queue_row(queue: &QueueName) -> Vec<u8> {
+    let mut key = vec![b'q'];
+    key.extend(queue.namespace.0.as_bytes());
+    key.extend(queue.kind.to_be_bytes());
+    key.extend(queue.name.as_bytes());
+    key
+}
+
+impl Snapshot {
+    /// The configuration of a task queue in the API's form. None if it has none.
+    #[must_use]
+    pub fn queue_config(&self, queue: &QueueName) -> Option<taskqueue::TaskQueueConfig> {
+        let scope = queue.concurrency_scope();
+        let limit = scope.and_then(|scope| self.concurrency_limit(queue.namespace, &scope));
+        let config = self.queue_configs.get(queue).map(|config| config.to_proto());
+        let Some(limit) = limit else { return config };
+        let queue_concurrency_limit = Some(queue_config::concurrency_to_proto(limit));
+        Some(taskqueue::TaskQueueConfig { queue_concurrency_limit, ..config.unwrap_or_default() })
+    }
+}
+
+impl Meta {
+    /// Changes the configuration of a task queue.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`, or `FAILED_PRECONDITION` over the limit on their number.
+    pub fn configure_queue(
+        &mut self,
+        now: Time,
+        queue: QueueName,
+        r: &api::UpdateTaskQueueConfigRequest,
+        id_length_max: usize,
+    ) -> Result<Batch> {
+        queue_config::check(r, id_length_max)?;
+        let configs = &self.snapshot.queue_configs;
+        if configs.len() >= QUEUE_CONFIGS_MAX && !configs.contains_key(&queue) {
+            return Err(Error::FailedPrecondition(format!(
+                "the limit of {QUEUE_CONFIGS_MAX} configured task queues is reached"
+            )));
+        }
+        let new = configs.get(&queue).map(|c| (**c).clone()).unwrap_or_default().updated(now, r)?;
+        let mut batch = match concurrency::change_of_queue(now, &queue, r)? {
+            Some(change) => self.change_concurrency(queue.namespace, &change)?,
+            None => Batch::default(),
+        };
+        batch.put(queue_row(&queue), encode(VERSION, &(&queue, &new)));
+        self.snapshot.queue_configs.insert(queue, Arc::new(new));
+        Ok(batch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use everspan_proto::{
+        enums::TaskQueueType, workflowservice::update_task_queue_config_request::RateLimitUpdate,
+    };
+    use everspan_types::NamespaceId;
+    use uuid::Uuid;
+
+    use super::*;
+
+    fn queue() -> QueueName {
+        let (namespace, kind) = (NamespaceId(Uuid::nil()), TaskQueueType::Activity as i32);
+        QueueName { namespace, kind, name: "queue".into() }
+    }
+
+    fn update() -> api::UpdateTaskQueueConfigRequest {
+        api::UpdateTaskQueueConfigRequest {
+            identity: "me".into(),
+            task_queue_type: TaskQueueType::Activity as i32,
+            ..Default::default()
+        }
+    }
+
+    fn limit(per_second: Option<f32>) -> Option<RateLimitUpdate> {
+        Some(RateLimitUpdate {
+            rate_limit: per_second
+                .map(|requests_per_second| taskqueue::RateLimit { requests_per_second }),
+            reason: "why".into(),
+        })
+    }
+
+    #[test]
+    fn a_queue_keeps_what_an_update_does_not_name() {
+        let mut meta = Meta::default();
+        let mut change = |r: &api::UpdateTaskQueueConfigRequest, at| {
+            let batch = meta.configure_queue(Time::from_millis(at), queue(), r, 1_000).unwrap();
+            // The state read back from the rows must equal the one in memory.
+            let rows: Vec<(Bytes, Bytes)> =
+                batch.ops.into_iter().filter_map(|(k, v)| Some((k, v?))).collect();
+            let read = Meta::load(&rows).unwrap();
+            assert_eq!(read.snapshot.queue_configs, meta.snapshot.queue_configs);
+            (*meta.snapshot.queue_configs[&queue()]).clone()
+        };
+        let mut r = update();
+        r.update_queue_rate_limit = limit(Some(5.0));
+        r.set_fairness_weight_overrides = [("a".to_owned(), 2.0), ("b".to_owned(), 3.0)].into();
+        let first = change(&r, 1);
+        assert_eq!(first.rate_limit.as_ref().and_then(|l| l.per_second), Some(5.0));
+        let mut r = update();
+        r.update_fairness_key_rate_limit_default = limit(Some(1.0));
+        r.unset_fairness_weight_overrides = vec!["a".into()];
+        let second = change(&r, 2);
+        assert_eq!(second.rate_limit, first.rate_limit);
+        assert_eq!(second.weights, [("b".to_owned(), 3.0)].into());
+        let mut r = update();
+        r.update_queue_rate_limit = limit(None);
+        let third = change(&r, 3);
+        let shown = third.to_proto().queue_rate_limit.unwrap();
+        assert_eq!(shown.rate_limit, None);
+        assert_eq!(shown.metadata.unwrap().update_identity, "me");
+    }
+
+    #[test]
+    fn bad_updates_change_nothing() {
+        let mut workflow = update();
+        workflow.task_queue_type = TaskQueueType::Workflow as i32;
+        workflow.update_queue_rate_limit = limit(Some(5.0));
+        let mut negative = update();
+        negative.update_queue_rate_limit = limit(Some(-1.0));
+        let mut both = update();
+        both.set_fairness_weight_overrides = [("a".to_owned(), 2.0)].into();
+        both.unset_fairness_weight_overrides = vec!["a".into()];
+        let mut zero = update();
+        zero.set_fairness_weight_overrides = [("a".to_owned(), 0.0)].into();
+        for r in [workflow, negative, both, zero] {
+            let mut meta = Meta::default();
+            let refused = meta.configure_queue(Time::ZERO, queue(), &r, 1_000);
+            assert!(matches!(refused, Err(Error::InvalidArgument(_))), "{r:?}");
+            assert!(meta.snapshot.queue_configs.is_empty());
+        }
+    }
+}
