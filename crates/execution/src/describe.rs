@@ -6,7 +6,6 @@ use everspan_proto::{
     common::{RetryPolicy, TimeSkippingInfo, WorkflowExecution},
     enums::{
         EventType, PendingActivityState, PendingWorkflowTaskState, VersioningBehavior as Behavior,
-        WorkflowExecutionStatus,
     },
     taskqueue::TaskQueue,
     workflow::{
@@ -28,13 +27,6 @@ use crate::{
     convert::{normal_queue, proto_duration, some_duration},
     state::{Activity, ActivityStarted, State, nexus::Operation, versioning::Versioning},
 };
-
-/// The status in lists.
-#[must_use]
-pub fn visibility_status(state: &State) -> WorkflowExecutionStatus {
-    WorkflowExecutionStatus::try_from(state.info.status)
-        .unwrap_or(WorkflowExecutionStatus::Unspecified)
-}
 
 /// The response to DescribeWorkflowExecution. `now` is by the node's clock.
 #[must_use]

@@ -33,7 +33,6 @@ pub use crate::permits::{FixedKeys, completes_task};
 use crate::{
     convert::duration,
     fold,
-    requests::RequestKind,
     state::{
         Info, Parent, State, WorkflowTask,
         import::{Import, ImportStage},
@@ -147,25 +146,15 @@ impl State {
                 let timeout = duration(a.start_to_close_timeout.as_ref());
                 let task = WorkflowTask {
                     scheduled_event_id: event.event_id,
-                    started_event_id: 0,
                     // The task is in history, so the next worker gets it as a first attempt.
                     attempt: 1,
                     stamp: self.info.workflow_task_stamp,
                     scheduled_time: time,
                     original_scheduled_time: time,
-                    started_time: None,
                     timeout: if timeout.is_zero() { self.info.task_timeout } else { timeout },
-                    schedule_to_start: None,
                     // The worker that cached the run polls the other server.
                     queue: self.info.task_queue.clone(),
-                    is_sticky: false,
-                    request_id: String::new(),
-                    identity: String::new(),
-                    worker_version: None,
-                    history_bytes: 0,
-                    suggest_continue_as_new: Vec::new(),
-                    is_speculative: false,
-                    is_for_update: false,
+                    ..WorkflowTask::default()
                 };
                 self.info.workflow_task = Some(task);
             }
@@ -178,31 +167,14 @@ impl State {
                     task.history_bytes = a.history_size_bytes;
                 }
             }
-            Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => {
-                self.info.workflow_task = None;
-                #[allow(deprecated)]
-                let (stamp, checksum) = (a.worker_version.as_ref(), &a.binary_checksum);
-                let version = a.deployment_version.as_ref().map(|v| v.build_id.clone());
-                let build = version.or(stamp.map(|s| s.build_id.clone())).unwrap_or_default();
-                self.record_build(event.event_id, build, stamp.is_some(), checksum, time);
-            }
             Some(
-                Attributes::WorkflowTaskFailedEventAttributes(_)
+                Attributes::WorkflowTaskCompletedEventAttributes(_)
+                | Attributes::WorkflowTaskFailedEventAttributes(_)
                 | Attributes::WorkflowTaskTimedOutEventAttributes(_),
             ) => self.info.workflow_task = None,
-            Some(Attributes::WorkflowExecutionSignaledEventAttributes(a))
-                if !a.request_id.is_empty() =>
-            {
-                self.signal_requests.insert(a.request_id.clone(), ());
-            }
-            Some(Attributes::WorkflowExecutionPausedEventAttributes(a)) => {
-                self.record_request(RequestKind::Pause, &a.request_id);
-            }
-            Some(Attributes::WorkflowExecutionUnpausedEventAttributes(a)) => {
-                self.record_request(RequestKind::Unpause, &a.request_id);
-            }
             _ => {}
         }
+        self.record_builds_and_requests(event);
         if let Some(needs_workflow_task) = calls_for_workflow_task(event.event_type())
             && let Some(import) = &mut *self.import
         {

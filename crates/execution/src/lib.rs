@@ -86,7 +86,7 @@ pub use activity::{
     select,
 };
 pub use cron::validate as validate_cron;
-pub use describe::{describe, visibility_status};
+pub use describe::describe;
 pub use failure_record::failure_record;
 pub use in_flight::{InFlightTasks, TAKEN_WITHIN};
 pub use permits::{OrphanedAttempt, PassedPlaces, add_tickets};

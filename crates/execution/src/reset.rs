@@ -100,6 +100,34 @@ pub fn operations_after(request: &ResetWorkflowExecutionRequest) -> Result<Vec<O
     request.post_reset_operations.iter().map(update).collect()
 }
 
+impl State {
+    /// Records what a fold leaves out of an event that a reset or an import copies.
+    pub(crate) fn record_builds_and_requests(&mut self, event: &HistoryEvent) {
+        match &event.attributes {
+            Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => {
+                let time = event.event_time.as_ref().map_or(Time::ZERO, Time::from_proto);
+                #[allow(deprecated)]
+                let (stamp, checksum) = (a.worker_version.as_ref(), &a.binary_checksum);
+                let version = a.deployment_version.as_ref().map(|v| v.build_id.clone());
+                let build = version.or(stamp.map(|s| s.build_id.clone())).unwrap_or_default();
+                self.record_build(event.event_id, build, stamp.is_some(), checksum, time);
+            }
+            Some(Attributes::WorkflowExecutionSignaledEventAttributes(a))
+                if !a.request_id.is_empty() =>
+            {
+                self.signal_requests.insert(a.request_id.clone(), ());
+            }
+            Some(Attributes::WorkflowExecutionPausedEventAttributes(a)) => {
+                self.record_request(RequestKind::Pause, &a.request_id);
+            }
+            Some(Attributes::WorkflowExecutionUnpausedEventAttributes(a)) => {
+                self.record_request(RequestKind::Unpause, &a.request_id);
+            }
+            _ => {}
+        }
+    }
+}
+
 impl ResetState {
     /// Computes the state for the new run `run_id` from `events`, the first events of `base`. `history_bytes`
     /// is their size.
@@ -132,6 +160,7 @@ impl ResetState {
         let mut task = None;
         let mut started: Vec<(i64, i64, String)> = Vec::new();
         for event in events {
+            state.record_builds_and_requests(event);
             match &event.attributes {
                 Some(Attributes::WorkflowTaskScheduledEventAttributes(_)) => {
                     task = Some((event.event_id, 0));
@@ -141,32 +170,13 @@ impl ResetState {
                         *started = event.event_id;
                     }
                 }
-                Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => {
-                    task = None;
-                    #[allow(deprecated)]
-                    let (stamp, checksum) = (a.worker_version.as_ref(), &a.binary_checksum);
-                    let version = a.deployment_version.as_ref().map(|v| v.build_id.clone());
-                    let build = version.or(stamp.map(|s| s.build_id.clone())).unwrap_or_default();
-                    let time = event.event_time.as_ref().map_or(Time::ZERO, Time::from_proto);
-                    state.record_build(event.event_id, build, stamp.is_some(), checksum, time);
-                }
                 Some(
-                    Attributes::WorkflowTaskFailedEventAttributes(_)
+                    Attributes::WorkflowTaskCompletedEventAttributes(_)
+                    | Attributes::WorkflowTaskFailedEventAttributes(_)
                     | Attributes::WorkflowTaskTimedOutEventAttributes(_),
                 ) => task = None,
                 Some(Attributes::ActivityTaskStartedEventAttributes(a)) => {
                     started.push((a.scheduled_event_id, event.event_id, a.identity.clone()));
-                }
-                Some(Attributes::WorkflowExecutionSignaledEventAttributes(a))
-                    if !a.request_id.is_empty() =>
-                {
-                    state.signal_requests.insert(a.request_id.clone(), ());
-                }
-                Some(Attributes::WorkflowExecutionPausedEventAttributes(a)) => {
-                    state.record_request(RequestKind::Pause, &a.request_id);
-                }
-                Some(Attributes::WorkflowExecutionUnpausedEventAttributes(a)) => {
-                    state.record_request(RequestKind::Unpause, &a.request_id);
                 }
                 _ => {}
             }
@@ -183,21 +193,11 @@ impl ResetState {
             started_event_id,
             // The task is in history, and only a first attempt can be there.
             attempt: 1,
-            stamp: 0,
             scheduled_time: now,
             original_scheduled_time: now,
-            started_time: None,
             timeout: state.info.task_timeout,
-            schedule_to_start: None,
             queue: state.info.task_queue.clone(),
-            is_sticky: false,
-            request_id: String::new(),
-            identity: String::new(),
-            worker_version: None,
-            history_bytes: 0,
-            suggest_continue_as_new: Vec::new(),
-            is_speculative: false,
-            is_for_update: false,
+            ..WorkflowTask::default()
         };
         let requests = state.pending_requests(events);
         let places = PassedPlaces::default();

@@ -84,23 +84,15 @@ impl Transaction<'_> {
         };
         WorkflowTask {
             scheduled_event_id: info.next_event_id,
-            started_event_id: 0,
             attempt,
             stamp: info.workflow_task_stamp,
             scheduled_time: now,
             original_scheduled_time: heartbeat_since.unwrap_or(now),
-            started_time: None,
             timeout: attempt_timeout(info.task_timeout, attempt),
             is_sticky: schedule_to_start.is_some(),
             schedule_to_start,
             queue,
-            request_id: String::new(),
-            identity: String::new(),
-            worker_version: None,
-            history_bytes: 0,
-            suggest_continue_as_new: Vec::new(),
-            is_speculative: false,
-            is_for_update: false,
+            ..WorkflowTask::default()
         }
     }
 

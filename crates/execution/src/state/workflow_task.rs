@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::proto_serde;
 
 /// A workflow task that is scheduled or started.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct WorkflowTask {
     /// Its scheduled event. For a transient task, the ID that the event would have.
     pub scheduled_event_id: i64,
