@@ -15,7 +15,6 @@ import random
 import signal
 import socket
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -207,23 +206,26 @@ class Process(Server):
 
     def await_serving(self) -> None:
         """Waits until it serves."""
-        assert self._child is not None
-        deadline = time.monotonic() + READY_TIMEOUT
-        while True:
-            if self._child.poll() is not None:
-                pytest.fail(
-                    f"the server ended with {self._child.returncode}:\n{self.tail()}",
-                    pytrace=False,
-                )
+        if (code := self.await_start()) is not None:
+            pytest.fail(f"the server ended with {code}:\n{self.tail()}", pytrace=False)
+
+    def await_start(self, timeout: float = READY_TIMEOUT) -> int | None:
+        """Waits until it serves, or returns its exit code."""
+        child = self._child
+        assert child is not None
+
+        def has_started() -> bool:
             try:
-                if health(self.address, tls=self.tls) == 1:
-                    return
+                return child.poll() is not None or health(self.address, tls=self.tls) == 1
             except grpc.RpcError:
-                pass
-            if time.monotonic() > deadline:
-                self.kill9()
-                pytest.fail(f"not ready in {READY_TIMEOUT} s:\n{self.tail()}", pytrace=False)
-            time.sleep(0.05)
+                return False
+
+        try:
+            until(has_started, timeout=timeout, every=0.05)
+        except AssertionError:
+            self.kill9()
+            pytest.fail(f"not ready in {timeout} s:\n{self.tail()}", pytrace=False)
+        return child.returncode
 
     def await_true(self, look: Callable[[], T], timeout: float = PATIENCE) -> T:
         """Like `until`, but it fails at once if the process ends."""

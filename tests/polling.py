@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+E = TypeVar("E", bound=Exception)
 # Names the condition, or returns what was found instead.
 Explanation = str | Callable[[], object]
 
@@ -69,6 +70,41 @@ async def eventually(
         if seen:
             return seen
         await asyncio.sleep(pace.pause())
+
+
+def retried(
+    call: Callable[[], T],
+    errors: type[E],
+    is_transient: Callable[[E], object] = lambda _: True,
+    timeout: float = PATIENCE,
+    every: float = 0.05,
+) -> T:
+    """Repeats `call` while it raises a transient error. After the timeout, that error passes."""
+    deadline = time.monotonic() + timeout
+    while True:
+        try:
+            return call()
+        except errors as error:
+            if not is_transient(error) or time.monotonic() >= deadline:
+                raise
+        time.sleep(every)
+
+
+async def retried_async(
+    call: Callable[[], Awaitable[T]],
+    errors: type[E],
+    is_transient: Callable[[E], object] = lambda _: True,
+    timeout: float = PATIENCE,
+) -> T:
+    """Like `retried`, while other tasks run."""
+    deadline = time.monotonic() + timeout
+    while True:
+        try:
+            return await call()
+        except errors as error:
+            if not is_transient(error) or time.monotonic() >= deadline:
+                raise
+        await asyncio.sleep(0.05)
 
 
 def becomes(look: Callable[[], object], wanted: object, timeout: float = PATIENCE) -> None:

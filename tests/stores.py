@@ -28,6 +28,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from harness import READY_TIMEOUT, free_port
+from polling import retried
 
 HOST = "127.0.0.1"
 BUCKET = "backups"
@@ -155,15 +156,17 @@ def _running(
         child = subprocess.Popen(
             command, cwd=directory, env={"HOME": str(directory)}, stdout=out, stderr=out
         )
+
+    def check() -> None:
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            if is_ready():
+                return
+        raise AssertionError(
+            f"{command[0]} did not start:\n{log.read_text(errors='replace')[-3000:]}"
+        )
+
     try:
-        deadline = time.monotonic() + READY_TIMEOUT
-        while True:
-            with contextlib.suppress(OSError, http.client.HTTPException):
-                if is_ready():
-                    break
-            if child.poll() is not None or time.monotonic() > deadline:
-                pytest.fail(f"{command[0]} did not start:\n{log.read_text()[-3000:]}")
-            time.sleep(0.05)
+        retried(check, AssertionError, lambda _: child.poll() is None, READY_TIMEOUT)
         yield
     finally:
         child.kill()

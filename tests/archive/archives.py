@@ -6,7 +6,6 @@ import json
 import pathlib
 import struct
 import subprocess
-import time
 import uuid
 from typing import Any
 
@@ -20,7 +19,7 @@ from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceSt
 
 import harness
 from nodes import PATIENCE
-from polling import becomes
+from polling import becomes, retried
 from stores import Bucket
 
 HOUR = 3_600
@@ -120,19 +119,18 @@ class Namespace:
     def call(self, method: str, retry: bool = True, timeout: float = 15, **fields: Any) -> Any:
         """Calls an RPC about the namespace."""
         request = getattr(api, f"{method}Request")(namespace=self.name, **fields)
-        deadline = time.monotonic() + self.patience
-        while True:
-            try:
-                return getattr(self._stubs[self._node], method)(request, timeout=timeout)
-            except grpc.RpcError as error:
-                # A poll that waited for its connection has too little time left.
-                is_transient = (
-                    error.code() in TRANSIENT or "timeout is too short" in error.details()
-                )
-                if not retry or not is_transient or time.monotonic() > deadline:
-                    raise
+
+        def fail_over(error: grpc.RpcError) -> bool:
+            # A poll that waited for its connection has too little time left.
+            is_transient = error.code() in TRANSIENT or "timeout is too short" in error.details()
+            if retry and is_transient:
                 self._node = (self._node + 1) % len(self._stubs)
-                time.sleep(0.05)
+            return retry and is_transient
+
+        def send() -> Any:
+            return getattr(self._stubs[self._node], method)(request, timeout=timeout)
+
+        return retried(send, grpc.RpcError, fail_over, self.patience)
 
     def refusal(self, method: str, **fields: Any) -> tuple[str, str] | None:
         """The code and the text with which a call is refused."""

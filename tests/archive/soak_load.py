@@ -13,6 +13,7 @@ from temporalio.api.common.v1 import Payload, WorkflowExecution
 from temporalio.api.enums.v1 import CommandType, EventType
 
 from archives import Namespace
+from polling import becomes
 
 QUEUE = {"name": "orders"}
 TIMEOUT = {"seconds": 3}
@@ -44,11 +45,8 @@ class Orders:
         with ThreadPoolExecutor(self.callers + len(kinds)) as threads:
             pollers = [threads.submit(self._poll, kind) for kind in kinds]
             try:
-                open_runs = set(threads.map(self._start, range(count)))
-                deadline = time.monotonic() + self.shop.patience
-                while open_runs := {run for run in open_runs if run not in self.closed}:
-                    assert time.monotonic() < deadline, f"{open_runs!r:.300} do not close"
-                    time.sleep(1)
+                runs = set(threads.map(self._start, range(count)))
+                becomes(lambda: [r for r in runs if r not in self.closed], [], self.shop.patience)
             finally:
                 self._is_over.set()
                 for poller in pollers:

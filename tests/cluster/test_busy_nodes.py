@@ -9,7 +9,6 @@ import asyncio
 import collections
 import contextlib
 import pathlib
-import time
 import uuid
 
 import pytest
@@ -17,6 +16,7 @@ from temporalio.client import Client, WorkflowHandle
 
 from nodes import Cluster
 from nodes import cluster as make
+from polling import eventually
 from starts import Echo
 
 pytestmark = pytest.mark.everspan
@@ -71,14 +71,15 @@ async def test_two_busy_shards_do_not_stay_on_one_node(tmp_path: pathlib.Path) -
 
         async def await_led(is_so, patience: float) -> set[int]:
             """Waits until each node leads one or two, and those of the one with two are so."""
-            deadline = time.monotonic() + patience
-            while True:
+            by_node = {}
+
+            async def look() -> set[int] | bool:
+                nonlocal by_node
                 by_node = await led()
                 two = max(by_node.values(), key=len)
-                if sorted(map(len, by_node.values())) == [1, 1, 2] and is_so(two):
-                    return two
-                assert time.monotonic() < deadline, by_node
-                await asyncio.sleep(0.5)
+                return sorted(map(len, by_node.values())) == [1, 1, 2] and is_so(two) and two
+
+            return await eventually(look, lambda: by_node, patience, every=0.5)
 
         def moves() -> int:
             """How many leaders the cluster had go elsewhere."""

@@ -18,6 +18,7 @@ from temporalio.api.common.v1 import Payload, Payloads, WorkflowExecution
 from temporalio.api.workflowservice import v1 as api
 
 import harness
+from polling import retried
 from rpcs import start_request
 
 # Long enough for a debug build on a busy machine.
@@ -117,16 +118,12 @@ class Client:
             namespace="default", execution=WorkflowExecution(workflow_id=workflow_id)
         )
         method, answer_type = "GetWorkflowExecutionHistory", api.GetWorkflowExecutionHistoryResponse
-        deadline = time.monotonic() + (0 if is_full else 20)
-        while True:
-            try:
-                answer = self.call(method, request, answer_type, 20.0)
-                break
-            except grpc.RpcError as error:
-                is_retried = error.code() == grpc.StatusCode.UNAVAILABLE
-                if not is_retried or time.monotonic() > deadline:
-                    raise
-            time.sleep(0.05)
+        answer = retried(
+            lambda: self.call(method, request, answer_type, 20.0),
+            grpc.RpcError,
+            lambda error: error.code() == grpc.StatusCode.UNAVAILABLE and not is_full,
+            timeout=20,
+        )
         started = answer.history.events[0].workflow_execution_started_event_attributes
         return started.input.payloads[0].data
 
@@ -161,13 +158,7 @@ class Client:
 
     def until_served(self) -> None:
         """Starts workflows until one is acknowledged."""
-        deadline = time.monotonic() + PATIENCE
-        while True:
-            try:
-                return self.start()
-            except grpc.RpcError as error:
-                assert time.monotonic() < deadline, f"never again: {error.details()}"
-                time.sleep(0.1)
+        retried(self.start, grpc.RpcError, timeout=PATIENCE, every=0.1)
 
 
 def restarted(client: Client, server: harness.Process) -> Client:

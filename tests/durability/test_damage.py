@@ -12,7 +12,6 @@ import pathlib
 import random
 import shutil
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
@@ -218,18 +217,7 @@ def launch(server: harness.Process) -> int | None:
             [*command, "--data-dir", str(server.data_dir)], stdout=log, stderr=log
         )
     server._child = child
-    deadline = time.monotonic() + PATIENCE
-    while time.monotonic() < deadline:
-        if child.poll() is not None:
-            return child.returncode
-        try:
-            if harness.health(server.address) == 1:
-                return None
-        except grpc.RpcError:
-            pass
-        time.sleep(0.05)
-    server.kill9()
-    pytest.fail(f"neither served nor ended: {server.tail()}", pytrace=False)
+    return server.await_start(PATIENCE)
 
 
 def look(server: harness.Process, written: Written, wanted: str) -> None:

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Awaitable, Callable
 
+from raw_worker import command
 from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.client import Client
@@ -105,13 +106,6 @@ def activity(s: Subject) -> dict[str, Any]:
 
 def operation(s: Subject) -> dict[str, Any]:
     return {"endpoint": s.name, "service": "bank", "operation": "pay"}
-
-
-def command(kind: str, **attributes: Any) -> dict[str, Any]:
-    return {
-        "command_type": f"COMMAND_TYPE_{kind.upper()}",
-        f"{kind}_command_attributes": attributes,
-    }
 
 
 # How a client gets a token.

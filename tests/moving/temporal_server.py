@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import pathlib
 import subprocess
-import time
 
 import grpc
 import pytest
@@ -13,6 +12,7 @@ from temporalio.api.workflowservice.v1 import CountWorkflowExecutionsRequest
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 
 from harness import READY_TIMEOUT, free_port
+from polling import until
 from programs_in_go import installed
 
 
@@ -44,13 +44,13 @@ class TemporalServer:
         command += ["--http-port", str(free_port()), "--metrics-port", str(free_port())]
         with self.log.open("ab") as log:
             self._child = subprocess.Popen([*command, *self.flags], stdout=log, stderr=log)
-        deadline = time.monotonic() + READY_TIMEOUT
-        while not self._answers():
-            if self._child.poll() is not None or time.monotonic() > deadline:
-                self.stop()
-                log_end = self.log.read_text(errors="replace")[-4_000:]
-                pytest.fail(f"the Temporal server did not start:\n{log_end}", pytrace=False)
-            time.sleep(0.1)
+        try:
+            until(lambda: self._child.poll() is not None or self._answers(), timeout=READY_TIMEOUT)
+            assert self._child.poll() is None
+        except AssertionError:
+            self.stop()
+            log_end = self.log.read_text(errors="replace")[-4_000:]
+            pytest.fail(f"the Temporal server did not start:\n{log_end}", pytrace=False)
 
     def stop(self) -> None:
         """Kills it, if it runs."""

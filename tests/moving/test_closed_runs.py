@@ -2,20 +2,14 @@
 
 from __future__ import annotations
 
-from temporalio.api.workflowservice.v1 import StartWorkflowExecutionRequest
 from test_moved_schedules import moving
 
 from pair import Pair
+from rpcs import start_request
 
 
 async def test_a_repeated_start_finds_its_run(pair: Pair, name: str) -> None:
-    start = StartWorkflowExecutionRequest(
-        namespace=name,
-        workflow_id="w",
-        workflow_type={"name": "Order"},
-        task_queue={"name": "q"},
-        request_id="once",
-    )
+    start = start_request("w", "Order", "q", namespace=name, request_id="once")
     async with moving(pair, name) as move:
         first = await move.old.workflow_service.start_workflow_execution(start)
         await move.old.get_workflow_handle("w").terminate()

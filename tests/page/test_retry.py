@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import html
 import json
@@ -31,7 +30,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker, WorkerDeploymen
 
 from codec_server import decrypt
 from harness import Process, admin_key_setting, process, run_everspan
-from polling import until
+from polling import retried_async, until
 from relay import relay
 from shop import Shop
 from steps import QUEUE, RAN, REPAIRED, Step, Steps, act
@@ -480,13 +479,8 @@ def test_warnings_of_what_a_retry_ignores(shown: Process, shop: Shop) -> None:
             namespace="default", deployment_name="shipping", build_id="v1"
         )
         async with Worker(shop.client, task_queue="pinned", workflow_runner=runner, **options):
-            for _ in range(600):
-                with contextlib.suppress(RPCError):
-                    await shop.client.workflow_service.set_worker_deployment_current_version(
-                        current
-                    )
-                    break
-                await asyncio.sleep(0.05)
+            set_current = shop.client.workflow_service.set_worker_deployment_current_version
+            await retried_async(lambda: set_current(current), RPCError)
             with pytest.raises(WorkflowFailureError):
                 await shop.client.execute_workflow(
                     Steps.run, [SHIP], id="pinned", task_queue="pinned"

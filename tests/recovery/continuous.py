@@ -20,7 +20,7 @@ from temporalio.service import RPCError
 import harness
 from harness import run_everspan
 from nodes import PATIENCE
-from polling import until
+from polling import retried_async, until
 
 INTERVAL = 0.2
 
@@ -100,16 +100,13 @@ class Chain:
             await self._start(client)
 
     async def _start(self, client: Client) -> None:
-        deadline = time.monotonic() + PATIENCE
         payload, name = os.urandom(self.payload_bytes), f"link-{self.acknowledged}"
-        while True:
-            try:
-                await client.start_workflow("Link", payload, id=name, task_queue="nobody")
-                break
-            except WorkflowAlreadyStartedError:
-                break
-            except RPCError:
-                assert time.monotonic() < deadline
+        with contextlib.suppress(WorkflowAlreadyStartedError):
+            await retried_async(
+                lambda: client.start_workflow("Link", payload, id=name, task_queue="nobody"),
+                RPCError,
+                timeout=PATIENCE,
+            )
         self.acknowledged += 1
 
     @contextlib.asynccontextmanager

@@ -18,6 +18,7 @@ from cluster_commands import works
 from helpers import working
 from nodes import PATIENCE
 from nodes import cluster as make
+from polling import eventually
 
 pytestmark = pytest.mark.everspan
 
@@ -117,8 +118,7 @@ async def test_no_backup_has_a_completion_without_its_signal(tmp_path: pathlib.P
                 )
             async with working(client, "senders", [Sender], [send]):
                 async with asyncio.timeout(PATIENCE):
-                    while min(sent) < 2:
-                        await asyncio.sleep(0.05)
+                    await eventually(lambda: min(sent) >= 2, lambda: sent)
                 delay[0] = DELAY
                 await everspan(first.address, "backup", "--to", backup)
                 delay[0] = 0.0

@@ -13,7 +13,6 @@ import shlex
 import shutil
 import signal
 import subprocess
-import time
 import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -29,7 +28,7 @@ from temporalio.client import Client, Schedule, ScheduleActionStartWorkflow, Sch
 
 import harness
 from helpers import working
-from polling import until
+from polling import eventually, retried_async, until
 from timing import sized
 
 pytestmark = pytest.mark.everspan
@@ -85,16 +84,17 @@ async def count(client: Client, status: str) -> int:
 
 async def ship(client: Client, timeline: Timeline, name: str) -> None:
     """Waits until a moment has all changes so far. An idle server writes none, so it signals."""
-    now, deadline = datetime.now(timezone.utc), time.monotonic() + PATIENCE
+    now = datetime.now(timezone.utc)
     command = [harness.binary(), "cluster", "restore", "--check", "--json", *timeline.flags()]
     marker = await client.start_workflow(Listener.run, [], id=name, task_queue="nobody")
-    while True:
+
+    async def check() -> None:
         ran = subprocess.run(command, capture_output=True)
-        if ran.returncode == 0 and datetime.fromisoformat(json.loads(ran.stdout)["taken_at"]) > now:
-            return
-        assert time.monotonic() < deadline, ran.stderr
-        await marker.signal(Listener.hear, "tick")
-        await asyncio.sleep(0.1)
+        if ran.returncode or datetime.fromisoformat(json.loads(ran.stdout)["taken_at"]) <= now:
+            await marker.signal(Listener.hear, "tick")
+            raise AssertionError(ran.stderr)
+
+    await retried_async(check, AssertionError, timeout=PATIENCE)
 
 
 async def chat(client: Client, name: str) -> None:
@@ -102,8 +102,11 @@ async def chat(client: Client, name: str) -> None:
     async with working(client, QUEUE, [Chatter, Listener]):
         for n in range(3):
             chatter = await client.start_workflow(Chatter.run, id=f"{name}-{n}", task_queue=QUEUE)
-            while (await chatter.describe()).history_length < 10:
-                await asyncio.sleep(0.02)
+
+            async def is_long() -> bool:
+                return (await chatter.describe()).history_length >= 10
+
+            await eventually(is_long)
             await chatter.signal(Chatter.stop)
             assert await chatter.result()
 
@@ -135,8 +138,11 @@ async def work(server: harness.Process, timeline: Timeline) -> None:
             termination_operation=BatchOperationTermination(),
         )
     )
-    while await count(client, "Terminated") < ORDERS:
-        await asyncio.sleep(0.05)
+
+    async def are_terminated() -> bool:
+        return await count(client, "Terminated") >= ORDERS
+
+    await eventually(are_terminated)
     await ship(client, timeline, "third")
     await ship(client, timeline, "fourth")
     everspan("cluster", "backup", "--to", timeline.late_backup, "--address", server.address)

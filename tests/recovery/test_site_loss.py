@@ -31,6 +31,7 @@ from temporalio.client import Client
 
 import stores
 from nodes import PATIENCE
+from polling import eventually
 from sites import Site, Sites
 
 pytestmark = pytest.mark.everspan
@@ -196,10 +197,12 @@ async def await_first_workflow(standby: Site, load: Load) -> None:
     """Waits until the standby follows, and has the round's first result."""
     await asyncio.to_thread(standby.await_following)
     query = f"WorkflowId = '{load.prefix}-parent-0' AND ExecutionStatus = 'Completed'"
-    client, deadline = await Client.connect(standby.address), time.monotonic() + PATIENCE
-    while not (await client.count_workflows(query)).count:
-        assert time.monotonic() < deadline, standby.status()
-        await asyncio.sleep(0.2)
+    client = await Client.connect(standby.address)
+
+    async def count() -> int:
+        return (await client.count_workflows(query)).count
+
+    await eventually(count, standby.status, PATIENCE, every=0.2)
 
 
 def promote(standby: Site, may_fail: bool) -> tuple[float, int]:

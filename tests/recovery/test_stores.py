@@ -7,7 +7,6 @@ import os
 import pathlib
 import ssl
 import subprocess
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -15,6 +14,7 @@ import pytest
 import stores
 from certificates import Authority, openssl
 from harness import binary, process
+from polling import retried
 
 pytestmark = pytest.mark.everspan
 
@@ -45,14 +45,14 @@ def refused(*words: object, **variables: str) -> str:
 
 def await_moment(url: str, after: int = 0, **variables: str) -> int:
     """Waits for a moment with a number above `after`, and returns the number."""
-    deadline = time.monotonic() + 60
-    while True:
+
+    def last() -> int:
         code, said = everspan("backup", "list", "--json", "--from", url, **variables)
         ranges = json.loads(said)["ranges"] if code == 0 else []
-        if ranges and ranges[-1]["last"] > after:
-            return ranges[-1]["last"]
-        assert time.monotonic() < deadline, said
-        time.sleep(0.1)
+        assert ranges and ranges[-1]["last"] > after, said
+        return ranges[-1]["last"]
+
+    return retried(last, AssertionError, every=0.1)
 
 
 def test_an_encrypted_backup_in_a_bucket(tmp_path: pathlib.Path, store_proxy: stores.StoreProxy):

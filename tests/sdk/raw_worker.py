@@ -14,7 +14,7 @@ from temporalio.client import Client, WorkflowHandle
 from helpers import PATIENCE
 
 
-def command(kind: str, **attributes: Any) -> dict[str, Any]:
+def command(kind: str, /, **attributes: Any) -> dict[str, Any]:
     return {
         "command_type": f"COMMAND_TYPE_{kind.upper()}",
         f"{kind}_command_attributes": attributes,

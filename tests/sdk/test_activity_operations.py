@@ -31,7 +31,6 @@ from polling import eventually
 from rpcs import raises_status
 
 PAUSED = PendingActivityState.PENDING_ACTIVITY_STATE_PAUSED
-PAUSE_REQUESTED = PendingActivityState.PENDING_ACTIVITY_STATE_PAUSE_REQUESTED
 
 
 @workflow.defn

@@ -22,7 +22,7 @@ from temporalio.exceptions import ActivityError
 from temporalio.service import RPCError, RPCStatusCode
 
 from helpers import events, execution, kind, working
-from polling import eventually
+from polling import eventually, retried_async
 from rpcs import register_namespace, start_request
 from timing import sized
 
@@ -104,14 +104,7 @@ GONE = (
 
 async def until_acknowledged(call: Callable[[], Awaitable[Any]]) -> Any:
     """Makes one call again and again until the server answers it."""
-    deadline = time.monotonic() + 60
-    while True:
-        try:
-            return await call()
-        except RPCError as error:
-            assert error.status in GONE, f"{error.status}: {error.message}"
-            assert time.monotonic() < deadline, "the server never came back"
-            await asyncio.sleep(0.05)
+    return await retried_async(call, RPCError, lambda error: error.status in GONE)
 
 
 async def drive(client: Client, queue: str, number: int, stop: asyncio.Event) -> list[str]:

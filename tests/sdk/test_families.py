@@ -25,6 +25,7 @@ from temporalio.exceptions import (
 )
 from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
+from flows import FailsAtFirst
 from helpers import events, working
 from polling import eventually
 
@@ -143,18 +144,6 @@ class Parent:
 
 
 @workflow.defn
-class Flaky:
-    """Fails until its third attempt."""
-
-    @workflow.run
-    async def run(self) -> int:
-        attempt = workflow.info().attempt
-        if attempt < 3:
-            raise ApplicationError(f"attempt {attempt}")
-        return attempt
-
-
-@workflow.defn
 class Ticking:
     """A cron workflow that counts its runs."""
 
@@ -242,10 +231,10 @@ async def test_continue_as_new(client: Client, name: str) -> None:
 
 
 async def test_workflow_retry(client: Client, name: str) -> None:
-    async with working(client, name, workflows=[Flaky]):
+    async with working(client, name, workflows=[FailsAtFirst]):
         policy = RetryPolicy(initial_interval=timedelta(seconds=1), backoff_coefficient=1)
         result = await client.execute_workflow(
-            Flaky.run, id=name, task_queue=name, retry_policy=policy
+            FailsAtFirst.run, id=name, task_queue=name, retry_policy=policy
         )
         assert result == 3
 

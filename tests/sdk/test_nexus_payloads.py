@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 from temporalio.api.command.v1 import Command, ScheduleNexusOperationCommandAttributes
-from temporalio.api.common.v1 import WorkflowExecution, WorkflowType
+from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.enums.v1 import CommandType
 from temporalio.api.nexus.v1 import (
     Response,
@@ -21,11 +21,10 @@ from temporalio.api.workflowservice.v1 import (
     RespondNexusTaskCompletedRequest,
     RespondWorkflowTaskCompletedRequest,
     StartNexusOperationExecutionRequest,
-    StartWorkflowExecutionRequest,
 )
 from temporalio.client import Client
 
-from rpcs import create_worker_endpoint
+from rpcs import create_worker_endpoint, start_request
 
 NULL = {"encoding": b"binary/null"}
 POLL = timedelta(seconds=20)
@@ -57,13 +56,7 @@ async def test_an_operation_of_a_workflow(client: Client, name: str) -> None:
         endpoint=await create_endpoint(client, name), service="Shop", operation="close"
     )
     await service.start_workflow_execution(
-        StartWorkflowExecutionRequest(
-            namespace="default",
-            workflow_id=name,
-            request_id=name,
-            workflow_type=WorkflowType(name="Order"),
-            task_queue=queue,
-        )
+        start_request(name, "Order", queue.name, request_id=name)
     )
     poll = PollWorkflowTaskQueueRequest(namespace="default", task_queue=queue)
     task = await service.poll_workflow_task_queue(poll, timeout=POLL)

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 import requests
 from temporalio import workflow
-from temporalio.api.workflowservice import v1 as api
 from temporalio.client import Client, WorkflowUpdateStage
 from temporalio.contrib.workflow_streams import WorkflowStream
 from temporalio.service import RetryConfig, RPCError
@@ -16,6 +15,7 @@ from temporalio.service import RetryConfig, RPCError
 from harness import process, run_everspan
 from helpers import working
 from polling import eventually
+from rpcs import reset_request
 
 pytestmark = pytest.mark.everspan
 
@@ -80,12 +80,7 @@ async def test_readers_who_left(
             agent = client.get_workflow_handle("agent")
             await fill(client, POLL, polls, refusal)
             if is_reset:
-                reset = api.ResetWorkflowExecutionRequest(
-                    namespace="default",
-                    workflow_execution={"workflow_id": "agent"},
-                    workflow_task_finish_event_id=4,
-                    request_id="once",
-                )
+                reset = reset_request("agent", 4, request_id="once")
                 await client.workflow_service.reset_workflow_execution(reset)
                 await agent.query(Agent.is_there)
             assert await agent.execute_update(Agent.approve) == "approved"

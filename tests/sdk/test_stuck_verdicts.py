@@ -10,7 +10,6 @@ import os
 import re
 import subprocess
 import sys
-import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -32,7 +31,7 @@ from temporalio.service import RPCError
 import harness
 import nodes
 import stuck_states
-from polling import eventually
+from polling import eventually, retried
 from rpcs import create_worker_endpoint, register_namespace
 
 pytestmark = pytest.mark.everspan
@@ -119,14 +118,7 @@ STATES = [
 
 def settles(check: Callable[[], None]) -> None:
     """Waits until the assertions of `check` hold."""
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        try:
-            return check()
-        except AssertionError:
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(0.2)
+    retried(check, AssertionError, timeout=PATIENCE, every=0.2)
 
 
 def text(markup: str) -> str:

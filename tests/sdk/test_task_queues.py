@@ -25,7 +25,7 @@ from temporalio.common import Priority
 
 from harness import process
 from helpers import working
-from polling import becomes, eventually
+from polling import becomes, eventually, until
 
 WORKFLOW = TaskQueueType.TASK_QUEUE_TYPE_WORKFLOW
 ACTIVITY = TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY
@@ -509,24 +509,23 @@ def test_limits_of_a_namespace(
         poll = api.PollWorkflowTaskQueueRequest(
             namespace="default", task_queue=queue_of(name), identity="raw"
         )
-        deadline = time.monotonic() + 20
 
         def waits() -> Any:
-            """A poll that waits; one refused for the rate of requests is sent again."""
-            while True:
-                assert time.monotonic() < deadline
-                one = stub.PollWorkflowTaskQueue.future(poll, timeout=30)
-                try:
-                    one.exception(timeout=0.5)
-                except grpc.FutureTimeoutError:
-                    return one
+            """A poll that waits, unless it is refused for the rate of requests."""
+            one = stub.PollWorkflowTaskQueue.future(poll, timeout=30)
+            try:
+                one.exception(timeout=0.5)
+            except grpc.FutureTimeoutError:
+                return one
 
-        waiting = [waits() for _ in range(2)]
-        causes: set[Any] = set()
-        while ResourceExhaustedCause.RESOURCE_EXHAUSTED_CAUSE_CONCURRENT_LIMIT not in causes:
-            assert time.monotonic() < deadline
-            refused = refusals(lambda: stub.PollWorkflowTaskQueue(poll, timeout=2), 1)
-            causes.update(r.cause for r in refused)
+        def causes() -> list[Any]:
+            return [
+                r.cause for r in refusals(lambda: stub.PollWorkflowTaskQueue(poll, timeout=2), 1)
+            ]
+
+        waiting = [until(waits, timeout=20) for _ in range(2)]
+        too_many = ResourceExhaustedCause.RESOURCE_EXHAUSTED_CAUSE_CONCURRENT_LIMIT
+        until(lambda: too_many in causes(), timeout=20)
         for one in waiting:
             one.cancel()
         describes = api.DescribeTaskQueueRequest(namespace="default", task_queue=queue_of(name))

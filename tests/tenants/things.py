@@ -7,6 +7,7 @@ import uuid
 from typing import Any, Callable
 
 import grpc
+from raw_worker import command
 
 from concurrency_limits import Limits
 from polling import until
@@ -34,13 +35,6 @@ OPTIONS = {
     "activity_options": {"heartbeat_timeout": DAY},
     "update_mask": {"paths": ["heartbeat_timeout"]},
 }
-
-
-def command(kind: str, /, **attributes: Any) -> dict[str, Any]:
-    return {
-        "command_type": f"COMMAND_TYPE_{kind.upper()}",
-        f"{kind}_command_attributes": attributes,
-    }
 
 
 def schedule_of(ids: Ids, workflow_type: str) -> dict[str, Any]:

@@ -135,15 +135,10 @@ impl Leader {
             .with_routing(Routing::new(|| true, |_| None))
             .with_retention(Retention::constant(Duration::from_secs(86_400)));
         let options = ReplicaOptions {
-            me: 1,
-            is_alone: true,
             checkpoint_every: Duration::from_secs(3),
             checkpoint_bytes: usize::MAX,
-            table_bytes_max: usize::MAX,
             idle_ticks: IDLE_TICKS,
-            page_bytes: 1 << 20,
-            records_at_once: 100,
-            rows_at_once: 100,
+            ..crate::leader::OPTIONS
         };
         let mut leader = Self {
             replica: Replica::new(shard, options, Duration::ZERO),

@@ -76,21 +76,22 @@ pub(crate) fn start(request_id: &str) -> api::StartWorkflowExecutionRequest {
     }
 }
 
+pub(crate) const OPTIONS: ReplicaOptions = ReplicaOptions {
+    me: 1,
+    is_alone: true,
+    checkpoint_every: Duration::from_secs(3_600),
+    checkpoint_bytes: usize::MAX / 4,
+    table_bytes_max: usize::MAX,
+    idle_ticks: 10,
+    page_bytes: 1 << 20,
+    records_at_once: 100,
+    rows_at_once: 100,
+};
+
 pub(crate) fn empty_replica(is_alone: bool) -> Replica<Numbers> {
     let table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
     let shard = Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1));
-    let options = ReplicaOptions {
-        me: 1,
-        is_alone,
-        checkpoint_every: Duration::from_secs(3_600),
-        checkpoint_bytes: usize::MAX / 4,
-        table_bytes_max: usize::MAX,
-        idle_ticks: 10,
-        page_bytes: 1 << 20,
-        records_at_once: 100,
-        rows_at_once: 100,
-    };
-    Replica::new(shard, options, Duration::ZERO)
+    Replica::new(shard, ReplicaOptions { is_alone, ..OPTIONS }, Duration::ZERO)
 }
 
 impl Leader {

@@ -61,15 +61,10 @@ impl SlowLeader {
         // The payloads would compress to almost nothing.
         let shard = shard.with_compression(CompressionPermit::new(|| false));
         let options = ReplicaOptions {
-            me: 1,
-            is_alone: true,
             checkpoint_every: Duration::from_secs(60),
             checkpoint_bytes,
             table_bytes_max,
-            idle_ticks: 10,
-            page_bytes: 1 << 20,
-            records_at_once: 100,
-            rows_at_once: 100,
+            ..crate::leader::OPTIONS
         };
         let replica = Replica::new(shard, options, Duration::ZERO);
         let mut leader =

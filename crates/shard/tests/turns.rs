@@ -139,15 +139,10 @@ impl TurnLeader {
         let spoken = protocol.clone();
         let shard = shard_on(store.clone()).with_protocol(move || spoken.load(Relaxed));
         let options = ReplicaOptions {
-            me: 1,
-            is_alone: true,
             checkpoint_every: SECOND * 86_400,
             checkpoint_bytes: 1 << 30,
             table_bytes_max: 1 << 30,
-            idle_ticks: 10,
-            page_bytes: 1 << 20,
-            records_at_once: 100,
-            rows_at_once: 100,
+            ..crate::leader::OPTIONS
         };
         let mut leader = Self {
             replica: Replica::new(shard, options, Duration::ZERO),

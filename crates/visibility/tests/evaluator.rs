@@ -6,15 +6,12 @@ use std::{
     cmp::Reverse,
     collections::BTreeMap,
     fmt::{self, Display},
-    ops::Bound,
 };
 
-use bytes::Bytes;
-use everspan_types::{NamespaceId, Result, RunId, Time};
+use everspan_types::{RunId, Time};
 use everspan_visibility::{
-    AttributeType, CountCursor, Counts, Cursor, ListPage, Query, Record, Rows, Search,
-    SearchPosition, Value, change, count, count_part, list, list_part, merge_counts, merge_pages,
-    page_of,
+    AttributeType, CountCursor, Counts, Cursor, ListPage, Query, Record, Search, SearchPosition,
+    Value, change, count, count_part, list, list_part, merge_counts, merge_pages, page_of,
 };
 use proptest::{
     prelude::*,
@@ -23,25 +20,9 @@ use proptest::{
 };
 use uuid::Uuid;
 
-const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(7));
+use crate::table::{NAMESPACE, Table};
+
 const SHARDS: usize = 3;
-
-#[derive(Default)]
-struct Table(BTreeMap<Bytes, Bytes>);
-
-impl Rows for Table {
-    fn scan(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
-        if start >= end {
-            return Ok(Vec::new());
-        }
-        let range = (Bound::Included(start), Bound::Excluded(end));
-        let found = self.0.range::<[u8], _>(range).take(limit);
-        Ok(found.map(|(k, v)| (k.clone(), v.clone())).collect())
-    }
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        Ok(self.0.get(key).cloned())
-    }
-}
 
 /// The value of a run's field, for the evaluator.
 #[derive(Clone, Debug, PartialEq, PartialOrd)]
@@ -334,7 +315,7 @@ impl Cluster {
     fn apply(&mut self, changes: Changes) {
         for (number, new) in changes {
             let old = self.runs.remove(&number);
-            let shard = &mut self.shards[usize::from(number) % SHARDS].0;
+            let shard = &mut self.shards[usize::from(number) % SHARDS].rows;
             for (key, value) in change(b"v", old.as_ref(), new.as_ref()) {
                 match value {
                     Some(value) => drop(shard.insert(key, value)),
@@ -392,14 +373,7 @@ proptest! {
 
 /// Searches a table for a query.
 fn search<'a>(rows: &'a Table, query: &'a Query) -> Search<'a> {
-    Search {
-        rows,
-        prefix: b"v",
-        extra_prefix: None,
-        value_prefix: None,
-        namespace: NAMESPACE,
-        query,
-    }
+    Search { extra_prefix: None, value_prefix: None, ..crate::table::search(rows, query) }
 }
 
 /// Counts in parts of three rows. The result must equal a count in one part.

@@ -2,36 +2,20 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::{collections::BTreeMap, ops::Bound};
-
 use bytes::Bytes;
 use everspan_types::{
     NamespaceId, Result, RunId, Time,
     golden::{MessageSamples, RecordKind, Rows as GoldenRows},
 };
 use everspan_visibility::{
-    AttributeType, CountGroup, Counts, ListPage, PageToken, Query, Record, Rows, Search, Value,
+    AttributeType, CountGroup, Counts, ListPage, PageToken, Query, Record, Search, Value,
     extra_rows, list, rows, value_rows,
 };
 use uuid::Uuid;
 
-const EXTRA: &[u8] = b"x";
-const VALUES: &[u8] = b"y";
-const PREFIX: &[u8] = b"v";
+use crate::table::{self, EXTRA, PREFIX, Table, VALUES};
+
 const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
-
-struct Table(BTreeMap<Bytes, Bytes>);
-
-impl Rows for Table {
-    fn scan(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
-        let range = (Bound::Included(start), Bound::Excluded(end));
-        let found = self.0.range::<[u8], _>(range).take(limit);
-        Ok(found.map(|(k, v)| (k.clone(), v.clone())).collect())
-    }
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        Ok(self.0.get(key).cloned())
-    }
-}
 
 fn record(run: u128, close_time: Option<Time>) -> Record {
     let attributes = [
@@ -67,7 +51,8 @@ fn record(run: u128, close_time: Option<Time>) -> Record {
 }
 
 fn table(rows: &GoldenRows) -> Table {
-    Table(rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect())
+    let rows = rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
+    Table { rows, ..Table::default() }
 }
 
 fn all(table: &Table, limit: usize) -> Result<everspan_visibility::ListPage> {
@@ -76,14 +61,7 @@ fn all(table: &Table, limit: usize) -> Result<everspan_visibility::ListPage> {
 }
 
 fn search<'a>(rows: &'a Table, query: &'a Query) -> Search<'a> {
-    Search {
-        rows,
-        prefix: PREFIX,
-        extra_prefix: Some(EXTRA),
-        value_prefix: Some(VALUES),
-        namespace: NAMESPACE,
-        query,
-    }
+    Search { namespace: NAMESPACE, ..table::search(rows, query) }
 }
 
 /// The rows have no version of their own. The first one is a record.

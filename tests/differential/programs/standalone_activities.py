@@ -358,6 +358,33 @@ def gone(t: Tape) -> bool:
         return on(t, "Describe", fails=None) is None
 
 
+def compare_lists(t: Tape, kind: str, status: str, queries: tuple[str, ...], field: str) -> None:
+    """Lists and counts, once the first query finds two executions with this status."""
+    own, lists, counts = queries[0], f"List{kind}Executions", f"Count{kind}Executions"
+
+    def request(method: str, query: str) -> Any:
+        # Below the real server's limit on lists.
+        time.sleep(0.3)
+        return getattr(api, f"{method}Request")(namespace=t.namespace, query=query)
+
+    def shown(response: Any) -> Any:
+        for one in response.executions if kind == "Activity" else response.operations:
+            # Which it is, is the server's own affair.
+            one.search_attributes.indexed_fields.pop("TemporalNamespaceDivision", None)
+        return t.normaliser.message(response)
+
+    def groups(response: Any) -> Any:
+        return sorted(t.normaliser.message(response)["groups"], key=lambda g: g["groupValues"])
+
+    count, closed = getattr(t.stub, counts), f"{own} AND ExecutionStatus = '{status}'"
+    t.await_condition(lambda: count(request(counts, closed)).count == 2, f"two are {status}")
+    for query in queries:
+        t.call(lists, request(lists, query), shown=shown)
+    t.call(counts, request(counts, f"{own} GROUP BY ExecutionStatus"), shown=groups)
+    for query in ("Nowhere = 1", field, f"{own} ORDER BY StartTime"):
+        t.call(lists, request(lists, query), fails=True, shown=shown)
+
+
 @program
 def alone_listed(t: Tape) -> None:
     """Lists and counts."""
@@ -375,45 +402,15 @@ def alone_listed(t: Tape) -> None:
         else:
             t.poll_activity()
     own = f"EverspanKeyword = '{t.unique}'"
-
-    def listed(query: str, fails: bool = False) -> None:
-        # Below the real server's limit on lists.
-        time.sleep(0.3)
-        request = api.ListActivityExecutionsRequest(namespace=t.namespace, query=query)
-        t.call("ListActivityExecutions", request, fails=fails, shown=shown)
-
-    def shown(response: api.ListActivityExecutionsResponse) -> Any:
-        for one in response.executions:
-            # Which it is, is the server's own affair.
-            one.search_attributes.indexed_fields.pop("TemporalNamespaceDivision", None)
-        return t.normaliser.message(response)
-
-    def counts(response: api.CountActivityExecutionsResponse) -> Any:
-        groups = t.normaliser.message(response)["groups"]
-        return sorted(groups, key=lambda group: group["groupValues"])
-
-    def count(query: str) -> int:
-        time.sleep(0.2)
-        request = api.CountActivityExecutionsRequest(namespace=t.namespace, query=query)
-        return t.stub.CountActivityExecutions(request).count
-
-    t.await_condition(
-        lambda: count(f"{own} AND ExecutionStatus = 'Completed'") == 2, "two are completed"
-    )
-    for query in (
+    queries = (
         own,
         f"{own} AND ExecutionStatus = 'Running'",
         f"{own} AND ActivityId = '{t.named('a1')}'",
         f"{own} AND ActivityId STARTS_WITH 'a' AND ActivityType = 'work'",
         f"{own} AND ActivityType = 'other'",
         f"{own} AND TaskQueue = '{t.queue}'",
-    ):
-        listed(query)
-    grouped = f"{own} GROUP BY ExecutionStatus"
-    request = api.CountActivityExecutionsRequest(namespace=t.namespace, query=grouped)
-    t.call("CountActivityExecutions", request, shown=counts)
-    for query in ("Nowhere = 1", "ActivityId", f"{own} ORDER BY StartTime"):
-        listed(query, fails=True)
+    )
+    compare_lists(t, "Activity", "Completed", queries, "ActivityId")
     time.sleep(0.3)
     request = api.ListWorkflowExecutionsRequest(namespace=t.namespace, query=own)
     t.call("ListWorkflowExecutions", request)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Any
 
 from temporalio.api.common.v1 import message_pb2 as common
@@ -16,6 +15,7 @@ from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 
 from driver import IDENTITY, Tape
 from programs import program
+from programs.standalone_activities import compare_lists
 from values import application_failure, payload, seconds
 
 STARTED, CLOSED = 1, 2
@@ -372,43 +372,13 @@ def call_listed(t: Tape) -> None:
         if number:
             on(t, "Terminate", operation_id=t.named(f"o{number}"))
     own = f"EverspanKeyword = '{t.unique}'"
-
-    def listed(query: str, fails: bool = False) -> None:
-        # Below the real server's limit on lists.
-        time.sleep(0.3)
-        request = api.ListNexusOperationExecutionsRequest(namespace=t.namespace, query=query)
-        t.call("ListNexusOperationExecutions", request, fails=fails, shown=shown)
-
-    def shown(response: api.ListNexusOperationExecutionsResponse) -> Any:
-        for one in response.operations:
-            # Which it is, is the server's own affair.
-            one.search_attributes.indexed_fields.pop("TemporalNamespaceDivision", None)
-        return t.normaliser.message(response)
-
-    def counts(response: api.CountNexusOperationExecutionsResponse) -> Any:
-        groups = t.normaliser.message(response)["groups"]
-        return sorted(groups, key=lambda group: group["groupValues"])
-
-    def count(query: str) -> int:
-        time.sleep(0.2)
-        request = api.CountNexusOperationExecutionsRequest(namespace=t.namespace, query=query)
-        return t.stub.CountNexusOperationExecutions(request).count
-
-    t.await_condition(
-        lambda: count(f"{own} AND ExecutionStatus = 'Terminated'") == 2, "two are terminated"
-    )
-    for query in (
+    queries = (
         own,
         f"{own} AND ExecutionStatus = 'Running'",
         f"{own} AND OperationId = '{t.named('o1')}'",
         f"{own} AND OperationId STARTS_WITH 'o' AND Service = 'shop' AND Operation = 'pay'",
         f"{own} AND Service = 'other'",
         f"Endpoint = '{t.named('endpoint')}'",
-    ):
-        listed(query)
-    grouped = f"{own} GROUP BY ExecutionStatus"
-    request = api.CountNexusOperationExecutionsRequest(namespace=t.namespace, query=grouped)
-    t.call("CountNexusOperationExecutions", request, shown=counts)
-    for query in ("Nowhere = 1", "OperationId", f"{own} ORDER BY StartTime"):
-        listed(query, fails=True)
+    )
+    compare_lists(t, "NexusOperation", "Terminated", queries, "OperationId")
     on(t, "Terminate", operation_id=t.named("o0"))
