@@ -319,6 +319,10 @@ async def test_a_shorter_retention_counts_for_what_closed_before(env: WorkflowEn
     await keep(2)
     await env.sleep(HOUR)
     await eventually(lambda: are_left("wanted-2"), "the older ones are gone", every=0.4)
+    # These take several steps of the search.
+    await keep(30)
+    await asyncio.gather(*(lists.close(tenant, f"wanted-3-{n}", True) for n in range(200)))
+    await keep(1)
     await env.sleep(48 * HOUR)
     await eventually(are_left, "all are gone", every=0.4)
 
