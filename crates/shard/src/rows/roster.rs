@@ -34,6 +34,8 @@ pub(crate) enum RosterRow {
     Away = 11,
     /// The permits of a cohort that have yielded for lack of a worker. Their entries do not show that.
     Standby = 12,
+    /// The holders that have borrowed their place and have several ancestors, for each ancestor.
+    Debtor = 13,
 }
 
 impl RosterRow {
@@ -146,8 +148,10 @@ impl RosterEntry {
             EntryState::Resuming(position) => eligible(position, &self.ancestors),
             EntryState::Holding(LoanLinks { lender, borrower }) => {
                 let lends = self.chain.filter(|_| borrower.is_none());
-                let inherits = self.ancestors.iter().filter(|_| lender.is_none());
-                let heirs = inherits.map(|id| RosterRow::Heir.of(*id, permit));
+                let inherits =
+                    self.ancestors.iter().filter(|_| lender.is_none() || self.ancestors.len() > 1);
+                let kind = if lender.is_none() { RosterRow::Heir } else { RosterRow::Debtor };
+                let heirs = inherits.map(|id| kind.of(*id, permit));
                 heirs.chain(lends.map(|id| RosterRow::Lender.of(id, permit))).collect()
             }
             EntryState::Idle => vec![RosterRow::Idle.of(0, permit)],

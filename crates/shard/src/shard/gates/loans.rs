@@ -86,7 +86,13 @@ impl GateChange<'_> {
                 self.merge_places(lender, permit)?;
             }
         }
-        self.heir_of(entry)?.map_or(Ok(()), |heir| self.merge_places(permit, heir))
+        let Some(chain) = entry.chain else { return Ok(()) };
+        for kind in [RosterRow::Heir, RosterRow::Debtor] {
+            if let Some(descendant) = self.first_in(kind, chain)? {
+                self.merge_places(permit, descendant)?;
+            }
+        }
+        Ok(())
     }
 
     /// A descendant that holds a place without a lender.
@@ -94,23 +100,50 @@ impl GateChange<'_> {
         entry.chain.map_or(Ok(None), |chain| self.first_in(RosterRow::Heir, chain))
     }
 
-    /// Frees a place, if `lender` ends one list and `borrower` begins another.
+    /// Frees a place, if `lender` ends one list and its descendant `borrower` is in another.
     fn merge_places(&mut self, lender: PermitId, borrower: PermitId) -> Result<()> {
-        let are_ends = self.links(lender)?.is_some_and(|links| links.borrower.is_none())
-            && self.links(borrower)?.is_some_and(|links| links.lender.is_none());
         // After a reset to another chain, two holders can be each other's ancestors.
-        if are_ends && self.last_borrower(borrower)? != lender {
-            self.link(Some(lender), Some(borrower))?;
-            count_down(&mut self.head.holders)?;
+        if self.links(lender)?.is_none_or(|links| links.borrower.is_some())
+            || self.follow(borrower, |links| links.borrower)?.contains(&lender)
+        {
+            return Ok(());
         }
-        Ok(())
+        let mut lenders = self.follow(borrower, |links| links.lender)?.split_off(1);
+        if lenders.is_empty() {
+            self.link(Some(lender), Some(borrower))?;
+            return count_down(&mut self.head.holders);
+        }
+        // It has borrowed from other ancestors already, so the generations of both lists interleave.
+        lenders.extend(self.follow(lender, |links| links.lender)?);
+        let ancestors = self.entry(borrower)?.ok_or_else(lost_waiter)?.ancestors;
+        let mut generations = Vec::new();
+        for holder in lenders {
+            let chain = self.entry(holder)?.ok_or_else(lost_waiter)?.chain;
+            let distance = ancestors.iter().position(|id| Some(*id) == chain);
+            generations.push((distance.unwrap_or(usize::MAX), holder));
+        }
+        generations.sort_by_key(|(distance, _)| *distance);
+        let mut first = borrower;
+        for (_, holder) in generations {
+            self.link(Some(holder), Some(first))?;
+            first = holder;
+        }
+        self.link(None, Some(first))?;
+        count_down(&mut self.head.holders)
     }
 
-    fn last_borrower(&self, mut holder: PermitId) -> Result<PermitId> {
+    /// A holder, and the others of its list in one direction.
+    fn follow(
+        &self,
+        mut holder: PermitId,
+        next: fn(LoanLinks) -> Option<PermitId>,
+    ) -> Result<Vec<PermitId>> {
+        let mut found = Vec::new();
         for _ in 0..self.head.roster.entries {
-            match self.links(holder)?.ok_or_else(lost_waiter)?.borrower {
-                Some(borrower) => holder = borrower,
-                None => return Ok(holder),
+            found.push(holder);
+            match next(self.links(holder)?.ok_or_else(lost_waiter)?) {
+                Some(neighbour) => holder = neighbour,
+                None => return Ok(found),
             }
         }
         Err(broken("the loans of a place form no circle"))
