@@ -2,7 +2,6 @@
 
 use everspan_broker::StartError;
 use everspan_execution::UNDO_LEASE_ID;
-use everspan_memory::{Fill, Pool};
 use everspan_replication::EntryNote;
 use everspan_types::{Error, Offer, Poller, Result, RunId, TaskRef, wire};
 use tracing::error;
@@ -16,7 +15,6 @@ use crate::{
         attempts::refusal_of_attempt,
         frozen::is_answered_frozen,
         loaded_runs::RunHandle,
-        memory::short_of_memory,
         message::{Action, Answer, Driver, ReplicaBug, ReplicaContext, RunInput},
         ration::RationedWork,
     },
@@ -57,10 +55,8 @@ impl<D: Driver> Replica<D> {
         } else if self.is_frozen_stop(&request.call) {
             self.refusal_of_own_rows(at)
         } else {
-            self.refusal_of_request(at, || request.call.encoded_len()).or_else(|| {
-                let is_short = at.driver.fill(Pool::Tables) >= Fill::Over;
-                (is_short && !request.call.rpc().finishes_work()).then(short_of_memory)
-            })
+            self.refusal_of_request(at, || request.call.encoded_len())
+                .or_else(|| self.refusal_for_memory(at, &request.call))
         };
         if let Some(error) = refusal {
             return self.act(Action::Answer(caller, Err(refusal_of_attempt(&request, error))));

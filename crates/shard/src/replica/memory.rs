@@ -1,10 +1,12 @@
 //! What a replica does when its node is short of memory.
 
 use everspan_memory::{Fill, Pool};
+use everspan_storage::LARGE_ROW_BYTES;
 use everspan_types::{Error, StartedTask};
 use prost::Message;
 
 use crate::{
+    call::Call,
     outcome::{Effect, Outcome},
     replica::{
         Replica,
@@ -58,6 +60,28 @@ impl<D: Driver> Replica<D> {
         let bytes = self.shard.table.memory_bytes();
         bytes > self.options.table_bytes_max / 2
             || (bytes >= EARLY_BYTES_MIN && at.driver.fill(Pool::Tables) >= Fill::Half)
+    }
+
+    /// Why the node's tables have no room for a call, if so. Large rows alone do not stop the calls that add small ones.
+    pub(super) fn refusal_for_memory(
+        &self,
+        at: &ReplicaContext<'_, D>,
+        call: &Call,
+    ) -> Option<Error> {
+        if at.driver.fill(Pool::Tables) < Fill::Over || call.rpc().finishes_work() {
+            return None;
+        }
+        // Other small requests, such as a reset, can copy large rows.
+        let adds_little = matches!(
+            call,
+            Call::StartWorkflowExecution(_)
+                | Call::SignalWorkflowExecution(_)
+                | Call::SignalWithStartWorkflowExecution(_)
+                | Call::UpdateWorkflowExecution(_)
+                | Call::RequestCancelWorkflowExecution(_)
+        ) && call.encoded_len() < LARGE_ROW_BYTES;
+        let small_bytes = self.shard.table.memory_bytes() - self.shard.table.large_bytes();
+        (!adds_little || small_bytes >= EARLY_BYTES_MIN).then(short_of_memory)
     }
 
     /// Why the shard takes no rows of a restore, a standby or an import now, if so. Its next checkpoint ends that.
