@@ -504,9 +504,11 @@ fn descendants_borrow_under_new_limits_after_closed_runs_are_gone() {
         for id in 0..=parent {
             model.throttled = (id == parent).then_some("a");
             let count = if id == parent { 4 } else { 1 };
-            let commands = (0..count).map(|_| model.command(id, TYPES[0], "a", 3)).collect();
-            model.server.work(&id.to_string(), commands);
-            model.rest();
+            for _ in 0..count {
+                let start = model.command(id, TYPES[0], "a", 3);
+                model.server.work(&id.to_string(), vec![start]);
+                model.rest();
+            }
         }
         let ends = model.below(2) == 0;
         for id in 0..=parent {
