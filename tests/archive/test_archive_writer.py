@@ -33,7 +33,6 @@ from archives import (
 )
 from nodes import PATIENCE
 from polling import becomes
-from programs_in_go import temporal_cli
 
 pytestmark = pytest.mark.everspan
 
@@ -243,15 +242,6 @@ def test_a_deletion_by_filter_reaches_the_archive(site: ArchiveSite) -> None:
     asked = delete(shop, "-q", query)
     assert asked.returncode == 1 and "Delete 2 runs" in asked.stderr
     assert "4 from the archive" in asked.stderr
-    shop.close(shop.start("counted"))
-    shop.await_archived(6)
-    for text, is_refused in ((query, True), ("WorkflowId = 'counted'", False)):
-        words = ["workflow", "delete", "-q", text, "-n", shop.name, "--address", site.node.address]
-        done = subprocess.run(
-            [temporal_cli(), *words], input="y\n", capture_output=True, text=True, timeout=PATIENCE
-        )
-        assert (done.returncode, "matches archived runs" in done.stderr) == (is_refused,) * 2, done
-    shop.await_archived(5)
     plain = site.namespace().register(None)
     assert f"0 runs in the namespace {plain.name} of" in delete(plain, "-q", query).stderr
     assert old[2].run_id in delete(shop, "-w", "ann-0").stdout

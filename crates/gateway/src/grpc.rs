@@ -3,7 +3,6 @@
 mod activities;
 mod archival;
 mod archive;
-mod batch_deletion;
 mod batches;
 mod callers;
 mod close_event;

@@ -152,10 +152,6 @@ impl Frontend {
                 r.visibility_query = absolute;
             }
             check_batch_query(self, &namespace, &batch::filter(&r), kind)?;
-            if matches!(r.operation, Some(Operation::DeletionOperation(_))) {
-                Box::pin(self.check_deletion_is_counted(&cx, &namespace, &batch::filter(&r)))
-                    .await?;
-            }
         }
         self.check_time_skipping_by(r.operation.as_mut())?;
         validate::blob(Some(&r), self.limits())?;

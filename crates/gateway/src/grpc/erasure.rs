@@ -26,7 +26,7 @@ use super::{
 };
 
 /// Most runs of a page. Their IDs go into one row of the meta group.
-pub(super) const PAGE_RUNS: usize = 500;
+const PAGE_RUNS: usize = 500;
 /// Time after which a page of the archive ends.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(5);
 /// Longest wait for the writer.
@@ -141,7 +141,7 @@ impl Frontend {
         })
     }
 
-    pub(super) async fn archived_names(
+    async fn archived_names(
         &self,
         namespace: &Namespace,
         scope: RunScope,
