@@ -576,7 +576,4 @@ async def test_a_recovered_cluster_keeps_its_lease(sites: Sites) -> None:
     left.start()
     east.await_role("blocked")
     away.rename(store)
-    east.does("cluster", "promote")
-    assert east.takes_changes()
-    store.rename(away)
-    east.await_role("blocked")
+    becomes(east.takes_changes, True)

@@ -13,7 +13,7 @@ use super::{
     guard::BackupOwner,
     keeper::{Keeper, KnownBackup, StoreFinding},
 };
-use crate::options::ContinuousOptions;
+use crate::{options::ContinuousOptions, standby_record::has_living_standby};
 
 /// How long a starting primary waits for its store, and again for the details of a take-over.
 pub(crate) const STORE_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -81,13 +81,21 @@ async fn check(meta: &MetaHandle, options: &ContinuousOptions, facts: &StartFact
         }
     }
     // Also if other nodes serve: they may have had nothing to recover.
-    if facts.is_recovered && meta.snapshot().role.is_primary() {
+    let is_primary = meta.snapshot().role.is_primary();
+    if facts.is_recovered && is_primary && has_standby(meta, options).await {
         block_recovered(meta, options).await?;
     }
     if let Some(error) = failure.filter(|_| meta.snapshot().block().is_none()) {
         warn!(error, "cannot check in the store whether a standby has taken over; serving anyway");
     }
     Ok(())
+}
+
+/// Also asks the store, since a recovered claim may be older than the standby.
+async fn has_standby(meta: &MetaHandle, options: &ContinuousOptions) -> bool {
+    let Some(store) = &options.store else { return false };
+    let is_known = meta.snapshot().claim(&StoreName::Backup).is_some_and(|claim| claim.has_standby);
+    is_known || matches!(timeout(STORE_WAIT_MAX, has_living_standby(store)).await, Ok(Ok(true)))
 }
 
 /// Returns why the store did not show its owner.
