@@ -375,6 +375,31 @@ async def test_a_restored_cluster_whose_original_has_gone_on(sites: Sites) -> No
     assert await listed(new) == {"first", "third"}
 
 
+@pytest.mark.long
+async def test_a_recovered_trial_does_not_replace_its_original(sites: Sites) -> None:
+    clock = Clock(sites.directory)
+    east, west = await primary_with_standbys(sites, "west")
+    east.await_status(lambda status: status["standbys"])
+    west.kill()
+    east.members[0].stop()
+    trial = sites.site("trial", 1, 3, EVERSPAN_BACKUP_TO=str(sites.store), **clock.environment)
+    trial.start()
+    trial.does("cluster", "restore", "--from", str(sites.store))
+    trial.does("cluster", "verify")
+    trial.kill()
+    east.start()
+    await begin(east, "second")
+    east.members[0].stop()
+    clock.jump(600)
+    left = trial.members[0]
+    assert isinstance(left, nodes.Node)
+    recover = ("recover", "--config", left.config, "--left", "1", "--accept-loss")
+    run_everspan(*recover, environment=left.environment).check_returncode()
+    left.start()
+    assert not trial.takes_changes(), "a silent standby counts too"
+    assert "is an older copy" in trial.refuses("cluster", "promote")
+
+
 async def test_a_switch_over_moves_readers_and_keeps_the_retention(sites: Sites) -> None:
     east, west = await primary_with_standbys(sites, "west")
     west.members[0].environment["EVERSPAN_BACKUP_KEEP"] = "1s"
@@ -541,6 +566,7 @@ async def test_a_recovery_without_a_loss_keeps_the_standby(sites: Sites) -> None
     west.start()
     await begin(east, "first")
     await await_listed(west, {"first"})
+    east.await_status(lambda status: status["standbys"])
     # Without the store, the backup stays behind what this gives to every replica.
     away = sites.store.rename(sites.directory / "away")
     east.does("cluster", "verify")

@@ -123,9 +123,11 @@ impl ContinuousBackup {
                      stopped and has no newer backup, run `everspan cluster promote --accept-loss`"
                 ));
             }
+            let is_recovered_owner =
+                claim.is_recovered() && other.cluster_id == snapshot.cluster_id;
             // An earlier moment is usually the operator's choice. These are the signs of a forgotten trial.
             let is_outdated = snapshot.restore.is_some()
-                && !claim.is_recovered()
+                && !is_recovered_owner
                 && restored != Some(newest.number)
                 && (claim.lasting_block().is_some() || has_living_standby(store).await?);
             let rows = timeline.meta_rows(&owner.head.newest).await;

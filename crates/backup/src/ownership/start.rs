@@ -13,7 +13,7 @@ use super::{
     guard::BackupOwner,
     keeper::{Keeper, KnownBackup, StoreFinding},
 };
-use crate::{options::ContinuousOptions, standby_record::has_living_standby};
+use crate::{options::ContinuousOptions, standby_record::StandbyRecord};
 
 /// How long a starting primary waits for its store, and again for the details of a take-over.
 pub(crate) const STORE_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -91,11 +91,13 @@ async fn check(meta: &MetaHandle, options: &ContinuousOptions, facts: &StartFact
     Ok(())
 }
 
-/// Also asks the store, since a recovered claim may be older than the standby.
+/// Also asks the store, since a recovered claim may be older than the standby. A silent one may return with more work.
 async fn has_standby(meta: &MetaHandle, options: &ContinuousOptions) -> bool {
     let Some(store) = &options.store else { return false };
     let is_known = meta.snapshot().claim(&StoreName::Backup).is_some_and(|claim| claim.has_standby);
-    is_known || matches!(timeout(STORE_WAIT_MAX, has_living_standby(store)).await, Ok(Ok(true)))
+    let me = meta.snapshot().cluster_id;
+    let records = timeout(STORE_WAIT_MAX, StandbyRecord::read_all(store, me));
+    is_known || matches!(records.await, Ok(Ok(records)) if !records.is_empty())
 }
 
 /// Returns why the store did not show its owner.
