@@ -61,6 +61,13 @@ async def check_is_shown(client: Client, run_id: str) -> None:
     assert command(client, "stuck") == "Nothing is stuck\n"
 
 
+async def await_marked(client: Client) -> None:
+    async def is_marked() -> bool:
+        return (await client.count_workflows(COPIES)).count == 1
+
+    await eventually(is_marked, "the copy's mode in lists")
+
+
 def check_stays(pair: Pair, client: Client) -> None:
     for flags, counter in (["--plan"], "runs"), ([], "runs"), (["--verify"], "verified"):
         report = pair.run("--namespace", client.namespace, *flags)
@@ -83,12 +90,20 @@ async def test_a_copy_of_the_released_server(pair: Pair, tmp_path: pathlib.Path)
         check_stays(Pair(server, pair.new), client)
     server.release = None
     with server:
-
-        async def is_marked() -> bool:
-            return (await client.count_workflows(COPIES)).count == 1
-
-        await eventually(is_marked, "the copy's mode in lists")
+        await await_marked(client)
     with server:
+        await check_is_shown(client, run_id)
+
+
+async def test_a_copy_from_the_time_of_an_upgrade(tmp_path: pathlib.Path) -> None:
+    server = process(tmp_path, tmp_path / "data")
+    server.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"] = "13"
+    with server:
+        client, run_id = await copy_beside_its_original(server, tmp_path)
+        assert (await client.count_workflows(COPIES)).count == 0
+    del server.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"]
+    with server:
+        await await_marked(client)
         await check_is_shown(client, run_id)
 
 

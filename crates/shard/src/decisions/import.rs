@@ -147,7 +147,10 @@ impl Run {
             }
             ImportStep::Keep => {
                 self.state.keep_import(now)?;
-                self.state.index_mode();
+                // Otherwise a check of its waits does that, once all nodes know the attribute.
+                if shard.checks_waits() {
+                    self.state.index_mode();
+                }
                 if self.state.is_from_file() && self.state.info.close_time.is_some() {
                     self.check_relatives(shard, out);
                 }
