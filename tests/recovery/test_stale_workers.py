@@ -296,6 +296,12 @@ async def test_a_connection_for_each_poll_gets_the_task_at_last(sites: Sites) ->
         await worker.call("RespondWorkflowTaskFailed", task_token=task.task_token)
     assert (task.started_event_id, evictions(site)) == (3, 65)
 
+    # The bound spares no worker that has an identity or an instance key of its own.
+    for own in {"identity": "2@host"}, {"worker_instance_key": "a"}, {"worker_instance_key": "b"}:
+        await worker.call("RespondWorkflowTaskFailed", task_token=task.task_token)
+        task = await worker.call("PollWorkflowTaskQueue", task_queue=worker.queue, **own)
+        assert task.started_event_id == tokens.EVICTION_EVENT_ID, own
+
 
 async def test_a_silent_worker_does_not_keep_a_run(sites: Sites) -> None:
     client = await Client.connect((await with_restored_run(sites)).address)
