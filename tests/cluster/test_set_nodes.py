@@ -69,3 +69,13 @@ def test_add_node_admits_its_node(tmp_path: pathlib.Path) -> None:
         done = cluster.command("add-node", "--peer-address", f"127.0.0.1:{harness.free_port()}")
         assert "node_id = 2" in done.stdout, done.stderr
         until(two.is_ready, two.tail)
+
+
+@pytest.mark.long
+def test_a_node_that_nobody_stops_joins_without_a_command(tmp_path: pathlib.Path) -> None:
+    with make(tmp_path, 1) as cluster:
+        until(lambda: cluster.look()["protocol"] >= 14, "no protocol")
+        set_nodes(cluster, 1)
+        assert_kept_out(two := cluster.new_node())
+        until(two.is_ready, two.tail, timeout=180)
+        cluster.await_meta_voters(1, 2)

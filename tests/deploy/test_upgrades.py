@@ -113,7 +113,6 @@ def test_pods_that_never_ran_and_pods_of_kubectl(release: HelmRelease, kubelet: 
     release.upgrade({"nodes": 1})
     kubelet.await_nodes("up")
     kubelet.pending = set()
-    kubelet.ready["everspan-1"].execute("cluster", "set-nodes", "1,2,3")
     release.call("PATCH", "statefulsets/everspan/scale", {"spec": {"replicas": 3}})
     kubelet.await_nodes("up", "up", "up")
 

@@ -199,7 +199,7 @@ impl Admin for AdminService {
         self.check_is_cluster()?;
         let SetNodesRequest { wanted, known } = request.into_inner();
         let (wanted, known) = (wanted.into_iter().collect(), known.into_iter().collect());
-        done(self.placement.meta.set_nodes(wanted, known).await)
+        done(self.placement.meta.set_nodes(wanted, known, everspan_clock::unskipped()).await)
     }
 
     async fn remove_node(

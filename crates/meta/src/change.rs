@@ -154,9 +154,11 @@ pub enum Change {
     /// See [`Meta::record_batch_failures`].
     RecordBatchFailures(BatchName, Uuid, Box<BatchProgress>, Vec<BatchFailure>),
     /// See [`Meta::set_nodes`].
-    SetNodes(BTreeSet<u64>, BTreeSet<u64>),
+    SetNodes(BTreeSet<u64>, BTreeSet<u64>, Time),
     /// See [`Meta::admit`].
     Admit(u64),
+    /// See [`Meta::admit_late`].
+    AdmitLate(u64, Time),
 }
 
 impl Change {
@@ -186,6 +188,7 @@ impl Change {
                 | Change::SetMember(..)
                 | Change::SetNodes(..)
                 | Change::Admit(_)
+                | Change::AdmitLate(..)
                 | Change::Place(..)
                 | Change::Cut
                 | Change::BeginRestore(..)
@@ -228,7 +231,8 @@ impl Change {
             }
             Change::Reincarnate(node, dir, address) => meta.reincarnate(node, dir, &address),
             Change::SetMember(node, state, founding) => meta.set_member(node, state, &founding),
-            Change::SetNodes(wanted, known) => meta.set_nodes(wanted, &known),
+            Change::SetNodes(wanted, known, now) => meta.set_nodes(wanted, &known, now),
+            Change::AdmitLate(node, now) => meta.admit_late(node, now),
             Change::Admit(node) => Ok(meta.admit(node)),
             Change::Place(shard, before, replicas) => meta.place(shard, &before, &replicas),
             Change::MoveSlots(founded, order, nodes) => meta.move_slots(founded, order, &nodes),

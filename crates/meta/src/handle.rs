@@ -24,7 +24,7 @@ use bytes::Bytes;
 use everspan_peers::{PeerRequestError, Peers, RawAnswer, SearchLimit, Topic};
 use everspan_replication::{Handle, Votes};
 use everspan_storage::{Page, Store};
-use everspan_types::{Error, Result, ShardId, wire};
+use everspan_types::{Error, Result, ShardId, Time, wire};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::Instant,
@@ -225,8 +225,21 @@ impl MetaHandle {
     ///
     /// # Errors
     /// See [`crate::Meta::join`]; `UNAVAILABLE` if none of them can decide now.
-    pub async fn join(peers: &Peers, founded: &[u64], dir: Uuid, address: &str) -> Result<()> {
+    pub async fn join(
+        peers: &Peers,
+        founded: &[u64],
+        dir: Uuid,
+        address: &str,
+        now: Time,
+    ) -> Result<()> {
         let change = Change::Join(peers.me(), dir, address.to_owned(), None);
+        let joined = Self::decide_at_any(peers, founded, change.clone()).await;
+        let Err(Error::NotFound(_)) = joined else { return joined };
+        Self::decide_at_any(peers, founded, Change::AdmitLate(peers.me(), now)).await?;
+        Self::decide_at_any(peers, founded, change).await
+    }
+
+    async fn decide_at_any(peers: &Peers, founded: &[u64], change: Change) -> Result<()> {
         let question = wire::to_bytes(&MetaQuestion::Change(change));
         for node in founded {
             let answer = peers.request(*node, Topic::Meta, question.clone(), CHANGE_MAX).await;
@@ -271,8 +284,9 @@ impl MetaHandle {
             s.is_stranger || has_moved && s.process.is_some() && s.reaches_this_process.is_none()
         });
         let who: Vec<u64> = who.map(|(node, _)| node).collect();
+        let change = Change::Join(me, dir, address.to_owned(), None);
         if let Err(error @ Error::FailedPrecondition(_)) =
-            Self::join(&self.peers, &who, dir, address).await
+            Self::decide_at_any(&self.peers, &who, change).await
         {
             return Err(error);
         }
@@ -404,7 +418,7 @@ impl MetaHandle {
         let question: MetaQuestion = wire::from_bytes(&question)?;
         Ok(match question {
             // A new node knows only the founders, and the leader may be another node.
-            MetaQuestion::Change(change @ Change::Join(..)) => {
+            MetaQuestion::Change(change @ (Change::Join(..) | Change::AdmitLate(..))) => {
                 wire::to_bytes(&self.decide(change).await)
             }
             MetaQuestion::Change(change) => wire::to_bytes(&self.decide_locally(change).await),

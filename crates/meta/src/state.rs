@@ -142,7 +142,7 @@ pub struct Snapshot {
     pub(crate) claims: claim::StoreClaims,
     pub(crate) incarnations: incarnations::Incarnations,
     /// None admits every node.
-    pub(crate) wanted_nodes: Option<BTreeSet<u64>>,
+    pub(crate) wanted_nodes: Option<wanted_nodes::WantedNodes>,
 }
 
 impl Snapshot {
@@ -235,9 +235,7 @@ impl Meta {
         zone: Option<&str>,
     ) -> Result<Batch> {
         if !self.snapshot.admits(node) && !self.snapshot.members.contains_key(&node) {
-            return Err(Error::not_found(format!(
-                "`everspan cluster set-nodes` left node {node} out: repeat that command with this node"
-            )));
+            return Err(wanted_nodes::excluded(node));
         }
         let mut batch = Batch::default();
         match self.snapshot.nodes.get(&node) {

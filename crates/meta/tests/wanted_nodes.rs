@@ -2,11 +2,13 @@
 
 #![allow(clippy::unwrap_used)]
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use everspan_meta::{Change, MemberState, Meta};
 use everspan_storage::Batch;
 use everspan_types::{
-    Error, Result, ShardId,
+    Error, Result, ShardId, Time,
     golden::{MessageSamples, RecordKind},
 };
 use uuid::Uuid;
@@ -25,15 +27,18 @@ fn cluster_of(nodes: u64) -> Meta {
 
 #[test]
 fn a_join_after_the_check_refuses_the_reduction() {
-    let refused = cluster_of(3).set_nodes([1].into(), &[1, 2].into());
+    let refused = cluster_of(3).set_nodes([1].into(), &[1, 2].into(), Time::ZERO);
     assert_eq!(refused.unwrap_err(), Error::FailedPrecondition("node 3 has just joined".into()));
-    assert!(cluster_of(1).set_nodes([2].into(), &[1].into()).is_err(), "no member stays");
+    assert!(
+        cluster_of(1).set_nodes([2].into(), &[1].into(), Time::ZERO).is_err(),
+        "no member stays"
+    );
 }
 
 #[test]
 fn other_nodes_get_nothing_until_they_are_admitted() {
     let mut meta = cluster_of(4);
-    meta.set_nodes([1, 2, 3].into(), &[1, 2, 3, 4].into()).unwrap();
+    meta.set_nodes([1, 2, 3].into(), &[1, 2, 3, 4].into(), Time::ZERO).unwrap();
     assert!(matches!(join(&mut meta, 5), Err(Error::NotFound(_))));
     join(&mut meta, 4).unwrap();
     assert!(meta.place(ShardId(1), &[1, 2, 3], &[1, 2, 4]).is_err());
@@ -47,11 +52,29 @@ fn other_nodes_get_nothing_until_they_are_admitted() {
 }
 
 #[test]
+fn the_exclusion_lapses_unless_it_is_renewed() {
+    let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
+    let mut meta = cluster_of(1);
+    for set_at in [0, 100] {
+        meta.set_nodes([1].into(), &[1].into(), at(set_at)).unwrap();
+        assert!(meta.admit_late(2, at(set_at + 59)).is_err());
+        assert!(join(&mut meta, 2).is_err());
+        meta.admit_late(2, at(set_at + 60)).unwrap();
+    }
+    join(&mut meta, 2).unwrap();
+}
+
+#[test]
 fn golden_wanted_nodes() {
-    let ops = cluster_of(1).set_nodes([1, 3].into(), &[1].into()).unwrap().ops.into_iter();
+    let ops =
+        cluster_of(1).set_nodes([1, 3].into(), &[1].into(), Time::ZERO).unwrap().ops.into_iter();
     let rows = ops.map(|(key, value)| (key.to_vec(), value.unwrap().to_vec())).collect();
     let manifest_dir = env!("CARGO_MANIFEST_DIR");
-    let changes = [Change::SetNodes([1, 3].into(), [1, 2].into()), Change::Admit(4)];
+    let changes = [
+        Change::SetNodes([1, 3].into(), [1, 2].into(), Time::ZERO),
+        Change::Admit(4),
+        Change::AdmitLate(4, Time::ZERO),
+    ];
     MessageSamples::default().and(changes).check(manifest_dir, "node-changes");
     let kind = RecordKind { manifest_dir, name: "wanted-nodes", version: 1 };
     kind.check(&[true, false, true], &rows, |rows| {

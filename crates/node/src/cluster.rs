@@ -200,7 +200,8 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
             data.join("").map_err(|e| e.to_string())?;
         } else if !founded.is_empty() {
             check_clock(peers, there.len() + 1).await?;
-            match MetaHandle::join(peers, &founded, data.identity().node_id, &address).await {
+            let now = everspan_clock::unskipped();
+            match MetaHandle::join(peers, &founded, data.identity().node_id, &address, now).await {
                 Ok(()) => data.join("").map_err(|e| e.to_string())?,
                 Err(Error::FailedPrecondition(reason)) => {
                     match reincarnation::reincarnate(peers, data, config, &reason).await? {}

@@ -1,11 +1,12 @@
 //! `everspan cluster set-nodes`. It also works with nodes of earlier releases, because it runs before their upgrade.
 
-use std::{collections::BTreeSet, io::ErrorKind, path::PathBuf};
+use std::{collections::BTreeSet, io::ErrorKind, path::PathBuf, time::Duration};
 
 use clap::Args;
 use everspan_admin_api::{Cluster, DrainNodeRequest, SetNodesRequest};
 use everspan_client::connect::Client;
 use everspan_types::wire;
+use tokio::time::Instant;
 
 use super::{
     ClusterArgs, POLL_INTERVAL, POLLS_MAX, ProgressLog, changed, fetch_cluster,
@@ -13,6 +14,9 @@ use super::{
     tables::list,
     user_message,
 };
+
+/// The cluster keeps other nodes out for a minute, and a drain may take longer.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Flags of `everspan cluster set-nodes`.
 #[derive(Debug, Args)]
@@ -53,19 +57,18 @@ pub(super) async fn run(args: &ClusterArgs, flags: &SetNodesArgs) -> Result<(), 
     plan(&cluster, &wanted).map_err(|e| format!("{e}; nothing was changed"))?;
     let mut next = match store(&mut client, &wanted).await {
         Err(reason) if flags.keeps_previous()? && !has_others(&mut client, &wanted).await => {
-            progress
-                .say(format!("no node leaves, but new ones may wait for this command: {reason}\n"));
+            progress.say(format!("no node leaves, but new ones may wait for a minute: {reason}\n"));
             return Ok(());
         }
         stored => stored?,
     };
-    let mut failures = 0;
+    let (mut failures, mut stored_at) = (0, Instant::now());
     while next != MembershipPlan::default() {
         if !next.awaited.is_empty() {
             let leaving = list(&next.awaited);
             progress.say(format!("nodes {leaving} still have replicas or votes\n"));
         }
-        match step(&mut client, &next, &wanted).await {
+        match step(&mut client, &next, &wanted, &mut stored_at).await {
             // Otherwise two commands would undo each other's changes for ever.
             Ok(after) if !after.drain.is_empty() || !after.undrain.is_empty() => {
                 return Err("another command changed the nodes meanwhile, or a node joined".into());
@@ -141,11 +144,18 @@ async fn step(
     client: &mut Client,
     next: &MembershipPlan,
     wanted: &BTreeSet<u64>,
+    stored_at: &mut Instant,
 ) -> Result<MembershipPlan, String> {
     for (nodes, undo) in [(&next.undrain, true), (&next.drain, false)] {
         for &node in nodes {
             client.drain_node(DrainNodeRequest { node, undo }).await.map_err(user_message)?;
         }
     }
-    plan(&fetch_led(client).await?, wanted)
+    let mut after = plan(&fetch_led(client).await?, wanted)?;
+    if after.drain.is_empty() && after.undrain.is_empty() && stored_at.elapsed() >= RENEWAL_INTERVAL
+    {
+        after = try_store(client, wanted).await?;
+        *stored_at = Instant::now();
+    }
+    Ok(after)
 }

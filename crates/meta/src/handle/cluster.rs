@@ -57,11 +57,16 @@ impl MetaHandle {
     ///
     /// # Errors
     /// See [`crate::Meta::set_nodes`]. `UNIMPLEMENTED` until all nodes are upgraded. `UNAVAILABLE` while voters change.
-    pub async fn set_nodes(&self, wanted: BTreeSet<u64>, known: BTreeSet<u64>) -> Result<()> {
+    pub async fn set_nodes(
+        &self,
+        wanted: BTreeSet<u64>,
+        known: BTreeSet<u64>,
+        now: Time,
+    ) -> Result<()> {
         if self.protocol() < wire::INCARNATIONS {
             return Err(Error::Unimplemented("some nodes run an earlier release".into()));
         }
-        let change = Change::SetNodes(wanted, known);
+        let change = Change::SetNodes(wanted, known, now);
         self.change(change.clone()).await?;
         // The leader may have proposed a promotion behind that entry. A second entry follows the promotion.
         self.decide(change).await?;

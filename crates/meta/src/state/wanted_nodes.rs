@@ -1,10 +1,12 @@
 //! The nodes that `everspan cluster set-nodes` named. Its caller may stop all others, so the cluster must not come to
-//! need one of them. Members outside the set are draining or removed.
+//! need one of them. Members outside the set are draining or removed. A new node that still asks to join a minute
+//! later was not stopped, and enters the set.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, encode};
+use everspan_types::{Error, Result, Time, encode};
+use serde::{Deserialize, Serialize};
 
 use super::{
     Meta, Snapshot, VERSION,
@@ -15,12 +17,24 @@ use super::{
 pub(crate) const WANTED_NODES: &[u8] = b"gw";
 /// Most nodes that one call may name.
 const NODES_MAX: usize = 10_000;
+/// Time that the caller has to stop the nodes that have yet to join.
+const EXCLUSION: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WantedNodes {
+    nodes: BTreeSet<u64>,
+    set_at: Time,
+}
+
+pub(super) fn excluded(node: u64) -> Error {
+    Error::not_found(format!("`everspan cluster set-nodes` keeps node {node} out for a minute"))
+}
 
 impl Snapshot {
     /// True if a node may join, and get new replicas.
     #[must_use]
     pub fn admits(&self, node: u64) -> bool {
-        self.wanted_nodes.as_ref().is_none_or(|wanted| wanted.contains(&node))
+        self.wanted_nodes.as_ref().is_none_or(|wanted| wanted.nodes.contains(&node))
     }
 }
 
@@ -31,7 +45,12 @@ impl Meta {
     /// # Errors
     /// `FAILED_PRECONDITION` if a further node has joined, a wanted one was removed, or no member would stay.
     /// `INVALID_ARGUMENT` for too many nodes.
-    pub fn set_nodes(&mut self, wanted: BTreeSet<u64>, known: &BTreeSet<u64>) -> Result<Batch> {
+    pub fn set_nodes(
+        &mut self,
+        wanted: BTreeSet<u64>,
+        known: &BTreeSet<u64>,
+        now: Time,
+    ) -> Result<Batch> {
         if wanted.len() > NODES_MAX {
             return Err(Error::invalid(format!("a cluster has at most {NODES_MAX} nodes")));
         }
@@ -54,16 +73,28 @@ impl Meta {
                 self.put_member(node, Member { state, ..member }, &mut batch);
             }
         }
+        let wanted = WantedNodes { nodes: wanted, set_at: now };
         batch.put(WANTED_NODES, encode(VERSION, &wanted));
         self.snapshot.wanted_nodes = Some(wanted);
         Ok(batch)
+    }
+
+    /// Like [`Meta::admit`], at the new node's own request.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` within a minute after [`Meta::set_nodes`].
+    pub fn admit_late(&mut self, node: u64, now: Time) -> Result<Batch> {
+        match &self.snapshot.wanted_nodes {
+            Some(wanted) if now < wanted.set_at + EXCLUSION => Err(excluded(node)),
+            _ => Ok(self.admit(node)),
+        }
     }
 
     /// Adds a node to the wanted ones, if there is such a set.
     pub fn admit(&mut self, node: u64) -> Batch {
         let mut batch = Batch::default();
         if let Some(wanted) = &mut self.snapshot.wanted_nodes
-            && wanted.insert(node)
+            && wanted.nodes.insert(node)
         {
             batch.put(WANTED_NODES, encode(VERSION, &*wanted));
         }
