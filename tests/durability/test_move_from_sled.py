@@ -1,4 +1,4 @@
-"""A move from sled to SQLite for which the disk is too small."""
+"""A move from sled to SQLite that fails at first."""
 
 from __future__ import annotations
 
@@ -33,3 +33,20 @@ async def test_the_rows_move_once_the_disk_has_grown(tmp_path: pathlib.Path) -> 
             server.await_serving()
             client = await Client.connect(server.address)
             assert (await client.count_workflows()).count == 12
+
+
+@pytest.mark.long
+def test_a_move_that_failed_despite_room_is_repeated(tmp_path: pathlib.Path) -> None:
+    """The disk takes no more files."""
+    with mounted(tmp_path / "disk", 512) as disk:
+        server = harness.process(tmp_path, disk / "data", ["--shards=1"])
+        server.environment = {"EVERSPAN_STORAGE_ENGINE": "sled"}
+        with server:
+            files = len(list(disk.rglob("*")))
+        mount("-o", f"remount,nr_inodes={files + 3}", str(disk))
+        server.environment = {"EVERSPAN_STORAGE_ENGINE": "sqlite"}
+        with server:
+            server.await_true(lambda: "cannot be moved to SQLite" in server.log.read_text())
+            mount("-o", "remount,nr_inodes=1000", str(disk))
+            server.await_true(lambda: (disk / "data/store/rows.db").exists(), 120)
+            server.await_serving()

@@ -8,6 +8,7 @@ mod log;
 mod notify;
 mod ports;
 mod security;
+pub(crate) mod sled_move;
 mod standby;
 mod start;
 mod threads;
@@ -22,7 +23,7 @@ use everspan_meta::GROUP as META_GROUP;
 use everspan_peers::{PeerListener, Peers};
 use everspan_placement::Placement;
 use everspan_replication::Runner;
-use everspan_storage::{Engine, Store};
+use everspan_storage::Store;
 use everspan_worker_faults::FaultPlan;
 use tracing::warn;
 
@@ -83,8 +84,6 @@ fn state(e: impl std::fmt::Display) -> Error {
 
 /// Free disk space below which a failed start may be due to a full disk, in bytes.
 const LITTLE_ROOM: u64 = 16 << 20;
-/// Longest wait for the other nodes before a restart that nobody waits for.
-const OPTIONAL_STOP_WAIT_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// Interval between checks of the free disk space.
 const FREE_SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -114,24 +113,6 @@ impl Node {
             reason = failed => reason.into(),
             reason = cluster::clock_found_wrong(self.peers.clone(), self.nodes_up) => reason,
         }
-    }
-
-    /// If the move from sled has failed, returns once the disk has gained enough room and the node can stop. The rows
-    /// move only during a start.
-    pub(crate) async fn await_room_to_move(&self, config: &Config, data: &DataDir) {
-        if config.storage.engine.0 != Some(Engine::Sqlite)
-            || data.store_path().join("rows.db").exists()
-        {
-            return std::future::pending().await;
-        }
-        let (left, estimate) = (room(data), self.database.size_on_disk() + LITTLE_ROOM);
-        // If the move failed although it seemed to fit, the node must not restart again and again.
-        let needed = if left < estimate { estimate } else { left.saturating_mul(2) };
-        warn!(left, needed, "the node restarts to move its rows once the disk has room");
-        while !(needed..u64::MAX).contains(&room(data)) {
-            tokio::time::sleep(FREE_SPACE_CHECK_INTERVAL).await;
-        }
-        self.placement.await_dispensable(OPTIONAL_STOP_WAIT_MAX).await;
     }
 
     /// Like [`Node::start`], but if the start fails and the disk is nearly full, waits for more space and

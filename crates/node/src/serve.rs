@@ -154,7 +154,7 @@ fn serve_boxed(
                 () = signals.first() => waits = true,
                 () = input.ends() => info!("standard input ended: stopping"),
                 stopped_by = drills::stop_ordered() => drill = Some(stopped_by),
-                () = node.await_room_to_move(config, &data) => (waits, restarts) = (true, true),
+                () = node.await_move_retry(config, &data) => (waits, restarts) = (true, true),
                 reason = node.is_unfit() => {
                     error!(reason, "the process ends so that it is restarted");
                     data.discard();
@@ -178,9 +178,9 @@ fn serve_boxed(
                 }
             }
             info!("stopped");
-if restarts {
-return Err(ServeError::Restart(stop_drill::start_again()));
-}
+            if restarts {
+                return Err(ServeError::Restart(node::sled_move::retry()));
+            }
             if let Some(drill) = drill {
                 tokio::select! {
                     () = signals.first() => {}

@@ -110,6 +110,33 @@ impl Placement {
         self.peers.set_stop_stage(StopStage::Leaves);
     }
 
+    /// For a stop that can wait. True if the node can stop now, and no other one stops; then it has to. Nodes that
+    /// waited together would take that for the stop of the whole cluster.
+    pub async fn try_leave(&self) -> bool {
+        if self.peers.is_alone() {
+            return true;
+        }
+        let mut memory = RestartMemory::default();
+        // The first round only looks, and tells how far the others have to catch up.
+        for stage in [StopStage::Stays, StopStage::Leaves] {
+            self.peers.set_stop_stage(stage);
+            let (report, meta) = tokio::join!(self.restart_report(), self.meta_report());
+            let others_stay =
+                report.presences.values().flatten().all(|other| other.stop == StopStage::Stays);
+            let is_spare = memory.before_stop(Instant::now(), &report, &meta).is_empty();
+            if !others_stay || (stage == StopStage::Leaves && !is_spare) {
+                self.peers.set_stop_stage(StopStage::Stays);
+                // Two nodes must not meet again and again.
+                sleep(ROUND * u32::try_from(self.peers.me() % 16).unwrap_or(0)).await;
+                return false;
+            }
+            if stage == StopStage::Stays {
+                sleep(ROUND).await;
+            }
+        }
+        true
+    }
+
     /// A node announces that it leaves before it polls the others. So if two decide at the same time, at least
     /// one sees the other's announcement.
     async fn negotiate_stop(&self, at_most: Duration, last: &mut Obstacles) {
