@@ -145,6 +145,7 @@ pub(crate) struct LogStatus {
     pub(crate) stalled: Mutex<Option<String>>,
     pub(crate) has_failed: AtomicBool,
     pub(crate) has_broken_replica: watch::Sender<bool>,
+    pub(crate) restart_reason: watch::Sender<Option<String>>,
     /// In a cluster, when the current disk operation began; 0 if there is none. See [`moment`].
     pub(crate) at_disk: AtomicU64,
 }
@@ -409,6 +410,12 @@ impl Handle {
         let since = self.shared.at_disk.load(Ordering::SeqCst);
         let hangs = since > 0 && moment().saturating_sub(since) > HANG_MAX;
         hangs.then(|| "the disk does not answer".into())
+    }
+
+    /// See [`crate::RaftNode::restart_reason`].
+    #[must_use]
+    pub fn watch_restart_reason(&self) -> watch::Receiver<Option<String>> {
+        self.shared.restart_reason.subscribe()
     }
 
     /// Whether a replica has stopped because another one contradicts it, with all later changes.

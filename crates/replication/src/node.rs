@@ -122,6 +122,7 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     pub(crate) witness: Witness,
     /// See [`RaftNode::amnesia`].
     pub(crate) amnesia: Option<String>,
+    pub(crate) has_diverged: bool,
     pub(crate) file_bytes: u64,
     pub(crate) lag_bytes_max: usize,
     pub(crate) kept: KeptEntries,
@@ -224,6 +225,7 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(Self {
             witness: incarnations::read_witness(config.node_id, &engine)?,
             amnesia: None,
+            has_diverged: false,
             engine,
             doubt,
             id: config.node_id,

@@ -163,6 +163,8 @@ impl<F: FileSystem> LogDriver<F> {
                 if measured_at.elapsed() >= MEASURE_EVERY {
                     measured_at = Instant::now();
                     self.measure();
+                    // A committed entry, or a message that had to wait, can stop a replica too.
+                    self.report_broken();
                     metrics::set_asleep(self.node.asleep());
                 }
             }
@@ -365,7 +367,12 @@ impl<F: FileSystem> LogDriver<F> {
 
     fn report_broken(&self) {
         let is_broken = self.node.groups.values().any(|group| group.broken.is_some());
-        self.shared.has_broken_replica.send_replace(is_broken);
+        self.shared
+            .has_broken_replica
+            .send_if_modified(|was| std::mem::replace(was, is_broken) != is_broken);
+        if let Some(reason) = self.node.restart_reason() {
+            self.shared.restart_reason.send_replace(Some(reason.to_owned()));
+        }
     }
 
     fn refuse(&mut self, group: u64, seq: u64, reason: String) {

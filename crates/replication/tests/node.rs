@@ -7,6 +7,7 @@ use crate::common;
 use bytes::Bytes;
 use common::{Disk, data, leads, noise, own, propose, replayed};
 use everspan_replication::{Error, LogEvent};
+use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 const ENOSPC: i32 = 28;
 const EIO: i32 = 5;
@@ -459,5 +460,33 @@ fn damage_in_an_older_file_is_an_error() {
         disk.fs.damage(&first, &whole[..length]).unwrap();
         let opened = disk.try_open().and_then(|mut node| node.add_group(1, 0));
         assert!(matches!(opened, Err(Error::Corrupt(_))), "cut at {length}: {opened:?}");
+    }
+}
+
+#[test]
+fn a_stopped_replica_asks_for_a_restart_unless_it_has_diverged() {
+    // The log has one committed entry, of term 1.
+    for (log_term, diverges) in [(1, false), (5, true)] {
+        let disk = Disk::new();
+        let (mut node, _) = disk.open_group(1, 0);
+        assert_eq!(node.restart_reason(), None);
+        let data = Bytes::from_static(&[0xff]);
+        let mut entry = Entry { index: 2, term: 9, data, ..Entry::default() };
+        entry.set_entry_type(EntryType::EntryConfChangeV2);
+        let mut append = Message {
+            from: 2,
+            to: 1,
+            term: 9,
+            index: 1,
+            log_term,
+            commit: 2,
+            ..Message::default()
+        };
+        append.set_msg_type(MessageType::MsgAppend);
+        append.entries.push(entry);
+        assert_eq!(node.receive(1, append).is_err(), diverges);
+        node.poll().unwrap();
+        node.poll().unwrap();
+        assert_eq!(node.restart_reason().is_none(), diverges);
     }
 }

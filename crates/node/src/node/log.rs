@@ -70,3 +70,14 @@ fn open(config: &Config, data: &DataDir, memory: &MemoryPlan) -> Result<Log, Log
 fn ticks(time: Duration) -> usize {
     usize::try_from(time.as_millis().div_ceil(TICK.as_millis())).unwrap_or(usize::MAX)
 }
+
+/// Also runs during the start, which a stopped meta group would hold up. If the log has lost writes, the next process
+/// learns that from its peers, and becomes a new incarnation.
+pub(super) async fn exit_if_replica_stops(
+    mut reasons: tokio::sync::watch::Receiver<Option<String>>,
+) {
+    if let Ok(reason) = reasons.wait_for(Option::is_some).await {
+        tracing::error!(reason = reason.as_deref(), "the process ends so that it is restarted");
+        std::process::exit(1);
+    }
+}

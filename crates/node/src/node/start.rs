@@ -251,6 +251,7 @@ impl StartContext<'_> {
         let peers = connected.get_or_init(|| network.peers.clone());
         if self.config.cluster.is_set() {
             tokio::spawn(crate::twins::watch(peers.clone()));
+            tokio::spawn(super::log::exit_if_replica_stops(log.handle().watch_restart_reason()));
             crate::reincarnation::watch(&log.handle(), peers.clone(), self.data);
             let (address, tls) = (&self.config.grpc.address, self.ports.tls.as_ref());
             tokio::select! {

@@ -143,6 +143,14 @@ impl<F: FileSystem> RaftNode<F> {
         (leader != raft::INVALID_ID && leader != self.id).then_some(node_of(leader))
     }
 
+    /// Why a replica has stopped, if the node should restart to open it again. It should not after a divergence: its
+    /// log may be the only one of its history, and a restart could hide that.
+    #[must_use]
+    pub fn restart_reason(&self) -> Option<&str> {
+        let reason = self.groups.values().find_map(|group| group.broken.as_deref());
+        reason.filter(|_| !self.has_diverged)
+    }
+
     /// Passes a peer's message to its group.
     fn step(&mut self, id: u64, message: Message) -> Result<()> {
         self.keep_awake_for(id, &message);
@@ -156,6 +164,7 @@ impl<F: FileSystem> RaftNode<F> {
                  here. Stop all nodes, and see docs/operations/repair.md#replicas-have-diverged",
                 node_of(from)
             );
+            self.has_diverged = true;
             group.broken = Some(why.clone());
             self.touched.insert(id);
             return Err(Error::Corrupt(why));
