@@ -13,6 +13,7 @@ const BUSY: usize = 6;
 /// How long a proposal waits for others. The last write had `proposals`, and began `since` ago.
 ///
 /// A log with peers never waits: each commit takes three of its polls, and most of its input needs no write.
+/// Pauses of 1 to 10 ms save syncs there, but little processor time.
 pub(crate) fn pause(proposals: usize, since: Duration, has_peers: bool) -> Duration {
     if has_peers || proposals < BUSY { Duration::ZERO } else { INTERVAL.saturating_sub(since) }
 }
