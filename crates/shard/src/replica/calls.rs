@@ -62,7 +62,7 @@ impl<D: Driver> Replica<D> {
             return self.act(Action::Answer(caller, Err(refusal_of_attempt(&request, error))));
         }
         let id = self.admit(caller);
-        if let Some((run, bytes)) = self.terminated_run(&request)
+        if let Some((run, bytes)) = self.copied_run(&request)
             && !self.spend_ration(bytes)
         {
             return self.ration.defer(bytes, RationedWork::Call(run, id, Box::new(request)));

@@ -1,7 +1,7 @@
 //! Rations by bytes the work that can write much, though it has no large request that a pool would count.
 //!
-//! Wake-ups and terminations pay in advance, by the size of their run, and wait without loading it. Messages are
-//! handled one at a time, so their delivery pays for what each has written before it goes on.
+//! Wake-ups, terminations and resets pay in advance, by the size of their run, and wait without loading it. Messages
+//! are handled one at a time, so their delivery pays for what each has written before it goes on.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,7 +13,11 @@ use everspan_types::{NamespaceId, RunId};
 use prost::Message;
 
 use crate::{
-    call::{Call, CallId, Request},
+    call::{
+        Call, CallId, Request,
+        named_run::reset_base,
+        start::{ends_open_one, terminates},
+    },
     replica::{
         Replica,
         message::{Action, Driver, ReplicaContext, RunInput, SelfMessage},
@@ -105,9 +109,17 @@ impl<D: Driver> Replica<D> {
         true
     }
 
-    /// The run that a call terminates, with the bytes that it pays. Routing the call reports any error.
-    pub(super) fn terminated_run(&self, request: &Request) -> Option<(RunId, usize)> {
-        if !matches!(request.call, Call::TerminateWorkflowExecution(_)) {
+    /// The run that a call terminates or resets, with the bytes that it pays. Routing the call reports any error.
+    pub(super) fn copied_run(&self, request: &Request) -> Option<(RunId, usize)> {
+        let ends_run = match &request.call {
+            Call::TerminateWorkflowExecution(_) | Call::ResetWorkflowExecution(_) => true,
+            Call::StartWorkflowExecution(r) => terminates(r),
+            Call::SignalWithStartWorkflowExecution(r) => {
+                ends_open_one(r.workflow_id_conflict_policy(), r.workflow_id_reuse_policy)
+            }
+            _ => false,
+        };
+        if !ends_run {
             return None;
         }
         let (namespace, workflow_id) = (request.namespace, request.workflow_id.as_str());
@@ -116,10 +128,14 @@ impl<D: Driver> Replica<D> {
             return None;
         };
         let key = RunKey { namespace, workflow_id, run_id };
-        let bytes = match self.runs.find(key) {
+        let mut bytes = match self.runs.find(key) {
             Some(run) => self.runs.get(run)?.copied.always,
             None => self.shard.head(key).ok()??.memo.encoded_len(),
         };
+        if matches!(request.call, Call::ResetWorkflowExecution(_)) {
+            let base = key.with_run(reset_base(&request.call).unwrap_or(run_id));
+            bytes += self.shard.head(base).ok()??.history_bytes.unsigned_abs() as usize;
+        }
         Some((run_id, bytes))
     }
 
