@@ -6,6 +6,7 @@
 //! response ◀─ JSON, in the form that the caller accepts ◀─ encoded ◀┘
 //! ```
 
+mod admission;
 mod api;
 mod certificate;
 mod extra;
@@ -24,6 +25,7 @@ mod unread;
 
 use std::{
     net::{SocketAddr, TcpListener},
+    os::fd::AsFd,
     sync::Arc,
     time::Duration,
 };
@@ -128,11 +130,16 @@ pub(crate) fn start(
             .default_service(web::to(api::serve))
             .wrap_fn(move |request, service| certificate::check(tls.as_ref(), request, service))
             .wrap_fn(move |request, service| hosts::check(&allowed, request, service))
+            .wrap_fn(admission::check)
             .wrap_fn(shedding::close_connections)
             .wrap_fn(unread::keep)
     })
     .on_connect(|connection, extensions| {
         let secure = connection.downcast_ref::<TlsStream<TcpStream>>();
+        let socket = secure.map(|stream| stream.get_ref().0);
+        if let Some(socket) = socket.or_else(|| connection.downcast_ref::<TcpStream>()) {
+            extensions.insert(admission::CountedConnection::new(socket.as_fd()));
+        }
         let shown = secure.and_then(|stream| stream.get_ref().1.peer_certificates()?.first());
         if let Some(certificate) = shown {
             let certificate: Certificate = CertificateSubject::of(certificate);

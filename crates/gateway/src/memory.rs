@@ -58,7 +58,7 @@ struct LargeMessages {
 }
 
 /// The error of a call for which the node has no memory.
-fn refusal() -> everspan_types::Error {
+pub(crate) fn refusal() -> everspan_types::Error {
     metrics::refused_for_memory();
     everspan_shard::short_of_memory()
 }

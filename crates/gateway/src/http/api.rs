@@ -112,8 +112,8 @@ impl<R: Rpcs> Api<R> {
         Ok((&route.output, answer))
     }
 
-    fn urgency(&self, call: &ApiRequest<'_>) -> Urgency {
-        let RouteMatch::Route(route, _) = self.routes.find(call.method, call.path) else {
+    pub(super) fn urgency(&self, method: &str, path: &str) -> Urgency {
+        let RouteMatch::Route(route, _) = self.routes.find(method, path) else {
             return Urgency::Normal;
         };
         find_method(&route.rpc).map_or(Urgency::Normal, |method| memory::urgency(method.rpc))
@@ -204,7 +204,9 @@ pub(crate) async fn serve(
         form,
         sender: services.sender(&request).await,
     };
-    let body = async { read((&request, api.urgency(&call)), payload, api.body_bytes_max).await };
+    let body = async {
+        read((&request, api.urgency(call.method, call.path)), payload, api.body_bytes_max).await
+    };
     let answer = api.answer(&call, answer_form, body).await;
     let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     HttpResponseBuilder::new(status)

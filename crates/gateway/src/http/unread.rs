@@ -33,13 +33,19 @@ impl Stream for BodyReader {
     }
 }
 
-/// A response body that keeps the request's chunked body alive.
-pub(super) struct BodyWithRequest {
+/// A response body that keeps a part of its request alive.
+pub(super) struct BodyWithRequest<T = Option<SharedPayload>> {
     answer: BoxBody,
-    _request: Option<SharedPayload>,
+    _request: T,
 }
 
-impl MessageBody for BodyWithRequest {
+impl<T> BodyWithRequest<T> {
+    pub(super) fn new(answer: BoxBody, request: T) -> Self {
+        Self { answer, _request: request }
+    }
+}
+
+impl<T: Unpin> MessageBody for BodyWithRequest<T> {
     type Error = <BoxBody as MessageBody>::Error;
 
     fn size(&self) -> BodySize {
@@ -71,6 +77,6 @@ where
     let answering = service.call(request);
     async move {
         let answer = answering.await?;
-        Ok(answer.map_body(|_, answer| BodyWithRequest { answer, _request: body }))
+        Ok(answer.map_body(|_, answer| BodyWithRequest::new(answer, body)))
     }
 }
