@@ -7,6 +7,8 @@ import os
 import pathlib
 import re
 import resource
+import select
+import socket
 import struct
 import subprocess
 import time
@@ -17,9 +19,13 @@ from datetime import timedelta
 
 import pytest
 from temporalio import activity, workflow
-from temporalio.api.workflowservice.v1 import GetWorkflowExecutionHistoryRequest
+from temporalio.api.workflowservice.v1 import (
+    GetWorkflowExecutionHistoryRequest,
+    ResetWorkflowExecutionRequest,
+)
 from temporalio.client import Client
-from temporalio.service import RPCError, RPCStatusCode
+from temporalio.common import WorkflowIDConflictPolicy
+from temporalio.service import RetryConfig, RPCError, RPCStatusCode
 
 import harness
 import http2
@@ -30,13 +36,15 @@ pytestmark = pytest.mark.everspan
 
 BUDGET = 320 << 20
 HISTORY = "/temporal.api.workflowservice.v1.WorkflowService/GetWorkflowExecutionHistory"
+BACKUP = "/everspan.admin.v1.Admin/Backup"
 START = "/temporal.api.workflowservice.v1.WorkflowService/StartWorkflowExecution"
 
 
 @pytest.fixture
-def node(tmp_path: pathlib.Path) -> Iterator[harness.Process]:
+def node(tmp_path: pathlib.Path, request: pytest.FixtureRequest) -> Iterator[harness.Process]:
     own = harness.process(tmp_path, tmp_path / "data")
     own.environment["EVERSPAN_NODE_MEMORY_BYTES"] = str(BUDGET)
+    own.environment |= getattr(request, "param", {})
     with own.killed_afterwards():
         yield own
 
@@ -215,8 +223,84 @@ def test_a_node_without_memory_takes_few_connections(tmp_path: pathlib.Path) -> 
     with own.killed_afterwards(), ExitStack() as crowd:
         assert not any(is_refused(crowd) for _ in range(300)), "these fit under any pressure"
         assert any(is_refused(crowd) for _ in range(5_000))
+        assert first_http_reply(own, crowd, b"") == b"", "a silent connection is displaced"
+        unfinished = (
+            b"POST /api/v1/namespaces/default/workflows/w HTTP/1.1\r\n"
+            b"Host: 127.0.0.1\r\nContent-Length: 2\r\n\r\n"
+        )
+        refusal = first_http_reply(own, crowd, unfinished)
+        assert refusal.startswith(b"HTTP/1.1 429") and b"short of memory" in refusal
+        assert page(own, "/readyz") == "ready\n"
+        assert metric(own, 'everspan_memory_bytes{pool="calls"}') > 4e6
         crowd.close()
         own.await_true(lambda: not is_refused(crowd))
+        own.await_true(lambda: metric(own, 'everspan_memory_bytes{pool="calls"}') == 0)
+        assert "default" in page(own, "/api/v1/namespaces")
+
+
+def first_http_reply(node: harness.Process, crowd: ExitStack, request: bytes) -> bytes | None:
+    """Sends a request on ever more connections, until the node answers or closes one."""
+    opened: dict[int, socket.socket] = {}
+    replies = select.poll()
+    for _ in range(40):
+        for _ in range(50):
+            connection = crowd.enter_context(http2.connect(node.http))
+            connection.sendall(request)
+            opened[connection.fileno()] = connection
+            replies.register(connection, select.POLLIN)
+        assert page(node, "/healthz") == "ok\n"
+        if ready := replies.poll(20):
+            return opened[ready[0][0]].recv(1024)
+    return None
+
+
+@pytest.mark.parametrize("runs", [16, pytest.param(200, marks=pytest.mark.long)])
+async def test_large_runs_are_reset_and_replaced_together(node: harness.Process, runs: int) -> None:
+    patient = RetryConfig(max_retries=0, max_elapsed_time_millis=120_000)
+    client = await Client.connect(node.address, retry_config=patient)
+    ids, memo = [str(n) for n in range(runs)], {"large": os.urandom(500_000)}
+    for id_ in ids:
+        handle = await client.start_workflow("T", id=id_, task_queue="nobody", memo=memo)
+        await handle.signal("third event")
+
+    async def reset(id_: str) -> None:
+        request = ResetWorkflowExecutionRequest(
+            namespace="default",
+            workflow_execution={"workflow_id": id_},
+            workflow_task_finish_event_id=3,
+            request_id=id_,
+        )
+        await client.workflow_service.reset_workflow_execution(request, retry=True)
+
+    async def replace(id_: str) -> None:
+        policy = WorkflowIDConflictPolicy.TERMINATE_EXISTING
+        await client.start_workflow("T", id=id_, task_queue="nobody", id_conflict_policy=policy)
+
+    for change in (reset, replace):
+        await asyncio.gather(*map(change, ids))
+    assert (await client.count_workflows("ExecutionStatus = 'Terminated'")).count == 2 * runs
+    assert node.peak_bytes() < BUDGET
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("node", [{"EVERSPAN_SHARDS_COUNT": "4"}], indirect=True)
+async def test_large_calls_give_way_to_a_slow_backup(node: harness.Process) -> None:
+    client = await Client.connect(node.address, retry_config=RetryConfig(max_retries=2))
+    given, kept = os.urandom(1_000_000), 'everspan_memory_bytes{pool="backup"}'
+    for n in range(20):
+        await client.start_workflow("T", given, id=f"before-{n}", task_queue="nobody")
+    with http2.connect(node.address) as slow:
+        slow.sendall(http2.PREFACE + http2.frame(http2.SETTINGS))
+        head = http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.header(BACKUP))
+        slow.sendall(head + http2.frame(http2.DATA, http2.END_STREAM, 1, bytes(5)))
+        with pytest.raises(RPCError, match="short of memory"):
+            for n in range(400):
+                await client.start_workflow("T", given, id=str(n), task_queue="nobody")
+        assert metric(node, kept) > BUDGET / 10
+        await client.start_workflow("T", id="small", task_queue="nobody")
+    assert node.peak_bytes() < BUDGET
+    await eventually(lambda: metric(node, kept) == 0, "the shards drop the changes", 60, 0.5)
+    await client.start_workflow("T", given, id="after", task_queue="nobody")
 
 
 async def test_metrics_and_page_show_the_budget(node: harness.Process) -> None:

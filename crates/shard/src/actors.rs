@@ -3,6 +3,7 @@
 //! The replica and each loaded run have a mailbox. All of them run on one arbiter, so a `RefCell`
 //! is enough for the state they share, the [`Host`].
 
+mod copy_memory;
 mod execution;
 mod host;
 mod scans;
@@ -129,6 +130,10 @@ impl Driver for Server {
 
     fn fill(&self, pool: Pool) -> Fill {
         budget().fill(pool)
+    }
+
+    fn pressure(&self) -> Pressure {
+        budget().pressure()
     }
 
     /// Slow clients alone can fill the pool of responses. They stop the tasks of others only to save the node.

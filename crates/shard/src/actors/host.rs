@@ -252,6 +252,7 @@ impl Host {
                     let (own, shard, routes) = (self.own.clone(), self.id(), self.routes.clone());
                     let page = self.cluster.rows(node, shard, index, from);
                     actix::spawn(async move {
+                        let _memory = super::copy_memory::reserve_page().await;
                         let page = page.await;
                         let mut others = routes.replicas(shard);
                         others.retain(|other| *other != routes.peers().me());

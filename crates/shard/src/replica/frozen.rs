@@ -109,7 +109,7 @@ impl<D: Driver> Replica<D> {
         caller: D::Caller,
     ) {
         let was_wiping = self.shard.progress().is_wiping;
-        let refusal = self.refusal_of_changes(at).or_else(|| self.refusal_of_rows(at));
+        let refusal = self.refusal_of_changes(at).or_else(|| self.refusal_of_step(at, step));
         let batch = refusal.map_or_else(|| self.shard.follow(at.now, follower, step), Err);
         let batch = match batch {
             Ok(batch) => batch,

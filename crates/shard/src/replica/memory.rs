@@ -1,11 +1,12 @@
 //! What a replica does when its node is short of memory.
 
-use everspan_memory::{Fill, Pool};
+use everspan_memory::{Fill, Pool, Pressure};
 use everspan_storage::LARGE_ROW_BYTES;
 use everspan_types::{Error, StartedTask};
 use prost::Message;
 
 use crate::{
+    backup::follow::FollowStep,
     call::Call,
     outcome::{Effect, Outcome},
     replica::{
@@ -22,6 +23,9 @@ const LARGE_HISTORY: u64 = 64 << 10;
 
 /// A shard with fewer bytes of rows in memory takes more in any case, so that a restore always goes on.
 const REFUSING_TABLE_BYTES: usize = 1 << 20;
+
+/// A backup that lags by fewer bytes of changes slows no call of the shard.
+const REFUSING_FEED_BYTES: usize = 1 << 20;
 
 /// The error of a call for which a node has no memory.
 #[must_use]
@@ -62,12 +66,25 @@ impl<D: Driver> Replica<D> {
             || (bytes >= EARLY_BYTES_MIN && at.driver.fill(Pool::Tables) >= Fill::Half)
     }
 
-    /// Why the node's tables have no room for a call, if so. Large rows alone do not stop the calls that add small ones.
+    /// True if a backup must take the kept changes before large ones follow. Dropping them could fail the backup.
+    fn awaits_backup(&self, at: &ReplicaContext<'_, D>) -> bool {
+        self.feeds.bytes() >= REFUSING_FEED_BYTES
+            && at.driver.fill(Pool::Backup) >= Fill::Double
+            && at.driver.pressure() >= Pressure::Refuse
+    }
+
+    /// Why the node has no room for a call, if so. Large rows alone do not stop the calls that add small ones.
     pub(super) fn refusal_for_memory(
         &self,
         at: &ReplicaContext<'_, D>,
         call: &Call,
     ) -> Option<Error> {
+        if self.awaits_backup(at)
+            && !call.rpc().finishes_work()
+            && call.encoded_len() >= LARGE_ROW_BYTES
+        {
+            return Some(short_of_memory());
+        }
         if at.driver.fill(Pool::Tables) < Fill::Over || call.rpc().finishes_work() {
             return None;
         }
@@ -88,6 +105,19 @@ impl<D: Driver> Replica<D> {
     pub(super) fn refusal_of_rows(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
         let has_rows = self.shard.table.memory_bytes() >= REFUSING_TABLE_BYTES;
         (has_rows && at.driver.fill(Pool::Tables) >= Fill::Full).then(short_of_memory)
+    }
+
+    /// The same for a standby's step. Large rows also wait for the checkpoints of other shards, since the primary's
+    /// budget has chosen their size.
+    pub(super) fn refusal_of_step(
+        &self,
+        at: &ReplicaContext<'_, D>,
+        step: &FollowStep,
+    ) -> Option<Error> {
+        let is_large =
+            matches!(step, FollowStep::Rows { rows, .. } if rows.len() >= REFUSING_TABLE_BYTES);
+        let waits = is_large && at.driver.fill(Pool::Tables) >= Fill::Full;
+        waits.then(short_of_memory).or_else(|| self.refusal_of_rows(at))
     }
 
     /// Lets the older half of the loaded runs leave memory if the node is short of it, except those that calls wait on.

@@ -23,6 +23,12 @@ pub trait Driver {
         everspan_memory::Fill::Low
     }
 
+    /// How close the node is to its budget of memory.
+    #[inline]
+    fn pressure(&self) -> everspan_memory::Pressure {
+        everspan_memory::Pressure::None
+    }
+
     /// True if the node has no memory for tasks that may be large.
     #[inline]
     fn defers_large_tasks(&self) -> bool {
