@@ -185,6 +185,5 @@ async def test_a_job_counts_once_beyond_its_memory(tmp_path, operation: dict[str
         await eventually(has_passed, "the job's first pages", timeout=120)
         await had.decide(again)
         await missed.decide(again)
-        await missed.decide()  # A reset needs a completed task.
         assert not (await described(client, job)).HasField("close_time")
         assert (await ended(client, job)).total_operation_count == 1_302

@@ -205,7 +205,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         info!(job_id, done = progress.done, "a batch operation starts or continues");
         loop {
             while let Some(answer) = calls.try_join_next() {
-                answered(&mut job, &mut failures, answer);
+                answered(&mut job, &order, &mut seen, &mut failures, answer);
             }
             let changed = self.meta.changed();
             match self.state_of(&name, &order) {
@@ -278,7 +278,9 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                     let wait =
                         until.map_or(POLL_INTERVAL, |until| until.since(now()).min(POLL_INTERVAL));
                     tokio::select! {
-                        Some(answer) = calls.join_next() => answered(&mut job, &mut failures, answer),
+                        Some(answer) = calls.join_next() => {
+                            answered(&mut job, &order, &mut seen, &mut failures, answer);
+                        }
                         () = changed => {}
                         () = tokio::time::sleep(wait) => {}
                     }
@@ -309,6 +311,8 @@ fn follow_page(
 
 fn answered(
     job: &mut Job,
+    order: &BatchOrder,
+    seen: &mut SeenWorkflows,
     failures: &mut Vec<BatchFailure>,
     answer: Result<AttemptReport, JoinError>,
 ) {
@@ -317,8 +321,11 @@ fn answered(
         && job.answered(now(), id, outcome)
     {
         metrics::batch_execution(outcome == AttemptOutcome::Done);
-        if outcome != AttemptOutcome::Done && failures.len() < FAILURES_MAX {
-            failures.extend(failure);
+        if let Some(failure) = failure.filter(|_| outcome != AttemptOutcome::Done) {
+            seen.record_failure(order, &failure.target);
+            if failures.len() < FAILURES_MAX {
+                failures.push(failure);
+            }
         }
     }
 }

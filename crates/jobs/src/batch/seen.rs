@@ -1,6 +1,7 @@
 //! Makes a job count each workflow once, although it may find several of its runs.
 //!
 //! A job remembers the workflows of its first pages. For later ones, it asks their shards whether they have its request.
+//! A failed call leaves no request there, so the job's node also remembers those workflows.
 
 use std::collections::HashSet;
 
@@ -17,6 +18,9 @@ use super::{
     operation::{outcome, request_id},
     targets::LOOKUP_MAX,
 };
+
+/// Most workflows that a job remembers, at 8 bytes each.
+const SEEN_MAX: usize = 500_000;
 
 /// The workflows that a job remembers.
 #[derive(Debug)]
@@ -43,6 +47,12 @@ impl SeenWorkflows {
         if self.pages_left > 0 && !new.is_empty() {
             self.pages_left -= 1;
             self.fingerprints.extend(new);
+        }
+    }
+
+    pub(super) fn record_failure(&mut self, order: &BatchOrder, target: &BatchTarget) {
+        if self.pages_left == 0 && self.fingerprints.len() < SEEN_MAX {
+            self.fingerprints.insert(order.fingerprint(target));
         }
     }
 
