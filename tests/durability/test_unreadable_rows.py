@@ -14,6 +14,7 @@ from datetime import timedelta
 import pytest
 from families import FAMILY, Ward, family, result
 from temporalio.client import Client
+from temporalio.common import Priority
 from temporalio.workflow import ParentClosePolicy
 
 import harness
@@ -75,6 +76,33 @@ async def test_a_message_to_an_unreadable_run_is_set_aside(own: harness.Process)
         await await_event(
             client.get_workflow_handle("damaged"), "CHILD_WORKFLOW_EXECUTION_TERMINATED"
         )
+
+
+async def test_an_unreadable_gate_keeps_no_place_of_another(own: harness.Process) -> None:
+    with own:
+        limits, client = Limits(own.http), await Client.connect(own.address)
+        limits.set(1, by_fairness_key=True)
+        limits.set(1, workflow_type="Ward")
+
+        async def begin(key: str) -> None:
+            async with working(client, "q", FAMILY, max_cached_workflows=0):
+                run = await client.start_workflow(
+                    Ward.run, id=key, task_queue="q", priority=Priority(fairness_key=key)
+                )
+                await await_event(run, "WORKFLOW_TASK_COMPLETED")
+
+        await begin("damaged")
+        with stopped(own) as db:
+            first = "SELECT substr(min(k), 5) FROM rows WHERE k >= ?"
+            [head] = db.execute(first, [SHARD + b"g\x01"]).fetchone()
+            flip(db, head)
+        await client.get_workflow_handle("damaged").terminate()
+        until(lambda: "is set aside" in own.log.read_text(), "the release is not set aside")
+        await begin("healthy")
+        with stopped(own) as db:
+            flip(db, head)
+        limits.await_gate(0, 0, "damaged", by_fairness_key=True)
+        limits.await_gate(1, 0, workflow_type="Ward")
 
 
 def in_outbox(db: sqlite3.Connection) -> None:

@@ -358,6 +358,16 @@ impl Message {
         })
     }
 
+    /// A copy of a relay for the other gates, if this message takes one to a gate. A second release has no effect.
+    #[must_use]
+    pub fn relay_past_gate(&self) -> Option<Self> {
+        let Body::ToGate { gate, call: GateCall::Relay(relay) } = &self.body else { return None };
+        let mut rest = relay.clone();
+        rest.stops.retain(|(stop, _)| stop != gate);
+        rest.is_from_owner = false;
+        Self::relay(self.namespace, gate, rest)
+    }
+
     /// Builds a shard's message that has one of its runs review its permits.
     #[must_use]
     pub fn review_permits(namespace: NamespaceId, workflow_id: &str, run_id: RunId) -> Self {

@@ -90,6 +90,10 @@ impl Shard {
         self.mail.parked.entry(receiver(message)).or_default().push_back(sequence);
         let mut out = Outcome::default();
         out.batch.put(keys::parked(sequence), message.to_bytes());
+        // The unreadable gate of one key must not keep the places that all keys share.
+        if let Some(rest) = message.relay_past_gate() {
+            self.post(&rest, &mut out);
+        }
         Some(out)
     }
 
