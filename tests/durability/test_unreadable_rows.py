@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from datetime import timedelta
 
 import pytest
-from families import FAMILY, Ward, family, result
+from families import AFTER_START, FAMILY, Ward, family, result
 from temporalio.client import Client
 from temporalio.common import Priority
 from temporalio.workflow import ParentClosePolicy
@@ -21,8 +21,9 @@ import harness
 from concurrency_limits import Limits
 from helpers import await_event, working
 from notified import numbered, orders, subscribe
-from polling import until
+from polling import eventually, until
 from receivers import ALLOW_LOOPBACK, Receiver
+from rpcs import reset_request
 
 pytestmark = pytest.mark.everspan
 
@@ -188,6 +189,44 @@ async def test_a_lost_close_policy_is_repeated(
         # The sweep has reached these newer runs before.
         for spared in (revived, abandoned, awaited):
             assert (await spared.describe()).close_time is None
+
+
+async def test_a_child_outlives_the_loss_of_its_adoption(own: harness.Process) -> None:
+    """It asks the run that a second reset has replaced, before the new run can adopt it again."""
+    with own:
+        client = await Client.connect(own.address)
+        async with working(client, "q", FAMILY, max_cached_workflows=0):
+            ended, older = await family(client, "ended", "q", ParentClosePolicy.TERMINATE)
+            parent, child = await family(client, "reset", "q", ParentClosePolicy.TERMINATE)
+        base = (await parent.describe()).run_id
+
+        async def reset() -> str:
+            request = reset_request(parent.id, AFTER_START)
+            request.workflow_execution.run_id = base
+            return (await client.workflow_service.reset_workflow_execution(request)).run_id
+
+        def flip_runs(db: sqlite3.Connection, *run_ids: str) -> None:
+            for run_id in run_ids:
+                flip(db, b"r" + uuid.UUID(run_id).bytes)
+
+        async def is_adopted() -> bool:
+            return (await child.describe()).parent_run_id != base
+
+        await reset()
+        await eventually(is_adopted, "the first adoption")
+        children = [(await run.describe()).run_id for run in (older, child)]
+        with stopped(own) as db:
+            flip_runs(db, *children)
+        latest = await reset()
+        await ended.terminate()
+        until(lambda: own.log.read_text().count("is set aside") == 2, "nothing is set aside")
+        with stopped(own) as db:
+            flip_runs(db, latest, *children)
+            # The adoption and both policies.
+            for skip in range(3):
+                flip(db, b"p", skip=skip)
+        await await_event(older, "WORKFLOW_EXECUTION_TERMINATED")
+        assert (await child.describe()).close_time is None
 
 
 async def test_all_timers_fire_despite_a_damaged_one(own: harness.Process) -> None:

@@ -48,9 +48,11 @@ impl State {
     }
 
     /// The answer to a [`State::parent_check`], if this run has closed and its policy was meant for the sender.
+    /// A run that a reset has replaced gives none: the new run's adoption of the child may be lost too.
     #[must_use]
-    pub fn repeat_close_policy(&self, check: &Message) -> Option<Message> {
-        let closed = self.info.close_time.filter(|_| self.info.reset_to.is_none())?;
+    pub fn repeat_close_policy(&self, check: &Message, last: &HistoryEvent) -> Option<Message> {
+        let closed =
+            self.info.close_time.filter(|_| self.info.reset_to.is_none() && !is_reset(last))?;
         let Parent { initiated_event_id, run_id, .. } = check.sender;
         let child = self.children.get(&initiated_event_id)?;
         // A later run may be the reset of a child that has obeyed.

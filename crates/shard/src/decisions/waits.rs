@@ -71,13 +71,7 @@ impl Run {
         let id = message.sender.initiated_event_id;
         Some(match &message.body {
             Body::CheckWaits { is_after_loss: true } if message.run_id.is_some() => {
-                let mut out = Outcome::default();
-                if self.state.mode() == RunMode::Live
-                    && let Some(policy) = self.state.repeat_close_policy(message)
-                {
-                    shard.post(&policy, &mut out);
-                }
-                Ok(out)
+                self.repeat_close_policy(shard, message)
             }
             Body::CheckWaits { is_after_loss } => self.check_waits(shard, now, id, *is_after_loss),
             // It has its parent ask again when it begins.
@@ -102,6 +96,18 @@ impl Run {
             }
             _ => return None,
         })
+    }
+
+    fn repeat_close_policy(&self, shard: &mut Shard, check: &Message) -> Result<Outcome> {
+        let (state, mut out) = (&self.state, Outcome::default());
+        let has_child = state.children.contains(&check.sender.initiated_event_id);
+        if has_child && state.mode() == RunMode::Live && !state.is_running() {
+            let last = self.event(shard, state.info.next_event_id - 1)?;
+            if let Some(policy) = state.repeat_close_policy(check, &last) {
+                shard.post(&policy, &mut out);
+            }
+        }
+        Ok(out)
     }
 
     fn check_waits(
