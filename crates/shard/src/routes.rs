@@ -4,7 +4,7 @@ pub mod leader_search;
 pub(crate) mod slot_search;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering},
@@ -14,7 +14,7 @@ use std::{
 use everspan_broker::StartError;
 use everspan_peers::{Nodes, Peers, PlantedBug};
 use everspan_types::{Error, Renewal, Result, ShardId, ShardPlacement, StartedTask, founding};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use crate::slots::SHARDS_MAX;
 
@@ -40,6 +40,8 @@ struct RoutesInner<N> {
     count: AtomicU32,
     /// The leader of each possible shard; 0 if unknown.
     leaders: Vec<AtomicU64>,
+    /// The shards that this node's replicas lead, by their own reports. Replies may overwrite `leaders`, but not this.
+    led: Mutex<BTreeSet<ShardId>>,
     next: AtomicUsize,
 }
 
@@ -72,6 +74,7 @@ impl<N: Nodes> Routes<N> {
             first_voters: RwLock::default(),
             count: AtomicU32::new(count),
             leaders,
+            led: Mutex::default(),
             next: AtomicUsize::new(0),
         };
         Self { inner: Arc::new(inner) }
@@ -182,10 +185,31 @@ impl<N: Nodes> Routes<N> {
         self.shards().map(|shard| self.leader(shard)).collect()
     }
 
-    /// Records the leader of a shard; 0 for none.
+    /// Records the leader of a shard that this node's replica reports; 0 for none.
     pub fn learn(&self, shard: ShardId, leader: u64) {
-        if let Some(slot) = self.slot(shard) {
+        let Some(slot) = self.slot(shard) else { return };
+        let mut led = self.inner.led.lock();
+        if leader == self.inner.nodes.me() {
+            led.insert(shard);
+        } else {
+            led.remove(&shard);
+        }
+        slot.store(leader, Ordering::SeqCst);
+    }
+
+    /// Records the leader that a reply of node `from` names; 0 for none. This node counts as the leader only if its
+    /// replica agrees. Task queues and deliveries go to a local leader without a search, so they would never correct
+    /// the route.
+    fn learn_from_reply(&self, shard: ShardId, leader: u64, from: Option<u64>) {
+        let Some(slot) = self.slot(shard) else { return };
+        if leader != self.inner.nodes.me() {
+            return slot.store(leader, Ordering::SeqCst);
+        }
+        let led = self.inner.led.lock();
+        if led.contains(&shard) {
             slot.store(leader, Ordering::SeqCst);
+        } else if Some(slot.load(Ordering::SeqCst)) == from {
+            slot.store(0, Ordering::SeqCst);
         }
     }
 
@@ -236,7 +260,7 @@ impl<N: Nodes> Routes<N> {
             Err(_) | Ok(Err(StartError::Unavailable(_))) if !self.leads(shard) => {
                 Err(self.elsewhere(shard))
             }
-            // After a quick restart, peers may have told this node that it still leads.
+            // A replica refuses before it gives up the leadership, such as during a hand-over.
             Err(Error::Moved { .. }) => Err(Error::Moved { shard, leader: 0 }),
             Err(error) => Ok(Err(StartError::Unavailable(error.to_string()))),
             started => started,

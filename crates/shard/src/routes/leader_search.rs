@@ -72,10 +72,11 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> LeaderSearch<T> {
         answer: Result<A>,
     ) -> SearchStep<A> {
         let (known, me) = (routes.leader(shard), routes.nodes().me());
-        let (leader, is_answer) = read(&answer, self.target.take(), known, me, self.repeats);
+        let target = self.target.take();
+        let (leader, is_answer) = read(&answer, target, known, me, self.repeats);
         // A node may have begun to lead since it refused. If that is this node, nobody would record it again.
         if let Some(leader) = leader.filter(|leader| *leader != 0 || known == self.known) {
-            routes.learn(shard, leader);
+            routes.learn_from_reply(shard, leader, target);
         }
         if is_answer {
             return SearchStep::Done(answer);
@@ -186,6 +187,24 @@ mod tests {
         routes.learn(SHARD, ME);
         search.handle_reply(at(1), &routes, SHARD, moved(0));
         assert_eq!(routes.leader(SHARD), ME);
+    }
+
+    #[test]
+    fn a_node_leads_only_if_its_own_replica_says_so() {
+        for (reported, known, expected) in
+            [(2, 2, 2), (2, 3, 0), (0, 0, 0), (ME, 0, ME), (ME, 3, ME)]
+        {
+            let routes = routes();
+            routes.learn(SHARD, ME);
+            routes.learn(SHARD, 3);
+            let mut search = LeaderSearch::new(at(0), SEARCH_MAX, at(60_000), true);
+            assert_eq!(search.next_node(at(0), &routes, SHARD), Some(3));
+            routes.learn(SHARD, reported);
+            routes.learn_from_reply(SHARD, known, None);
+            let next = search.handle_reply(at(1), &routes, SHARD, moved(ME));
+            assert_eq!(next, SearchStep::Retry(PAUSES.first));
+            assert_eq!(routes.leader(SHARD), expected, "reported {reported}, known {known}");
+        }
     }
 
     #[test]
