@@ -17,6 +17,7 @@ use everspan_proto::{
     },
 };
 use everspan_shard::{
+    Retention,
     call::{Call, Reply, Request, ShardCall},
     message::ShardRequest,
 };
@@ -299,6 +300,22 @@ fn a_repetition_for_a_deleted_run_is_told_that_its_outcome_is_unknown() {
         let again = leader.send(repeated(&request));
         assert!(matches!(again, Err(Error::Unavailable(_))), "{name}: {again:?}");
         assert_eq!(leader.changes, changes, "{name}");
+    }
+}
+
+#[test]
+fn a_repetition_whose_run_may_have_expired_is_told_that_its_outcome_is_unknown() {
+    let kept = Duration::from_secs(3_600);
+    for (delay, is_unknown) in [(kept / 2, false), (kept, true)] {
+        let mut leader = Leader::new();
+        leader.replica.shard = leader.replica.shard.with_retention(Retention::constant(kept));
+        let mut request = leader.request("w", start("late").into_call());
+        request.deadline = leader.now + kept * 2;
+        request.identify(leader.now, PROTOCOL, Uuid::now_v7);
+        leader.now = leader.now + delay;
+        let again = leader.send(repeated(&request));
+        assert_eq!(matches!(again, Err(Error::Unavailable(_))), is_unknown, "{again:?}");
+        assert_eq!(again.is_ok(), !is_unknown);
     }
 }
 

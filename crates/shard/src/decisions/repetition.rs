@@ -40,7 +40,12 @@ impl Shard {
     ///
     /// # Errors
     /// `UNAVAILABLE` if the shard cannot determine that.
-    pub(crate) fn find_handler(&self, request: &Request, since: Time) -> Result<Option<RunId>> {
+    pub(crate) fn find_handler(
+        &self,
+        now: Time,
+        request: &Request,
+        since: Time,
+    ) -> Result<Option<RunId>> {
         let (runs, mut is_certain) = self.recent_runs(request, since)?;
         let (namespace, workflow_id) = (request.namespace, &*request.workflow_id);
         // The oldest comes first, since a reset copies requests into a later run.
@@ -61,7 +66,7 @@ impl Shard {
         if !is_certain {
             return Err(unknown_outcome());
         }
-        self.check_no_deletion(request, since).map(|()| None)
+        self.check_no_deletion(now, request, since).map(|()| None)
     }
 
     /// The runs that an earlier attempt may have reached, latest first. False if there are more.
@@ -93,7 +98,20 @@ impl Shard {
 
     /// Checks that no run of the request's slot was deleted since its first attempt. The row stays with this shard
     /// when the slot moves, and a node repeats a call here first.
-    pub(crate) fn check_no_deletion(&self, request: &Request, since: Time) -> Result<()> {
+    pub(crate) fn check_no_deletion(
+        &self,
+        now: Time,
+        request: &Request,
+        since: Time,
+    ) -> Result<()> {
+        // A run that expires leaves no row.
+        if self
+            .retention
+            .of(request.namespace)
+            .is_some_and(|kept| kept <= now.since(since) + SKEW_MAX)
+        {
+            return Err(unknown_outcome());
+        }
         let key = keys::last_deletion(slot(request.namespace, &request.workflow_id));
         let Some(raw) = self.get(&key)? else { return Ok(()) };
         let at = keys::parse_deletion_time(&raw)

@@ -72,7 +72,7 @@ impl<D: Driver> Replica<D> {
         }
         if let Some(since) = request.repeated_since()
             && !at.driver.has(ReplicaBug::RepeatOnLatestRun)
-            && let Some(run) = self.shard.find_handler(request, since)?
+            && let Some(run) = self.shard.find_handler(at.now, request, since)?
         {
             return Ok(CallRoute::Run(run));
         }

@@ -85,7 +85,7 @@ impl<D: Driver> Replica<D> {
             Ownership::Elsewhere(slots, shard) => {
                 let checked = request
                     .repeated_since()
-                    .map_or(Ok(()), |since| self.shard.check_no_deletion(&request, since));
+                    .map_or(Ok(()), |since| self.shard.check_no_deletion(at.now, &request, since));
                 let error = checked.err().unwrap_or(Error::Elsewhere { slots, shard });
                 return self.submit(at, Outcome::refuse(id, error));
             }
