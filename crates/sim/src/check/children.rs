@@ -119,7 +119,14 @@ pub(super) fn close_policies(
         }
         let request = request(run, *initiated)?;
         let (id, policy) = (&request.workflow_id, request.parent_close_policy());
-        let child = histories.of(id).find(|child| is_child(child, run, *initiated, histories));
+        // A later reset starts a child that this run never got. The policy applies when that reset run closes.
+        let is_of_later_run = |child: &Run| {
+            let starter = child.parent.as_ref().and_then(|(named, _)| histories.runs.get(named));
+            starter.is_some_and(|starter| starter.created > run.closed)
+        };
+        let child = histories
+            .of(id)
+            .find(|child| is_child(child, run, *initiated, histories) && !is_of_later_run(child));
         let Some(child) = child.filter(|_| policy != ParentClosePolicy::Abandon) else { continue };
         if heir.is_some_and(|heir| is_child(child, heir, *initiated, histories)) {
             // The policy applies when the reset run closes.
