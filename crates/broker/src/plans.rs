@@ -35,13 +35,24 @@ pub struct PartitionKey {
 struct Plan {
     division: Division,
     /// The plan with the highest version applies.
-    version: u64,
+    version: AtomicU64,
     /// When the plan expires, in nanoseconds since the epoch.
     until: AtomicU64,
     /// This node's waiting polls at each partition.
     polls: Vec<AtomicU32>,
     /// Where the next poll starts its search for the partition with the fewest polls.
     next: AtomicUsize,
+}
+
+impl Plan {
+    fn version(&self) -> u64 {
+        self.version.load(Ordering::Relaxed)
+    }
+
+    fn renew(&self, now: Time, version: u64) {
+        self.version.fetch_max(version, Ordering::Relaxed);
+        self.until.store((now + PLAN_MEMORY).as_nanos(), Ordering::Relaxed);
+    }
 }
 
 /// The plans that a node knows.
@@ -112,17 +123,17 @@ impl Plans {
         (partition.number >= partitions).then(|| partition.number % partitions)
     }
 
-    /// A queue's partitions and the version of its plan, to broadcast to other nodes. None if the queue has
-    /// one partition.
-    #[must_use]
-    pub fn to_announce(&self, queue: &QueueKey) -> Option<(Division, u64)> {
+    /// Renews a queue's plan, and returns its partitions and its version to broadcast. None if the queue has one
+    /// partition. The version rises, so that the plan replaces any that another node decided while this one was cut off.
+    pub fn renew(&self, now: Time, queue: &QueueKey) -> Option<(Division, u64)> {
         let plan = self.get(queue).filter(|plan| plan.division.partitions() > 1)?;
-        Some((plan.division.clone(), plan.version))
+        plan.renew(now, now.as_nanos());
+        Some((plan.division.clone(), plan.version()))
     }
 
     /// Sets a queue's partitions, and returns the version of the plan.
     pub fn decide(&self, now: Time, queue: &QueueKey, division: Division) -> u64 {
-        let before = self.get(queue).map_or(0, |plan| plan.version);
+        let before = self.get(queue).map_or(0, |plan| plan.version());
         let version = now.as_nanos().max(before + 1);
         self.learn(now, queue, division, version);
         version
@@ -130,12 +141,13 @@ impl Plans {
 
     /// Applies a plan from another node. True if the partitions changed.
     pub fn learn(&self, now: Time, queue: &QueueKey, division: Division, version: u64) -> bool {
-        let until = (now + PLAN_MEMORY).as_nanos();
         let mut known = self.write();
         let before = known.get(queue);
-        if let Some(plan) = before.filter(|plan| version <= plan.version) {
-            if version == plan.version {
-                plan.until.store(until, Ordering::Relaxed);
+        if let Some(plan) =
+            before.filter(|plan| version <= plan.version() || division == plan.division)
+        {
+            if version >= plan.version() {
+                plan.renew(now, version);
             }
             return false;
         }
@@ -143,8 +155,8 @@ impl Plans {
         let plan = Plan {
             polls: (0..division.partitions()).map(|_| AtomicU32::new(0)).collect(),
             division,
-            version,
-            until: AtomicU64::new(until),
+            version: AtomicU64::new(version),
+            until: AtomicU64::new((now + PLAN_MEMORY).as_nanos()),
             next: AtomicUsize::new(0),
         };
         known.insert(queue.clone(), Arc::new(plan));
@@ -220,12 +232,25 @@ mod tests {
             plans.decide(Time::ZERO, &queue(), Division::plain(8)) > 7,
             "whatever the clock says"
         );
-        let (division, version) = plans.to_announce(&queue()).expect("a plan");
+        let (division, version) = plans.renew(T0, &queue()).expect("a plan");
         assert!(!plans.learn(T0 + PLAN_MEMORY, &queue(), division, version));
         plans.expire(T0 + PLAN_MEMORY);
         assert_eq!(plans.divided(), [queue()]);
         plans.expire(T0 + PLAN_MEMORY * 2);
         assert_eq!(plans.partitions(&queue()), 1);
+    }
+
+    #[test]
+    fn the_plan_of_an_owner_that_returns_replaces_one_from_its_absence() {
+        for meanwhile in [Division::WHOLE, Division::plain(4)] {
+            let (owner, other) = (Plans::default(), Plans::default());
+            owner.decide(T0, &queue(), Division::plain(2));
+            other.decide(T0 + Duration::from_secs(5), &queue(), meanwhile);
+            let back = T0 + Duration::from_secs(10);
+            let (division, version) = owner.renew(back, &queue()).expect("a plan");
+            assert!(other.learn(back, &queue(), division, version));
+            assert_eq!(other.partitions(&queue()), 2);
+        }
     }
 
     #[test]
@@ -237,6 +262,7 @@ mod tests {
         let at = |open: &[OpenPoll], n| open.iter().filter(|poll| poll.number == n).count();
         assert_eq!([at(&open, 0), at(&open, 1), at(&open, 2)], [3; 3]);
         open.retain(|poll| poll.number != 1);
+        assert!(!plans.learn(T0, &queue(), Division::plain(3), 2), "a renewal keeps the counts");
         open.extend((0..3).map(|_| plans.open_poll(&queue(), None)));
         assert_eq!([at(&open, 0), at(&open, 1), at(&open, 2)], [3; 3]);
         assert_eq!(plans.open_poll(&queue(), Some(2)).number, 2);

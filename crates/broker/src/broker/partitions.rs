@@ -65,7 +65,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         for key in self.keys() {
             if self.settle(at, &key)
                 && key.number == 0
-                && let Some((division, version)) = plans.to_announce(&key.queue)
+                && let Some((division, version)) = plans.renew(at.now, &key.queue)
             {
                 if let Some(better) = at.driver.leaders().and_then(|led| division.improved(&led)) {
                     self.actions.extend(replan(at, &key.queue, better));
@@ -73,7 +73,6 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                 }
                 let plan = BrokerQuestion::plan(key.queue.clone(), &division, version);
                 self.actions.push(Action::AnnouncePlan(plan));
-                plans.learn(at.now, &key.queue, division, version);
             }
         }
         self.open_all(at);
