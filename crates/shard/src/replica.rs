@@ -127,6 +127,8 @@ pub struct Replica<D: Driver> {
     /// The rows contain all entries up to this index. The log may still deliver them again.
     restored_at: u64,
     is_damaged: bool,
+    /// The leader that the log last named; 0 for none. A refusal can erase it from the node's routes.
+    followed: u64,
     /// Ticks since the log became unwritable while another replica could lead.
     stalled_ticks: u32,
     tick: u64,
@@ -178,6 +180,7 @@ impl<D: Driver> Replica<D> {
             copy: None,
             restored_at: 0,
             is_damaged: false,
+            followed: 0,
             stalled_ticks: 0,
             tick: 0,
             is_ticking: false,

@@ -26,10 +26,11 @@ impl<D: Driver> Replica<D> {
         if !self.is_damaged || self.copy.is_some() || self.options.is_alone {
             return;
         }
+        let leader = if at.leader == 0 { self.followed } else { at.leader };
         if self.is_elected() {
             self.act(Action::LeadElsewhere);
-        } else if ![0, self.options.me].contains(&at.leader) {
-            self.begin_copy(at, TableCopy::over_damage(), at.leader);
+        } else if ![0, self.options.me].contains(&leader) {
+            self.begin_copy(at, TableCopy::over_damage(), leader);
         }
     }
 

@@ -74,6 +74,7 @@ impl<D: Driver> Replica<D> {
         // The copy was to repair damaged rows. If another replica can lead, it does so soon, and
         // the copy starts over.
         self.copy = None;
+        self.followed = 0;
         if at.driver.has(ReplicaBug::ForgetWorkflowIds) {
             self.shard.table.forget_stored_keys();
         }
@@ -155,6 +156,7 @@ impl<D: Driver> Replica<D> {
         if leader != 0 && matches!(self.role, Role::HandedOver) {
             self.role = Role::Following;
         }
+        self.followed = leader;
         self.act(Action::SetLeader(leader));
     }
 
