@@ -35,3 +35,17 @@ async def test_a_parent_gets_the_result(
         if not is_closed:
             await new.get_workflow_handle(child.id).signal(Ward.hear, "done")
         assert await result(new.get_workflow_handle(parent.id)) == "done"
+
+
+async def test_a_new_run_id_inside_a_childs_id_is_reported(
+    server: Server, tmp_path: pathlib.Path
+) -> None:
+    old = await namespace(server)
+    async with working(old, "q", FAMILY):
+        parent, child = await family(old, "order", "q")
+    file = export(old, tmp_path / "parent.json", "-w", parent.id)
+    assert "fail to replay" not in bring(await namespace(server), file, "--begin")
+    built = f'"kid-{(await parent.describe()).run_id}"'
+    file.write_text(file.read_text().replace(f'"{child.id}"', built))
+    assert built in bring(await namespace(server), file, "--begin")
+    assert "fail to replay" not in bring(await namespace(server), file)

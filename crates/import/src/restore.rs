@@ -12,7 +12,7 @@
 mod claim;
 mod concurrency;
 mod messages;
-mod needed_ids;
+pub(crate) mod needed_ids;
 mod rename;
 mod report;
 mod run_ids;

@@ -21,6 +21,7 @@ use crate::{
     error::{Error, Result},
     gate_hold::GateHold,
     remote::Remote,
+    restore::needed_ids::step_built_from,
     source::IDENTITY,
     target::Target,
 };
@@ -212,5 +213,15 @@ async fn import_file(
     let arrival =
         Arrival { target, identity: &identity, events: &events, open, obstacle, notes: &mut notes };
     let run = arrival.run().await?;
+    if open == OpenRun::Begin
+        && !identity.is_closed
+        && run.run_id != identity.run_id.to_string()
+        && let Some(step) = step_built_from(&events, &run.workflow_id, identity.run_id)
+    {
+        notes.push(format!(
+            "the run has a new ID, and may fail to replay: the ID of its step {step:?} contains the old one. Reset it \
+             to before that step. Or delete both runs, and import the file again"
+        ));
+    }
     Ok(ImportedFile { run, notes })
 }

@@ -74,6 +74,16 @@ fn uuids_in(text: &str) -> impl Iterator<Item = Uuid> {
     parts.filter_map(|part| Uuid::try_parse_ascii(part).ok())
 }
 
+/// The first step whose ID a workflow has built from `run_id`.
+pub(crate) fn step_built_from<'a>(
+    events: &'a [HistoryEvent],
+    workflow_id: &str,
+    run_id: Uuid,
+) -> Option<&'a str> {
+    let has_id = |text: &str| uuids_in(text).any(|id| id == run_id);
+    events.iter().filter_map(step_id).find(|step| has_id(step) && !has_id(workflow_id))
+}
+
 pub(super) async fn find(
     from: Source<'_>,
     selected: &Selected,
