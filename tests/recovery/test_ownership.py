@@ -515,7 +515,9 @@ async def test_a_recovered_cluster_shows_that_it_is_alive(sites: Sites, is_force
         east.does("cluster", "promote", "--without-fencing")
         east.await_state("blocked")
     else:
-        assert east.does("cluster", "promote")["took_backup"]
+        promoted = east.does("cluster", "promote")
+        assert promoted["took_backup"]
+        assert {run["id"] for run in promoted["lost"]["executions"]} == lost
     await_heartbeats(sites.store / "heartbeats", 2)
     assert Site([left]).takes_changes()
     assert "seems to be alive" in west.refuses("cluster", "promote")
@@ -557,6 +559,8 @@ async def test_a_recovery_spares_running_nodes_and_leaves_a_choice(sites: Sites)
     assert west.does("cluster", "promote")["manifest"] == last
     east.await_role("fenced")
     assert await listed(west) == {"late"}
+    unshipped = json.loads(east.command("cluster", "unshipped", "--json").stdout)
+    assert unshipped["moment"] and not unshipped["executions"]
 
 
 async def test_a_recovery_without_a_loss_keeps_the_standby(sites: Sites) -> None:
@@ -578,7 +582,7 @@ async def test_a_recovery_without_a_loss_keeps_the_standby(sites: Sites) -> None
     run_everspan(*recover, environment=left.environment).check_returncode()
     left.start()
     assert not east.takes_changes()
-    east.does("cluster", "promote")
+    assert east.does("cluster", "promote")["lost"] is None
     await begin(east, "second")
     await await_listed(west, {"first", "second"})
     run_everspan("backup", "verify", "--from", sites.store).check_returncode()

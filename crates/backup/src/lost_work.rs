@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use everspan_admin_api::{UnshippedExecution, UnshippedPage};
-use everspan_backup_format::{Manifest, Segment, SegmentPart, names};
+use everspan_backup_format::{Manifest, ManifestKind, Segment, SegmentPart, names};
 use everspan_meta::{Meta, Snapshot};
 use everspan_objects::ObjectStore;
 use everspan_shard::{ChangedRun, LoggedRuns, RunChange};
@@ -27,7 +27,7 @@ type SearchResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 /// What a cluster lacks.
 #[derive(Clone, Debug)]
 pub enum Loss {
-    /// What other clusters changed after this moment.
+    /// What earlier owners of the store changed after this moment.
     After(Time),
     /// The entries of its own shards after these indices.
     Entries(BTreeMap<ShardId, u64>),
@@ -79,7 +79,12 @@ impl LossSearch {
             Loss::After(time) => {
                 while newest.writer.cluster_id == me && newest.taken_at > *time && newest.number > 1
                 {
+                    // A recovered cluster has taken the store over from its own past.
+                    let is_new_start = newest.kind == ManifestKind::TakeOver && !newest.is_moment();
                     newest = timeline.manifest(newest.number - 1).await?;
+                    if is_new_start {
+                        break;
+                    }
                 }
             }
             _ if newest.writer.cluster_id != me => {

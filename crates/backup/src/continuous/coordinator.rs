@@ -183,7 +183,10 @@ impl Coordinator {
         let is_blocked = self.context.view.lock().blocked.is_some();
         if is_blocked {
             self.release_logs().await;
-            return interval * BLOCKED_ROUNDS;
+            // A standby may take over from a recovered cluster, which must notice that as soon as any primary.
+            let is_forced = self.claim().is_some_and(|claim| claim.is_forced);
+            let can_be_fenced = is_forced && role.writes().is_some();
+            return if can_be_fenced { interval } else { interval * BLOCKED_ROUNDS };
         }
         match result {
             Err(RoundError::Void(_) | RoundError::Overtaken) => interval.min(SOON * self.voids),

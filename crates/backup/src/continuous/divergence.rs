@@ -5,7 +5,7 @@ use everspan_backup_format::{LogPosition, Manifest, ManifestKind, ShardPosition}
 use everspan_meta::{Snapshot, StoreClaim, StoreName};
 use everspan_objects::ObjectStore;
 use everspan_shard::SurveyedShard;
-use everspan_types::ShardId;
+use everspan_types::{ShardId, Time};
 
 use super::{
     context::{Context, RoundError},
@@ -80,6 +80,44 @@ pub(super) async fn lossless_take_over(
         segments: Vec::new(),
         ..stored
     }))
+}
+
+/// The time of the last manifest of which a recovered cluster has all. None if that is `newest`, or unknown.
+pub(super) async fn last_common_moment(
+    context: &Context,
+    timeline: &Timeline,
+    newest: &Manifest,
+) -> Option<Time> {
+    let logs = context.placement.shards.survey(&[]).await.ok()?.shards;
+    if has_entries(context, &logs, newest).await {
+        return None;
+    }
+    let (mut common, mut lacked) = (timeline.kept_from().await.ok()?.max(1), newest.number);
+    while common + 1 < lacked {
+        let middle = timeline.manifest(common.midpoint(lacked)).await.ok()?;
+        if middle.epoch < newest.epoch || has_entries(context, &logs, &middle).await {
+            common = middle.number;
+        } else {
+            lacked = middle.number;
+        }
+    }
+    Some(timeline.manifest(common).await.ok()?.taken_at)
+}
+
+/// False if a log never had the entry that a manifest names. Unlike a survey, this frees no entries.
+async fn has_entries(context: &Context, logs: &[SurveyedShard], manifest: &Manifest) -> bool {
+    for at in &manifest.shards {
+        let log = logs.iter().find(|log| log.shard == at.shard && log.index >= at.index);
+        let Some(log) = log else { return false };
+        let (shards, last) = (&context.placement.shards, log.index.min(at.index + 1));
+        if let Ok(Ok(piece)) = shards.read_rows_on(log.leader, at.shard, at.index, last).await {
+            let entry = |fingerprint| LogPosition { index: at.index, fingerprint };
+            if !entry(piece.after_fingerprint).is_same_entry(entry(at.fingerprint)) {
+                return false;
+            }
+        }
+    }
+    true
 }
 
 /// Compares a manifest's entry with a log as of the survey, and the index that the cut reached afterwards.

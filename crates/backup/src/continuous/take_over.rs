@@ -8,7 +8,10 @@ use everspan_placement::Placement;
 use everspan_types::{Error, Result, Time, wire::STORE_OWNERS};
 use tokio::time::timeout;
 
-use super::{ContinuousBackup, STATUS_MAX, coordinator::Command, questions::BackupQuestion};
+use super::{
+    ContinuousBackup, STATUS_MAX, coordinator::Command, divergence::last_common_moment,
+    questions::BackupQuestion,
+};
 use crate::{
     moments::Timeline,
     ownership::{
@@ -27,7 +30,7 @@ pub struct BackupTakeOver {
     is_store_empty: bool,
     /// The epoch that the guard has seen. The writer of a later one has passed no guard.
     epoch: Option<u64>,
-    /// The time of the moment to which the cluster was restored, if this store has it.
+    /// The time of the moment to which the cluster was restored or recovered, if this store has it.
     pub restored_moment: Option<Time>,
 }
 
@@ -150,6 +153,10 @@ impl ContinuousBackup {
             }
         }
         let restored_moment = match restored {
+            _ if claim.is_forced && other.cluster_id == snapshot.cluster_id => {
+                let search = last_common_moment(&self.context, &timeline, newest);
+                timeout(STATUS_MAX, search).await.ok().flatten()
+            }
             Some(number) => timeline.manifest(number).await.ok().map(|moment| moment.taken_at),
             None => None,
         };

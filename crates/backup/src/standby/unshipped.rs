@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use everspan_admin_api::{ListUnshippedRequest, UnshippedPage, status};
 use everspan_backup_format::Manifest;
-use everspan_meta::ClusterRole;
+use everspan_meta::{ClusterRole, StoreClaim, StoreName};
 use everspan_shard::{ChangedRun, LoggedRuns, RunComparison, RunScan, SurveyedShard, VoidCut};
 use everspan_storage::Batch;
 use everspan_types::{Error, Result, ShardId, Time};
@@ -111,6 +111,16 @@ impl StandbyService {
     }
 }
 
+/// What a shard's log has after a manifest.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LogReading {
+    Complete,
+    /// No replica has the entries.
+    Missing,
+    /// The log never had the manifest's entry.
+    Diverged,
+}
+
 struct Lister {
     service: StandbyService,
     last: Manifest,
@@ -121,20 +131,33 @@ impl Lister {
     async fn run(&self, shards: &[SurveyedShard]) -> Result<()> {
         let moment = self.last.taken_at.to_proto().to_string();
         self.send(UnshippedPage { moment, ..UnshippedPage::default() }).await?;
-        let (mut logged, mut scanned) = (LoggedRuns::new(self.last.taken_at), Vec::new());
+        let meta = self.service.placement.meta.snapshot().clone();
+        let is_recovered = meta.claim(&StoreName::Backup).is_some_and(StoreClaim::is_recovered);
+        let (mut logged, mut unread) = (LoggedRuns::new(self.last.taken_at), Vec::new());
+        let mut may_lack_work = is_recovered;
         for shard in shards {
-            if self.read_log(shard, &mut logged).await? {
-                logged.end_shard();
-            } else {
-                if scanned.is_empty()
-                    && let Some(shipped) = self.shipped_runs().await
-                {
-                    return self.compare(shipped, shards).await;
+            match self.read_log(shard, &mut logged).await? {
+                LogReading::Complete => logged.end_shard(),
+                // The shard has less than the manifest, and has taken no changes since.
+                LogReading::Diverged if is_recovered => logged.abandon_shard(),
+                reading => {
+                    may_lack_work |= reading == LogReading::Diverged;
+                    logged.abandon_shard();
+                    unread.push(shard);
                 }
-                logged.abandon_shard();
-                self.scan(shard).await?;
-                scanned.push(shard.shard.to_string());
             }
+        }
+        // A comparison would show what this cluster has lost as its own changes.
+        if !unread.is_empty()
+            && !may_lack_work
+            && let Some(shipped) = self.shipped_runs().await
+        {
+            return self.compare(shipped, shards).await;
+        }
+        let mut scanned = Vec::new();
+        for shard in unread {
+            self.scan(shard).await?;
+            scanned.push(shard.shard.to_string());
         }
         let (runs, unnamed) = logged.finish();
         self.send_runs(&runs).await?;
@@ -152,13 +175,16 @@ impl Lister {
         self.send(UnshippedPage { omissions, ..UnshippedPage::default() }).await
     }
 
-    /// Reads a shard's entries after the manifest. Returns false if no replica has them.
-    async fn read_log(&self, led: &SurveyedShard, logged: &mut LoggedRuns) -> Result<bool> {
+    /// Reads a shard's entries after the manifest.
+    async fn read_log(&self, led: &SurveyedShard, logged: &mut LoggedRuns) -> Result<LogReading> {
         let placement = &self.service.placement;
         let at = self.last.shards.iter().find(|at| at.shard == led.shard);
         let (mut after, mut fingerprint) = at.map_or((0, 0), |at| (at.index, at.fingerprint));
-        if self.last.writer.cluster_id != self.service.me() || led.index < after {
-            return Ok(false);
+        if self.last.writer.cluster_id != self.service.me() {
+            return Ok(LogReading::Missing);
+        }
+        if led.index < after {
+            return Ok(LogReading::Diverged);
         }
         let others =
             placement.routes.replicas(led.shard).into_iter().filter(|node| *node != led.leader);
@@ -170,7 +196,7 @@ impl Lister {
                 if ![0, piece.after_fingerprint].contains(&fingerprint)
                     && piece.after_fingerprint != 0
                 {
-                    return Ok(false);
+                    return Ok(LogReading::Diverged);
                 }
                 let rows =
                     Batch::decode(&piece.rows).map_err(|e| Error::internal(e.to_string()))?;
@@ -178,7 +204,7 @@ impl Lister {
                 (after, fingerprint) = (piece.last, 0);
             }
         }
-        Ok(after >= led.index)
+        Ok(if after >= led.index { LogReading::Complete } else { LogReading::Missing })
     }
 
     /// The runs at the manifest. None if the store fails, or has too many.
