@@ -182,7 +182,7 @@ impl StandbyService {
     /// or a majority; the message says whether the promotion goes on.
     pub fn promote(&self, request: PromoteRequest) -> BoxFuture<'_, Result<Promoted>> {
         Box::pin(async move {
-            let reply = match request.without_fencing {
+            let mut reply = match request.without_fencing {
                 true => self.promote_without_fencing().await?,
                 false => match self.promote_with_fencing(request.accept_loss).await {
                     Err(error) => return Err(self.with_further_standby(error).await),
@@ -194,6 +194,9 @@ impl StandbyService {
                     "this cluster is the primary now, but not all shards serve yet: {error}"
                 ))
             })?;
+            if reply.problem.is_empty() {
+                reply.problem = self.damage().await.unwrap_or_default();
+            }
             Ok(reply)
         })
     }
@@ -452,7 +455,7 @@ impl StandbyService {
                     record.cluster.cluster_id
                 );
             }
-            let mut own = self.own_record(role);
+            let mut own = self.own_record(Some(role)).await;
             if let Some((own, failure)) = own.as_mut().zip(failure) {
                 own.problem = failure;
             }

@@ -204,17 +204,29 @@ impl StandbyService {
         }
     }
 
+    /// Names a shard with damaged rows that no replica can repair.
+    pub(super) async fn damage(&self) -> Option<String> {
+        let mut shards = BTreeMap::new();
+        for replica in self.placement.statuses().await.into_values().flatten() {
+            *shards.entry(replica.shard).or_insert(true) &= replica.is_damaged;
+        }
+        let (shard, _) = shards.into_iter().find(|(_, is_damaged)| *is_damaged)?;
+        Some(format!("shard {shard} has damaged rows, and no replica to repair them from"))
+    }
+
     /// The record of this cluster, if its role is that of a standby.
-    pub(super) fn own_record(&self, role: ClusterRole) -> Option<StandbyRecord> {
-        let ClusterRole::Standby { timeline, applied, taken_at, progress, .. } = role else {
+    pub(super) async fn own_record(&self, role: Option<ClusterRole>) -> Option<StandbyRecord> {
+        let ClusterRole::Standby { timeline, applied, taken_at, progress, .. } = role? else {
             return None;
         };
+        let advise = |damage| format!("{damage}: start the standby with empty data directories");
+        let problem = self.damage().await.map_or(progress.problem, advise);
         Some(StandbyRecord {
             cluster: cluster_of(&self.backup.writer()),
             timeline,
             applied,
             taken_at,
-            problem: progress.problem,
+            problem,
             needs_bases_from: 0,
             written_at: now(),
         })
@@ -234,7 +246,7 @@ impl StandbyService {
             }
             let role = self.led_role();
             let is_primary = role.as_ref().is_some_and(ClusterRole::is_primary);
-            let Some(mut record) = role.and_then(|role| self.own_record(role)) else {
+            let Some(mut record) = self.own_record(role).await else {
                 if last.take().is_some() && is_primary {
                     // Readers pass over the record of the timeline's writer anyway.
                     let _ = StandbyRecord::delete(store, self.me()).await;
