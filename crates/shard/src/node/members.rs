@@ -153,11 +153,19 @@ impl Shards {
         {
             return true;
         }
+        // After a recovery, fewer nodes vote than the placement names.
+        let is_there = |node: u64| node == peers.me() || peers.is_reachable(node);
+        let has_votes = |s: &ReplicaStatus| {
+            s.voters.iter().filter(|node| is_there(**node)).count() * 2 > s.voters.len()
+        };
+        if self.local_statuses().await.iter().any(|s| is_there(s.leader) && has_votes(s)) {
+            return true;
+        }
         let others: Vec<u64> = peers.statuses().into_keys().collect();
         let statuses = self.statuses(others).await;
-        statuses
-            .iter()
-            .any(|(node, all)| all.iter().any(|s| s.leader == *node && has_quorum(s.shard)))
+        statuses.iter().any(|(node, all)| {
+            all.iter().any(|s| s.leader == *node && (has_quorum(s.shard) || has_votes(s)))
+        })
     }
 
     /// Waits until every shard with a replica here has a leader, at most for `at_most`. With too
