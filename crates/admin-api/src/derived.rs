@@ -12,6 +12,14 @@ impl Cluster {
         })
     }
 
+    /// True if the meta group's votes move to nodes of which no majority answers.
+    #[must_use]
+    pub fn lacks_next_meta_voters(&self) -> bool {
+        let next = &self.next_meta_voters;
+        let there = self.nodes.iter().filter(|node| node.is_there && next.contains(&node.id));
+        !next.is_empty() && there.count() * 2 <= next.len()
+    }
+
     /// True if the meta group or a shard counts on a node.
     #[must_use]
     pub fn needs(&self, node: &Node) -> bool {

@@ -148,7 +148,7 @@ impl MetaHandle {
                 return Ok(self.snapshot.load_full());
             }
             if Instant::now() >= until {
-                let what = "this node does not reach most of the cluster's nodes";
+                let what = "this node does not reach most of the meta group's voters: see `everspan cluster nodes`";
                 return Err(Error::unavailable(what));
             }
             tokio::time::sleep(AGAIN).await;

@@ -23,7 +23,8 @@ pub(crate) fn needs(shard: &Shard, node: u64) -> bool {
 /// True if enough nodes answer to change anything.
 pub(crate) fn has_majority(cluster: &Cluster) -> bool {
     let voters = || members(cluster).filter(|node| node.is_meta_voter);
-    cluster.is_single_node || voters().filter(|node| node.is_there).count() * 2 > voters().count()
+    let most_answer = voters().filter(|node| node.is_there).count() * 2 > voters().count();
+    cluster.is_single_node || (most_answer && !cluster.lacks_next_meta_voters())
 }
 
 /// Shards for a view with room for `max`: those that move or wait first, and then the busiest. In order of their numbers.

@@ -131,11 +131,14 @@ impl AdminService {
         };
         let shards: Vec<Shard> = routes.shards().map(shard).collect();
         let is_settled = shards.iter().all(|shard| shard.is_settled);
+        let votes = meta.votes().await;
+        let next_voters = votes.now.iter().copied().filter(|_| !votes.before.is_empty());
         Cluster {
             id: meta.snapshot().cluster_id.to_string(),
             name: self.name.clone(),
             meta_leader: meta.leader(),
-            nodes: self.nodes(&statuses, &sizes, &meta.votes().await),
+            nodes: self.nodes(&statuses, &sizes, &votes),
+            next_meta_voters: next_voters.collect(),
             shards,
             moves: self.moves(&statuses),
             protocol: peers.protocol().into(),

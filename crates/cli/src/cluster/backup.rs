@@ -75,13 +75,14 @@ async fn explain_waits(mut client: Client) -> Infallible {
         let Ok(cluster) = super::fetch_cluster(&mut client).await else { continue };
         let voters = || cluster.nodes.iter().filter(|node| node.is_meta_voter);
         let absent = voters().filter(|node| !node.is_there).count();
-        let reason = if absent > 0 && absent * 2 >= voters().count() {
-            Some("a majority of the nodes")
-        } else if cluster.shards.iter().any(|shard| shard.leader == 0) {
-            Some("shards without a leader")
-        } else {
-            (!cluster.moves.is_empty()).then_some("the end of a split or a merge")
-        };
+        let reason =
+            if (absent > 0 && absent * 2 >= voters().count()) || cluster.lacks_next_meta_voters() {
+                Some("a majority of the nodes")
+            } else if cluster.shards.iter().any(|shard| shard.leader == 0) {
+                Some("shards without a leader")
+            } else {
+                (!cluster.moves.is_empty()).then_some("the end of a split or a merge")
+            };
         if let Some(new) = reason.filter(|_| reason != last) {
             inform(&format!("the backup waits for {new}: see `everspan cluster status`"));
         }

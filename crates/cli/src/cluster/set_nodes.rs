@@ -77,7 +77,8 @@ pub(super) async fn run(args: &ClusterArgs, flags: &SetNodesArgs) -> Result<(), 
             Err(_) if failures < POLLS_MAX => failures += 1,
             Err(reason) => {
                 return Err(format!(
-                    "{reason}. Repeat the command to go on, or name the former nodes to go back"
+                    "{reason}. Start any node that does not answer. Then repeat the command to go on, or name \
+                     the former nodes to go back"
                 ));
             }
         }

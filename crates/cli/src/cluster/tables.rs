@@ -40,6 +40,9 @@ pub(super) fn status(cluster: &Cluster) -> String {
         cells([
             "meta group",
             &match cluster.meta_leader {
+                _ if cluster.lacks_next_meta_voters() => {
+                    "no majority: start the nodes that gain a vote".to_owned()
+                }
                 0 => "no leader".to_owned(),
                 leader => format!("led by node {leader}"),
             },
@@ -175,6 +178,7 @@ pub(super) fn nodes(cluster: &Cluster) -> String {
             match n.id {
                 id if id == cluster.meta_leader => "leads",
                 _ if n.is_meta_voter => "votes",
+                id if cluster.next_meta_voters.contains(&id) => "gains a vote",
                 _ => "follows",
             },
             if n.release.is_empty() { "-" } else { &n.release },
