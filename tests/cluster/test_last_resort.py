@@ -9,6 +9,7 @@ import shutil
 import subprocess
 
 import pytest
+import requests
 from families import FAMILY, family
 from temporalio.client import Client
 from temporalio.common import Priority
@@ -32,6 +33,16 @@ FAMILIES = 64
 def recover(node: Node, *arguments: str) -> subprocess.CompletedProcess:
     """The command, for a node that is stopped."""
     return harness.run_everspan("recover", "--config", str(node.config), *arguments)
+
+
+def await_healthy(*nodes: Node) -> None:
+    urls = [f"http://{node.http}/{path}" for node in nodes for path in ("quorumz", "primaryz")]
+
+    def failures() -> dict[str, str]:
+        answers = {url: requests.get(url, timeout=10) for url in urls}
+        return {url: answer.text for url, answer in answers.items() if not answer.ok}
+
+    until(lambda: not failures(), lambda: str(failures()))
 
 
 async def parents_learn_of_lost_children(client: Client) -> None:
@@ -78,6 +89,7 @@ async def test_one_of_three_goes_on(tmp_path: pathlib.Path) -> None:
         await asyncio.to_thread(three.await_serving)
         cluster.nodes = [three]
         await asyncio.to_thread(cluster.await_leaders)
+        await asyncio.to_thread(await_healthy, three)
         client = await Client.connect(three.address)
         query = f"TaskQueue = '{load.queue}'"
         assert (await client.count_workflows(query)).count == len(load.started)
@@ -96,6 +108,34 @@ async def test_one_of_three_goes_on(tmp_path: pathlib.Path) -> None:
         client = await Client.connect(cluster.nodes[1].address)
         await asyncio.to_thread(cluster.nodes[1].await_serving)
         assert (await client.count_workflows(query)).count == len(load.started)
+
+
+def test_learners_learn_the_recovered_voters(tmp_path: pathlib.Path) -> None:
+    """Nodes 4 and 5 have no vote, and node 5 is away during the recovery."""
+    with make(tmp_path) as cluster:
+        one, *lost = cluster.nodes
+        four, five = cluster.add(), cluster.add()
+        assert cluster.command("set-nodes", "1,2,3").returncode == 0
+        cluster.await_meta_voters(1, 2, 3)
+        for node in (five, four, *lost, one):
+            node.kill9()
+        for node in (one, four):
+            done = recover(node, "--left", "1,4", "--accept-loss")
+            assert done.returncode == 0, done.stderr
+        cluster.nodes = [one]
+        for learner in (four, five):
+            cluster.nodes.append(learner)
+            cluster.start()
+            cluster.await_meta_voters(1)
+            await_healthy(*cluster.nodes)
+        done = cluster.command("set-nodes", "1,4,5")
+        assert done.returncode == 0, done.stderr
+        cluster.await_meta_voters(1, 4, 5)
+        cluster.await_settled({1: 4, 4: 4, 5: 4})
+        one.kill9()
+        until(lambda: cluster.look()["meta_leader"] in (4, 5), four.tail)
+        cluster.await_leaders()
+        await_healthy(four, five)
 
 
 async def test_a_shard_without_any_replica_begins_anew(tmp_path: pathlib.Path) -> None:

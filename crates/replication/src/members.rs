@@ -8,13 +8,17 @@
 //!
 //! Each replica applies a change when it is committed, at the same index, and stores that index. So an entry
 //! that is reported again changes nothing.
+//!
+//! A change also names the membership that it starts from, and each replica adopts that first. A recovery sets the
+//! members outside the log, and only on the remaining voters. All other replicas learn of it from the change that adds
+//! them.
 
 use std::collections::BTreeSet;
 
 use everspan_base::incarnation::node_of;
 use protobuf::Message as _;
 use raft::{
-    RawNode,
+    Changer, RawNode,
     eraftpb::{
         ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2,
         ConfState, Entry, EntryType,
@@ -146,12 +150,13 @@ pub(crate) enum MemberStep {
     Transfer(u64),
 }
 
+fn single((kind, node): (ConfChangeType, u64)) -> ConfChangeSingle {
+    let mut single = ConfChangeSingle { node_id: node, ..ConfChangeSingle::default() };
+    single.set_change_type(kind);
+    single
+}
+
 fn change(changes: impl IntoIterator<Item = (ConfChangeType, u64)>) -> MemberStep {
-    let single = |(kind, node)| {
-        let mut single = ConfChangeSingle { node_id: node, ..ConfChangeSingle::default() };
-        single.set_change_type(kind);
-        single
-    };
     let changes: Vec<_> = changes.into_iter().map(single).collect();
     let mut change = ConfChangeV2::default();
     change.set_transition(ConfChangeTransition::Auto);
@@ -211,6 +216,41 @@ pub(crate) fn next_step(
     }
 }
 
+/// Proposes a change, with the current membership as its context unless that is joint. Release 0.4.0 ignores the
+/// context. Returns false if the change is refused.
+pub(crate) fn propose(raw: &mut RawNode<Log>, mut change: ConfChangeV2) -> bool {
+    let now = raw.store().conf_state();
+    if now.voters_outgoing.is_empty() {
+        let Ok(context) = now.write_to_bytes() else { return false };
+        change.context = context.into();
+    }
+    raw.propose_conf_change(Vec::new(), change).is_ok()
+}
+
+/// Replaces the membership with `base`, which is not joint. Members that stay keep their progress. It bypasses
+/// `apply_conf_change`, where a leader would commit entries with the majorities of the steps in between.
+fn adopt(raw: &mut RawNode<Log>, base: &ConfState) -> raft::Result<()> {
+    let last = raw.raft.raft_log.last_index();
+    let tracker = raw.raft.mut_prs();
+    if !tracker.conf().to_conf_state().voters_outgoing.is_empty() {
+        let (conf, changes) = Changer::new(tracker).leave_joint()?;
+        tracker.apply_conf(conf, changes, last);
+    }
+    let is_member = |id: &u64| base.voters.contains(id) || base.learners.contains(id);
+    let others: Vec<u64> = tracker.iter().map(|(id, _)| *id).filter(|id| !is_member(id)).collect();
+    for (kind, ids) in [
+        (ConfChangeType::AddNode, &base.voters),
+        (ConfChangeType::AddLearnerNode, &base.learners),
+        (ConfChangeType::RemoveNode, &others),
+    ] {
+        for id in ids {
+            let (conf, changes) = Changer::new(tracker).simple(&[single((kind, *id))])?;
+            tracker.apply_conf(conf, changes, last);
+        }
+    }
+    Ok(())
+}
+
 /// Applies a committed membership change. A change that does not fit the current membership has no effect, on
 /// all replicas alike.
 ///
@@ -226,6 +266,9 @@ pub(crate) fn apply(raw: &mut RawNode<Log>, entry: &Entry) -> Result<bool> {
         }
         EntryType::EntryConfChangeV2 => {
             let change = ConfChangeV2::parse_from_bytes(&entry.data).map_err(bad)?;
+            if !change.context.is_empty() {
+                adopt(raw, &ConfState::parse_from_bytes(&change.context).map_err(bad)?)?;
+            }
             raw.apply_conf_change(&change)
         }
     };

@@ -9,7 +9,7 @@ use super::RaftNode;
 use crate::{
     error::{Error, Result},
     group::{RaftGroup, put_removed, trace},
-    members::{CLOSE, GroupStatus, MemberStep, Members, Trace, Votes, apply, next_step},
+    members::{CLOSE, GroupStatus, MemberStep, Members, Trace, Votes, apply, next_step, propose},
     witness::Witness,
 };
 
@@ -24,7 +24,7 @@ pub(crate) fn see_to(me: u64, group: &mut RaftGroup, witness: &Witness) -> bool 
     match next_step(store.conf_state(), wanted, me, |node| is_caught_up(group, node)) {
         MemberStep::Done | MemberStep::Wait => false,
         // The next tick retries a refused change.
-        MemberStep::Change(change) => group.raw.propose_conf_change(Vec::new(), change).is_ok(),
+        MemberStep::Change(change) => propose(&mut group.raw, change),
         MemberStep::Transfer(node) => {
             group.raw.transfer_leader(node);
             true

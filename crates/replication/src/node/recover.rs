@@ -90,15 +90,10 @@ impl<F: FileSystem> RaftNode<F> {
                 last: self.engine.last_index(group).unwrap_or(0),
                 committed: hard_state.commit,
             });
-            // Entries then remove the lost ones, also for a new replica that reads the log from its start.
-            let learners = voters.difference(&survivors).copied().collect();
+            // All others drop out, so the leader adds the wanted ones again at once. That change tells every
+            // replica of these voters, even one that first receives an older change.
             let voters = survivors.into_iter().collect();
-            put_members(
-                &mut batch,
-                group,
-                &ConfState { voters, learners, ..ConfState::default() },
-                0,
-            )?;
+            put_members(&mut batch, group, &ConfState { voters, ..ConfState::default() }, 0)?;
             forget_changes(group, &self.engine, &mut batch)?;
         }
         if apply && !batch.is_empty() {
