@@ -169,6 +169,11 @@ impl<F: FileSystem> RaftNode<F> {
             self.touched.insert(id);
             return Err(Error::Corrupt(why));
         }
+        // See `name_awaited_entry`. Term 0 would match any index beyond the log, and raft-rs would panic.
+        let names_entry = kind == MessageType::MsgHeartbeatResponse && message.log_term > 0;
+        if names_entry && group.raw.raft.state == StateRole::Leader {
+            group.raw.raft.raft_log.maybe_commit(message.index, message.log_term);
+        }
         // raft-rs panics if a leader does not know what this replica has acknowledged.
         let stepped = catch_unwind(AssertUnwindSafe(|| group.raw.step(message)));
         match stepped {
@@ -316,8 +321,22 @@ impl<F: FileSystem> RaftNode<F> {
         let me = self.id();
         self.outbox.retain(|(_, message)| node_of(message.to) != me);
         let mut messages = joined(std::mem::take(&mut self.outbox));
-        messages.iter_mut().for_each(|(_, message)| self.witness.stamp(message));
+        for (group, message) in &mut messages {
+            self.name_awaited_entry(*group, message);
+            self.witness.stamp(message);
+        }
         messages
+    }
+
+    /// Adds to a heartbeat's reply the committed entry whose rows this replica fetches. A leader that has restarted may
+    /// not know of that commit. It could then neither serve the rows, nor commit anything without this replica.
+    fn name_awaited_entry(&self, group: u64, message: &mut Message) {
+        if message.get_msg_type() == MessageType::MsgHeartbeatResponse
+            && let Some(snapshot) = self.groups.get(&group).and_then(|found| found.behind.as_ref())
+        {
+            let meta = snapshot.get_metadata();
+            (message.index, message.log_term) = (meta.index, meta.term);
+        }
     }
 }
 

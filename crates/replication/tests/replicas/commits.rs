@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use everspan_replication::{Config, LogEvent, RaftNode, RowsAt, faulty::FaultyFs};
+use raft::eraftpb::MessageType;
 
 use super::{ENOSPC, GROUP, REPLICAS, WAIT_MAX};
 use crate::common::Disk;
@@ -122,6 +123,31 @@ fn groups_that_allow_holding_are_busy_together() {
             three.tick();
         }
         assert_eq!(three.reported, [three.reported[three.leader.unwrap()]; 3]);
+    }
+}
+
+#[test]
+fn a_leader_learns_of_a_commit_from_a_replica_that_fetches_its_rows() {
+    for is_same_entry in [true, false] {
+        let mut three = ThreeReplicas::new();
+        let leader = three.leader.unwrap();
+        let before = three.reported[leader];
+        let node = &mut three.nodes[leader].0;
+        node.propose(GROUP, 1, Bytes::from_static(b"entry")).unwrap();
+        node.poll().unwrap();
+        // Instead of the entry, both followers get an offer of its rows. So neither acknowledges it.
+        for (_, mut message) in node.take_messages() {
+            let entry = message.take_entries().pop().unwrap();
+            message.set_msg_type(MessageType::MsgSnapshot);
+            let meta = message.mut_snapshot().mut_metadata();
+            (meta.index, meta.term) = (entry.index, entry.term + u64::from(!is_same_entry));
+            let place = REPLICAS.iter().position(|id| *id == message.to).unwrap();
+            three.nodes[place].0.receive(GROUP, message).unwrap();
+        }
+        for _ in 0..4 {
+            three.tick();
+        }
+        assert_eq!(three.reported[leader], before + u64::from(is_same_entry));
     }
 }
 
