@@ -361,6 +361,8 @@ async def test_poller_that_left_takes_no_task(client: Client, server, name: str)
         await eventually(known, "the pollers")
         for each in polls:
             each.cancel()
+        # The start has another connection. This call follows the cancellations on theirs.
+        await known()
     handle = await client.start_workflow(
         Steps.run, 1, id=name, task_queue=name, task_timeout=timedelta(seconds=60)
     )
