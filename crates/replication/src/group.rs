@@ -589,10 +589,11 @@ fn read<F: FileSystem>(
         // The first remaining entry represents all compacted ones.
         before = entries.pop_front().map_or(before, |e| (e.index, e.term));
     }
-    // Applied entries were committed, even if the commit index was not written yet.
-    hard_state.commit = hard_state.commit.max(applied).max(before.0);
-    let bytes = entries.iter().map(cost).sum();
     let conf_index = read_index(id, CONF_INDEX, engine)?.unwrap_or(0);
+    // Applied entries and changes of members were committed, even if the commit index was not written yet.
+    let changed = if conf_index <= last { conf_index } else { 0 };
+    hard_state.commit = hard_state.commit.max(applied).max(before.0).max(changed);
+    let bytes = entries.iter().map(cost).sum();
     let reported = applied;
     let log = Log { hard_state, conf_state, conf_index, floor, before, entries, bytes, reported };
     Ok((log, false))

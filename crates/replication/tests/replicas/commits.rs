@@ -1,7 +1,7 @@
 //! Tests when replicas learn of commits, and report them.
 
 use bytes::Bytes;
-use everspan_replication::{Config, LogEvent, RaftNode, RowsAt, faulty::FaultyFs};
+use everspan_replication::{Config, LogEvent, Members, RaftNode, RowsAt, faulty::FaultyFs};
 use raft::eraftpb::MessageType;
 
 use super::{ENOSPC, GROUP, REPLICAS, WAIT_MAX};
@@ -55,7 +55,9 @@ impl ThreeReplicas {
             }
             count += messages.len();
             for (_, message) in messages {
-                let place = REPLICAS.iter().position(|id| *id == message.to).unwrap();
+                let Some(place) = REPLICAS.iter().position(|id| *id == message.to) else {
+                    continue;
+                };
                 self.nodes[place].0.receive(GROUP, message).unwrap();
             }
         }
@@ -148,6 +150,25 @@ fn a_leader_learns_of_a_commit_from_a_replica_that_fetches_its_rows() {
             three.tick();
         }
         assert_eq!(three.reported[leader], before + u64::from(is_same_entry));
+    }
+}
+
+#[test]
+fn a_restarted_replica_knows_the_commit_of_its_membership() {
+    let mut three = ThreeReplicas::new();
+    let wanted = Members { voters: REPLICAS.into(), learners: [9].into(), ..Members::default() };
+    three.nodes[three.leader.unwrap()].0.set_members(GROUP, wanted);
+    for _ in 0..4 {
+        three.tick();
+    }
+    for (node, disk) in three.nodes {
+        let (node_id, before) = (node.id(), node.statuses().remove(0));
+        assert!(before.learners.contains(&9));
+        drop(node);
+        let config = Config { node_id, ..disk.config() };
+        let mut node = RaftNode::open_with(&config, disk.fs.clone()).unwrap();
+        node.add_replica(GROUP, RowsAt::default(), &REPLICAS).unwrap();
+        assert_eq!(node.statuses()[0].committed, before.committed);
     }
 }
 
