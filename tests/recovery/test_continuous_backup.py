@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import pathlib
 import time
 
@@ -21,6 +22,7 @@ from continuous import (
 )
 
 import stores
+from archives import Clock
 from harness import run_everspan
 from nodes import cluster as make
 from polling import until
@@ -32,6 +34,18 @@ def objects(store: pathlib.Path, folder: str = "") -> list[pathlib.Path]:
     """The objects in a directory, in order. A heartbeat may be on its way."""
     paths = (store / folder).rglob("*")
     return sorted(path for path in paths if path.is_file() and ".staging" not in path.parts)
+
+
+def test_a_clock_ahead_of_the_stores_removes_no_write_in_progress(tmp_path: pathlib.Path) -> None:
+    staging, clock = tmp_path / "store" / ".staging", Clock(tmp_path)
+    staging.mkdir(parents=True)
+    (staging / "in-progress").touch()
+    (staging / "leftover").touch()
+    os.utime(staging / "leftover", (0, 0))
+    clock.jump()
+    with single(tmp_path / "node", settings(staging.parent) | clock.environment) as node:
+        until(lambda: objects(staging.parent) and not (staging / "leftover").exists(), node.tail)
+    assert (staging / "in-progress").exists()
 
 
 async def test_a_single_node_ships_rests_and_writes_when_it_stops(tmp_path: pathlib.Path) -> None:

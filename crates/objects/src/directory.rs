@@ -10,7 +10,7 @@ use std::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use async_trait::async_trait;
@@ -153,12 +153,16 @@ impl RootFolder {
         Ok(())
     }
 
-    fn write(&self, name: &Path, stored: &[u8], mode: WriteMode) -> Result<(), BackendError> {
-        self.sweep();
+    fn create_staged(&self) -> io::Result<(File, PathBuf)> {
         let staged = Path::new(STAGING).join(uuid::Uuid::new_v4().simple().to_string());
         self.make_folders(&staged)?;
         let staged = self.path.join(staged);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&staged)?;
+        Ok((OpenOptions::new().write(true).create_new(true).mode(0o600).open(&staged)?, staged))
+    }
+
+    fn write(&self, name: &Path, stored: &[u8], mode: WriteMode) -> Result<(), BackendError> {
+        self.sweep();
+        let (mut file, staged) = self.create_staged()?;
         let written = file.write_all(stored).and_then(|()| file.sync_all());
         drop(file);
         let result = written.map_err(Into::into).and_then(|()| self.publish(&staged, name, mode));
@@ -199,12 +203,27 @@ impl RootFolder {
         }
         *swept_at = Some(Instant::now());
         drop(swept_at);
-        for entry in fs::read_dir(self.path.join(STAGING)).into_iter().flatten().flatten() {
-            let age = entry.metadata().and_then(|found| found.modified()).map(|at| at.elapsed());
-            if matches!(age, Ok(Ok(age)) if age > STAGING_AGE_MAX) {
+        let entries: Vec<_> =
+            fs::read_dir(self.path.join(STAGING)).into_iter().flatten().flatten().collect();
+        if entries.is_empty() {
+            return;
+        }
+        let Ok(now) = self.read_clock() else { return };
+        for entry in entries {
+            let modified = entry.metadata().and_then(|found| found.modified());
+            if modified.is_ok_and(|at| at + STAGING_AGE_MAX < now) {
                 let _ = fs::remove_file(entry.path());
             }
         }
+    }
+
+    /// The time that a new file gets. By a node's clock that is ahead of it, other nodes' writes would look old.
+    fn read_clock(&self) -> io::Result<SystemTime> {
+        let (file, path) = self.create_staged()?;
+        let now = file.metadata().and_then(|found| found.modified());
+        drop(file);
+        let _ = fs::remove_file(path);
+        now
     }
 
     fn read(&self, name: &Path, range: Range<u64>) -> Result<Bytes, BackendError> {
