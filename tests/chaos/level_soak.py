@@ -5,8 +5,9 @@
 
 Backup, archive, a concurrency limit, schedules, retention and faults are all on. The nodes' clock
 jumps by the retention twelve times, so runs expire however short the soak is. Only node 3 is ever
-killed, since a restart would hide a leak. The exit code is 0 if all series are level in the second
-half, no node exceeded its budget, and each workflow completed.
+killed, since a restart would hide a leak. So would a move of the jobs that the meta group's leader
+runs, and node 2 gets them back after each fault. The exit code is 0 if all series are level in the
+second half, no node exceeded its budget, and each workflow completed.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ import archives  # noqa: E402
 import harness  # noqa: E402
 from concurrency_limits import Limits  # noqa: E402
 from nodes import Cluster, cluster  # noqa: E402
+from polling import until  # noqa: E402
 
 MIB = 1 << 20
 QUEUE = "orders"
@@ -86,6 +88,23 @@ async def kill_last(stage: faults.Stage) -> AsyncIterator[None]:
     node.kill9()
     yield
     await asyncio.to_thread(node.start)
+
+
+def elect_second(nodes: Cluster) -> None:
+    """Pauses each other leader of the meta group, until node 2 wins an election."""
+
+    def leader() -> int | None:
+        return nodes.look(nodes.nodes[1])["meta_leader"]
+
+    def is_elected() -> bool:
+        number = leader()
+        if number in (1, 3):
+            nodes.nodes[number - 1].pause()
+            until(lambda: leader() not in (None, 0, number), "an election")
+            nodes.nodes[number - 1].go_on()
+        return number == 2
+
+    until(is_elected, "node 2 as the leader", PATIENCE, every=1)
 
 
 def file_sizes(folder: pathlib.Path) -> list[int]:
@@ -143,6 +162,7 @@ class Soak:
             async with next(kinds)(stage):
                 await asyncio.sleep(2)
             self.faults += 1
+            await asyncio.to_thread(elect_second, self.cluster)
 
     async def expire(self) -> None:
         async for _ in self.every(self.seconds / ROUNDS):
