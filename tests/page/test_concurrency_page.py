@@ -109,7 +109,7 @@ def test_activities_that_wait(shown: Process, shop: Shop, tab: Page) -> None:
     expect(tab.locator(".head")).to_contain_text("Completed", timeout=30_000)
 
 
-def test_a_waiters_page_shows_that_its_line_is_stalled(tmp_path: pathlib.Path) -> None:
+def test_pages_and_rows_show_that_a_line_is_stalled(tmp_path: pathlib.Path, tab: Page) -> None:
     def page(id: str) -> str:
         return requests.get(f"http://{own.http}{WORKFLOWS}/{id}", timeout=30).text
 
@@ -126,6 +126,21 @@ def test_a_waiters_page_shows_that_its_line_is_stalled(tmp_path: pathlib.Path) -
             limits.await_gate(1, waiters, task_queue=QUEUE)
         until(lambda: "does not move; its holders: activity 1 of holder" in page("waiter"))
         assert "does not move" not in page("holder")
+
+        options = {"task_queue": QUEUE, "start_to_close_timeout": timedelta(hours=1)}
+        shop.do(shop.client.start_activity("cut", {}, id="alone", **options))
+        limits.await_gate(1, 2, task_queue=QUEUE)
+        for path, part in [
+            ("activities/alone", tab.locator(".head")),
+            ("activities", tab.get_by_role("row", name="alone")),
+            ("workflows", tab.get_by_role("row", name="waiter")),
+        ]:
+            tab.goto(f"http://{own.http}/ui/default/{path}")
+            expect(part).to_contain_text("does not move", timeout=30_000)
+        # A line without places stands on purpose.
+        limits.set(0, task_queue=QUEUE)
+        expect(part).to_contain_text("which has none", timeout=30_000)
+        tab.goto("about:blank")
 
 
 def test_a_form_keeps_places_that_changed_meanwhile(shown: Process, tab: Page) -> None:

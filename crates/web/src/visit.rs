@@ -1,6 +1,10 @@
 //! One request of a reader: who it is, and calls on their behalf.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use actix_web::{HttpRequest, web};
 use everspan_access::{AccessError, IdentityClaims};
@@ -13,6 +17,10 @@ use everspan_types::{
     Time,
     rpc::{Needs, Request, RpcClass, RpcSubject},
     stuck::{RunVerdict, StuckListing},
+};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Shared},
 };
 use maud::Markup;
 use tonic::{Code, Status};
@@ -37,6 +45,8 @@ const DETAILS_WAIT: Duration = Duration::from_secs(2);
 /// The query parameter by which a page asks for its changes. Its value is the page's time, in milliseconds.
 const LIVE: &str = "live";
 
+type SharedListing = Shared<BoxFuture<'static, Arc<StuckListing>>>;
+
 /// A request of a reader. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub(crate) struct Visit {
@@ -58,6 +68,8 @@ pub(crate) struct Visit {
     pub(crate) host: String,
     /// For a stream of changes: the time of the page that wants them.
     pub(crate) live: Option<Time>,
+    /// By namespace.
+    stuck: Arc<Mutex<HashMap<String, SharedListing>>>,
 }
 
 /// True if the server refused a call for its rate, so that it had no effect.
@@ -92,6 +104,23 @@ impl Visit {
             return StuckListing::default();
         }
         self.backend.stuck(&self.sender, namespace).await
+    }
+
+    /// Like [`Self::stuck`], but all rows of a list share one round of questions.
+    pub(crate) async fn shared_stuck(&self, namespace: &str) -> Arc<StuckListing> {
+        if self.role().is_some() {
+            return Arc::default();
+        }
+        let request = |namespace: &String| {
+            let (backend, sender, namespace) =
+                (self.backend.clone(), self.sender.clone(), namespace.clone());
+            async move { Arc::new(backend.stuck(&sender, &namespace).await) }.boxed().shared()
+        };
+        let listing = {
+            let mut all = self.stuck.lock().unwrap_or_else(PoisonError::into_inner);
+            all.entry(namespace.to_owned()).or_insert_with_key(request).clone()
+        };
+        listing.await
     }
 
     /// Why one execution does not go on: `run` has its ID and its run ID.
@@ -143,6 +172,7 @@ impl Visit {
             address,
             host: host_name(request.connection_info().host()).to_owned(),
             live,
+            stuck: Arc::default(),
         })
     }
 
@@ -190,7 +220,12 @@ impl Visit {
     pub(crate) async fn later(&self) -> Option<Self> {
         let sender = self.backend.authenticate(&self.credentials).await;
         let is_welcome = sender.refusal().is_none();
-        is_welcome.then(|| Self { sender, now: everspan_clock::now(), ..self.clone() })
+        is_welcome.then(|| Self {
+            sender,
+            now: everspan_clock::now(),
+            stuck: Arc::default(),
+            ..self.clone()
+        })
     }
 
     /// Why the server would not accept a key or a token, if it would not.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use everspan_admin_api::DescribeConcurrencyLimitRequest;
 use everspan_proto::{common::SearchAttributes, workflowservice as api};
+use everspan_types::stuck::StuckGroup;
 use futures::future;
 
 use crate::{
@@ -14,6 +15,7 @@ use crate::{
         state::RunState,
         trouble::{Obstacle, Trouble},
     },
+    stuck,
     visit::Visit,
 };
 
@@ -49,7 +51,20 @@ async fn complete(visit: &Visit, wait: &mut PlaceWait, position_of: &str) {
     }
 }
 
-/// The waits of a workflow and its activities. None of them makes it stuck.
+/// The verdicts on the stalled or deadlocked lines of these waits, if they come in time.
+async fn stuck_lines(visit: &Visit, waits: &[PlaceWait]) -> Vec<StuckGroup> {
+    let Some(first) = waits.first() else { return Vec::new() };
+    let listing = visit.shared_stuck(&first.namespace);
+    let listing = tokio::time::timeout(GATE_WAIT, listing).await.unwrap_or_default();
+    listing
+        .groups
+        .iter()
+        .filter(|line| waits.iter().any(|wait| wait.is_in(line)))
+        .cloned()
+        .collect()
+}
+
+/// The waits of a workflow and its activities, after the verdicts on their lines.
 pub(crate) async fn troubles(
     visit: &Visit,
     run: &RunName,
@@ -65,25 +80,17 @@ pub(crate) async fn troubles(
     };
     let completions = waits.iter_mut().take(count).map(|wait| complete(visit, wait, position_of));
     future::join_all(completions).await;
-    let mut all = Vec::new();
-    if matches!(detail, WaitDetail::Page) && !waits.is_empty() {
-        let stuck =
-            tokio::time::timeout(GATE_WAIT, visit.stuck(&run.namespace)).await.unwrap_or_default();
-        let lines =
-            stuck.groups.into_iter().filter(|line| waits.iter().any(|wait| wait.is_in(line)));
-        all.extend(lines.map(|line| Trouble {
-            since: line.since,
-            obstacle: Obstacle::Workers(line),
-            is_stuck: true,
-        }));
-    }
+    let lines = stuck_lines(visit, &waits).await.into_iter().map(|line| Trouble {
+        since: line.since,
+        obstacle: Obstacle::Workers(line),
+        is_stuck: true,
+    });
     let trouble = |wait| Trouble {
         obstacle: Obstacle::Place(Box::new(wait)),
         since: visit.now,
         is_stuck: false,
     };
-    all.extend(waits.into_iter().map(trouble));
-    all
+    lines.chain(waits.into_iter().map(trouble)).collect()
 }
 
 /// The state of an activity without a workflow: `state`, unless it waits for a place.
@@ -94,6 +101,9 @@ pub(crate) async fn of_activity(
     state: RunState,
 ) -> RunState {
     let Some(mut wait) = places::waits(&run.namespace, attributes, &[]).pop() else { return state };
+    if let Some(line) = stuck_lines(visit, std::slice::from_ref(&wait)).await.first() {
+        return RunState::new(Mark::Stuck, stuck::line(line, visit.now));
+    }
     complete(visit, &mut wait, "").await;
     RunState::new(Mark::Waits, wait.line())
 }
