@@ -10,6 +10,7 @@ from typing import Any, Iterator
 import pytest
 import requests
 from playwright.sync_api import Browser, Page, expect
+from raw_worker import RawWorker, command
 from temporalio.api.common.v1 import Payload
 from temporalio.client import Client
 from temporalio.common import RawValue
@@ -86,6 +87,22 @@ def test_the_browser_shows_what_the_server_would(
         copied = tab.get_by_label("Copy input").get_attribute("data-copy")
         seen.append("\n--\n".join([*tab.locator(parts).all_text_contents(), copied]).split("\n"))
     assert seen[0] == seen[1] and str(LARGE) in copied
+
+
+def test_local_activities_of_go_and_java_have_names(shop: Shop, tab: Page) -> None:
+    def marker(name: str, value: Any) -> dict[str, Any]:
+        details = {name: {"payloads": [encrypt(raw(json.dumps(value)).payload)]}}
+        return command("record_marker", marker_name="LocalActivity", details=details)
+
+    worker = RawWorker(shop.client, "local")
+    run = shop.do(worker.start()).result_run_id
+    go, java = marker("data", {"ActivityType": "Charge"}), marker("type", "<i>Ship")
+    shop.do(worker.decide(go, java, marker("data", {"ActivityType": 7})))
+    tab.goto(f"{LIST}/local")
+    names = ["Charge", "<i>Ship", "unnamed"]
+    expect(tab.locator("#timeline li a b")).to_have_text(names, timeout=PATIENCE)
+    tab.goto(f"{LIST}/local/{run}/reset")
+    expect(tab.locator("main")).to_contain_text("Charge (local activity", timeout=PATIENCE)
 
 
 def test_a_failure_and_a_large_input(shown: Process, shop: Shop, tab: Page) -> None:

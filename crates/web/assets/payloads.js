@@ -107,6 +107,7 @@ const payloads = (() => {
     plain: payload => typeof value(payload) === "string" ? value(payload) : text(payload),
     markdown: payload => markdown(formats.plain(payload)),
     summary: payload => short(formats.plain(payload), SENTENCE_MAX).split(MARKUP).filter((_, n) => n % 6 !== 5).join(""),
+    activityType: payload => short(string(value(payload)?.ActivityType ?? value(payload)), SENTENCE_MAX) || "unnamed",
     progress: payload => {
       const fields = Object.entries(value(payload) ?? {});
       const number = name => fields.find(([key, n]) => key.toLowerCase() === name && typeof n === "number")?.[1];

@@ -192,8 +192,9 @@ fn choice(lane: &RunStep) -> String {
         StepEnd::Failed => ", failed",
         StepEnd::Open | StepEnd::Completed | StepEnd::Ended => "",
     };
-    let summary = lane.summary.as_ref().map(|summary| format!(": {summary}")).unwrap_or_default();
-    let name = text::short(&format!("{}{summary}", lane.name), NAME_MAX);
+    let (name, summary) = crate::run::lane::labels(lane);
+    let summary = summary.map(|summary| format!(": {summary}")).unwrap_or_default();
+    let name = text::short(&format!("{name}{summary}"), NAME_MAX);
     format!("{name} ({}{end}, event {})", lane.kind.name(), lane.first)
 }
 

@@ -32,6 +32,8 @@ pub(crate) enum PayloadFormat<'f> {
     Plain,
     Markdown,
     Summary,
+    /// The type in a local activity's marker.
+    ActivityType,
     /// The details of a heartbeat, with their bar.
     Progress,
     /// The first line of a failure of this type.

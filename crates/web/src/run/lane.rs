@@ -1,16 +1,57 @@
 //! The page's names for the steps of a run. Each step is a lane of the timeline.
 
-use everspan_history::StepWording;
-use everspan_proto::history::HistoryEvent;
+use everspan_history::{RunStep, StepKind, StepWording};
+use everspan_proto::{
+    common::Payload,
+    history::{HistoryEvent, history_event::Attributes},
+};
 use uuid::Uuid;
 
 use crate::pieces::{encoded::PayloadFormat, markdown, payload, text, time};
 
 /// Longest summary of a lane, in characters.
 const SUMMARY_MAX: usize = 200;
+/// The name of a local activity whose type only a codec can read.
+const UNNAMED: &str = "unnamed";
 
-pub(crate) const WORDING: StepWording =
-    StepWording { payload: payload::plain, summary, timer: timer_name, duration: time::exactly };
+pub(crate) const WORDING: StepWording = StepWording {
+    payload: type_name,
+    summary: step_summary,
+    timer: timer_name,
+    duration: time::exactly,
+};
+
+fn type_name(name: &Payload) -> String {
+    if payload::needs_codec(name) { UNNAMED.into() } else { payload::plain(name) }
+}
+
+/// The type of a local activity, if the SDK passed it through the codec, as those for Java and Go do.
+fn encoded_type(event: &HistoryEvent) -> Option<String> {
+    let Some(Attributes::MarkerRecordedEventAttributes(marker)) = &event.attributes else {
+        return None;
+    };
+    let found = marker.details.get("type").or(marker.details.get("data"))?.payloads.first()?;
+    (payload::needs_codec(found) && found.data.len() <= payload::ENCODED_BRIEF_MAX)
+        .then(|| payload::decoded_or(found, PayloadFormat::ActivityType, UNNAMED.into()))
+}
+
+/// An encoded type goes into the summary, since names group steps, and no two ciphertexts are equal.
+fn step_summary(event: &HistoryEvent) -> Option<String> {
+    encoded_type(event)
+        .into_iter()
+        .chain(summary(event))
+        .reduce(|name, summary| format!("{name}: {summary}"))
+}
+
+/// The name and the summary that the page shows for a single step.
+pub(crate) fn labels(step: &RunStep) -> (&str, Option<&str>) {
+    match step.summary.as_deref() {
+        Some(summary) if step.kind == StepKind::LocalActivity && &*step.name == UNNAMED => {
+            (summary, None)
+        }
+        summary => (&*step.name, summary),
+    }
+}
 
 /// The summary that the workflow's code gave a command, without markup.
 pub(crate) fn summary(event: &HistoryEvent) -> Option<String> {

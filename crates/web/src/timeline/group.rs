@@ -12,6 +12,7 @@ use crate::{
         text, time,
     },
     run::{
+        lane::labels,
         stream,
         trouble::{FailingActivity, Obstacle, Trouble},
     },
@@ -173,7 +174,8 @@ fn row(lane: &RunStep, of: &Timeline<'_>) -> Row {
         StepEnd::Ended => Mark::Ended,
     };
     let tries = failing.map_or(lane.tries, |(failing, _)| failing.failed);
-    let what = lane.summary.as_deref().unwrap_or(lane.kind.name());
+    let (name, summary) = labels(lane);
+    let what = summary.unwrap_or(lane.kind.name());
     let what = match tries {
         ..=1 => what.to_owned(),
         n => format!("{what}, {n} tries"),
@@ -186,7 +188,7 @@ fn row(lane: &RunStep, of: &Timeline<'_>) -> Row {
     };
     let tone = if is_stuck { Tone::Wait } else { Tone::Soft };
     let pieces = pieces(lane, of);
-    Row { mark, name: lane.name.clone(), what, took: (took, tone), event: lane.first, pieces }
+    Row { mark, name: name.into(), what, took: (took, tone), event: lane.first, pieces }
 }
 
 /// All lanes of one name.
