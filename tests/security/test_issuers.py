@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import pathlib
+import threading
 from typing import Iterator
 
 import requests
@@ -127,3 +128,25 @@ def test_a_new_key_has_the_id_of_another_issuer_s(tmp_path: pathlib.Path) -> Non
         late.rotate()
         until(lambda: refusal(server, late, WORKERS) == "", server.tail)
     late.close()
+
+
+def test_a_silent_url_delays_no_other_key(tmp_path: pathlib.Path) -> None:
+    """The first token for which the server fetches keys is accepted."""
+    silent, sound = provider(tmp_path / "silent")[0], provider(tmp_path / "sound")[0]
+    ended = threading.Event()
+
+    def is_accepted() -> bool:
+        why = refusal(server, sound, WORKERS)
+        assert not why or silent.asked == 1, why
+        return not why
+
+    with serving(tmp_path, auth_jwt_keys=f"{silent.serve()},{sound.serve()}") as server:
+        silent.key_set = lambda: ended.wait() and b""
+        sound.rotate()
+        try:
+            until(is_accepted, server.tail)
+            assert warnings(server, "the keys of tokens cannot be read") == []
+        finally:
+            ended.set()
+            silent.close()
+            sound.close()

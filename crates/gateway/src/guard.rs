@@ -147,12 +147,7 @@ impl Guard {
     ) -> Result<(), AccessError> {
         let Some(inner) = &self.0 else { return Ok(()) };
         let check = || claims.check(token, &inner.access.tokens, &inner.keys.current(), now());
-        let found = check();
-        if !found.as_ref().is_err_and(AccessError::wants_new_keys) {
-            return found;
-        }
-        inner.keys.renew().await;
-        check()
+        inner.keys.check(check).await
     }
 }
 
@@ -179,12 +174,7 @@ impl GuardState {
         if self.access.keys.is_empty() {
             return Err(bad("this server takes no tokens"));
         }
-        let found = self.by_token(secret, hash);
-        if !found.as_ref().is_err_and(AccessError::wants_new_keys) {
-            return found;
-        }
-        self.keys.renew().await;
-        self.by_token(secret, hash)
+        self.keys.check(|| self.by_token(secret, hash)).await
     }
 
     fn by_api_key(&self, key: &str, hash: &[u8; 32]) -> Option<Arc<Caller>> {

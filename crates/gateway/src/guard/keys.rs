@@ -7,9 +7,10 @@ use std::{
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use everspan_access::{KeyLocation, KeySource, Keys};
+use everspan_access::{AccessError, KeyLocation, KeySource, Keys};
 use everspan_listen::Permits;
 use everspan_outbound::get_document;
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep, timeout},
@@ -68,16 +69,52 @@ impl WatchedSource {
         self.document = document;
         Ok(true)
     }
+
+    /// The same, but logs an error.
+    async fn reload_or_log(&mut self) -> bool {
+        match self.reload().await {
+            Ok(is_new) => {
+                self.trouble.clear();
+                return is_new;
+            }
+            Err(reason) if reason == self.trouble => {}
+            Err(reason) => {
+                let source = &self.source;
+                warn!(%source, reason, "the keys of tokens cannot be read: the previous ones stay in use");
+                self.trouble = reason;
+            }
+        }
+        false
+    }
 }
 
-/// The current keys.
+/// Lets calls request a fetch of one URL.
+struct KeyRenewal {
+    /// End of the latest fetch. Its keys are in use by then.
+    fetched: watch::Sender<Instant>,
+    wanted: Notify,
+}
+
+impl KeyRenewal {
+    /// Waits for another fetch, unless the latest was just now.
+    async fn renew(&self) {
+        let mut fetched = self.fetched.subscribe();
+        if fetched.borrow().elapsed() < FETCHES_APART {
+            return;
+        }
+        self.wanted.notify_one();
+        // After a timeout, the key stays unknown.
+        let _ = timeout(FETCH_MAX, fetched.changed()).await;
+    }
+}
+
+/// The current keys. Each source has its own task, so a silent one delays no other.
 pub(super) struct KeyRing {
     keys: ArcSwap<Keys>,
-    /// Time of the latest fetch. `None` without URLs.
-    fetched: Mutex<Option<Instant>>,
-    /// Number of fetches so far.
-    fetches: watch::Sender<u64>,
-    wanted: Notify,
+    /// One for each source.
+    documents: Mutex<Vec<Bytes>>,
+    /// One for each source; `None` for a file.
+    renewals: Vec<Option<KeyRenewal>>,
     waiting: Permits,
 }
 
@@ -92,21 +129,22 @@ impl KeyRing {
     ) -> Result<Arc<Self>, String> {
         let mut followed: Vec<WatchedSource> =
             sources.into_iter().map(WatchedSource::new).collect();
-        let this = Arc::new(Self {
-            keys: ArcSwap::default(),
-            fetched: Mutex::default(),
-            fetches: watch::Sender::default(),
-            wanted: Notify::new(),
-            waiting: Permits::new(WAITING_MAX),
-        });
         for one in followed.iter_mut().filter(|one| !one.is_address()) {
             one.reload().await.map_err(|e| format!("{}: {e}", one.source))?;
         }
-        if !followed.is_empty() {
-            this.reload(&mut followed, true).await;
-            this.merge(&followed);
-            this.announce_fetch(&followed);
-            tokio::spawn(this.clone().follow(followed, refresh));
+        let fetches: Vec<_> = followed.iter_mut().map(WatchedSource::reload_or_log).collect();
+        join_all(fetches).await;
+        let now = Instant::now();
+        let renewal = || KeyRenewal { fetched: watch::Sender::new(now), wanted: Notify::new() };
+        let documents: Vec<Bytes> = followed.iter().map(|one| one.document.clone()).collect();
+        let this = Arc::new(Self {
+            keys: ArcSwap::new(merge(&documents)),
+            documents: Mutex::new(documents),
+            renewals: followed.iter().map(|one| one.is_address().then(renewal)).collect(),
+            waiting: Permits::new(WAITING_MAX),
+        });
+        for (set, one) in followed.into_iter().enumerate() {
+            tokio::spawn(this.clone().follow(set, one, refresh));
         }
         Ok(this)
     }
@@ -115,75 +153,54 @@ impl KeyRing {
         self.keys.load_full()
     }
 
-    /// Fetches the URLs again because a token names an unknown key, and waits for the result. Does nothing if the
-    /// latest fetch was just now.
-    pub(super) async fn renew(&self) {
-        let last = *self.fetched.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.is_none_or(|at| at.elapsed() < FETCHES_APART) {
-            return;
+    /// Checks a token. If its key is unknown, fetches the URLs again, and repeats the check as each one answers.
+    pub(super) async fn check<T>(
+        &self,
+        check: impl Fn() -> Result<T, AccessError>,
+    ) -> Result<T, AccessError> {
+        let mut found = check();
+        if !found.as_ref().is_err_and(AccessError::wants_new_keys) {
+            return found;
         }
-        let Some(_place) = self.waiting.take() else { return };
-        let mut fetches = self.fetches.subscribe();
-        self.wanted.notify_one();
-        // After a timeout, the key stays unknown.
-        let _ = timeout(FETCH_MAX, fetches.changed()).await;
+        let Some(_place) = self.waiting.take() else { return found };
+        let mut fetches: FuturesUnordered<_> =
+            self.renewals.iter().flatten().map(KeyRenewal::renew).collect();
+        while fetches.next().await.is_some() {
+            found = check();
+            if !found.as_ref().is_err_and(AccessError::wants_new_keys) {
+                break;
+            }
+        }
+        found
     }
 
-    async fn follow(self: Arc<Self>, mut followed: Vec<WatchedSource>, refresh: Duration) {
-        let mut last = Instant::now();
+    async fn follow(self: Arc<Self>, set: usize, mut source: WatchedSource, refresh: Duration) {
+        let renewal = self.renewals[set].as_ref();
         loop {
-            let is_wanted = tokio::select! {
-                () = sleep(RELOAD_INTERVAL) => false,
-                () = self.wanted.notified() => true,
-            };
-            let is_due = is_wanted || last.elapsed() >= refresh;
-            if is_due {
-                last = Instant::now();
+            match renewal {
+                Some(renewal) => {
+                    timeout(refresh, renewal.wanted.notified()).await.unwrap_or_default()
+                }
+                None => sleep(RELOAD_INTERVAL).await,
             }
-            if self.reload(&mut followed, is_due).await {
-                self.merge(&followed);
+            if source.reload_or_log().await {
+                let mut documents = self.documents.lock().unwrap_or_else(PoisonError::into_inner);
+                documents[set] = source.document.clone();
+                self.keys.store(merge(&documents));
                 info!(keys = ?self.current(), "the keys of tokens have changed");
             }
-            if is_due {
-                self.announce_fetch(&followed);
+            if let Some(renewal) = renewal {
+                renewal.fetched.send_replace(Instant::now());
             }
         }
     }
+}
 
-    /// Reads the files, and the URLs if `is_due`. Returns true if something changed.
-    async fn reload(&self, followed: &mut [WatchedSource], is_due: bool) -> bool {
-        let mut is_new = false;
-        for one in followed.iter_mut().filter(|one| is_due || !one.is_address()) {
-            match one.reload().await {
-                Ok(changed) => {
-                    is_new |= changed;
-                    one.trouble.clear();
-                }
-                Err(reason) if reason == one.trouble => {}
-                Err(reason) => {
-                    let source = &one.source;
-                    warn!(%source, reason, "the keys of tokens cannot be read: the previous ones stay in use");
-                    one.trouble = reason;
-                }
-            }
-        }
-        is_new
+fn merge(documents: &[Bytes]) -> Arc<Keys> {
+    let mut keys = Keys::default();
+    for (set, document) in documents.iter().enumerate().filter(|(_, one)| !one.is_empty()) {
+        // The document was parsed before.
+        let _ = keys.add(set, document);
     }
-
-    /// Wakes the calls that wait for a fetch. Its keys must be in use by now.
-    fn announce_fetch(&self, followed: &[WatchedSource]) {
-        if followed.iter().any(WatchedSource::is_address) {
-            *self.fetched.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
-            self.fetches.send_modify(|count| *count += 1);
-        }
-    }
-
-    fn merge(&self, followed: &[WatchedSource]) {
-        let mut keys = Keys::default();
-        for (set, one) in followed.iter().enumerate().filter(|(_, one)| !one.document.is_empty()) {
-            // The document was parsed before.
-            let _ = keys.add(set, &one.document);
-        }
-        self.keys.store(Arc::new(keys));
-    }
+    Arc::new(keys)
 }
