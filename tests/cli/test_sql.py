@@ -193,6 +193,7 @@ def test_answers(cluster: Cluster) -> None:
 def test_an_attributes_time_is_read_right_or_refused(cluster: Cluster, due: str) -> None:
     select = "select search_attributes ->> 'Due' as due from workflows w where "
     right = f"""{due} between '2020-05-06' and '2020-05-06T08:00:00Z' and {due} < date(close_time)
+        and {due} < coalesce(date(close_time), '9999')
         and unixepoch({due}) < unixepoch('2020-05-06 08:00')
         and search_attributes ->> 'CustomerId' > '2020-05-06 08:00'"""
     assert cluster.rows(select + right) == [{"due": "2020-05-06T01:00:00Z"}] * 4
@@ -202,9 +203,36 @@ def test_an_attributes_time_is_read_right_or_refused(cluster: Cluster, due: str)
         "> '2020-05-06T02:00+02:00'",
         "> 9",
         "- 1",
+        "< coalesce(close_time, start_time)",
     ]:
         done = cluster.sql(f"{select} {due} {wrong}")
         assert (done.returncode, done.stdout) == (1, "") and "unixepoch" in done.stderr, wrong
+
+
+CHOICES = [
+    "coalesce(X, datetime('now'), '9999')",
+    "iif(duration > 1, null, X)",
+    "nullif(X, 0)",
+    "max(X, start_time)",
+    "case type when 'a' then X else null end",
+    "case when case 1 when 1 then 2 end then start_time else X end",
+    "(select distinct X as t from workflows union all select null)",
+    "(X)",
+]
+
+
+def test_a_time_is_followed_through_choices(cluster: Cluster) -> None:
+    select, right = "select 1 from workflows w where ", []
+    wrong = ["X > '2020-05-06T08:00Z'", "2020 < X", "X - 1"]
+    for n, outer in enumerate(CHOICES):
+        choice = outer.replace("X", CHOICES[n - 1])
+        moment = choice.replace("X", "w.close_time")
+        done = cluster.sql(select + wrong[n % 3].replace("X", moment))
+        assert done.returncode == 1 and "unixepoch" in done.stderr, moment
+        right += [f"{moment} > '2020-05-06 08:00'", f"unixepoch({moment}) - 1"]
+        right.append(choice.replace("X", "ifnull(close_time, 'open')") + " = 'open'")
+    right += [f"{test} (select close_time from workflows) = 1" for test in ("exists", "'' in")]
+    assert cluster.rows(select + " or ".join(right))
 
 
 def test_the_questions_of_the_manual(cluster: Cluster) -> None:

@@ -1,6 +1,7 @@
 //! Finds uses of times that SQLite accepts and misreads, because times are texts to it.
 
 mod attributes;
+mod choices;
 
 use std::ops::Range;
 
@@ -155,22 +156,15 @@ impl TimeUses<'_> {
                 time.end == last + 1 && self.is(time.start.saturating_sub(1), &["select", ","])
             };
             self.is(name + 1, &[",", "from"])
-                && (0..=last).filter_map(|at| self.extreme_or_plain(at, find)).any(is_whole)
+                && (0..=last).filter_map(|at| self.chosen_or_plain(at, find)).any(is_whole)
         };
         let definitions = self.definitions(&token.text);
         !definitions.is_empty() && definitions.iter().all(names_time)
     }
 
-    /// The tokens of what `find` finds, or of its maximum or minimum.
-    fn extreme_or_plain(&self, at: usize, find: FindTime<Self>) -> Option<Range<usize>> {
-        let Some(call) = self.call_at(at, &["max", "min"]) else { return find(self, at) };
-        let inside = at + 2..call.end - 1;
-        inside.clone().any(|at| find(self, at).as_ref() == Some(&inside)).then_some(call)
-    }
-
-    /// The same, or a name for it.
+    /// The tokens of what `find` finds, of a choice among such times, or of a name for either.
     fn operand_at(&self, at: usize, find: FindTime<Self>) -> Option<Range<usize>> {
-        self.extreme_or_plain(at, find)
+        self.chosen_or_plain(at, find)
             .or_else(|| self.is_alias(at, find).then(|| self.with_table(at)))
     }
 

@@ -55,7 +55,11 @@ impl TimeUses<'_> {
                 text.contains(' ') || !time::has_form(&in_utc.replace('T', " "))
             }
             Some(_) => true,
-            None if self.is(other.start, &["date"]) => false,
+            None if !self.is(other.start, &["datetime"])
+                && other.clone().any(|at| self.is(at, &["date"])) =>
+            {
+                false
+            }
             None => {
                 other.clone().any(|at| self.operand_at(at, Self::time_at).as_ref() == Some(&other))
             }
