@@ -336,6 +336,17 @@ async def test_a_reset_warns_of_repeated_steps(own: Cli, name: str) -> None:
     assert "Reset 0 runs, but not 1 that later runs have replaced," in asked.stderr
 
 
+async def test_a_reset_checks_more_than_a_page_of_runs(own: Cli, name: str) -> None:
+    client = await Client.connect(own.address)
+    starts = (client.start_workflow("T", id=f"{name}-{n}", task_queue=name) for n in range(105))
+    handles = await asyncio.gather(*starts)
+    await asyncio.gather(*(handle.terminate() for handle in handles))
+    batch = ["workflow", "reset", "-q", f"TaskQueue = '{name}'", "--reason", "r"]
+    point = ["-t", "BuildId", "--build-id", "none"]
+    asked = run_everspan(*batch, *point, "--address", own.address, input="")
+    assert "105 of 105 runs" in asked.stderr and "were checked" not in asked.stderr, asked.stderr
+
+
 async def test_batch_jobs(own: Cli, cli: Cli, name: str) -> None:
     run_id = started(own, "T", name)
     these = ("-q", f"TaskQueue = '{name}'", "--yes")

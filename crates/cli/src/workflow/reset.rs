@@ -100,7 +100,12 @@ pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<(
     let Some(execution) = flags.target.execution() else {
         let (operation, query) = (batch_operation(session, flags)?, flags.target.query.clone());
         let point = async |run: WorkflowExecution| find_point(session, flags, &run).await;
-        let preview = reset_warnings::print_for_batch(session, query.unwrap_or_default(), point);
+        let preview = reset_warnings::print_for_batch(
+            session,
+            query.unwrap_or_default(),
+            flags.target.yes,
+            point,
+        );
         return batch::start_with_preview(session, &flags.target, operation, preview).await;
     };
     let (base, event_id) = find_point(session, flags, &execution).await?;

@@ -1,6 +1,7 @@
 //! Warns of what a reset does to a run.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, HashMap},
     time::Duration,
 };
@@ -10,6 +11,8 @@ use everspan_history::{
     reset::{ResetBase, ResetEffect, RetryPlan, unfinished_children},
 };
 use everspan_proto::{common::WorkflowExecution, workflowservice::ListWorkflowExecutionsRequest};
+use futures::{StreamExt, stream};
+use tonic::Code;
 
 use super::{
     error::{Result, WorkflowError},
@@ -20,38 +23,79 @@ use super::{
 pub(super) const LATER_RUNS: &str = "the steps of this workflow's later runs may run again, too";
 const REPLACED: &str = "a later run has replaced it, so the job fails for it; but until an upgrade from 0.4 is \
     complete, the job resets it, and the steps of later runs may run again";
-/// Most runs of a batch job that are checked before it starts, and the time for that.
-const PREVIEW_RUNS_MAX: i32 = 100;
+const PAGE_SIZE: i32 = 100;
+const AT_ONCE: usize = 8;
+/// How long the check delays a job that needs no confirmation.
 const PREVIEW_TIME_MAX: Duration = Duration::from_secs(10);
+/// Most warnings that are printed: the most frequent ones.
+const PRINTED_MAX: usize = 100;
+/// The check ends once it has this many different warnings.
+const WARNINGS_MAX: usize = 100_000;
 
 /// Prints each warning for the runs that match a filter once. `point` finds the run and the event to reset one to.
 pub(super) async fn print_for_batch(
     session: &Session<'_>,
     query: String,
+    is_confirmed: bool,
     point: impl AsyncFn(WorkflowExecution) -> Result<(WorkflowExecution, i64)>,
 ) {
-    let (mut found, mut checked) = (BTreeMap::<String, Vec<String>>::new(), 0);
-    let check = async {
-        let (namespace, page_size) = (session.namespace(), PREVIEW_RUNS_MAX);
-        let list =
-            ListWorkflowExecutionsRequest { namespace, page_size, query, ..Default::default() };
-        let page = session.call(&list).await?;
-        for run in page.executions.into_iter().filter_map(|info| info.execution) {
-            let warnings = match point(run.clone()).await {
-                Ok((base, event)) => before_reset(session, &run, &base, event).await?,
-                Err(WorkflowError::Outcome(why)) => vec![why],
-                Err(error) => return Err(error),
-            };
-            for warning in warnings {
-                found.entry(warning).or_default().push(run.workflow_id.clone());
-            }
-            checked += 1;
-        }
-        Ok::<bool, WorkflowError>(page.next_page_token.is_empty())
+    let (mut found, mut checked) = (BTreeMap::<String, (usize, String)>::new(), 0);
+    let point = &point;
+    let check_run = |run: WorkflowExecution| async move {
+        let warnings = match point(run.clone()).await {
+            Ok((base, event)) => before_reset(session, &run, &base, event).await,
+            Err(WorkflowError::Outcome(why)) => Ok(vec![why]),
+            Err(error) => Err(error),
+        };
+        (run.workflow_id, warnings)
     };
-    let is_whole = matches!(tokio::time::timeout(PREVIEW_TIME_MAX, check).await, Ok(Ok(true)));
-    for (warning, ids) in found {
-        printer::warn(&format!("{} of {checked} runs, such as {}: {warning}", ids.len(), ids[0]));
+    let check = async {
+        let (namespace, page_size) = (session.namespace(), PAGE_SIZE);
+        let mut list =
+            ListWorkflowExecutionsRequest { namespace, page_size, query, ..Default::default() };
+        loop {
+            let page = session.call(&list).await?;
+            let runs: Vec<_> =
+                page.executions.into_iter().filter_map(|info| info.execution).collect();
+            let mut checks = stream::iter(runs).map(check_run).buffered(AT_ONCE);
+            while let Some((id, warnings)) = checks.next().await {
+                let warnings = match warnings {
+                    Err(WorkflowError::Call(status)) if status.code() == Code::NotFound => {
+                        vec!["the run, or the one to reset it to, is gone".to_owned()]
+                    }
+                    warnings => warnings?,
+                };
+                for warning in warnings {
+                    found.entry(warning).or_insert_with(|| (0, id.clone())).0 += 1;
+                }
+                checked += 1;
+            }
+            if page.next_page_token.is_empty() || found.len() >= WARNINGS_MAX {
+                return Ok::<bool, WorkflowError>(page.next_page_token.is_empty());
+            }
+            list.next_page_token = page.next_page_token;
+        }
+    };
+    let deadline = async {
+        tokio::time::sleep(PREVIEW_TIME_MAX).await;
+        if !is_confirmed {
+            printer::warn(
+                "still checking the runs for repeated steps; --yes does not wait for that",
+            );
+            std::future::pending::<()>().await;
+        }
+    };
+    let is_whole = tokio::select! {
+        outcome = check => matches!(outcome, Ok(true)),
+        () = deadline => false,
+    };
+    let mut found: Vec<_> = found.into_iter().collect();
+    found.sort_by_key(|(_, (count, _))| Reverse(*count));
+    for (warning, (count, id)) in found.iter().take(PRINTED_MAX) {
+        printer::warn(&format!("{count} of {checked} runs, such as {id}: {warning}"));
+    }
+    if found.len() > PRINTED_MAX {
+        printer::warn(&format!("only {PRINTED_MAX} of {} warnings are shown", found.len()));
     }
     if !is_whole {
         printer::warn(&format!("only {checked} runs were checked; others may repeat steps, too"));
