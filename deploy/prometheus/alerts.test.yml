@@ -44,6 +44,7 @@ tests:
       - {series: 'everspan_rpc_errors_total{job="everspan", instance="a", method="m", code="Internal"}', values: 0+1x30}
       - {series: 'everspan_rpc_errors_total{job="everspan", instance="a", method="m", code="ResourceExhausted"}', values: 0+120x30}
       - {series: 'everspan_broken_invariants_total{job="everspan", instance="a"}', values: 0+1x30}
+      - {series: 'everspan_configuration_refusals_total{job="everspan", instance="a"}', values: 1x30}
       - {series: 'everspan_damaged_rows_total{job="everspan", instance="a"}', values: 0+1x30}
       - {series: 'everspan_audit_lines_missing_total{job="everspan", instance="a"}', values: 0+1x30}
       - {series: 'everspan_certificate_days_left{job="everspan", instance="a", side="nodes"}', values: 13x30}
@@ -72,6 +73,7 @@ tests:
           - {labels: '{alertname="EverspanCallsUnavailable"}', value: 1}
           - {labels: '{alertname="EverspanCertificateExpires"}', value: 1}
           - {labels: '{alertname="EverspanBrokenInvariant"}', value: 1}
+          - {labels: '{alertname="EverspanConfigurationRefused"}', value: 1}
           - {labels: '{alertname="EverspanDamagedRows"}', value: 1}
           - {labels: '{alertname="EverspanExecutionsStuck"}', value: 1}
           - {labels: '{alertname="EverspanInternalErrors"}', value: 1}

@@ -157,6 +157,13 @@ groups:
         annotations:
           summary: "The audit log of node {{ $labels.instance }} lacks {{ $value | humanize }} lines"
 
+      - alert: EverspanConfigurationRefused
+        # The node tries again only at its next start.
+        expr: everspan_configuration_refusals_total > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} serves without a limit, attribute or namespace of its configuration"
+
       - alert: EverspanCertificateExpires
         expr: everspan_certificate_days_left < 14
         labels: {severity: warning}

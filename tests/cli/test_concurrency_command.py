@@ -21,6 +21,8 @@ from temporalio.service import RPCError
 
 from concurrency_limits import Limits, Refused
 from harness import Process, admin_key_setting, process, run_everspan
+from newer_api import Api
+from polling import until
 
 pytestmark = pytest.mark.everspan
 
@@ -262,3 +264,18 @@ def test_the_configuration_creates_what_is_missing(node: Process) -> None:
     assert last["rpc"].endswith("/RemoveConcurrencyLimit") and last["namespace"] == "other"
     node.start()
     assert [own.gate("a", **scope)["places"] for own in (changed, removed)] == [9, 3]
+
+
+def test_a_limit_that_is_refused_after_the_start_is_counted(tmp_path: pathlib.Path) -> None:
+    with process(tmp_path, tmp_path / "data") as own:
+        Api(own.address, "default").call("SoftDeleteNamespace")
+        own.environment = {
+            "EVERSPAN_SEARCH_ATTRIBUTES_CREATE": "Note=Text",
+            "EVERSPAN_CONCURRENCY_LIMITS_CREATE": "workflow-type=Order by-attribute=Note places=1",
+        }
+        own.restart()
+        refused = "everspan_configuration_refusals_total 1"
+        assert refused not in own.metrics()
+        Api(own.address, "default").call("RestoreNamespace")
+        until(lambda: refused in own.metrics(), own.tail)
+        assert "must have the type Keyword or Int" in own.log.read_text()

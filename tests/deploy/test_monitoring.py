@@ -38,6 +38,7 @@ RARE = {
     "everspan_backup_losses_total",
     "everspan_backup_written_bytes_total",
     "everspan_certificate_days_left",
+    "everspan_configuration_refusals_total",
     "everspan_damaged_rows_total",
     "everspan_limited_calls_total",
     "everspan_log_sent_bytes_total",

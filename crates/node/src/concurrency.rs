@@ -40,6 +40,7 @@ pub(crate) async fn create_declared(
                 Err(Error::Unimplemented(_) | Error::Unavailable(_)) => {}
                 Err(error) => {
                     warn!(%error, "a concurrency limit of the configuration is refused");
+                    crate::metrics::configuration_refused();
                     break;
                 }
             }

@@ -24,6 +24,7 @@ mod founding;
 mod health;
 mod logs;
 pub mod memory;
+mod metrics;
 mod node;
 mod node_usage;
 pub mod panics;
