@@ -559,8 +559,9 @@ async def test_a_recovery_spares_running_nodes_and_leaves_a_choice(sites: Sites)
     assert west.does("cluster", "promote")["manifest"] == last
     east.await_role("fenced")
     assert await listed(west) == {"late"}
-    unshipped = json.loads(east.command("cluster", "unshipped", "--json").stdout)
-    assert unshipped["moment"] and not unshipped["executions"]
+    left.restart()
+    unshipped = east.does("cluster", "unshipped")
+    assert unshipped["moment"] and unshipped["is_complete"] and not unshipped["executions"]
 
 
 async def test_a_recovery_without_a_loss_keeps_the_standby(sites: Sites) -> None:

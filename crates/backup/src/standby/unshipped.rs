@@ -138,12 +138,10 @@ impl Lister {
         for shard in shards {
             match self.read_log(shard, &mut logged).await? {
                 LogReading::Complete => logged.end_shard(),
-                // The shard has less than the manifest, and has taken no changes since.
-                LogReading::Diverged if is_recovered => logged.abandon_shard(),
                 reading => {
                     may_lack_work |= reading == LogReading::Diverged;
                     logged.abandon_shard();
-                    unread.push(shard);
+                    unread.push((shard, reading));
                 }
             }
         }
@@ -155,9 +153,12 @@ impl Lister {
             return self.compare(shipped, shards).await;
         }
         let mut scanned = Vec::new();
-        for shard in unread {
-            self.scan(shard).await?;
-            scanned.push(shard.shard.to_string());
+        for (shard, reading) in unread {
+            // Such a shard only lacks changes, unless it has served after an earlier recovery.
+            let is_behind = is_recovered && reading == LogReading::Diverged;
+            if self.scan(shard).await? > 0 || !is_behind {
+                scanned.push(shard.shard.to_string());
+            }
         }
         let (runs, unnamed) = logged.finish();
         self.send_runs(&runs).await?;
@@ -236,17 +237,20 @@ impl Lister {
         self.send_runs(&shipped.finish()).await
     }
 
-    async fn scan(&self, led: &SurveyedShard) -> Result<()> {
-        let mut scan = RunScan::new(self.last.taken_at);
+    /// Sends the runs with events after the manifest, and returns their number.
+    async fn scan(&self, led: &SurveyedShard) -> Result<usize> {
+        let (mut scan, mut count) = (RunScan::new(self.last.taken_at), 0);
         while let Some(from) = scan.wanted() {
             let page = self.service.placement.shards.page(led.leader, led.shard, 0, from).await?;
             let (rows, next) = page.into_rows();
-            self.send_runs(&scan.read(&rows, next)?).await?;
+            let runs = scan.read(&rows, next)?;
+            count += runs.len();
+            self.send_runs(&runs).await?;
             if self.pages.is_closed() {
                 break;
             }
         }
-        Ok(())
+        Ok(count)
     }
 
     async fn send_runs(&self, runs: &[ChangedRun]) -> Result<()> {

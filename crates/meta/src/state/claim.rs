@@ -155,6 +155,9 @@ impl Meta {
             Some(block) if block.cause == BlockCause::Unused && self.snapshot.restore.is_some() => {
                 false
             }
+            Some(block) if matches!(self.snapshot.role, ClusterRole::Fenced { .. }) => {
+                known.is_some_and(|known| known.block.as_ref() == Some(block))
+            }
             // It takes effect with the thaw.
             Some(block) if self.snapshot.role == ClusterRole::Frozen => {
                 block.cause == BlockCause::Unconfirmed
@@ -200,6 +203,10 @@ impl Meta {
         match self.snapshot.role {
             ClusterRole::Primary { writes } => claim.has_backup |= writes.is_some(),
             ClusterRole::HandingOver { .. } => claim.has_standby = true,
+            // The list of unshipped changes needs to know that the cluster has not served since its recovery.
+            ClusterRole::Fenced { .. } if claim.is_recovered() => {
+                (claim.lease_end, claim.is_forced) = (None, false);
+            }
             _ => (claim.block, claim.lease_end, claim.is_forced) = (None, None, false),
         }
         if claim != *known {
