@@ -206,9 +206,11 @@ impl StandbyService {
 
     /// Names a shard with damaged rows that no replica can repair.
     pub(super) async fn damage(&self) -> Option<String> {
-        let mut shards = BTreeMap::new();
-        for replica in self.placement.statuses().await.into_values().flatten() {
-            *shards.entry(replica.shard).or_insert(true) &= replica.is_damaged;
+        let (statuses, mut shards) = (self.placement.statuses().await, BTreeMap::new());
+        for replica in statuses.values().flatten() {
+            // A voter that does not answer may have sound rows.
+            let do_all_answer = replica.voters.iter().all(|node| statuses.contains_key(node));
+            *shards.entry(replica.shard).or_insert(true) &= replica.is_damaged && do_all_answer;
         }
         let (shard, _) = shards.into_iter().find(|(_, is_damaged)| *is_damaged)?;
         Some(format!("shard {shard} has damaged rows, and no replica to repair them from"))
