@@ -176,6 +176,15 @@ async def test_each_node_serves_a_busy_queue(mixed: Cluster) -> None:
         assert len({found.id async for found in client.list_workflows(query, page_size=7)}) == 90
 
 
+@pytest.mark.long
+def test_each_node_follows_changes_of_members(mixed: Cluster) -> None:
+    mixed.add()
+    for wanted in ((1, 3, 4), (2, 3, 4), (1, 2, 3)):
+        run(mixed, "set-nodes", ",".join(map(str, wanted)))
+        mixed.await_meta_voters(*wanted)
+        mixed.await_settled(dict.fromkeys(wanted, mixed.shards))
+
+
 async def test_each_node_copies_rows_from_the_others(mixed: Cluster) -> None:
     ids: list[str] = []
     # The first two nodes are of different builds.

@@ -2,11 +2,12 @@
 
 #![allow(clippy::unwrap_used, clippy::missing_panics_doc)]
 
-use std::{fs, path::Path};
+use std::{collections::BTreeSet, fs, path::Path};
 
 use bytes::Bytes;
 use everspan_base::golden::{RecordKind, Rows};
-use everspan_replication::{Config, LogEvent, RaftNode};
+use everspan_replication::{Config, LogEvent, Members, RaftNode, RowsAt};
+use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 /// Version of the files. It increases with the format of the data directory.
 const VERSION: u8 = 1;
@@ -95,5 +96,38 @@ fn golden_scrubbed_log() {
         let dir = directory(rows);
         let mut node = RaftNode::open(&Config::new(dir.path()))?;
         node.add_group(3, 2).map(|()| node.fingerprint(3, 2))
+    });
+}
+
+/// The entry that adds a learner also tells it the voters.
+#[test]
+fn golden_change_of_members() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut leader = RaftNode::open(&Config::new(dir.path())).unwrap();
+    leader.add_group(3, 0).unwrap();
+    leader.poll().unwrap();
+    let sample = (BTreeSet::from([1]), BTreeSet::from([4]));
+    let (voters, learners) = sample.clone();
+    leader.set_members(3, Members { voters, learners, ..Members::default() });
+    leader.tick();
+    leader.poll().unwrap();
+    let entry_type = EntryType::EntryConfChangeV2;
+    let mut sent = leader.take_messages().into_iter().flat_map(|(_, message)| message.entries);
+    let change = sent.find(|entry| entry.entry_type == entry_type).unwrap();
+    let manifest_dir = env!("CARGO_MANIFEST_DIR");
+    let kind = RecordKind { manifest_dir, name: "change-of-members", version: VERSION };
+    kind.check(&sample, &vec![(Vec::new(), change.data.to_vec())], |rows| {
+        let dir = tempfile::tempdir().unwrap();
+        let mut learner = RaftNode::open(&Config { node_id: 4, ..Config::new(dir.path()) })?;
+        learner.add_replica(3, RowsAt::default(), &[1, 2, 3])?;
+        let mut append = Message { from: 1, to: 4, term: 1, commit: 1, ..Message::default() };
+        append.set_msg_type(MessageType::MsgAppend);
+        let data = rows[0].1.clone().into();
+        append.entries.push(Entry { entry_type, index: 1, term: 1, data, ..Entry::default() });
+        learner.receive(3, append)?;
+        learner.poll().map(|_| {
+            let status = learner.statuses().remove(0);
+            (status.voters, status.learners)
+        })
     });
 }
