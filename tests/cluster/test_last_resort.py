@@ -21,6 +21,7 @@ from nodes import Node
 from nodes import cluster as make
 from polling import until
 from starts import Load
+from timing import sized
 
 pytestmark = pytest.mark.everspan
 
@@ -136,6 +137,46 @@ def test_learners_learn_the_recovered_voters(tmp_path: pathlib.Path) -> None:
         until(lambda: cluster.look()["meta_leader"] in (4, 5), four.tail)
         cluster.await_leaders()
         await_healthy(four, five)
+
+
+def test_a_learner_gives_up_what_the_recovered_voter_lacks(tmp_path: pathlib.Path) -> None:
+    """Node 4 has no vote in the meta group, but the last replica of a shard."""
+
+    def register(node: Node, name: str) -> None:
+        url = f"http://{node.http}/api/v1/namespaces"
+        body = {"namespace": name, "workflowExecutionRetentionPeriod": "86400s"}
+        until(lambda: requests.post(url, json=body, timeout=30).status_code in (200, 409), name)
+
+    def namespaces(node: Node) -> set[str]:
+        found = requests.get(f"http://{node.http}/api/v1/namespaces", timeout=30).json()
+        return {namespace["namespaceInfo"]["name"] for namespace in found["namespaces"]}
+
+    with make(tmp_path, count=4) as cluster:
+        one, two, three, four = cluster.nodes
+        cluster.await_meta_voters(1, 2, 3)
+        cluster.await_settled({1: 3, 2: 3, 3: 3, 4: 3})
+        kept = namespaces(one)
+        one.kill9()
+        for number in range(20):
+            register(four, f"lost-{number}")
+        for node in (two, three, four):
+            node.kill9()
+        cluster.nodes = [one, four]
+        for node in cluster.nodes:
+            done = recover(node, "--left", "1,4", "--accept-loss")
+            assert done.returncode == 0, done.stderr
+        for node in cluster.nodes:
+            node.spawn()
+        until(lambda: "the process ends so that it is restarted" in four.messages(), four.tail)
+        until(four.is_ready, four.tail)
+        register(one, "new")
+        cluster.await_leaders()
+        await_healthy(one, four)
+        until(lambda: namespaces(four) == kept | {"new"}, four.tail)
+        for _ in range(sized(0, 1)):
+            four.kill9()
+            cluster.start()
+            assert namespaces(four) == namespaces(one)
 
 
 async def test_a_shard_without_any_replica_begins_anew(tmp_path: pathlib.Path) -> None:

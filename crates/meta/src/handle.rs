@@ -210,6 +210,12 @@ impl MetaHandle {
         }
     }
 
+    /// The index up to which the snapshot has the committed entries.
+    #[must_use]
+    pub fn applied(&self) -> u64 {
+        self.status.borrow().applied
+    }
+
     /// The other nodes among `nodes` that have applied every change that this node has.
     pub async fn caught_up_of(&self, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
         let question = wire::to_bytes(&MetaQuestion::AwaitIndex(self.status.borrow().applied));

@@ -22,7 +22,7 @@ pub(crate) const CONF_STATE: &[u8] = b"conf-state";
 /// Key of the index of the last membership change; missing if the founders are still the members.
 const CONF_INDEX: &[u8] = b"conf-index";
 /// Key of the index up to which a removed replica must have all entries again before it counts.
-const FLOOR: &[u8] = b"floor";
+pub(crate) const FLOOR: &[u8] = b"floor";
 /// Keys of the membership that belongs to the rows being fetched, and of its index.
 const OFFERED_STATE: &[u8] = b"offered-state";
 const OFFERED_INDEX: &[u8] = b"offered-index";
@@ -486,7 +486,11 @@ pub(crate) fn read_conf_index<F: FileSystem>(id: u64, engine: &Engine<F>) -> Res
     read_index(id, CONF_INDEX, engine)
 }
 
-fn read_index<F: FileSystem>(id: u64, key: &[u8], engine: &Engine<F>) -> Result<Option<u64>> {
+pub(crate) fn read_index<F: FileSystem>(
+    id: u64,
+    key: &[u8],
+    engine: &Engine<F>,
+) -> Result<Option<u64>> {
     let Some(raw) = engine.get(id, key) else { return Ok(None) };
     let raw: [u8; 8] = raw
         .try_into()

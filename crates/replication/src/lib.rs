@@ -74,7 +74,7 @@ pub use node::{
     Config, RaftNode, TICK, WAITING_BYTES_MAX,
     keeping::{EntryRange, LogExtent, MissingEntries},
     poll::BeforeWrite,
-    recover::OrphanedGroup,
+    recover::{OrphanedGroup, SUPERSEDED},
 };
 pub use notes::EntryNote;
 pub use outbox::Outgoing;

@@ -123,6 +123,7 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     /// See [`RaftNode::amnesia`].
     pub(crate) amnesia: Option<String>,
     pub(crate) has_diverged: bool,
+    has_superseded_replica: bool,
     pub(crate) file_bytes: u64,
     pub(crate) lag_bytes_max: usize,
     pub(crate) kept: KeptEntries,
@@ -226,6 +227,7 @@ impl<F: FileSystem> RaftNode<F> {
             witness: incarnations::read_witness(config.node_id, &engine)?,
             amnesia: None,
             has_diverged: false,
+            has_superseded_replica: false,
             engine,
             doubt,
             id: config.node_id,

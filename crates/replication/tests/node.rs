@@ -6,7 +6,7 @@ use crate::common;
 
 use bytes::Bytes;
 use common::{Disk, data, leads, noise, own, propose, replayed};
-use everspan_replication::{Error, LogEvent};
+use everspan_replication::{Error, LogEvent, RowsAt, SUPERSEDED, Trace};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 const ENOSPC: i32 = 28;
@@ -488,5 +488,39 @@ fn a_stopped_replica_asks_for_a_restart_unless_it_has_diverged() {
         node.poll().unwrap();
         node.poll().unwrap();
         assert_eq!(node.restart_reason().is_none(), diverges);
+    }
+}
+
+#[test]
+fn only_a_learner_gives_up_committed_entries_and_only_to_a_recovered_leader() {
+    for case in 0..16 {
+        let [is_learner, is_recovered, is_ahead, offers_rows] = [1, 2, 4, 8].map(|b| case & b > 0);
+        let disk = Disk::new();
+        let mut node = disk.open();
+        node.add_replica(1, RowsAt::default(), &[2, 3, if is_learner { 4 } else { 1 }]).unwrap();
+        let append = |index: u64, term| {
+            let mut message = Message { from: 2, to: 1, term, commit: index, ..Message::default() };
+            (message.index, message.log_term) = (index - 1, u64::from(index > 1));
+            message.set_msg_type(MessageType::MsgAppend);
+            message.entries.push(Entry { index, term, ..Entry::default() });
+            message
+        };
+        for index in 1..=1 + u64::from(is_ahead) {
+            node.receive(1, append(index, 1)).unwrap();
+            node.poll().unwrap();
+        }
+        let term = if is_recovered { 70_000 } else { 2 };
+        let mut message = append(2, term);
+        if offers_rows {
+            message.set_msg_type(MessageType::MsgSnapshot);
+            let rows = message.mut_snapshot().mut_metadata();
+            (rows.index, rows.term) = (2, term);
+        }
+        let _ = node.receive(1, message);
+        let expected = match is_learner && is_recovered && is_ahead {
+            true => (Trace::Removed(2), Some(SUPERSEDED)),
+            false => (Trace::Replica, None),
+        };
+        assert_eq!((node.trace(1).unwrap(), node.restart_reason()), expected, "case {case}");
     }
 }

@@ -6,15 +6,18 @@ use everspan_admin::faults;
 use everspan_config::Config;
 use everspan_listen::Tls;
 use everspan_meta::GROUP as META_GROUP;
-use everspan_replication::{Config as LogConfig, Error as LogError, RaftNode as Log, TICK};
-use everspan_storage::dirs;
+use everspan_replication::{
+    Config as LogConfig, Error as LogError, RaftNode as Log, SUPERSEDED, TICK, Trace,
+};
+use everspan_storage::{Store, dirs, remove_rows};
+use everspan_types::ShardId;
 
 use super::{Error, state};
 use crate::{
     DataDir,
     cluster::{self, NodeServices},
     memory::MemoryPlan,
-    reincarnation,
+    reincarnation, restart,
 };
 
 /// Opens the log. If it may have lost votes or acknowledged entries, the process starts again as a new incarnation.
@@ -58,12 +61,27 @@ fn open(config: &Config, data: &DataDir, memory: &MemoryPlan) -> Result<Log, Log
         disk: faults::switches().map(|switches| switches.disk.clone()),
         ..LogConfig::new(&path)
     })?;
-    if data.cluster_id().is_some() && !log.has_entries(META_GROUP) {
+    if data.cluster_id().is_some() && !has_had_meta_group(&log) {
         return Err(LogError::Corrupt(format!("this node's log is missing: {}", path.display())));
     }
     // The log may just have created its directory.
     dirs::sync_entry(&path).map_err(|e| LogError::Io(e.to_string()))?;
     Ok(log)
+}
+
+/// True if the log has entries of the meta group, or had some until a recovery superseded them.
+pub(super) fn has_had_meta_group(log: &Log) -> bool {
+    log.has_entries(META_GROUP) || log.removed_at(META_GROUP).is_ok_and(|index| index > 0)
+}
+
+/// Deletes the meta group's rows if a recovery has superseded them. Returns the index that the replica must reach before
+/// shards may rely on it.
+pub(super) fn clear_superseded_meta(log: &Log, database: &dyn Store) -> Result<u64, Error> {
+    if let Ok(Trace::Removed(_)) = log.trace(META_GROUP) {
+        remove_rows(database, ShardId(0)).map_err(state)?;
+    }
+    // Damage shows when the group opens.
+    Ok(log.removed_at(META_GROUP).unwrap_or(0))
 }
 
 /// Converts a time to ticks of the Raft clock.
@@ -78,6 +96,10 @@ pub(super) async fn exit_if_replica_stops(
 ) {
     if let Ok(reason) = reasons.wait_for(Option::is_some).await {
         tracing::error!(reason = reason.as_deref(), "the process ends so that it is restarted");
+        if reason.as_deref() == Some(SUPERSEDED) {
+            // Nothing is broken, so this need not wait for a service manager.
+            let _ = restart::in_place();
+        }
         std::process::exit(1);
     }
 }

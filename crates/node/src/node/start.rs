@@ -33,7 +33,7 @@ use tracing::warn;
 use super::{
     Error, Node, archive, backup,
     database::open_database,
-    log::open_log,
+    log::{clear_superseded_meta, has_had_meta_group, open_log},
     notify,
     ports::ClientPorts,
     standby, state,
@@ -127,11 +127,19 @@ impl Node {
             calls: Calls::default(),
         };
         let log = open_log(config, data, &start.memory, ports.tls.as_ref()).await?;
-        let is_first_start = !log.has_entries(META_GROUP) && data.identity().incarnation == 0;
+        let is_first_start = !has_had_meta_group(&log) && data.identity().incarnation == 0;
         let has_had_shards = data.identity().incarnation > 0
             || (1..=data.identity().shards).any(|shard| log.has_entries(shard.into()));
+        let meta_index_min = clear_superseded_meta(&log, &*database)?;
         let (log, network) = start.run_log(log).await?;
         let meta = start.open_meta_group(&network, &log, &database).await?;
+        let is_other = |own: String| own != meta.snapshot().cluster_id.to_string();
+        if meta_index_min > 0 && data.cluster_id().is_some_and(is_other) {
+            return Err(state("the other nodes belong to another cluster of the same name"));
+        }
+        if meta.applied() < meta_index_min {
+            meta.retry_until_answered(async || meta.catch_up().await).await.map_err(state)?;
+        }
         let nodes_up = tokio::select! {
             biased;
             joined = start.join_cluster(&network, &meta) => joined?,
@@ -214,8 +222,14 @@ impl Node {
 }
 
 impl StartContext<'_> {
-    /// Connects to the other nodes, and listens for them. `is_old` is true if the log has the meta group.
-    async fn connect(&self, log: &Runner, is_old: bool) -> Result<Network, Error> {
+    /// Connects to the other nodes, and listens for them. `is_old` is true if the log has had the meta group,
+    /// and `lacks_meta` if a recovery has superseded that.
+    async fn connect(
+        &self,
+        log: &Runner,
+        is_old: bool,
+        lacks_meta: bool,
+    ) -> Result<Network, Error> {
         let (config, data) = (self.config, self.data);
         if !config.cluster.is_set() {
             // Single nodes of 0.4.0 used all of its protocols, whatever the setting said.
@@ -227,6 +241,10 @@ impl StartContext<'_> {
             });
         }
         let mut options = cluster::options(config, data, is_old).map_err(Error::State)?;
+        if lacks_meta {
+            // Like a new node, it must accept a leader that its settings do not name.
+            options.founded = None;
+        }
         let questions = self.threads.calls.clone();
         options.line_runtimes = Some(LineRuntimes { log: log.runtime(), questions });
         let (address, service) = (config.cluster.address.clone(), self.parts.clone());
@@ -241,13 +259,14 @@ impl StartContext<'_> {
 
     /// Starts the log's thread and its connections, and waits until the node may take part in its cluster.
     async fn run_log(&self, log: Log) -> Result<(Runner, Network), Error> {
-        let is_old = log.has_entries(META_GROUP);
+        let is_old = has_had_meta_group(&log);
+        let lacks_meta = is_old && !log.has_entries(META_GROUP);
         // The log sends nothing until a group opens.
         let connected = Arc::new(OnceLock::<Peers>::new());
         let peers = connected.clone();
         let send = move |to, batch| peers.get().map_or((), |peers| peers.send(to, batch));
         let log = Runner::start(log, Box::new(send)).map_err(state)?;
-        let network = self.connect(&log, is_old).await?;
+        let network = self.connect(&log, is_old, lacks_meta).await?;
         let peers = connected.get_or_init(|| network.peers.clone());
         if self.config.cluster.is_set() {
             tokio::spawn(crate::twins::watch(peers.clone()));

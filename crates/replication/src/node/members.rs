@@ -8,7 +8,7 @@ use raft_engine::{LogBatch, env::FileSystem};
 use super::RaftNode;
 use crate::{
     error::{Error, Result},
-    group::{RaftGroup, put_removed, trace},
+    group::{FLOOR, RaftGroup, put_removed, read_index, trace},
     members::{CLOSE, GroupStatus, MemberStep, Members, Trace, Votes, apply, next_step, propose},
     witness::Witness,
 };
@@ -178,6 +178,14 @@ impl<F: FileSystem> RaftNode<F> {
     #[must_use]
     pub fn compacted(&self, group: u64) -> u64 {
         self.engine.first_index(group).filter(|first| *first > 1).unwrap_or(0)
+    }
+
+    /// The index that was committed when this node's replica was removed; 0 if it never was, or has fetched rows since.
+    ///
+    /// # Errors
+    /// If the log is damaged.
+    pub fn removed_at(&self, group: u64) -> Result<u64> {
+        Ok(read_index(group, FLOOR, &self.engine)?.unwrap_or(0))
     }
 
     /// What the log stores for a group.

@@ -4,19 +4,28 @@
 //! An entry is committed once a majority has it. If that majority is lost, its entries are unknown: an
 //! acknowledged entry may have existed only on the lost replicas. The remaining replicas continue with the
 //! entries that they have.
+//!
+//! A replica without a vote may have some of the lost entries. The remaining voters skip many terms, so that it cannot
+//! take their entries for its own, and can tell a recovery from an accident. It then starts again as an empty replica.
 
 use std::collections::BTreeSet;
 
 use everspan_base::incarnation::node_of;
-use raft::eraftpb::{ConfState, Entry, EntryType, HardState};
+use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Message, MessageType};
 use raft_engine::{Engine, LogBatch, env::FileSystem};
 
 use super::RaftNode;
 use crate::{
     error::{Error, Result},
-    group::{CONF_STATE, EntryExt, HARD_STATE, put_members, read_conf_index},
+    group::{CONF_STATE, EntryExt, HARD_STATE, RaftGroup, put_members, read_conf_index},
     members::Votes,
 };
+
+/// Terms that a recovery skips: far more than the lost replicas can have used without the remaining ones.
+const SKIPPED_TERMS: u64 = 1 << 16;
+
+/// The [`RaftNode::restart_reason`] after a replica was removed because of a recovery.
+pub const SUPERSEDED: &str = "a replica without a vote had entries that `everspan recover` gave up";
 
 /// A group without a majority among the remaining nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,6 +103,8 @@ impl<F: FileSystem> RaftNode<F> {
             // replica of these voters, even one that first receives an older change.
             let voters = survivors.into_iter().collect();
             put_members(&mut batch, group, &ConfState { voters, ..ConfState::default() }, 0)?;
+            let later = HardState { term: hard_state.term + SKIPPED_TERMS, vote: 0, ..hard_state };
+            batch.put_message(group, HARD_STATE.to_vec(), &later)?;
             forget_changes(group, &self.engine, &mut batch)?;
         }
         if apply && !batch.is_empty() {
@@ -101,6 +112,37 @@ impl<F: FileSystem> RaftNode<F> {
             self.write_counted(&mut batch)?;
         }
         Ok(found)
+    }
+
+    /// Removes a replica if a message shows that a recovery has superseded it, and then returns an error. The replica
+    /// has acknowledged nothing to the recovered group, so it need not be silent first.
+    pub(super) fn remove_if_superseded(&mut self, id: u64, message: &Message) -> Result<()> {
+        if !self.groups.get(&id).is_some_and(|group| is_superseded(group, message)) {
+            return Ok(());
+        }
+        self.remove_replica(id, message.commit.max(message.get_snapshot().get_metadata().index))?;
+        self.has_superseded_replica = true;
+        Err(Error::Corrupt(format!("group {id}: {SUPERSEDED}")))
+    }
+}
+
+/// True if a replica has no vote, and has committed other entries than a recovered leader.
+fn is_superseded(group: &RaftGroup, message: &Message) -> bool {
+    let (raft, log) = (&group.raw.raft, &group.raw.raft.raft_log);
+    if raft.promotable() || message.term < raft.term {
+        return false;
+    }
+    let is_recovered =
+        |term: u64| log.term(log.committed).is_ok_and(|own| term > own + SKIPPED_TERMS / 2);
+    match message.get_msg_type() {
+        MessageType::MsgAppend => {
+            is_recovered(message.term) && group.diverges_at(message).is_some()
+        }
+        MessageType::MsgSnapshot => {
+            let rows = message.get_snapshot().get_metadata();
+            is_recovered(rows.term) && rows.index <= log.committed
+        }
+        _ => false,
     }
 }
 

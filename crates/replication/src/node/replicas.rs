@@ -13,7 +13,7 @@ use raft::{
 };
 use raft_engine::env::FileSystem;
 
-use super::{PendingInput, RaftNode, members};
+use super::{PendingInput, RaftNode, members, recover::SUPERSEDED};
 use crate::{
     error::{Error, Result},
     event::LogEvent,
@@ -70,6 +70,7 @@ impl<F: FileSystem> RaftNode<F> {
             self.notes.record(self.ticks, &entry.context);
         }
         if self.unwritten.is_empty() {
+            self.remove_if_superseded(group, &message)?;
             if kind == MessageType::MsgSnapshot {
                 return self.receive_snapshot(group, message);
             }
@@ -148,7 +149,7 @@ impl<F: FileSystem> RaftNode<F> {
     #[must_use]
     pub fn restart_reason(&self) -> Option<&str> {
         let reason = self.groups.values().find_map(|group| group.broken.as_deref());
-        reason.filter(|_| !self.has_diverged)
+        reason.or(self.has_superseded_replica.then_some(SUPERSEDED)).filter(|_| !self.has_diverged)
     }
 
     /// Passes a peer's message to its group.
