@@ -282,6 +282,30 @@ async def test_large_runs_are_reset_and_replaced_together(node: harness.Process,
     assert node.peak_bytes() < BUDGET
 
 
+@pytest.mark.parametrize(
+    ("runs", "megabytes"), [(3, 3), pytest.param(16, 12, marks=pytest.mark.long)]
+)
+async def test_long_histories_are_reset_in_turn(
+    node: harness.Process, runs: int, megabytes: int
+) -> None:
+    patient = RetryConfig(max_retries=0, max_elapsed_time_millis=120_000)
+    client, resets = await Client.connect(node.address, retry_config=patient), []
+    for id_ in map(str, range(runs)):
+        handle = await client.start_workflow("T", id=id_, task_queue="nobody")
+        for _ in range(megabytes):
+            await handle.signal("large", os.urandom(1_000_000))
+        request = ResetWorkflowExecutionRequest(
+            namespace="default",
+            workflow_execution={"workflow_id": id_},
+            workflow_task_finish_event_id=2 + megabytes,
+            request_id=id_,
+        )
+        resets.append(client.workflow_service.reset_workflow_execution(request, retry=True))
+    await asyncio.gather(*resets)
+    assert (await client.count_workflows("ExecutionStatus = 'Terminated'")).count == runs
+    assert node.peak_bytes() < BUDGET
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("node", [{"EVERSPAN_SHARDS_COUNT": "4"}], indirect=True)
 async def test_large_calls_give_way_to_a_slow_backup(node: harness.Process) -> None:

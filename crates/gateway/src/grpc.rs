@@ -13,6 +13,7 @@ mod eager;
 mod erasure;
 mod executions;
 mod faults;
+mod large_resets;
 mod late_values;
 mod measure;
 mod message;

@@ -155,7 +155,7 @@ impl Frontend {
         operations::check_post_reset(&r.post_reset_operations)?;
         self.check_time_skipping_after(&mut r.post_reset_operations)?;
         let namespace = self.namespace(&r.namespace)?;
-        self.send_request(&cx, &namespace, &workflow_id, r).await
+        Box::pin(self.reset_in_turn(&cx, &namespace, &workflow_id, r)).await
     }
 
     pub(crate) async fn get_workflow_execution_history(

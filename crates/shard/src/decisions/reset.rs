@@ -248,7 +248,7 @@ impl Shard {
                     }
                     _ => None,
                 };
-                events.extend(page);
+                events.extend(page.into_iter().filter_map(kept_for_reapplying));
             }
             let Some(id) = follower else { return Ok((events, runs)) };
             if self.head(base.with_run(id))?.is_none() {
@@ -260,6 +260,25 @@ impl Shard {
         Err(Error::FailedPrecondition(format!(
             "more than {CHAIN_MAX} runs followed the run to reset"
         )))
+    }
+}
+
+/// Drops what is often large and never reapplied, since a chain may have gigabytes of it.
+fn kept_for_reapplying(event: HistoryEvent) -> Option<HistoryEvent> {
+    match event.event_type() {
+        EventType::WorkflowExecutionStarted
+        | EventType::WorkflowTaskScheduled
+        | EventType::WorkflowTaskStarted
+        | EventType::WorkflowTaskCompleted
+        | EventType::ActivityTaskScheduled
+        | EventType::ActivityTaskStarted
+        | EventType::ActivityTaskCompleted
+        | EventType::MarkerRecorded
+        | EventType::StartChildWorkflowExecutionInitiated => None,
+        EventType::WorkflowExecutionContinuedAsNew => {
+            Some(HistoryEvent { attributes: None, ..event })
+        }
+        _ => Some(event),
     }
 }
 
