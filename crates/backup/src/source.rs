@@ -108,6 +108,10 @@ impl Backup {
             }
             match moment {
                 Ok(Some(moment)) => break moment,
+                // Each copier limits its own attempts.
+                Ok(None) if self.shards.values().any(|step| *step == CopyStep::Copying) => {
+                    unled_since = None
+                }
                 Ok(None) => (cuts, unled_since) = (cuts + 1, None),
                 // A shard or the meta group may have no leader for a while. That is no reason to repeat hours
                 // of copying.

@@ -376,6 +376,7 @@ impl<D: Driver> Replica<D> {
             }
             LogEvent::Committed { index, .. } if index <= self.restored_at => {}
             LogEvent::Committed { index, seq: None, data, .. } => {
+                self.pass_backup_on(at);
                 if let Err(error) = self.replay(index, &data) {
                     // The replica stops here, since later entries would leave a gap in its state.
                     let shard = self.shard.id;

@@ -73,6 +73,14 @@ impl<D: Driver> Replica<D> {
             && at.driver.pressure() >= Pressure::Refuse
     }
 
+    /// A follower cannot slow the changes that it keeps for a backup, so it drops them when memory runs out. The backup
+    /// then copies the shard from the next replica, and from the leader last.
+    pub(super) fn pass_backup_on(&mut self, at: &ReplicaContext<'_, D>) {
+        if self.awaits_backup(at) {
+            self.feeds.clear();
+        }
+    }
+
     /// Why the node has no room for a call, if so. Large rows alone do not stop the calls that add small ones.
     pub(super) fn refusal_for_memory(
         &self,
