@@ -9,6 +9,7 @@
 mod admission;
 mod api;
 mod certificate;
+mod connection;
 mod extra;
 mod faults;
 mod hosts;
@@ -18,6 +19,7 @@ mod openapi;
 mod pages;
 pub(crate) mod request;
 mod response;
+mod server;
 mod shedding;
 mod starting;
 mod transcoder;
@@ -25,18 +27,14 @@ mod unread;
 
 use std::{
     net::{SocketAddr, TcpListener},
-    os::fd::AsFd,
     sync::Arc,
     time::Duration,
 };
 
-use actix_tls::accept::rustls_0_23::TlsStream;
-use actix_web::{App, HttpServer, dev::ServerHandle, rt::net::TcpStream, web};
-use everspan_access::CertificateSubject;
-use everspan_listen::{HANDSHAKE_MAX, Permits};
-use everspan_rpcs::{Certificate, PageBackend};
+use actix_web::{App, dev::ServerHandle, web};
+use everspan_rpcs::PageBackend;
 
-use crate::{Options, Services, pages::LocalServices};
+use crate::{Options, Services};
 use nexus::{callback::callback, operation::operation};
 use pages::Readiness;
 use request::BodyLimit;
@@ -45,9 +43,6 @@ pub(crate) use api::Api;
 pub(crate) use extra::JsonMethod;
 pub use starting::StartingPort;
 pub use transcoder::Transcoder;
-
-/// One of every four connections may be HTTP. The others are gRPC.
-const HTTP_PART: usize = 1;
 
 /// A running HTTP server.
 #[derive(Debug)]
@@ -83,7 +78,7 @@ pub(crate) fn start(
     api: Api,
     services: Services,
     listeners: Vec<TcpListener>,
-    others: LocalServices,
+    others: Arc<dyn PageBackend>,
     json_methods: Vec<JsonMethod>,
 ) -> std::io::Result<HttpListener> {
     let addr = everspan_listen::own_address(&listeners)?;
@@ -92,14 +87,12 @@ pub(crate) fn start(
     let api = web::Data::new(api);
     let frontend = web::Data::new(services.frontend.clone());
     let services = web::Data::new(services);
-    let others = web::Data::<dyn PageBackend>::from(Arc::new(others) as Arc<dyn PageBackend>);
+    let others = web::Data::<dyn PageBackend>::from(others);
     let pages = options.pages.clone();
     let allowed_hosts: Vec<_> =
         options.allowed_hosts.iter().map(|host| host.to_ascii_lowercase()).collect();
     let limit = web::Data::new(BodyLimit(options.body_bytes_max));
-    let places = Permits::of_open_files(HTTP_PART, 4).all();
-    let places = (places / options.http_threads.max(1)).max(1);
-    let mut server = HttpServer::new(move || {
+    let server = server::build(options, listeners, move || {
         let (tls, allowed) = (client_tls.clone(), allowed_hosts.clone());
         App::new()
             .app_data(api.clone())
@@ -133,37 +126,7 @@ pub(crate) fn start(
             .wrap_fn(admission::check)
             .wrap_fn(shedding::close_connections)
             .wrap_fn(unread::keep)
-    })
-    .on_connect(|connection, extensions| {
-        let secure = connection.downcast_ref::<TlsStream<TcpStream>>();
-        let socket = secure.map(|stream| stream.get_ref().0);
-        if let Some(socket) = socket.or_else(|| connection.downcast_ref::<TcpStream>()) {
-            extensions.insert(admission::CountedConnection::new(socket.as_fd()));
-        }
-        let shown = secure.and_then(|stream| stream.get_ref().1.peer_certificates()?.first());
-        if let Some(certificate) = shown {
-            let certificate: Certificate = CertificateSubject::of(certificate);
-            extensions.insert(certificate);
-        }
-    })
-    .workers(options.http_threads)
-    .max_connections(places)
-    // With a lower limit, a few hundred clients without a handshake could lock out all others.
-    .max_connection_rate(places)
-    // Proxies open connections in advance and keep them.
-    .client_request_timeout(options.http_idle_max)
-    .keep_alive(options.http_idle_max)
-    .tls_handshake_timeout(HANDSHAKE_MAX)
-    .disable_signals();
-    let tls = options.tls.as_ref().map(|tls| tls.http_config().map_err(std::io::Error::other));
-    let tls = tls.transpose()?;
-    for listener in listeners {
-        server = match &tls {
-            Some(tls) => server.listen_rustls_0_23(listener, tls.clone())?,
-            None => server.listen(listener)?,
-        };
-    }
-    let server = server.run();
+    })?;
     let handle = server.handle();
     tokio::spawn(server);
     Ok(HttpListener { addr, handle, readiness })

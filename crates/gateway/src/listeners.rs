@@ -164,7 +164,8 @@ impl Gateway {
         let cannot = |e: std::io::Error| cannot("HTTP", &options.http, &e);
         let listeners = http_port.close().await.map_err(cannot)?;
         let http_server =
-            http::start(options, api, services.clone(), listeners, local, json).map_err(cannot)?;
+            http::start(options, api, services.clone(), listeners, Arc::new(local), json)
+                .map_err(cannot)?;
         for service in SERVICES {
             health.set_service_status(service, ServingStatus::Serving).await;
         }

@@ -16,15 +16,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_memory::{Claim, Fill, Holder, Pool, Reservation, Urgency, budget};
+use everspan_memory::{Claim, Fill, Holder, Pool, Pressure, Reservation, Urgency, budget};
 use everspan_types::{
     NamespaceId, PerNamespace, Result,
     rpc::{Needs, Rpc, RpcClass},
 };
 use prost::Message;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use self::connection::{ConnectionMemory, Transfer};
+use self::connection::ConnectionMemory;
 use crate::metrics;
 
 /// Memory of a call in progress, in bytes, from the benchmark `waiting`.
@@ -39,6 +39,8 @@ const PAGE_BYTES: usize = 4 << 20;
 const READ_MAX: Duration = Duration::from_millis(500);
 /// Time after which a request that is still arriving gives way to others.
 const UPLOAD_MAX: Duration = Duration::from_millis(200);
+/// Time after which an HTTP request counts as a waiting call.
+const PARKING_DELAY: Duration = Duration::from_secs(1);
 /// Longest wait until a client has received its earlier responses.
 const RECEIVING_MAX: Duration = Duration::from_secs(5);
 
@@ -170,13 +172,26 @@ impl CallMemory {
         }
     }
 
-    /// The same bytes, which count as the request of this call for as long as they exist.
-    pub(crate) fn count_request(&self, bytes: Bytes) -> Bytes {
+    /// The same bytes, which count as the request of this call for as long as they exist. The call may wait for a
+    /// worker, so the request is parked after a while, if the node has room.
+    pub(crate) fn count_request(self, bytes: Bytes) -> Bytes {
         let Some(mut reservation) = self.with_large(|large| large.request.take()) else {
             return bytes;
         };
         reservation.resize(bytes.len() * REQUEST_COPIES);
-        Bytes::from_owner(CountedBytes { bytes, _reservation: reservation, _transfer: None })
+        self.with_large(|large| large.request = Some(reservation));
+        let memory = Arc::new(self);
+        let unanswered = Arc::downgrade(&memory);
+        tokio::spawn(async move {
+            loop {
+                sleep(PARKING_DELAY).await;
+                let Some(memory) = unanswered.upgrade() else { return };
+                if budget().pressure() < Pressure::Throttle {
+                    return memory.park_request();
+                }
+            }
+        });
+        Bytes::from_owner(CountedBytes { bytes, _memory: memory })
     }
 
     /// Waits while large responses are short of memory, and the client has some of them to receive. For calls whose
@@ -249,18 +264,17 @@ impl CallMemory {
         let force = || budget().force(self.connection.claim(Pool::Responses, 0));
         let mut reservation = reserved.unwrap_or_else(force);
         reservation.resize(bytes.len());
-        let _transfer = Some(self.connection.begin_transfer());
-        Bytes::from_owner(CountedBytes { bytes, _reservation: reservation, _transfer })
+        let _memory = (reservation, self.connection.begin_transfer());
+        Bytes::from_owner(CountedBytes { bytes, _memory })
     }
 }
 
-struct CountedBytes {
+struct CountedBytes<M> {
     bytes: Bytes,
-    _reservation: Reservation,
-    _transfer: Option<Transfer>,
+    _memory: M,
 }
 
-impl AsRef<[u8]> for CountedBytes {
+impl<M> AsRef<[u8]> for CountedBytes<M> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

@@ -3,8 +3,10 @@
 use std::{fmt, net::SocketAddr};
 
 use ::http::{Request, Response};
+use actix_web::{HttpRequest, web::Payload};
 use bytes::Bytes;
 use everspan_access::{AccessError, IdentityClaims};
+use everspan_memory::Urgency;
 use everspan_proto::common::Execution;
 use everspan_rpcs::{
     CLIENT_NAME, PAGE_CLIENT, PageBackend, PassiveRole, QueueListing, ReaderCredentials, Rpcs,
@@ -14,10 +16,10 @@ use everspan_types::{
     rpc::{Needs, RpcSubject},
     stuck::{RunVerdict, StuckListing},
 };
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use tonic::{Status, body::Body};
 
-use crate::{Services, errors, guard::GuardedRoutes};
+use crate::{Services, errors, guard::GuardedRoutes, http::request::read_body};
 
 /// All gRPC services, for calls from within the process.
 #[derive(Clone)]
@@ -47,6 +49,15 @@ impl PageBackend for LocalServices {
         claims: IdentityClaims<'a>,
     ) -> BoxFuture<'a, Result<(), AccessError>> {
         Box::pin(self.api.frontend.guard().check_identity(token, claims))
+    }
+
+    fn read_body<'a>(
+        &self,
+        request: &'a HttpRequest,
+        body: Payload,
+        bytes_max: usize,
+    ) -> LocalBoxFuture<'a, Result<Bytes, (u16, String)>> {
+        Box::pin(read_body((request, Urgency::Normal), body, bytes_max))
     }
 
     fn call_api<'a>(

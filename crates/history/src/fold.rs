@@ -136,6 +136,18 @@ impl RunSteps {
         self.fold_end(event.event_id, at, attributes);
     }
 
+    /// Approximate memory, in bytes. It visits every step.
+    pub fn bytes(&self) -> usize {
+        /// An entry of a map, with the allocation of its text.
+        const ENTRY_BYTES: usize = 64;
+        let ids = self.all.iter().map(|step| step.id.len());
+        let names = self.names.iter().map(|name| name.len());
+        let admitted = self.admitted.iter().map(|(id, name)| id.len() + name.len());
+        ids.chain(names).chain(admitted).map(|text| text + ENTRY_BYTES).sum::<usize>()
+            + self.all.capacity() * size_of::<RunStep>()
+            + self.points.capacity() * size_of::<i64>()
+    }
+
     /// The namespace of the child that an event began. `own` is that of this run.
     pub fn child_namespace(&self, event: i64, own: &str) -> String {
         let named = self.by_event(event).and_then(|step| Some(&*step.child.as_ref()?.namespace));

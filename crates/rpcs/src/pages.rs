@@ -8,7 +8,11 @@ use std::{
     task::{Context, Poll},
 };
 
-use actix_web::{HttpRequest, http::header::AUTHORIZATION, web::ServiceConfig};
+use actix_web::{
+    HttpRequest,
+    http::header::AUTHORIZATION,
+    web::{Payload, ServiceConfig},
+};
 use bytes::Bytes;
 use everspan_access::{AccessError, IdentityClaims};
 use everspan_proto::common::Execution;
@@ -16,7 +20,7 @@ use everspan_types::{
     rpc::{Request, RpcSubject},
     stuck::{RunVerdict, StuckListing},
 };
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use tonic::{Status, body::Body};
 use tower::Service;
 
@@ -61,6 +65,15 @@ pub trait PageBackend: fmt::Debug + Send + Sync {
         token: &'a str,
         claims: IdentityClaims<'a>,
     ) -> BoxFuture<'a, Result<(), AccessError>>;
+
+    /// Reads a body once the node has memory for it, which it keeps while it exists. Fails with an HTTP status and its
+    /// reason.
+    fn read_body<'a>(
+        &self,
+        request: &'a HttpRequest,
+        body: Payload,
+        bytes_max: usize,
+    ) -> LocalBoxFuture<'a, Result<Bytes, (u16, String)>>;
 
     /// Calls the API's `/service/method` with an encoded message. Fails with the status that a client would get.
     fn call_api<'a>(

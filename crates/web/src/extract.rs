@@ -15,7 +15,7 @@ use actix_web::{
 use futures::future::{LocalBoxFuture, Ready, ok};
 
 use crate::{
-    answer, forgery, paths,
+    answer, forgery, form_body, paths,
     pieces::form::{FormFields, TOKEN},
     problem::Problem,
     provider,
@@ -37,9 +37,6 @@ pub(crate) struct Public<T>(pub(crate) T);
 /// The variable segments of the path, decoded. Those that the route lacks are empty.
 #[derive(Debug)]
 pub(crate) struct Segments<const N: usize>(pub(crate) [String; N]);
-
-/// The fields of a form, in order.
-type FormBody = web::Form<Vec<(String, String)>>;
 
 type Extraction<T> = LocalBoxFuture<'static, Result<T, Error>>;
 
@@ -68,8 +65,7 @@ async fn authenticate(request: &HttpRequest) -> Result<Visit, Error> {
 }
 
 /// Refuses forms of other sites.
-fn verify_form(request: &HttpRequest, visit: Visit, body: FormBody) -> Result<Change, Error> {
-    let sent = FormFields(body.into_inner());
+fn verify_form(request: &HttpRequest, visit: Visit, sent: FormFields) -> Result<Change, Error> {
     forgery::check(request, sent.get(TOKEN)).map_err(|reason| {
         let problem = Problem::new(StatusCode::FORBIDDEN, "This form was not accepted", reason);
         reject(answer::plain(&visit, &problem.screen()))
@@ -102,10 +98,18 @@ impl FromRequest for Change {
     type Future = Extraction<Self>;
 
     fn from_request(request: &HttpRequest, payload: &mut Payload) -> Self::Future {
-        let (request, body) = (request.clone(), FormBody::from_request(request, payload));
+        let (request, body) = (request.clone(), web::Payload::from_request(request, payload));
         Box::pin(async move {
             let body = body.await?;
-            verify_form(&request, authenticate(&request).await?, body)
+            let visit = match authenticate(&request).await {
+                Ok(visit) => visit,
+                Err(refusal) => {
+                    form_body::discard(&request, body).await;
+                    return Err(refusal);
+                }
+            };
+            let sent = form_body::read(&visit, &request, body).await?;
+            verify_form(&request, visit, sent)
         })
     }
 }
@@ -115,10 +119,10 @@ impl FromRequest for Public<Change> {
     type Future = Extraction<Self>;
 
     fn from_request(request: &HttpRequest, payload: &mut Payload) -> Self::Future {
-        let (request, body) = (request.clone(), FormBody::from_request(request, payload));
+        let (request, body) = (request.clone(), web::Payload::from_request(request, payload));
         Box::pin(async move {
-            let body = body.await?;
-            verify_form(&request, identify(&request).await?, body).map(Self)
+            let sent = form_body::read_public(&request, body.await?).await?;
+            verify_form(&request, identify(&request).await?, sent).map(Self)
         })
     }
 }

@@ -18,7 +18,7 @@
 //!
 //! ```text
 //! pages                                      handlers and templates
-//! extract, live                              checks of requests; streams of changes
+//! extract, form_body, live                   checks of requests; streams of changes
 //! answer, provider, problem, frame, rows     responses, and what all pages share
 //! faults, fetch, visit                       RPCs on a reader's behalf
 //! site, nodes, session, handover, forgery    options, shared state and cookies
@@ -38,6 +38,7 @@ mod faults;
 mod fetch;
 mod filter;
 mod forgery;
+mod form_body;
 mod frame;
 mod handover;
 mod listing;
@@ -71,11 +72,9 @@ pub use site::{CodecOptions, PageOptions};
 /// The page's routes on the HTTP port.
 #[must_use]
 pub fn routes(options: PageOptions) -> HttpRoutes {
-    let form_bytes_max = options.form_bytes_max;
     paths::set_prefix(options.public_url.as_ref().map_or("", Url::path));
     let site = web::Data::new(Site::new(options));
     HttpRoutes::new(move |config| {
-        let forms = web::FormConfig::default().limit(form_bytes_max);
-        config.app_data(site.clone()).app_data(forms).configure(pages::mount);
+        config.app_data(site.clone()).configure(pages::mount);
     })
 }

@@ -278,6 +278,15 @@ impl Visit {
         if is_by_role { Status::failed_precondition(status.message()) } else { status }
     }
 
+    /// Reads a form's body within the node's budget of memory.
+    pub(crate) async fn read_body(
+        &self,
+        request: &HttpRequest,
+        body: web::Payload,
+    ) -> Result<bytes::Bytes, (u16, String)> {
+        self.backend.read_body(request, body, self.site.options.form_bytes_max).await
+    }
+
     /// What is in memory of a run's history.
     pub(crate) fn history(&self, run: &RunName) -> SharedHistory {
         self.site.histories.of(&(self.backend.namespace_id(&run.namespace), run.clone()))

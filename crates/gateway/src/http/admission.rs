@@ -1,82 +1,35 @@
-//! Limits the memory of HTTP connections and requests. Health checks and metrics always pass.
-//!
-//! A new connection may be a probe's, so the port never refuses one. Without room, it is a *surplus* connection: it
-//! serves one request, and later ones displace it until that arrives.
+//! Limits the memory of HTTP requests. Health checks and metrics always pass.
 
 use std::{
-    collections::BTreeMap,
     future::ready,
-    net::{Shutdown, TcpStream},
-    os::fd::BorrowedFd,
-    sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
+    rc::Rc,
+    sync::{Arc, LazyLock},
 };
 
 use actix_web::{
     Error, HttpResponse,
     body::{BodySize, BoxBody, MessageBody},
     dev::{Service, ServiceRequest, ServiceResponse},
-    http::{ConnectionType, header::RETRY_AFTER},
+    http::{ConnectionType, Version, header::RETRY_AFTER},
     web,
 };
 use everspan_memory::{Claim, Holder, Pool, Reservation, Urgency, budget};
 use futures::{TryFutureExt, future::Either};
 
-use super::{Api, pages::HealthCheck, response::in_parts, unread::BodyWithRequest};
-use crate::memory::{connection::has_room_beside, refusal};
+use super::{
+    Api, connection::CountedConnection, pages::HealthCheck, response::in_parts,
+    unread::BodyWithRequest,
+};
+use crate::memory::refusal;
 
-/// Most surplus connections without a request. Each takes a second open file.
-const SURPLUS_MAX: usize = 128;
+/// A connection with more requests in progress leaves room for the others.
+const MODEST_REQUESTS: usize = 100;
 /// Memory of a request in progress, in bytes.
 const REQUEST_BYTES: usize = 32 << 10;
 /// Requests may take one part in this many of the budget even of a full pool, so that operators reach the page.
 const BUDGET_PARTS: usize = 32;
 /// Smallest page that counts as a response, in bytes.
 const LARGE_PAGE_BYTES: u64 = 256 << 10;
-
-struct HttpConnections {
-    open: usize,
-    last_number: u64,
-    surplus: BTreeMap<u64, TcpStream>,
-}
-
-fn connections() -> MutexGuard<'static, HttpConnections> {
-    static ALL: Mutex<HttpConnections> =
-        Mutex::new(HttpConnections { open: 0, last_number: 0, surplus: BTreeMap::new() });
-    ALL.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Counts a connection until it is dropped.
-pub(super) struct CountedConnection {
-    number: u64,
-    is_surplus: bool,
-}
-
-impl CountedConnection {
-    pub(super) fn new(socket: BorrowedFd<'_>) -> Self {
-        let mut all = connections();
-        let (number, is_surplus) = (all.last_number + 1, !has_room_beside(all.open));
-        all.last_number = number;
-        all.open += 1;
-        if is_surplus && let Ok(socket) = socket.try_clone_to_owned() {
-            all.surplus.insert(number, socket.into());
-        }
-        if all.surplus.len() > SURPLUS_MAX
-            && let Some((_, oldest)) = all.surplus.pop_first()
-        {
-            // Its client may have closed it already.
-            let _ = oldest.shutdown(Shutdown::Both);
-        }
-        Self { number, is_surplus }
-    }
-}
-
-impl Drop for CountedConnection {
-    fn drop(&mut self) {
-        let mut all = connections();
-        all.open -= 1;
-        all.surplus.remove(&self.number);
-    }
-}
 
 /// Calls the service if the pool of calls has room. The request counts there until its response is sent.
 pub(super) fn check<S>(
@@ -86,14 +39,14 @@ pub(super) fn check<S>(
 where
     S: Service<ServiceRequest, Response = ServiceResponse, Error = Error>,
 {
-    let surplus = request.conn_data::<CountedConnection>().filter(|counted| counted.is_surplus);
-    let closes = surplus.is_some();
-    if let Some(surplus) = surplus {
-        connections().surplus.remove(&surplus.number);
-    }
+    let connection = request.conn_data::<Rc<CountedConnection>>();
+    let closes = connection.is_some_and(|counted| counted.is_surplus);
+    let is_modest = connection.is_none_or(|counted| counted.requests() < MODEST_REQUESTS);
+    let is_http2 = request.version() == Version::HTTP_2;
+    let open = connection.map(|counted| counted.begin_request(is_http2));
     let path = request.path();
     let is_monitoring = HealthCheck::at(path).is_some() || matches!(path, "/metrics" | "/metrics/");
-    let memory = if is_monitoring { None } else { reserve(&request) };
+    let memory = if is_monitoring { None } else { reserve(&request, is_modest) };
     if memory.is_none() && !is_monitoring {
         let refusal = HttpResponse::TooManyRequests()
             .force_close()
@@ -106,22 +59,24 @@ where
             if closes {
                 head.set_connection_type(ConnectionType::Close);
             }
-            match memory {
-                Some(memory) => BoxBody::new(BodyWithRequest::new(count_if_large(body), memory)),
-                None => body,
-            }
+            let body = if memory.is_some() { count_if_large(body) } else { body };
+            BoxBody::new(BodyWithRequest::new(body, (memory, open)))
         })
     }))
 }
 
-fn reserve(request: &ServiceRequest) -> Option<Reservation> {
+/// A request needs no credentials up to here, so all of them together leave half of the pool to gRPC.
+fn reserve(request: &ServiceRequest, is_modest: bool) -> Option<Reservation> {
     static HOLDER: LazyLock<Arc<Holder>> = LazyLock::new(Arc::default);
     let claim =
         Claim { connection: Some(HOLDER.clone()), ..Claim::new(Pool::Calls, REQUEST_BYTES) };
-    match budget().try_reserve(claim) {
+    let held = HOLDER.held(Pool::Calls);
+    let has_room = held < budget().share(Pool::Calls) / if is_modest { 2 } else { 3 };
+    let reserved = if has_room { budget().try_reserve(claim) } else { Err(claim) };
+    match reserved {
         Ok(reservation) => Some(reservation),
         Err(claim) => {
-            let are_few = HOLDER.held(Pool::Calls) < budget().limit() / BUDGET_PARTS;
+            let are_few = is_modest && held < budget().limit() / BUDGET_PARTS;
             (are_few || finishes_work(request)).then(|| budget().force(claim))
         }
     }

@@ -36,9 +36,14 @@ pub(crate) fn connection_window() -> u32 {
     stream_window() * WINDOWS as u32
 }
 
-/// True if a node with so many connections takes another. They may have an eighth of the budget under any pressure.
+/// Number of connections that a port may have under any pressure. They take an eighth of the budget.
+pub(crate) fn connections_min() -> usize {
+    budget().limit() / 8 / CONNECTION_BYTES
+}
+
+/// True if a port with so many connections takes another.
 pub(crate) fn has_room_beside(connections: usize) -> bool {
-    connections < budget().limit() / 8 / CONNECTION_BYTES || budget().pressure() < Pressure::Refuse
+    connections < connections_min() || budget().pressure() < Pressure::Refuse
 }
 
 /// True if others wait for a pool, or would have to.

@@ -20,6 +20,7 @@ use crate::{
 const PAGE: i32 = 500;
 /// How long an answer waits for the lanes. The stream of changes brings what comes later.
 const WAIT: Duration = Duration::from_millis(60);
+const SHRINK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The next events, or `None` at the end.
 type EventPage = Result<Option<Vec<HistoryEvent>>, Status>;
@@ -100,6 +101,17 @@ pub(crate) async fn news(
     Ok(())
 }
 
+/// Keeps the cache within its share for as long as readers add to it.
+fn shrink_cache(visit: &Visit) {
+    let site = visit.site.clone();
+    actix_rt::spawn(async move {
+        let Ok(_alone) = site.histories.shrinking.try_lock() else { return };
+        while site.histories.shrink() {
+            tokio::time::sleep(SHRINK_INTERVAL).await;
+        }
+    });
+}
+
 /// Folds events until the lanes have all `length` events.
 async fn read_on(
     visit: &Visit,
@@ -107,6 +119,7 @@ async fn read_on(
     shared: &SharedHistory,
     length: i64,
 ) -> Result<(), Status> {
+    shrink_cache(visit);
     // The first time, pages go forward and leave places to jump to.
     loop {
         let (token, next) = {
@@ -122,7 +135,7 @@ async fn read_on(
         let mut pager = pager(run, PAGE, token);
         let events = forward(visit, &mut pager).await?.unwrap_or_default();
         let mut read = shared.get();
-        events.iter().for_each(|event| read.lanes.fold_with(event, &WORDING));
+        read.fold(&events);
         let reached = read.lanes.next;
         if pager.is_done() || reached == next {
             read.end = reached;
@@ -134,8 +147,7 @@ async fn read_on(
     let next = shared.get().lanes.next;
     if next <= length {
         let new = range(visit, run, next, length).await?;
-        let mut read = shared.get();
-        new.iter().for_each(|event| read.lanes.fold_with(event, &WORDING));
+        shared.get().fold(&new);
     }
     Ok(())
 }

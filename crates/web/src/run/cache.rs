@@ -3,16 +3,23 @@
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use everspan_history::RunSteps;
+use everspan_memory::{Claim, Pool, Pressure, Reservation, budget};
+use everspan_proto::history::HistoryEvent;
 use everspan_types::NamespaceId;
 
-use super::RunName;
+use super::{RunName, lane::WORDING};
 
 /// Most runs whose lanes stay in memory. A run has up to some megabytes of them.
 const KEPT_MAX: usize = 32;
+/// The lanes take one part in this many of the node's budget, beside those of open pages.
+const BUDGET_PARTS: usize = 64;
+/// Time for which a used history counts as that of an open page. A page needs several renders to read a long one.
+const OPEN_TIME: Duration = Duration::from_secs(5);
 
 /// What was read of a history.
 #[derive(Debug, Default)]
@@ -22,6 +29,16 @@ pub(crate) struct ReadHistory {
     pub(crate) places: Vec<(i64, Bytes)>,
     /// The event after the last that these places lead to; 0 until it is known.
     pub(crate) end: i64,
+    memory: Option<Reservation>,
+}
+
+impl ReadHistory {
+    /// Adds events to the lanes, which count in the pool of calls.
+    pub(crate) fn fold(&mut self, events: &[HistoryEvent]) {
+        events.iter().for_each(|event| self.lanes.fold_with(event, &WORDING));
+        let memory = self.memory.get_or_insert_with(|| budget().force(Claim::new(Pool::Calls, 0)));
+        memory.resize(self.lanes.bytes());
+    }
 }
 
 /// A history that several readers share.
@@ -39,19 +56,55 @@ type HistoryKey = (Option<NamespaceId>, RunName);
 
 /// The histories that people looked at last.
 #[derive(Debug, Default)]
-pub(crate) struct Histories(Mutex<HashMap<HistoryKey, (u64, SharedHistory)>>);
+pub(crate) struct Histories {
+    /// Each with the time of its last use.
+    all: Mutex<HashMap<HistoryKey, (Instant, SharedHistory)>>,
+    /// Held by the one task that repeats [`Self::shrink`].
+    pub(crate) shrinking: tokio::sync::Mutex<()>,
+}
 
 impl Histories {
     /// The history of a run; empty if none is in memory.
     pub(crate) fn of(&self, run: &HistoryKey) -> SharedHistory {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let latest = all.values().map(|(used, _)| *used).max().unwrap_or(0) + 1;
+        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         if !all.contains_key(run) && all.len() >= KEPT_MAX {
             let oldest = all.iter().min_by_key(|(_, (used, _))| *used).map(|(run, _)| run.clone());
             oldest.and_then(|run| all.remove(&run));
         }
-        let entry = all.entry(run.clone()).or_default();
-        entry.0 = latest;
+        let now = Instant::now();
+        let entry = all.entry(run.clone()).or_insert_with(|| (now, SharedHistory::default()));
+        entry.0 = now;
         entry.1.clone()
+    }
+
+    /// Drops the histories beyond the cache's share, the longest unused first. Those of open pages stay, but only one if
+    /// the node refuses calls. Returns true if a later call may drop more.
+    pub(crate) fn shrink(&self) -> bool {
+        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        let (now, mut sizes) = (Instant::now(), Vec::new());
+        for (run, (used, history)) in all.iter_mut() {
+            match Arc::get_mut(&mut history.0).map(Mutex::get_mut) {
+                Some(read) => {
+                    let memory = read.unwrap_or_else(PoisonError::into_inner).memory.as_ref();
+                    sizes.push((*used, memory.map_or(0, Reservation::bytes), run.clone()));
+                }
+                // A reader holds it, so dropping it would free nothing.
+                None => *used = now,
+            }
+        }
+        sizes.sort_by_key(|(used, ..)| now - *used);
+        let (is_any_held, mut is_over) = (sizes.len() < all.len(), false);
+        let mut room = budget().limit() / BUDGET_PARTS;
+        for (used, bytes, run) in sizes {
+            if let Some(left) = room.checked_sub(bytes) {
+                room = left;
+            } else if now - used < OPEN_TIME && (!is_over || budget().pressure() < Pressure::Refuse)
+            {
+                is_over = true;
+            } else {
+                all.remove(&run);
+            }
+        }
+        is_any_held || is_over
     }
 }

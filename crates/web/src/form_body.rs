@@ -1,0 +1,64 @@
+//! Reads the bodies of forms. Only a reader with credentials can take the memory for a large one.
+
+use std::time::Duration;
+
+use actix_web::{
+    Error, HttpMessage, HttpRequest,
+    error::{ErrorPayloadTooLarge, ErrorRequestTimeout, InternalError},
+    http::StatusCode,
+    web::{Data, Payload, UrlEncoded},
+};
+use bytes::Bytes;
+use futures::StreamExt;
+use tokio::time::timeout;
+
+use crate::{pieces::form::FormFields, site::Site, visit::Visit};
+
+/// Most fields of a form. A field of two bytes takes some 60 in memory.
+const FIELDS_MAX: usize = 4_096;
+/// Limits of a stranger's form. Every HTTP request counts with so many bytes.
+const PUBLIC_BYTES_MAX: usize = 32 << 10;
+const PUBLIC_FIELDS_MAX: usize = 64;
+const PUBLIC_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// The form of a known reader. It counts in the node's budget until the request ends.
+pub(crate) async fn read(
+    visit: &Visit,
+    request: &HttpRequest,
+    body: Payload,
+) -> Result<FormFields, Error> {
+    let body = visit.read_body(request, body).await.map_err(|(status, reason)| {
+        InternalError::new(reason, StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_REQUEST))
+    })?;
+    request.extensions_mut().insert(body.clone());
+    parse(request, body, FIELDS_MAX).await
+}
+
+/// A form that anybody may send.
+pub(crate) async fn read_public(request: &HttpRequest, body: Payload) -> Result<FormFields, Error> {
+    let body = timeout(PUBLIC_TIME_MAX, body.to_bytes_limited(PUBLIC_BYTES_MAX)).await;
+    let body = body.map_err(|_| ErrorRequestTimeout("The form took too long to arrive."))?;
+    let body = body.map_err(|_| ErrorPayloadTooLarge("The form is too large."))??;
+    parse(request, body, PUBLIC_FIELDS_MAX).await
+}
+
+/// Drops the form of a refused reader as it arrives. A browser takes no response before it has sent everything.
+pub(crate) async fn discard(request: &HttpRequest, mut body: Payload) {
+    let mut left = request.app_data::<Data<Site>>().map(|site| site.options.form_bytes_max);
+    let all = async {
+        while let Some(bytes) = left
+            && let Some(Ok(chunk)) = body.next().await
+        {
+            left = bytes.checked_sub(chunk.len());
+        }
+    };
+    let _ = timeout(PUBLIC_TIME_MAX, all).await;
+}
+
+async fn parse(request: &HttpRequest, body: Bytes, fields_max: usize) -> Result<FormFields, Error> {
+    if body.split(|byte| *byte == b'&').nth(fields_max).is_some() {
+        return Err(ErrorPayloadTooLarge("The form has too many fields."));
+    }
+    let fields = UrlEncoded::new(request, &mut body.into()).limit(usize::MAX);
+    Ok(FormFields(fields.await?))
+}
