@@ -5,7 +5,7 @@ from __future__ import annotations
 import pathlib
 import re
 import resource
-import socket
+import select
 import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -22,6 +22,13 @@ pytestmark = pytest.mark.everspan
 
 BUDGET = 320 << 20
 FORM = "application/x-www-form-urlencoded"
+UNFINISHED_FORM = b"POST /ui/sign-in HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 1\r\n\r\n"
+
+
+@pytest.fixture(autouse=True)
+def many_open_files() -> None:
+    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
 
 @pytest.fixture
@@ -86,7 +93,7 @@ def test_the_cache_of_histories_shrinks_to_its_share(tmp_path: pathlib.Path) -> 
         node.await_true(lambda: 4e6 < pool(node, "calls") < BUDGET / 64)
 
 
-def test_idle_connections_give_way_with_tls(tmp_path: pathlib.Path) -> None:
+def test_the_oldest_tls_handshake_gives_way(tmp_path: pathlib.Path) -> None:
     authority, node = Authority(tmp_path / "authority"), harness.process(tmp_path)
     certificate, key = authority.issue("server")
     node.tls = grpc.ssl_channel_credentials(authority.certificate.read_bytes())
@@ -96,30 +103,17 @@ def test_idle_connections_give_way_with_tls(tmp_path: pathlib.Path) -> None:
         "EVERSPAN_NODE_MEMORY_BYTES": str(128 << 20),
     }
     context = ssl.create_default_context(cafile=authority.certificate)
-    context.set_alpn_protocols(["h2"])
-    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-
-    def begin_forms(count: int) -> socket.socket:
-        secure = context.wrap_socket(http2.connect(node.http), server_hostname="127.0.0.1")
-        head = http2.header("/ui/sign-in", {":authority": "127.0.0.1"})
-        streams = range(1, 2 * count, 2)
-        heads = b"".join(http2.frame(http2.HEADERS, http2.END_HEADERS, n, head) for n in streams)
-        secure.sendall(http2.PREFACE + http2.frame(http2.SETTINGS) + heads)
-        return crowd.enter_context(secure)
-
-    def response(connection: socket.socket) -> bytes:
-        return next(body for kind, _, _, body in http2.frames(connection) if kind == http2.DATA)
+    context.set_alpn_protocols(["h2", "http/1.1"])
 
     def get(path: str) -> requests.Response:
         return requests.get(f"https://{node.http}{path}", verify=authority.certificate, timeout=30)
 
-    end = http2.frame(http2.DATA, http2.END_STREAM, 1)
     with node.killed_afterwards(), ExitStack() as crowd:
         node.await_true(lambda: get("/readyz").ok)
-        busy, idle = begin_forms(1), begin_forms(1)
-        idle.sendall(end)
-        answer = response(idle)
+        known = context.wrap_socket(http2.connect(node.http), server_hostname="127.0.0.1")
+        crowd.enter_context(known)
+        assert known.selected_alpn_protocol() == "http/1.1", "nothing limits idle HTTP/2"
+        known.sendall(UNFINISHED_FORM)
         silent = []
         for _ in range(11):
             silent += [crowd.enter_context(http2.connect(node.http)) for _ in range(100)]
@@ -127,10 +121,18 @@ def test_idle_connections_give_way_with_tls(tmp_path: pathlib.Path) -> None:
         # A handshake would time out after twice as long.
         silent[0].settimeout(5)
         assert silent[0].recv(1) == b""
-        while idle.recv(1024):
-            pass
-        busy.sendall(end)
-        assert response(busy) == answer
+        known.sendall(b"a")
+        assert known.recv(5) == b"HTTP/"
 
-        assert b"short of memory" in response(begin_forms(800))
-        assert get("/api/v1/namespaces").ok, "one connection leaves room for the others"
+
+@pytest.mark.long
+def test_http_requests_leave_room_for_grpc(node: harness.Process) -> None:
+    replies = select.poll()
+    with ExitStack() as crowd:
+        for _ in range(30):
+            for _ in range(100):
+                connection = crowd.enter_context(http2.connect(node.http))
+                connection.sendall(UNFINISHED_FORM)
+                replies.register(connection, select.POLLIN)
+            assert pool(node, "calls") < BUDGET * 0.26
+        assert replies.poll(20_000), "the node refuses some"

@@ -10,7 +10,7 @@ use actix_web::{
     Error, HttpResponse,
     body::{BodySize, BoxBody, MessageBody},
     dev::{Service, ServiceRequest, ServiceResponse},
-    http::{ConnectionType, Version, header::RETRY_AFTER},
+    http::{ConnectionType, header::RETRY_AFTER},
     web,
 };
 use everspan_memory::{Claim, Holder, Pool, Reservation, Urgency, budget};
@@ -22,8 +22,6 @@ use super::{
 };
 use crate::memory::refusal;
 
-/// A connection with more requests in progress leaves room for the others.
-const MODEST_REQUESTS: usize = 100;
 /// Memory of a request in progress, in bytes.
 const REQUEST_BYTES: usize = 32 << 10;
 /// Requests may take one part in this many of the budget even of a full pool, so that operators reach the page.
@@ -41,12 +39,12 @@ where
 {
     let connection = request.conn_data::<Rc<CountedConnection>>();
     let closes = connection.is_some_and(|counted| counted.is_surplus);
-    let is_modest = connection.is_none_or(|counted| counted.requests() < MODEST_REQUESTS);
-    let is_http2 = request.version() == Version::HTTP_2;
-    let open = connection.map(|counted| counted.begin_request(is_http2));
+    if let Some(connection) = connection {
+        connection.record_request();
+    }
     let path = request.path();
     let is_monitoring = HealthCheck::at(path).is_some() || matches!(path, "/metrics" | "/metrics/");
-    let memory = if is_monitoring { None } else { reserve(&request, is_modest) };
+    let memory = if is_monitoring { None } else { reserve(&request) };
     if memory.is_none() && !is_monitoring {
         let refusal = HttpResponse::TooManyRequests()
             .force_close()
@@ -59,24 +57,26 @@ where
             if closes {
                 head.set_connection_type(ConnectionType::Close);
             }
-            let body = if memory.is_some() { count_if_large(body) } else { body };
-            BoxBody::new(BodyWithRequest::new(body, (memory, open)))
+            match memory {
+                Some(memory) => BoxBody::new(BodyWithRequest::new(count_if_large(body), memory)),
+                None => body,
+            }
         })
     }))
 }
 
 /// A request needs no credentials up to here, so all of them together leave half of the pool to gRPC.
-fn reserve(request: &ServiceRequest, is_modest: bool) -> Option<Reservation> {
+fn reserve(request: &ServiceRequest) -> Option<Reservation> {
     static HOLDER: LazyLock<Arc<Holder>> = LazyLock::new(Arc::default);
     let claim =
         Claim { connection: Some(HOLDER.clone()), ..Claim::new(Pool::Calls, REQUEST_BYTES) };
     let held = HOLDER.held(Pool::Calls);
-    let has_room = held < budget().share(Pool::Calls) / if is_modest { 2 } else { 3 };
+    let has_room = held < budget().share(Pool::Calls) / 2;
     let reserved = if has_room { budget().try_reserve(claim) } else { Err(claim) };
     match reserved {
         Ok(reservation) => Some(reservation),
         Err(claim) => {
-            let are_few = is_modest && held < budget().limit() / BUDGET_PARTS;
+            let are_few = held < budget().limit() / BUDGET_PARTS;
             (are_few || finishes_work(request)).then(|| budget().force(claim))
         }
     }

@@ -1,10 +1,9 @@
 //! Limits the memory of HTTP connections, from before their TLS handshake.
 //!
-//! A new connection may be a probe's, so the port never refuses one. Instead it ends the connection that has been *idle*
-//! longest: before its first request, or between those of HTTP/2. The library times out the pauses of HTTP/1.
+//! A new connection may be a probe's, so the port never refuses one. Instead it ends the oldest *silent* connection,
+//! which has yet to send a request.
 
 use std::{
-    cell::Cell,
     collections::BTreeMap,
     rc::Rc,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -15,7 +14,7 @@ use futures::future::{AbortHandle, Abortable};
 
 use crate::memory::connection::{connections_min, has_room_beside};
 
-/// A node with ample memory keeps this many times as many idle connections, for bursts of clients.
+/// A node with ample memory keeps this many times as many silent connections, for bursts of clients.
 const AMPLE_FACTOR: usize = 3;
 
 tokio::task_local! {
@@ -24,14 +23,14 @@ tokio::task_local! {
 
 struct HttpConnections {
     open: usize,
-    last_place: u64,
-    /// Longest idle first.
-    idle: BTreeMap<u64, AbortHandle>,
+    last_number: u64,
+    /// Oldest first.
+    silent: BTreeMap<u64, AbortHandle>,
 }
 
 fn connections() -> MutexGuard<'static, HttpConnections> {
     static ALL: Mutex<HttpConnections> =
-        Mutex::new(HttpConnections { open: 0, last_place: 0, idle: BTreeMap::new() });
+        Mutex::new(HttpConnections { open: 0, last_number: 0, silent: BTreeMap::new() });
     ALL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -49,76 +48,37 @@ pub(super) fn current() -> Option<Rc<CountedConnection>> {
 
 /// Counts a connection until it is dropped.
 pub(super) struct CountedConnection {
-    end: AbortHandle,
-    /// Its key among the idle connections.
-    place: Cell<Option<u64>>,
-    requests: Cell<usize>,
-    /// True if the node had no room for it. With HTTP/1, it then serves one request.
+    number: u64,
+    /// True if the node had no room for it. It then serves one request.
     pub(super) is_surplus: bool,
 }
 
 impl CountedConnection {
     fn new(end: AbortHandle) -> Self {
-        let mut all = connections();
-        let is_surplus = !has_room_beside(all.open);
-        all.open += 1;
-        drop(all);
-        let connection = Self { end, place: Cell::new(None), requests: Cell::new(0), is_surplus };
-        connection.begin_idling();
-        connection
-    }
-
-    /// Number of its requests in progress.
-    pub(super) fn requests(&self) -> usize {
-        self.requests.get()
-    }
-
-    pub(super) fn begin_request(self: &Rc<Self>, is_http2: bool) -> OpenRequest {
-        self.end_idling();
-        self.requests.set(self.requests() + 1);
-        OpenRequest { connection: self.clone(), is_http2 }
-    }
-
-    fn begin_idling(&self) {
         let factor = if budget().pressure() == Pressure::None { AMPLE_FACTOR } else { 1 };
         let mut all = connections();
-        while all.idle.len() >= connections_min() * factor
-            && let Some((_, oldest)) = all.idle.pop_first()
+        while all.silent.len() >= connections_min() * factor
+            && let Some((_, oldest)) = all.silent.pop_first()
         {
             oldest.abort();
         }
-        all.last_place += 1;
-        let place = all.last_place;
-        all.idle.insert(place, self.end.clone());
-        self.place.set(Some(place));
+        let (number, is_surplus) = (all.last_number + 1, !has_room_beside(all.open));
+        all.last_number = number;
+        all.open += 1;
+        all.silent.insert(number, end);
+        Self { number, is_surplus }
     }
 
-    fn end_idling(&self) {
-        if let Some(place) = self.place.take() {
-            connections().idle.remove(&place);
-        }
+    /// No other connection displaces this one from now on.
+    pub(super) fn record_request(&self) {
+        connections().silent.remove(&self.number);
     }
 }
 
 impl Drop for CountedConnection {
     fn drop(&mut self) {
-        self.end_idling();
-        connections().open -= 1;
-    }
-}
-
-/// Keeps a connection from being displaced.
-pub(super) struct OpenRequest {
-    connection: Rc<CountedConnection>,
-    is_http2: bool,
-}
-
-impl Drop for OpenRequest {
-    fn drop(&mut self) {
-        let left = self.connection.requests() - 1;
-        self.connection.requests.set(left);
-        if left == 0 && self.is_http2 {
-            self.connection.begin_idling();
-        }
+        let mut all = connections();
+        all.open -= 1;
+        all.silent.remove(&self.number);
     }
 }
