@@ -138,19 +138,24 @@ impl Transaction<'_> {
         if self.state.info.signal_count >= self.ctx.limits.signals_max {
             return Err(Error::invalid("exceeded workflow execution limit for signal events"));
         }
-        let is_closing =
-            self.state.info.close_attempted && self.state.started_workflow_task().is_some();
         // Do not refuse another workflow's signal: it would be sent again and again, and block all messages
         // of its shard.
-        if is_closing && signal.sender.is_none() {
-            // Callers must not keep a workflow from closing forever.
-            return Err(workflow_closing());
+        if signal.sender.is_none() {
+            self.check_not_closing()?;
         }
         if !self.reserve_signal(signal.input.as_ref().map_or(0, prost::Message::encoded_len)) {
             return Ok(false);
         }
         self.take_signal(signal);
         Ok(true)
+    }
+
+    /// New events from callers must not keep a workflow from closing forever.
+    pub(crate) fn check_not_closing(&self) -> Result<()> {
+        if self.state.info.close_attempted && self.state.started_workflow_task().is_some() {
+            return Err(workflow_closing());
+        }
+        Ok(())
     }
 
     pub(crate) fn take_signal(&mut self, signal: Signal) {

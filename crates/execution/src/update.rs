@@ -112,13 +112,11 @@ impl Transaction<'_> {
                     .into(),
             ));
         }
-        if self.state.info.close_attempted && self.state.started_workflow_task().is_some() {
-            return Err(workflow_closing());
-        }
         if is_known && !request.completion_callbacks.is_empty() {
             return self.attach_to_update(id, request);
         }
         if !is_known {
+            self.check_not_closing()?;
             if self.state.is_paused() {
                 return Err(Error::FailedPrecondition(
                     "Workflow is paused. Cannot update the workflow.".into(),
@@ -177,6 +175,7 @@ impl Transaction<'_> {
         if is_repeated {
             return Ok(());
         }
+        self.check_not_closing()?;
         self.check_update_callbacks(callbacks.len())?;
         self.is_soft = false;
         let update = WorkflowUpdateOptionsUpdate {

@@ -112,6 +112,22 @@ fn kinds(t: &Transition) -> Vec<EventType> {
 }
 
 #[test]
+fn a_closing_workflow_refuses_only_new_updates() {
+    let mut life = Life::idle(Limits::default());
+    life.update("completed");
+    life.request_update("accepted").unwrap();
+    life.take();
+    life.complete(&[accept("accepted")]);
+    life.request_update("sent").unwrap();
+    life.take();
+    life.state.info.close_attempted = true;
+    for id in ["completed", "accepted", "sent"] {
+        assert!(life.request_update(id).unwrap().is_soft, "{id}");
+    }
+    assert!(matches!(life.request_update("new"), Err(Error::ResourceExhausted { .. })));
+}
+
+#[test]
 fn a_refused_update_leaves_nothing_to_store() {
     let mut life = Life::idle(Limits::default());
     let before = life.state.stored();
