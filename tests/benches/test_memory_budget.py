@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from datetime import timedelta
 
+import grpc
 import pytest
 from temporalio import activity, workflow
 from temporalio.api.workflowservice.v1 import (
@@ -313,13 +314,14 @@ async def test_large_calls_give_way_to_a_slow_backup(node: harness.Process) -> N
     given, kept = os.urandom(1_000_000), 'everspan_memory_bytes{pool="backup"}'
     for n in range(20):
         await client.start_workflow("T", given, id=f"before-{n}", task_queue="nobody")
-    with http2.connect(node.address) as slow:
-        slow.sendall(http2.PREFACE + http2.frame(http2.SETTINGS))
-        head = http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.header(BACKUP))
-        slow.sendall(head + http2.frame(http2.DATA, http2.END_STREAM, 1, bytes(5)))
+    with grpc.insecure_channel(node.address, [("grpc.http2.bdp_probe", 0)]) as slow:
+        parts, copied = slow.unary_stream(BACKUP)(b""), 0
         with pytest.raises(RPCError, match="short of memory"):
             for n in range(400):
                 await client.start_workflow("T", given, id=str(n), task_queue="nobody")
+                # Shards abandon a backup that stands still.
+                while copied < n * len(given) / 4:
+                    copied += len(next(parts))
         assert metric(node, kept) > BUDGET / 10
         await client.start_workflow("T", id="small", task_queue="nobody")
     assert node.peak_bytes() < BUDGET
