@@ -358,6 +358,7 @@ impl<F: FileSystem> LogDriver<F> {
                         self.report_broken();
                         error!(group, %error, "a replica failed and stopped")
                     }
+                    Err(Error::Refused(_)) => self.report_broken(),
                     // The group is not open yet, or the answer came late.
                     Err(error) => debug!(group, %error, "a message from another node was dropped"),
                 },

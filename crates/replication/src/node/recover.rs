@@ -122,7 +122,7 @@ impl<F: FileSystem> RaftNode<F> {
         }
         self.remove_replica(id, message.commit.max(message.get_snapshot().get_metadata().index))?;
         self.has_superseded_replica = true;
-        Err(Error::Corrupt(format!("group {id}: {SUPERSEDED}")))
+        Err(Error::Refused(SUPERSEDED.into()))
     }
 }
 
