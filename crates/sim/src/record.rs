@@ -157,8 +157,10 @@ pub(crate) struct Observations {
     pub(crate) lists: Vec<RunList>,
     pub(crate) journal: Journal,
     /// Replicas, by node and shard, that copied newer rows from another replica. Until they reach this log
-    /// entry they cannot be compared. None if the entry is not known yet.
-    pub(crate) copied: BTreeMap<(u64, u32), Option<u64>>,
+    /// entry they cannot be compared.
+    pub(crate) copied: BTreeMap<(u64, u32), u64>,
+    /// The last entry that any replica of the meta group has applied.
+    pub(crate) meta_applied: u64,
     /// The last entry that a copy of rows may have replaced, by node and shard.
     pub(crate) copied_up_to: BTreeMap<(u64, u32), u64>,
     pub(crate) mirrors: Mirrors,

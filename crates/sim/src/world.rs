@@ -298,9 +298,8 @@ impl Simulation {
         for (id, table) in machine.up.iter().flat_map(NodeProcess::tables) {
             // The disk may have half of a checkpoint, so its rows are newer than the position from which
             // the node restarts.
-            let applied = table.applied();
-            let until = cx.record.copied.entry((node, id)).or_insert(Some(applied));
-            *until = until.map(|until| until.max(applied));
+            let until = cx.record.copied.entry((node, id)).or_default();
+            *until = table.applied().max(*until);
         }
         cx.record.task_waits.disturb(cx.sched.now);
         machine.power_off(cx.sched);
@@ -437,9 +436,6 @@ impl Simulation {
         }
         for shard in META..=self.setup.all_shards() {
             let mut rows: BTreeMap<u64, (u64, Vec<(Bytes, Bytes)>)> = BTreeMap::new();
-            let up = self.machines.iter().filter_map(|machine| machine.up.as_ref());
-            let applied = up.filter_map(|up| Some(up.table(shard)?.applied()));
-            let latest = applied.max().unwrap_or(0);
             for machine in &self.machines {
                 let up = machine.up.as_ref().filter(|up| !up.is_copying(shard));
                 let Some(table) = up.and_then(|up| up.table(shard)) else { continue };
@@ -447,8 +443,8 @@ impl Simulation {
                     // A replica must notice the damage itself.
                     continue;
                 }
-                if let Some(until) = self.record.copied.get_mut(&(machine.id, shard)) {
-                    if table.applied() < *until.get_or_insert(latest) {
+                if let Some(until) = self.record.copied.get(&(machine.id, shard)) {
+                    if table.applied() < *until {
                         continue;
                     }
                     self.record.copied.remove(&(machine.id, shard));

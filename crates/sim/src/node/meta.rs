@@ -115,9 +115,10 @@ impl MetaShell {
         input: Input<QuestionId>,
     ) {
         if matches!(input, Input::Fetched { page: Ok(_), .. }) && self.replica.is_copying() {
-            cx.record.copied.insert((cx.at.node, META), None);
+            cx.record.copied.insert((cx.at.node, META), cx.record.meta_applied);
         }
         let actions = self.replica.handle(&moment(post), input);
+        cx.record.meta_applied = self.replica.table().applied().max(cx.record.meta_applied);
         self.act(post, cx, actions);
     }
 

@@ -218,10 +218,9 @@ impl ShardShell {
         input: Input<ShardCaller>,
     ) {
         if matches!(input, Input::Fetched { page: Ok(_), .. }) && self.replica.is_copying() {
-            cx.record.copied.insert((cx.at.node, self.id), None);
-            cx.record
-                .copied_up_to
-                .insert((cx.at.node, self.id), cx.record.mirrors.applied(self.id));
+            let latest = cx.record.mirrors.applied(self.id);
+            cx.record.copied.insert((cx.at.node, self.id), latest);
+            cx.record.copied_up_to.insert((cx.at.node, self.id), latest);
         }
         if let Input::LogEvents(events) = &input {
             for event in events {
