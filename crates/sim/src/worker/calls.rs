@@ -104,10 +104,18 @@ fn refuses_only(r: &RespondWorkflowTaskCompletedRequest) -> bool {
 fn failed(p: &AcknowledgedCall<'_>) -> CheckResult {
     let Call::RespondWorkflowTaskFailed(r) = &p.op.request.call else { return Ok(()) };
     let (_, token) = run_of(p, &r.task_token)?;
-    if token.attempt > 1 {
-        // A transient task leaves no event. Buffered events make the next attempt a first one.
-        return p.must_have_state("had ended the task", |_, state| {
-            state.info.workflow_task_attempt != token.attempt
+    if token.attempt > 1
+        && let TaskRef::Workflow { scheduled_event_id, .. } = token.task
+    {
+        // A transient task leaves no event. Buffered events make the next attempt a first one, which can fail in the
+        // same commit.
+        return p.must_have_state("had ended the task", |run, state| {
+            let later = scheduled_event_id + 1..state.info.next_event_id;
+            let is_next_task = |e: &HistoryEvent| {
+                later.contains(&e.event_id)
+                    && matches!(&e.attributes, Some(Attributes::WorkflowTaskScheduledEventAttributes(a)) if a.attempt == 1)
+            };
+            state.info.workflow_task_attempt != token.attempt || run.events.iter().any(is_next_task)
         });
     }
     p.must_have_event(|a| match a {
