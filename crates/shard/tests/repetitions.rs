@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use everspan_execution::{schedule::WORKFLOW_ID_PREFIX, standalone::StandaloneKind};
 use everspan_proto::{
-    common::{ActivityType, WorkflowType},
+    common::{ActivityType, WorkflowExecution, WorkflowType},
     enums::{UpdateWorkflowExecutionLifecycleStage as Stage, WorkflowIdConflictPolicy},
     protocol, schedule, update,
     workflowservice::{
@@ -244,6 +244,31 @@ fn each_change_that_nodes_repeat_has_a_case() {
     // It is repeated only with its two IDs, which an empty request lacks.
     wanted.extend(["ExecuteMultiOperation", "UpdateWorkflowExecution"]);
     assert_eq!(tested, wanted);
+}
+
+#[test]
+fn resets_in_one_millisecond_do_not_reuse_the_id_of_a_deleted_run() {
+    let mut leader = Leader::new();
+    let base = leader.call(start("first")).unwrap().run_id;
+    leader.take_workflow_task();
+    let run = |run_id| Some(WorkflowExecution { workflow_id: "w".into(), run_id });
+    let (now, mut ids) = (leader.now, BTreeSet::new());
+    for number in 0..3 {
+        let reset = api::ResetWorkflowExecutionRequest {
+            workflow_execution: run(base.clone()),
+            workflow_task_finish_event_id: 3,
+            request_id: number.to_string(),
+            ..Default::default()
+        };
+        leader.now = now;
+        let id = leader.call(reset).unwrap().run_id;
+        assert!(ids.insert(id.clone()), "reset {number}");
+        leader.now = now;
+        let workflow_execution = run(id);
+        let delete =
+            api::DeleteWorkflowExecutionRequest { workflow_execution, ..Default::default() };
+        leader.call(delete).unwrap();
+    }
 }
 
 #[test]

@@ -245,7 +245,7 @@ impl Run {
 
     /// Terminates this run and starts a child with its workflow ID, in one change.
     fn make_room(&mut self, shard: &mut Shard, now: Time, message: &Message) -> Result<Outcome> {
-        // Numbers 0 to 2 are for automatic successors of this run.
+        // Number 0 is for the automatic successor of this run.
         let new_run = RunId::derived(now, self.id(), 3);
         let mut begun = Outcome::default();
         let child = shard.begin_child(now, new_run, message, &mut begun)?;

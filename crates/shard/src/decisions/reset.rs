@@ -5,8 +5,9 @@ mod later_runs;
 
 use everspan_execution::{
     PassedPlaces,
+    gate::fingerprint,
     reset::{ResetState, excluded, excludes_all, operations_after},
-    state::ResetTo,
+    state::{Info, ResetTo},
 };
 use everspan_proto::{
     enums::{EventType, ResetReapplyExcludeType as Exclude},
@@ -82,7 +83,7 @@ impl Run {
                 from - 1
             )));
         }
-        let new_run = RunId::derived(now, info.run_id, 2);
+        let new_run = new_run_id(now, info.run_id, &base.info);
         let namespace = info.namespace;
         let concurrency = shard.gates.limits(namespace);
         if matches!(concurrency, KnownLimits::Unknown) {
@@ -261,6 +262,13 @@ impl Shard {
             "more than {CHAIN_MAX} runs followed the run to reset"
         )))
     }
+}
+
+/// A run is the latest again once its successor is deleted, so it can be reset twice in one millisecond.
+fn new_run_id(now: Time, latest: RunId, base: &Info) -> RunId {
+    let previous = base.reset_to.as_ref().map_or(RunId::FIRST, |to| to.run_id);
+    let ids = [base.run_id, previous].map(|id| id.0.into_bytes());
+    RunId::derived(now, latest, fingerprint(ids.as_flattened()))
 }
 
 /// Drops what is often large and never reapplied, since a chain may have gigabytes of it.
