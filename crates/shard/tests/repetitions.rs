@@ -22,7 +22,7 @@ use everspan_shard::{
     message::ShardRequest,
 };
 use everspan_types::{
-    Error, Result,
+    Error, Result, RunId,
     rpc::{RPCS, RpcSubject},
     wire::PROTOCOL,
 };
@@ -247,7 +247,7 @@ fn each_change_that_nodes_repeat_has_a_case() {
 }
 
 #[test]
-fn resets_in_one_millisecond_do_not_reuse_the_id_of_a_deleted_run() {
+fn a_deleted_run_leaves_neither_its_id_nor_its_calls_to_others() {
     let mut leader = Leader::new();
     let base = leader.call(start("first")).unwrap().run_id;
     leader.take_workflow_task();
@@ -269,6 +269,10 @@ fn resets_in_one_millisecond_do_not_reuse_the_id_of_a_deleted_run() {
             api::DeleteWorkflowExecutionRequest { workflow_execution, ..Default::default() };
         leader.call(delete).unwrap();
     }
+    // A call for the latest run may still wait in the first run's mailbox.
+    let shard = &mut leader.replica.shard;
+    let first = shard.load_any(RunId(base.parse().unwrap())).unwrap().unwrap();
+    assert!(first.is_overtaken(shard, &api::ResetWorkflowExecutionRequest::default().into_call()));
 }
 
 #[test]

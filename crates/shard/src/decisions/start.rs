@@ -15,6 +15,7 @@ use everspan_types::{Error, NamespaceId, Result, RunId, Time};
 use crate::{
     call::{
         Call, CallId, Reply, multi_operation,
+        named_run::reset_base,
         start::{ends_open_one, terminates},
     },
     decisions::workflow_task::decoded,
@@ -219,6 +220,7 @@ impl Run {
         if !self.state.mode().rules().advances {
             return false;
         }
+        let info = &self.state.info;
         match call {
             Call::StartWorkflowExecution(_)
             | Call::SignalWithStartWorkflowExecution(_)
@@ -226,6 +228,12 @@ impl Run {
             | Call::StartNexusOperationExecution(_)
             | Call::ExecuteMultiOperation(_) => {
                 !self.state.is_running() && !self.is_started_by(call)
+            }
+            // Once the latest run is deleted, a reset belongs to the run that it names.
+            call if reset_base(call) == Some(self.id())
+                && matches!(shard.current(info.namespace, &info.workflow_id), Ok(None)) =>
+            {
+                false
             }
             call => {
                 !self.state.is_running()
@@ -236,13 +244,14 @@ impl Run {
         }
     }
 
-    /// True if the workflow ID has a newer run.
+    /// True if the workflow ID has a newer run, or had one that is deleted.
     #[must_use]
     pub fn is_replaced(&self, shard: &Shard) -> bool {
         let info = &self.state.info;
         !self.state.is_running()
-            && matches!(shard.current(info.namespace, &info.workflow_id),
-                Ok(Some(current)) if current.run_id != info.run_id)
+            && shard
+                .current(info.namespace, &info.workflow_id)
+                .is_ok_and(|current| current.is_none_or(|current| current.run_id != info.run_id))
     }
 
     /// True if a start must terminate this run and replace it.
