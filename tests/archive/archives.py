@@ -6,6 +6,7 @@ import json
 import pathlib
 import struct
 import subprocess
+import time
 import uuid
 from typing import Any
 
@@ -63,6 +64,10 @@ class Clock:
         self.ahead += seconds
         with self._file.open("r+b") as file:
             file.write(struct.pack("q", self.ahead))
+
+    def begin_day(self) -> None:
+        """Jumps to the next midnight in UTC. An archive merges the files of a past day."""
+        self.jump(24 * HOUR - (int(time.time()) + self.ahead) % (24 * HOUR))
 
 
 def histories_in(body: bytes) -> list[list[HistoryEvent]]:
