@@ -32,6 +32,8 @@ struct LimitedWork {
     /// None for a workflow.
     task_queue: Option<String>,
     fairness_key: String,
+    /// The key that a workflow lost while it ran, and the number of the last limit at that time.
+    former_key: Option<(String, u64)>,
     /// The first run of a workflow's chain. None for an activity.
     chain: Option<RunId>,
     /// The first runs of its pending children.
@@ -165,6 +167,12 @@ impl PlaceLedger {
             let was_running = old.is_some_and(|old| old.is_running);
             work.may_inherit |= was_running || old.is_some_and(|old| old.may_inherit);
             work.is_running |= was_running && id.0 == 0 && state.info.previous_started_event_id > 0;
+            if let Some(old) = old.filter(|_| was_running && id.0 == 0) {
+                let last = self.shown.values().map(|limits| limits.last_number).max().unwrap_or(0);
+                let is_changed = old.fairness_key != work.fairness_key;
+                let lost = is_changed.then(|| (old.fairness_key.clone(), last));
+                work.former_key = old.former_key.clone().or(lost);
+            }
             if work.is_running && !was_running {
                 started.push((run, id, work.clone()));
             }
@@ -252,6 +260,13 @@ impl PlaceLedger {
             return false;
         };
         let (count, working) = self.running(limit, key);
+        // concurrency.md: "Its key is fixed from its first task on".
+        let open = self.rows.keys().filter_map(|(_, run)| self.work.get(run)?.get(&(0, 0)));
+        let former = open.filter_map(|other| other.former_key.as_ref());
+        let is_here = |(former, last): &&(String, u64)| {
+            limit.scope.is_by_key() && former == key && limit.number <= *last
+        };
+        let count = count + former.filter(is_here).count();
         // An orphan may never have learned of its ancestors.
         let id = work.chain.map(|id| id.to_string()).unwrap_or_default();
         let has_lender =
@@ -321,6 +336,7 @@ fn work_of(state: &State, seen: Time) -> Vec<(WorkId, LimitedWork)> {
             seen,
             is_running: activity.started.is_some(),
             start: activity.started.as_ref().map(|started| (started.time, started.stamp)),
+            former_key: None,
             chain: None,
             children: Vec::new(),
             may_inherit: false,
@@ -336,6 +352,7 @@ fn work_of(state: &State, seen: Time) -> Vec<(WorkId, LimitedWork)> {
         seen,
         is_running: state.started_workflow_task().is_some() || (has_run && !is_reset),
         start: None,
+        former_key: None,
         chain: Some(info.first_run_id),
         children: state.children.values().map(|child| child.run_id.clone()).collect(),
         may_inherit: info.parent.is_some() || info.first_run_id != info.run_id || has_run,
