@@ -1,0 +1,149 @@
+//! The first phase of a start: the node connects to the others, and joins their cluster.
+
+use std::sync::{Arc, OnceLock};
+
+use everspan_meta::{GROUP as META_GROUP, MemberState, MetaHandle};
+use everspan_peers::{LineRuntimes, PeerListener, Peers};
+use everspan_replication::{RaftNode as Log, Runner};
+use everspan_storage::Store;
+
+use super::{Network, StartContext};
+use crate::{
+    cluster,
+    node::{
+        Error,
+        log::{exit_if_replica_stops, has_had_meta_group},
+        state,
+        threads::run_on,
+    },
+};
+
+impl StartContext<'_> {
+    /// Connects to the other nodes, and listens for them. `is_old` is true if the log has had the meta group,
+    /// and `lacks_meta` if a recovery has superseded that.
+    async fn connect(
+        &self,
+        log: &Runner,
+        is_old: bool,
+        lacks_meta: bool,
+    ) -> Result<Network, Error> {
+        let (config, data) = (self.config, self.data);
+        if !config.cluster.is_set() {
+            // Single nodes of 0.4.0 used all of its protocols, whatever the setting said.
+            let speaks = config.cluster.speaks().max(everspan_types::wire::STORE_OWNERS - 1);
+            return Ok(Network {
+                peers: Peers::alone_up_to(speaks),
+                listening: None,
+                founders: vec![1],
+            });
+        }
+        let mut options = cluster::options(config, data, is_old).map_err(Error::State)?;
+        if lacks_meta {
+            // Like a new node, it must accept a leader that its settings do not name.
+            options.founded = None;
+        }
+        let questions = self.threads.calls.clone();
+        options.line_runtimes = Some(LineRuntimes { log: log.runtime(), questions });
+        let (address, service) = (config.cluster.address.clone(), self.parts.clone());
+        let started = run_on(&self.threads.peers, async move {
+            let peers = Peers::start(options)?;
+            let listening = PeerListener::start(address, peers.clone(), service).await?;
+            Ok::<_, everspan_peers::PeersError>((peers, Some(listening)))
+        });
+        let (peers, listening) = started.await?.map_err(|e| Error::Listen(e.to_string()))?;
+        Ok(Network { peers, listening, founders: config.cluster.node_ids() })
+    }
+
+    /// Starts the log's thread and its connections, and waits until the node may take part in its cluster.
+    pub(super) async fn run_log(&self, log: Log) -> Result<(Runner, Network), Error> {
+        let is_old = has_had_meta_group(&log);
+        let lacks_meta = is_old && !log.has_entries(META_GROUP);
+        // The log sends nothing until a group opens.
+        let connected = Arc::new(OnceLock::<Peers>::new());
+        let peers = connected.clone();
+        let send = move |to, batch| peers.get().map_or((), |peers| peers.send(to, batch));
+        let log = Runner::start(log, Box::new(send)).map_err(state)?;
+        let network = self.connect(&log, is_old, lacks_meta).await?;
+        let peers = connected.get_or_init(|| network.peers.clone());
+        if self.config.cluster.is_set() {
+            tokio::spawn(crate::twins::watch(peers.clone()));
+            tokio::spawn(exit_if_replica_stops(log.handle().watch_restart_reason()));
+            crate::reincarnation::watch(&log.handle(), peers.clone(), self.data);
+            let (address, tls) = (&self.config.grpc.address, self.ports.tls.as_ref());
+            tokio::select! {
+                biased;
+                entered = cluster::enter(peers, self.data, self.config) => entered.map_err(Error::State)?,
+                adopted = crate::founding::adopt(peers, self.data, self.config.cluster.name.as_str()) => {
+                    return Err(adopted.map_or_else(state, |()| Error::OtherFounding));
+                }
+                never = everspan_gateway::refuse_while_forming(address, tls) => match never {},
+            }
+        }
+        let _ = self.parts.log.set(log.handle());
+        Ok((log, network))
+    }
+
+    /// Opens the cluster's own state, and waits for most of the nodes.
+    pub(super) async fn open_meta_group(
+        &self,
+        network: &Network,
+        log: &Runner,
+        database: &Arc<dyn Store>,
+    ) -> Result<MetaHandle, Error> {
+        let (log, store) = (log.handle(), database.clone());
+        let (peers, founders) = (network.peers.clone(), network.founders.clone());
+        let is_system = everspan_gateway::is_system_attribute;
+        let opening =
+            async move { MetaHandle::open(log, store, peers, &founders, is_system).await };
+        let meta = run_on(&self.threads.grpc, opening).await?.map_err(state)?;
+        let protected = self.config.namespaces.protected.iter();
+        let meta = meta.protecting(protected.map(|name| name.as_str().to_owned()).collect());
+        let (protocol, speaks) = (meta.snapshot().protocol, network.peers.speaks());
+        if protocol > speaks {
+            return Err(Error::State(format!(
+                "the cluster speaks protocol {protocol}, but cluster.protocol_max limits this node to \
+                 protocol {speaks}"
+            )));
+        }
+        let _ = self.parts.meta.set(meta.clone());
+        // Older releases then refuse the directory, instead of failing on single rows.
+        if network.peers.is_alone()
+            && speaks >= everspan_types::wire::STORE_OWNERS
+            && protocol < speaks
+        {
+            let meta = meta.clone();
+            let raising = async move { meta.raise_protocol(speaks).await };
+            run_on(&self.threads.grpc, raising).await?.map_err(state)?;
+        }
+        Ok(meta)
+    }
+
+    /// Records that the node takes part in its cluster. Returns the number of nodes, except those being
+    /// removed.
+    pub(super) async fn join_cluster(
+        &self,
+        network: &Network,
+        meta: &MetaHandle,
+    ) -> Result<usize, Error> {
+        let (config, data) = (self.config, self.data);
+        if !config.cluster.is_set() {
+            return Ok(1);
+        }
+        let cluster_id = meta.snapshot().cluster_id.to_string();
+        if data.cluster_id().is_none() {
+            data.join(&cluster_id).map_err(state)?;
+        }
+        network.peers.set_founded(cluster_id);
+        let states = meta.snapshot().states(&network.founders);
+        let nodes_up = states.into_values().filter(|state| *state == MemberState::Up).count();
+        cluster::check_clock(&network.peers, nodes_up).await.map_err(Error::State)?;
+        let address = config.cluster.own_address();
+        let zone = config.cluster.zone.as_str();
+        meta.joined(data.identity().node_id, &address, zone).await.map_err(state)?;
+        // An older state would place shards here that have long left.
+        while meta.snapshot().incarnation(config.cluster.node_id) < data.identity().incarnation {
+            tokio::time::sleep(everspan_replication::TICK).await;
+        }
+        Ok(nodes_up)
+    }
+}

@@ -1,0 +1,213 @@
+//! The second phase of a start: the node opens its shards and brokers, and follows the cluster's decisions.
+
+use std::{sync::Arc, time::Duration};
+
+use everspan_broker::{Brokers, PartitionLimits};
+use everspan_execution::nexus::{
+    Endpoint, EndpointQuery, Endpoints,
+    delivery::callbacks_endpoint,
+    system::{SYSTEM_ENDPOINT, system_endpoint},
+};
+use everspan_gateway::{GatewayTaskSource, MetaQueueConfigs};
+use everspan_meta::{GROUP as META_GROUP, MetaHandle};
+use everspan_peers::Peers;
+use everspan_placement::{Placement, SplitPolicy, update_routes, update_slots};
+use everspan_shard::{ListEras, ReplicaServices, Routes, ShardTasks, Shards, Tally};
+use everspan_types::{Limits, wire};
+
+use super::{JoinedCluster, Network, StartContext, no_thread};
+use crate::{
+    data_dir::Eras,
+    node::{Error, archive, state, threads::run_on},
+    node_usage, rules, versions,
+};
+
+/// Limit for waiting until the node's shards have leaders. After that, the node accepts calls anyway.
+const LEADERS_MAX: Duration = Duration::from_secs(3);
+
+impl StartContext<'_> {
+    /// Opens the brokers and this node's replicas of the shards.
+    pub(super) async fn open_shards(
+        &self,
+        joined: &JoinedCluster,
+        limits: &Arc<Limits>,
+    ) -> Result<(Brokers, Placement), Error> {
+        let (config, founded) = (self.config, self.data.identity().shards);
+        let JoinedCluster { network: Network { peers, founders, .. }, log, database, meta, .. } =
+            joined;
+        let arbiters = self.threads.arbiters();
+        let tasks = ShardTasks::default();
+        let partitions = PartitionLimits {
+            max: config.queues.partitions_max,
+            tasks_per_second: f64::from(config.queues.partition_tasks_per_second),
+        };
+        // A rounded rate does not matter here.
+        let rate_max = limits.queue_tasks_per_second_max as f64;
+        let configs = Arc::new(MetaQueueConfigs::new(meta.clone()));
+        let source = GatewayTaskSource {
+            tasks: tasks.clone(),
+            calls: self.calls.clone(),
+            peers: peers.clone(),
+        };
+        let source = Arc::new(source);
+        let brokers =
+            Brokers::start(peers.clone(), &arbiters, source, configs, rate_max, partitions)
+                .await
+                .map_err(state)?;
+
+        let routes = Routes::new(peers.clone(), founders.clone(), founded);
+        update_routes(&routes, &meta.snapshot());
+        let (namespaces, endpoints, others) = (meta.clone(), meta.clone(), peers.clone());
+        let tally = Tally::default();
+        // In a cluster, the protocol version determines whether all nodes maintain the sums. That never changes
+        // back.
+        let eras = if config.cluster.is_set() { Eras::default() } else { self.data.eras() };
+        let worker_commands = everspan_gateway::WorkerCommands {
+            node: peers.me(),
+            calls: self.calls.clone(),
+            meta: meta.clone(),
+            brokers: brokers.clone(),
+        };
+        let options = everspan_shard::ShardOptions {
+            worker_commands: worker_commands.start(&self.threads.calls),
+            retention: crate::suspensions::retention(namespaces),
+            endpoints: Endpoints::new(move |wanted| endpoint(&endpoints, &others, wanted)),
+            routing: versions::routing(meta.clone(), peers.clone()),
+            rules: rules::rules(meta.clone()),
+            suspensions: crate::suspensions::suspensions(meta.clone(), peers),
+            archival: archive::lookup(meta.clone()),
+            subscriptions: everspan_notify::lookup(meta.clone(), config.notifications.backlog_max),
+            concurrency: meta.concurrency_lookup(),
+            role: everspan_placement::known_role(meta.clone()),
+            admission: everspan_gateway::admission(
+                meta.clone(),
+                peers.clone(),
+                limits.clone(),
+                tally.clone(),
+            )
+            .since(eras.usage),
+            tally,
+            list_eras: ListEras {
+                sums: eras.lists,
+                extra_index: eras.extra_index,
+                value_index: eras.value_index,
+            },
+            recovered_at: self.data.recovery_times().map_err(state)?,
+            compression: crate::compression::permit(config, self.data),
+            limits: limits.clone(),
+            checkpoint_every: config.storage.checkpoint_interval_ms,
+            checkpoint_bytes: config.storage.checkpoint_bytes,
+            table_bytes_max: config.storage.table_bytes_max,
+            calls_without_turn: std::num::NonZero::new(config.limits.calls_without_turn),
+        };
+        let services = ReplicaServices {
+            arbiters,
+            store: database.clone(),
+            log: log.handle(),
+            brokers: brokers.clone(),
+            options,
+            tasks,
+        };
+        let shards = Shards::start(founded, routes.clone(), services).await.map_err(state)?;
+        update_slots(&shards, &meta.snapshot(), false);
+        let _ = self.parts.shards.set(shards.clone());
+        let _ = self.parts.brokers.set(brokers.clone());
+        let placement = Placement {
+            meta: meta.clone(),
+            shards,
+            routes,
+            peers: peers.clone(),
+            founders: founders.clone(),
+            founded,
+            replicas: config.cluster.replicas,
+            replace_after: config.cluster.replace_after_ms,
+            splits: SplitPolicy {
+                is_on: config.shards.auto_split,
+                is_count_chosen: config.chosen_shards().is_some(),
+                bytes_min: config.shards.bytes_min,
+                bytes_max: config.shards.bytes_max,
+                calm: config.shards.split_after_ms,
+            },
+        };
+        Ok((brokers, placement))
+    }
+
+    /// Makes the node follow the cluster's decisions from here on. In a cluster, waits until the local shards
+    /// have leaders, because earlier calls would wait for elections.
+    pub(super) async fn follow_cluster(
+        &self,
+        brokers: &Brokers,
+        placement: &Placement,
+        log: everspan_replication::Handle,
+    ) -> Result<(), Error> {
+        let (brokers, placement) = (brokers.clone(), placement.clone());
+        let Placement { meta, shards, peers, .. } = placement.clone();
+        let is_cluster = self.config.cluster.is_set();
+        let dir = self.data.path().to_owned();
+        let slow_delay = self.config.cluster.slow_delay_ms;
+        let oversleep =
+            is_cluster.then(crate::health::watch_scheduler).transpose().map_err(no_thread)?;
+        let health = oversleep.map(|oversleep| {
+            crate::health::follow(peers.clone(), log, self.data.log_path(), slow_delay, oversleep)
+        });
+        let heartbeats = self.threads.peers.clone();
+        let patrol_interval = self.config.storage.patrol_interval_ms;
+        let following = async move {
+            tokio::spawn(crate::patrol::run(placement.clone(), dir.clone(), patrol_interval));
+            tokio::spawn(node_usage::follow(peers.clone(), dir.clone()));
+            tokio::spawn(versions::follow(meta.clone(), shards.clone()));
+            tokio::spawn(shards.clone().follow_clock());
+            tokio::spawn(placement.clone().keep_role());
+            // Only a cluster's node has one.
+            let Some(health) = health else { return };
+            tokio::spawn(crate::data_dir::standby_mark::follow(meta.clone(), dir));
+            tokio::spawn(placement.run());
+            tokio::spawn(shards.clone().lead_elsewhere_while_rows_fail());
+            tokio::spawn(shards.clone().lead_elsewhere_while_slow(META_GROUP));
+            heartbeats.spawn(health);
+            tokio::spawn(brokers.clone().follow_nodes());
+            tokio::spawn(shards.clone().follow_nodes());
+            tokio::spawn(shards.clone().follow_usage());
+            shards.await_leaders(LEADERS_MAX).await;
+            peers.open(true);
+            tokio::spawn(async move {
+                loop {
+                    // Subscribe before reading, so that no change is missed.
+                    let changed = meta.changed();
+                    brokers.reconfigure_all();
+                    changed.await;
+                }
+            });
+        };
+        run_on(&self.threads.grpc, following).await
+    }
+}
+
+/// Finds the target of a Nexus endpoint.
+fn endpoint(meta: &MetaHandle, peers: &Peers, wanted: EndpointQuery<'_>) -> Option<Endpoint> {
+    if matches!(wanted, EndpointQuery::Name(SYSTEM_ENDPOINT)) {
+        let is_known = peers.is_alone() || peers.protocol() >= wire::SYSTEM_ENDPOINT;
+        return is_known.then(system_endpoint);
+    }
+    if matches!(wanted, EndpointQuery::Callbacks) {
+        let is_known = peers.is_alone() || peers.protocol() >= wire::CALLBACK_TARGETS;
+        return is_known.then(callbacks_endpoint);
+    }
+    let snapshot = meta.snapshot();
+    let found = match wanted {
+        EndpointQuery::Name(name) => snapshot.endpoint_named(name),
+        EndpointQuery::Id(id) => id.parse().ok().and_then(|id| snapshot.endpoints.get(&id)),
+        EndpointQuery::Callbacks => None,
+        EndpointQuery::Namespace(name) => {
+            let is_known = peers.is_alone() || peers.protocol() >= wire::CROSS_NAMESPACE_COMMANDS;
+            let found = snapshot.namespace(name).ok().filter(|_| is_known)?;
+            return Some(Endpoint::new("", found.id, ""));
+        }
+    }?;
+    let spec = &found.spec;
+    Some(Endpoint {
+        id: found.id.to_string(),
+        namespace: spec.namespace,
+        queue: spec.queue.clone(),
+    })
+}
