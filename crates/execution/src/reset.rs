@@ -38,6 +38,26 @@ use crate::{
 /// Request ID in the started event of a task that no worker took.
 const EMPTY_REQUEST_ID: &str = "emptyUuid";
 
+/// Drops large events that `reapply` ignores, since a chain may have gigabytes of it.
+#[must_use]
+pub fn kept_for_reapplying(event: HistoryEvent) -> Option<HistoryEvent> {
+    match event.event_type() {
+        EventType::WorkflowExecutionStarted
+        | EventType::WorkflowTaskScheduled
+        | EventType::WorkflowTaskStarted
+        | EventType::WorkflowTaskCompleted
+        | EventType::ActivityTaskScheduled
+        | EventType::ActivityTaskStarted
+        | EventType::ActivityTaskCompleted
+        | EventType::MarkerRecorded
+        | EventType::StartChildWorkflowExecutionInitiated => None,
+        EventType::WorkflowExecutionContinuedAsNew => {
+            Some(HistoryEvent { attributes: None, ..event })
+        }
+        _ => Some(event),
+    }
+}
+
 /// Which outside events a reset applies again.
 #[derive(Clone, Copy, Debug)]
 struct ReapplyRules {

@@ -6,7 +6,7 @@ mod later_runs;
 use everspan_execution::{
     PassedPlaces,
     gate::fingerprint,
-    reset::{ResetState, excluded, excludes_all, operations_after},
+    reset::{ResetState, excluded, excludes_all, kept_for_reapplying, operations_after},
     state::{Info, ResetTo},
 };
 use everspan_proto::{
@@ -269,25 +269,6 @@ fn new_run_id(now: Time, latest: RunId, base: &Info) -> RunId {
     let previous = base.reset_to.as_ref().map_or(RunId::FIRST, |to| to.run_id);
     let ids = [base.run_id, previous].map(|id| id.0.into_bytes());
     RunId::derived(now, latest, fingerprint(ids.as_flattened()))
-}
-
-/// Drops what is often large and never reapplied, since a chain may have gigabytes of it.
-fn kept_for_reapplying(event: HistoryEvent) -> Option<HistoryEvent> {
-    match event.event_type() {
-        EventType::WorkflowExecutionStarted
-        | EventType::WorkflowTaskScheduled
-        | EventType::WorkflowTaskStarted
-        | EventType::WorkflowTaskCompleted
-        | EventType::ActivityTaskScheduled
-        | EventType::ActivityTaskStarted
-        | EventType::ActivityTaskCompleted
-        | EventType::MarkerRecorded
-        | EventType::StartChildWorkflowExecutionInitiated => None,
-        EventType::WorkflowExecutionContinuedAsNew => {
-            Some(HistoryEvent { attributes: None, ..event })
-        }
-        _ => Some(event),
-    }
 }
 
 fn reply(run: RunId) -> Reply {
