@@ -24,11 +24,13 @@ fn percent(taken: Duration, passed: Duration, count: usize) -> u32 {
     if available > 0.0 { (taken.as_secs_f64() * 100.0 / available).round() as u32 } else { 0 }
 }
 
-/// Measures the disk of a directory. `None` if the system does not report it.
+/// The size and the free bytes of a directory's disk. Neither includes reserved blocks, so the used part is
+/// that of `df`. `None` if the system does not report it.
 pub(crate) fn disk(dir: &std::path::Path) -> Option<(u64, u64)> {
     let disk = rustix::fs::statvfs(dir).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-    Some((bytes(disk.f_blocks), bytes(disk.f_bavail)))
+    let reserved = disk.f_bfree.saturating_sub(disk.f_bavail);
+    Some((bytes(disk.f_blocks.saturating_sub(reserved)), bytes(disk.f_bavail)))
 }
 
 fn memory() -> MemoryUsage {
@@ -74,5 +76,17 @@ mod tests {
         assert_eq!(percent(seconds(5), seconds(0), 4), 0);
         let (all, free) = disk(&std::env::temp_dir()).unwrap_or_default();
         assert!(all > 0 && free <= all);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn the_size_of_a_disk_is_what_df_counts_as_used_or_available() {
+        let dir = std::env::temp_dir();
+        let mut df = std::process::Command::new("df");
+        let table = df.args(["-B1", "--output=used,avail"]).arg(&dir).output().unwrap().stdout;
+        let table = String::from_utf8(table).unwrap();
+        let sum: u64 = table.split_whitespace().filter_map(|word| word.parse::<u64>().ok()).sum();
+        // The size of some file systems changes with their contents.
+        assert!(disk(&dir).unwrap().0.abs_diff(sum) < sum / 100, "{table}");
     }
 }
