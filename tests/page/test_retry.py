@@ -654,6 +654,27 @@ def test_the_retry_of_an_imported_run(shown: Process, shop: Shop, tmp_path: Path
     assert re.search(r" in [\d.]+\sm?s</p>", page)
 
 
+def test_a_batch_reset_names_what_it_repeats(shop: Shop, tab: Page) -> None:
+    names = ["bulk-<b>1", "bulk-<b>2"]
+    start(shop, names[0], [do("replaced")])
+    assert closed(shop, names[0]) == Status.COMPLETED
+    for name in names:
+        start(shop, name, [do("reserve"), do("charge", **HANGS)])
+    until(lambda: all("charge" in RAN[name] for name in names))
+    shop.do(shop.client.start_workflow("Steps", id="bulk-idle", task_queue="nobody"))
+    tab.goto("/ui/default/batches/new?do=Reset&kind=workflows&query=WorkflowId STARTS_WITH 'bulk-'")
+    expect(tab.locator(".diff li")).to_have_text([f"{AGAIN}: charge ×2", f"{KEPT}: reserve ×2"])
+    expect(tab.locator(".ask .strip")).to_have_text(
+        [
+            re.compile("2 workflows, such as bulk-<b>.: The new run repeats charge, which had"),
+            "1 workflow, such as bulk-idle: It has no workflow task to go back to.",
+        ]
+    )
+    expect(tab.locator(".ask")).not_to_contain_text("covers only")
+    for name in [*names, "bulk-idle"]:
+        shop.do(shop.client.get_workflow_handle(name).terminate())
+
+
 def test_a_reader_cannot_retry(tmp_path: Path) -> None:
     """The role `read` sees causes, but no button, and its forms change nothing."""
     admin = "an-admin-key-of-the-tests-0123456789"

@@ -3,6 +3,7 @@
 mod activity;
 mod archived;
 mod attributes;
+mod batch_reset;
 mod batches;
 mod change;
 mod cluster;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use everspan_admin_api::DescribeConcurrencyLimitRequest;
 use everspan_proto::{common::SearchAttributes, workflowservice as api};
-use everspan_types::stuck::StuckGroup;
+use everspan_types::stuck::{StuckCause, StuckGroup};
 use futures::future;
 
 use crate::{
@@ -51,11 +51,17 @@ async fn complete(visit: &Visit, wait: &mut PlaceWait, position_of: &str) {
     }
 }
 
-/// The verdicts on the stalled or deadlocked lines of these waits, if they come in time.
-async fn stuck_lines(visit: &Visit, waits: &[PlaceWait]) -> Vec<StuckGroup> {
+/// The verdicts on the stalled or deadlocked lines of these waits. It marks the waits if none come in time.
+async fn stuck_lines(visit: &Visit, waits: &mut [PlaceWait]) -> Vec<StuckGroup> {
     let Some(first) = waits.first() else { return Vec::new() };
     let listing = visit.shared_stuck(&first.namespace);
-    let listing = tokio::time::timeout(GATE_WAIT, listing).await.unwrap_or_default();
+    let listing = tokio::time::timeout(GATE_WAIT, listing).await.ok();
+    // The server judges no line once it has given up waiting for a shard.
+    let listing = listing.filter(|all| all.groups.iter().all(|g| g.cause != StuckCause::NoLeader));
+    let Some(listing) = listing else {
+        waits.iter_mut().for_each(|wait| wait.lacks_verdict = true);
+        return Vec::new();
+    };
     listing
         .groups
         .iter()
@@ -80,7 +86,7 @@ pub(crate) async fn troubles(
     };
     let completions = waits.iter_mut().take(count).map(|wait| complete(visit, wait, position_of));
     future::join_all(completions).await;
-    let lines = stuck_lines(visit, &waits).await.into_iter().map(|line| Trouble {
+    let lines = stuck_lines(visit, &mut waits).await.into_iter().map(|line| Trouble {
         since: line.since,
         obstacle: Obstacle::Workers(line),
         is_stuck: true,
@@ -101,7 +107,7 @@ pub(crate) async fn of_activity(
     state: RunState,
 ) -> RunState {
     let Some(mut wait) = places::waits(&run.namespace, attributes, &[]).pop() else { return state };
-    if let Some(line) = stuck_lines(visit, std::slice::from_ref(&wait)).await.first() {
+    if let Some(line) = stuck_lines(visit, std::slice::from_mut(&mut wait)).await.first() {
         return RunState::new(Mark::Stuck, stuck::line(line, visit.now));
     }
     complete(visit, &mut wait, "").await;

@@ -181,8 +181,8 @@ pub(crate) async fn all_lanes(
     Ok(shared)
 }
 
-/// The lanes and the last event of a closed run. They stay out of the cache, which has the runs that people look at.
-pub(crate) async fn closed_lanes(
+/// The lanes and the last event of a run. They stay out of the cache, which has the runs that people look at.
+pub(crate) async fn uncached_lanes(
     visit: &Visit,
     run: &RunName,
 ) -> Result<(RunSteps, Option<HistoryEvent>), Status> {

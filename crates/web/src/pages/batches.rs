@@ -17,7 +17,7 @@ use everspan_types::Time;
 use maud::{Markup, html};
 
 use super::{
-    failures,
+    batch_reset, failures,
     question::{ChangeQuestion, Weight},
 };
 use crate::{
@@ -208,6 +208,10 @@ async fn question(
         let problem = Problem::new(actix_web::http::StatusCode::OK, title, why);
         return answer::page(visit, &frame, &problem.screen());
     }
+    let preview = match bulk {
+        Bulk::Reset => batch_reset::preview(visit, namespace, &params.query, count).await,
+        _ => html! {},
+    };
     let question = ChangeQuestion {
         back: html! { p { a.link href=(back) { "Executions" } } },
         title: &format!("{} {number} {many}?", bulk.name()),
@@ -217,6 +221,7 @@ async fn question(
                 @else { "All that match " code { (params.query) } ". " }
                 (bulk.effect())
             }
+            (preview)
             @if closed > 0 {
                 p.soft {
                     (text::number(closed))

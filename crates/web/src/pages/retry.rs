@@ -146,7 +146,7 @@ async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Stat
     let described = watch::describe(visit, run).await?;
     let info = described.workflow_execution_info.unwrap_or_default();
     let pending = &described.pending_activities;
-    let (lanes, last) = reader::closed_lanes(visit, run).await?;
+    let (lanes, last) = reader::uncached_lanes(visit, run).await?;
     let children = reset::unfinished_children(&lanes, &run.namespace);
     let children = fetch::reset::running_children(visit, children).await?;
     let base =
@@ -165,8 +165,8 @@ async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Stat
     }))
 }
 
-/// The effects of several retries together.
-fn summed<'p>(
+/// The effects of several resets together.
+pub(super) fn summed<'p>(
     previews: impl Iterator<Item = &'p ResetPreview>,
 ) -> BTreeMap<ResetEffect, StepCounts> {
     let mut all: BTreeMap<ResetEffect, Vec<_>> = BTreeMap::new();

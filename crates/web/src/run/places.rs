@@ -40,6 +40,8 @@ pub(crate) struct PlaceWait {
     name: String,
     /// True if more activities may wait than the description lists.
     is_cut: bool,
+    /// True if the server did not say in time whether the line is stalled.
+    pub(crate) lacks_verdict: bool,
     /// The limit and the gate, if the server described them.
     pub(crate) found: ConcurrencyLimitDescription,
 }
@@ -75,6 +77,7 @@ pub(crate) fn waits(
             activities: activity.into_iter().collect(),
             name: name.unwrap_or_default(),
             is_cut: texts.len() >= WAITERS_MAX,
+            lacks_verdict: false,
             found: ConcurrencyLimitDescription::default(),
         });
     }
@@ -116,6 +119,15 @@ impl PlaceWait {
 
     /// "Waits for one of 3 places of customer-42, held by order-1, order-2 and order-3".
     pub(crate) fn line(&self) -> Sentence {
+        let line = self.awaited_place();
+        if self.lacks_verdict {
+            line.plain(" (the check for a stalled line timed out)")
+        } else {
+            line
+        }
+    }
+
+    fn awaited_place(&self) -> Sentence {
         let more = if self.is_cut { " or more" } else { "" };
         let line = match (self.activities.len(), self.name.as_str()) {
             (_, "") => Sentence::new("Waits for "),
@@ -196,6 +208,15 @@ mod tests {
         wait.found.gate =
             Some(Gate { places: Some(places), holders, holder_count, ..Gate::default() });
         wait.line().text()
+    }
+
+    #[test]
+    fn a_wait_without_a_verdict_says_so() {
+        let line = PlaceWait { limit: 7, lacks_verdict: true, ..PlaceWait::default() }.line();
+        assert_eq!(
+            line.text(),
+            "Waits for a place of limit 7 (the check for a stalled line timed out)"
+        );
     }
 
     #[test]
