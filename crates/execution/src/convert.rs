@@ -47,6 +47,25 @@ pub(crate) fn json_list(quoted: &[String]) -> Payload {
     attribute(b"KeywordList", format!("[{}]", quoted.join(",")))
 }
 
+/// Another server's history may call a list of texts a Keyword. Lists index it only with the type KeywordList.
+pub(crate) fn is_mistyped_list(value: &Payload) -> bool {
+    if value.data.first() != Some(&b'[') {
+        return false;
+    }
+    let (mut quotes, mut is_escaped) = (0, false);
+    for byte in &value.data {
+        quotes += usize::from(*byte == b'"' && !is_escaped);
+        is_escaped = *byte == b'\\' && !is_escaped;
+    }
+    quotes > 2 && value.metadata.get("type").is_some_and(|kind| kind == "Keyword")
+}
+
+pub(crate) fn retype_keyword_list(value: &mut Payload) {
+    if is_mistyped_list(value) {
+        value.metadata.insert("type".into(), "KeywordList".into());
+    }
+}
+
 /// Encodes a time for a search attribute.
 #[must_use]
 pub fn datetime(at: &prost_types::Timestamp) -> Payload {

@@ -25,7 +25,10 @@ use everspan_types::{Time, Version};
 
 use crate::{
     convert::{normal_queue, proto_duration, some_duration},
-    state::{Activity, ActivityStarted, State, nexus::Operation, versioning::Versioning},
+    state::{
+        Activity, ActivityStarted, State, import::UNKNOWN_WORKER, nexus::Operation,
+        versioning::Versioning,
+    },
 };
 
 /// The response to DescribeWorkflowExecution. `now` is by the node's clock.
@@ -91,7 +94,7 @@ pub fn describe(state: &State, now: Time) -> DescribeWorkflowExecutionResponse {
                 ..WorkflowExecutionInfo::default()
             },
         ),
-        pending_activities: state.activities.values().map(|a| pending_activity(a, now)).collect(),
+        pending_activities: pending_activities(state, now),
         pending_children: state
             .children
             .values()
@@ -180,6 +183,18 @@ pub(crate) fn reset_points(state: &State) -> ResetPoints {
         }
     });
     ResetPoints { points: points.collect() }
+}
+
+fn pending_activities(state: &State, now: Time) -> Vec<PendingActivityInfo> {
+    let described = state.activities.values().map(|activity| {
+        let mut info = pending_activity(activity, now);
+        // The imports of release 0.4.0 did not store this.
+        if info.last_worker_identity.is_empty() && state.has_only_history() {
+            info.last_worker_identity = UNKNOWN_WORKER.into();
+        }
+        info
+    });
+    described.collect()
 }
 
 fn pending_activity(a: &Activity, now: Time) -> PendingActivityInfo {

@@ -1,17 +1,14 @@
 //! The start of a run, its reset, and changes of its memo and search attributes.
 
-use everspan_proto::{
-    common::Payload,
-    history::{
-        HistoryEvent, UpsertWorkflowSearchAttributesEventAttributes,
-        WorkflowExecutionStartedEventAttributes, WorkflowPropertiesModifiedEventAttributes,
-    },
+use everspan_proto::history::{
+    HistoryEvent, UpsertWorkflowSearchAttributesEventAttributes,
+    WorkflowExecutionStartedEventAttributes, WorkflowPropertiesModifiedEventAttributes,
 };
 use everspan_types::Time;
 
 use super::{time_skipping, versioning};
 use crate::{
-    convert::{duration, is_nil},
+    convert::{duration, is_nil, retype_keyword_list},
     retry::RetryPolicy,
     state::{ResetPoint, Root, State},
 };
@@ -54,28 +51,13 @@ pub(super) fn started(
     info.retry_policy = a.retry_policy.as_ref().and_then(|p| RetryPolicy::from_proto(p).ok());
     info.memo = a.memo.clone().unwrap_or_default();
     info.search_attributes = a.search_attributes.clone().unwrap_or_default();
-    info.search_attributes.indexed_fields.values_mut().for_each(retype_keyword_list);
+    info.retype_keyword_lists();
     info.priority = a.priority.clone();
     info.user_metadata = event.user_metadata.clone();
     state.set_nexus_context(a.propagated_nexus_serialization_context.as_ref());
     versioning::started(state, a);
     time_skipping::started(state, a, time);
     state.add_callbacks(&a.completion_callbacks, time, "", "");
-}
-
-/// Another server's history may call a list of texts a Keyword. Lists index it only with the type KeywordList.
-fn retype_keyword_list(value: &mut Payload) {
-    if value.data.first() != Some(&b'[') {
-        return;
-    }
-    let (mut quotes, mut is_escaped) = (0, false);
-    for byte in &value.data {
-        quotes += usize::from(*byte == b'"' && !is_escaped);
-        is_escaped = *byte == b'\\' && !is_escaped;
-    }
-    if quotes > 2 && value.metadata.get("type").is_some_and(|kind| kind == "Keyword") {
-        value.metadata.insert("type".into(), "KeywordList".into());
-    }
 }
 
 pub(super) fn search_attributes_changed(

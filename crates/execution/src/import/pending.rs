@@ -10,7 +10,7 @@ use everspan_types::{Error, Result, RunId, Time};
 
 use crate::state::{
     Activity, ActivityStarted, State,
-    import::{Import, ImportStage},
+    import::{Import, ImportStage, UNKNOWN_WORKER},
     pause::Pause,
 };
 
@@ -71,7 +71,7 @@ impl State {
         if is_closed && self.import.as_ref().is_some_and(|i| i.stage == ImportStage::Arriving) {
             for id in self.activities.values().map(|a| a.scheduled_event_id).collect::<Vec<_>>() {
                 if let Some(activity) = self.activities.get_mut(&id) {
-                    activity.last_worker_identity = "(unknown)".into();
+                    activity.last_worker_identity = UNKNOWN_WORKER.into();
                 }
             }
         }

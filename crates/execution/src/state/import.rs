@@ -4,8 +4,8 @@ use everspan_proto::common::SearchAttributes;
 use everspan_types::{RunId, Time};
 use serde::{Deserialize, Serialize};
 
-use super::State;
-use crate::convert::keyword;
+use super::{Info, State};
+use crate::convert::{is_mistyped_list, keyword, retype_keyword_list};
 
 /// Namespace division in lists of the runs that have not begun here.
 pub const DIVISION: &str = "EverspanImport";
@@ -13,6 +13,8 @@ pub const DIVISION: &str = "EverspanImport";
 pub const MODE_ATTRIBUTE: &str = "EverspanRunMode";
 /// Its value for [`RunMode::Copy`].
 pub const INACTIVE_COPY: &str = "InactiveCopy";
+/// The last worker of an imported activity that any worker may have taken.
+pub(crate) const UNKNOWN_WORKER: &str = "(unknown)";
 
 /// The ID that a run from a file gets if another namespace or workflow has the `usual` one.
 #[must_use]
@@ -82,7 +84,26 @@ impl RunMode {
     }
 }
 
+impl Info {
+    /// True if a list of texts has the type Keyword, as release 0.4.0 imported it. Filters do not find it.
+    #[must_use]
+    pub fn has_mistyped_list(&self) -> bool {
+        self.search_attributes.indexed_fields.values().any(is_mistyped_list)
+    }
+
+    /// Gives such lists the type KeywordList.
+    pub fn retype_keyword_lists(&mut self) {
+        self.search_attributes.indexed_fields.values_mut().for_each(retype_keyword_list);
+    }
+}
+
 impl State {
+    /// True if the run arrived closed, with nothing but its history. Every change here counts a transition, and a
+    /// description brings the other server's count.
+    pub(crate) fn has_only_history(&self) -> bool {
+        self.info.close_time.is_some() && (self.info.transitions == 0 || self.only_shows_file())
+    }
+
     /// When the retention of a closed run began, by the wall clock. None while the run is open, or on its way here.
     #[must_use]
     pub fn retained_since(&self) -> Option<Time> {

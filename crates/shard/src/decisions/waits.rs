@@ -118,7 +118,8 @@ impl Run {
         is_after_loss: bool,
     ) -> Result<Outcome> {
         let mut out = Outcome::default();
-        if self.state.lacks_mode_index() {
+        if self.state.lacks_mode_index() || self.state.info.has_mistyped_list() {
+            self.state.info.retype_keyword_lists();
             self.state.index_mode();
             self.record_rows(shard, &mut out);
             self.write_list_record(shard, &mut out.batch);

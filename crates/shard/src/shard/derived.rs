@@ -266,11 +266,17 @@ impl Shard {
             Some(IncludedRecords::UpTo(last)) => {
                 let records =
                     visibility::records_after(&Rows(self), keys::VISIBILITY, &last, STEP)?;
-                records.iter().for_each(|record| self.lists.derive(kind, None, Some(record)));
                 if kind == DerivedKind::ValueIndex {
-                    // The releases that lack this index also lack the modes.
+                    // The releases that lack this index also left these attributes out of the records.
+                    let due = self.keyword_list_messages(&records);
+                    if !due.is_empty() && (self.is_halted() || !self.checks_waits()) {
+                        // No later pass reads closed runs.
+                        return Ok(Some(ScanStep::WAIT));
+                    }
+                    due.iter().for_each(|message| self.post(message, &mut out));
                     self.index_modes(&records, &mut out);
                 }
+                records.iter().for_each(|record| self.lists.derive(kind, None, Some(record)));
                 let last = records.last().filter(|_| records.len() == STEP);
                 let last = last.map(|record| visibility::record_key(keys::VISIBILITY, record));
                 Some(last.map_or(IncludedRecords::All, IncludedRecords::UpTo))

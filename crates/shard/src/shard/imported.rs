@@ -1,4 +1,4 @@
-//! Finds imported runs: those of a chain by their old IDs, and the inactive copies that an earlier release stored.
+//! Finds imported runs: those of a chain by their old IDs, and those that an earlier release did not fully index.
 //!
 //! A run from a file may get a new ID. Its neighbours' events keep the old one, since workflow code can read it and
 //! files come in any order. So the shard resolves that ID when a client follows the link.
@@ -6,7 +6,10 @@
 use everspan_execution::{
     State,
     message::Message,
-    state::import::{RunMode, fallback_id},
+    state::{
+        Info,
+        import::{RunMode, fallback_id},
+    },
     waits::check_message,
 };
 use everspan_types::{Result, RunId};
@@ -74,6 +77,15 @@ impl Shard {
         Ok(None)
     }
 
+    /// The messages for those of these runs whose records lack the list in a Keyword attribute. It skips damaged runs.
+    pub(super) fn keyword_list_messages(&self, records: &[Record]) -> Vec<Message> {
+        let message = |record: &Record| {
+            self.any_head(record.run_id).ok()?.filter(Info::has_mistyped_list)?;
+            Some(index_message(&self.load_any(record.run_id).ok()??.state))
+        };
+        records.iter().filter_map(message).collect()
+    }
+
     /// Has the inactive copies among these runs put their mode into lists. A halted shard leaves that to its sweep of
     /// waits.
     pub(super) fn index_modes(&mut self, records: &[Record], out: &mut Outcome) {
@@ -94,7 +106,7 @@ impl Shard {
     }
 }
 
-/// The message at which an inactive copy puts its mode into lists. It need not be the latest run.
+/// The message at which a run completes its list record. It need not be the latest run.
 pub(super) fn index_message(state: &State) -> Message {
     Message { run_id: Some(state.info.run_id), ..check_message(state.at_event(0), false) }
 }
