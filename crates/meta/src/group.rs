@@ -173,7 +173,8 @@ impl MetaGroup {
         let question = wire::to_bytes(&MetaQuestion::Rows(index, from));
         let (peers, inputs) = (self.peers.clone(), self.inputs.clone());
         tokio::spawn(async move {
-            let answer = peers.request_bulk(node, Topic::Meta, question, Peers::BULK_WAIT_MAX);
+            let wait = peers.bulk_wait(node, Peers::BULK_WAIT_MIN);
+            let answer = peers.request_bulk(node, Topic::Meta, question, wait);
             let page = match answer.await {
                 Ok(answer) => wire::from_bytes::<Result<Page>>(&answer)
                     .unwrap_or_else(|e| Err(Error::internal(e.to_string()))),

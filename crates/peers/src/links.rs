@@ -151,6 +151,8 @@ struct Link {
     sender: QuestionSender,
     /// See [`Peers::request_bulk`].
     bulk: QuestionSender,
+    /// See [`Peers::bulk_wait`].
+    missed_bulk_wait: Mutex<Duration>,
     log: mpsc::UnboundedSender<Bytes>,
     queued: Arc<AtomicUsize>,
 }
@@ -358,7 +360,11 @@ impl Peers {
         ];
         let tasks = tasks.map(|task| task.abort_handle());
         let address = address.to_owned();
-        links.insert(node, Link { address, tasks, meta, sender, bulk, log, queued });
+        let missed_bulk_wait = Mutex::default();
+        links.insert(
+            node,
+            Link { address, tasks, meta, sender, bulk, missed_bulk_wait, log, queued },
+        );
         Ok(())
     }
 

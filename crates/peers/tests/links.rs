@@ -29,6 +29,7 @@ use tokio::{
 /// Longer than any test takes.
 const LONG: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const SLOW_QUESTION: &str = "slow";
 
 /// Answers each question with itself, and passes batches on.
 struct Mirror(mpsc::UnboundedSender<Bytes>);
@@ -39,7 +40,12 @@ impl Service for Mirror {
     }
 
     fn answer(&self, _: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer> {
-        Box::pin(async { Ok(question) })
+        Box::pin(async {
+            if question == SLOW_QUESTION {
+                sleep(20 * POLL_INTERVAL).await;
+            }
+            Ok(question)
+        })
     }
 }
 
@@ -144,6 +150,26 @@ async fn a_line_opens_only_for_a_member() {
     assert!(two.batches.is_empty());
     two.peers.know(1, &one.listener.address().to_string()).unwrap();
     timeout(LONG, exchange(&one.peers, &mut two)).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_wait_for_a_page_grows_until_it_arrives_on_a_line() {
+    for topic in [Topic::Shards, Topic::Meta] {
+        let (one, mut two) = (node(1, LINES).await, node(2, LINES).await);
+        let (address, lines) = relay(two.listener.address()).await;
+        two.peers.know(1, &one.listener.address().to_string()).unwrap();
+        one.peers.know(2, &address).unwrap();
+        timeout(LONG, exchange(&one.peers, &mut two)).await.unwrap();
+        let before = lines.load(Relaxed);
+        let wait = || one.peers.bulk_wait(2, POLL_INTERVAL);
+        let fetch = async {
+            while one.peers.request_bulk(2, topic, SLOW_QUESTION.into(), wait()).await.is_err() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(LONG, fetch).await.unwrap();
+        assert!(wait() > POLL_INTERVAL && lines.load(Relaxed) > before);
+    }
 }
 
 /// A runtime on a thread of its own, which ends with the returned sender.

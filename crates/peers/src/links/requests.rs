@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::timeout;
 use tonic::Code;
 
 use super::{Link, Peers, cause};
@@ -12,51 +13,23 @@ use crate::{
     questions::{PeerRequestError, QuestionSender},
 };
 
+fn late(node: u64) -> PeerRequestError {
+    PeerRequestError::Unknown(format!("node {node} did not answer in time"))
+}
+
 impl Peers {
     /// Sends a question to another node, and waits up to `wait` for the answer.
     ///
     /// # Errors
     /// If there is no answer: see [`PeerRequestError`].
-    pub fn request(
+    pub async fn request(
         &self,
-        to: u64,
-        topic: Topic,
-        question: Bytes,
-        wait: Duration,
-    ) -> impl Future<Output = Result<Bytes, PeerRequestError>> {
-        self.request_on(|link| link.sender.clone(), to, topic, question, wait)
-    }
-
-    /// Longest wait for a page of rows. The pages of all copying groups share a link, which may be narrow.
-    pub const BULK_WAIT_MAX: Duration = Duration::from_secs(300);
-
-    /// Like [`Peers::request`], on a connection of its own. On a narrow link, calls would wait behind a large answer.
-    ///
-    /// # Errors
-    /// The same.
-    pub fn request_bulk(
-        &self,
-        to: u64,
-        topic: Topic,
-        question: Bytes,
-        wait: Duration,
-    ) -> impl Future<Output = Result<Bytes, PeerRequestError>> {
-        self.request_on(|link| link.bulk.clone(), to, topic, question, wait)
-    }
-
-    async fn request_on(
-        &self,
-        sender: fn(&Link) -> QuestionSender,
         to: u64,
         topic: Topic,
         question: Bytes,
         wait: Duration,
     ) -> Result<Bytes, PeerRequestError> {
-        let sender = self.link(to, sender)?;
-        if !self.is_reachable(to) {
-            return Err(PeerRequestError::NotSent(format!("node {to} cannot be reached")));
-        }
-        metrics::count_question(topic);
+        let sender = self.begin_request(|link| link.sender.clone(), to, topic)?;
         let answer = async {
             match topic {
                 // Boxed, since all other questions would carry the size of its future.
@@ -64,8 +37,63 @@ impl Peers {
                 _ => sender.request(topic.number(), question).await,
             }
         };
-        let late = || Err(PeerRequestError::Unknown(format!("node {to} did not answer in time")));
-        tokio::time::timeout(wait, answer).await.unwrap_or_else(|_| late())
+        timeout(wait, answer).await.unwrap_or_else(|_| Err(late(to)))
+    }
+
+    /// First wait for a page of rows. The pages of all copying groups share a link, which may be narrow.
+    pub const BULK_WAIT_MIN: Duration = Duration::from_secs(300);
+
+    /// The wait for a [`Peers::request_bulk`] that must succeed on any link: twice the longest wait for this node that
+    /// was too short, and at least `min`. A broken connection ends a request sooner.
+    #[must_use]
+    pub fn bulk_wait(&self, to: u64, min: Duration) -> Duration {
+        let missed = self.link(to, |link| *link.missed_bulk_wait.lock()).unwrap_or_default();
+        min.max(missed.saturating_mul(2))
+    }
+
+    /// Like [`Peers::request`], on a connection of its own. On a narrow link, calls would wait behind a large answer.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn request_bulk(
+        &self,
+        to: u64,
+        topic: Topic,
+        question: Bytes,
+        wait: Duration,
+    ) -> Result<Bytes, PeerRequestError> {
+        let sender = self.begin_request(|link| link.bulk.clone(), to, topic)?;
+        let answer = async {
+            match (sender.request(topic.number(), question.clone()).await, topic) {
+                // Only members get a line. HTTP/2 comes second, since its pings time out behind a large answer.
+                (Err(PeerRequestError::NotSent(_)), Topic::Meta) => {
+                    Box::pin(self.request_unary(to, question)).await
+                }
+                (answer, _) => answer,
+            }
+        };
+        timeout(wait, answer).await.unwrap_or_else(|_| {
+            self.link(to, |link| {
+                let mut missed = link.missed_bulk_wait.lock();
+                *missed = wait.max(*missed);
+            })
+            .ok();
+            Err(late(to))
+        })
+    }
+
+    fn begin_request(
+        &self,
+        sender: fn(&Link) -> QuestionSender,
+        to: u64,
+        topic: Topic,
+    ) -> Result<QuestionSender, PeerRequestError> {
+        let sender = self.link(to, sender)?;
+        if !self.is_reachable(to) {
+            return Err(PeerRequestError::NotSent(format!("node {to} cannot be reached")));
+        }
+        metrics::count_question(topic);
+        Ok(sender)
     }
 
     /// Sends a request to the meta group on a node, which may not know this one.

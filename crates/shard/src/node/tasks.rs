@@ -166,7 +166,8 @@ impl ClusterAccess for ShardTasks {
             let shards = this.shards.get();
             let shards = shards.ok_or_else(|| Error::unavailable("the node is starting"))?;
             let question = ShardQuestion::Rows { shard, index, from };
-            shards.routes().request(node, shard, &question, Peers::BULK_WAIT_MAX).await
+            let wait = shards.routes().peers().bulk_wait(node, Peers::BULK_WAIT_MIN);
+            shards.routes().request(node, shard, &question, wait).await
         })
     }
 
