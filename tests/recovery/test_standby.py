@@ -552,5 +552,6 @@ async def test_a_standby_reports_rows_that_it_cannot_repair(sites: Sites) -> Non
     east.await_status(lambda s: "damaged rows" in str(s["standbys"]) and not s["is_healthy"])
     assert "damaged rows" in east.refuses("cluster", "switch-over")
     east.kill()
-    promoted = west.command("cluster", "promote")
+    assert "damaged rows" in west.refuses("cluster", "promote")
+    promoted = west.command("cluster", "promote", "--accept-loss")
     assert promoted.returncode == 0 and "damaged rows" in promoted.stdout, promoted

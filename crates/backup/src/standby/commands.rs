@@ -229,6 +229,12 @@ impl StandbyService {
             && (role.is_primary()
                 || (role.is_taking_over() && is_announced(take_over_at, &head.newest)));
         if !accepts_loss && !is_own {
+            if let Some(damage) = self.damage().await {
+                return Err(Error::FailedPrecondition(format!(
+                    "{damage}. Start the standby with empty data directories, so that it reads them from the \
+                     store. To go on without those rows, add --accept-loss"
+                )));
+            }
             let (in_backup, in_archives) = tokio::join!(
                 despite_failures(|| check_primary_is_gone(store, &head, self.interval)),
                 check_archives_are_silent(
