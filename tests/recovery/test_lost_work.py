@@ -7,6 +7,7 @@ import contextlib
 import json
 import subprocess
 import tempfile
+import zlib
 from datetime import timedelta
 
 import grpc
@@ -31,7 +32,7 @@ import stores
 from archives import Namespace, settings
 from helpers import working
 from newer_api import Api
-from polling import becomes, eventually
+from polling import becomes, eventually, until
 from sites import (
     Collector,
     Site,
@@ -144,18 +145,53 @@ async def test_no_worker_gets_an_erased_run(sites: Sites, flags: list[str]) -> N
     await eventually(has_lost_its_child)
 
 
+async def test_an_erasure_reaches_a_moment_before_the_upgrade(sites: Sites) -> None:
+    [east] = await primary_with_standbys(sites, EVERSPAN_CLUSTER_PROTOCOL_MAX="13")
+    [node] = east.members
+    await begin(east, "erased")
+    moment = (await await_shipped(node))["manifest"]
+    east.kill()
+    del node.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"]
+    east.start()
+    erase(east, "erased")
+    await await_shipped(node)
+    for protocol, kept in [("14", {"first"}), ("13", {"first", "erased"})]:
+        new = sites.site(protocol, 1, EVERSPAN_CLUSTER_PROTOCOL_MAX=protocol)
+        new.start()
+        new.does("cluster", "restore", "--from", str(sites.store), "--at", str(moment))
+        assert await listed(new) == kept
+
+
+def add_erasures(archive: stores.Bucket, count: int) -> None:
+    """Adds runs to the archive's record. A restore takes their IDs first."""
+    [file] = [name for name in archive.names() if "/erasures/" in name]
+    more = b"".join(number.to_bytes(16, "big") for number in range(2**128 - count, 2**128))
+    ids = archive.read(file) + more
+    archive.write(file, ids)
+    root = max(name for name in archive.names() if name.startswith(file.split("/")[0] + "/roots/"))
+    stored = json.loads(archive.read(root))
+    stored["root"]["erasures"][0]["checksum"] = zlib.crc32(ids)
+    stored["checksum"] = zlib.crc32(json.dumps(stored["root"]).encode())
+    archive.write(root, json.dumps(stored).encode())
+
+
+@pytest.mark.parametrize("is_blocked", [False, long_case(True)])
 def test_no_worker_gets_a_run_whose_erasure_only_the_archive_knows(
-    sites: Sites, store_proxy: stores.StoreProxy
+    sites: Sites, store_proxy: stores.StoreProxy, is_blocked: bool
 ) -> None:
+    """The archive knows more erasures than the cluster's record keeps."""
     both = settings(store_proxy.bucket.url) | store_proxy.bucket.environment
+    if is_blocked:
+        both |= {"EVERSPAN_BACKUP_TO": str(sites.store), "EVERSPAN_BACKUP_LEASE_MS": "6000"}
     east, new = sites.site("east", 1, **both), sites.site("new", 1, **both)
     east.start()
-    new.start()
     shop, files = Namespace([east.address]).register(), str(sites.directory / "files")
     shop.start("erased")
     east.does("cluster", "backup", "--to", files)
     east.command("workflow", "erase", "-n", shop.name, "-w", "erased", "-y").check_returncode()
     east.kill()
+    add_erasures(store_proxy.bucket, 100_000)
+    new.start()
     restored, polled = Namespace([new.address], shop.name), set()
 
     def poll_first(request: stores.Handler) -> None:
@@ -168,6 +204,9 @@ def test_no_worker_gets_a_run_whose_erasure_only_the_archive_knows(
 
     store_proxy.inject(poll_first, only="GET .*roots")
     new.does("cluster", "restore", "--from", files)
+    if is_blocked:
+        new.does("cluster", "promote", "--accept-loss")
+        until(lambda: polled and restored.live() == 0, "the run stays")
     assert polled == {""} and restored.live() == 0
 
 

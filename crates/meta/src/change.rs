@@ -173,6 +173,8 @@ impl Change {
             Change::StopBatch(..) if mode.rules().changes == ChangeRule::OnlyStops => true,
             // The gates of a recovered cluster close before it has a lease again.
             Change::RecountConcurrency(_) if mode == ClusterMode::Blocked => true,
+            // A restored cluster hands out tasks as soon as it is promoted.
+            Change::Erasures(_, ErasureChange::Inherit(_)) if mode == ClusterMode::Blocked => true,
             _ => mode.takes_changes() || self.is_for_any_mode(),
         }
     }

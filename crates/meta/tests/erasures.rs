@@ -48,6 +48,22 @@ fn another_cluster_repeats_erasures_once() {
 }
 
 #[test]
+fn inherited_runs_exceed_the_bound_until_they_are_deleted() {
+    let mut meta = Meta::default();
+    meta.found(Uuid::from_u128(9));
+    meta.ensure(SHOP, "shop").unwrap();
+    meta.change_erasures(BANK, add(0..99_990));
+    for numbers in [0..5, 5..50] {
+        meta.change_erasures(SHOP, ErasureChange::Inherit(numbers.map(run).collect()));
+    }
+    meta.change_erasures(SHOP, add(50..51));
+    assert!((0..50).all(|number| meta.snapshot().awaits_erasure(SHOP, run(number))));
+    meta.change_erasures(SHOP, ErasureChange::Repeated);
+    assert!(meta.snapshot().erased_runs(SHOP).eq((0..5).chain(50..51).map(run)));
+    assert_eq!(meta.snapshot().erased_runs(BANK).count(), 99_990);
+}
+
+#[test]
 fn golden_erasures() {
     let ops = Meta::default().change_erasures(SHOP, add(7..9)).ops;
     let rows: Vec<_> = ops.into_iter().map(|(k, v)| (k.to_vec(), v.unwrap().to_vec())).collect();

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use everspan_admin_api::{BackupPart, Restored};
 use everspan_backup::KEEPS_ERASED_HEADER;
-use everspan_meta::{ErasureChange, Namespace, Snapshot};
+use everspan_meta::{ClusterMode, ErasureChange, Namespace, Snapshot};
 use everspan_types::{Error, Result, RunId};
 use futures::{StreamExt, stream};
 use tokio::time::timeout;
@@ -44,7 +44,7 @@ pub(super) async fn restore(
 /// Adds the archives' erasures to the cluster's record, so that the shards give no worker a task of those runs.
 async fn inherit_erasures(service: &AdminService) {
     let known = service.placement.meta.snapshot().clone();
-    if known.mode().takes_changes() {
+    if matches!(known.mode(), ClusterMode::Primary | ClusterMode::Blocked) {
         let all: Vec<_> = known.by_id.values().map(|one| inherit(service, &known, one)).collect();
         // `erase_again` meets the same failures, and reports them.
         stream::iter(all).buffer_unordered(NAMESPACES_AT_ONCE).count().await;
@@ -58,7 +58,6 @@ async fn inherit(service: &AdminService, known: &Snapshot, namespace: &Namespace
         .rev()
         .flat_map(|list| list.iter().rev().copied())
         .filter(|run| !known.is_erased(id, *run))
-        .take(known.room_for_erasures())
         .collect();
     for some in runs.chunks(RUNS_AT_ONCE) {
         service.placement.meta.change_erasures(id, ErasureChange::Inherit(some.to_vec())).await?;

@@ -106,8 +106,8 @@ impl Timeline {
         decode_batch(&manifest.meta, &self.get(&manifest.meta).await?)
     }
 
-    /// The meta group's rows of a moment with this protocol, with the revocations of API keys and the erasures that the
-    /// newest manifest has.
+    /// The meta group's rows of a moment for nodes of this protocol, with the revocations of API keys and the erasures
+    /// that the newest manifest has.
     ///
     /// # Errors
     /// If that manifest's rows cannot be read.

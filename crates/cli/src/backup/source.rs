@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::Args;
-use everspan_admin_api::{BackupInfo, BackupPart};
+use everspan_admin_api::{BackupInfo, BackupPart, GetClusterRequest};
 use everspan_backup::{
     BackupError, BackupReader,
     moments::{MomentError, MomentPin, ShardRows, Timeline},
@@ -17,7 +17,7 @@ use everspan_client::{
     terminal::escape,
 };
 use everspan_objects::ObjectStore;
-use everspan_types::Time;
+use everspan_types::{Time, wire};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -263,10 +263,17 @@ impl BackupSource {
         mut observe: impl FnMut(&BackupPart),
     ) -> Result<bool, String> {
         let (parts, sent) = mpsc::channel(PARTS_MAX);
+        let mut info = self.info().clone();
+        // Runs of a moment before an upgrade may have been erased after it.
+        let erasures = u32::from(wire::ERASURES);
+        if info.protocol < erasures && common_protocol(&mut client).await >= Some(erasures) {
+            info.protocol = erasures;
+        }
+        let protocol = u8::try_from(info.protocol).unwrap_or(u8::MAX);
         let sending = async move {
-            let info = || BackupPart { info: Some(self.info().clone()), ..BackupPart::default() };
+            let info = || BackupPart { info: Some(info.clone()), ..BackupPart::default() };
             let mut all = stream::iter([Ok(info())])
-                .chain(self.parts(is_json))
+                .chain(self.parts(protocol, is_json))
                 .chain(stream::iter([Ok(info())]));
             // After an error the last part stays away, so the node does not take the rows for complete.
             while let Some(part) = all.try_next().await? {
@@ -318,17 +325,29 @@ impl BackupSource {
         }
     }
 
-    fn parts(&self, is_json: bool) -> stream::BoxStream<'static, Result<BackupPart, String>> {
+    fn parts(
+        &self,
+        protocol: u8,
+        is_json: bool,
+    ) -> stream::BoxStream<'static, Result<BackupPart, String>> {
         let progress = BackupProgress::new(is_json);
         match &self.rows {
             SourceRows::OneTime(reader) => file_parts(reader.clone(), progress),
-            SourceRows::Moment(timeline, plan) => moment_parts(timeline, plan, progress),
+            SourceRows::Moment(timeline, plan) => moment_parts(timeline, plan, protocol, progress),
         }
     }
 }
 
 const UNFINISHED: &str = "The restore is unfinished. The cluster does nothing until you restore the same \
     moment again. For another one, start it with empty data directories.";
+
+/// The protocol on which a cluster's nodes have agreed, or are about to.
+async fn common_protocol(client: &mut Client) -> Option<u32> {
+    let request = GetClusterRequest { allow_single_node: true };
+    let cluster = client.get_cluster(request).await.ok()?.into_inner();
+    let spoken = cluster.nodes.iter().map(|node| node.protocol).min().unwrap_or(0);
+    Some(cluster.protocol.max(spoken))
+}
 
 fn file_parts(
     reader: Arc<BackupReader>,
@@ -355,6 +374,7 @@ fn file_parts(
 fn moment_parts(
     timeline: &Timeline,
     plan: &Arc<RestorePlan>,
+    protocol: u8,
     mut progress: BackupProgress,
 ) -> stream::BoxStream<'static, Result<BackupPart, String>> {
     let part = |shard, rows| BackupPart { shard, rows, ..BackupPart::default() };
@@ -371,7 +391,7 @@ fn moment_parts(
     let (reader, plan, timeline) = (timeline.clone(), plan.clone(), timeline.clone());
     let meta = async move {
         let rows = reader.meta_rows(&plan.target).await?;
-        let changed = reader.with_lasting_changes(rows.clone(), plan.target.protocol).await;
+        let changed = reader.with_lasting_changes(rows.clone(), protocol).await;
         let rows = changed.unwrap_or_else(|error| {
             let why = choice::failure(&reader, &error);
             inform(&format!(

@@ -29,7 +29,8 @@ pub enum ErasureChange {
     Add(Vec<RunId>),
     /// This cluster's shards have none of the inherited runs any more.
     Repeated,
-    /// Another cluster has erased these runs, and a restore may have brought them back.
+    /// Another cluster has erased these runs, and a restore may have brought them back. The record keeps all of them
+    /// until [`Self::Repeated`], and then those for which it has room. The archive still has the others.
     Inherit(Vec<RunId>),
 }
 
@@ -70,10 +71,13 @@ impl Snapshot {
         self.erasure_pages(namespace).any(|page| page.runs.binary_search(&run).is_ok())
     }
 
-    /// How many more runs the record takes before it forgets any.
-    #[must_use]
-    pub fn room_for_erasures(&self) -> usize {
-        RUNS_MAX.saturating_sub(self.erasures.values().map(|page| page.runs.len()).sum())
+    /// True if a page is from an archive, and its runs await their deletion. It does not count towards [`RUNS_MAX`].
+    fn is_borrowed(&self, page: &ErasurePage) -> bool {
+        page.deleted_by.is_nil() && !self.cluster_id.is_nil() && self.by_id.contains_key(&page.id.0)
+    }
+
+    fn counted_erasures(&self) -> impl Iterator<Item = &ErasurePage> {
+        self.erasures.values().map(|page| &**page).filter(|page| !self.is_borrowed(page))
     }
 
     /// True if another cluster has erased a run, and this one may still have it.
@@ -100,13 +104,25 @@ impl Meta {
     pub fn change_erasures(&mut self, namespace: NamespaceId, change: ErasureChange) -> Batch {
         let (known, deleted_by) = (&self.snapshot, self.snapshot.cluster_id);
         let pages = known.erasure_pages(namespace);
+        let (mut dropped, may_forget) = (Vec::new(), !matches!(change, ErasureChange::Inherit(_)));
         let changed = match change {
             ErasureChange::Repeated => {
-                pages.map(|page| ErasurePage { deleted_by, ..page.clone() }).collect()
+                let mut count: usize = known.counted_erasures().map(|page| page.runs.len()).sum();
+                let mut kept = Vec::new();
+                for page in pages {
+                    if known.is_borrowed(page) {
+                        count += page.runs.len();
+                        if count > RUNS_MAX {
+                            dropped.push(page.id);
+                            continue;
+                        }
+                    }
+                    kept.push(ErasurePage { deleted_by, ..page.clone() });
+                }
+                kept
             }
             ErasureChange::Inherit(mut runs) => {
                 runs.retain(|run| !known.is_erased(namespace, *run));
-                runs.truncate(known.room_for_erasures());
                 runs.sort_unstable();
                 let id = (namespace, pages.last().map_or(0, |last| last.id.1 + 1));
                 let page = ErasurePage { id, deleted_by: Uuid::nil(), runs };
@@ -114,7 +130,9 @@ impl Meta {
             }
             ErasureChange::Add(runs) => {
                 let mut page = match pages.last() {
-                    Some(last) if last.runs.len() < PAGE_RUNS => last.clone(),
+                    Some(last) if last.runs.len() < PAGE_RUNS && !known.is_borrowed(last) => {
+                        last.clone()
+                    }
                     last => {
                         let id = (namespace, last.map_or(0, |last| last.id.1 + 1));
                         ErasurePage { id, deleted_by, runs: Vec::new() }
@@ -130,7 +148,7 @@ impl Meta {
             batch.put(row(page.id), encode(VERSION, &page));
             self.load_erasures(page);
         }
-        while let Some(id) = self.surplus_erasures() {
+        while may_forget && let Some(id) = dropped.pop().or_else(|| self.surplus_erasures()) {
             self.snapshot.erasures.remove(&id);
             batch.delete(row(id));
         }
@@ -140,13 +158,13 @@ impl Meta {
     /// If the record is too large, the oldest page of the namespace with the most runs.
     fn surplus_erasures(&self) -> Option<ErasurePageId> {
         let mut counts = BTreeMap::<NamespaceId, usize>::new();
-        for page in self.snapshot.erasures.values() {
+        for page in self.snapshot.counted_erasures() {
             *counts.entry(page.id.0).or_default() += page.runs.len();
         }
         if counts.values().sum::<usize>() <= RUNS_MAX {
             return None;
         }
         let (largest, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
-        self.snapshot.erasure_pages(largest).next().map(|page| page.id)
+        self.snapshot.counted_erasures().map(|page| page.id).find(|id| id.0 == largest)
     }
 }
