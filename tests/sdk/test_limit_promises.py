@@ -8,6 +8,7 @@ import pathlib
 import subprocess
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
+from itertools import pairwise
 from typing import Any, AsyncIterator
 
 import pytest
@@ -32,8 +33,8 @@ from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 
 import deployments
 from concurrency_limits import Limits
-from harness import binary, process
-from helpers import PATIENCE, await_event, working
+from harness import Process, binary, process
+from helpers import PATIENCE, await_event, kinds, working
 from permit_holders import (
     HOUR,
     Gate,
@@ -53,6 +54,7 @@ pytestmark = pytest.mark.everspan
 
 QUEUE = "q"
 BY_KEY = {"by_fairness_key": True}
+PROTOCOL_MAX = "EVERSPAN_CLUSTER_PROTOCOL_MAX"
 JOBS = {"workflow_type": "Job"}
 # Workflow IDs on the two sides of a ramp of 50%.
 RAMPED, UNRAMPED = ["job-0", "job-1"], ["job-3", "job-4"]
@@ -119,6 +121,7 @@ class Reserve:
 class Shop:
     client: Client
     limits: Limits
+    server: Process
 
     async def limit(self, places: int, **scope: Any) -> Gate:
         await asyncio.to_thread(self.limits.set, places, **scope)
@@ -141,13 +144,14 @@ class Shop:
 async def shop(tmp_path: pathlib.Path, request: pytest.FixtureRequest) -> AsyncIterator[Shop]:
     """A server without limits, and a worker. A line counts as standing at once."""
     BEGAN.clear()
-    server = process(tmp_path)
+    settings = getattr(request, "param", {})
+    server = process(tmp_path, tmp_path / "data" if PROTOCOL_MAX in settings else None)
     server.environment = {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0"}
-    server.environment |= getattr(request, "param", {})
+    server.environment |= settings
     with server:
         client = await Client.connect(server.address)
         async with working(client, QUEUE, [Job, Parent, Ship, Reserve, Holder], [note, hold]):
-            yield Shop(client, Limits(server.http))
+            yield Shop(client, Limits(server.http), server)
 
 
 async def counts(gate: Gate, holders: int, waiters: int) -> dict[str, Any]:
@@ -258,6 +262,79 @@ async def test_a_child_borrows_after_its_parents_run_is_gone(
             await gate.has(["parent"], ["child"])
             await parent.terminate()
         await begins(shop.client.get_workflow_handle("child"))
+
+
+@pytest.mark.parametrize(
+    ("shop", "step"),
+    [({}, "none"), ({}, "continue"), ({}, "reset"), ({PROTOCOL_MAX: "13"}, "upgrade")],
+    indirect=["shop"],
+)
+async def test_a_descendant_borrows_past_deleted_ancestors(shop: Shop, step: str) -> None:
+    handle = shop.client.get_workflow_handle
+
+    async def spawn(parent: str, name: str, queue: str = QUEUE) -> None:
+        options = {"task_queue": queue, "parent_close_policy": workflow.ParentClosePolicy.ABANDON}
+        await order(handle(parent), "child", name, None, options)
+        await eventually(lambda: has_child(parent, name), f"the start of {name}")
+
+    async def has_child(parent: str, name: str) -> bool:
+        children = (await handle(parent).describe()).raw_description.pending_children
+        return any(one.workflow_id == name and one.run_id for one in children)
+
+    async def changes() -> list[int]:
+        return [(await handle(x).describe()).raw_info.state_transition_count for x in heirs]
+
+    async def all_changed() -> bool:
+        return all(new > old for new, old in zip(await changes(), before, strict=True))
+
+    await shop.running("Holder", "root")
+    for parent, name in pairwise(["root", "lender", "gone", "gone too"]):
+        await spawn(parent, name)
+    await spawn("root", "uncle")
+    await spawn("uncle", "cousin", "later")
+    heirs = ["heir-0", "heir-1"]
+    for name in heirs:
+        await spawn("gone too", name, "later" if step in ("none", "upgrade") else QUEUE)
+        if step == "continue":
+            first = handle(name, run_id=(await handle(name).describe()).run_id)
+            await order(first, "move", "later")
+            await await_event(first, "WORKFLOW_EXECUTION_CONTINUED_AS_NEW")
+        elif step == "reset":
+            await begins(handle(name))
+            await handle(name).terminate()
+    if step == "upgrade":
+        # They close in the order of their deletion, as under retention.
+        await handle("gone").terminate()
+        await handle("gone too").terminate()
+        del shop.server.environment[PROTOCOL_MAX]
+        await asyncio.to_thread(shop.server.restart)
+    before = await changes()
+    for name in "root", "uncle", "gone", "gone too":
+        if (step, name) == ("upgrade", "gone too"):
+            await eventually(all_changed, "the lineage passes the closed run")
+        await shop.client.workflow_service.delete_workflow_execution(
+            api.DeleteWorkflowExecutionRequest(
+                namespace="default", workflow_execution={"workflow_id": name}
+            )
+        )
+        with pytest.raises(RPCError):
+            await handle(name).describe()
+    gate = await shop.limit(1, workflow_type="Holder")
+    if step == "reset":
+        for name in heirs:
+            await reset(shop.client, handle(name))
+
+    async def borrowers() -> list[str]:
+        return [name for name in heirs if "WORKFLOW_TASK_COMPLETED" in await kinds(handle(name))]
+
+    async with working(shop.client, "later", [Holder]):
+        while heirs:
+            (name,) = await eventually(borrowers, "a loan")
+            holders = (await counts(gate, 1, len(heirs)))["holders"]
+            assert {one["workflowId"] for one in holders} == {"lender", name}
+            heirs.remove(name)
+            await handle(name).terminate()
+        await gate.has(["lender"], ["cousin"])
 
 
 async def test_a_parent_lends_its_place_to_one_child_at_a_time(shop: Shop) -> None:

@@ -153,6 +153,8 @@ pub const CACHE_EVICTIONS: u8 = 14;
 pub const PROVISIONAL_PERMITS: u8 = 14;
 /// First protocol in which gates have runs check their permits, and reset runs ask for their ancestors.
 pub const PERMIT_AUDITS: u8 = 14;
+/// First protocol in which the start of a grandchild names its ancestors, and its runs store them.
+pub const ANCESTRIES: u8 = 14;
 /// First protocol in which the rows of a closed run's history may be compressed together.
 pub const SEALED_HISTORIES: u8 = 14;
 /// First protocol in which runs have rows for their commands to other namespaces.

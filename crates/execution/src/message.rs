@@ -290,6 +290,17 @@ pub enum Body {
     Relay(Box<ReleaseRelay>),
     /// Others wait for the receiver's place, and workers have left a task like its own. Sent since the same protocol.
     Hurry { gate: GateId, number: u64 },
+    /// Start a run as the child of a sender that has a parent itself. Sent since [`everspan_types::wire::ANCESTRIES`].
+    StartDescendant {
+        #[serde(with = "proto_serde")]
+        request: Box<StartWorkflowExecutionRequest>,
+        root: Root,
+        inherited: Box<InheritedVersion>,
+        #[serde(with = "proto_serde::option")]
+        time_skipping: Option<TimeSkippingStatePropagation>,
+        /// See [`crate::State::ancestry`].
+        ancestry: Vec<u64>,
+    },
 }
 
 /// The sender of a message that needs no event.
@@ -430,6 +441,7 @@ impl Message {
             Body::TraceLineage { .. } => "TraceLineage",
             Body::Relay(_) => "Relay",
             Body::Hurry { .. } => "Hurry",
+            Body::StartDescendant { .. } => "StartDescendant",
         }
     }
 
@@ -469,6 +481,7 @@ impl Message {
             Body::StartChild { request, .. }
             | Body::StartVersionedChild { request, .. }
             | Body::StartChildAhead { request, .. }
+            | Body::StartDescendant { request, .. }
             | Body::StartScheduled { request } => Some(request),
             _ => None,
         }
@@ -499,7 +512,8 @@ impl Message {
         let header = match &self.body {
             Body::StartChild { request, .. }
             | Body::StartVersionedChild { request, .. }
-            | Body::StartChildAhead { request, .. } => request.header.clone(),
+            | Body::StartChildAhead { request, .. }
+            | Body::StartDescendant { request, .. } => request.header.clone(),
             _ => None,
         };
         self.answer(Body::ChildStarted { run_id, header })

@@ -106,6 +106,9 @@ pub struct State {
     pub streaks: Tracked<i64, Streak>,
     /// Places under concurrency limits: of activities by `scheduled_event_id`, and of the workflow under 0.
     pub permits: Tracked<i64, Permits>,
+    /// The chains of the ancestors below the root, nearest first. A later limit needs them, and their runs may be gone
+    /// by then. Imported runs have none, nor those from before [`everspan_types::wire::ANCESTRIES`].
+    pub ancestry: TrackedValue<Vec<u64>>,
     /// Set if the execution is a schedule.
     pub schedule: Option<Box<Schedule>>,
     /// Set if the execution is a standalone activity: one entry, or none.

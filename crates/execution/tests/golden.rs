@@ -534,6 +534,30 @@ fn golden_child_ahead() {
         .check(&sample, &rows, |rows| Message::from_bytes(&rows[0].1));
 }
 
+/// The start of a grandchild, and the row that it leaves.
+#[test]
+fn golden_ancestry() {
+    let body = Body::StartDescendant {
+        request: Box::default(),
+        root: Root { workflow_id: "root".into(), run_id: "first".into() },
+        inherited: Box::default(),
+        time_skipping: Some(Default::default()),
+        ancestry: vec![4, 3],
+    };
+    let namespace = NamespaceId(Uuid::from_u128(1));
+    let start =
+        Message { namespace, workflow_id: "order".into(), run_id: None, sender: parent(), body };
+    let mut state = State::default();
+    *state.ancestry = vec![4, 3];
+    let mut rows = vec![(Vec::new(), start.to_bytes())];
+    rows.extend(state.take_changed_rows().into_iter().map(|(k, v)| (k, v.unwrap())));
+    let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "ancestry");
+    RecordKind { manifest_dir, name, version: VERSION }.check(&(start, state), &rows, |rows| {
+        let state = State::from_rows(rows[1..].iter().map(|(k, v)| (k.as_slice(), v.as_slice())))?;
+        Message::from_bytes(&rows[0].1).map(|start| (start, state))
+    });
+}
+
 /// The start of a child that inherits its parent's version.
 #[test]
 fn golden_versioned_child() {

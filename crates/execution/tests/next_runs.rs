@@ -143,6 +143,8 @@ const STATE: &[(Fates, &[&str])] = &[
     ([Own; 4], &["nexus_contexts"]),
     // See `tests/sdk/test_permits.py` there.
     ([Own; 4], &["permits"]),
+    // See `tests/sdk/test_limit_promises.py` there.
+    ([Own; 4], &["ancestry"]),
     // Parts that workflows do not have, and counters of each run.
     (
         [Own; 4],
@@ -280,7 +282,7 @@ fn state(first: &State, last: &State, next: &State) -> Vec<Part> {
         info, activities, timers, signal_requests, attached_requests, buffered, children, external_signals,
         external_cancels, nexus, callbacks, deliveries, updates, schedule, standalone_activity,
         worker_sdk, activity_workers, nexus_contexts, standalone_operation, versioning, external_payloads, time_skipping, import,
-        registry, foreign, control_queues, streaks, permits,
+        registry, foreign, control_queues, streaks, permits, ancestry,
     }: first, last, next)
 }
 

@@ -468,10 +468,16 @@ impl Model {
                 let child = RunId(uuid::Uuid::from_u128(id.unsigned_abs().into()));
                 self.transact(|t| {
                     match message.body {
-                        Body::StartChild { .. } | Body::StartChildAhead { .. } if taken => {
+                        Body::StartChild { .. }
+                        | Body::StartChildAhead { .. }
+                        | Body::StartDescendant { .. }
+                            if taken =>
+                        {
                             t.child_started(id, child, None);
                         }
-                        Body::StartChild { .. } | Body::StartChildAhead { .. } => {
+                        Body::StartChild { .. }
+                        | Body::StartChildAhead { .. }
+                        | Body::StartDescendant { .. } => {
                             t.child_not_started(id, 1);
                         }
                         Body::Signal { .. } => t.signal_answered(id, i32::from(!taken)),

@@ -3,6 +3,7 @@
 
 use everspan_proto::{
     command::StartChildWorkflowExecutionCommandAttributes,
+    common::TimeSkippingStatePropagation,
     enums::{
         EventType, ParentClosePolicy, StartChildWorkflowExecutionFailedCause as FailedCause,
         WorkflowIdConflictPolicy, WorkflowIdReusePolicy, WorkflowTaskFailedCause as Cause,
@@ -11,7 +12,7 @@ use everspan_proto::{
     sdk::UserMetadata,
     workflowservice::StartWorkflowExecutionRequest,
 };
-use everspan_types::{Error, NamespaceId, QueueKey, TaskKind, merge_priority};
+use everspan_types::{Error, NamespaceId, QueueKey, TaskKind, merge_priority, wire::ANCESTRIES};
 
 use super::{
     CommandContext, CommandEffects, CommandError, address_namespace, check_count, check_memo,
@@ -86,10 +87,6 @@ pub(super) fn apply(
         return Ok(());
     }
     let info = &tx.state.info;
-    let root = info.root.clone().unwrap_or_else(|| Root {
-        workflow_id: info.workflow_id.clone(),
-        run_id: info.run_id.to_string(),
-    });
     let (inherited, given) = match &a.versioning_override {
         Some(given) => (InheritedVersion::default(), Some(normal_override(given))),
         None if tx.state.is_foreign(id) => (InheritedVersion::default(), None),
@@ -103,14 +100,41 @@ pub(super) fn apply(
         time_skipping_config,
         ..request
     });
-    let body = match time_skipping {
-        Some(time_skipping) => Body::StartChildAhead { request, root, inherited, time_skipping },
-        None if inherited == InheritedVersion::default() => Body::StartChild { request, root },
-        None => Body::StartVersionedChild { request, root, inherited },
-    };
-    let message = tx.message(&a.workflow_id, id, body);
-    tx.messages.push(message);
+    tx.send_child_start(id, request, inherited, time_skipping);
     Ok(())
+}
+
+impl Transaction<'_> {
+    /// Sends the start of the child that an event initiated, in the oldest form that can carry it.
+    pub(crate) fn send_child_start(
+        &mut self,
+        event_id: i64,
+        request: Box<StartWorkflowExecutionRequest>,
+        inherited: InheritedVersion,
+        time_skipping: Option<TimeSkippingStatePropagation>,
+    ) {
+        let (info, workflow_id) = (&self.state.info, request.workflow_id.clone());
+        let root = info.root.clone().unwrap_or_else(|| Root {
+            workflow_id: info.workflow_id.clone(),
+            run_id: info.run_id.to_string(),
+        });
+        let has_ancestry = info.parent.is_some()
+            && self.ctx.protocol >= ANCESTRIES
+            && !self.state.is_foreign(event_id);
+        let body = match time_skipping {
+            _ if has_ancestry => {
+                let (inherited, ancestry) = (Box::new(inherited), self.state.ancestry_of_child());
+                Body::StartDescendant { request, root, inherited, time_skipping, ancestry }
+            }
+            Some(time_skipping) => {
+                Body::StartChildAhead { request, root, inherited, time_skipping }
+            }
+            None if inherited == InheritedVersion::default() => Body::StartChild { request, root },
+            None => Body::StartVersionedChild { request, root, inherited },
+        };
+        let message = self.message(&workflow_id, event_id, body);
+        self.messages.push(message);
+    }
 }
 
 /// Checks the versioning override of the child.

@@ -21,7 +21,7 @@ use everspan_types::{RunId, merge_priority};
 use crate::{
     convert::normal_override,
     message::Body,
-    state::{Root, State, versioning::InheritedVersion},
+    state::{State, versioning::InheritedVersion},
     transaction::{SERVER_IDENTITY, Transaction},
     waits::first_request_id,
 };
@@ -100,10 +100,6 @@ impl Transaction<'_> {
             None => self.inherited_by_child(queue),
         };
         let info = &self.state.info;
-        let root = info.root.clone().unwrap_or_else(|| Root {
-            workflow_id: info.workflow_id.clone(),
-            run_id: info.run_id.to_string(),
-        });
         let request = Box::new(StartWorkflowExecutionRequest {
             namespace: self.state.namespace_of(id).1.to_owned(),
             workflow_id: a.workflow_id.clone(),
@@ -127,14 +123,6 @@ impl Transaction<'_> {
             priority: merge_priority(info.priority.as_ref(), a.priority.as_ref()),
             ..StartWorkflowExecutionRequest::default()
         });
-        let body = match a.time_skipping_state_propagation {
-            Some(time_skipping) => {
-                Body::StartChildAhead { request, root, inherited, time_skipping }
-            }
-            None if inherited == InheritedVersion::default() => Body::StartChild { request, root },
-            None => Body::StartVersionedChild { request, root, inherited },
-        };
-        let message = self.message(&a.workflow_id, id, body);
-        self.messages.push(message);
+        self.send_child_start(id, request, inherited, a.time_skipping_state_propagation);
     }
 }

@@ -22,6 +22,7 @@ pub struct PassedPlaces {
     held: Vec<(GateId, PermitId)>,
     inherited: Vec<GateId>,
     ancestors: Vec<u64>,
+    ancestry: Vec<u64>,
     /// True if the new run goes on with the work of a run that has begun. Its keys are then fixed already.
     has_begun: bool,
     /// True if the new run yields the places unless a worker takes its first task.
@@ -32,9 +33,10 @@ impl State {
     /// The places of the ancestors, for a later run of the same chain.
     #[must_use]
     pub fn ancestors_places(&self) -> PassedPlaces {
-        let Some(own) = self.permits.get(&WORKFLOW) else { return PassedPlaces::default() };
+        let passed = PassedPlaces { ancestry: self.ancestry.to_vec(), ..PassedPlaces::default() };
+        let Some(own) = self.permits.get(&WORKFLOW) else { return passed };
         let (inherited, ancestors) = (own.inherited.clone(), own.standing.ancestors.clone());
-        PassedPlaces { inherited, ancestors, ..PassedPlaces::default() }
+        PassedPlaces { inherited, ancestors, ..passed }
     }
 
     /// `passed` with the workflow's own places. Call [`Transaction::forget_passed_places`] once a successor has them.
@@ -122,7 +124,9 @@ impl Transaction<'_> {
 
     /// Takes over places in the first change of a run. Its end releases those that the run does not need.
     pub(crate) fn take_passed_places(&mut self, passed: PassedPlaces, is_reset: bool) {
-        let PassedPlaces { held, inherited, ancestors, has_begun, is_provisional } = passed;
+        let PassedPlaces { held, inherited, ancestors, ancestry, has_begun, is_provisional } =
+            passed;
+        *self.state.ancestry = ancestry;
         if has_begun {
             // The review for a new limit may be on its way to the previous run.
             self.review_permits();

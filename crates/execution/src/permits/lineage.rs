@@ -19,6 +19,12 @@ impl State {
         fingerprint(self.info.first_run_id.0.as_bytes())
     }
 
+    /// See [`State::ancestry`]. It leaves room for the root.
+    pub(crate) fn ancestry_of_child(&self) -> Vec<u64> {
+        let all = [self.chain()].into_iter().chain(self.ancestry.iter().copied());
+        all.take(ANCESTORS_MAX - 1).collect()
+    }
+
     /// A child's questions for its ancestors. A run forgets them when it closes, and only a parent
     /// that still waits for it tells it of a later limit.
     #[must_use]
@@ -27,23 +33,62 @@ impl State {
         let Some(parent) = self.parent_in_namespace().filter(|_| self.is_running()) else {
             return Vec::new();
         };
-        let question = |workflow_id: &str, run_id: RunId| Message {
+        let question = |workflow_id: &str, run_id: RunId, known: &[u64]| Message {
             namespace: info.namespace,
             workflow_id: workflow_id.to_owned(),
             run_id: Some(run_id),
             sender: self.at_event(0),
             body: Body::TraceLineage {
                 parent_workflow_id: parent.workflow_id.clone(),
-                ancestors: Vec::new(),
+                ancestors: known.to_vec(),
                 first_run_id: info.first_run_id.to_string(),
                 asked: run_id,
             },
         };
-        // The workflows in between may be gone.
-        let root = info.root.as_ref().filter(|root| root.workflow_id != parent.workflow_id);
-        let to_root = root
-            .and_then(|root| Some(question(&root.workflow_id, RunId(root.run_id.parse().ok()?))));
-        [question(&parent.workflow_id, parent.run_id)].into_iter().chain(to_root).collect()
+        // The workflows in between may be gone. The answer has the ancestry even if the root is gone too.
+        let root = info
+            .root
+            .as_ref()
+            .filter(|root| root.workflow_id != parent.workflow_id || !self.ancestry.is_empty());
+        let to_root = root.and_then(|root| {
+            Some(question(&root.workflow_id, RunId(root.run_id.parse().ok()?), &self.ancestry))
+        });
+        [question(&parent.workflow_id, parent.run_id, &[])].into_iter().chain(to_root).collect()
+    }
+
+    /// Questions on behalf of the children, if they can find some ancestors only through this run, since it has no
+    /// ancestry. `known` are those of its ancestors that need no question.
+    #[must_use]
+    pub fn questions_for_children(&self, known: &[u64]) -> Vec<Message> {
+        let info = &self.info;
+        let is_only_link = |parent: &&Parent| {
+            self.ancestry.is_empty()
+                && info.root.as_ref().is_some_and(|root| root.workflow_id != parent.workflow_id)
+                && self.mode().rules().advances
+                && !known.contains(&self.chain())
+        };
+        let Some(parent) = self.parent_in_namespace().filter(is_only_link) else {
+            return Vec::new();
+        };
+        let ancestors = [self.chain()].into_iter().chain(known.iter().copied());
+        let ancestors: Vec<u64> = ancestors.take(ANCESTORS_MAX).collect();
+        let children = self
+            .children
+            .iter()
+            .filter(|(id, child)| !self.is_foreign(**id) && !child.run_id.is_empty());
+        let questions = children.map(|(_, child)| Message {
+            namespace: info.namespace,
+            workflow_id: parent.workflow_id.clone(),
+            run_id: Some(parent.run_id),
+            sender: Parent { workflow_id: child.workflow_id.clone(), ..self.at_event(0) },
+            body: Body::TraceLineage {
+                parent_workflow_id: info.workflow_id.clone(),
+                ancestors: ancestors.clone(),
+                first_run_id: child.run_id.clone(),
+                asked: parent.run_id,
+            },
+        });
+        questions.collect()
     }
 
     /// Adds this run to a [`Body::TraceLineage`]. Returns the question to its parent, or else the answer.

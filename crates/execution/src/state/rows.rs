@@ -60,6 +60,8 @@ const CLEAN_CACHES: u8 = 32;
 const FOREIGN: u8 = 40;
 /// Since protocol 14: see [`WORKER_COMMANDS`].
 const CONTROL_QUEUE: u8 = 41;
+/// Since protocol 14: see [`everspan_types::wire::ANCESTRIES`]. No start has one before.
+const ANCESTRY: u8 = 42;
 /// Since protocol 14: see [`SPLIT_HEADS`].
 const DETAILS: u8 = 50;
 
@@ -143,6 +145,7 @@ impl State {
             self.streaks.take_changed(STREAK, event, &mut rows);
         }
         self.permits.take_changed(PERMITS, event, &mut rows);
+        self.ancestry.take_changed(ANCESTRY, &mut rows);
         if protocol >= PRINCIPALS {
             self.nexus_contexts.take_changed(NEXUS_CONTEXT, |k| k.as_bytes().to_vec(), &mut rows);
             self.activity_workers.take_changed(ACTIVITY_WORKERS, &mut rows);
@@ -316,6 +319,7 @@ impl State {
                 ACTIVITY_WORKERS => state.activity_workers.load(decode(VERSION, value)?),
                 STREAK => state.streaks.load(event()?, decode(VERSION, value)?),
                 PERMITS => state.permits.load(event()?, Permits::from_bytes(value)?),
+                ANCESTRY => state.ancestry.load(decode(VERSION, value)?),
                 IMPORT => state.import.load(decode(VERSION, value)?),
                 CLEAN_CACHES => {}
                 _ => return Err(bad()),

@@ -80,6 +80,7 @@ impl Run {
             shard.gates.put_orphan(&orphan, &mut out.batch);
         }
         self.release_all_places(shard, out);
+        self.hand_down_lineage(shard, out);
         if !self.state.mode().rules().advances {
             // It counts as open, but never closed.
             shard.open_runs.delta -= usage::of_run(&self.state.info).open;

@@ -11,6 +11,7 @@ use everspan_execution::{
 use everspan_types::{
     Error, Result, TaskRef, Time,
     concurrency::{KnownLimits, LimitStatus},
+    wire::ANCESTRIES,
 };
 
 use crate::{
@@ -150,6 +151,17 @@ impl Run {
                 self.record_rows(shard, &mut out);
                 Ok(out)
             }
+            Body::Lineage { ancestors, first_run_id }
+                if self.state.is_child_of(&message.sender, first_run_id) =>
+            {
+                // A closed run stores nothing, but its children may go on.
+                let (questions, mut out) =
+                    (self.state.questions_for_children(ancestors), Outcome::default());
+                for answer in questions.iter().filter_map(Message::not_found) {
+                    shard.post(&answer, &mut out);
+                }
+                Ok(out)
+            }
             Body::Queued { .. }
             | Body::Hurry { .. }
             | Body::Ticket { .. }
@@ -218,6 +230,15 @@ impl Run {
     pub(crate) fn request_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
         for question in shard.lineage_questions(&self.state) {
             shard.post(&question, out);
+        }
+    }
+
+    /// Tells the children their ancestors before this run is deleted, also in a namespace without limits.
+    pub(crate) fn hand_down_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
+        if shard.protocol.get() >= ANCESTRIES {
+            for question in self.state.questions_for_children(&[]) {
+                shard.post(&question, out);
+            }
         }
     }
 

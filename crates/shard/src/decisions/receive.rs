@@ -46,6 +46,11 @@ impl Shard {
                 ahead = Some(*time_skipping);
                 (request, Some((sender, root.clone())), None)
             }
+            Body::StartDescendant { request, root, inherited: from, time_skipping, .. } => {
+                inherited.clone_from(from);
+                ahead = *time_skipping;
+                (request, Some((sender, root.clone())), None)
+            }
             Body::StartScheduled { request } => (request, None, Some(sender)),
             _ => return Err(Error::internal(format!("{} starts no child", message.name()))),
         };
@@ -59,7 +64,12 @@ impl Shard {
             inherited,
             time_skipping: ahead,
         };
-        self.begin_for(now, start, schedule, out)
+        let mut run = self.begin_for(now, start, schedule, out)?;
+        if let Body::StartDescendant { ancestry, .. } = &message.body {
+            *run.state.ancestry = ancestry.to_vec();
+            run.record_rows(self, out);
+        }
+        Ok(run)
     }
 
     /// Handles a message for which there is no run.
@@ -156,6 +166,7 @@ impl Run {
             Body::StartChild { request, .. }
             | Body::StartVersionedChild { request, .. }
             | Body::StartChildAhead { request, .. }
+            | Body::StartDescendant { request, .. }
             | Body::StartScheduled { request } => {
                 if let Some(first) = self.chain_started_by(shard, &request.request_id)? {
                     let mut reports = self.report_child(shard, now, message, first, true)?;

@@ -4,7 +4,6 @@
 mod later_runs;
 
 use everspan_execution::{
-    PassedPlaces,
     gate::fingerprint,
     reset::{ResetState, excluded, excludes_all, kept_for_reapplying, operations_after},
     state::{Info, ResetTo},
@@ -121,7 +120,7 @@ impl Run {
         let begun = begun.with_places(if base_id == self.id() {
             self.state.places_for_own_reset()
         } else if is_of_other_chain {
-            self.state.with_own_places(PassedPlaces::default())
+            self.state.with_own_places(base.ancestors_places())
         } else {
             self.state.with_own_places(self.state.ancestors_places())
         });
