@@ -257,7 +257,12 @@ def test_the_configuration_creates_what_is_missing(node: Process) -> None:
     changed, removed = (Limits(node.http, name, ADMIN_KEY) for name in ("default", "other"))
     assert [own.gate("a", **scope)["places"] for own in (changed, removed)] == [3, 3]
     changed.set(9, **scope)
-    removed.remove(**scope)
+    limits(node, "set", "-n", "other", "--task-queue=declared", "--places=1")
+    listed = json.loads(limits(node, "list", "-n", "other", "--json"))
+    assert (listed[0]["is_configured"], listed[-1]["is_configured"]) == (True, False)
+    remove = ["limits", "concurrency", "remove", "-n", "other", "--task-queue=declared"]
+    assert not run(node, *remove).stderr
+    assert "creates this limit again" in run(node, *remove, "--by-fairness-key").stderr
     node.stop()
     lines = pathlib.Path(node.environment["EVERSPAN_AUDIT_FILE"]).read_text().splitlines()
     last = json.loads(lines[-1])

@@ -102,6 +102,19 @@ async def test_founders_that_failed_still_check_the_store(sites: Sites) -> None:
     assert new.status()["role"] == "blocked"
 
 
+async def test_a_standby_checks_its_configured_limits(sites: Sites) -> None:
+    _, west = await primary_with_standbys(sites, "west")
+    (node,) = west.members
+    limits = "by-attribute=Shop places=1,by-attribute=Shpo places=1"
+    node.environment["EVERSPAN_CONCURRENCY_LIMITS_CREATE"] = limits
+    node.environment["EVERSPAN_SEARCH_ATTRIBUTES_CREATE"] = "Shop=Keyword"
+    west.kill()
+    west.start()
+    until(lambda: "has no custom search attribute Shpo" in node.log.read_text(), node.tail)
+    await await_listed(west, {"first"})
+    assert "everspan_configuration_refusals_total 1\n" in node.metrics()
+
+
 async def test_a_primary_with_a_standby_waits_for_its_mount(sites: Sites) -> None:
     east, west = await primary_with_standbys(sites, "west")
     mount = behind_a_mount(sites, east)

@@ -42,7 +42,7 @@ use everspan_admin_api::{
 use everspan_gateway::{Frontend, TenantCall};
 use everspan_meta::{Member, MemberState};
 use everspan_placement::Placement;
-use everspan_types::{Limits, ShardId};
+use everspan_types::{Limits, ShardId, concurrency::ConcurrencyScope};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{drills::DrillMember, faults};
@@ -61,6 +61,8 @@ pub struct AdminService {
     pub frontend: Frontend,
     /// Default limits of namespaces.
     pub limits: Arc<Limits>,
+    /// The scopes of the concurrency limits that this node creates at its start, each with its namespace's name.
+    pub configured_limits: Vec<(String, ConcurrencyScope)>,
     pub drills: DrillMember,
     pub notifier: everspan_notify::Notifier,
     pub standby: backup::standby::StandbyService,

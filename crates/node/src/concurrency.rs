@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use everspan_config::{Config, DeclaredLimit};
-use everspan_meta::{ConcurrencyAction, ConcurrencyChange, MetaHandle};
-use everspan_types::{Error, Result, concurrency::Places};
+use everspan_meta::{ConcurrencyAction, ConcurrencyChange, MetaHandle, Namespace};
+use everspan_types::{
+    Error, Result,
+    concurrency::{ConcurrencyScope, Places},
+};
 use tracing::{debug, info, warn};
 
 use crate::DataDir;
@@ -13,6 +16,37 @@ use crate::DataDir;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long the start of a recovered node waits for the meta group to close the gates.
 const RECOUNT_WAIT: Duration = Duration::from_secs(10);
+
+/// The scopes of the configuration's limits, each with its namespace's name.
+pub(crate) fn configured(config: &Config) -> Vec<(String, ConcurrencyScope)> {
+    let limits = &config.concurrency_limits.create;
+    let all = config.namespaces.create.iter().flat_map(|name| {
+        limits.iter().map(move |limit| (name.as_str().to_owned(), limit.scope.clone()))
+    });
+    all.collect()
+}
+
+/// Reports a configured limit that the cluster would refuse if it took changes now. Returns false if it did.
+pub(crate) fn check_ahead(
+    meta: &MetaHandle,
+    config: &Config,
+    name: &str,
+    scope: &ConcurrencyScope,
+) -> bool {
+    let snapshot = meta.snapshot();
+    let Ok(namespace) = snapshot.namespace(name) else { return true };
+    if snapshot.concurrency_limit(namespace.id, scope).is_some() {
+        return true;
+    }
+    let mut namespace = Namespace::clone(&namespace);
+    for attribute in &config.search_attributes.create {
+        namespace.attributes.entry(attribute.name.clone()).or_insert(attribute.kind as i32);
+    }
+    let Err(error) = snapshot.check_new_limit(&namespace, scope) else { return true };
+    warn!(namespace = name, %error, "a concurrency limit of the configuration is refused");
+    crate::metrics::configuration_refused();
+    false
+}
 
 /// Creates the configuration's limits that these namespaces lack. While a node does not support them, the attempts go
 /// on in the background.

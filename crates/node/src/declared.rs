@@ -5,7 +5,7 @@ use everspan_meta::{AttributeTypes, MetaHandle};
 use everspan_types::Result;
 use tracing::warn;
 
-use crate::time_skipping;
+use crate::{concurrency, time_skipping};
 
 /// Creates what the cluster takes now. The rest follows in the background: after a thaw, a promotion, or the restore of
 /// a soft-deleted namespace.
@@ -18,6 +18,7 @@ pub(crate) async fn apply(meta: &MetaHandle, config: &Config) -> Result<()> {
 }
 
 async fn follow(meta: MetaHandle, config: Config, names: Vec<String>, mut waiting: Vec<String>) {
+    let mut unreported = concurrency::configured(&config);
     loop {
         // Subscribe before reading, so that no change is missed.
         let changed = meta.changed();
@@ -40,6 +41,8 @@ async fn follow(meta: MetaHandle, config: Config, names: Vec<String>, mut waitin
         } else {
             // The namespaces of a backup replace the cluster's own.
             waiting.clone_from(&names);
+            unreported
+                .retain(|(name, scope)| concurrency::check_ahead(&meta, &config, name, scope));
         }
         changed.await;
     }
@@ -89,6 +92,6 @@ async fn create(meta: &MetaHandle, config: &Config, names: &[String]) -> Result<
         }
         complete.push(name.to_owned());
     }
-    crate::concurrency::create_declared(meta, config, complete.clone()).await?;
+    concurrency::create_declared(meta, config, complete.clone()).await?;
     Ok(names.iter().filter(|name| !complete.contains(name)).cloned().collect())
 }

@@ -61,7 +61,8 @@ pub(super) async fn remove(
         let (now, scope) = (everspan_clock::now(), limit.scope.clone());
         let change = ConcurrencyChange::new(now, scope, ConcurrencyAction::Remove);
         meta.change_concurrency(namespace.id, change).await?;
-        Ok(message(&limit, None))
+        let is_configured = is_configured(service, &namespace, &limit);
+        Ok(admin::ConcurrencyLimit { is_configured, ..message(&limit, None) })
     };
     let call = call!(request, "RemoveConcurrencyLimit", is_change: true);
     service.frontend.serve_tenant(call, serve).await.map(Response::new)
@@ -88,12 +89,25 @@ pub(super) async fn list(
             let sums = timeout_at(until, sums).await.ok().and_then(Result::ok);
             message(&limit, sums.as_ref().map(usage))
         };
+        let configured: Vec<bool> =
+            limits.iter().map(|limit| is_configured(service, &namespace, limit)).collect();
         let limits: Vec<_> = limits.into_iter().map(shown).collect();
-        let limits = stream::iter(limits).buffered(USAGES_AT_ONCE).collect().await;
+        let mut limits: Vec<admin::ConcurrencyLimit> =
+            stream::iter(limits).buffered(USAGES_AT_ONCE).collect().await;
+        for (limit, is_configured) in limits.iter_mut().zip(configured) {
+            limit.is_configured = is_configured;
+        }
         Ok(admin::ConcurrencyLimitList { limits })
     };
     let call = call!(request, "ListConcurrencyLimits", is_change: false);
     service.frontend.serve_tenant(call, serve).await.map(Response::new)
+}
+
+fn is_configured(service: &AdminService, namespace: &Namespace, limit: &ConcurrencyLimit) -> bool {
+    service
+        .configured_limits
+        .iter()
+        .any(|(name, scope)| *name == namespace.name && *scope == limit.scope)
 }
 
 /// True for the limit by which an import or a restore waits until all holders are counted. It holds nothing back.
@@ -266,6 +280,7 @@ fn message(
         identity: limit.identity.clone(),
         update_time: limit.time.to_proto().to_string(),
         usage,
+        is_configured: false,
     }
 }
 

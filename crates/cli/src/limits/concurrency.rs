@@ -185,6 +185,11 @@ pub(super) async fn run(
             let request = RemoveConcurrencyLimitRequest { namespace, scope, number };
             let gone = client.remove_concurrency_limit(request).await.map_err(user_message)?;
             let gone = gone.into_inner();
+            if gone.is_configured {
+                eprintln!(
+                    "The node's next start creates this limit again. Remove it from concurrency_limits.create too"
+                );
+            }
             let text =
                 || format!("Removed limit {} on {}\n", gone.number, escape(&gone.description));
             return print(is_json, &gone, text);

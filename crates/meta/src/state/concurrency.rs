@@ -168,6 +168,20 @@ impl Snapshot {
         !self.concurrency.values().map(revision).eq(before.concurrency.values().map(revision))
     }
 
+    /// Checks that a namespace can get a new limit with this scope.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`, or `FAILED_PRECONDITION` over [`CONCURRENCY_LIMITS_MAX`].
+    pub fn check_new_limit(&self, namespace: &Namespace, scope: &ConcurrencyScope) -> Result<()> {
+        check_scope(namespace, scope)?;
+        if self.concurrency_limits_of(namespace.id).count() >= CONCURRENCY_LIMITS_MAX {
+            return Err(Error::FailedPrecondition(format!(
+                "a namespace can have at most {CONCURRENCY_LIMITS_MAX} concurrency limits"
+            )));
+        }
+        Ok(())
+    }
+
     /// Refuses to remove a search attribute whose values are the keys of a limit.
     pub(crate) fn check_unused_by_limits(&self, namespace: NamespaceId, name: &str) -> Result<()> {
         let mut limits = self.concurrency_limits_of(namespace);
@@ -293,12 +307,7 @@ impl Meta {
         namespace: &Namespace,
         scope: &ConcurrencyScope,
     ) -> Result<ConcurrencyLimit> {
-        check_scope(namespace, scope)?;
-        if self.snapshot.concurrency_limits_of(namespace.id).count() >= CONCURRENCY_LIMITS_MAX {
-            return Err(Error::FailedPrecondition(format!(
-                "a namespace can have at most {CONCURRENCY_LIMITS_MAX} concurrency limits"
-            )));
-        }
+        self.snapshot.check_new_limit(namespace, scope)?;
         let last = self.snapshot.concurrency.get(&namespace.id).map_or(0, |all| all.last_number);
         Ok(ConcurrencyLimit::new(last + 1, scope.clone(), Places::Unlimited))
     }

@@ -91,6 +91,7 @@ impl StartContext<'_> {
             placement,
             frontend: frontend.clone(),
             limits: limits.clone(),
+            configured_limits: crate::concurrency::configured(self.config),
             drills,
             backup,
         };

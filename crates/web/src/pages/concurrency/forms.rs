@@ -261,6 +261,9 @@ impl EntryForm for RemoveLimit {
                         None => "All that wait for a place go on at once.",
                     }
                 }
+                @if limit.is_configured {
+                    p { "The node's next start creates it again. Remove it from " code { "concurrency_limits.create" } " too." }
+                }
             },
             to: Address::within(namespace, &[LIST, id, "remove"]).get(),
             fields: html! {},
