@@ -6,7 +6,10 @@
 //! The node ignores SIGXFSZ, which the system sends for a write beyond `ulimit -f`. So the write fails as on
 //! a full disk, and the node continues.
 
-use std::io;
+use std::{
+    io,
+    time::{Duration, Instant},
+};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::info;
@@ -14,10 +17,14 @@ use tracing::info;
 /// Signal number on Linux (except MIPS) and macOS.
 const SIGXFSZ: i32 = 25;
 
+/// One Ctrl-C can arrive twice within this time: from the terminal, and from a parent such as `npx`.
+const DUPLICATE_DELAY_MAX: Duration = Duration::from_millis(200);
+
 /// Receives the signals that stop a node.
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
+    interrupted_at: Option<Instant>,
 }
 
 impl Signals {
@@ -31,6 +38,7 @@ impl Signals {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
+            interrupted_at: None,
         })
     }
 
@@ -54,9 +62,15 @@ impl Signals {
 
     /// Waits for a signal. Returns its name, and the exit code of a process that it ends.
     async fn next(&mut self) -> (&'static str, i32) {
-        tokio::select! {
-            _ = self.interrupt.recv() => ("SIGINT", 130),
-            _ = self.terminate.recv() => ("SIGTERM", 143),
+        loop {
+            tokio::select! {
+                _ = self.interrupt.recv() => {}
+                _ = self.terminate.recv() => return ("SIGTERM", 143),
+            }
+            if self.interrupted_at.is_none_or(|at| at.elapsed() > DUPLICATE_DELAY_MAX) {
+                self.interrupted_at = Some(Instant::now());
+                return ("SIGINT", 130);
+            }
         }
     }
 
