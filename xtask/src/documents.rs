@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 /// Files and directories of the checkout that packages carry, at the same places.
-pub(crate) const PACKED: [&str; 7] = [
+pub(crate) const PACKED: [&str; 9] = [
     "README.md",
     "CHANGELOG.md",
     "docs",
@@ -11,6 +11,8 @@ pub(crate) const PACKED: [&str; 7] = [
     "config",
     "deploy/README.md",
     "deploy/everspan.service",
+    "deploy/grafana/everspan.json",
+    "deploy/prometheus/alerts.yml",
 ];
 
 /// A file of a package, with its path from the package's directory.
