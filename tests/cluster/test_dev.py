@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import fcntl
 import pathlib
 import signal
 import socket
@@ -86,3 +88,34 @@ def test_ports_must_be_known(tmp_path: pathlib.Path) -> None:
     dev.spawn()
     assert dev.ends() == 1
     assert "several nodes need ports" in dev.tail()
+
+
+def test_the_next_ephemeral_server_removes_only_a_killed_clusters_data(
+    tmp_path: pathlib.Path,
+) -> None:
+    environment = {"TMPDIR": str(tmp_path)}
+    dev = harness.Process(
+        address=f"127.0.0.1:{first_port()}",
+        http=f"127.0.0.1:{first_port()}",
+        arguments=["--nodes", "3", "--peer-port", str(first_port())],
+        log=tmp_path / "dev.log",
+        environment=environment,
+    )
+
+    def left_after_another_server() -> list[pathlib.Path]:
+        other = harness.process(tmp_path)
+        other.environment = environment
+        other.start()
+        other.stop()
+        return list(tmp_path.glob("everspan-*"))
+
+    def is_unlocked(lock: pathlib.Path) -> bool:
+        with lock.open() as file, contextlib.suppress(BlockingIOError):
+            return fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB) is None
+        return False
+
+    with dev.killed_afterwards():
+        until(lambda: "as a cluster of 3 nodes" in dev.tail(), dev.tail)
+        (data,) = left_after_another_server()
+    until(lambda: all(map(is_unlocked, data.glob("*/everspan.lock"))), dev.tail)
+    assert left_after_another_server() == []

@@ -5,8 +5,9 @@ use std::{io::Write, path::Path, time::Duration};
 use everspan_chaos::ChaosReport;
 use everspan_client::output::println;
 use everspan_config::{Config, environment};
-use everspan_node::{DataDir, ServeError, init_process, serve, signals::Signals};
-use tempfile::TempDir;
+use everspan_node::{
+    DataDir, ServeError, data_dir::EphemeralParent, init_process, serve, signals::Signals,
+};
 
 use crate::{
     addresses::reachable,
@@ -129,9 +130,12 @@ fn scheme(config: &Config) -> &'static str {
 }
 
 /// Gives ephemeral child processes a data directory, which is deleted when the returned value is dropped.
-fn use_temporary(args: &DevArgs, config: &mut Config) -> Result<Option<TempDir>, DevError> {
-    let make = || tempfile::Builder::new().prefix("everspan-").tempdir();
-    let temporary = args.is_ephemeral().then(make).transpose().map_err(DevError::Temporary)?;
+fn use_temporary(args: &DevArgs, config: &mut Config) -> Result<Option<EphemeralParent>, DevError> {
+    let temporary = args
+        .is_ephemeral()
+        .then(EphemeralParent::create)
+        .transpose()
+        .map_err(DevError::Temporary)?;
     if let Some(dir) = &temporary {
         config.node.data_dir = dir.path().to_owned();
     }

@@ -9,9 +9,16 @@ use std::{
 };
 
 /// Prefix of the directories' names.
-pub(crate) const PREFIX: &str = "everspan-";
+const PREFIX: &str = "everspan-";
 /// The file that marks a directory as temporary.
 const MARK: &str = "everspan.ephemeral";
+
+/// Creates a temporary directory, and removes the abandoned ones beside it.
+pub(crate) fn create(lock: &str) -> io::Result<tempfile::TempDir> {
+    let dir = tempfile::Builder::new().prefix(PREFIX).tempdir()?;
+    sweep(dir.path(), lock);
+    Ok(dir)
+}
 
 /// Marks a directory as temporary. Its server holds the lock on it.
 pub(crate) fn mark(dir: &Path) -> io::Result<()> {
@@ -20,7 +27,7 @@ pub(crate) fn mark(dir: &Path) -> io::Result<()> {
 
 /// Removes temporary directories beside the new one, `own`, if no process holds their lock. Directories that
 /// cannot be removed stay.
-pub(crate) fn sweep(own: &Path, lock: &str) {
+fn sweep(own: &Path, lock: &str) {
     let Some(beside) = own.parent() else { return };
     let (Ok(entries), Ok(own)) = (fs::read_dir(beside), fs::metadata(own)) else { return };
     for entry in entries.filter_map(Result::ok) {

@@ -87,6 +87,31 @@ impl FormatUpgrade {
     }
 }
 
+/// A temporary directory for the data directories of child processes. If this process is killed, the next ephemeral
+/// server removes it.
+#[derive(Debug)]
+pub struct EphemeralParent {
+    dir: tempfile::TempDir,
+    _lock: File,
+}
+
+impl EphemeralParent {
+    /// # Errors
+    /// If no temporary directory can be created.
+    pub fn create() -> io::Result<Self> {
+        let dir = abandoned::create(LOCK)?;
+        let lock = File::create(dir.path().join(LOCK))?;
+        lock.lock()?;
+        abandoned::mark(dir.path())?;
+        Ok(Self { dir, _lock: lock })
+    }
+
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        self.dir.path()
+    }
+}
+
 /// A data directory that this process has locked.
 #[derive(Debug)]
 pub struct DataDir {
@@ -115,10 +140,8 @@ impl DataDir {
     pub fn ephemeral(shards: Option<u32>) -> Result<Self, Error> {
         let failed =
             |e: io::Error| Error::io(&std::env::temp_dir(), "make a temporary directory", &e);
-        let temporary =
-            tempfile::Builder::new().prefix(abandoned::PREFIX).tempdir().map_err(failed)?;
+        let temporary = abandoned::create(LOCK).map_err(failed)?;
         let path = temporary.path().to_owned();
-        abandoned::sweep(&path, LOCK);
         let opened = Self::open_with(&path, shards, Some(temporary))?;
         abandoned::mark(&path).map_err(failed)?;
         Ok(opened)
