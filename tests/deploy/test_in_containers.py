@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pathlib
+import socket
 import subprocess
 
 import pytest
@@ -60,3 +61,11 @@ def test_another_owner_is_named(tmp_path: pathlib.Path, owned: str, mode: int, d
     done = subprocess.run([*plain, *command], capture_output=True, text=True, timeout=60)
     assert done.returncode == 1
     assert f"runs as user 0, but {volume / owned} belongs to user 4321" in done.stderr
+
+
+def test_the_health_check_says_that_a_port_is_silent(tmp_path: pathlib.Path) -> None:
+    config = tmp_path / "everspan.toml"
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        config.write_text(f'[http]\naddress = "127.0.0.1:{silent.getsockname()[1]}"\n')
+        done = harness.run_everspan("server", "--config", config, "--check-health")
+    assert done.returncode == 1 and "no reply in time" in done.stderr, done.stderr

@@ -444,3 +444,19 @@ def test_too_many_connections(tmp_path: pathlib.Path) -> None:
         for connection in connections:
             connection.close()
         own.stop()
+
+
+def test_a_data_directory_is_no_uri(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    data = pathlib.Path("file:x?mode=memory&")
+    with harness.process(tmp_path, data):
+        pass
+    assert (data / "store/rows.db").stat().st_size > 0
+
+
+def test_a_data_directory_needs_a_path_in_utf8(tmp_path: pathlib.Path) -> None:
+    own = harness.process(tmp_path, tmp_path / os.fsdecode(b"caf\xe9"))
+    done = harness.run_everspan(*own.command()[1:])
+    assert done.returncode == 1 and "not UTF-8" in done.stderr, done.stderr

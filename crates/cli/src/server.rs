@@ -1,6 +1,6 @@
 //! `everspan server` and `everspan recover`: the commands that read a node's configuration file.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{io, path::PathBuf, sync::Arc};
 
 use clap::{Args, Subcommand};
 use everspan_admin::{
@@ -105,8 +105,14 @@ fn check_health(config: &Config, path: &str) -> Result<(), CommandError> {
     let address = &config.http.address;
     let probe = |has_tls| everspan_listen::probe(address, path, has_tls);
     let has_tls = config.tls.certificate.path().is_some();
-    // A container may run its node with another file than its health check.
-    let problem = match probe(has_tls).or_else(|error| probe(!has_tls).map_err(|_| error)) {
+    let outcome = probe(has_tls).or_else(|error| match error.kind() {
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
+            Err(io::Error::other("no reply in time"))
+        }
+        // A container may run its node with another file than its health check.
+        _ => probe(!has_tls).map_err(|_| error),
+    });
+    let problem = match outcome {
         Ok(200) => {
             println("ready");
             return Ok(());

@@ -152,6 +152,14 @@ impl DataDir {
         shards: Option<u32>,
         temporary: Option<tempfile::TempDir>,
     ) -> Result<Self, Error> {
+        let path = &*match path.to_str() {
+            None => {
+                return Err(Error::io(path, "open it", &io::Error::other("its path is not UTF-8")));
+            }
+            // SQLite would read it as a URI.
+            Some(text) if text.starts_with("file:") => Path::new(".").join(path),
+            Some(_) => path.to_owned(),
+        };
         let failed = |action: &'static str| move |e: io::Error| Error::io(path, action, &e);
         if path.is_file() {
             return Err(Error::File { path: path.to_owned(), is_sqlite: is_sqlite(path) });
@@ -159,8 +167,8 @@ impl DataDir {
         dirs::create(path).map_err(failed("create it"))?;
         // Check this before creating the lock file, which would make the directory look like ours.
         let is_ours = path.join(IDENTITY).exists() || identity_text(path).is_ok();
-        if !is_ours && !is_vacant(path).map_err(failed("read it"))? {
-            return Err(Error::Foreign { dir: path.to_owned() });
+        if !is_ours && let Some(file) = foreign_file(path).map_err(failed("read it"))? {
+            return Err(Error::Foreign { dir: path.to_owned(), file });
         }
         privacy::restrict(path);
         let (lock, eras) = lock(path, ENDING_MAX, || {
@@ -345,19 +353,19 @@ pub(crate) fn stored_identity(path: &Path) -> Option<Identity> {
     read_identity(path, &identity_text(path).ok()?, None).ok()
 }
 
-/// True if the directory has no files of others. A killed first start leaves its lock file and an unfinished
+/// The name of a file that is not ours, if any. A killed first start leaves its lock file and an unfinished
 /// identity.
-fn is_vacant(path: &Path) -> io::Result<bool> {
+fn foreign_file(path: &Path) -> io::Result<Option<PathBuf>> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name();
         if ![LOCK, LOST_AND_FOUND, FINDER_FILE, SPARE, &unfinished(IDENTITY)]
             .iter()
             .any(|known| name == **known)
         {
-            return Ok(false);
+            return Ok(Some(name.into()));
         }
     }
-    Ok(true)
+    Ok(None)
 }
 
 /// True if the file is an SQLite database.
@@ -463,7 +471,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("thesis.tex"), "x").unwrap();
         let refused = DataDir::open(dir.path(), None).unwrap_err();
-        assert_eq!(refused, Error::Foreign { dir: dir.path().to_owned() });
+        assert_eq!(
+            refused,
+            Error::Foreign { dir: dir.path().to_owned(), file: "thesis.tex".into() }
+        );
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
         let file = dir.path().join("thesis.tex");
         let refused = DataDir::open(&file, None).unwrap_err();

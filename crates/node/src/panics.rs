@@ -7,6 +7,7 @@
 //! Their callers catch the panic and turn it into an error message.
 
 use std::{
+    any::Any,
     backtrace::Backtrace,
     panic,
     sync::atomic::{AtomicBool, Ordering},
@@ -19,12 +20,7 @@ static SERVING: AtomicBool = AtomicBool::new(false);
 /// Installs the panic hook.
 pub fn install_hook() {
     panic::set_hook(Box::new(|info| {
-        let payload = info.payload();
-        let message = payload
-            .downcast_ref::<&str>()
-            .copied()
-            .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
-            .unwrap_or("no message");
+        let message = message(info.payload());
         let place = info.location().map(ToString::to_string).unwrap_or_default();
         let thread = std::thread::current().name().unwrap_or("unnamed").to_owned();
         if SERVING.load(Ordering::SeqCst) {
@@ -34,6 +30,14 @@ pub fn install_hook() {
         }
         debug!(thread, place, "while starting: {message}");
     }));
+}
+
+pub(crate) fn message(payload: &(dyn Any + Send)) -> &str {
+    payload
+        .downcast_ref::<&str>()
+        .copied()
+        .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("no message")
 }
 
 /// From this call on, a panic ends the process.

@@ -29,8 +29,10 @@ pub enum ServeError {
     Traces(String),
     #[error("cannot handle signals: {0}")]
     Signals(std::io::Error),
-    #[error("internal error while starting; --log-level debug shows it")]
-    Panicked,
+    #[error(
+        "internal error while starting: {0}. Check the limits on open files and threads; --log-level debug shows more"
+    )]
+    Panicked(String),
 }
 
 /// A process that outlives its terminal.
@@ -196,5 +198,5 @@ fn serve_boxed(
     traces::end();
     // This deletes an ephemeral directory.
     drop(data);
-    outcome.unwrap_or(Err(ServeError::Panicked))
+    outcome.unwrap_or_else(|payload| Err(ServeError::Panicked(panics::message(&*payload).into())))
 }

@@ -34,10 +34,11 @@ pub enum Error {
     },
     /// The directory has other files.
     #[error(
-        "{} is neither empty nor a data directory of Everspan: it has no {IDENTITY}",
-        dir.display()
+        "{} is neither empty nor a data directory of Everspan: it has no {IDENTITY}, but it has {}",
+        dir.display(),
+        file.display()
     )]
-    Foreign { dir: PathBuf },
+    Foreign { dir: PathBuf, file: PathBuf },
     /// The path is that of a file, such as the database of `temporal server start-dev`.
     #[error(
         "{} is a file, but the data of Everspan is a directory: name another path{}",
