@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import pathlib
 from collections.abc import AsyncIterator
 
@@ -111,6 +112,28 @@ async def test_a_second_reset_ends_a_child_that_nobody_adopted(tmp_path: pathlib
         await child.signal(Ward.hear, "alive")
         await reset(client, name, base, BEFORE_START)
         await await_event(child, "WORKFLOW_EXECUTION_TERMINATED")
+
+
+@pytest.mark.parametrize("by", ["released", "protocol"])
+async def test_a_reset_before_the_upgrade(tmp_path: pathlib.Path, by: str) -> None:
+    server, name = harness.process(tmp_path, tmp_path / "data"), "parent"
+    server.environment = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}
+    if by == "released":
+        if not (released := os.environ.get("EVERSPAN_RELEASED_BIN")):
+            pytest.skip("EVERSPAN_RELEASED_BIN names no binary")
+        server.release = pathlib.Path(released)
+    with server:
+        client = await Client.connect(server.address)
+        async with working(client, name, FAMILY):
+            parent, child = await family(client, name, name, ParentClosePolicy.TERMINATE)
+        await parent.terminate()
+        await await_event(child, "WORKFLOW_EXECUTION_TERMINATED")
+        await reset(client, name)
+    server.release, server.environment = None, {}
+    with server:
+        client = await Client.connect(server.address)
+        async with working(client, name, FAMILY):
+            assert await result(client.get_workflow_handle(name)) == "TerminatedError"
 
 
 @pytest.mark.parametrize("then", ["", "delete", "reuse"])

@@ -131,6 +131,8 @@ impl Run {
         if shard.checks_waits() {
             // The new run adopts its children before this run's close policies reach them.
             child_checks.iter().for_each(|check| shard.post(check, out));
+        } else if !child_checks.is_empty() {
+            shard.lists.defer_wait_check();
         }
         let to = ResetTo { run_id: new_run, from_event_id: from };
         let own_to = (base_id == self.id()).then(|| to.clone());

@@ -27,6 +27,8 @@ impl Shard {
     pub(crate) fn request_check(&mut self, of: Parent, out: &mut Outcome) {
         if self.checks_waits() {
             self.post(&check_message(of, false), out);
+        } else {
+            self.lists.defer_wait_check();
         }
     }
 
@@ -230,14 +232,14 @@ impl Run {
             };
             reports.push(Body::ChildStarted { run_id: first_run_id, header });
         }
+        // This node may learn of an upgrade later than the sender's.
+        let knows_missing = shard.checks_waits() || matches!(message.body, Body::CheckChild { .. });
         match last.filter(|last| last.close_time.is_some() && last.new_run_id.is_empty()) {
             Some(Info { run_id, next_event_id, .. }) => {
                 let event = Box::new(shard.event(run_id, next_event_id - 1)?);
                 reports.push(Body::ChildClosed { first_run_id, run_id, event });
             }
-            None if !is_open && shard.checks_waits() => {
-                reports.push(Body::Missing { has_started: true })
-            }
+            None if !is_open && knows_missing => reports.push(Body::Missing { has_started: true }),
             None => {}
         }
         let mut out = Outcome::default();

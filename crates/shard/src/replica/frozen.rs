@@ -181,7 +181,8 @@ impl<D: Driver> Replica<D> {
 
     /// Turns a decision that would change a frozen shard into a refusal. No correct decision does.
     pub(super) fn keep_frozen(&mut self, at: &ReplicaContext<'_, D>, outcome: &mut Outcome) {
-        let is_allowed = |key: &[u8]| is_local_row(key) || keys::is_usage(key);
+        let is_allowed =
+            |key: &[u8]| is_local_row(key) || keys::is_usage(key) || key == keys::WAIT_SWEEP;
         if self.shard.is_filling() || outcome.batch.ops.iter().all(|(key, _)| is_allowed(key)) {
             return;
         }

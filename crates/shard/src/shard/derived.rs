@@ -154,6 +154,14 @@ impl DerivedRows {
         }
     }
 
+    /// Leaves a check of waits to the scan of the value index: see [`super::unchecked_resets`]. That scan starts again
+    /// if an earlier leader, whose node knew of the upgrade already, has begun it.
+    pub(crate) fn defer_wait_check(&mut self) {
+        if self.values_indexed.is_valid() {
+            self.values_indexed = Extent { records: None, is_due: true };
+        }
+    }
+
     /// True if all kinds of rows include all records.
     pub(crate) fn are_complete(&self) -> bool {
         self.summed.is_complete() && self.indexed.is_complete() && self.values_indexed.is_complete()
@@ -263,16 +271,21 @@ impl Shard {
         let mut out = Outcome::default();
         let reached = match self.lists.extent(kind).records.clone() {
             Some(IncludedRecords::All) => return Ok(None),
+            // This leader's node has not learned of the upgrade yet, so it could not send the scan's messages.
+            Some(_) if kind == DerivedKind::ValueIndex && !self.checks_waits() => {
+                return Ok(Some(ScanStep::WAIT));
+            }
             Some(IncludedRecords::UpTo(last)) => {
                 let records =
                     visibility::records_after(&Rows(self), keys::VISIBILITY, &last, STEP)?;
                 if kind == DerivedKind::ValueIndex {
                     // The releases that lack this index also left these attributes out of the records.
                     let due = self.keyword_list_messages(&records);
-                    if !due.is_empty() && (self.is_halted() || !self.checks_waits()) {
+                    if !due.is_empty() && self.is_halted() {
                         // No later pass reads closed runs.
                         return Ok(Some(ScanStep::WAIT));
                     }
+                    self.check_resets(self.open_resets(&records)?, &mut out)?;
                     due.iter().for_each(|message| self.post(message, &mut out));
                     self.index_modes(&records, &mut out);
                 }

@@ -89,7 +89,7 @@ impl Shard {
     /// Has the inactive copies among these runs put their mode into lists. A halted shard leaves that to its sweep of
     /// waits.
     pub(super) fn index_modes(&mut self, records: &[Record], out: &mut Outcome) {
-        if self.is_halted() || !self.checks_waits() {
+        if self.is_halted() {
             return;
         }
         let row = State::import_row();

@@ -479,7 +479,9 @@ impl Shard {
         self.gates.record_taken(&gates, &mut batch);
         // The index lacks these runs.
         self.slots.index = None;
-        Ok(Outcome { batch, ..Outcome::default() })
+        let mut out = Outcome { batch, ..Outcome::default() };
+        self.check_arriving_resets(&records, &mut out);
+        Ok(out)
     }
 
     /// Checks that arriving rows replace no run. Earlier releases imported one run ID into several namespaces.

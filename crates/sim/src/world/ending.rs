@@ -76,20 +76,12 @@ impl Simulation {
                 && state.external_signals.is_empty()
                 && state.external_cancels.is_empty()
                 && state.nexus.is_empty();
-            // upgrades.md: "A reset run asks its children" only once all nodes are upgraded.
-            let is_reset_by_old_node = self
-                .record
-                .old_protocol_until
-                .is_some_and(|at| state.wall_clock(i.start_time) <= at)
-                && i.original_start_time.is_some()
-                && !(state.children.is_empty() && state.nexus.is_empty());
-            let has_no_end = !i.cron_schedule.is_empty() || is_reset_by_old_node;
             let (id, run_id) = (i.workflow_id.clone(), run.to_string());
             if i.paused.is_some() {
                 self.close(&UNPAUSE, &id, run_id);
             } else if state.activities.values().any(|a| a.paused.is_some()) {
                 self.close(&UNPAUSE_ACTIVITIES, &id, run_id);
-            } else if has_no_end && settled_for > SETTLED {
+            } else if !i.cron_schedule.is_empty() && settled_for > SETTLED {
                 self.close(&TERMINATOR, &id, String::new());
             } else if waits_for_nothing {
                 self.close(&CLOSER, &id, run_id);
