@@ -7,6 +7,8 @@ pub(crate) mod calls;
 mod changes;
 pub(crate) mod compatibility;
 pub(crate) mod entries;
+mod keys;
+mod lines;
 pub(crate) mod lists;
 mod mirrors;
 pub(crate) mod places;

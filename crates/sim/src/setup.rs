@@ -122,6 +122,8 @@ pub(crate) struct Setup {
     pub(crate) has_concurrency_limits: bool,
     /// True if the only limit is one on all workflows, which never changes. Workflows of clients only run children.
     pub(crate) limits_only_workflows: bool,
+    /// That limit is by fairness key.
+    pub(crate) limits_by_key: bool,
     /// True if the only limit is one on all activities, which never changes. Attempts last until they time out.
     pub(crate) limits_only_activities: bool,
 }
@@ -228,6 +230,7 @@ impl Setup {
             kept_bytes_max: [0, 0, 0, 16 << 10, usize::MAX, usize::MAX][rng.below(6)],
             cut_every_ms: [300, 2_000, 5_000][rng.below(3)],
             limits_only_workflows: false,
+            limits_by_key: false,
             limits_only_activities: false,
             has_concurrency_limits: false,
         }

@@ -91,6 +91,8 @@ checks! {
     Permits,
     /// No workflow waits beside a place that it could get or borrow.
     IdlePlaces,
+    /// Gates grant by priority and time.
+    WaiterOrder,
 
     // Queues.
     /// A task and a poll do not both wait.

@@ -368,7 +368,8 @@ impl ShardShell {
                         post.send_each(cx, post.owners.refresh(shard));
                     }
                 }
-                Action::Deliver { to, delivery, term } => {
+                Action::Deliver { to, mut delivery, term } => {
+                    cx.tamper_with_requests(&mut delivery);
                     cx.sched.log(|| {
                         let name = |(n, letter): &(u64, Letter)| format!(" {n}:{}", letter.name());
                         let all: String = delivery.messages.iter().map(name).collect();

@@ -1,13 +1,53 @@
-//! Planted bugs by which the log gets other rows than the leader has staged.
+//! Planted bugs by which the log gets other rows than the leader has staged, or a gate other requests than a run sent.
 
 use bytes::Bytes;
-use everspan_shard::Shard;
+use everspan_execution::{
+    gate::{GateCall, GateId, PermitId},
+    message::Body,
+};
+use everspan_shard::{Delivery, GateQuery, Letter, Shard};
 use everspan_storage::Batch;
+use everspan_types::{Priority, Time, concurrency::GateName};
 
 use super::NodeContext;
-use crate::setup::Mutation;
+use crate::setup::{Mutation, NAMESPACE};
 
 impl NodeContext<'_> {
+    /// Falsifies what the gates get.
+    pub(super) fn tamper_with_requests(&self, delivery: &mut Delivery) {
+        let Some(bug) = self.setup.mutation else { return };
+        for (_, letter) in &mut delivery.messages {
+            let Letter::Message(message) = letter else { continue };
+            let Body::ToGate { gate, call } = &mut message.body else { continue };
+            let GateCall::Declare(declared) = call else { continue };
+            let request = &mut declared.request;
+            match bug {
+                Mutation::IgnorePriorities => request.priority.key = 1,
+                Mutation::ServeLatest => {
+                    request.time = Time::from_nanos(u64::MAX / 4 - request.time.as_nanos());
+                }
+                Mutation::ReleaseFormerKeys => {
+                    if let Some(permit) = self.holder_with_another_key(gate) {
+                        *call = GateCall::Release(permit);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn holder_with_another_key(&self, gate: &GateId) -> Option<PermitId> {
+        let shards =
+            || (1..=self.setup.all_shards()).filter_map(|id| self.record.mirrors.shard(id));
+        let name = GateName { namespace: NAMESPACE, limit: gate.limit, key: gate.key.clone() };
+        let query = GateQuery { gate: name, rows: 1, position_of: None };
+        let report = shards().find_map(|shard| shard.gate_report(&query).ok()?)?;
+        let permit = report.holders.first()?.owner.permit;
+        let run = shards().find_map(|shard| shard.load_any(permit.run_id).ok()?)?;
+        let key = Priority::of(None, run.state().info.priority.as_ref()).fairness_key;
+        (key != gate.key && report.waiter_count > 0).then_some(permit)
+    }
+
     /// Removes the rows that the planted bug loses from a shard's proposal.
     pub(super) fn tamper(&self, shard: u32, data: &mut Bytes) {
         let is_frozen = || self.record.mirrors.shard(shard).is_some_and(Shard::is_frozen);

@@ -11,12 +11,14 @@ use everspan_types::{Priority, RunId, Time};
 pub(super) struct StartedAttempt {
     pub(super) run: RunId,
     pub(super) task_queue: String,
+    /// Its key at its start.
     pub(super) fairness_key: String,
     /// When an entry first had its activity.
     pub(super) seen: Time,
     workflow_id: String,
     scheduled_event_id: i64,
     attempt: i32,
+    start: Option<(Time, u32)>,
     /// Its first timeout, by the clock of its node.
     deadline: Time,
 }
@@ -52,14 +54,17 @@ impl AttemptLedger {
                 activity.is_some_and(|a| a.started.is_some() && a.attempt == old.attempt)
             });
         }
-        started.clear();
+        let before = std::mem::take(started);
         for (id, activity) in state.activities.iter() {
             let seen = *self.seen.entry((run, *id)).or_insert(now);
             let priority = Priority::of(activity.priority.as_ref(), info.priority.as_ref());
+            let start = activity.started.as_ref().map(|started| (started.time, started.stamp));
+            let old = before.iter().find(|old| (old.scheduled_event_id, old.start) == (*id, start));
             started.extend(first_timeout(activity).map(|at| StartedAttempt {
                 run,
                 task_queue: activity.task_queue.clone(),
-                fairness_key: priority.fairness_key,
+                fairness_key: old.map_or(priority.fairness_key, |old| old.fairness_key.clone()),
+                start,
                 seen,
                 workflow_id: info.workflow_id.clone(),
                 scheduled_event_id: *id,

@@ -11,12 +11,12 @@ use everspan_storage::Batch;
 use everspan_types::{Error, Result, RunId, ShardId, Time};
 use uuid::Uuid;
 
-use super::{Observations, compatibility, entries::empty_shard};
+use super::{Observations, compatibility, entries::empty_shard, lines::LineLedger};
 use crate::{setup::Setup, violation::Check};
 
-/// First bytes of the keys that a frozen shard may change: its own state, cuts, marks, and the sums and the indexes that
-/// it derives from its runs.
-const BOOKKEEPING_ROWS: &[u8] = b"FbmuUlLxXyY";
+/// First bytes of the keys that a frozen shard may change: its own state, cuts, marks, a due sweep, and the sums and the
+/// indexes that it derives from its runs.
+const BOOKKEEPING_ROWS: &[u8] = b"FWbmuUlLxXyY";
 
 /// The committed rows of all shards.
 #[derive(Debug, Default)]
@@ -26,6 +26,7 @@ pub(crate) struct Mirrors {
     retained: BTreeMap<RunId, Time>,
     /// The wake-up of each run, and the true time of its commit.
     wakes: BTreeMap<RunId, (Time, Time)>,
+    lines: LineLedger,
 }
 
 impl Mirrors {
@@ -108,7 +109,13 @@ impl Observations {
         self.cuts.record_sent(id, MessageProgress::sent_in(&batch));
         let (cut, was_frozen) = (cut_of(&batch), shard.is_frozen());
         let was_giving = shard.slot_record().giving.is_some();
+        let granting = self.mirrors.lines.record(shard, &batch)?;
         shard.table.apply(index, batch);
+        for gate in &granting {
+            for fault in self.mirrors.lines.check(shard, gate)? {
+                self.fail(Check::WaiterOrder, fault);
+            }
+        }
         if kinds.contains(&b's') || kinds.contains(&b'F') {
             shard.load_slots()?;
             shard.load_freezing()?;

@@ -1,9 +1,10 @@
 //! Checks that nothing starts beyond a concurrency limit. It follows the runs through the committed entries of all
-//! shards, and counts without gates or permits. A workflow with a running descendant has lent its place, and does
+//! shards, and counts without gates. A workflow with a running descendant has lent its place, and does
 //! not count.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
     sync::Arc,
     time::Duration,
 };
@@ -12,12 +13,12 @@ use bytes::Bytes;
 use everspan_execution::State;
 use everspan_storage::Batch;
 use everspan_types::{
-    Priority, RunId, Time,
+    RunId, Time,
     concurrency::{ConcurrencyLimit, ConcurrencyLimits, ConcurrencyState, LimitStatus, Places},
 };
 use uuid::Uuid;
 
-use super::attempts::AttemptLedger;
+use super::{attempts::AttemptLedger, keys::KeyHistory};
 use crate::setup::WORKFLOW_TYPE;
 
 /// A workflow (event 0), or an attempt of an activity: the scheduled event, and the attempt.
@@ -31,9 +32,7 @@ const UPGRADE_LAG: Duration = Duration::from_secs(5);
 struct LimitedWork {
     /// None for a workflow.
     task_queue: Option<String>,
-    fairness_key: String,
-    /// The key that a workflow lost while it ran, and the number of the last limit at that time.
-    former_key: Option<(String, u64)>,
+    keys: KeyHistory,
     /// The first run of a workflow's chain. None for an activity.
     chain: Option<RunId>,
     /// The first runs of its pending children.
@@ -55,15 +54,6 @@ struct WorkflowChain {
     origin: Time,
 }
 
-impl LimitedWork {
-    /// The key of the gate at which a limit counts it, if it does.
-    fn key(&self, limit: &ConcurrencyLimit) -> Option<&str> {
-        let key = if limit.scope.is_by_key() { self.fairness_key.as_str() } else { "" };
-        let is_counted = limit.scope.task_queue() == self.task_queue.as_deref();
-        (is_counted && key.is_empty() != limit.scope.is_by_key()).then_some(key)
-    }
-}
-
 /// What runs, and which limits the nodes have shown.
 #[derive(Debug, Default)]
 pub(crate) struct PlaceLedger {
@@ -77,6 +67,10 @@ pub(crate) struct PlaceLedger {
     latest_chains: BTreeMap<String, RunId>,
     /// When a node first showed each limit as active, and how many workflows were open then.
     activated: BTreeMap<u64, (Time, usize)>,
+    /// From when a node first showed each limit, until none showed it as counting.
+    counting: BTreeMap<u64, RangeInclusive<Time>>,
+    /// The keys of open runs that were reset, by the new run.
+    passed_keys: BTreeMap<RunId, KeyHistory>,
     /// Families from before this time may share one place among all children, as the previous protocol does.
     upgraded: Time,
     /// The closed runs whose attempts hold places, with their shards.
@@ -97,8 +91,31 @@ impl PlaceLedger {
         {
             self.activated.entry(limit.number).or_insert((now, self.work.len()));
         }
+        for number in limits.limits.keys() {
+            self.counting.entry(*number).or_insert(now..=now);
+        }
+        self.extend_counting(now);
         let old = self.shown.insert(node, limits).filter(|old| old.revision != revision);
         self.replaced.extend(old.map(|old| (now, old)));
+    }
+
+    fn extend_counting(&mut self, now: Time) {
+        let shown = self.shown.values().flat_map(|limits| limits.limits.values());
+        for limit in shown.filter(|limit| limit.state == ConcurrencyState::Counting) {
+            self.counting.entry(limit.number).and_modify(|span| *span = *span.start()..=now);
+        }
+    }
+
+    /// The key of the gate at which a limit counts this work, if it does.
+    fn key<'a>(&self, work: &'a LimitedWork, limit: &ConcurrencyLimit) -> Option<&'a str> {
+        if limit.scope.task_queue() != work.task_queue.as_deref() {
+            return None;
+        }
+        if !limit.scope.is_by_key() {
+            return Some("");
+        }
+        let key = work.keys.under(limit.number, self.counting.get(&limit.number)?);
+        (!key.is_empty()).then_some(key)
     }
 
     /// A node still speaks the previous protocol.
@@ -138,6 +155,9 @@ impl PlaceLedger {
         }
         changed.sort_unstable();
         changed.dedup();
+        // A run passes its keys on before its successor takes them.
+        changed.sort_by_key(|run| !self.work.contains_key(run));
+        self.extend_counting(now);
         self.rows.retain(|_, rows| !rows.is_empty());
         let started: Vec<_> =
             changed.into_iter().flat_map(|run| self.follow(now, shard, run)).collect();
@@ -156,7 +176,11 @@ impl PlaceLedger {
         self.record_chain(now, &state);
         self.attempts.record_state(now, &state);
         let (before, mut after) = (self.work.remove(&run).unwrap_or_default(), BTreeMap::new());
-        let mut started = Vec::new();
+        if let Some((to, old)) = state.info.reset_to.as_ref().zip(before.get(&(0, 0))) {
+            // concurrency.md: "A reset within the open run keeps its permits and keys."
+            self.passed_keys.insert(to.run_id, old.keys.clone());
+        }
+        let (passed, mut started) = (self.passed_keys.remove(&run), Vec::new());
         for (id, mut work) in work_of(&state, now) {
             let renumbered = || {
                 let (_, old) = before.range((id.0, i32::MIN)..=(id.0, i32::MAX)).next()?;
@@ -166,12 +190,14 @@ impl PlaceLedger {
             work.seen = old.map_or(now, |old| old.seen);
             let was_running = old.is_some_and(|old| old.is_running);
             work.may_inherit |= was_running || old.is_some_and(|old| old.may_inherit);
-            work.is_running |= was_running && id.0 == 0 && state.info.previous_started_event_id > 0;
-            if let Some(old) = old.filter(|_| was_running && id.0 == 0) {
-                let last = self.shown.values().map(|limits| limits.last_number).max().unwrap_or(0);
-                let is_changed = old.fairness_key != work.fairness_key;
-                let lost = is_changed.then(|| (old.fairness_key.clone(), last));
-                work.former_key = old.former_key.clone().or(lost);
+            let has_run = id.0 == 0 && state.info.previous_started_event_id > 0;
+            work.is_running |= was_running && has_run;
+            let earlier = old.map(|old| &old.keys).or(passed.as_ref().filter(|_| has_run));
+            if let Some(earlier) = earlier.filter(|_| work.is_running || has_run) {
+                work.keys.continue_from(earlier, now);
+            }
+            if work.is_running {
+                work.keys.fix();
             }
             if work.is_running && !was_running {
                 started.push((run, id, work.clone()));
@@ -230,7 +256,7 @@ impl PlaceLedger {
         let here =
             self.rows.keys().filter_map(|(_, run)| self.work.get(run)).flat_map(BTreeMap::values);
         let all: Vec<_> =
-            here.filter(|work| work.is_running && work.key(limit) == Some(key)).collect();
+            here.filter(|work| work.is_running && self.key(work, limit) == Some(key)).collect();
         let working =
             all.iter().copied().filter(|work| !all.iter().any(|other| self.descends(other, work)));
         (all.len(), working.collect())
@@ -256,17 +282,10 @@ impl PlaceLedger {
     pub(crate) fn holds_back(&self, limit: &ConcurrencyLimit, run: RunId) -> bool {
         let work =
             self.work.get(&run).and_then(|all| all.get(&(0, 0))).filter(|work| !work.is_running);
-        let Some((work, key)) = work.and_then(|work| Some((work, work.key(limit)?))) else {
+        let Some((work, key)) = work.and_then(|work| Some((work, self.key(work, limit)?))) else {
             return false;
         };
         let (count, working) = self.running(limit, key);
-        // concurrency.md: "Its key is fixed from its first task on".
-        let open = self.rows.keys().filter_map(|(_, run)| self.work.get(run)?.get(&(0, 0)));
-        let former = open.filter_map(|other| other.former_key.as_ref());
-        let is_here = |(former, last): &&(String, u64)| {
-            limit.scope.is_by_key() && former == key && limit.number <= *last
-        };
-        let count = count + former.filter(is_here).count();
         // An orphan may never have learned of its ancestors.
         let id = work.chain.map(|id| id.to_string()).unwrap_or_default();
         let has_lender =
@@ -279,7 +298,7 @@ impl PlaceLedger {
         let limits = latest.iter().flat_map(|latest| latest.limits.values());
         let mut faults = Vec::new();
         for limit in limits.filter(|limit| limit.state == ConcurrencyState::Active) {
-            let Some(key) = work.key(limit) else { continue };
+            let Some(key) = self.key(work, limit) else { continue };
             let origin = self.chain(work).filter(|_| work.may_inherit).map(|chain| chain.origin);
             if origin.is_some_and(|at| at < self.upgraded) {
                 continue;
@@ -331,12 +350,10 @@ fn work_of(state: &State, seen: Time) -> Vec<(WorkId, LimitedWork)> {
     let activities = state.activities.iter().map(|(id, activity)| {
         let work = LimitedWork {
             task_queue: Some(activity.task_queue.clone()),
-            fairness_key: Priority::of(activity.priority.as_ref(), info.priority.as_ref())
-                .fairness_key,
+            keys: KeyHistory::of(state, *id),
             seen,
             is_running: activity.started.is_some(),
             start: activity.started.as_ref().map(|started| (started.time, started.stamp)),
-            former_key: None,
             chain: None,
             children: Vec::new(),
             may_inherit: false,
@@ -348,11 +365,10 @@ fn work_of(state: &State, seen: Time) -> Vec<(WorkId, LimitedWork)> {
         (info.previous_started_event_id > 0, info.original_start_time.is_some());
     let workflow = (info.workflow_type == WORKFLOW_TYPE).then(|| LimitedWork {
         task_queue: None,
-        fairness_key: Priority::of(None, info.priority.as_ref()).fairness_key,
+        keys: KeyHistory::of(state, 0),
         seen,
         is_running: state.started_workflow_task().is_some() || (has_run && !is_reset),
         start: None,
-        former_key: None,
         chain: Some(info.first_run_id),
         children: state.children.values().map(|child| child.run_id.clone()).collect(),
         may_inherit: info.parent.is_some() || info.first_run_id != info.run_id || has_run,

@@ -126,6 +126,12 @@ mutations! {
     LendToNone: [IdlePlaces], |s| s.families();
     /// A closed run frees the places of its running attempts.
     ReleaseAtClose: [Concurrency], |s| s.long_attempts();
+    /// Gates give all waiters the same priority.
+    IgnorePriorities: [WaiterOrder], |s| s.changing_keys();
+    /// Gates serve their latest waiters first.
+    ServeLatest: [WaiterOrder], |s| s.long_lines();
+    /// A running workflow whose key changes loses its place.
+    ReleaseFormerKeys: [Concurrency], |s| s.changing_keys().with(|s| s.limits_by_key = true);
     /// Gates lose some releases.
     IgnoreReleases: [Permits], |s| s.concurrency();
 

@@ -17,7 +17,7 @@ use everspan_shard::call::Call;
 use prost_types::FieldMask;
 
 use super::{execution, retry_policy, seconds, start_request};
-use crate::{payload, record::calls::CallDraft};
+use crate::{payload, record::calls::CallDraft, setup::FAIRNESS_KEYS};
 
 fn update_request(d: &mut CallDraft<'_>) -> api::UpdateWorkflowExecutionRequest {
     let stage = if d.rng.chance(50) { Stage::Accepted } else { Stage::Completed };
@@ -148,7 +148,9 @@ pub(crate) fn activity_options(d: &mut CallDraft<'_>) -> Call {
 
 pub(crate) fn workflow_options(d: &mut CallDraft<'_>) -> Call {
     let priority_key = d.rng.between(1, 5) as i32;
-    let priority = Some(Priority { priority_key, ..Default::default() });
+    let key = FAIRNESS_KEYS.get(priority_key as usize % 3);
+    let fairness_key = key.copied().unwrap_or_default().to_owned();
+    let priority = Some(Priority { priority_key, fairness_key, ..Default::default() });
     Call::UpdateWorkflowExecutionOptions(Box::new(api::UpdateWorkflowExecutionOptionsRequest {
         workflow_execution: execution(d),
         workflow_execution_options: Some(WorkflowExecutionOptions {

@@ -50,7 +50,13 @@ impl Simulation {
             return;
         }
         if self.setup.limits_only_workflows {
-            let scope = ConcurrencyScope::Workflows { workflow_type: WORKFLOW_TYPE.to_owned() };
+            let workflow_type = WORKFLOW_TYPE.to_owned();
+            let scope = match self.setup.limits_by_key {
+                true => {
+                    ConcurrencyScope::WorkflowsByFairnessKey { workflow_type: Some(workflow_type) }
+                }
+                false => ConcurrencyScope::Workflows { workflow_type },
+            };
             return self.change_limit(node, scope, ConcurrencyAction::set(Places::AtMost(1)));
         }
         if self.setup.limits_only_activities {
