@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import pathlib
+import shutil
 import signal
 import socket
 import subprocess
@@ -460,3 +461,11 @@ def test_a_data_directory_needs_a_path_in_utf8(tmp_path: pathlib.Path) -> None:
     own = harness.process(tmp_path, tmp_path / os.fsdecode(b"caf\xe9"))
     done = harness.run_everspan(*own.command()[1:])
     assert done.returncode == 1 and "not UTF-8" in done.stderr, done.stderr
+
+
+def test_it_ends_when_its_data_directory_is_deleted(tmp_path: pathlib.Path) -> None:
+    """It would acknowledge work that is on no disk."""
+    own = harness.process(tmp_path, tmp_path / "data")
+    own.start()
+    shutil.rmtree(tmp_path / "data", ignore_errors=True)
+    assert own.ends() == 1 and "was deleted" in own.tail(), own.tail()

@@ -25,7 +25,9 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     io::{self, Read},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use everspan_config::SHARDS_DEFAULT;
@@ -51,6 +53,8 @@ use crate::{abandoned, privacy};
 const LOST_AND_FOUND: &str = "lost+found";
 /// File that the Finder of macOS leaves in a folder that it has shown.
 const FINDER_FILE: &str = ".DS_Store";
+
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// File that exists from a recovery until the cluster has counted for its concurrency limits again.
 const RECOVERED: &str = "recovered";
@@ -332,6 +336,21 @@ impl DataDir {
         self.temporary.is_some()
     }
 
+    /// Returns once somebody has deleted the directory. Writes to its open files would still succeed, and be lost.
+    pub(crate) async fn await_removal(&self) {
+        while !self.is_ephemeral() {
+            tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
+            let (Ok(lock), path) = (self.lock.try_clone(), self.path.join(LOCK)) else { continue };
+            // A renamed directory still keeps its files, and some file systems count no links.
+            let is_removed =
+                move || !path.exists() && lock.metadata().is_ok_and(|file| file.nlink() == 0);
+            if tokio::task::spawn_blocking(is_removed).await.unwrap_or(false) {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
     /// Removes an ephemeral directory before the process exits immediately.
     pub fn discard(&self) {
         if self.is_ephemeral() {
@@ -379,8 +398,6 @@ fn is_sqlite(path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-
-    use std::time::Duration;
 
     use super::*;
 

@@ -95,8 +95,8 @@ fn room(data: &DataDir) -> u64 {
 
 impl Node {
     /// Returns the reason once this node must restart to be useful: a sync failed, so the state of its disk is unknown,
-    /// other nodes cannot reach it, or its clock is wrong.
-    pub(crate) async fn is_unfit(&self) -> String {
+    /// its directory is gone, other nodes cannot reach it, or its clock is wrong.
+    pub(crate) async fn is_unfit(&self, data: &DataDir) -> String {
         let log = self.log.handle();
         let failed = async {
             loop {
@@ -111,6 +111,7 @@ impl Node {
         };
         tokio::select! {
             reason = failed => reason.into(),
+            () = data.await_removal() => "the data directory or its lock file was deleted".into(),
             reason = cluster::clock_found_wrong(self.peers.clone(), self.nodes_up) => reason,
         }
     }

@@ -157,7 +157,7 @@ fn serve_boxed(
                 () = input.ends() => info!("standard input ended: stopping"),
                 stopped_by = drills::stop_ordered() => drill = Some(stopped_by),
                 () = node.await_move_retry(config, &data) => (waits, restarts) = (true, true),
-                reason = node.is_unfit() => {
+                reason = node.is_unfit(&data) => {
                     error!(reason, "the process ends so that it is restarted");
                     data.discard();
                     std::process::exit(1);
