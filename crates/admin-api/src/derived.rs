@@ -53,6 +53,7 @@ impl NewNode {
             |all: &[String]| all.iter().map(|n| format!("{n:?}")).collect::<Vec<_>>().join(", ");
         format!(
             "# `everspan config` prints all settings with their defaults.\n\
+             # Copy the sections auth, tls, backup and archive from another node, if it has them.\n\
              [node]\n\
              data_dir = \"everspan-data-{node}\"\n\
              [shards]\n\
