@@ -284,8 +284,8 @@ async def test_a_descendant_borrows_past_deleted_ancestors(shop: Shop, step: str
     async def changes() -> list[int]:
         return [(await handle(x).describe()).raw_info.state_transition_count for x in heirs]
 
-    async def all_changed() -> bool:
-        return all(new > old for new, old in zip(await changes(), before, strict=True))
+    async def have_both_answers() -> bool:
+        return all(new >= old + 2 for new, old in zip(await changes(), before, strict=True))
 
     await shop.running("Holder", "root")
     for parent, name in pairwise(["root", "lender", "gone", "gone too"]):
@@ -303,15 +303,13 @@ async def test_a_descendant_borrows_past_deleted_ancestors(shop: Shop, step: str
             await begins(handle(name))
             await handle(name).terminate()
     if step == "upgrade":
-        # They close in the order of their deletion, as under retention.
-        await handle("gone").terminate()
         await handle("gone too").terminate()
+        await handle("gone").terminate()
+        before = await changes()
         del shop.server.environment[PROTOCOL_MAX]
         await asyncio.to_thread(shop.server.restart)
-    before = await changes()
+        await eventually(have_both_answers, "the answers of the root and the parent")
     for name in "root", "uncle", "gone", "gone too":
-        if (step, name) == ("upgrade", "gone too"):
-            await eventually(all_changed, "the lineage passes the closed run")
         await shop.client.workflow_service.delete_workflow_execution(
             api.DeleteWorkflowExecutionRequest(
                 namespace="default", workflow_execution={"workflow_id": name}

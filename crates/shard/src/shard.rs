@@ -37,7 +37,7 @@ mod sources;
 pub(crate) mod stuck;
 pub(crate) mod suspensions;
 pub(crate) mod transfer;
-mod unchecked_resets;
+mod unchecked_runs;
 pub(crate) mod usage;
 mod wait_sweep;
 pub(crate) mod wakes;

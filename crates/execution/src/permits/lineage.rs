@@ -6,14 +6,28 @@ use super::order::CONTEST;
 use crate::{
     gate::fingerprint,
     message::{Body, Message},
-    state::{Parent, State, permits::WORKFLOW},
+    state::{Info, Parent, State, permits::WORKFLOW},
     transaction::Transaction,
 };
 
 /// Most ancestors from which a workflow may borrow: the nearest ones.
 const ANCESTORS_MAX: usize = 32;
 
+impl Info {
+    #[must_use]
+    pub fn has_grandparent(&self) -> bool {
+        let both = self.parent.as_ref().zip(self.root.as_ref());
+        both.is_some_and(|(parent, root)| parent.workflow_id != root.workflow_id)
+    }
+}
+
 impl State {
+    /// True if only the runs of its ancestors know them all: see [`State::ancestry`].
+    #[must_use]
+    pub fn lacks_ancestry(&self) -> bool {
+        self.ancestry.is_empty() && self.info.has_grandparent()
+    }
+
     /// See [`crate::gate::Declaration::chain`].
     pub(super) fn chain(&self) -> u64 {
         fingerprint(self.info.first_run_id.0.as_bytes())
@@ -61,13 +75,9 @@ impl State {
     #[must_use]
     pub fn questions_for_children(&self, known: &[u64]) -> Vec<Message> {
         let info = &self.info;
-        let is_only_link = |parent: &&Parent| {
-            self.ancestry.is_empty()
-                && info.root.as_ref().is_some_and(|root| root.workflow_id != parent.workflow_id)
-                && self.mode().rules().advances
-                && !known.contains(&self.chain())
-        };
-        let Some(parent) = self.parent_in_namespace().filter(is_only_link) else {
+        let is_only_link =
+            self.lacks_ancestry() && self.mode().rules().advances && !known.contains(&self.chain());
+        let Some(parent) = self.parent_in_namespace().filter(|_| is_only_link) else {
             return Vec::new();
         };
         let ancestors = [self.chain()].into_iter().chain(known.iter().copied());

@@ -134,6 +134,8 @@ impl Run {
         let events = self.events_of_waits(shard, &waits)?;
         if is_after_loss && event_id == 0 && !self.state.permits.is_empty() {
             out = self.repeat_permits(shard, now)?;
+        } else if event_id == 0 && self.state.lacks_ancestry() {
+            self.request_lineage(shard, &mut out);
         }
         let namespace = self.state.info.namespace;
         let concurrency = shard.gates.limits(namespace);

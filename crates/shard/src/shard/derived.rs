@@ -154,7 +154,7 @@ impl DerivedRows {
         }
     }
 
-    /// Leaves a check of waits to the scan of the value index: see [`super::unchecked_resets`]. That scan starts again
+    /// Leaves a check of waits to the scan of the value index: see [`super::unchecked_runs`]. That scan starts again
     /// if an earlier leader, whose node knew of the upgrade already, has begun it.
     pub(crate) fn defer_wait_check(&mut self) {
         if self.values_indexed.is_valid() {
@@ -285,7 +285,7 @@ impl Shard {
                         // No later pass reads closed runs.
                         return Ok(Some(ScanStep::WAIT));
                     }
-                    self.check_resets(self.open_resets(&records)?, &mut out)?;
+                    self.check_runs(self.unchecked_runs(&records)?, &mut out)?;
                     due.iter().for_each(|message| self.post(message, &mut out));
                     self.index_modes(&records, &mut out);
                 }

@@ -480,7 +480,7 @@ impl Shard {
         // The index lacks these runs.
         self.slots.index = None;
         let mut out = Outcome { batch, ..Outcome::default() };
-        self.check_arriving_resets(&records, &mut out);
+        self.check_arriving_runs(&records, &mut out);
         Ok(out)
     }
 

@@ -143,6 +143,7 @@ impl Shard {
                     let (state, is_after_loss) = (&run.state, cause >= SweepCause::Loss);
                     if !state.waits().is_empty()
                         || state.schedule.is_some()
+                        || state.lacks_ancestry()
                         || (is_after_loss && !state.permits.is_empty())
                     {
                         due.push(check_message(state.at_event(0), is_after_loss));

@@ -72,10 +72,12 @@ impl Gates {
 }
 
 impl Shard {
-    /// See [`State::lineage_questions`]. There are none in a namespace that never had a limit.
+    /// See [`State::lineage_questions`]. In a namespace that never had a limit, only a run without an ancestry
+    /// asks, since its ancestors may be gone when a limit comes.
     pub(crate) fn lineage_questions(&self, state: &State) -> Vec<Message> {
         let may_borrow = self.protocol.get() >= PERMIT_AUDITS
-            && self.gates.limits(state.info.namespace) != KnownLimits::None;
+            && (state.lacks_ancestry()
+                || self.gates.limits(state.info.namespace) != KnownLimits::None);
         if may_borrow { state.lineage_questions() } else { Vec::new() }
     }
 }
