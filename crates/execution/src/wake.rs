@@ -12,9 +12,12 @@ impl Transaction<'_> {
         if !self.state.is_running() {
             return;
         }
-        let before = (self.events.len(), self.tasks.len(), self.state.buffered.len());
+        let effects = |tx: &Self| {
+            (tx.events.len(), tx.tasks.len(), tx.state.buffered.len(), tx.state.info.first_task_at)
+        };
+        let before = effects(self);
         self.wake_due();
-        if before == (self.events.len(), self.tasks.len(), self.state.buffered.len()) {
+        if before == effects(self) {
             // The wake-up was too early. Do not write a speculative task because of it.
             self.speculative_stamp = None;
         }
