@@ -24,8 +24,9 @@ pytestmark = pytest.mark.skipif(
 )
 
 RELEASES = sorted(path.name.removesuffix(".tar.xz") for path in HERE.glob("*.tar.xz"))
+IN_SLED = "45ea05b"
 # The archive of the first release has no backup.
-WITH_BACKUP = [commit for commit in RELEASES if commit != "45ea05b"]
+WITH_BACKUP = [commit for commit in RELEASES if commit != IN_SLED]
 
 
 def unpack(commit: str, to: pathlib.Path) -> dict[str, Any]:
@@ -44,12 +45,14 @@ async def assert_counts(client: Client) -> None:
     await assert_found_by_ancestors_and_start(client)
 
 
-@pytest.mark.parametrize("commit", RELEASES)
-@pytest.mark.parametrize("engine", ["auto", "sqlite"])
+@pytest.mark.parametrize(
+    ("commit", "engine"),
+    [*((commit, "auto") for commit in RELEASES), (IN_SLED, "sled"), (IN_SLED, "sqlite")],
+)
 async def test_released(commit: str, engine: str, tmp_path: pathlib.Path) -> None:
     wanted = unpack(commit, tmp_path)
     rows = tmp_path / "data" / "store" / "rows.db"
-    wants_sqlite = rows.exists() or engine == "sqlite"
+    wants_sqlite = engine != "sled"
     own = harness.process(tmp_path, tmp_path / "data")
     own.environment = {"EVERSPAN_STORAGE_ENGINE": engine}
     with own.killed_afterwards():

@@ -492,9 +492,9 @@ settings! {
 
     /// The database, the log, and the memory that they use.
     storage: Storage {
-        /// Database engine: "sqlite", "sled" or "auto". "auto" uses the engine of an existing data directory,
-        /// and SQLite for a new one. With "sqlite", the next start moves rows from the sled database of an
-        /// earlier release to SQLite. They cannot be moved back.
+        /// Database engine: "sqlite", "sled" or "auto". "auto" and "sqlite" move the rows of an old data
+        /// directory from sled to SQLite at the next start. They cannot be moved back. "auto" leaves them
+        /// while cluster.protocol_max allows a downgrade to release 0.1. Sled can lose rows in a power cut.
         engine: StorageEngine = StorageEngine(None);
         /// Size of the database's cache in memory, in bytes. It gets a twelfth of node.memory_bytes at most.
         cache_bytes: u64 = 256 << 20, in MIB..=1024 * GIB;

@@ -197,7 +197,7 @@ impl<V: Value> Value for Vec<V> {
     }
 }
 
-/// The storage engine; `None` for that of the data directory.
+/// The storage engine; `None` lets the node choose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StorageEngine(pub Option<Engine>);
 

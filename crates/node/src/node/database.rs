@@ -6,7 +6,7 @@ use everspan_config::Config;
 use everspan_storage::{self as storage, Store};
 use tracing::error;
 
-use super::{Error, state};
+use super::{Error, sled_move, state};
 use crate::DataDir;
 
 /// Opens the database. If it does not open and the node belongs to a cluster, creates an empty one, and
@@ -23,6 +23,8 @@ pub(super) fn open_database(
     let is_gone = data.cluster_id().is_some() && !storage::database_exists(&path);
     let opened = if is_gone && knows_others {
         Err(storage::Error::Corrupt("it is missing".into()))
+    } else if sled_move::is_automatic(config, &path) {
+        sled_move::move_or_stay(&path, cache_bytes)
     } else {
         storage::open_store(&path, config.storage.engine.0, cache_bytes)
     };
