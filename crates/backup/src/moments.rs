@@ -5,6 +5,7 @@
 
 mod error;
 mod fetch;
+mod lasting;
 mod pin;
 mod rows;
 mod search;
@@ -13,6 +14,7 @@ mod timeline;
 mod whole;
 
 pub use error::{Fault, MomentError};
+pub use lasting::LastingRows;
 pub use pin::MomentPin;
 pub use rows::ShardRows;
 pub use search::FoundManifest;

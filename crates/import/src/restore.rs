@@ -49,6 +49,16 @@ use crate::{
 const IDENTITY: &str = "everspan cluster restore";
 const INACTIVE: &str = "it was an inactive copy from an import: import it again";
 
+/// Why a restore stops that does not know all erasures since its backup, and how to go on.
+#[must_use]
+pub fn unknown_erasures(namespaces: &[&str]) -> String {
+    format!(
+        "erased runs may return and repeat their work, since the record of later erasures is incomplete for \
+         {namespaces:?}. This command has changed nothing.\nRestore a later moment. Or stop the workers, add \
+         --accept-erased-runs, and erase the runs again before you start the workers."
+    )
+}
+
 /// A restore of one namespace whose target has been checked.
 #[derive(Debug)]
 pub struct NamespaceRestore {
@@ -140,6 +150,9 @@ impl NamespaceRestore {
         let selected = Selected::find(from, &order.query).await?;
         let old_id = namespace_id(&original)?;
         let survey = RunIdSurvey::take(from, &self.to, old_id, &selected).await?;
+        if survey.lacks_erasures && !order.accepts_erased_runs {
+            return Err(Error::Invalid(unknown_erasures(&[order.namespace.as_str()])));
+        }
         let earlier = claim::find(&self.to, order).await?.map(|claim| claim.kept_ids);
         let keeps_all = earlier.map_or(survey.first_refused.is_none(), |kept| kept == KeptIds::All);
         if order.keeps_run_ids && !keeps_all {

@@ -58,7 +58,7 @@ pub use state::{
         DeploymentVersion, Drainage, Settings, VERSIONS_MAX, missing_queues,
     },
     endpoint::{Endpoint, EndpointSpec},
-    erasures::{ErasureChange, with_later_erasures},
+    erasures::{ErasureChange, LaterErasures},
     following::with_explicit_slots,
     limits::{LimitChanges, LimitOverrides},
     members::{Member, MemberState},

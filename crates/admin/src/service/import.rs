@@ -98,7 +98,7 @@ pub(super) async fn check_run_ids(
     };
     let placement = &service.placement;
     let are_free = request.checks_shards && placement.peers.protocol() >= wire::CACHE_EVICTIONS;
-    let mut checked = CheckedRunIds { erased: Vec::new(), are_free };
+    let mut checked = CheckedRunIds { are_free, ..CheckedRunIds::default() };
     for text in request.run_ids {
         let run_id = run_id(&text)?;
         let was_erased = match request.checks_archive {
@@ -118,6 +118,9 @@ pub(super) async fn check_run_ids(
             }
         }
     }
+    let known = placement.meta.snapshot().clone();
+    checked.erasures_recorded = known.erasures_recorded(namespace);
+    checked.erasures_forgotten = known.erasures_forgotten(namespace);
     Ok(checked)
 }
 

@@ -106,25 +106,6 @@ impl Timeline {
         decode_batch(&manifest.meta, &self.get(&manifest.meta).await?)
     }
 
-    /// The meta group's rows of a moment for nodes of this protocol, with the revocations of API keys and the erasures
-    /// that the newest manifest has.
-    ///
-    /// # Errors
-    /// If that manifest's rows cannot be read.
-    pub async fn with_lasting_changes(
-        &self,
-        rows: Batch,
-        protocol: u8,
-    ) -> Result<Batch, MomentError> {
-        let newest = self.meta_rows(&self.newest_manifest().await?.manifest).await?;
-        let rows = everspan_meta::without_revoked_keys(rows, &newest);
-        // An earlier moment may go to nodes that know no erasures.
-        Ok(match protocol >= everspan_types::wire::ERASURES {
-            true => everspan_meta::with_later_erasures(rows, &newest),
-            false => rows,
-        })
-    }
-
     /// The lowest number that expiry keeps whole; 0 if nothing has expired. A record that is damaged, or whose key is
     /// gone, counts as none, because each restore checks its objects anyway.
     ///

@@ -2,14 +2,15 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
+use bytes::Bytes;
 use clap::Args;
 use everspan_admin_api::{BackupInfo, BackupPart, GetClusterRequest};
 use everspan_backup::{
     BackupError, BackupReader,
-    moments::{MomentError, MomentPin, ShardRows, Timeline},
+    moments::{LastingRows, MomentError, MomentPin, ShardRows, Timeline},
 };
 use everspan_backup_format::{Manifest, NUMBER_MASK, RestorePlan, names};
 use everspan_client::{
@@ -90,6 +91,8 @@ pub(crate) struct BackupSource {
     summary: SourceSummary,
     /// Lasts until the end of the restore.
     pin: tokio::sync::Mutex<Option<MomentPin>>,
+    /// The encoded rows of the meta group that [`Self::check_erasures`] has passed.
+    checked_meta: OnceLock<Bytes>,
 }
 
 /// A backup, as `--json` prints it.
@@ -166,7 +169,12 @@ impl BackupSource {
                 }
                 reader.check().map_err(|e| e.to_string())?;
                 let summary = SourceSummary { info, from, moment: None, bytes };
-                Ok(Self { rows: SourceRows::OneTime(Arc::new(reader)), summary, pin: None.into() })
+                Ok(Self {
+                    rows: SourceRows::OneTime(Arc::new(reader)),
+                    summary,
+                    pin: None.into(),
+                    checked_meta: OnceLock::new(),
+                })
             }
             Origin::Store(store) => {
                 let (timeline, zone) = (timeline(store.clone()), LocalZone::of_machine());
@@ -184,6 +192,7 @@ impl BackupSource {
                     rows: SourceRows::Moment(timeline, Arc::new(plan)),
                     summary,
                     pin: pin.into(),
+                    checked_meta: OnceLock::new(),
                 })
             }
         }
@@ -226,6 +235,32 @@ impl BackupSource {
             let (what, again) = (self.described(), choice::command_at(number));
             inform(&format!("restoring {what}If this is interrupted, run\n  {again}"));
         }
+    }
+
+    /// Checks that a continuous backup still has all erasures after the moment, of one namespace or of all.
+    ///
+    /// # Errors
+    /// The message for the user.
+    pub(crate) async fn check_erasures(&self, namespace: Option<&str>) -> Result<(), String> {
+        let SourceRows::Moment(timeline, plan) = &self.rows else { return Ok(()) };
+        let refusal = match lasting_rows(timeline, &plan.target, wire::ERASURES).await {
+            Ok(LastingRows { rows, incomplete }) => {
+                let mut names: Vec<_> = incomplete.iter().map(String::as_str).collect();
+                names.retain(|name| namespace.is_none_or(|only| only == *name));
+                if names.is_empty() {
+                    self.checked_meta.get_or_init(|| rows.encode());
+                    return Ok(());
+                }
+                everspan_import::restore::unknown_erasures(&names)
+            }
+            Err(error) => {
+                choice::failure(timeline, &timeline.explain(plan.target.number, error).await)
+            }
+        };
+        if let Some(pin) = self.pin.lock().await.take() {
+            pin.release().await;
+        }
+        Err(refusal)
     }
 
     /// Fills a new cluster. Returns false if it already had this backup.
@@ -333,7 +368,10 @@ impl BackupSource {
         let progress = BackupProgress::new(is_json);
         match &self.rows {
             SourceRows::OneTime(reader) => file_parts(reader.clone(), progress),
-            SourceRows::Moment(timeline, plan) => moment_parts(timeline, plan, protocol, progress),
+            SourceRows::Moment(timeline, plan) => {
+                let meta = self.checked_meta.get().filter(|_| protocol >= wire::ERASURES).cloned();
+                moment_parts(timeline, plan, meta, protocol, progress)
+            }
         }
     }
 }
@@ -371,9 +409,26 @@ fn file_parts(
     read.map_err(|e| e.to_string()).chain(panicked).boxed()
 }
 
+async fn lasting_rows(
+    timeline: &Timeline,
+    moment: &Manifest,
+    protocol: u8,
+) -> Result<LastingRows, MomentError> {
+    let rows = timeline.meta_rows(moment).await?;
+    let changed = timeline.with_lasting_changes(moment, rows.clone(), protocol).await;
+    Ok(changed.unwrap_or_else(|error| {
+        let why = choice::failure(timeline, &error);
+        inform(&format!(
+            "warning: API keys that were revoked after the moment work again, and erased runs may return: {why}"
+        ));
+        LastingRows { rows, incomplete: Default::default() }
+    }))
+}
+
 fn moment_parts(
     timeline: &Timeline,
     plan: &Arc<RestorePlan>,
+    checked_meta: Option<Bytes>,
     protocol: u8,
     mut progress: BackupProgress,
 ) -> stream::BoxStream<'static, Result<BackupPart, String>> {
@@ -390,16 +445,11 @@ fn moment_parts(
         });
     let (reader, plan, timeline) = (timeline.clone(), plan.clone(), timeline.clone());
     let meta = async move {
-        let rows = reader.meta_rows(&plan.target).await?;
-        let changed = reader.with_lasting_changes(rows.clone(), protocol).await;
-        let rows = changed.unwrap_or_else(|error| {
-            let why = choice::failure(&reader, &error);
-            inform(&format!(
-                "warning: API keys that were revoked after the moment work again, and erased runs may return: {why}"
-            ));
-            rows
-        });
-        Ok(part(0, rows.encode()))
+        let rows = match checked_meta {
+            Some(rows) => rows,
+            None => lasting_rows(&reader, &plan.target, protocol).await?.rows.encode(),
+        };
+        Ok(part(0, rows))
     };
     let explained = move |error: MomentError| {
         let timeline = timeline.clone();

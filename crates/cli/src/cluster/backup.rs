@@ -30,6 +30,9 @@ pub(crate) struct RestoreArgs {
     /// Bring the cluster up readable, with timers, tasks and schedules standing still until `everspan cluster promote`
     #[arg(long, conflicts_with = "check")]
     frozen: bool,
+    /// Restore even if the record of later erasures is incomplete; erase those runs again before workers connect
+    #[arg(long, conflicts_with = "check")]
+    accept_erased_runs: bool,
     #[command(flatten)]
     one: super::namespace_restore::NamespaceArgs,
     #[command(flatten)]
@@ -140,7 +143,13 @@ pub(crate) async fn restore(
     is_json: bool,
 ) -> Result<(), String> {
     if args.one.namespace.is_some() {
-        let restored = super::namespace_restore::restore(node, &args.source, &args.one, is_json);
+        let restored = super::namespace_restore::restore(
+            node,
+            &args.source,
+            &args.one,
+            args.accept_erased_runs,
+            is_json,
+        );
         return restored.await.map_err(|e| e.to_string());
     }
     if args.check {
@@ -151,6 +160,9 @@ pub(crate) async fn restore(
     // The check may take long, so a wrong address is reported first.
     let mut client = node.connect(true).await.map_err(|e| e.to_string())?;
     let source = BackupSource::open_pinned(&args.source, is_json).await?;
+    if !args.accept_erased_runs {
+        source.check_erasures(None).await?;
+    }
     source.announce();
     let is_new = source.restore(client.clone(), args.frozen, is_json).await?;
     let state = match role::mode(&mut client).await.as_deref() {

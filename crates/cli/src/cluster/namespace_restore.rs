@@ -76,6 +76,7 @@ pub(crate) async fn restore(
     node: &NodeArgs,
     source: &SourceArgs,
     args: &NamespaceArgs,
+    accepts_erased_runs: bool,
     is_json: bool,
 ) -> Result<(), NamespaceError> {
     if let Some(reason) = refusal_reason(&mut node.connect(false).await?).await {
@@ -91,11 +92,18 @@ pub(crate) async fn restore(
         backup_id: source.info().id.clone(),
         moment: source.taken_at().unwrap_or_else(now),
         keeps_run_ids: args.keep_run_ids,
+        accepts_erased_runs,
     };
     let restore = NamespaceRestore::check(order.clone(), to).await?;
     let report = match restore.completed().await? {
         Some(report) => report,
         None => {
+            if !accepts_erased_runs {
+                source
+                    .check_erasures(Some(&order.namespace))
+                    .await
+                    .map_err(NamespaceError::Backup)?;
+            }
             source.announce();
             inform(&format!(
                 "Open workflows run again as soon as workers poll {:?}, and repeat what they did after the \

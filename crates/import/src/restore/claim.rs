@@ -47,6 +47,8 @@ pub struct RestoreOrder {
     pub moment: Time,
     /// True if the restore must fail rather than change a run ID.
     pub keeps_run_ids: bool,
+    /// Restore even if erased runs may return.
+    pub accepts_erased_runs: bool,
 }
 
 impl RestoreOrder {

@@ -47,6 +47,8 @@ pub(super) async fn are_free(
 #[derive(Debug, Default)]
 pub(super) struct RunIdSurvey {
     pub(super) erased: HashSet<String>,
+    /// True if the target has forgotten erasures that the backup does not have.
+    pub(super) lacks_erasures: bool,
     /// The run IDs of the first request in which not all were free.
     pub(super) first_refused: Option<Vec<String>>,
 }
@@ -71,6 +73,7 @@ impl RunIdSurvey {
             if !on_target.are_free {
                 survey.first_refused.get_or_insert(request.run_ids);
             }
+            survey.lacks_erasures |= on_target.erasures_forgotten > in_backup.erasures_recorded;
             survey.erased.extend(in_backup.erased.into_iter().chain(on_target.erased));
             Ok(())
         };

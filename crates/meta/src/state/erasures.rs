@@ -19,8 +19,10 @@ pub(crate) const ERASURES: &[u8] = b"ze";
 const PAGE_RUNS: usize = 1_000;
 /// Most runs in the record. A continuous backup uploads all of it with each change in the meta group.
 const RUNS_MAX: usize = 100_000;
+/// A restore searches for no more runs once it has so many. They all go into one change of the meta group.
+const RESTORED_RUNS_MAX: usize = 1_000_000;
 
-/// A namespace, and the number of one of its pages.
+/// A namespace, and how many of its runs were recorded before the page. So a forgotten page leaves a gap.
 pub(crate) type ErasurePageId = (NamespaceId, u64);
 
 /// A change of the record of one namespace.
@@ -43,16 +45,51 @@ pub(crate) struct ErasurePage {
     runs: Vec<RunId>,
 }
 
+impl ErasurePage {
+    /// The number of the next page.
+    fn end(&self) -> u64 {
+        self.id.1.saturating_add(self.runs.len() as u64)
+    }
+}
+
 fn row((namespace, number): ErasurePageId) -> Vec<u8> {
     [ERASURES, &namespace.0.as_bytes()[..], &number.to_be_bytes()[..]].concat()
 }
 
-/// The meta group's rows of a moment, with the erasures of the `newest` rows.
-#[must_use]
-pub fn with_later_erasures(rows: Batch, newest: &Batch) -> Batch {
-    let later = newest.ops.iter().filter(|(key, _)| key.starts_with(ERASURES)).cloned();
-    let all: BTreeMap<_, _> = rows.ops.into_iter().chain(later).collect();
-    Batch { ops: all.into_iter().collect() }
+/// The union of a cluster's records at several times.
+#[derive(Debug, Default)]
+pub struct LaterErasures {
+    pages: BTreeMap<ErasurePageId, ErasurePage>,
+}
+
+impl LaterErasures {
+    /// Adds a record. The order does not matter.
+    pub fn add(&mut self, known: &Snapshot) {
+        for page in known.erasures.values() {
+            let all = self.pages.entry(page.id).or_insert_with(|| ErasurePage::clone(page));
+            if all.runs != page.runs {
+                all.runs.extend(&page.runs);
+                all.runs.sort_unstable();
+                all.runs.dedup();
+            }
+        }
+    }
+
+    /// True if a restore can carry another record.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        self.pages.values().map(|page| page.runs.len()).sum::<usize>() < RESTORED_RUNS_MAX
+    }
+
+    /// The meta group's rows with these erasures, in order.
+    #[must_use]
+    pub fn added_to(&self, mut rows: Batch) -> Batch {
+        for page in self.pages.values() {
+            rows.put(row(page.id), encode(VERSION, page));
+        }
+        let all: BTreeMap<_, _> = rows.ops.into_iter().collect();
+        Batch { ops: all.into_iter().collect() }
+    }
 }
 
 impl Snapshot {
@@ -63,6 +100,25 @@ impl Snapshot {
     /// The erased runs of a namespace that the cluster remembers.
     pub fn erased_runs(&self, namespace: NamespaceId) -> impl Iterator<Item = RunId> {
         self.erasure_pages(namespace).flat_map(|page| page.runs.iter().copied())
+    }
+
+    /// How many erased runs of a namespace were ever recorded.
+    #[must_use]
+    pub fn erasures_recorded(&self, namespace: NamespaceId) -> u64 {
+        self.erasure_pages(namespace).last().map_or(0, ErasurePage::end)
+    }
+
+    /// The record has all of the [`Self::erasures_recorded`] after the first so many.
+    #[must_use]
+    pub fn erasures_forgotten(&self, namespace: NamespaceId) -> u64 {
+        let (mut forgotten, mut end) = (0, 0);
+        for page in self.erasure_pages(namespace) {
+            if page.id.1 > end {
+                forgotten = page.id.1;
+            }
+            end = page.end();
+        }
+        forgotten
     }
 
     /// True if a run is among the [`Self::erased_runs`].
@@ -124,7 +180,7 @@ impl Meta {
             ErasureChange::Inherit(mut runs) => {
                 runs.retain(|run| !known.is_erased(namespace, *run));
                 runs.sort_unstable();
-                let id = (namespace, pages.last().map_or(0, |last| last.id.1 + 1));
+                let id = (namespace, pages.last().map_or(0, ErasurePage::end));
                 let page = ErasurePage { id, deleted_by: Uuid::nil(), runs };
                 if page.runs.is_empty() { Vec::new() } else { vec![page] }
             }
@@ -134,7 +190,7 @@ impl Meta {
                         last.clone()
                     }
                     last => {
-                        let id = (namespace, last.map_or(0, |last| last.id.1 + 1));
+                        let id = (namespace, last.map_or(0, ErasurePage::end));
                         ErasurePage { id, deleted_by, runs: Vec::new() }
                     }
                 };
@@ -149,22 +205,36 @@ impl Meta {
             self.load_erasures(page);
         }
         while may_forget && let Some(id) = dropped.pop().or_else(|| self.surplus_erasures()) {
+            let recorded = self.snapshot.erasures_recorded(id.0);
             self.snapshot.erasures.remove(&id);
             batch.delete(row(id));
+            // An empty page keeps the count.
+            if self.snapshot.erasures_recorded(id.0) < recorded {
+                let page = ErasurePage { id: (id.0, recorded), deleted_by, runs: Vec::new() };
+                batch.put(row(page.id), encode(VERSION, &page));
+                self.load_erasures(page);
+            }
         }
         batch
     }
 
-    /// If the record is too large, the oldest page of the namespace with the most runs.
+    /// If the record is too large, the oldest page of the namespace with the most runs. Pages whose runs await
+    /// their deletion stay.
     fn surplus_erasures(&self) -> Option<ErasurePageId> {
+        let known = &self.snapshot;
+        let settled = || {
+            known.counted_erasures().filter(|page| {
+                page.deleted_by == known.cluster_id || !known.by_id.contains_key(&page.id.0)
+            })
+        };
         let mut counts = BTreeMap::<NamespaceId, usize>::new();
-        for page in self.snapshot.counted_erasures() {
+        for page in settled() {
             *counts.entry(page.id.0).or_default() += page.runs.len();
         }
         if counts.values().sum::<usize>() <= RUNS_MAX {
             return None;
         }
         let (largest, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
-        self.snapshot.counted_erasures().map(|page| page.id).find(|id| id.0 == largest)
+        settled().map(|page| page.id).find(|id| id.0 == largest)
     }
 }
