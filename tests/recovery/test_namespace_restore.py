@@ -19,18 +19,23 @@ import pytest
 from google.protobuf.duration_pb2 import Duration
 from guarded import ADMIN_KEY
 from restorable import QUEUE, WORKFLOWS, Caller, Chatter, Listener, Order, Sleeper, stalls
+from temporalio import activity
 from temporalio.api import batch, common, enums, operatorservice, taskqueue, workflowservice
 from temporalio.client import (
     Client,
     Schedule,
     ScheduleActionStartWorkflow,
+    ScheduleBackfill,
     ScheduleIntervalSpec,
+    ScheduleOverlapPolicy,
+    SchedulePolicy,
     ScheduleSpec,
     WorkflowExecutionStatus,
     WorkflowUpdateStage,
 )
 from temporalio.common import (
     Priority,
+    RetryPolicy,
     SearchAttributeKey,
     SearchAttributePair,
     TypedSearchAttributes,
@@ -483,6 +488,120 @@ async def test_limits_hold_wherever_a_restore_is_interrupted(site: Restorer) -> 
     await Gate(restored, "", {"workflow_type": "Holder"}).has(["holder", "other"])
 
 
+async def test_standalone_activities_run_once_with_what_they_had_left(site: Restorer) -> None:
+    client, hour = await site.namespace("alone"), timedelta(hours=1)
+    old, new = (Api(site.server.address, name, KEY) for name in ("alone", "alone-restored"))
+    ran: list[str] = []
+
+    @activity.defn
+    async def shout(word: str) -> str:
+        ran.append(word)
+        return word.upper()
+
+    async def start(name: str, attempts: int = 3, **options: Any) -> None:
+        options.setdefault("task_queue", QUEUE)
+        options["retry_policy"] = RetryPolicy(maximum_attempts=attempts)
+        await client.start_activity(shout, name, id=name, schedule_to_close_timeout=hour, **options)
+
+    def info(of: Api, name: str) -> Any:
+        return of.call("DescribeActivityExecution", activity_id=name).info
+
+    for name, attempts in ("running", 3), ("last", 1), ("canceled", 3):
+        await start(name, attempts)
+        token = old.poll("Activity", QUEUE).task_token
+        await client.get_async_activity_handle(task_token=token).heartbeat("halfway")
+    await client.get_activity_handle("canceled").cancel()
+    Limits(site.server.http, "alone", KEY).set(1, task_queue="line")
+    for name in ("first", "second"):
+        await start(name, task_queue="line")
+    await start("delayed", start_delay=hour)
+    await start("paused")
+    old.call("PauseActivityExecution", activity_id="paused")
+    words = site.words(await site.backup(), "alone")
+
+    restored = await site.client("alone-restored")
+
+    async def result(name: str) -> Any:
+        return await restored.get_activity_handle(name).result()
+
+    # The last one has started, and is not paused yet.
+    await asyncio.to_thread(site.kill_after, "StartActivityExecution", 5, *words)
+    free, limited = (working(restored, queue, [], [shout]) for queue in (QUEUE, "line"))
+    async with free, limited, asyncio.timeout(60):
+        assert await result("running") == "RUNNING"
+        out, errors = await site.run(*words, "--json", code=1)
+        assert await result("second") == "SECOND"
+        assert ran == ["running", "first", "second"]
+        new.call("UnpauseActivityExecution", activity_id="paused")
+        assert await result("paused") == "PAUSED"
+    report = json.loads(out)
+    assert (report["standalone_activities"], report["task_queues"]) == (5, ["line", QUEUE])
+    assert [item["id"] for item in report["left_out"]] == ["last", "canceled"]
+    assert [item["id"] for item in report["warnings"]] == ["running"]
+    assert "restore the whole backup" in errors
+    assert [info(new, name).retry_policy.maximum_attempts for name in ran] == [2, 3, 3, 3]
+    for field in ("execution_time", "expiration_time"):
+        before, after = (getattr(info(of, "delayed"), field).seconds for of in (old, new))
+        assert 0 <= after - before < 120
+
+
+async def test_buffered_actions_run_although_the_schedule_is_paused(site: Restorer) -> None:
+    client = await site.namespace("owing")
+    action = ScheduleActionStartWorkflow(Sleeper.run, 0, id="tick", task_queue=QUEUE)
+    spec = ScheduleSpec(intervals=[ScheduleIntervalSpec(timedelta(seconds=1))])
+    policy = SchedulePolicy(overlap=ScheduleOverlapPolicy.BUFFER_ONE)
+    original = await client.create_schedule("tick", Schedule(action, spec, policy))
+
+    async def has_buffer() -> int:
+        return (await original.describe()).raw_description.info.buffer_size
+
+    await eventually(has_buffer)
+    report = await site.restore(await site.backup(), "owing")
+    await original.delete()
+    assert "1 buffered actions" in report["warnings"][0]["reason"]
+    restored = await site.client("owing-restored")
+    assert await count(restored) == 1
+    async with worker(restored):
+        await has(restored, 2, "ExecutionStatus = 'Completed'")
+    assert (await restored.get_schedule_handle("tick").describe()).schedule.state.paused
+
+
+async def test_backfills_and_starts_under_way_go_on_without_a_gap(site: Restorer) -> None:
+    client = await site.namespace("starting")
+    first, day = datetime(1990, 1, 1, tzinfo=UTC), timedelta(days=1)
+    spec = ScheduleSpec(intervals=[ScheduleIntervalSpec(day)], end_at=first + 10_000 * day)
+    backfill = ScheduleBackfill(first, first + 10_000 * day, ScheduleOverlapPolicy.BUFFER_ALL)
+    schedules = "abcdef"
+    # Each workflow ends at once, so most moments have starts and their reports between shards.
+    for name in schedules:
+        action = ScheduleActionStartWorkflow(
+            name, id=name, task_queue="nobody", execution_timeout=timedelta(milliseconds=1)
+        )
+        await client.create_schedule(name, Schedule(action, spec), backfill=[backfill])
+    backup = await site.backup()
+    for name in schedules:
+        await client.get_schedule_handle(name).delete()
+
+    await site.restore(backup, "starting")
+    restored = await site.client("starting-restored")
+
+    async def goes_on(name: str) -> None:
+        query = f"WorkflowType = '{name}'"
+        wanted = await count(restored, query) + 3
+
+        async def has_more() -> bool:
+            return await count(restored, query) > wanted
+
+        await eventually(has_more)
+        await restored.get_schedule_handle(name).delete()
+        runs = sorted([run async for run in restored.list_workflows(query)], key=lambda run: run.id)
+        days = [f"{name}-{first + n * day:%Y-%m-%d}T00:00:00Z" for n in range(wanted)]
+        assert [run.id for run in runs[:wanted]] == days
+        assert all(a.close_time <= b.start_time for a, b in itertools.pairwise(runs[:wanted]))
+
+    await asyncio.gather(*map(goes_on, schedules))
+
+
 async def test_what_stays_behind_is_named(site: Restorer) -> None:
     client = await site.namespace("linked")
     await create_worker_endpoint(client, "billing", "nobody", namespace="linked")
@@ -496,6 +615,7 @@ async def test_what_stays_behind_is_named(site: Restorer) -> None:
             start_to_close_timeout=Duration(seconds=60),
         )
     )
+    await client.get_activity_handle("alone").terminate()
     callback = common.v1.Callback(nexus=common.v1.Callback.Nexus(url="temporal://system"))
     await client.workflow_service.start_workflow_execution(
         api.StartWorkflowExecutionRequest(

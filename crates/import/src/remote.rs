@@ -267,6 +267,14 @@ impl Remote {
         workflows.update_namespace(api::UpdateNamespaceRequest) -> api::UpdateNamespaceResponse;
         workflows.start_activity_execution(api::StartActivityExecutionRequest)
             -> api::StartActivityExecutionResponse;
+        workflows.start_workflow_execution(api::StartWorkflowExecutionRequest)
+            -> api::StartWorkflowExecutionResponse;
+        workflows.describe_activity_execution(api::DescribeActivityExecutionRequest)
+            -> api::DescribeActivityExecutionResponse;
+        workflows.pause_activity_execution(api::PauseActivityExecutionRequest)
+            -> api::PauseActivityExecutionResponse;
+        workflows.update_activity_execution_options(api::UpdateActivityExecutionOptionsRequest)
+            -> api::UpdateActivityExecutionOptionsResponse;
         workflows.poll_activity_task_queue(api::PollActivityTaskQueueRequest)
             -> api::PollActivityTaskQueueResponse;
         workflows.record_activity_task_heartbeat(api::RecordActivityTaskHeartbeatRequest)

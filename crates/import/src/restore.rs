@@ -4,11 +4,13 @@
 //! claim      register the new namespace, with a record of this restore in its data
 //! copy       the latest run of each workflow ID, then the earlier ones; open runs stand still
 //! begin      only once all open runs are ready; from here on, no run is copied again
-//! finish     places of concurrency limits, messages of closed senders, schedules, limits; the record says "done"
+//! finish     standalone activities, places of concurrency limits, messages of closed senders, schedules, limits;
+//!            the record says "done"
 //! ```
 //!
 //! Every step is idempotent, and all new IDs derive from the new namespace's ID. So a repeated command resumes.
 
+mod activities;
 mod claim;
 mod concurrency;
 mod messages;
@@ -207,9 +209,12 @@ impl NamespaceRestore {
             claim::advance(&self.to, order, RestoreStage::Beginning, 0).await?;
             copying.record(|report| report.stage = RestoreStage::Beginning);
             copying.begin_runs(&selected).await?;
+            if selected.is_whole() {
+                copying.restart_activities().await?;
+            }
             copying.copy_places().await?;
-            copying.send_messages(&selected).await?;
-            copying.copy_schedules(&selected).await?;
+            let started = copying.send_messages(&selected).await?;
+            copying.copy_schedules(&selected, &started).await?;
             copying.name_the_rest(&selected).await?;
             for run in &endangered {
                 copying.record(|report| report.leave_out(run.item()));

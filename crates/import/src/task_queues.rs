@@ -29,6 +29,10 @@ const REMEMBERED_MAX: usize = 10_000;
 pub(crate) struct UsedQueues(BTreeSet<(String, TaskQueueType)>);
 
 impl UsedQueues {
+    pub(crate) fn of_activity(queue: &str) -> Self {
+        Self([(queue.to_owned(), TaskQueueType::Activity)].into())
+    }
+
     /// Takes the next event of the history.
     pub(crate) fn record(&mut self, event: &HistoryEvent) {
         let (queue, kind) = match &event.attributes {

@@ -67,7 +67,9 @@ pub(crate) enum NamespaceError {
         "no workflow has begun, because {0} open ones cannot be copied: mend that, and repeat the command"
     )]
     NotBegun(u64),
-    #[error("not everything was restored: {0} left out")]
+    #[error(
+        "not everything was restored: {0} left out. To get those as they were, restore the whole backup into an empty cluster, without --namespace"
+    )]
     Incomplete(u64),
 }
 
@@ -187,6 +189,7 @@ fn described(report: &NamespaceReport) -> String {
         (report.expired_runs, "closed runs skipped, because their retention has ended"),
         (report.erased_runs, "runs skipped, because they were erased"),
         (report.started_activities, "running activities, whose attempts will time out"),
+        (report.standalone_activities, "standalone activities, which start again"),
         (report.schedules, "schedules, all PAUSED: unpause those that should act"),
     ] {
         if count > 0 {

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | buffered events, and replies to an open run | appends them to the run's history |
 //! | a request of a restored open run | nothing: the run sends it again when it begins |
-//! | a signal, a cancel request or a termination from any other run | sends it as a client |
+//! | a start, a signal, a cancel request or a termination from any other sender | sends it as a client |
 
 use std::collections::{HashMap, HashSet};
 
@@ -14,15 +14,17 @@ use everspan_execution::{
     message::{Body, Message},
 };
 use everspan_proto::{
+    common::WorkflowExecution,
     enums::WorkflowTaskFailedCause,
     history::{HistoryEvent, history_event::Attributes},
     workflowservice as api,
 };
 use everspan_types::{NamespaceId, RunId, Time};
+use tonic::Code;
 
 use super::{Copying, IDENTITY, ReportItem, selection::Selected};
 use crate::{
-    error::{Result, found},
+    error::{Error, Result, found},
     source::{BY_PARENT, execution},
     steps::SourceStatus,
 };
@@ -36,6 +38,9 @@ pub(super) struct Transit {
     requests: Vec<Message>,
     pub(super) inactive_copies: HashSet<RunId>,
 }
+
+/// The runs that the restore has started, each with the message that asked for it.
+pub(super) type StartedRuns<'t> = Vec<(&'t Message, WorkflowExecution)>;
 
 /// What was in transit to one run.
 pub(super) struct Arrivals<'t> {
@@ -57,6 +62,16 @@ impl Transit {
             }
         }
         transit
+    }
+
+    /// The runs whose reports of their starts were on the way to a workflow ID, with the numbers of their actions.
+    pub(super) fn reported_starts(&self, to: &str) -> Vec<(i64, WorkflowExecution)> {
+        let start = |reply: &Message| {
+            let Body::ChildStarted { run_id, .. } = &reply.body else { return None };
+            let run = execution(&reply.sender.workflow_id, &run_id.to_string());
+            Some((reply.sender.initiated_event_id, run))
+        };
+        self.replies.get(to).into_iter().flatten().filter_map(start).collect()
     }
 
     pub(super) fn arrivals(&self, workflow_id: &str, run_id: RunId) -> Option<Arrivals<'_>> {
@@ -91,19 +106,62 @@ impl Arrivals<'_> {
     }
 }
 
+/// True if two messages have the same sender and the same receiver.
+fn have_same_route(a: &Message, b: &Message) -> bool {
+    a.sender.run_id == b.sender.run_id && a.workflow_id == b.workflow_id
+}
+
 impl Copying<'_> {
     /// Sends the requests that no restored run sends again.
-    pub(super) async fn send_messages(&self, selected: &Selected) -> Result<()> {
+    pub(super) async fn send_messages(&self, selected: &Selected) -> Result<StartedRuns<'_>> {
+        let mut started = StartedRuns::new();
         for message in &self.transit.requests {
+            let is_for_new_child = started.iter().any(|(start, _)| have_same_route(start, message));
             let is_child = message.is_start() && selected.has(&message.sender.workflow_id);
-            if (is_child || selected.has(&message.workflow_id))
-                && !self.is_repeated(message, selected).await?
-            {
+            let is_selected = is_child || is_for_new_child || selected.has(&message.workflow_id);
+            if !is_selected || self.is_repeated(message, selected).await? {
+                continue;
+            }
+            if let Some(request) = message.start() {
+                let item = |reason| ReportItem::new("workflow", &message.workflow_id, reason);
+                let run = self.unless_fatal(self.send_start(message, request).await, item)?;
+                started.extend(run.flatten().map(|run| (message, run)));
+            } else {
                 let item = |reason| ReportItem::new("message to", &message.workflow_id, reason);
-                self.unless_fatal(self.send_message(message).await, item)?;
+                self.unless_fatal(self.send_message(message, is_for_new_child).await, item)?;
             }
         }
-        Ok(())
+        Ok(started)
+    }
+
+    /// Starts a workflow with its original request ID. None if the original would not have run either.
+    async fn send_start(
+        &self,
+        message: &Message,
+        request: &api::StartWorkflowExecutionRequest,
+    ) -> Result<Option<WorkflowExecution>> {
+        let terminates = |other: &Message| {
+            matches!(other.body, Body::Terminate { .. }) && have_same_route(message, other)
+        };
+        if self.transit.requests.iter().any(terminates) {
+            return Ok(None);
+        }
+        let namespace = self.to.namespace.into();
+        let start = api::StartWorkflowExecutionRequest { namespace, ..request.clone() };
+        let run_id = match self.to.remote.start_workflow_execution(start).await {
+            Err(Error::Call { code: Code::AlreadyExists, .. }) => return Ok(None),
+            started => started?.run_id,
+        };
+        self.record(|report| {
+            report.open_workflows += 1;
+            report.begun_workflows += 1;
+            report.add_queues(request.task_queue.as_ref().map(|queue| queue.name.as_str()));
+            if !matches!(message.body, Body::StartScheduled { .. }) {
+                let reason = "it starts without its parent, which had closed or is not restored";
+                report.warn(ReportItem::new("workflow", &message.workflow_id, reason));
+            }
+        });
+        Ok(Some(execution(&message.workflow_id, &run_id)))
     }
 
     async fn is_repeated(&self, message: &Message, selected: &Selected) -> Result<bool> {
@@ -121,25 +179,16 @@ impl Copying<'_> {
         Ok(sender.is_some_and(|run| run.on_source == SourceStatus::Open || run.is_reset))
     }
 
-    async fn send_message(&self, message: &Message) -> Result<()> {
+    async fn send_message(&self, message: &Message, is_for_new_child: bool) -> Result<()> {
         let run_id = message.run_id.map(|id| id.to_string()).unwrap_or_default();
         let receiver = execution(&message.workflow_id, &run_id);
         let is_for_child = match message.body {
             Body::Signal { child_only, .. } | Body::Cancel { child_only, .. } => child_only,
             Body::Terminate { .. } => true,
-            _ if message.is_start() => {
-                let item = ReportItem::new(
-                    "workflow",
-                    &message.workflow_id,
-                    "a schedule or a closed parent was just starting it: start it yourself",
-                );
-                self.record(|report| report.leave_out(item));
-                return Ok(());
-            }
-            // Schedules come paused, and callbacks do not come.
+            // Schedules repeat their other requests, and callbacks do not come.
             _ => return Ok(()),
         };
-        if is_for_child {
+        if is_for_child && !is_for_new_child {
             let child = found(self.from.inspect(&receiver, None).await)?;
             let parent = child.as_ref().and_then(|child| child.named_parent());
             if parent.is_none_or(|parent| parent.workflow_id != message.sender.workflow_id) {

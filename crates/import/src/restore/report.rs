@@ -64,9 +64,11 @@ pub struct NamespaceReport {
     pub relatives: u64,
     /// Attempts that were running at the moment. They time out.
     pub started_activities: u64,
+    /// Open activities without a workflow, which start again.
+    pub standalone_activities: u64,
     /// All of them are paused.
     pub schedules: u64,
-    /// The first 1,000 queues that open workflows have used.
+    /// The first 1,000 queues that open workflows and activities have used.
     pub task_queues: BTreeSet<String>,
     pub left_out_count: u64,
     /// The first 1,000.

@@ -44,6 +44,20 @@ pub(super) async fn are_free(
     Ok(check_on_target(to, request).await?.are_free)
 }
 
+/// Those of at most [`CHECKED_AT_ONCE`] runs that were erased.
+pub(super) async fn erased(
+    from: Source<'_>,
+    to: &Remote,
+    namespace: NamespaceId,
+    run_ids: Vec<String>,
+) -> Result<HashSet<String>> {
+    let namespace_id = namespace.to_string();
+    let request = CheckRunIdsRequest { namespace_id, run_ids, ..Default::default() };
+    let in_backup = from.remote.check_run_ids(request.clone()).await?;
+    let request = CheckRunIdsRequest { checks_archive: true, ..request };
+    Ok(check_on_target(to, request).await?.erased.into_iter().chain(in_backup.erased).collect())
+}
+
 #[derive(Debug, Default)]
 pub(super) struct RunIdSurvey {
     pub(super) erased: HashSet<String>,

@@ -1,11 +1,12 @@
-//! Copies schedules, paused: the originals usually still act.
+//! Copies schedules, paused: the originals usually still act. The actions that were due or requested do run.
 
 use everspan_execution::{
-    schedule::ScheduleStep,
+    schedule::{ScheduleSnapshot, ScheduleStep, WORKFLOW_ID_PREFIX},
     state::schedule::{ScheduleImport, ScheduleStage},
 };
+use everspan_proto::{common::WorkflowExecution, enums::ScheduleOverlapPolicy};
 
-use super::{Copying, ReportItem, selection::Selected};
+use super::{Copying, ReportItem, messages::StartedRuns, selection::Selected};
 use crate::{
     error::{Error, Result},
     schedules::Schedules,
@@ -14,8 +15,36 @@ use crate::{
 /// Notes of a schedule that the restore has paused.
 const PAUSED: &str = "paused by its restore from a backup";
 
+/// Pauses a schedule. A pause skips the buffered times of the spec, so those that would have run become manual.
+fn pause(snapshot: &mut ScheduleSnapshot) {
+    let state = snapshot.schedule.state.get_or_insert_default();
+    if std::mem::replace(&mut state.paused, true) {
+        return;
+    }
+    state.notes = PAUSED.into();
+    for action in snapshot.buffer.iter_mut().filter(|action| !action.is_manual) {
+        if state.limited_actions && state.remaining_actions <= 0 {
+            break;
+        }
+        state.remaining_actions -= i64::from(state.limited_actions);
+        action.is_manual = true;
+    }
+}
+
+/// True if no action of the schedule waits for another.
+fn allows_all(snapshot: &ScheduleSnapshot) -> bool {
+    let own = snapshot.schedule.policies.iter().map(|policies| policies.overlap_policy);
+    own.chain(snapshot.buffer.iter().map(|action| action.policy))
+        .chain(snapshot.backfills.iter().map(|backfill| backfill.policy))
+        .all(|policy| policy == 0 || policy == ScheduleOverlapPolicy::AllowAll as i32)
+}
+
 impl Copying<'_> {
-    pub(super) async fn copy_schedules(&self, selected: &Selected) -> Result<()> {
+    pub(super) async fn copy_schedules(
+        &self,
+        selected: &Selected,
+        started: &StartedRuns<'_>,
+    ) -> Result<()> {
         let from = Schedules { remote: self.from.remote, namespace: self.from.namespace };
         for id in from.ids().await? {
             if !selected.is_whole() {
@@ -23,7 +52,7 @@ impl Copying<'_> {
                 self.record(|report| report.warn(item));
                 continue;
             }
-            let copied = self.copy_schedule(from, &id).await;
+            let copied = self.copy_schedule(from, &id, self.unconfirmed_runs(&id, started)).await;
             if self.unless_fatal(copied, |why| ReportItem::new("schedule", &id, why))?.is_some() {
                 self.record(|report| report.schedules += 1);
             }
@@ -31,17 +60,33 @@ impl Copying<'_> {
         Ok(())
     }
 
-    async fn copy_schedule(&self, from: Schedules<'_>, id: &str) -> Result<()> {
+    /// The copies of the workflows that a schedule was starting, in order. Its snapshot lacks them.
+    fn unconfirmed_runs(&self, id: &str, started: &StartedRuns<'_>) -> Vec<WorkflowExecution> {
+        let sender = format!("{WORKFLOW_ID_PREFIX}{id}");
+        let mut runs = self.transit.reported_starts(&sender);
+        for (_, run) in &mut runs {
+            self.renaming.run_id(&mut run.run_id);
+        }
+        let own = started.iter().filter(|(start, _)| start.sender.workflow_id == sender);
+        runs.extend(own.map(|(start, run)| (start.sender.initiated_event_id, run.clone())));
+        runs.sort_by_key(|(number, _)| *number);
+        runs.into_iter().map(|(_, run)| run).collect()
+    }
+
+    async fn copy_schedule(
+        &self,
+        from: Schedules<'_>,
+        id: &str,
+        mut unconfirmed: Vec<WorkflowExecution>,
+    ) -> Result<()> {
         let to = Schedules { remote: self.to.remote, namespace: self.to.namespace };
         let mut snapshot = from.change(id, &ScheduleStep::Describe).await?;
-        // Even a paused schedule would run these.
         let (actions, backfills) = (snapshot.buffer.len(), snapshot.backfills.len());
         if actions + backfills > 0 {
             let reason = format!(
-                "it had {actions} buffered actions and {backfills} backfills: trigger or backfill the copy"
+                "its {actions} buffered actions and {backfills} backfills go on, although it is paused"
             );
-            self.record(|report| report.leave_out(ReportItem::new("actions of", id, reason)));
-            (snapshot.buffer, snapshot.backfills) = (Vec::new(), Vec::new());
+            self.record(|report| report.warn(ReportItem::new("schedule", id, reason)));
         }
         let source = self.old_id.to_string();
         if let Some(copy) = to.step(id, &ScheduleStep::Describe).await? {
@@ -51,14 +96,19 @@ impl Copying<'_> {
                 None => return Err(Error::Invalid("the new namespace has another one".into())),
             }
         }
-        let state = snapshot.schedule.state.get_or_insert_default();
-        if !std::mem::replace(&mut state.paused, true) {
-            state.notes = PAUSED.into();
-        }
+        pause(&mut snapshot);
+        let may_overlap = allows_all(&snapshot);
         let info = &mut snapshot.info;
         let recent = info.recent_actions.iter_mut().flat_map(|a| &mut a.start_workflow_result);
         for run in recent.chain(&mut info.running_workflows) {
             self.renaming.run_id(&mut run.run_id);
+        }
+        if snapshot.is_starting {
+            info.action_count += unconfirmed.len() as i64;
+            // A workflow that others wait for starts only while none runs, and after those that may overlap.
+            if !may_overlap && info.running_workflows.is_empty() {
+                info.running_workflows.extend(unconfirmed.pop());
+            }
         }
         let stage = ScheduleStage::Ready;
         snapshot.import = Some(ScheduleImport { stage, source, held_run: String::new() });

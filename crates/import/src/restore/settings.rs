@@ -70,7 +70,7 @@ impl Copying<'_> {
     pub(super) async fn name_the_rest(&self, selected: &Selected) -> Result<()> {
         if selected.is_whole() {
             self.name_inactive_copies().await?;
-            self.name_standalone_executions().await?;
+            self.name_nexus_operations().await?;
         }
         let (remote, namespace) = (self.from.remote, || self.from.namespace.to_owned());
         let warn = |kind, id: &str, reason: &str| {
@@ -123,32 +123,9 @@ impl Copying<'_> {
         .await
     }
 
-    /// These have no history, so nothing can import them.
-    async fn name_standalone_executions(&self) -> Result<()> {
+    /// A new start would call the handler a second time, outside the new namespace.
+    async fn name_nexus_operations(&self) -> Result<()> {
         let (remote, namespace) = (self.from.remote, || self.from.namespace.to_owned());
-        let leave_out = |kind, id: &str, run_id: &str, is_running: bool| {
-            let reason = match is_running {
-                true => "it has no workflow, and was running: start it again",
-                false => "it has no workflow, and was closed",
-            };
-            let item = ReportItem { run_id: run_id.into(), ..ReportItem::new(kind, id, reason) };
-            self.record(|report| report.leave_out(item));
-        };
-        pages(async |next_page_token| {
-            let request = api::ListActivityExecutionsRequest {
-                namespace: namespace(),
-                page_size: PAGE,
-                next_page_token,
-                ..Default::default()
-            };
-            let page = remote.list_activity_executions(request).await?;
-            for info in &page.executions {
-                let is_running = info.close_time.is_none();
-                leave_out("activity", &info.activity_id, &info.run_id, is_running);
-            }
-            Ok(page.next_page_token)
-        })
-        .await?;
         pages(async |next_page_token| {
             let request = api::ListNexusOperationExecutionsRequest {
                 namespace: namespace(),
@@ -158,8 +135,13 @@ impl Copying<'_> {
             };
             let page = remote.list_nexus_operation_executions(request).await?;
             for info in &page.operations {
-                let is_running = info.close_time.is_none();
-                leave_out("Nexus operation", &info.operation_id, &info.run_id, is_running);
+                let reason = match info.close_time {
+                    None => "its handler answers the original: start it again if it may run twice",
+                    Some(_) => "it has no workflow, and was closed",
+                };
+                let item = ReportItem::new("Nexus operation", &info.operation_id, reason);
+                let item = ReportItem { run_id: info.run_id.clone(), ..item };
+                self.record(|report| report.leave_out(item));
             }
             Ok(page.next_page_token)
         })
