@@ -58,13 +58,20 @@ def mixed(request: pytest.FixtureRequest, tmp_path: pathlib.Path) -> Iterator[Cl
         assert_same_rows(own)
 
 
-async def test_an_upgrade_can_be_undone_until_its_last_node(tmp_path: pathlib.Path) -> None:
+@pytest.mark.parametrize("engine", ["sqlite", long_case("sled")])
+async def test_an_upgrade_can_be_undone_until_its_last_node(
+    tmp_path: pathlib.Path, engine: str
+) -> None:
     """No call fails meanwhile, and all workflows end as they should."""
     cluster, released = make(tmp_path), pathlib.Path(RELEASED)
     first, second, third = cluster.nodes
     for node in cluster.nodes:
         node.release = released
+        node.environment = node.environment | {"EVERSPAN_STORAGE_ENGINE": engine}
     with cluster:
+        for node in cluster.nodes:
+            del node.environment["EVERSPAN_STORAGE_ENGINE"]
+            assert (node.data / "store/rows.db").exists() == (engine == "sqlite")
         spoken, _ = protocol(cluster)
         load = Load([])
         there_and_back = [(first, None), (second, None), (first, released), (second, released)]
@@ -76,6 +83,7 @@ async def test_an_upgrade_can_be_undone_until_its_last_node(tmp_path: pathlib.Pa
                 await asyncio.to_thread(again, cluster, node, {})
         newest = protocol(cluster)[1][0]
         until(lambda: protocol(cluster) == (newest, [newest] * 3), lambda: str(protocol(cluster)))
+        assert all((node.data / "store/rows.db").exists() for node in cluster.nodes)
         assert len(load.started) >= 28
         await load.finish(load.clients[0])
         assert_same_rows(cluster)
