@@ -220,6 +220,7 @@ def test_erasures_outlast_an_older_store_and_reach_its_orphans(site: ArchiveSite
     site.node.stop()
     for name, body in newer.items():
         if name.startswith(("workflows", "histories")):
+            (folder / name).parent.mkdir(exist_ok=True)
             (folder / name).write_bytes(body)
     site.node.start()
     becomes(lambda: set(site.stored()), set(ids([kept, late, rowless, spared])))
