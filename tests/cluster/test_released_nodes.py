@@ -187,6 +187,7 @@ async def test_each_node_serves_a_busy_queue(mixed: Cluster) -> None:
 @pytest.mark.long
 def test_each_node_follows_changes_of_members(mixed: Cluster) -> None:
     mixed.add()
+    until(lambda: sum(node["is_there"] for node in mixed.look()["nodes"]) == 4, "node 4 answers")
     for wanted in ((1, 3, 4), (2, 3, 4), (1, 2, 3)):
         run(mixed, "set-nodes", ",".join(map(str, wanted)))
         mixed.await_meta_voters(*wanted)
