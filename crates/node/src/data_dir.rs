@@ -110,6 +110,7 @@ impl EphemeralParent {
         Ok(Self { dir, _lock: lock })
     }
 
+    /// Valid until this value is dropped.
     #[must_use]
     pub fn path(&self) -> &Path {
         self.dir.path()

@@ -14,6 +14,7 @@ use crate::{
 const ANCESTORS_MAX: usize = 32;
 
 impl Info {
+    /// True if its parent is not the root.
     #[must_use]
     pub fn has_grandparent(&self) -> bool {
         let both = self.parent.as_ref().zip(self.root.as_ref());
