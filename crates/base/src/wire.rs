@@ -155,6 +155,8 @@ pub const PROVISIONAL_PERMITS: u8 = 14;
 pub const PERMIT_AUDITS: u8 = 14;
 /// First protocol in which the start of a grandchild names its ancestors, and its runs store them.
 pub const ANCESTRIES: u8 = 14;
+/// First protocol in which shards export and import the rows of standalone executions.
+pub const STANDALONE_IMPORTS: u8 = 14;
 /// First protocol in which the rows of a closed run's history may be compressed together.
 pub const SEALED_HISTORIES: u8 = 14;
 /// First protocol in which runs have rows for their commands to other namespaces.
