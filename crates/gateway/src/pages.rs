@@ -9,8 +9,8 @@ use everspan_access::{AccessError, IdentityClaims};
 use everspan_memory::Urgency;
 use everspan_proto::common::Execution;
 use everspan_rpcs::{
-    CLIENT_NAME, PAGE_CLIENT, PageBackend, PassiveRole, QueueListing, ReaderCredentials, Rpcs,
-    Sender,
+    CLIENT_NAME, LineVerdicts, PAGE_CLIENT, PageBackend, PassiveRole, QueueListing,
+    ReaderCredentials, Rpcs, Sender,
 };
 use everspan_types::{
     rpc::{Needs, RpcSubject},
@@ -83,6 +83,19 @@ impl PageBackend for LocalServices {
                 return StuckListing::default();
             }
             self.api.frontend.stuck(namespace).await.unwrap_or_default()
+        })
+    }
+
+    fn line_verdicts<'a>(
+        &'a self,
+        sender: &'a Sender,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, LineVerdicts> {
+        Box::pin(async move {
+            if !sender.may(Needs::Read, Some(namespace)) {
+                return LineVerdicts::default();
+            }
+            self.api.frontend.line_verdicts(namespace).await
         })
     }
 

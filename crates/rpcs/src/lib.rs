@@ -18,5 +18,7 @@ mod queues;
 
 pub use caller::{CallerIdentity, Certificate, caller_name};
 pub use calls::{CLIENT_NAME, CallOrigin, PAGE_CLIENT, Rpcs, Sender, TIMEOUT, parse_timeout};
-pub use pages::{HttpRoutes, LocalChannel, PageBackend, PassiveRole, ReaderCredentials};
+pub use pages::{
+    HttpRoutes, LineVerdicts, LocalChannel, PageBackend, PassiveRole, ReaderCredentials,
+};
 pub use queues::{ListedQueue, QueueListing};

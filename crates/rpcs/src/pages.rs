@@ -18,7 +18,7 @@ use everspan_access::{AccessError, IdentityClaims};
 use everspan_proto::common::Execution;
 use everspan_types::{
     rpc::{Request, RpcSubject},
-    stuck::{RunVerdict, StuckListing},
+    stuck::{RunVerdict, StuckGroup, StuckListing},
 };
 use futures::future::{BoxFuture, LocalBoxFuture};
 use tonic::{Status, body::Body};
@@ -29,6 +29,15 @@ use crate::{
     calls::{Sender, decode_response},
     queues::QueueListing,
 };
+
+/// The verdicts on the lines of a namespace's concurrency limits.
+#[derive(Debug, Default)]
+pub struct LineVerdicts {
+    /// One for each line that stands.
+    pub groups: Vec<StuckGroup>,
+    /// True if a part of the check failed, so that other lines may be stalled or deadlocked.
+    pub is_partial: bool,
+}
 
 /// Routes that another crate adds to the HTTP port. Their handlers find a `Data<dyn PageBackend>` in the
 /// application's data.
@@ -93,6 +102,13 @@ pub trait PageBackend: fmt::Debug + Send + Sync {
     /// The stuck executions of a namespace. Empty if the sender may not see the namespace, or nobody knows now. Reads
     /// no executions.
     fn stuck<'a>(&'a self, sender: &'a Sender, namespace: &'a str) -> BoxFuture<'a, StuckListing>;
+
+    /// Checks the lines of a namespace's concurrency limits. Empty if the sender may not see the namespace.
+    fn line_verdicts<'a>(
+        &'a self,
+        sender: &'a Sender,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, LineVerdicts>;
 
     /// Why one execution makes no progress. Empty if the sender may not see the namespace, or nobody knows now.
     fn run_verdicts<'a>(

@@ -11,7 +11,7 @@ use everspan_access::{AccessError, IdentityClaims};
 use everspan_admin_api::BackupStatus;
 use everspan_proto::common::Execution;
 use everspan_rpcs::{
-    LocalChannel, PageBackend, PassiveRole, QueueListing, ReaderCredentials, Sender,
+    LineVerdicts, LocalChannel, PageBackend, PassiveRole, QueueListing, ReaderCredentials, Sender,
 };
 use everspan_types::{
     Time,
@@ -45,7 +45,7 @@ const DETAILS_WAIT: Duration = Duration::from_secs(2);
 /// The query parameter by which a page asks for its changes. Its value is the page's time, in milliseconds.
 const LIVE: &str = "live";
 
-type SharedListing = Shared<BoxFuture<'static, Arc<StuckListing>>>;
+type SharedVerdicts = Shared<BoxFuture<'static, Arc<LineVerdicts>>>;
 
 /// A request of a reader. Cloning is cheap.
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ pub(crate) struct Visit {
     /// For a stream of changes: the time of the page that wants them.
     pub(crate) live: Option<Time>,
     /// By namespace.
-    stuck: Arc<Mutex<HashMap<String, SharedListing>>>,
+    line_verdicts: Arc<Mutex<HashMap<String, SharedVerdicts>>>,
 }
 
 /// True if the server refused a call for its rate, so that it had no effect.
@@ -106,21 +106,23 @@ impl Visit {
         self.backend.stuck(&self.sender, namespace).await
     }
 
-    /// Like [`Self::stuck`], but all rows of a list share one round of questions.
-    pub(crate) async fn shared_stuck(&self, namespace: &str) -> Arc<StuckListing> {
+    /// Checks the lines of concurrency limits. All rows of a list share one round of questions.
+    pub(crate) async fn line_verdicts(&self, namespace: &str) -> Arc<LineVerdicts> {
         if self.role().is_some() {
             return Arc::default();
         }
         let request = |namespace: &String| {
             let (backend, sender, namespace) =
                 (self.backend.clone(), self.sender.clone(), namespace.clone());
-            async move { Arc::new(backend.stuck(&sender, &namespace).await) }.boxed().shared()
+            async move { Arc::new(backend.line_verdicts(&sender, &namespace).await) }
+                .boxed()
+                .shared()
         };
-        let listing = {
-            let mut all = self.stuck.lock().unwrap_or_else(PoisonError::into_inner);
+        let verdicts = {
+            let mut all = self.line_verdicts.lock().unwrap_or_else(PoisonError::into_inner);
             all.entry(namespace.to_owned()).or_insert_with_key(request).clone()
         };
-        listing.await
+        verdicts.await
     }
 
     /// Why one execution does not go on: `run` has its ID and its run ID.
@@ -172,7 +174,7 @@ impl Visit {
             address,
             host: host_name(request.connection_info().host()).to_owned(),
             live,
-            stuck: Arc::default(),
+            line_verdicts: Arc::default(),
         })
     }
 
@@ -223,7 +225,7 @@ impl Visit {
         is_welcome.then(|| Self {
             sender,
             now: everspan_clock::now(),
-            stuck: Arc::default(),
+            line_verdicts: Arc::default(),
             ..self.clone()
         })
     }

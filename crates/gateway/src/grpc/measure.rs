@@ -119,6 +119,7 @@ impl Frontend {
                 for line in self
                     .judge_lines(namespace)
                     .await
+                    .groups
                     .into_iter()
                     .filter(|line| line.cause.is_stuck())
                 {

@@ -7,8 +7,9 @@ use std::{
 
 use everspan_clock::now;
 use everspan_execution::{RunDependency, gate::GateId};
+use everspan_rpcs::LineVerdicts;
 use everspan_shard::{GateQuery, ObstaclesCall};
-use everspan_types::{NamespaceId, concurrency::GateName, stuck::StuckGroup};
+use everspan_types::{NamespaceId, Result, concurrency::GateName};
 use futures::future::join_all;
 
 use super::Frontend;
@@ -23,9 +24,18 @@ const RUNS_MAX: usize = 1_000;
 const RUNS_AT_ONCE: usize = 32;
 
 impl Frontend {
+    /// Like [`Self::judge_lines`], by name. The lines of a soft-deleted namespace stand on purpose.
+    pub(crate) async fn line_verdicts(&self, namespace: &str) -> LineVerdicts {
+        let id = self.meta().snapshot().namespace(namespace).map(|found| found.id);
+        match id {
+            Ok(id) if !self.is_suspended(namespace) => self.judge_lines(id).await,
+            _ => LineVerdicts::default(),
+        }
+    }
+
     /// The verdicts on the lines of a namespace's concurrency limits. What a shard does not answer counts as moving.
-    pub(super) async fn judge_lines(&self, namespace: NamespaceId) -> Vec<StuckGroup> {
-        let standing = self.standing_lines(namespace).await;
+    pub(super) async fn judge_lines(&self, namespace: NamespaceId) -> LineVerdicts {
+        let (standing, mut is_partial) = self.standing_lines(namespace).await;
         let mut next: Vec<String> =
             standing.iter().rev().flat_map(StandingLine::workflows).cloned().collect();
         let (mut seen, mut waits) = (BTreeSet::new(), BTreeMap::new());
@@ -37,6 +47,7 @@ impl Frontend {
             };
             let answers = join_all(ids.clone().into_iter().map(ask)).await;
             for (id, answer) in ids.into_iter().zip(answers) {
+                is_partial |= answer.is_err();
                 let Ok(Some(dependency)) = answer else { continue };
                 if let RunDependency::Children(children) = &dependency {
                     next.extend_from_slice(children);
@@ -44,24 +55,32 @@ impl Frontend {
                 waits.insert(id, dependency);
             }
         }
-        lines::judge(&standing, waits, now(), self.limits().line_stall_max)
+        let groups = lines::judge(&standing, waits, now(), self.limits().line_stall_max);
+        LineVerdicts { groups, is_partial }
     }
 
-    async fn standing_lines(&self, namespace: NamespaceId) -> Vec<StandingLine> {
+    /// The lines that stand, and whether an error hides others.
+    async fn standing_lines(&self, namespace: NamespaceId) -> (Vec<StandingLine>, bool) {
         let snapshot = self.meta().snapshot();
         let limits: Vec<_> = snapshot.concurrency_limits_of(namespace).cloned().collect();
         // An import stops loans too, so each family would look like a deadlock.
         if limits.iter().any(|limit| limit.is_hold()) {
-            return Vec::new();
+            return (Vec::new(), false);
         }
-        let mut gates = Vec::new();
+        let (mut gates, mut is_partial) = (Vec::new(), false);
         for rule in limits {
             let limit = rule.number;
             // Each further limit would wait for the same shard.
-            let Ok(sums) = self.shards().busiest_gates(namespace, limit, 0).await else { break };
-            if sums.waiter_count > 0
-                && let Ok(busiest) = self.shards().busiest_gates(namespace, limit, LINES_MAX).await
-            {
+            let Ok(sums) = self.shards().busiest_gates(namespace, limit, 0).await else {
+                is_partial = true;
+                break;
+            };
+            if sums.waiter_count > 0 {
+                let Ok(busiest) = self.shards().busiest_gates(namespace, limit, LINES_MAX).await
+                else {
+                    is_partial = true;
+                    continue;
+                };
                 let loads = busiest.gates.into_iter().filter(|load| load.waiter_count > 0);
                 // A line without places stands on purpose.
                 let loads = loads.filter(|load| rule.places_of(&load.key).admits(0));
@@ -73,16 +92,19 @@ impl Frontend {
         gates.sort_unstable();
         gates.truncate(LINES_MAX as usize);
         let reads = gates.into_iter().map(|(_, gate)| self.standing_line(namespace, gate));
-        join_all(reads).await.into_iter().flatten().collect()
+        let lines = join_all(reads).await;
+        is_partial |= lines.iter().any(Result::is_err);
+        (lines.into_iter().flatten().flatten().collect(), is_partial)
     }
 
-    async fn standing_line(&self, namespace: NamespaceId, id: GateId) -> Option<StandingLine> {
+    async fn standing_line(
+        &self,
+        namespace: NamespaceId,
+        id: GateId,
+    ) -> Result<Option<StandingLine>> {
         let gate = GateName { namespace, limit: id.limit, key: id.key.clone() };
-        let report = self
-            .shards()
-            .gate(GateQuery { gate, rows: MEMBERS_MAX, position_of: None })
-            .await
-            .ok()?;
-        StandingLine::of(id, report, MEMBERS_MAX, now(), self.limits().unpolled_task_wait_max)
+        let report =
+            self.shards().gate(GateQuery { gate, rows: MEMBERS_MAX, position_of: None }).await?;
+        Ok(StandingLine::of(id, report, MEMBERS_MAX, now(), self.limits().unpolled_task_wait_max))
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use everspan_admin_api::DescribeConcurrencyLimitRequest;
 use everspan_proto::{common::SearchAttributes, workflowservice as api};
-use everspan_types::stuck::{StuckCause, StuckGroup};
+use everspan_types::stuck::StuckGroup;
 use futures::future;
 
 use crate::{
@@ -51,23 +51,18 @@ async fn complete(visit: &Visit, wait: &mut PlaceWait, position_of: &str) {
     }
 }
 
-/// The verdicts on the stalled or deadlocked lines of these waits. It marks the waits if none come in time.
+/// The verdicts on the stalled or deadlocked lines of these waits. It marks the other waits if the check fails or is late.
 async fn stuck_lines(visit: &Visit, waits: &mut [PlaceWait]) -> Vec<StuckGroup> {
     let Some(first) = waits.first() else { return Vec::new() };
-    let listing = visit.shared_stuck(&first.namespace);
-    let listing = tokio::time::timeout(GATE_WAIT, listing).await.ok();
-    // The server judges no line once it has given up waiting for a shard.
-    let listing = listing.filter(|all| all.groups.iter().all(|g| g.cause != StuckCause::NoLeader));
-    let Some(listing) = listing else {
-        waits.iter_mut().for_each(|wait| wait.lacks_verdict = true);
-        return Vec::new();
+    let verdicts = tokio::time::timeout(GATE_WAIT, visit.line_verdicts(&first.namespace)).await;
+    let (lines, is_partial) = match &verdicts {
+        Ok(found) => (found.groups.as_slice(), found.is_partial),
+        Err(_) => (&[][..], true),
     };
-    listing
-        .groups
-        .iter()
-        .filter(|line| waits.iter().any(|wait| wait.is_in(line)))
-        .cloned()
-        .collect()
+    for wait in &mut *waits {
+        wait.lacks_verdict = is_partial && !lines.iter().any(|line| wait.is_in(line));
+    }
+    lines.iter().filter(|line| waits.iter().any(|wait| wait.is_in(line))).cloned().collect()
 }
 
 /// The waits of a workflow and its activities, after the verdicts on their lines.

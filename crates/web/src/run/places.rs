@@ -40,7 +40,7 @@ pub(crate) struct PlaceWait {
     name: String,
     /// True if more activities may wait than the description lists.
     is_cut: bool,
-    /// True if the server did not say in time whether the line is stalled.
+    /// True if the server failed to say, or to say in time, whether the line is stalled or deadlocked.
     pub(crate) lacks_verdict: bool,
     /// The limit and the gate, if the server described them.
     pub(crate) found: ConcurrencyLimitDescription,
@@ -121,7 +121,7 @@ impl PlaceWait {
     pub(crate) fn line(&self) -> Sentence {
         let line = self.awaited_place();
         if self.lacks_verdict {
-            line.plain(" (the check for a stalled line timed out)")
+            line.plain(" (the server could not check whether the line is stuck)")
         } else {
             line
         }
@@ -215,7 +215,7 @@ mod tests {
         let line = PlaceWait { limit: 7, lacks_verdict: true, ..PlaceWait::default() }.line();
         assert_eq!(
             line.text(),
-            "Waits for a place of limit 7 (the check for a stalled line timed out)"
+            "Waits for a place of limit 7 (the server could not check whether the line is stuck)"
         );
     }
 
