@@ -3,6 +3,7 @@
 mod activity;
 mod archived;
 mod attributes;
+mod batch_form;
 mod batch_reset;
 mod batches;
 mod change;
@@ -61,6 +62,8 @@ pub(crate) fn mount(config: &mut web::ServiceConfig) {
     codec::mount(config);
     start::mount(config);
     workflow_type::mount(config);
+    // Before the jobs, whose route would take "new" for an ID.
+    batch_form::mount(config);
     batches::mount(config);
     cluster::mount(config);
     namespaces::mount(config);

@@ -1,40 +1,25 @@
-//! Changes of all executions that match a filter: the question before, how far they are, and the latest of them.
+//! The latest batch jobs of a namespace, and the progress of each.
 
 use actix_web::{HttpResponse, web};
 use everspan_proto::{
-    batch::{
-        BatchOperationCancelActivities, BatchOperationCancelNexusOperations,
-        BatchOperationCancellation, BatchOperationReset, BatchOperationSignal,
-        BatchOperationTerminateActivities, BatchOperationTerminateNexusOperations,
-        BatchOperationTermination,
-    },
-    common::{ResetOptions, reset_options::Target},
     enums::{BatchOperationState as State, BatchOperationType as Kind, ExecutionType},
-    workflowservice::{self as api, start_batch_operation_request::Operation},
+    workflowservice as api,
 };
-use everspan_rpcs::batch::ReplacedRuns;
 use everspan_types::Time;
 use maud::{Markup, html};
 
-use super::{
-    batch_reset, failures,
-    question::{ChangeQuestion, Weight},
-};
 use crate::{
     answer,
     extract::{Change, Segments},
-    fetch::lists,
-    filter::StateChoice,
     frame::{Frame, Parts, Place, Screen},
-    listing::{ExecutionKind, KINDS},
     live::{self, View},
     paths::{self, Address, ROOT},
     pieces::{
-        form::{self, Field, FormFields},
+        form,
         mark::{Mark, Tone},
         text, time,
     },
-    problem::{self, Problem},
+    problem::Problem,
     visit::Visit,
 };
 
@@ -51,311 +36,8 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     };
     config
         .route(&root, web::get().to(list))
-        .service(
-            web::resource(format!("{root}/new"))
-                .route(web::get().to(show_form))
-                .route(web::post().to(send)),
-        )
         .route(&format!("{root}/{{job}}"), web::get().to(one))
         .route(&format!("{root}/{{job}}/stop"), web::post().to(stop));
-}
-
-/// A change of many executions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Bulk {
-    Signal,
-    Reset,
-    Cancel,
-    Terminate,
-}
-
-impl Bulk {
-    const ALL: [Self; 4] = [Self::Signal, Self::Reset, Self::Cancel, Self::Terminate];
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Signal => "Signal",
-            Self::Reset => "Reset",
-            Self::Cancel => "Cancel",
-            Self::Terminate => "Terminate",
-        }
-    }
-
-    fn read(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|bulk| bulk.name().eq_ignore_ascii_case(name))
-    }
-
-    fn is_for(self, kind: ExecutionKind) -> bool {
-        match kind {
-            ExecutionKind::Workflow => true,
-            ExecutionKind::Activity | ExecutionKind::Operation => {
-                matches!(self, Self::Cancel | Self::Terminate)
-            }
-        }
-    }
-
-    /// True if it changes closed executions, too. The server leaves them out of other jobs.
-    fn changes_closed(self) -> bool {
-        self == Self::Reset
-    }
-
-    fn effect(self) -> &'static str {
-        match self {
-            Self::Signal => "Each gets the signal once.",
-            Self::Reset => {
-                "Each begins again at its last workflow task, in a new run. What ended before keeps its result; what \
-                 was under way is done again. Signals are sent again. The reset fails for a run that a later run has \
-                 already replaced, and leaves that workflow alone. But until an upgrade from 0.4 is complete, it \
-                 terminates the open run, and repeats the work of all later runs."
-            }
-            Self::Cancel => "Each is asked to stop. It can clean up first.",
-            Self::Terminate => "They end at once: they cannot clean up, and this cannot be undone.",
-        }
-    }
-}
-
-/// The menu above a filter's matches.
-pub(super) fn menu(
-    namespace: &str,
-    kind: ExecutionKind,
-    filter: &str,
-    count: Option<u64>,
-) -> Markup {
-    let bulks: Vec<Bulk> = Bulk::ALL.into_iter().filter(|bulk| bulk.is_for(kind)).collect();
-    let to = |bulk: Bulk| {
-        let address = Address::within(namespace, &["batches", "new"]).with("do", bulk.name());
-        address.with("kind", kind.segment()).with("query", filter).get()
-    };
-    html! {
-        @if !bulks.is_empty() {
-            details.menu {
-                summary { "Change all" @if let Some(count) = count { " " (text::number(count)) } }
-                ul {
-                    @for bulk in bulks {
-                        li { a.fail[bulk == Bulk::Terminate] href=(to(bulk)) { (bulk.name()) "…" } }
-                    }
-                }
-            }
-        }
-    }
-}
-
-#[derive(Clone, Debug, Default, serde::Deserialize)]
-#[serde(default)]
-struct BulkParameters {
-    #[serde(rename = "do")]
-    bulk: String,
-    kind: String,
-    query: String,
-}
-
-impl BulkParameters {
-    fn read(&self) -> Option<(Bulk, ExecutionKind)> {
-        let kind = KINDS.into_iter().find(|kind| kind.segment() == self.kind)?;
-        Some((Bulk::read(&self.bulk)?, kind)).filter(|(bulk, kind)| bulk.is_for(*kind))
-    }
-}
-
-async fn show_form(
-    Segments([namespace]): Segments<1>,
-    params: web::Query<BulkParameters>,
-    visit: Visit,
-) -> HttpResponse {
-    question(&visit, &namespace, &params, &FormFields(Vec::new()), "").await
-}
-
-async fn question(
-    visit: &Visit,
-    namespace: &str,
-    params: &BulkParameters,
-    sent: &FormFields,
-    refused: &str,
-) -> HttpResponse {
-    let frame = Frame::read(visit, Some(namespace)).await;
-    let Some((bulk, kind)) = params.read() else {
-        let list = Address::within(namespace, &["workflows"]).get();
-        return answer::redirect(&list);
-    };
-    // The question names the number, so it must be right: it is counted now.
-    let counts = match lists::count(visit, kind, namespace, &params.query).await {
-        Ok(counts) => counts,
-        Err(status) => return answer::page(visit, &frame, &Problem::from(status).screen()),
-    };
-    let matches = StateChoice::All.count(&counts);
-    let count = if bulk.changes_closed() { matches } else { StateChoice::Running.count(&counts) };
-    let (closed, failed) = (matches - count, StateChoice::Failed.count(&counts));
-    let mut replaced = ReplacedRuns::default();
-    if bulk == Bulk::Reset {
-        replaced = ReplacedRuns::find(
-            namespace,
-            &params.query,
-            async |list| visit.call(&list).await.ok(),
-            async |describe| visit.call(&describe).await.ok(),
-        )
-        .await;
-    }
-    let count = count.saturating_sub(replaced.count);
-    let number = format!("{}{}", replaced.qualifier(), text::number(count));
-    let many = if count == 1 { kind.one().to_owned() } else { kind.name().to_lowercase() };
-    let back = Address::within(namespace, &[kind.segment()]).with("query", &params.query).get();
-    if count == 0 {
-        let title = format!("There is nothing to {}", bulk.name().to_lowercase());
-        let why = match closed {
-            _ if replaced.count > 0 => "Later runs have replaced all that match.".to_owned(),
-            0 => format!("No {} matches.", kind.one()),
-            _ => format!("Every {} that matches has closed.", kind.one()),
-        };
-        let problem = Problem::new(actix_web::http::StatusCode::OK, title, why);
-        return answer::page(visit, &frame, &problem.screen());
-    }
-    let preview = match bulk {
-        Bulk::Reset => batch_reset::preview(visit, namespace, &params.query, count).await,
-        _ => html! {},
-    };
-    let question = ChangeQuestion {
-        back: html! { p { a.link href=(back) { "Executions" } } },
-        title: &format!("{} {number} {many}?", bulk.name()),
-        text: html! {
-            p {
-                @if params.query.is_empty() { "All of the namespace. " }
-                @else { "All that match " code { (params.query) } ". " }
-                (bulk.effect())
-            }
-            (preview)
-            @if closed > 0 {
-                p.soft {
-                    (text::number(closed))
-                    @if closed == 1 { " more has closed, and stays as it is." }
-                    @else { " more have closed, and stay as they are." }
-                }
-            }
-            @if replaced.count > 0 {
-                p.soft { "Later runs have replaced " (text::number(replaced.count)) " more." }
-            }
-            @if bulk == Bulk::Reset && failed > 0 {
-                p.wait {
-                    (text::number(failed)) " of the matches failed, and this reset keeps the failure of a step. "
-                    a href=(failures::address(namespace, &params.query).get()) { "Retry from the failed step" }
-                    " instead."
-                }
-            }
-        },
-        refused,
-        to: &Address::within(namespace, &["batches", "new"]).get(),
-        fields: html! {
-            @for (name, value) in [("do", &params.bulk), ("kind", &params.kind), ("query", &params.query)] {
-                input type="hidden" name=(name) value=(value);
-            }
-            input type="hidden" name="count" value=(count);
-            @if bulk == Bulk::Signal {
-                (Field::new("signal", "Name of the signal").value(sent.get("signal")).required())
-                (form::json("input", "Input, as JSON", &sent.json("input")))
-            }
-            (Field::new("reason", "Reason, for their histories").value(sent.get("reason")).required())
-            @if bulk != Bulk::Signal {
-                (Field::new("sure", &format!("Type {count} to go on")).required())
-            }
-        },
-        leave: ("Leave them", &back),
-        button: &format!("{} {number} {many}", bulk.name()),
-        weight: if bulk == Bulk::Terminate { Weight::Danger } else { Weight::Usual },
-    };
-    answer::page(visit, &frame, &question.screen(visit, Place::Executions))
-}
-
-/// The operation of the request.
-///
-/// # Errors
-/// If the signal's input is no JSON.
-fn operation(
-    (bulk, kind): (Bulk, ExecutionKind),
-    sent: &FormFields,
-    identity: String,
-) -> Result<Operation, String> {
-    let reason = sent.word("reason").to_owned();
-    Ok(match (bulk, kind) {
-        (Bulk::Terminate, ExecutionKind::Activity) => {
-            Operation::TerminateActivitiesOperation(BatchOperationTerminateActivities {
-                identity,
-                reason,
-            })
-        }
-        (_, ExecutionKind::Activity) => {
-            Operation::CancelActivitiesOperation(BatchOperationCancelActivities {
-                identity,
-                reason,
-            })
-        }
-        (Bulk::Terminate, ExecutionKind::Operation) => {
-            let terminate = BatchOperationTerminateNexusOperations { identity, reason };
-            Operation::TerminateNexusOperationsOperation(terminate)
-        }
-        (_, ExecutionKind::Operation) => {
-            let cancel = BatchOperationCancelNexusOperations { identity, reason };
-            Operation::CancelNexusOperationsOperation(cancel)
-        }
-        (Bulk::Terminate, _) => Operation::TerminationOperation(BatchOperationTermination {
-            identity,
-            ..Default::default()
-        }),
-        (Bulk::Cancel, _) => {
-            Operation::CancellationOperation(BatchOperationCancellation { identity })
-        }
-        (Bulk::Signal, _) => Operation::SignalOperation(BatchOperationSignal {
-            signal: sent.word("signal").to_owned(),
-            input: sent.payloads("input")?,
-            identity,
-            ..Default::default()
-        }),
-        (Bulk::Reset, _) => {
-            let options =
-                ResetOptions { target: Some(Target::LastWorkflowTask(())), ..Default::default() };
-            let reset =
-                BatchOperationReset { identity, options: Some(options), ..Default::default() };
-            Operation::ResetOperation(reset)
-        }
-    })
-}
-
-async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {
-    let params = BulkParameters {
-        bulk: sent.get("do").to_owned(),
-        kind: sent.get("kind").to_owned(),
-        query: sent.get("query").to_owned(),
-    };
-    let again = async |refused: &str| {
-        question(&visit.repeating(&sent), &namespace, &params, &sent, refused).await
-    };
-    let Some(what) = params.read() else { return again("").await };
-    if what.0 != Bulk::Signal && sent.word("sure").replace(',', "") != sent.get("count") {
-        return again("The number was not the one that was asked for. Nothing has changed.").await;
-    }
-    let operation = match operation(what, &sent, visit.identity()) {
-        Ok(operation) => operation,
-        Err(reason) => return again(&reason).await,
-    };
-    let job = visit.request_id();
-    // The API takes no empty filter.
-    let all = format!("{} IS NOT NULL", what.1.fields().0);
-    let start = api::StartBatchOperationRequest {
-        namespace: namespace.clone(),
-        visibility_query: if params.query.is_empty() { all } else { params.query.clone() },
-        job_id: job.clone(),
-        reason: sent.word("reason").to_owned(),
-        operation: Some(operation),
-        ..Default::default()
-    };
-    if let Err(status) = visit.call(&start).await {
-        // If the form arrived twice, the job exists.
-        let describe = api::DescribeBatchOperationRequest {
-            namespace: namespace.clone(),
-            job_id: job.clone(),
-        };
-        if visit.call(&describe).await.is_err() {
-            return again(problem::words(&status)).await;
-        }
-    }
-    answer::redirect(&Address::within(&namespace, &["batches", &job]).get())
 }
 
 async fn stop(
@@ -569,36 +251,5 @@ impl BatchJob {
                 }
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn activities_can_only_end() {
-        let html = menu("shop", ExecutionKind::Activity, "A = 1", Some(212)).into_string();
-        assert!(
-            html.contains("Change all 212")
-                && html.contains("do=Terminate&amp;kind=activities&amp;query=A%20%3D%201")
-        );
-        assert!(!html.contains("Signal"), "{html}");
-        let html = menu("shop", ExecutionKind::Operation, "", None).into_string();
-        assert!(html.contains("Terminate") && !html.contains("Signal"), "{html}");
-    }
-
-    #[test]
-    fn a_question_knows_what_it_asks() {
-        let params = |bulk: &str, kind: &str| {
-            BulkParameters { bulk: bulk.into(), kind: kind.into(), ..BulkParameters::default() }
-                .read()
-        };
-        assert_eq!(
-            params("terminate", "workflows"),
-            Some((Bulk::Terminate, ExecutionKind::Workflow))
-        );
-        assert_eq!(params("reset", "activities"), None);
-        assert_eq!(params("", "workflows"), None);
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     filter::{STARTED, STATES, StateChoice},
     frame::{Parts, Place, Screen},
     listing::{ExecutionKind, KINDS},
-    pages::{archived, batches},
+    pages::{archived, batch_form},
     paths::{self, Address},
     pieces::{
         mark::{Mark, Tone, icon},
@@ -95,7 +95,7 @@ impl Executions {
                 }
                 @if found.has_archive { a.button href=(self.in_archive()) { "Archive" } }
                 @if may_write && is_filtered && !found.rows.is_empty() {
-                    (batches::menu(&self.namespace, self.kind, &self.search.whole(&found.typed, visit.now), count))
+                    (batch_form::menu(&self.namespace, self.kind, &self.search.whole(&found.typed, visit.now), count))
                 } @else if may_write && self.kind == ExecutionKind::Workflow {
                     a."button main" href=(Address::within(&self.namespace, &["start"]).get()) {
                         "Start a workflow"
