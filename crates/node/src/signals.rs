@@ -20,11 +20,27 @@ const SIGXFSZ: i32 = 25;
 /// One Ctrl-C can arrive twice within this time: from the terminal, and from a parent such as `npx`.
 const DUPLICATE_DELAY_MAX: Duration = Duration::from_millis(200);
 
+/// Tells a new Ctrl-C from a duplicate.
+#[derive(Default)]
+struct InterruptFilter {
+    accepted_at: Option<Instant>,
+}
+
+impl InterruptFilter {
+    fn accept(&mut self, now: Instant) -> bool {
+        let is_new = self.accepted_at.is_none_or(|at| now - at > DUPLICATE_DELAY_MAX);
+        if is_new {
+            self.accepted_at = Some(now);
+        }
+        is_new
+    }
+}
+
 /// Receives the signals that stop a node.
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
-    interrupted_at: Option<Instant>,
+    filter: InterruptFilter,
 }
 
 impl Signals {
@@ -38,7 +54,7 @@ impl Signals {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
-            interrupted_at: None,
+            filter: InterruptFilter::default(),
         })
     }
 
@@ -67,8 +83,7 @@ impl Signals {
                 _ = self.interrupt.recv() => {}
                 _ = self.terminate.recv() => return ("SIGTERM", 143),
             }
-            if self.interrupted_at.is_none_or(|at| at.elapsed() > DUPLICATE_DELAY_MAX) {
-                self.interrupted_at = Some(Instant::now());
+            if self.filter.accept(Instant::now()) {
                 return ("SIGINT", 130);
             }
         }
@@ -86,5 +101,26 @@ impl Signals {
         let (name, code) = self.next().await;
         info!(signal = name, "ended before all changes were written to the database");
         code
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn accepted(arrivals_ms: &[u64]) -> Vec<u64> {
+        let (mut filter, start) = (InterruptFilter::default(), Instant::now());
+        let arrivals = arrivals_ms.iter().copied();
+        arrivals.filter(|ms| filter.accept(start + Duration::from_millis(*ms))).collect()
+    }
+
+    #[test]
+    fn a_ctrl_c_that_a_wrapper_repeats_counts_once() {
+        assert_eq!(accepted(&[0, 0, 5, 1_000, 1_005]), [0, 1_000]);
+    }
+
+    #[test]
+    fn duplicates_do_not_postpone_the_second_ctrl_c() {
+        assert_eq!(accepted(&[0, 100, 200, 300]), [0, 300]);
     }
 }
