@@ -10,8 +10,8 @@ use crate::command_line::Cli;
 
 const HEAD: &str = "# Commands
 
-This page is generated from the program's flags, which `everspan COMMAND --help` also prints. Subcommands of `cluster`,
-`keys`, `limits`, `notify`, `operator` and `worker` also take their parent's flags.
+This page is generated from the program's flags, which `everspan COMMAND --help` also prints. Each subcommand except
+`server start-dev` also takes the flags of its parent commands.
 
 A duration has the units `ms`, `s`, `m`, `h` and `d`, as in `1h30m` or `1.5h`. A number without a unit is in seconds,
 except in `--expires-in`, which needs a unit.

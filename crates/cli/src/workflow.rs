@@ -62,7 +62,7 @@ enum WorkflowCommand {
     Query(query::QueryFlags),
     /// Show where the code of a workflow waits
     Stack(query::QueryTarget),
-    /// Request that a workflow cancels itself, or all that match a filter
+    /// Request the cancellation of a workflow, or of all that match a filter
     Cancel(changes::CancelFlags),
     /// End a workflow at once, or all that match a filter
     Terminate(flags::TargetFlags),
