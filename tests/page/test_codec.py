@@ -103,6 +103,9 @@ def test_local_activities_of_go_and_java_have_names(shop: Shop, tab: Page) -> No
     expect(tab.locator("#timeline li a b")).to_have_text(names, timeout=PATIENCE)
     tab.goto(f"{LIST}/local/{run}/reset")
     expect(tab.locator("main")).to_contain_text("Charge (local activity", timeout=PATIENCE)
+    expect(tab.locator("main li", has_text="Charge, <i>Ship, unnamed").first).to_be_visible()
+    tab.goto(f"{LIST}/local/{run}/reset?event=6")
+    expect(tab.locator("h1")).to_have_text("Reset local to <i>Ship?", timeout=PATIENCE)
 
 
 def test_a_failure_and_a_large_input(shown: Process, shop: Shop, tab: Page) -> None:

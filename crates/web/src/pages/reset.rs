@@ -29,6 +29,7 @@ use crate::{
     problem::{self, Problem},
     run::{
         RunName,
+        lane::{labelled, labels},
         reset::{ResetPreview, step_name, step_names},
         state,
     },
@@ -106,10 +107,12 @@ async fn screen(
         return Err(Problem::new(StatusCode::OK, "There is nothing to reset", text));
     };
     let failed = plan.and_then(|plan| plan.failed.step());
-    let warnings = sentences(run, base.warnings(point, failed));
-    let mut preview = ResetPreview { effects: base.effects(point, failed), warnings };
+    let steps = labelled(base.steps);
+    let shown = ResetBase { steps: &steps, ..base };
+    let warnings = sentences(run, shown.warnings(point, failed));
+    let mut preview = ResetPreview { effects: shown.effects(point, failed), warnings };
     if let Some(plan) = plan.filter(|_| event.is_none()) {
-        preview.warnings.extend(sentences(run, plan.repetition_warnings(&base)));
+        preview.warnings.extend(sentences(run, plan.repetition_warnings(&shown)));
     }
     preview.warnings.extend(sentences(run, base.origin_warnings(&info)));
     preview.warnings.extend(later_run_warning(run, &latest));
@@ -192,7 +195,7 @@ fn choice(lane: &RunStep) -> String {
         StepEnd::Failed => ", failed",
         StepEnd::Open | StepEnd::Completed | StepEnd::Ended => "",
     };
-    let (name, summary) = crate::run::lane::labels(lane);
+    let (name, summary) = labels(lane);
     let summary = summary.map(|summary| format!(": {summary}")).unwrap_or_default();
     let name = text::short(&format!("{name}{summary}"), NAME_MAX);
     format!("{name} ({}{end}, event {})", lane.kind.name(), lane.first)
@@ -211,10 +214,10 @@ impl ResetForm<'_> {
         };
         match (self.plan.is_some(), step) {
             (true, Some(step)) => {
-                format!("Retry {id} from {}?", step_name(step.kind, &step.name).text())
+                format!("Retry {id} from {}?", step_name(step.kind, labels(step).0).text())
             }
             (false, Some(step)) => {
-                format!("Reset {id} to {}?", step_name(step.kind, &step.name).text())
+                format!("Reset {id} to {}?", step_name(step.kind, labels(step).0).text())
             }
             (true, None) => format!("Retry {id}?"),
             (false, None) => format!("Reset {id}?"),
@@ -227,7 +230,7 @@ impl ResetForm<'_> {
             FailedStep::Certain(_) => None,
             FailedStep::Likely(step) => Some(
                 Sentence::new("This error names no step. The last step that failed is ")
-                    .and(step_name(step.kind, &step.name))
+                    .and(step_name(step.kind, labels(step).0))
                     .plain("."),
             ),
             FailedStep::Code => Some(Sentence::new(
@@ -248,7 +251,9 @@ impl ResetForm<'_> {
         let default = self.plan.map(|plan| plan.point).or(reset::point(lanes, None));
         let failed = self.plan.and_then(|plan| plan.failed.step());
         let mut choices = vec![match failed {
-            Some(step) => (None, format!("The failed step: {}", text::short(&step.name, NAME_MAX))),
+            Some(step) => {
+                (None, format!("The failed step: {}", text::short(labels(step).0, NAME_MAX)))
+            }
             None => (None, "Where the workflow's code ran last".to_owned()),
         }];
         if failed.is_some() || default != last_task {

@@ -1,6 +1,8 @@
 //! The page's names for the steps of a run. Each step is a lane of the timeline.
 
-use everspan_history::{RunStep, StepKind, StepWording};
+use std::borrow::Cow;
+
+use everspan_history::{RunStep, RunSteps, StepKind, StepWording};
 use everspan_proto::{
     common::Payload,
     history::{HistoryEvent, history_event::Attributes},
@@ -53,6 +55,18 @@ pub(crate) fn labels(step: &RunStep) -> (&str, Option<&str>) {
     }
 }
 
+/// The steps under the names that [`labels`] gives them. Use them only for display: equal types get unequal names.
+pub(crate) fn labelled(steps: &RunSteps) -> Cow<'_, RunSteps> {
+    let mut labelled = Cow::Borrowed(steps);
+    for (at, step) in steps.all.iter().enumerate() {
+        let (name, _) = labels(step);
+        if name != &*step.name {
+            labelled.to_mut().all[at].name = name.into();
+        }
+    }
+    labelled
+}
+
 /// The summary that the workflow's code gave a command, without markup.
 pub(crate) fn summary(event: &HistoryEvent) -> Option<String> {
     let summary = event.user_metadata.as_ref()?.summary.as_ref()?;
@@ -74,7 +88,7 @@ pub(crate) mod tests {
     #![allow(clippy::unwrap_used)]
     use std::sync::Arc;
 
-    use everspan_history::{RunSteps, StepEnd};
+    use everspan_history::StepEnd;
     use everspan_proto::{
         common,
         history::{self as h, history_event::Attributes},
