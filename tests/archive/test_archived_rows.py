@@ -213,7 +213,7 @@ def test_a_merge_copies_no_damaged_history(site: ArchiveSite) -> None:
     [
         ("histories", "0 runs, the histories of 1 run, and 0 steps"),
         ("workflows", "1 run, the histories of 0 runs, and 0 steps"),
-        ("activities", "0 runs, the histories of 0 runs, and 1 steps"),
+        ("activities", "0 runs, the histories of 0 runs, and 1 step"),
     ],
 )
 def test_damage_is_given_up(site: ArchiveSite, folder: str, losses: str, is_missing: bool) -> None:

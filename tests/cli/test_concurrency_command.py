@@ -143,7 +143,7 @@ async def test_a_change_is_sent_again_after_its_connection_broke(node: Process) 
         shown = await asyncio.to_thread(
             limits, front, "set", "--task-queue=switching", "--places=1"
         )
-    assert broken and "at most 1 activities of task queue switching" in shown
+    assert broken and "at most 1 activity of task queue switching" in shown
     limits(node, "remove", "--task-queue=switching")
 
 

@@ -160,6 +160,6 @@ async def test_verify_finds_a_bad_replica(tmp_path: pathlib.Path, how: list[str]
         assert done.returncode == 1, done.stdout
         if not how and f"storage is damaged: {node.data}" in done.stderr:
             return  # The node leads the shard again, and names the row itself.
-        assert "replicas of 1 shards differ" in done.stderr, done.stderr
+        assert "replicas of 1 shard differ" in done.stderr, done.stderr
         lines = [line for line in done.stdout.splitlines() if "OTHERS ON" in line]
         assert len(lines) == 1 and ", the same on 1,2, OTHERS ON 3" in lines[0], done.stdout

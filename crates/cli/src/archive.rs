@@ -15,7 +15,7 @@ use everspan_client::{
 
 use crate::{
     backup::progress::megabytes, confirm::CommandTarget, matching_runs::runs,
-    namespace::NamespaceCommandArgs,
+    namespace::NamespaceCommandArgs, plural::counted,
 };
 
 /// What people type for no end.
@@ -105,7 +105,8 @@ async fn command(args: &ArchiveArgs) -> Result<(), String> {
         }
         ArchiveCommand::TakeOver => {
             let has = get(args, &mut client, 0).await?.contents;
-            let action = format!("Take over the archive of {}", counted(has.map(|has| has.runs)));
+            let action =
+                format!("Take over the archive of {}", runs_if_known(has.map(|has| has.runs)));
             args.target(&mut client).await.announce(&action);
             client.take_over_archive(TakeOverArchiveRequest { namespace }).await
         }
@@ -135,7 +136,7 @@ async fn get(
     Ok(client.get_archive(request).await.map_err(user_message)?.into_inner())
 }
 
-fn counted(count: Option<u64>) -> String {
+fn runs_if_known(count: Option<u64>) -> String {
     count.map_or_else(|| "an unknown number of runs".to_owned(), runs)
 }
 
@@ -152,7 +153,8 @@ async fn confirm_retention(
         return Ok(());
     }
     let has = status.contents.as_ref();
-    let (expiring, all) = (counted(has.and_then(|has| has.expiring_runs)), has.map(|has| has.runs));
+    let (expiring, all) =
+        (runs_if_known(has.and_then(|has| has.expiring_runs)), has.map(|has| has.runs));
     let of_all = all.map(|all| format!(" of {all}")).unwrap_or_default();
     let action =
         format!("Shorten the archive's retention to {days}d, and let {expiring}{of_all} expire");
@@ -165,7 +167,7 @@ fn contents(status: &ArchiveStatus) -> String {
         Some(has) if has.runs == 0 => "no runs".into(),
         Some(has) => {
             let (size, first, last) = (megabytes(has.bytes), &has.first_day, &has.last_day);
-            format!("{} runs in {size}, closed from {first} to {last}", has.runs)
+            format!("{} in {size}, closed from {first} to {last}", runs(has.runs))
         }
     }
 }
@@ -201,7 +203,7 @@ fn described(status: &ArchiveStatus) -> String {
     if has.orphans > 0 {
         row(
             "Set aside",
-            &format!("{} objects of a former owner, in the folder orphans", has.orphans),
+            &format!("{} of a former owner, in the folder orphans", counted(has.orphans, "object")),
         );
     }
     row("Pending", &status.pending());

@@ -24,7 +24,11 @@ use everspan_admin_api::{
 use everspan_types::SLOTS;
 use tonic::{Code, Status};
 
-use crate::{backup::lost_work::LostWork, confirm::CommandTarget};
+use crate::{
+    backup::lost_work::LostWork,
+    confirm::CommandTarget,
+    plural::{counted, counted_as},
+};
 pub(crate) use args::ClusterArgs;
 use args::ClusterCommand;
 use everspan_client::connect::{self, Client};
@@ -283,12 +287,16 @@ async fn has_its_part(args: &ClusterArgs, client: &mut Client, node: u64) -> Res
         had = has;
         // A node in a large zone gets less than the average.
         if is_calm && (has + 1 >= replicas / count.max(1) || calm_polls > POLLS_MAX) {
-            progress.say(format!("node {node} has {has} replicas\n"));
+            progress.say(format!("node {node} has {}\n", counted(has, "replica")));
             return Ok(());
         }
         let line = match found {
             None => format!("waiting for node {node}\n"),
-            Some(_) => format!("node {node} has {has} replicas, {moving} shards are moving\n"),
+            Some(_) => format!(
+                "node {node} has {}, {} moving\n",
+                counted(has, "replica"),
+                counted_as(moving, "shard is", "shards are")
+            ),
         };
         progress.say(line);
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -335,14 +343,21 @@ async fn drained(args: &ClusterArgs, client: &mut Client, node: u64) -> Result<(
         polls = if are_there { 0 } else { polls + 1 };
         if spare().count() < count || polls > POLLS_MAX {
             return Err(format!(
-                "node {node} leads {leads} shards and keeps {wanted} replicas: there are too few other \
-                 nodes for {count} replicas of each shard. Add a node, and the drain continues by \
-                 itself"
+                "node {node} leads {} and keeps {}: there are too few other \
+                 nodes for {} of each shard. Add a node, and the drain continues by \
+                 itself",
+                counted(leads, "shard"),
+                counted(wanted, "replica"),
+                counted(count, "replica")
             ));
         }
         // A node that is lost reports no replicas.
         let left = wanted.max(replicas as usize);
-        let line = format!("node {node} still has {left} replicas, and leads {leads} shards\n");
+        let line = format!(
+            "node {node} still has {}, and leads {}\n",
+            counted(left, "replica"),
+            counted(leads, "shard")
+        );
         progress.say(line);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -393,7 +408,7 @@ async fn verified(
         compared.same.retain(|n| !compared.differ.contains(n) && !compared.silent.contains(n));
         if !args.json {
             let nodes = |nodes: &BTreeSet<u64>| list(&nodes.iter().copied().collect::<Vec<_>>());
-            let mut line = format!("shard {shard}: {} rows", compared.rows);
+            let mut line = format!("shard {shard}: {}", counted(compared.rows, "row"));
             for (what, nodes) in [
                 ("the same on", nodes(&compared.same)),
                 ("OTHERS ON", nodes(&compared.differ)),
@@ -412,7 +427,7 @@ async fn verified(
     }
     match all.iter().filter(|compared| !compared.differ.is_empty()).count() {
         0 => Ok(()),
-        count => Err(format!("replicas of {count} shards differ")),
+        count => Err(format!("replicas of {} differ", counted(count, "shard"))),
     }
 }
 
@@ -430,7 +445,11 @@ async fn rebalanced(args: &ClusterArgs, client: &mut Client) -> Result<(), Strin
             progress.say("replicas and leaders are spread\n".into());
             return Ok(());
         }
-        let line = format!("{moving} shards are moving, {begun} moves began\n");
+        let line = format!(
+            "{} moving, {} began\n",
+            counted_as(moving, "shard is", "shards are"),
+            counted(begun, "move")
+        );
         progress.say(line);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -447,7 +466,10 @@ async fn slots_moved(args: &ClusterArgs, client: &mut Client) -> Result<(), Stri
         leaderless.check(cluster.shards.iter().filter(moves))?;
         if cluster.moves.is_empty() {
             let holders = cluster.shards.iter().filter(|s| s.slots > 0).count();
-            progress.say(format!("all slots have moved; {holders} shards have slots\n"));
+            progress.say(format!(
+                "all slots have moved; {} slots\n",
+                counted_as(holders, "shard has", "shards have")
+            ));
             return Ok(());
         }
         progress.say(slots.update(&cluster.moves));

@@ -9,11 +9,11 @@ use everspan_import::{Migration, Remote, Report, Selection};
 pub(crate) use args::{ExportArgs, ImportArgs};
 pub(crate) use files::export;
 
-use crate::namespace;
+use crate::{namespace, plural::counted};
 use args::Mode;
 use everspan_client::connect;
 use everspan_client::output::say;
-use reports::{Progress, counted, format_report};
+use reports::{Progress, format_report};
 
 const NEW_STARTS: &str = "workflows keep beginning on the old server: \
     give their clients the new address, and repeat the command";

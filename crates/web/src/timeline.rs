@@ -14,7 +14,7 @@ use everspan_history::RunSteps;
 use everspan_types::Time;
 use maud::{Markup, html};
 
-use crate::run::trouble::Trouble;
+use crate::{pieces::text, run::trouble::Trouble};
 
 /// Most lanes that are drawn one by one. Beyond that, those of one name become one.
 const LANES_MAX: usize = 40;
@@ -44,7 +44,7 @@ impl Timeline<'_> {
                 (self.faults.draw(|time| scale.place(time)))
             }
             @if left_out > 0 {
-                p."soft small" { "And " (left_out) " more kinds of work; the history has them all" }
+                p."soft small" { "And " (text::many(left_out, "more kind")) " of work; the history has them all" }
             }
         }
     }

@@ -13,6 +13,7 @@ use super::{ArchiveArgs, get};
 use crate::{
     matching_runs::{all_pages, filter_of, runs},
     namespace::not_blank,
+    plural::counted,
 };
 
 const NAMESAKE: &str = "If you deleted a namespace of this name, it has its own archive: `everspan archive attach \
@@ -77,7 +78,10 @@ pub(super) async fn give_up(
         return Ok(());
     }
     let (lost, without_history) = (runs(damage.runs), runs(damage.histories));
-    let losses = format!("{lost}, the histories of {without_history}, and {} steps", damage.steps);
+    let losses = format!(
+        "{lost}, the histories of {without_history}, and {}",
+        counted(damage.steps, "step")
+    );
     if !flags.accept_loss {
         return Err(format!(
             "put these back from a copy, or add --accept-loss to give up {losses}"

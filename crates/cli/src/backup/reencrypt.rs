@@ -4,6 +4,7 @@ use everspan_backup::{Reencryption, reencrypt};
 use everspan_client::terminal::escape;
 
 use super::{list::ListArgs, progress::BackupProgress, source::Origin};
+use crate::plural::{counted, counted_as};
 
 pub(super) async fn run(args: &ListArgs, is_json: bool) -> Result<(), String> {
     let store = match Origin::of(args.from.as_deref(), &args.store)? {
@@ -13,14 +14,15 @@ pub(super) async fn run(args: &ListArgs, is_json: bool) -> Result<(), String> {
         }
     };
     let counts = |Reencryption { key, rewritten, unchanged, .. }: &Reencryption| {
-        format!("{rewritten} objects got key {key}, and {unchanged} had it already.")
+        format!("{} got key {key}, and {unchanged} had it already.", counted(rewritten, "object"))
     };
     let mut progress = BackupProgress::new(is_json);
     let done = reencrypt(&store, &mut |so_far| progress.print(|| counts(so_far))).await;
     let done = done.map_err(|error| error.to_string())?;
     super::show(is_json, &done, || counts(&done) + "\n");
     if let Some(first) = done.unreadable.first() {
-        return Err(format!("{} objects are unreadable: {}", done.unreadable.len(), escape(first)));
+        let objects = counted_as(done.unreadable.len(), "object is", "objects are");
+        return Err(format!("{objects} unreadable: {}", escape(first)));
     }
     if done.late > 0 {
         return Err(

@@ -33,7 +33,7 @@ use super::{
     progress::{BackupProgress, inform, megabytes},
     when::{self, LocalZone},
 };
-use crate::store_args::StoreArgs;
+use crate::{plural::counted, store_args::StoreArgs};
 
 /// Number of parts read ahead.
 const PARTS_MAX: usize = 4;
@@ -226,7 +226,7 @@ impl BackupSource {
             _ => escape(&info.taken_at).into_owned(),
         };
         let (name, size) = (cluster_name(&info.cluster), megabytes(*bytes));
-        format!("{from}: {name} as of {time}, {} shards, {size}\n", info.shards)
+        format!("{from}: {name} as of {time}, {}, {size}\n", counted(info.shards, "shard"))
     }
 
     /// Prints the moment, and the command that repeats this restore whatever `--at` means later.

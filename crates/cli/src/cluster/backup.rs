@@ -15,6 +15,7 @@ use crate::{
         show,
         source::{BackupSource, SourceArgs, SourceSummary},
     },
+    plural::counted,
     role,
 };
 
@@ -44,10 +45,10 @@ pub(crate) fn described(path: &Path, manifest: &Manifest) -> String {
     let info = &manifest.info;
     let name = if info.cluster.is_empty() { "a single node" } else { &info.cluster };
     format!(
-        "{}: {name} as of {}, {} shards, {}\n",
+        "{}: {name} as of {}, {}, {}\n",
         path.display(),
         info.taken_at,
-        info.shards,
+        counted(info.shards, "shard"),
         megabytes(manifest.bytes())
     )
 }

@@ -7,6 +7,7 @@ use everspan_admin_api::{DrillAction, DrillProgress, EndDrillRequest, StartDrill
 use everspan_types::duration;
 
 use super::user_message;
+use crate::plural::counted;
 use everspan_client::connect::Client;
 use everspan_client::output::say;
 
@@ -130,7 +131,8 @@ pub(super) fn described(progress: &DrillProgress) -> String {
     let (median, longest) = (time(*median_us), time(*longest_us));
     let suffered =
         progress.suffered_ms.map(|ms| format!("; callers suffered for {} s", ms as f64 / 1e3));
-    format!("{calls} calls, {failed} failed; half took {median} at most, the longest {longest}")
+    let calls = counted(calls, "call");
+    format!("{calls}, {failed} failed; half took {median} at most, the longest {longest}")
         + &suffered.unwrap_or_default()
 }
 

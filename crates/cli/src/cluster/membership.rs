@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use everspan_admin_api::{Cluster, Node};
 
 use super::tables::list;
+use crate::plural::counted_as;
 
 /// Voters that the meta group keeps once the cluster has had as many nodes.
 const META_VOTERS_MIN: usize = 3;
@@ -59,7 +60,8 @@ pub(super) fn plan(cluster: &Cluster, wanted: &BTreeSet<u64>) -> Result<Membersh
     }
     let silent: Vec<u64> = wanted.iter().copied().filter(|id| !answering.contains(id)).collect();
     Err(format!(
-        "{needed} nodes have to take the replicas, but these do not answer: {}",
+        "{} to take the replicas, but these do not answer: {}",
+        counted_as(needed, "node has", "nodes have"),
         list(&silent)
     ))
 }

@@ -20,6 +20,7 @@ use crate::{
         progress::{BackupProgress, inform},
         source::{BackupSource, SourceArgs},
     },
+    plural::counted,
     role::refusal_reason,
     scratch::{ScratchArgs, ScratchError, ScratchNode},
 };
@@ -64,7 +65,8 @@ pub(crate) enum NamespaceError {
     #[error("{}\nrepeat the command with the same moment: it resumes", escape_lines(&.0.to_string(), 2))]
     Interrupted(everspan_import::Error),
     #[error(
-        "no workflow has begun, because {0} open ones cannot be copied: mend that, and repeat the command"
+        "no workflow has begun, because {} cannot be copied: mend that, and repeat the command",
+        counted(.0, "open one")
     )]
     NotBegun(u64),
     #[error(
@@ -168,7 +170,11 @@ fn progress_line(report: &NamespaceReport) -> String {
     let NamespaceReport { open_workflows: open, closed_runs, begun_workflows, .. } = report;
     match report.stage {
         RestoreStage::Copying => {
-            format!("{open} open workflows and {closed_runs} closed runs copied")
+            format!(
+                "{} and {} copied",
+                counted(open, "open workflow"),
+                counted(closed_runs, "closed run")
+            )
         }
         _ => format!("{begun_workflows} of {open} open workflows have begun"),
     }
@@ -182,17 +188,42 @@ fn described(report: &NamespaceReport) -> String {
         (false, _) => "is partly copied",
     };
     let mut text = format!("{namespace:?} as of {taken_at} {verb} as {restored_as:?}\n");
-    for (count, what) in [
-        (report.open_workflows, "open workflows"),
-        (report.closed_runs, "closed runs"),
-        (report.relatives, "parents and children that the query did not match"),
-        (report.expired_runs, "closed runs skipped, because their retention has ended"),
-        (report.erased_runs, "runs skipped, because they were erased"),
-        (report.started_activities, "running activities, whose attempts will time out"),
-        (report.standalone_activities, "standalone activities, which start again"),
-        (report.schedules, "schedules, all PAUSED: unpause those that should act"),
+    for (count, one, many) in [
+        (report.open_workflows, "open workflow", "open workflows"),
+        (report.closed_runs, "closed run", "closed runs"),
+        (
+            report.relatives,
+            "parent or child that the query did not match",
+            "parents and children that the query did not match",
+        ),
+        (
+            report.expired_runs,
+            "closed run skipped, because its retention has ended",
+            "closed runs skipped, because their retention has ended",
+        ),
+        (
+            report.erased_runs,
+            "run skipped, because it was erased",
+            "runs skipped, because they were erased",
+        ),
+        (
+            report.started_activities,
+            "running activity, whose attempt will time out",
+            "running activities, whose attempts will time out",
+        ),
+        (
+            report.standalone_activities,
+            "standalone activity, which starts again",
+            "standalone activities, which start again",
+        ),
+        (
+            report.schedules,
+            "schedule, PAUSED: unpause it if it should act",
+            "schedules, all PAUSED: unpause those that should act",
+        ),
     ] {
         if count > 0 {
+            let what = if count == 1 { one } else { many };
             text += &format!("  {count:>7}  {what}\n");
         }
     }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use everspan_admin_api::SlotMove;
 
+use crate::plural::counted;
+
 /// Remaining slots of each move, over several checks. The number only falls: a shard that does not answer in
 /// time seems to have no slots, and a finished move is in no list any more.
 #[derive(Debug, Default)]
@@ -29,7 +31,7 @@ impl SlotProgress {
         }
         let sum = |of: fn(&SlotCounts) -> u32| self.0.values().map(of).sum::<u32>();
         let (left, all) = (sum(|one| one.left), sum(|one| one.count));
-        format!("{left} of {all} slots left to move, from {} shards\n", self.0.len())
+        format!("{left} of {all} slots left to move, from {}\n", counted(self.0.len(), "shard"))
     }
 }
 

@@ -16,7 +16,10 @@ use everspan_proto::workflowservice::{
 use everspan_types::{Time, duration};
 use tonic::Status;
 
-use crate::backup::{lost_work::LostWork, when::from_rfc3339};
+use crate::{
+    backup::{lost_work::LostWork, when::from_rfc3339},
+    plural::counted,
+};
 
 /// Longest delay of a promotion for counting workflows.
 const COUNT_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -79,8 +82,7 @@ fn failure(status: Status) -> String {
 /// The work that a promotion takes charge of, in words.
 pub(super) async fn open_work(node: &NodeArgs) -> String {
     match tokio::time::timeout(COUNT_WAIT_MAX, count_open(node)).await {
-        Ok(Some(1)) => "all namespaces, with 1 open workflow,".into(),
-        Ok(Some(count)) => format!("all namespaces, with {count} open workflows,"),
+        Ok(Some(count)) => format!("all namespaces, with {},", counted(count, "open workflow")),
         _ => "all namespaces".into(),
     }
 }

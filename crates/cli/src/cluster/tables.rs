@@ -4,6 +4,8 @@ use everspan_admin_api::{AutomaticSplits, Cluster, Node, Shard};
 
 use everspan_client::output::{cells, table};
 
+use crate::plural::counted;
+
 /// Formats numbers of nodes.
 pub(super) fn list(nodes: &[u64]) -> String {
     nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
@@ -33,7 +35,7 @@ pub(super) fn status(cluster: &Cluster) -> String {
         cells([
             "slots",
             &match cluster.moves.iter().map(|m| m.left).sum() {
-                0_u32 => format!("in {holders} shards"),
+                0_u32 => format!("in {}", counted(holders, "shard")),
                 left => format!("{left} are moving"),
             },
         ]),

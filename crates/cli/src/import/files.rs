@@ -9,7 +9,7 @@ use everspan_import::{
 use everspan_proto::common::WorkflowExecution;
 
 use super::{ExportArgs, ImportArgs, reports::Progress};
-use crate::namespace::NamespaceFlag;
+use crate::{namespace::NamespaceFlag, plural::counted_as};
 use everspan_client::connect;
 use everspan_client::output::say;
 
@@ -78,13 +78,13 @@ async fn export_all(remote: &Remote, args: &ExportArgs) -> Result<(), String> {
                 skip(&error.to_string());
             }
         }
-        progress.line(|| format!("{written} histories"));
+        progress.line(|| counted_as(written, "history", "histories"));
     };
     let query = args.query.as_deref().unwrap_or_default();
     files::export(remote, &args.namespace.name(), query, args.archived, &args.to, report_run)
         .await
         .map_err(|e| e.to_string())?;
-    say(&format!("{written} histories in {}\n", args.to.display()));
+    say(&format!("{} in {}\n", counted_as(written, "history", "histories"), args.to.display()));
     match failed {
         0 => Ok(()),
         1 => Err("1 history was not written".into()),

@@ -9,6 +9,7 @@ use std::{
 use everspan_import::{Report, RunReport, ScheduleReport};
 
 use super::args::Mode;
+use crate::plural::{counted, counted_as};
 use everspan_client::output::{cells, table};
 
 /// Interval between progress lines.
@@ -43,7 +44,8 @@ impl Progress {
         self.line(|| {
             let Report { namespace, runs, closed, refused, verified, .. } = report;
             format!(
-                "{namespace}: {runs} open and {closed} closed workflows, {refused} refused, {verified} verified"
+                "{namespace}: {runs} open and {}, {refused} refused, {verified} verified",
+                counted(closed, "closed workflow")
             )
         });
     }
@@ -66,7 +68,10 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
     }
     let verb = if is_plan { "can move" } else { "moved" };
     if mode == Mode::Undo {
-        text += &format!("  {} workflows are back on the old server\n", report.returned);
+        text += &format!(
+            "  {} back on the old server\n",
+            counted_as(report.returned, "workflow is", "workflows are")
+        );
         if report.open_here > 0 {
             text += &format!(
                 "  {} still open on the new server\n",
@@ -74,7 +79,7 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
             );
         }
     } else if mode != Mode::Verify {
-        text += &format!("  {} open workflows {verb}", report.runs);
+        text += &format!("  {} {verb}", counted(report.runs, "open workflow"));
         if report.relatives > 0 {
             text += &format!(", {} of them as parents or children of others", report.relatives);
         }
@@ -82,7 +87,7 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
     }
     if report.closed > 0 {
         let verb = if is_plan { "can be copied" } else { "copied" };
-        text += &format!("  {} closed workflows {verb}\n", report.closed);
+        text += &format!("  {} {verb}\n", counted(report.closed, "closed workflow"));
     }
     if report.closed_left > 0 {
         text += &format!(
@@ -97,9 +102,9 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
         );
     }
     if report.merged > 0 {
-        let verb = if is_plan { "would be" } else { "were" };
-        text +=
-            &format!("  {} repeated starts {verb} merged with their workflows\n", report.merged);
+        let verb = if is_plan { "would be merged" } else { "merged" };
+        let whose = if report.merged == 1 { "its workflow" } else { "their workflows" };
+        text += &format!("  {} {verb} with {whose}\n", counted(report.merged, "repeated start"));
     }
     text += &if is_plan { plan(report) } else { comparison(report) };
     if report.has_new_starts {
@@ -111,20 +116,17 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
         let lines = schedules.iter().map(|one| format!("{}: {}", one.schedule_id, one.reason));
         (schedules.len() as u64, lines.collect::<Vec<_>>())
     };
-    let (staying, staying_schedules) = match mode {
-        Mode::Undo => ("workflows cannot go back", "schedules cannot go back"),
-        _ => ("workflows cannot move", "schedules cannot move"),
-    };
-    for (title, (count, lines)) in [
-        (staying, (report.refused, runs(&report.refusals))),
-        (staying_schedules, schedules(&report.refused_schedules)),
-        ("faults in workflows", (report.fault_count, runs(&report.faults))),
-        ("faults in schedules", schedules(&report.schedule_faults)),
-        ("warnings", (report.warning_count, runs(&report.warnings))),
-        ("warnings about schedules", schedules(&report.schedule_warnings)),
+    let staying = if mode == Mode::Undo { " cannot go back" } else { " cannot move" };
+    for (noun, rest, (count, lines)) in [
+        ("workflow", staying, (report.refused, runs(&report.refusals))),
+        ("schedule", staying, schedules(&report.refused_schedules)),
+        ("fault", " in workflows", (report.fault_count, runs(&report.faults))),
+        ("fault", " in schedules", schedules(&report.schedule_faults)),
+        ("warning", "", (report.warning_count, runs(&report.warnings))),
+        ("warning", " about schedules", schedules(&report.schedule_warnings)),
     ] {
         if count > 0 {
-            text += &format!("  {count} {title}:\n");
+            text += &format!("  {}{rest}:\n", counted(count, noun));
         }
         for line in lines.iter().take(LISTED_MAX) {
             text += &format!("    {line}\n");
@@ -134,11 +136,6 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
         }
     }
     text
-}
-
-/// A number with its noun.
-pub(super) fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// What only a command has that compares both servers.
@@ -153,8 +150,8 @@ fn comparison(report: &Report) -> String {
     }
     if report.started_activities > 0 {
         text += &format!(
-            "  {} activities were under way. They time out, unless somebody completes them at the new address\n",
-            report.started_activities
+            "  {} under way. Such attempts time out, unless somebody completes them at the new address\n",
+            counted_as(report.started_activities, "activity was", "activities were")
         );
     }
     text
@@ -163,15 +160,15 @@ fn comparison(report: &Report) -> String {
 /// What only a plan has.
 fn plan(report: &Report) -> String {
     let mut text = format!(
-        "  {} events, {:.1} MB: about {} s at this rate\n",
-        report.events,
+        "  {}, {:.1} MB: about {} s at this rate\n",
+        counted(report.events, "event"),
         report.bytes as f64 / 1e6,
         report.seconds
     );
     if report.started_activities > 0 {
         text += &format!(
-            "  {} activities are under way. Stop the workers and wait for them, or their attempts time out here\n",
-            report.started_activities
+            "  {} under way. Stop the workers and wait for them, or their attempts time out here\n",
+            counted_as(report.started_activities, "activity is", "activities are")
         );
     }
     if !report.task_queues.is_empty() {

@@ -305,7 +305,12 @@ fn listed(namespace: &str, limits: &[ConcurrencyLimit]) -> String {
 fn summary(limit: &ConcurrencyLimit) -> String {
     let amount =
         limit.places.map_or("any number of".to_owned(), |count| format!("at most {count}"));
-    let mut text = format!("Limit {}: {amount} {}\n", limit.number, escape(&limit.description));
+    let scope = match (limit.places, limit.description.split_once(' ')) {
+        (Some(1), Some(("workflows", rest))) => format!("workflow {rest}"),
+        (Some(1), Some(("activities", rest))) => format!("activity {rest}"),
+        _ => limit.description.clone(),
+    };
+    let mut text = format!("Limit {}: {amount} {}\n", limit.number, escape(&scope));
     if !limit.reason.is_empty() {
         text += &format!("Reason: {}\n", escape(&limit.reason));
     }

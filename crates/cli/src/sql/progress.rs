@@ -5,6 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crate::plural::counted;
+
 /// Interval between two changes of the line. A command that ends sooner shows none.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Returns to the start of the line, and erases it.
@@ -27,9 +29,9 @@ impl LoadProgress {
         if self.is_on && self.shown.unwrap_or(self.began).elapsed() >= INTERVAL {
             self.shown = Some(Instant::now());
             let source = if is_archived { "archived" } else { "live" };
+            let rows = counted(rows, "row");
             let seconds = self.began.elapsed().as_secs();
-            let _ =
-                write!(io::stderr(), "{ERASE}Reading {source} {table}: {rows} rows, {seconds} s");
+            let _ = write!(io::stderr(), "{ERASE}Reading {source} {table}: {rows}, {seconds} s");
         }
     }
 }

@@ -14,6 +14,7 @@ use super::{
     printer,
     session::Session,
 };
+use crate::plural::counted;
 
 /// Longest time for which archived runs are counted before the question.
 const COUNT_TIME_MAX: Duration = Duration::from_secs(10);
@@ -116,7 +117,6 @@ async fn count(
         .await;
     }
     let count = count.unsigned_abs().saturating_sub(replaced.count);
-    let plural = if count == 1 { "" } else { "s" };
     let archived = match job.operation {
         Some(Operation::DeletionOperation(_)) => count_archived(session, job).await?,
         _ => None,
@@ -125,7 +125,7 @@ async fn count(
     let spared = (replaced.count > 0)
         .then(|| format!(", but not {} that later runs have replaced,", replaced.count));
     let others = archived.or(spared).unwrap_or_default();
-    Ok(format!("{}{count} {kind}{plural}{others}", replaced.qualifier()))
+    Ok(format!("{}{}{others}", replaced.qualifier(), counted(count, kind)))
 }
 
 /// The number of archived runs that match, in words. None if the namespace has no archive.

@@ -21,6 +21,7 @@ use super::{
     session::{self, Session},
     text,
 };
+use crate::plural::counted;
 
 #[derive(Debug, Args)]
 pub(super) struct DescribeFlags {
@@ -178,7 +179,10 @@ fn print_workflow(
         ("Reset to run", extended.reset_run_id),
         ("Parent", relative(info.parent_execution)),
         ("Root", relative(info.root_execution)),
-        ("History", format!("{} events, {} bytes", info.history_length, info.history_size_bytes)),
+        (
+            "History",
+            format!("{}, {} bytes", counted(info.history_length, "event"), info.history_size_bytes),
+        ),
         ("Memo", text::entries(info.memo.as_ref().map(|memo| &memo.fields))),
         (
             "Search attributes",

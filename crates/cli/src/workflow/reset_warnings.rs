@@ -19,6 +19,7 @@ use super::{
     history, printer,
     session::{self, Session},
 };
+use crate::plural::counted_as;
 
 pub(super) const LATER_RUNS: &str = "the steps of this workflow's later runs may run again, too";
 const REPLACED: &str = "a later run has replaced it, so the job fails for it; but until an upgrade from 0.4 is \
@@ -98,7 +99,8 @@ pub(super) async fn print_for_batch(
         printer::warn(&format!("only {PRINTED_MAX} of {} warnings are shown", found.len()));
     }
     if !is_whole {
-        printer::warn(&format!("only {checked} runs were checked; others may repeat steps, too"));
+        let runs = counted_as(checked, "run was", "runs were");
+        printer::warn(&format!("only {runs} checked; others may repeat steps, too"));
     }
 }
 

@@ -23,6 +23,7 @@ use super::{
     printer,
     session::Session,
 };
+use crate::plural::counted;
 
 /// Runs that are read at a time.
 const AT_ONCE: usize = 8;
@@ -87,11 +88,10 @@ pub(super) async fn retry(session: &Session<'_>, flags: &RetryFlags) -> Result<(
         entry.skip("the retry of its parent starts it again");
     }
     let ready = entries.iter().filter(|entry| entry.status == RetryStatus::Planned).count();
-    let (noun, plural) =
-        (if flags.now { "attempt" } else { "workflow" }, if ready == 1 { "" } else { "s" });
+    let planned = counted(ready, if flags.now { "attempt" } else { "workflow" });
     let action = match entries.len() - ready {
-        0 => format!("Retry {ready} {noun}{plural}"),
-        skipped => format!("Retry {ready} {noun}{plural}, and skip {skipped},"),
+        0 => format!("Retry {planned}"),
+        skipped => format!("Retry {planned}, and skip {skipped},"),
     };
     match flags.query {
         _ if entries.is_empty() => printer::warn("the filter matches nothing to retry"),

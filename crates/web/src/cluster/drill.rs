@@ -62,7 +62,7 @@ fn calls(progress: &DrillProgress) -> String {
     format!(
         "{} of {} failed; half took {} at most, the longest {}",
         text::number(progress.failed),
-        text::many(usize::try_from(progress.calls).unwrap_or(usize::MAX), "call"),
+        text::many(progress.calls, "call"),
         took(progress.median_us),
         took(progress.longest_us),
     )

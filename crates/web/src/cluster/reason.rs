@@ -323,7 +323,7 @@ fn slot_moves(cluster: &Cluster) -> Vec<ClusterReason> {
     let line = |slots: &everspan_admin_api::SlotMove| {
         let line = Sentence::default()
             .strong(format!("Shard {}", slots.from))
-            .plain(format!(" gives {} to ", text::many(slots.count as usize, "slot")))
+            .plain(format!(" gives {} to ", text::many(slots.count, "slot")))
             .strong(format!("shard {}", slots.to));
         let much = percent(slots.left, slots.count);
         ClusterReason { much, ..ClusterReason::new(Mark::Works, line).next(NextStep::Shards) }

@@ -345,7 +345,7 @@ fn facts(namespace: &str, shown: &ShownSchedule<'_>, now: Time) -> Markup {
                     @if let Some(jitter) = span(spec.jitter.as_ref()) { dt { "Spread" } dd { "Over up to " (jitter) } }
                     @if let Some(from) = moment(spec.start_time.as_ref()) { dt { "From" } dd { (from) } }
                     @if let Some(until) = moment(spec.end_time.as_ref()) { dt { "Until" } dd { (until) } }
-                    @if state.limited_actions { dt { "Left" } dd { (text::number(state.remaining_actions)) " starts" } }
+                    @if state.limited_actions { dt { "Left" } dd { (text::many(state.remaining_actions, "start")) } }
                 }
             }
             div {

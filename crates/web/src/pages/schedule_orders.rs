@@ -186,6 +186,7 @@ impl ScheduleQuestion {
             ),
             ScheduleOrder::Backfill => (
                 match &number {
+                    Some(_) if count == Some(1) => "Start 1 run for a past time?".to_owned(),
                     Some(number) => format!("Start {number} runs for past times?"),
                     None => "Make up for past times".to_owned(),
                 },

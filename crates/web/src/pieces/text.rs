@@ -55,7 +55,8 @@ pub(crate) fn number(n: impl TryInto<u64>) -> String {
 }
 
 /// A number of things: "1 shard", "17 shards".
-pub(crate) fn many(n: usize, one: &str) -> String {
+pub(crate) fn many(n: impl TryInto<u64>, one: &str) -> String {
+    let n: u64 = n.try_into().unwrap_or(0);
     format!("{} {one}{}", number(n), if n == 1 { "" } else { "s" })
 }
 
@@ -69,7 +70,7 @@ pub(crate) fn size(bytes: impl TryInto<u64>) -> String {
             format!("{}.{} {name}", bytes / unit, bytes % unit * 10 / unit)
         }
         Some((unit, name)) => format!("{} {name}", bytes / unit),
-        None => format!("{bytes} bytes"),
+        None => many(bytes, "byte"),
     }
 }
 

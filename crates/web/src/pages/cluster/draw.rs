@@ -105,7 +105,7 @@ fn arcs(moves: &[SlotMove], columns: &Columns<'_>) -> Markup {
     };
     html! {
         li.bare {
-            span."now n" { (text::number(all - left.min(all))) " of " (text::many(all as usize, "slot")) " moved" }
+            span."now n" { (text::number(all - left.min(all))) " of " (text::many(all, "slot")) " moved" }
             div.arc {
                 svg viewBox="0 0 540 48" aria-hidden="true" {
                     @for (from, to, path, done) in moves.iter().filter_map(arc) {

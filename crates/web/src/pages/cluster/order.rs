@@ -129,7 +129,7 @@ fn shard_field(cluster: &Cluster, order: ClusterOrder, chosen: u32) -> Markup {
         _ => format!("All {}", holders.len()),
     };
     let one = |shard: &&everspan_admin_api::Shard| {
-        let slots = text::many(shard.slots as usize, "slot");
+        let slots = text::many(shard.slots, "slot");
         let calls = shard.calls_per_second.map(|calls| format!(", {calls:.0} calls a second"));
         let label = format!("Shard {}: {slots}{}", shard.id, calls.unwrap_or_default());
         (shard.id.to_string(), label)

@@ -131,7 +131,7 @@ impl Shown<'_> {
         let size = usize::try_from(info.history_size_bytes).unwrap_or(0);
         add(
             "History",
-            html! { (text::number(info.history_length)) " events, " (text::size(size)) },
+            html! { (text::many(info.history_length, "event")) ", " (text::size(size)) },
         );
         let mut named = |all: Option<&HashMap<String, Payload>>| {
             let all = all.into_iter().flatten().filter(|(name, _)| !is_own(name));

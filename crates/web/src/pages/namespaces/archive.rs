@@ -64,7 +64,7 @@ pub(super) fn section(visit: &Visit, status: &ArchiveStatus) -> Markup {
                             None => "Unknown: the store does not respond, or shows no archive",
                             Some(has) if has.runs == 0 => "No runs",
                             Some(has) => {
-                                (text::many(usize::try_from(has.runs).unwrap_or(usize::MAX), "run"))
+                                (text::many(has.runs, "run"))
                                 " in " (text::size(has.bytes)) ", closed from " (has.first_day) " to " (has.last_day)
                             }
                         }

@@ -232,7 +232,7 @@ async fn question(
             } @else if ending == NamespaceEnd::SoftDelete {
                 p {
                     "It refuses clients and workers. Its workflows, schedules and batch jobs stand still"
-                    @if open > 0 { ", also the " b { (text::many(usize::try_from(open).unwrap_or(usize::MAX), "workflow")) } " under way" }
+                    @if open > 0 { ", also the " b { (text::many(open, "workflow")) } " under way" }
                     ". Nothing is deleted, and you can restore it at any time."
                 }
             } @else if ending == NamespaceEnd::Restore {
@@ -243,8 +243,8 @@ async fn question(
                 }
             } @else {
                 p {
-                    "It takes no new executions. The " (text::number(open)) " workflows that run go on. This cannot be \
-                     undone."
+                    "It takes no new executions. The " (text::many(open, "workflow"))
+                    " under way can go on. This cannot be undone."
                 }
             }
         },
