@@ -241,6 +241,33 @@ def test_diverged_replicas_say_so_and_one_history_can_be_kept(own: Cluster) -> N
     assert_kept(three, ids)
 
 
+@pytest.mark.long
+def test_histories_with_the_same_terms_do_not_mix(own: Cluster) -> None:
+    """Both begin with an election from the same state."""
+    one, two, three = own.nodes
+    own.await_settled({1: 4, 2: 4, 3: 4})
+    for node in own.nodes:
+        node.kill9()
+    older = shutil.copytree(one.data, one.data.with_suffix(".older"))
+    for node in (two, three):
+        node.spawn()
+        heals(one, 0)
+        start_some(one)
+        start_some(one)
+        node.kill9()
+        empty(one)
+        shutil.copytree(older, one.data)
+    two.spawn()
+    three.spawn()
+
+    def stopped_shards() -> set[str]:
+        logs = two.log.read_text() + three.log.read_text()
+        return set(re.findall(r"group ([1-4]): the replicas have diverged", logs))
+
+    becomes(stopped_shards, set("1234"))
+    assert not (two.is_ready() and three.is_ready())
+
+
 @pytest.mark.parametrize("reminders", [1, pytest.param(5, marks=pytest.mark.long)])
 def test_two_empty_disks_make_no_empty_cluster(own: Cluster, reminders: int) -> None:
     """Neither without the third node nor beside it. The last resort is then one command."""

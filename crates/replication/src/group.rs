@@ -329,23 +329,6 @@ impl RaftGroup {
         self.reported_index >= self.raw.store().floor
     }
 
-    /// The index of an entry that is committed here, but has another term in a current leader's append. Raft rules that
-    /// out unless a voter has lost writes, so raft-rs would acknowledge the entry without comparing it.
-    pub(crate) fn diverges_at(&self, append: &Message) -> Option<u64> {
-        let (raft, log) = (&self.raw.raft, &self.raw.raft.raft_log);
-        if append.term < raft.term {
-            return None;
-        }
-        let known = |index| log.term(index).ok().filter(|term| *term != 0);
-        let differs = |(index, term): &(u64, u64)| match known(*index) {
-            Some(own) => *term != 0 && *term != own,
-            None => known(log.committed).is_some_and(|latest| *term > latest),
-        };
-        let entries = append.entries.iter().map(|entry| (entry.index, entry.term));
-        let all = [(append.index, append.log_term)].into_iter().chain(entries);
-        all.take_while(|(index, _)| *index <= log.committed).find(differs).map(|(index, _)| index)
-    }
-
     /// Number of entries since the last tick.
     pub(crate) fn new_entries(&self) -> u64 {
         self.raw.raft.raft_log.last_index().saturating_sub(self.ticked_index)

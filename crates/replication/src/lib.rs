@@ -41,6 +41,7 @@
 mod action;
 mod beat;
 mod closed;
+mod divergence;
 mod error;
 mod event;
 pub mod faulty;

@@ -65,6 +65,9 @@ pub struct Config {
     pub dir: PathBuf,
     /// This node's replica ID: not 0, and never used by another log.
     pub node_id: u64,
+    /// A random number for each start. Entries store the numbers of proposals XORed with it, so two processes that
+    /// lead in the same term never write equal entries.
+    pub salt: u64,
     /// Size at which the log starts a new file, in bytes.
     pub file_bytes: u64,
     /// Total size above which the log deletes old files, in bytes; at least `file_bytes`.
@@ -88,6 +91,7 @@ impl Config {
         Self {
             dir: dir.into(),
             node_id: 1,
+            salt: 0,
             file_bytes: 64 << 20,
             purge_bytes: 256 << 20,
             lag_bytes_max: LAG_BYTES_MAX,
@@ -119,6 +123,8 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     pub(crate) doubt: Arc<SyncFailure>,
     /// The replica ID.
     pub(crate) id: u64,
+    /// See [`Config::salt`].
+    salt: u64,
     pub(crate) witness: Witness,
     /// See [`RaftNode::amnesia`].
     pub(crate) amnesia: Option<String>,
@@ -231,6 +237,7 @@ impl<F: FileSystem> RaftNode<F> {
             engine,
             doubt,
             id: config.node_id,
+            salt: config.salt,
             file_bytes: config.file_bytes,
             lag_bytes_max: config.lag_bytes_max,
             kept: KeptEntries::new(config.kept_bytes_max),
@@ -330,7 +337,7 @@ impl<F: FileSystem> RaftNode<F> {
         if found.is_fenced {
             return Err(Error::Refused("an earlier proposal was refused".into()));
         }
-        let context = self.notes.context(group, seq);
+        let context = self.notes.context(group, seq ^ self.salt);
         if self.unwritten.is_empty() {
             return self.append(Proposal { group, seq, data, context });
         }
@@ -359,7 +366,7 @@ impl<F: FileSystem> RaftNode<F> {
 
     /// Attaches a note to the group's next proposal, if that has the number `seq`.
     pub fn annotate(&mut self, group: u64, seq: u64, note: EntryNote) {
-        self.notes.annotate(group, seq, note);
+        self.notes.annotate(group, seq ^ self.salt, note);
     }
 
     /// The age and the value of the latest note with this key that a leader sent here. Its entry may be uncommitted.

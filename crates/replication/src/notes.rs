@@ -4,7 +4,7 @@
 //! entry that was or will be committed, even before the election.
 //!
 //! ```text
-//! an entry's context:  number of the proposal (8 bytes)  [ length of the key (1 byte)  key  value ]
+//! an entry's context:  salted number of the proposal (8 bytes)  [ length of the key (1 byte)  key  value ]
 //! ```
 
 use std::collections::BTreeMap;

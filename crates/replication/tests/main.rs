@@ -1,6 +1,7 @@
 //! All tests of this folder in one program, which is linked once.
 
 mod common;
+mod divergence;
 mod golden;
 mod keeping;
 mod node;

@@ -53,6 +53,7 @@ fn open(config: &Config, data: &DataDir, memory: &MemoryPlan) -> Result<Log, Log
     let path = data.log_path();
     let log = Log::open(&LogConfig {
         node_id: data.identity().replica_id(),
+        salt: uuid::Uuid::new_v4().as_u64_pair().1,
         file_bytes: storage.log_file_bytes,
         purge_bytes: storage.log_purge_bytes,
         lag_bytes_max: memory.lag_bytes_max,

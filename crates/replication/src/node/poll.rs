@@ -106,7 +106,7 @@ impl<F: FileSystem> RaftNode<F> {
             let confirmed = ready.take_read_states();
             group.record_fetching(ready.messages());
             self.outbox.extend(ready.take_messages().into_iter().map(|m| (id, m)));
-            if report_committed(id, group, ready.take_committed_entries(), reported) {
+            if report_committed(id, group, self.salt, ready.take_committed_entries(), reported) {
                 self.reconfigured.insert(id);
             }
             if group.leads() {
@@ -220,7 +220,7 @@ impl<F: FileSystem> RaftNode<F> {
                 group.raw.mut_store().set_commit(commit);
             }
             self.outbox.extend(light.take_messages().into_iter().map(|m| (id, m)));
-            if report_committed(id, group, light.take_committed_entries(), reported) {
+            if report_committed(id, group, self.salt, light.take_committed_entries(), reported) {
                 self.reconfigured.insert(id);
             }
             if restored.index > 0 {
@@ -284,6 +284,7 @@ impl<F: FileSystem> RaftNode<F> {
 fn report_committed(
     id: u64,
     group: &mut RaftGroup,
+    salt: u64,
     entries: Vec<Entry>,
     reported: &mut Vec<(u64, LogEvent)>,
 ) -> bool {
@@ -306,7 +307,7 @@ fn report_committed(
                 index: entry.index,
                 term: entry.term,
                 seq: seq
-                    .map(u64::from_le_bytes)
+                    .map(|salted| u64::from_le_bytes(salted) ^ salt)
                     .filter(|_| is_own && is_proposal && !group.is_fenced),
                 data: if is_proposal { entry.data } else { Bytes::new() },
             },

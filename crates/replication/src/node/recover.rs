@@ -16,6 +16,7 @@ use raft_engine::{Engine, LogBatch, env::FileSystem};
 
 use super::RaftNode;
 use crate::{
+    divergence::diverges_at,
     error::{Error, Result},
     group::{CONF_STATE, EntryExt, HARD_STATE, RaftGroup, put_members, read_conf_index},
     members::Votes,
@@ -134,16 +135,11 @@ fn is_superseded(group: &RaftGroup, message: &Message) -> bool {
     }
     let is_recovered =
         |term: u64| log.term(log.committed).is_ok_and(|own| term > own + SKIPPED_TERMS / 2);
-    match message.get_msg_type() {
-        MessageType::MsgAppend => {
-            is_recovered(message.term) && group.diverges_at(message).is_some()
-        }
-        MessageType::MsgSnapshot => {
-            let rows = message.get_snapshot().get_metadata();
-            is_recovered(rows.term) && rows.index <= log.committed
-        }
-        _ => false,
-    }
+    let rows = message.get_snapshot().get_metadata();
+    let offers_earlier_rows = message.get_msg_type() == MessageType::MsgSnapshot
+        && is_recovered(rows.term)
+        && rows.index <= log.committed;
+    offers_earlier_rows || (is_recovered(message.term) && diverges_at(raft, message).is_some())
 }
 
 /// Drops membership changes in the log that are not applied yet, because other nodes voted then.

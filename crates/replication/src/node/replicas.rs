@@ -15,6 +15,7 @@ use raft_engine::env::FileSystem;
 
 use super::{PendingInput, RaftNode, members, recover::SUPERSEDED};
 use crate::{
+    divergence,
     error::{Error, Result},
     event::LogEvent,
     group::{APPEND_BYTES, ELECTION_TICKS, RaftGroup},
@@ -157,12 +158,14 @@ impl<F: FileSystem> RaftNode<F> {
         self.keep_awake_for(id, &message);
         let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
         let (from, kind) = (message.from, message.get_msg_type());
-        if kind == MessageType::MsgAppend
-            && let Some(index) = group.diverges_at(&message)
-        {
+        if let Some(objection) = divergence::objection(&group.raw.raft, &message) {
+            self.outbox.push((id, objection));
+            return Ok(());
+        }
+        if let Some(index) = divergence::diverges_at(&group.raw.raft, &message) {
             let why = format!(
-                "group {id}: the replicas have diverged: node {} has another entry {index} than was committed \
-                 here. Stop all nodes, and see docs/operations/repair.md#replicas-have-diverged",
+                "group {id}: the replicas have diverged: node {} has another history up to entry {index}. \
+                 Stop all nodes, and see docs/operations/repair.md#replicas-have-diverged",
                 node_of(from)
             );
             self.has_diverged = true;
@@ -325,6 +328,9 @@ impl<F: FileSystem> RaftNode<F> {
         for (group, message) in &mut messages {
             self.name_awaited_entry(*group, message);
             self.witness.stamp(message);
+            if let Some(found) = self.groups.get(group) {
+                divergence::stamp(&found.raw.raft.raft_log, message);
+            }
         }
         messages
     }
