@@ -11,6 +11,7 @@ from test_copies import FORGETFUL, fill, let_go, times
 from test_last_resort import recover
 from test_lost_disks import empty
 
+from certificates import node_files
 from nodes import Cluster
 from nodes import cluster as make
 from polling import until
@@ -20,30 +21,34 @@ pytestmark = [pytest.mark.everspan, pytest.mark.long]
 BYTES_PER_SECOND = 200_000
 
 
-async def trickle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def trickle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, rate: int) -> None:
     with contextlib.closing(writer), contextlib.suppress(OSError):
-        while data := await reader.read(8_192):
+        while data := await reader.read(rate // 25):
             writer.write(data)
-            await asyncio.sleep(len(data) / BYTES_PER_SECOND)
+            await asyncio.sleep(len(data) / rate)
 
 
-async def narrow_proxy(address: str) -> asyncio.Server:
+async def narrow_proxy(address: str, rate: int) -> asyncio.Server:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError):
             far_reader, far_writer = await asyncio.open_connection(*address.split(":"))
-            await asyncio.gather(trickle(reader, far_writer), trickle(far_reader, writer))
+            await asyncio.gather(
+                trickle(reader, far_writer, rate), trickle(far_reader, writer, rate)
+            )
 
     return await asyncio.start_server(serve, "127.0.0.1")
 
 
-async def spawn_narrow(cluster: Cluster, proxies: contextlib.ExitStack) -> None:
+async def spawn_narrow(
+    cluster: Cluster, proxies: contextlib.ExitStack, rate: int = BYTES_PER_SECOND, **settings: str
+) -> None:
     three = cluster.nodes[2]
     founders = [f"3={cluster.founders[3]}"]
     for number in (1, 2):
-        proxy = await narrow_proxy(cluster.founders[number])
+        proxy = await narrow_proxy(cluster.founders[number], rate)
         proxies.callback(proxy.close)
         founders.append(f"{number}=127.0.0.1:{proxy.sockets[0].getsockname()[1]}")
-    three.environment = {"EVERSPAN_CLUSTER_NODES": ",".join(sorted(founders))}
+    three.environment = settings | {"EVERSPAN_CLUSTER_NODES": ",".join(sorted(founders))}
     three.spawn()
 
 
@@ -84,3 +89,16 @@ async def test_after_a_recovery_a_node_is_ready_with_its_rows(tmp_path: pathlib.
         await spawn_narrow(cluster, proxies)
         await asyncio.to_thread(until, three.is_ready, three.tail, timeout=180)
         assert times(three, "copied the rows") >= 4
+
+
+async def test_a_copy_with_tls_needs_no_16_kb_in_two_seconds(tmp_path: pathlib.Path) -> None:
+    tls = {"EVERSPAN_CLUSTER_TLS": str(node_files(tmp_path / "tls"))}
+    with make(tmp_path, environment=FORGETFUL | tls) as cluster, contextlib.ExitStack() as proxies:
+        one, two, three = cluster.nodes
+        until(lambda: cluster.look()["protocol"] >= 14, "no protocol")
+        await fill(one, 16)
+        await let_go([one, two])
+        empty(three)
+        await spawn_narrow(cluster, proxies, 4_000, **tls)
+        await asyncio.to_thread(until, three.is_ready, three.tail, timeout=120)
+        assert times(three, "copied the rows") > 0

@@ -68,6 +68,12 @@ pub enum TlsSide {
 }
 
 impl TlsSide {
+    /// Largest record in bytes, if not the usual 16 kB. TLS passes on only whole records, and nodes end a silent
+    /// connection. So their records fit one packet.
+    fn record_bytes_max(self) -> Option<usize> {
+        (self == Self::Nodes).then_some(1_400)
+    }
+
     /// The label in the metrics and the log.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -107,6 +113,7 @@ impl Tls {
         let loaded = Arc::new(ArcSwap::from_pointee(TlsCredentials::new(&files, &files.read()?)?));
         let mut grpc = server_config(CurrentCredentials { loaded: loaded.clone(), http: None })?;
         grpc.alpn_protocols = vec![HTTP2.to_vec()];
+        grpc.max_fragment_size = side.record_bytes_max();
         Ok(Self { files: Arc::new(files), side, loaded, grpc: Arc::new(grpc), is_optional: false })
     }
 
@@ -225,6 +232,7 @@ impl Tls {
         };
         let mut config = config.map_err(io::Error::other)?;
         config.alpn_protocols = vec![HTTP2.to_vec()];
+        config.max_fragment_size = self.side.record_bytes_max();
         connect_grpc(Arc::new(config), host, stream).await
     }
 }

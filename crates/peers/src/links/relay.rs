@@ -145,8 +145,9 @@ impl Peers {
 async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
     let mut buffer = Vec::with_capacity(COPY_BYTES);
     while timeout(IDLE_MAX, from.read_buf(&mut buffer)).await?? > 0 {
-        timeout(IDLE_MAX, to.write_all(&buffer)).await??;
-        timeout(IDLE_MAX, to.flush()).await??;
+        // A narrow link may take long. If it is dead, the other direction falls silent.
+        to.write_all(&buffer).await?;
+        to.flush().await?;
         buffer.clear();
     }
     Ok(())
