@@ -469,3 +469,12 @@ def test_it_ends_when_its_data_directory_is_deleted(tmp_path: pathlib.Path) -> N
     own.start()
     shutil.rmtree(tmp_path / "data", ignore_errors=True)
     assert own.ends() == 1 and "was deleted" in own.tail(), own.tail()
+
+
+def test_it_ends_when_its_lock_file_is_replaced(tmp_path: pathlib.Path) -> None:
+    """As when a second server starts in the place of a deleted directory."""
+    own = harness.process(tmp_path, tmp_path / "data")
+    own.start()
+    (tmp_path / "other").touch()
+    (tmp_path / "other").replace(tmp_path / "data/everspan.lock")
+    assert own.ends() == 1 and "was deleted" in own.tail(), own.tail()

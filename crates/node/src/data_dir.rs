@@ -343,8 +343,12 @@ impl DataDir {
             tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
             let (Ok(lock), path) = (self.lock.try_clone(), self.path.join(LOCK)) else { continue };
             // A renamed directory still keeps its files, and some file systems count no links.
-            let is_removed =
-                move || !path.exists() && lock.metadata().is_ok_and(|file| file.nlink() == 0);
+            let is_removed = move || {
+                let Ok(own) = lock.metadata() else { return false };
+                let is_own =
+                    |file: fs::Metadata| (file.dev(), file.ino()) == (own.dev(), own.ino());
+                own.nlink() == 0 && !fs::metadata(path).is_ok_and(is_own)
+            };
             if tokio::task::spawn_blocking(is_removed).await.unwrap_or(false) {
                 return;
             }
