@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 import requests
-from test_damaged_rows import damage
+from test_damaged_rows import damage, register
 from test_last_resort import recover
 
 import harness
@@ -464,6 +464,26 @@ def test_the_patrol_repairs_rows_that_no_call_reads(own: Cluster, how: list[str]
     two.spawn()
     until(lambda: "all damaged rows are repaired" in two.messages(), two.tail)
     becomes(lambda: own.command("verify").returncode, 0)
+
+
+async def test_the_patrol_reports_what_it_cannot_repair(own: Cluster) -> None:
+    """A row of the meta group, and one of a shard of which only two replicas run."""
+    one, two, three = own.nodes
+    warnings = {"replicas of the meta group differ", "replicas differ, and no majority decides"}
+    body = {"workflowType": {"name": "Kept"}, "taskQueue": {"name": "nobody"}, "input": ["rotten"]}
+    requests.post(url(one, "unread"), json=body, timeout=30).raise_for_status()
+    requests.post(url(one, "unread") + "/terminate", json={}, timeout=30).raise_for_status()
+    await register(two, "rotten")
+    one.kill9()
+    one.environment = {"EVERSPAN_STORAGE_PATROL_INTERVAL_MS": "100"}
+    heals(one, 0)
+    until(lambda: "the patrol has ended" in one.messages(), one.tail)
+    assert not warnings & set(one.messages())
+    two.stop()
+    three.kill9()
+    assert damage(two, "rotten", "--lose") > 1
+    two.spawn()
+    until(lambda: warnings <= set(one.messages()), one.tail)
 
 
 @pytest.mark.long

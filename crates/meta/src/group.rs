@@ -170,18 +170,25 @@ impl MetaGroup {
     }
 
     fn fetch(&self, Fetch { node, index, from, number }: Fetch) {
-        let question = wire::to_bytes(&MetaQuestion::Rows(index, from));
         let (peers, inputs) = (self.peers.clone(), self.inputs.clone());
         tokio::spawn(async move {
-            let wait = peers.bulk_wait(node, Peers::BULK_WAIT_MIN);
-            let answer = peers.request_bulk(node, Topic::Meta, question, wait);
-            let page = match answer.await {
-                Ok(answer) => wire::from_bytes::<Result<Page>>(&answer)
-                    .unwrap_or_else(|e| Err(Error::internal(e.to_string()))),
-                Err(error) => Err(Error::unavailable(error.to_string())),
-            };
+            let page = request_rows(&peers, node, index, from).await;
             let others = peers.statuses().into_keys().collect();
             let _ = inputs.send(Input::Fetched { number, page, others });
         });
     }
+}
+
+/// Requests a page of another node's rows, as of `index` or later.
+pub(crate) async fn request_rows(
+    peers: &Peers,
+    node: u64,
+    index: u64,
+    from: bytes::Bytes,
+) -> Result<Page> {
+    let question = wire::to_bytes(&MetaQuestion::Rows(index, from));
+    let wait = peers.bulk_wait(node, Peers::BULK_WAIT_MIN);
+    let answer = peers.request_bulk(node, Topic::Meta, question, wait).await;
+    let answer = answer.map_err(|error| Error::unavailable(error.to_string()))?;
+    wire::from_bytes::<Result<Page>>(&answer).map_err(|e| Error::internal(e.to_string()))?
 }

@@ -34,7 +34,7 @@ use uuid::Uuid;
 
 use crate::{
     change::Change,
-    group::{GROUP, MetaGroup, MetaGroupStatus, MetaReplySender},
+    group::{GROUP, MetaGroup, MetaGroupStatus, MetaReplySender, request_rows},
     replica::{Input, MetaReply, MetaRequest},
     state::{
         Snapshot,
@@ -410,6 +410,14 @@ impl MetaHandle {
             MetaReply::Rows(page) => Ok(page),
             other => Err(misfit(&other)),
         }
+    }
+
+    /// Like [`Self::local_rows`], for the replica on another node.
+    ///
+    /// # Errors
+    /// Also if that node does not answer.
+    pub async fn remote_rows(&self, node: u64, index: u64, from: Bytes) -> Result<Page> {
+        request_rows(&self.peers, node, index, from).await
     }
 
     /// Answers a question from another node. `check_spare` fails if a shard may still need a node's old log.

@@ -2,6 +2,7 @@
 //! It also compares them with the other replicas, since no checksum shows that a row is missing.
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -19,8 +20,10 @@ const POSITION: &str = "everspan.patrolled";
 /// Length of a pause, as a multiple of the read before it. A busy shard answers late, and so gets longer pauses.
 const REST_FACTOR: u32 = 49;
 const REST_MAX: Duration = Duration::from_secs(2);
-/// Fewest replicas among which one can be outvoted.
-const REPLICAS_MIN: usize = 3;
+/// Nodes with which a node compares the meta group. Two show which side is wrong.
+const META_PEERS: usize = 2;
+/// Attempts to read a page of the meta group at the same entry on two nodes.
+const META_READS_MAX: u32 = 20;
 /// Attempts at one range of rows. All must find a difference: a replica that has just copied its rows differs for a moment.
 const ATTEMPTS: u32 = 3;
 
@@ -75,6 +78,11 @@ pub(crate) async fn run(placement: Placement, dir: PathBuf, interval: Duration) 
             bytes += read_all(&placement, ShardId(next)).await;
             if next > 0 {
                 compare(&placement, ShardId(next)).await;
+            } else {
+                let others = placement.peers.statuses().into_keys();
+                for node in others.take(META_PEERS) {
+                    compare_meta(&placement, node).await;
+                }
             }
         }
         info!(bytes, "the patrol has ended");
@@ -100,31 +108,34 @@ async fn read_all(placement: &Placement, shard: ShardId) -> usize {
     bytes
 }
 
-/// Repairs this node's replica if most replicas agree on other rows, and on no fewer.
+/// Repairs this node's replica if most replicas agree on other rows, and on no fewer. Reports other differences.
 async fn compare(placement: &Placement, shard: ShardId) {
     let me = placement.peers.me();
-    let (mut next, mut differences, mut failures) = (Some(Bytes::new()), 0, 0);
+    let (mut next, mut differences, mut ties, mut failures) = (Some(Bytes::new()), 0, 0, 0);
     while let Some(from) = next.clone() {
         let replicas = placement.routes.replicas(shard);
-        if replicas.len() < REPLICAS_MIN || !replicas.contains(&me) {
+        if replicas.len() < 2 || !replicas.contains(&me) {
             return;
         }
         if differences == ATTEMPTS {
             return placement.shards.repair(shard, "most replicas have other rows").await;
         }
         if failures == ATTEMPTS {
-            return info!(%shard, "the patrol skips a comparison: too few replicas answer or agree");
+            return info!(%shard, "the patrol skips a comparison: too few replicas answer");
         }
         let absent: Vec<u64> = placement.peers.silences().into_keys().collect();
         let began = Instant::now();
         let sums = placement.shards.verify(shard, from, &absent).await.ok();
+        let rows: Option<BTreeMap<_, _>> = (sums.as_ref())
+            .filter(|(usual, all, _)| all.contains_key(&me) && all.values().any(|sum| sum != usual))
+            .map(|(_, all, _)| all.iter().map(|(node, sum)| (*node, sum.rows)).collect());
         let decided = sums.map(|(usual, all, _)| (usual, all)).filter(|(usual, all)| {
             all.contains_key(&me)
                 && all.values().filter(|sum| *sum == usual).count() * 2 > replicas.len()
         });
         match decided {
             Some((usual, all)) if all.get(&me) == Some(&usual) => {
-                (next, differences, failures) = (usual.next, 0, 0)
+                (next, differences, ties, failures) = (usual.next, 0, 0, 0)
             }
             // The others may have copied their gap from one another. A repair would then delete a row's last copy.
             Some((usual, all))
@@ -136,7 +147,45 @@ async fn compare(placement: &Placement, shard: ShardId) {
                 return warn!(%shard, "this replica has rows that most others lack");
             }
             Some(_) => differences += 1,
-            None => failures += 1,
+            None => match rows {
+                Some(rows) if ties + 1 == ATTEMPTS => {
+                    return warn!(%shard, ?rows, "replicas differ, and no majority decides");
+                }
+                Some(_) => ties += 1,
+                None => failures += 1,
+            },
+        }
+        rest(began).await;
+    }
+}
+
+/// Reports if another node has other rows of the meta group.
+async fn compare_meta(placement: &Placement, node: u64) {
+    let (mut next, mut differences, mut failures) = (Some(Bytes::new()), 0, 0);
+    while let Some(from) = next.clone() {
+        if failures == META_READS_MAX {
+            return info!(node, "the patrol skips a comparison: the meta group lags or is busy");
+        }
+        let (meta, began) = (&placement.meta, Instant::now());
+        match tokio::join!(meta.local_rows(0, from.clone()), meta.remote_rows(node, 0, from)) {
+            (Ok(own), Ok(other)) if own.applied == other.applied => {
+                let ((mut own, own_end), (mut other, other_end)) =
+                    (own.into_rows(), other.into_rows());
+                // Even pages of equal rows may end at different keys.
+                let end = own_end.into_iter().chain(other_end).min();
+                for rows in [&mut own, &mut other] {
+                    rows.retain(|(key, _)| end.as_ref().is_none_or(|end| key < end));
+                }
+                if own == other {
+                    (next, differences, failures) = (end, 0, 0);
+                } else if differences + 1 == ATTEMPTS {
+                    let (rows_here, rows_there) = (own.len(), other.len());
+                    return warn!(node, rows_here, rows_there, "replicas of the meta group differ");
+                } else {
+                    differences += 1;
+                }
+            }
+            _ => failures += 1,
         }
         rest(began).await;
     }
