@@ -5,7 +5,7 @@
 
 use everspan_types::{
     Priority, RunId, Time,
-    concurrency::{ConcurrencyLimits, Places},
+    concurrency::{ConcurrencyLimits, ConcurrencyScope, Places},
 };
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -150,6 +150,35 @@ pub enum PermitIntent {
     Requeue,
     /// Yield, since no worker has taken the task.
     Standby,
+}
+
+/// A step in the search for the lenders that a waiter's [`Declaration::ancestors`] have no room for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LenderSearch {
+    /// From the gate: the receiver's declaration with this cohort has left it in line.
+    Due { gate: GateId, cohort: u64 },
+    /// From the waiter, by way of each of its ancestors.
+    Question(Box<LenderQuestion>),
+    /// To the waiter: chains of its ancestors.
+    Answer(Vec<u64>),
+}
+
+/// Asks which ancestors may hold a place at a gate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LenderQuestion {
+    pub gate: GateId,
+    /// That of the gate's limit, which an ancestor's node may not know yet.
+    pub scope: ConcurrencyScope,
+    /// The ancestor's run. If it is gone, a later run of its chain answers.
+    pub asked: RunId,
+    /// The chains found so far, nearest first.
+    pub lenders: Vec<u64>,
+    /// The ancestors of the last open run. The search may end before it reaches them.
+    pub remembered: Vec<u64>,
+    pub closed_in_row: u8,
+    pub hops: u64,
+    /// A run on the way, for Brent's detection of cycles. Adoptions after resets can make a circle of parents.
+    pub landmark: RunId,
 }
 
 /// The bits of a cohort that name its *route*: the task queue and the side of a ramp. Stored: never changes.

@@ -18,7 +18,7 @@ use everspan_types::{EnvelopeError, NamespaceId, RunId, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    gate::{GateCall, GateId, PermitId, PlacePart, ReleaseRelay},
+    gate::{GateCall, GateId, LenderSearch, PermitId, PlacePart, ReleaseRelay},
     proto_serde,
     state::{Parent, Root, versioning::InheritedVersion},
 };
@@ -301,6 +301,8 @@ pub enum Body {
         /// See [`crate::State::ancestry`].
         ancestry: Vec<u64>,
     },
+    /// Sent since [`everspan_types::wire::PROVISIONAL_PERMITS`], because only a declaration begins one.
+    LenderSearch(LenderSearch),
 }
 
 /// The sender of a message that needs no event.
@@ -441,6 +443,7 @@ impl Message {
             Body::TraceLineage { .. } => "TraceLineage",
             Body::Relay(_) => "Relay",
             Body::Hurry { .. } => "Hurry",
+            Body::LenderSearch(_) => "LenderSearch",
             Body::StartDescendant { .. } => "StartDescendant",
         }
     }
@@ -463,8 +466,12 @@ impl Message {
     /// operation: a reset may have started another run that has it, and the link to that run may be gone.
     #[must_use]
     pub fn to_latest_run(&self) -> Option<Message> {
-        let is_lost = matches!(self.body, Body::Complete(_) | Body::TraceLineage { .. })
-            && self.run_id.is_some();
+        let is_lost = matches!(
+            self.body,
+            Body::Complete(_)
+                | Body::TraceLineage { .. }
+                | Body::LenderSearch(LenderSearch::Question(_))
+        ) && self.run_id.is_some();
         is_lost.then(|| Message { run_id: None, ..self.clone() })
     }
 
@@ -564,6 +571,10 @@ impl Message {
                 let mut answer = self.answer(Body::Lineage { ancestors, first_run_id });
                 answer.sender.workflow_id.clone_from(parent_workflow_id);
                 Some(Message { run_id: None, ..answer })
+            }
+            Body::LenderSearch(LenderSearch::Question(ref question)) => {
+                let chains = [question.lenders.as_slice(), &question.remembered].concat();
+                Some(self.answer(Body::LenderSearch(LenderSearch::Answer(chains))))
             }
             Body::Grant { ref gate, number }
             | Body::CheckPermit { ref gate, number, is_after_loss: true } => {

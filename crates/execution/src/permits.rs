@@ -14,6 +14,7 @@ mod orphans;
 mod plan;
 mod provisional;
 mod relay;
+mod search;
 
 use std::collections::{BTreeSet, HashSet};
 

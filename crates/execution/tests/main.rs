@@ -6,6 +6,7 @@ mod durations;
 mod external_payloads;
 mod golden;
 mod in_flight;
+mod lender_search;
 mod next_runs;
 mod operations;
 mod properties;

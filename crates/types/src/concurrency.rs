@@ -98,6 +98,25 @@ impl ConcurrencyScope {
         }
     }
 
+    /// The key of a workflow's gate, if the limit counts it. `attribute` looks up its search attributes.
+    #[must_use]
+    pub fn workflow_key<'a>(
+        &self,
+        workflow_type: &str,
+        fairness_key: &str,
+        attribute: impl Fn(&str) -> Option<&'a Payload>,
+    ) -> Option<String> {
+        let is_other_type = self.workflow_type().is_some_and(|name| name != workflow_type);
+        if self.task_queue().is_some() || is_other_type {
+            return None;
+        }
+        match self.attribute() {
+            Some(name) => attribute_key(attribute(name)?),
+            None if self.is_by_key() => gate_key(fairness_key),
+            None => Some(String::new()),
+        }
+    }
+
     /// The search attribute whose values are the keys, if any.
     #[must_use]
     pub fn attribute(&self) -> Option<&str> {
@@ -330,17 +349,7 @@ impl ConcurrencyLimits {
         fairness_key: &str,
         attribute: impl Fn(&str) -> Option<&'a Payload>,
     ) -> Vec<GateName> {
-        self.gates(|scope| {
-            let is_other_type = scope.workflow_type().is_some_and(|name| name != workflow_type);
-            if scope.task_queue().is_some() || is_other_type {
-                return None;
-            }
-            match scope.attribute() {
-                Some(name) => attribute_key(attribute(name)?),
-                None if scope.is_by_key() => gate_key(fairness_key),
-                None => Some(String::new()),
-            }
-        })
+        self.gates(|scope| scope.workflow_key(workflow_type, fairness_key, &attribute))
     }
 
     fn gates(&self, key_in: impl Fn(&ConcurrencyScope) -> Option<String>) -> Vec<GateName> {

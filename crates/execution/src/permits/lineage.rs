@@ -10,8 +10,10 @@ use crate::{
     transaction::Transaction,
 };
 
-/// Most ancestors from which a workflow may borrow: the nearest ones.
-const ANCESTORS_MAX: usize = 32;
+/// Most ancestors that a workflow learns unless it waits: the nearest ones. [`super::search`] finds the others.
+pub(super) const ANCESTORS_MAX: usize = 32;
+/// Most chains that searches add to a lineage. A whole answer fits, so the next search finds nothing new.
+const DISTANT_MAX: usize = 2 * ANCESTORS_MAX;
 
 impl Info {
     /// True if its parent is not the root.
@@ -127,7 +129,7 @@ impl State {
     }
 
     /// False if this run's chain began after another run of its workflow ID.
-    fn may_follow(&self, earlier: RunId) -> bool {
+    pub(super) fn may_follow(&self, earlier: RunId) -> bool {
         let first = self.info.first_run_id;
         let time = |run: RunId| run.0.get_timestamp().map(|time| time.to_unix());
         // An import may have given new IDs, and those of another server may have no time.
@@ -142,15 +144,32 @@ impl State {
 
     /// Records the ancestors that hold places. The next change tells the gates. `now` is by the node's clock.
     pub fn set_ancestors(&mut self, ancestors: &[u64], now: Time) {
+        self.change_lineage(now, |nearest, _| {
+            // A run gets several answers in any order, each with some of them.
+            if ancestors.len() >= nearest.len()
+                || ancestors.iter().any(|new| !nearest.contains(new))
+            {
+                let kept = nearest.iter().filter(|known| !ancestors.contains(known));
+                *nearest = ancestors.iter().chain(kept).copied().take(ANCESTORS_MAX).collect();
+            }
+        });
+    }
+
+    /// `change` gets the nearest ancestors, and the distant ones. Neither kind displaces the other.
+    pub(super) fn change_lineage(
+        &mut self,
+        now: Time,
+        change: impl FnOnce(&mut Vec<u64>, &mut Vec<u64>),
+    ) {
         let mut own = self.permits.get(&WORKFLOW).cloned().unwrap_or_default();
         let standing = &mut own.standing;
-        // A run gets several answers in any order, each with some of them.
-        if ancestors.len() >= standing.ancestors.len()
-            || ancestors.iter().any(|new| !standing.ancestors.contains(new))
-        {
-            let kept = standing.ancestors.iter().filter(|known| !ancestors.contains(known));
-            standing.ancestors =
-                ancestors.iter().chain(kept).copied().take(ANCESTORS_MAX).collect();
+        let lineage = &mut standing.ancestors;
+        let mut distant = lineage.split_off(lineage.len().min(ANCESTORS_MAX));
+        change(lineage, &mut distant);
+        for chain in distant {
+            if lineage.len() < ANCESTORS_MAX + DISTANT_MAX && !lineage.contains(&chain) {
+                lineage.push(chain);
+            }
         }
         standing.cohort = None;
         // Siblings now race for the loan.

@@ -372,7 +372,7 @@ fn workflow_stage(state: &State) -> Stage {
     Stage::Due { since: info.execution_time.max(info.start_time), attempt: 0 }
 }
 
-fn priority(state: &State, owner: i64) -> Priority {
+pub(super) fn priority(state: &State, owner: i64) -> Priority {
     let own = state.activities.get(&owner).and_then(|activity| activity.priority.as_ref());
     let priority = Priority::of(own, state.info.priority.as_ref());
     // A canceled workflow needs its places to compensate, but should not wait for the whole line.

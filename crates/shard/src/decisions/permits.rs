@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use everspan_execution::{
     Transaction,
+    gate::LenderSearch,
     import::{FixedKeys, completes_task},
     message::{Body, Message},
     state::permits::WORKFLOW,
@@ -124,6 +125,7 @@ impl Run {
                 }
                 Ok(out)
             }
+            Body::LenderSearch(step) => self.search_lenders(shard, now, message, step),
             Body::Queued { gate, number } if self.state.has_permit(gate, *number) => {
                 self.change_permits(shard, now, |tx| tx.take_queued_notice(gate, *number))
             }
@@ -224,6 +226,43 @@ impl Run {
             Body::ReviewPermits | Body::SharePlaces { .. } => Ok(Outcome::default()),
             _ => return None,
         })
+    }
+
+    fn search_lenders(
+        &mut self,
+        shard: &mut Shard,
+        now: Time,
+        message: &Message,
+        step: &LenderSearch,
+    ) -> Result<Outcome> {
+        let mut out = Outcome::default();
+        let next = match step {
+            LenderSearch::Due { gate, cohort } if self.state.waits_in_cohort(gate, *cohort) => {
+                let limits = shard.gates.limits(message.namespace);
+                let status = match &limits {
+                    KnownLimits::Some(all) => all.status(gate.limit),
+                    KnownLimits::None | KnownLimits::Unknown => LimitStatus::NotYetKnown,
+                };
+                match status {
+                    LimitStatus::Exists(limit) => self.state.ask_for_lenders(gate, &limit.scope),
+                    LimitStatus::Removed => None,
+                    LimitStatus::NotYetKnown => {
+                        // The review renews the lineage, so the run declares its permit again.
+                        shard.gates.review_again(message.namespace, &mut out.batch);
+                        None
+                    }
+                }
+            }
+            LenderSearch::Question(_) => self.state.pass_lender_question(message.clone()),
+            LenderSearch::Answer(chains) if self.state.lacks_lenders(chains) => {
+                return self.change_permits(shard, now, |tx| tx.take_lenders(chains));
+            }
+            LenderSearch::Due { .. } | LenderSearch::Answer(_) => None,
+        };
+        if let Some(next) = next {
+            shard.post(&next, &mut out);
+        }
+        Ok(out)
     }
 
     /// Has a child find the ancestors that may lend it a place.

@@ -201,6 +201,7 @@ impl Run {
             | Body::PassPlace { .. }
             | Body::Queued { .. }
             | Body::Hurry { .. }
+            | Body::LenderSearch(_)
             | Body::Relay(_)
             | Body::Lineage { .. }
             | Body::Ticket { .. }

@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use everspan_execution::{
-    gate::{GateCall, GateId, PermitOwner},
+    gate::{GateCall, GateId, LenderSearch, PermitOwner},
     message::{Body, Message},
 };
 use everspan_storage::{Batch, Table};
@@ -296,9 +296,16 @@ impl Shard {
                 }
                 _ => None,
             };
-            Ok((change.finish()?, has_more, queued))
+            let searcher = match call {
+                GateCall::Declare(declared) if declared.may_lack_lenders() => {
+                    let owner = &declared.request.owner;
+                    change.position(owner.permit)?.map(|_| (owner, declared.cohort))
+                }
+                _ => None,
+            };
+            Ok((change.finish()?, has_more, queued, searcher))
         };
-        let (result, has_more, queued) = decide()
+        let (result, has_more, queued, searcher) = decide()
             .map_err(|error| refuse(&mut self.alarm, &format!("gate {}", gate.address()), error))?;
 
         let mut out = Outcome::default();
@@ -309,6 +316,11 @@ impl Shard {
         if let Some(owner) = queued {
             let grant = Message::grant(namespace, &owner.workflow_id, gate.clone(), owner.permit);
             let body = Body::Queued { gate: gate.clone(), number: owner.permit.number };
+            self.post(&Message { body, ..grant }, &mut out);
+        }
+        if let Some((owner, cohort)) = searcher {
+            let grant = Message::grant(namespace, &owner.workflow_id, gate.clone(), owner.permit);
+            let body = Body::LenderSearch(LenderSearch::Due { gate: gate.clone(), cohort });
             self.post(&Message { body, ..grant }, &mut out);
         }
         if has_more || limit.revision().is_none() {

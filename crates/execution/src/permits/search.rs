@@ -1,0 +1,126 @@
+//! Finds a waiter's lenders among more ancestors than its lineage holds. Only a workflow that a gate has put in line
+//! searches, so depth costs nothing while places are free.
+
+use everspan_types::{RunId, concurrency::ConcurrencyScope};
+
+use super::lineage::ANCESTORS_MAX;
+use crate::{
+    gate::{Declaration, GateId, LenderQuestion, LenderSearch},
+    message::{Body, Message},
+    state::{State, permits::WORKFLOW},
+    transaction::Transaction,
+};
+
+/// A search ends at this many closed ancestors in a row. A chain of abandoned children may be endless.
+const CLOSED_IN_ROW_MAX: u8 = 8;
+
+impl Declaration {
+    /// True if its lineage is full, and so may lack a lender.
+    #[must_use]
+    pub fn may_lack_lenders(&self) -> bool {
+        self.ancestors.len() >= ANCESTORS_MAX
+    }
+}
+
+impl State {
+    /// True if the workflow waits at this gate, and has declared no other cohort since.
+    #[must_use]
+    pub fn waits_in_cohort(&self, gate: &GateId, cohort: u64) -> bool {
+        self.permits.get(&WORKFLOW).is_some_and(|own| own.standing.cohort == Some(cohort))
+            && self.awaited_permit(WORKFLOW).is_some_and(|permit| permit.gate == *gate)
+    }
+
+    /// The question to the parent that begins a search.
+    #[must_use]
+    pub fn ask_for_lenders(&self, gate: &GateId, scope: &ConcurrencyScope) -> Option<Message> {
+        let parent = self.parent_in_namespace()?;
+        let question = LenderQuestion {
+            gate: gate.clone(),
+            scope: scope.clone(),
+            asked: parent.run_id,
+            lenders: Vec::new(),
+            remembered: Vec::new(),
+            closed_in_row: 0,
+            hops: 0,
+            landmark: self.info.run_id,
+        };
+        Some(Message {
+            namespace: self.info.namespace,
+            workflow_id: parent.workflow_id.clone(),
+            run_id: Some(parent.run_id),
+            sender: self.at_event(0),
+            body: Body::LenderSearch(LenderSearch::Question(Box::new(question))),
+        })
+    }
+
+    /// Adds this run to a [`LenderQuestion`]. Returns the question to the next run, or else the answer.
+    #[must_use]
+    pub fn pass_lender_question(&self, mut message: Message) -> Option<Message> {
+        let Body::LenderSearch(LenderSearch::Question(question)) = &mut message.body else {
+            return None;
+        };
+        let is_stranger = message.run_id.is_none() && !self.may_follow(question.asked);
+        if is_stranger || question.landmark == self.info.run_id {
+            return message.not_found();
+        }
+        question.hops += 1;
+        if question.hops.is_power_of_two() {
+            question.landmark = self.info.run_id;
+        }
+        let Some((workflow_id, run_id)) = self.add_to(question) else { return message.not_found() };
+        question.asked = run_id;
+        Some(Message { workflow_id: workflow_id.to_owned(), run_id: Some(run_id), ..message })
+    }
+
+    /// Returns the run to ask next.
+    fn add_to(&self, question: &mut LenderQuestion) -> Option<(&str, RunId)> {
+        if let Some(to) = &self.info.reset_to {
+            return Some((&self.info.workflow_id, to.run_id));
+        }
+        if self.may_hold(&question.gate, &question.scope) {
+            question.lenders.push(self.chain());
+        }
+        if self.info.close_time.is_none() {
+            let others = self.lineage().iter().filter(|chain| !self.ancestry.contains(chain));
+            question.remembered =
+                self.ancestry.iter().chain(others).copied().take(ANCESTORS_MAX).collect();
+            question.closed_in_row = 0;
+        } else {
+            question.closed_in_row += 1;
+        }
+        let goes_on =
+            question.closed_in_row < CLOSED_IN_ROW_MAX && question.lenders.len() < ANCESTORS_MAX;
+        let parent = self.parent_in_namespace().filter(|_| goes_on)?;
+        Some((&parent.workflow_id, parent.run_id))
+    }
+
+    /// Also true before the run has claimed its place under a new limit, and after it has passed it to its next run.
+    fn may_hold(&self, gate: &GateId, scope: &ConcurrencyScope) -> bool {
+        let fairness_key = super::plan::priority(self, WORKFLOW).fairness_key;
+        let attribute = |name: &str| self.info.search_attributes.indexed_fields.get(name);
+        let key = scope.workflow_key(&self.info.workflow_type, &fairness_key, attribute);
+        key.is_some_and(|key| key == gate.key)
+            || self.permits.get(&WORKFLOW).is_some_and(|own| own.all().any(|p| p.gate == *gate))
+    }
+
+    /// True if the answer of a search adds to the lineage.
+    #[must_use]
+    pub fn lacks_lenders(&self, chains: &[u64]) -> bool {
+        let known = self.lineage();
+        self.is_running() && chains.iter().any(|chain| !known.contains(chain))
+    }
+
+    fn lineage(&self) -> &[u64] {
+        self.permits.get(&WORKFLOW).map(|own| own.standing.ancestors.as_slice()).unwrap_or_default()
+    }
+}
+
+impl Transaction<'_> {
+    /// Records the answer of a search behind the nearest ancestors, and tells the gates.
+    pub fn take_lenders(&mut self, chains: &[u64]) {
+        let now = self.wall_clock();
+        self.state.change_lineage(now, |_, distant| {
+            *distant = chains.iter().chain(&*distant).copied().collect();
+        });
+    }
+}
