@@ -40,6 +40,7 @@ DIFFERENT = {
     "newer_reset": "options that leave the retry policy alone leave the wait and the last failure",
     "options_started": "a worker is told the timeouts as they are, and ends its attempt by them",
     "options_waiting": "likewise; and the whole activity ends by the timeout as it was changed",
+    "pause_started": "a paused activity without a retry left fails, as the API says",
     "reset_with_child_gone": "the new run gets the result of a child that closed meanwhile",
     "search_attributes": "Temporal 1.33 added the keys of the priority",
     "search_attributes_that_are_set": "a Keyword takes a list, as on Elasticsearch",

@@ -7,6 +7,7 @@ import threading
 from datetime import timedelta
 from typing import Any
 
+import pytest
 from google.protobuf.field_mask_pb2 import FieldMask
 from temporalio import activity, workflow
 from temporalio.api.activity.v1 import ActivityOptions
@@ -20,9 +21,9 @@ from temporalio.api.workflowservice.v1 import (
     UnpauseActivityRequest,
     UpdateActivityOptionsRequest,
 )
-from temporalio.client import Client, WorkflowHandle
+from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
 from temporalio.common import RetryPolicy
-from temporalio.exceptions import ApplicationError
+from temporalio.exceptions import ApplicationError, RetryState
 from temporalio.service import RPCStatusCode
 
 from harness import Process
@@ -38,14 +39,14 @@ class OneActivity:
     """Runs one activity, by name, on a queue."""
 
     @workflow.run
-    async def run(self, name: str, queue: str, interval: float) -> Any:
+    async def run(self, name: str, queue: str, interval: float, attempts: int = 0) -> Any:
         return await workflow.execute_activity(
             name,
             task_queue=queue or None,
             activity_id="the-activity",
             start_to_close_timeout=timedelta(seconds=30),
             heartbeat_timeout=timedelta(seconds=10),
-            retry_policy=RetryPolicy(initial_interval=timedelta(seconds=interval)),
+            retry_policy=RetryPolicy(timedelta(seconds=interval), maximum_attempts=attempts),
         )
 
 
@@ -124,6 +125,31 @@ async def test_a_paused_activity_is_not_retried(client: Client, name: str) -> No
         flaky.broken = False
         await unpause(client, handle)
         assert await handle.result() == flaky.attempts[-1] == made + 1
+
+
+@pytest.mark.everspan
+async def test_a_pause_gives_no_further_attempt(client: Client, name: str) -> None:
+    attempts: list[tuple[int, list[str]]] = []
+
+    @activity.defn(name="flaky")
+    async def failing() -> None:
+        info = activity.info()
+        attempts.append((info.attempt, list(info.heartbeat_details)))
+        await client.get_async_activity_handle(task_token=info.task_token).heartbeat("half")
+        await pause(client, client.get_workflow_handle(name))
+        raise ApplicationError("during the pause")
+
+    async with working(client, name, [OneActivity], [failing]):
+        handle = await client.start_workflow(
+            OneActivity.run, args=["flaky", "", 0.1, 2], id=name, task_queue=name
+        )
+        for anew in True, False:
+            await await_state(handle, PAUSED)
+            await unpause(client, handle, reset_attempts=anew, reset_heartbeat=anew)
+        with pytest.raises(WorkflowFailureError) as failed:
+            await handle.result()
+    assert failed.value.cause.retry_state == RetryState.MAXIMUM_ATTEMPTS_REACHED
+    assert attempts == [(1, []), (1, []), (2, ["half"])]
 
 
 async def test_a_worker_hears_of_a_pause_and_of_a_reset(client: Client, name: str) -> None:

@@ -29,7 +29,6 @@ pub(crate) use self::{
 use crate::{
     convert::{timeout_failure, truncate_failure},
     errors::closed,
-    retry::is_retryable,
     state::{Activity, ActivityStarted},
     transaction::{Transaction, is_same_poll, start_stamp, started_elsewhere, took_offer},
 };
@@ -430,16 +429,9 @@ impl Transaction<'_> {
             });
         }
         let is_paused = activity.paused.is_some() && !self.state.counts_pauses();
-        let wait = if is_paused {
-            // A paused activity ignores the limit on attempts. It waits until the pause ends.
-            if !is_retryable(failure, &activity.retry.non_retryable_error_types) {
-                return Err(RetryState::NonRetryableFailure);
-            }
-            None
-        } else {
-            let expiration = activity.expiration();
-            Some(activity.retry.next(now, activity.attempt, expiration, failure)?)
-        };
+        // A paused activity does not expire, and waits until the pause ends.
+        let expiration = activity.expiration().filter(|_| !is_paused);
+        let wait = activity.retry.next(now, activity.attempt, expiration, failure)?;
         self.state.record_attempt_failure(now, id, failure);
         let Some(activity) = self.state.activities.get_mut(&id) else {
             return Err(RetryState::InternalServerError);
@@ -447,7 +439,7 @@ impl Transaction<'_> {
         activity.attempt += 1;
         activity.stamp += 1;
         activity.started = None;
-        if let Some(wait) = wait {
+        if !is_paused {
             activity.backoff_until = Some(now + wait);
             activity.attempt_scheduled_time = now + wait;
             activity.forget_reset();

@@ -130,7 +130,7 @@ fn an_eager_start_has_its_task_started() {
 }
 
 #[test]
-fn a_paused_activity_has_no_deadline_and_no_last_attempt() {
+fn a_paused_activity_has_no_deadline_and_no_backoff() {
     let mut life = Life::new(Default::default());
     let done = life.schedule(&[("a", "q")]);
     assert!(next_deadline(&life.state).is_some());

@@ -126,12 +126,12 @@ def pause_started(t: Tape) -> None:
     t.heartbeat(task)
     t.describe()
     pause(t, id="a")
-    # The policy allows no third attempt; a paused activity does not ask it.
+    # The policy allows no third attempt; the real server gives a paused activity one.
     t.fail_activity(task, application_failure("two", "E"))
-    t.describe()
-    unpause(t, id="a", reset_attempts=True, reset_heartbeat=True)
-    task = t.poll_activity()
-    t.complete_activity(task, "done")
+    if t.describe().pending_activities:
+        unpause(t, id="a", reset_attempts=True, reset_heartbeat=True)
+        task = t.poll_activity()
+        t.complete_activity(task, "done")
     finish(t)
 
 

@@ -46,8 +46,7 @@ pub(super) fn numbers(run: &Run, record: &Observations, _: &Histories) -> CheckR
     let mut starts = BTreeMap::new();
     for (commit, old, new) in changes(run) {
         let (id, attempt, most) = (new.scheduled_event_id, new.attempt, new.retry.maximum_attempts);
-        // As in the Temporal server, an attempt that ends during a pause is never the last.
-        if attempt > old.attempt && most > 0 && attempt > most && old.paused.is_none() {
+        if attempt > old.attempt && most > 0 && attempt > most {
             return Err(format!("activity {id} got attempt {attempt} of {most}"));
         }
         if new.started.is_some()
