@@ -37,9 +37,11 @@ def own(tmp_path: pathlib.Path) -> harness.Process:
 
 @contextlib.contextmanager
 def stopped(server: harness.Process) -> Iterator[sqlite3.Connection]:
+    """The database of a node that restarts afterwards. No spare will repair its damage."""
     assert server.data_dir
     server.stop()
     with contextlib.closing(sqlite3.connect(server.data_dir / "store" / "rows.db")) as db, db:
+        db.execute("UPDATE spares SET v = x'ee'")
         yield db
     server.start()
 
@@ -145,6 +147,8 @@ async def test_an_unreadable_message_is_asked_for_again(
         await await_event(
             client.get_workflow_handle("order"), "CHILD_WORKFLOW_EXECUTION_TERMINATED"
         )
+        report = "messages may be lost" if damage is without_key else "a message is lost"
+        until(lambda: report in own.log.read_text(), "the loss is not logged")
         # A new limit needs a readable outbox.
         limits.set(1, workflow_type="Later")
 
@@ -182,6 +186,7 @@ async def test_a_lost_close_policy_is_repeated(
             flip(db, prefix)
         await parent.terminate()
         until(lambda: "is set aside" in own.log.read_text(), "the policy is not set aside")
+        await parent.describe()
         with stopped(own) as db:
             flip(db, prefix)
             set_aside(db)
@@ -220,6 +225,8 @@ async def test_a_child_outlives_the_loss_of_its_adoption(own: harness.Process) -
         latest = await reset()
         await ended.terminate()
         until(lambda: own.log.read_text().count("is set aside") == 2, "nothing is set aside")
+        # The log's line comes before the commit, and a read after it.
+        await ended.describe()
         with stopped(own) as db:
             flip_runs(db, latest, *children)
             # The adoption and both policies.

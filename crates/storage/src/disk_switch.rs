@@ -125,6 +125,10 @@ impl Store for SwitchedStore {
         self.store.scrub(position)
     }
 
+    fn keep_spares(&self, kinds: &'static [u8]) -> Result<()> {
+        self.store.keep_spares(kinds)
+    }
+
     fn request_rebuild(&self) {
         self.store.request_rebuild();
     }

@@ -107,6 +107,15 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         Ok(None)
     }
 
+    /// Keeps a second copy of the rows of shards whose keys begin with one of `kinds`. A read that finds such a row
+    /// damaged restores it. Call this once, before any write. Only SQLite does this.
+    ///
+    /// # Errors
+    /// If the copies cannot be written now. The next write tries again.
+    fn keep_spares(&self, _kinds: &'static [u8]) -> Result<()> {
+        Ok(())
+    }
+
     /// Makes the next write rebuild the database first. Only that removes a damaged key or page.
     fn request_rebuild(&self) {}
 

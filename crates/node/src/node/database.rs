@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use everspan_config::Config;
 use everspan_storage::{self as storage, Store};
-use tracing::error;
+use tracing::{error, warn};
 
 use super::{Error, sled_move, state};
 use crate::DataDir;
@@ -28,7 +28,7 @@ pub(super) fn open_database(
     } else {
         storage::open_store(&path, config.storage.engine.0, cache_bytes)
     };
-    match opened {
+    let store = match opened {
         Err(storage::Error::Corrupt(reason)) if config.cluster.is_set() && knows_others => {
             error!(
                 reason,
@@ -39,5 +39,11 @@ pub(super) fn open_database(
             storage::set_aside(&path, cache_bytes).map_err(state)
         }
         opened => opened.map_err(state),
+    }?;
+    // In a cluster, other replicas repair damaged rows.
+    let kinds = if config.cluster.is_set() { &[][..] } else { everspan_shard::MESSAGE_KINDS };
+    if let Err(error) = store.keep_spares(kinds) {
+        warn!(%error, "the spares of messages cannot be written; it will be tried again");
     }
+    Ok(store)
 }

@@ -17,6 +17,7 @@ use everspan_execution::message::Message;
 use everspan_storage::{Batch, ScanPart};
 use everspan_types::{Error, Result, ShardId, Time, wire::NAMESPACE_TURNS};
 use serde::{Deserialize, Serialize};
+use tracing::error;
 
 use self::overtaking::Overtaking;
 use crate::{
@@ -189,6 +190,9 @@ impl Outbox {
         if letter.is_none() && shard.slots.slot_record.giving.as_ref().is_some_and(|g| g.to == to) {
             return Err(Error::internal(format!("message {sequence} may have rows of runs")));
         }
+        if letter.is_none() {
+            error!(shard = %shard.id, %to, sequence, "a message is lost: no copy of it is readable");
+        }
         lane.is_busy = true;
         let messages = vec![(sequence, letter.unwrap_or(Letter::Unreadable))];
         Ok(Some(Delivery { from: shard.id, messages, cut: shard.cut }))
@@ -317,6 +321,7 @@ impl Shard {
             return Err(Error::Damaged("a damaged message may have rows of runs".into()));
         }
         self.table.drop_damaged_keys(b"o", &keys::past(b"o")).map_err(unreadable)?;
+        error!(shard = %self.id, "undelivered messages may be lost: no spare repairs the damage");
         self.mail.has_gap = true;
         // The sweep's first step writes its row.
         self.sweep_waits(SweepCause::OwnLoss, &mut Batch::default());

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use everspan_execution::message::Message;
 use everspan_storage::Batch;
 use everspan_types::{Error, NamespaceId, Result, ShardId, Slots, slot};
+use tracing::error;
 use uuid::Uuid;
 
 use crate::{
@@ -114,6 +115,8 @@ impl Shard {
                 Ok(Some(message)) => return Ok(Some((sequence, message))),
                 Ok(None) => {}
                 Err(error) if is_lasting(&error, is_alone) => {
+                    error!(shard = %self.id, workflow_id = to.1.as_str(), sequence,
+                        "a message is lost: no copy of it is readable");
                     batch.delete(keys::parked(sequence));
                     self.sweep_waits(SweepCause::OwnLoss, batch);
                 }

@@ -13,6 +13,7 @@ mod new_database;
 mod page;
 mod repair;
 mod scrub;
+mod spares;
 mod sql;
 #[cfg(test)]
 mod tests;
@@ -20,7 +21,10 @@ mod tests;
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -92,6 +96,10 @@ pub struct SqliteStore {
     attempts: Mutex<RepairBackoff>,
     /// Locked by the thread that changes the database, so no write goes to a database that is being replaced.
     changes: Mutex<()>,
+    /// See [`Store::keep_spares`].
+    spare_kinds: OnceLock<&'static [u8]>,
+    /// The next write renews the spares first.
+    are_spares_due: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -133,6 +141,8 @@ impl SqliteStore {
             is_in_doubt: AtomicBool::new(false),
             attempts: Mutex::default(),
             changes: Mutex::default(),
+            spare_kinds: OnceLock::new(),
+            are_spares_due: AtomicBool::new(false),
         })
     }
 
@@ -200,6 +210,7 @@ impl SqliteStore {
             // The write-ahead log stays if the last connection cannot empty it.
             *db = None;
             if is_torn {
+                self.are_spares_due.store(!self.spare_kinds().is_empty(), Ordering::SeqCst);
                 repair::take_over(&self.path).map_err(|e| io(&self.path, &e))?;
             }
             if is_in_doubt {
@@ -271,9 +282,10 @@ fn drop_copies(writer: &Connection) -> rusqlite::Result<bool> {
     Ok(!is_busy)
 }
 
-fn commit(db: &mut Connection, ops: Ops<'_>) -> rusqlite::Result<()> {
+fn commit(db: &mut Connection, ops: Ops<'_>, spare_kinds: &[u8]) -> rusqlite::Result<()> {
     let tx = db.transaction_with_behavior(TransactionBehavior::Immediate)?;
     sql::write(&tx, ops)?;
+    spares::write(&tx, ops, spare_kinds)?;
     tx.commit()
 }
 
@@ -395,7 +407,7 @@ fn is_unsynced(e: &rusqlite::Error) -> bool {
 
 impl Store for SqliteStore {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.read(|db, lost| {
+        self.read_or_restore((key, key), |db, lost| {
             let found = sql::get(db, key).map_err(|e| self.error(&e))?;
             match found {
                 RowLookup::Row(value) => Ok(Some(value)),
@@ -423,11 +435,11 @@ impl Store for SqliteStore {
         (limit, bytes_max): (usize, usize),
         reverse: bool,
     ) -> Result<Vec<(Bytes, Bytes)>> {
-        let mut rows = Vec::new();
         if start >= end || limit == 0 {
-            return Ok(rows);
+            return Ok(Vec::new());
         }
-        self.read(|db, lost| {
+        self.read_or_restore((start, end), |db, lost| {
+            let mut rows = Vec::new();
             let (mut bytes, mut is_full) = (0, false);
             let visit = |row: &sql::Row<'_>| {
                 let value = row.value(db)?;
@@ -449,16 +461,16 @@ impl Store for SqliteStore {
             if lost.meets(start, end) {
                 return Err(self.missing(start));
             }
-            Ok(std::mem::take(&mut rows))
+            Ok(rows)
         })
     }
 
     fn keys(&self, start: &[u8], end: &[u8], limit: usize, reverse: bool) -> Result<Vec<Bytes>> {
-        let mut keys = Vec::new();
         if start >= end || limit == 0 {
-            return Ok(keys);
+            return Ok(Vec::new());
         }
-        self.read(|db, _| {
+        self.read_or_restore((start, end), |db, _| {
+            let mut keys = Vec::new();
             let visit = |row: &sql::Row<'_>| {
                 keys.push(Bytes::copy_from_slice(row.key()));
                 Ok(keys.len() < limit)
@@ -466,7 +478,7 @@ impl Store for SqliteStore {
             let walked = sql::walk(db, start, end, reverse, visit);
             match walked.map_err(|e| self.error(&e))? {
                 Some(key) => Err(self.damaged(&key)),
-                None => Ok(std::mem::take(&mut keys)),
+                None => Ok(keys),
             }
         })
     }
@@ -474,12 +486,14 @@ impl Store for SqliteStore {
     fn write(&self, ops: Ops<'_>) -> Result<()> {
         let _changes = self.changes.lock();
         self.repair_after_failure()?;
+        self.renew_spares()?;
         self.with(|db| {
             for (number, some) in ops.chunks(TRANSACTION_ROWS).enumerate() {
                 if number > 0 {
                     self.empty_wal(db)?;
                 }
-                commit(&mut db.writer.lock(), some).map_err(|e| self.failed(&e))?;
+                commit(&mut db.writer.lock(), some, self.spare_kinds())
+                    .map_err(|e| self.failed(&e))?;
             }
             Ok(())
         })
@@ -547,6 +561,13 @@ impl Store for SqliteStore {
             }
             self.sync(&db.file).map(|()| next)
         })
+    }
+
+    fn keep_spares(&self, kinds: &'static [u8]) -> Result<()> {
+        self.spare_kinds.get_or_init(|| kinds);
+        self.are_spares_due.store(true, Ordering::SeqCst);
+        // A repair that is due anyway need not delay the start.
+        if self.is_torn.load(Ordering::SeqCst) { Ok(()) } else { self.write(&[]) }
     }
 
     fn request_rebuild(&self) {

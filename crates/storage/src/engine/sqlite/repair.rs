@@ -6,6 +6,7 @@
 //! ranges, so reads there report damage instead of an empty result.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io::{self, ErrorKind, Read},
     path::Path,
@@ -18,7 +19,9 @@ use tracing::warn;
 use super::{
     Connections, FILE, PAGE, REPAIRED, failure, io,
     new_database::{END, NewDatabase},
-    reader, sql,
+    reader,
+    spares::{self, NeededSpares},
+    sql,
 };
 use crate::{Error, Result};
 
@@ -198,7 +201,10 @@ fn salvage(path: &Path, db: &Connections) -> Result<usize> {
 /// Fills a new database with all readable rows.
 fn copy_rows(path: &Path, file: &Path, db: &Connections) -> Result<usize> {
     let from = reader(&path.join(FILE)).map_err(|e| failure(path, &e))?;
-    let mut copier = Copier { path, from, to: NewDatabase::create(file)? };
+    let needed = spares::needed(&from, &[], END).map_err(|e| failure(path, &e))?;
+    let spare_sums =
+        needed.iter().map(|(key, value)| sql::row_sum(sql::sums(key, value))).collect();
+    let mut copier = Copier { path, from, to: NewDatabase::create(file)?, needed, spare_sums };
     let mut known = Vec::new();
     let mut open = vec![(Bytes::new(), Bytes::from_static(END), HALVINGS)];
     while let Some((low, high, halvings)) = open.pop() {
@@ -215,6 +221,10 @@ fn copy_rows(path: &Path, file: &Path, db: &Connections) -> Result<usize> {
             open.push((up, middle.clone(), halvings - 1));
             open.push((middle, down, halvings - 1));
         }
+    }
+    for (key, value) in copier.needed {
+        spares::report_use(&key);
+        copier.to.add(key, Some(value))?;
     }
     let mut lost = Lost::beside(known);
     lost.0.extend(db.lost.read().ranges().iter().cloned());
@@ -295,6 +305,10 @@ struct Copier<'a> {
     path: &'a Path,
     from: Connection,
     to: NewDatabase,
+    /// They are added last, unless a walk can read their rows.
+    needed: NeededSpares,
+    /// A damaged key with one of these sums leaves no gap.
+    spare_sums: BTreeSet<i64>,
 }
 
 impl Copier<'_> {
@@ -302,10 +316,10 @@ impl Copier<'_> {
     /// up to which all rows were found: the other end if there was no damage.
     fn copy(&mut self, low: &Bytes, high: &Bytes, reverse: bool) -> Result<Bytes> {
         let (mut reached, end) = if reverse { (high.clone(), low) } else { (low.clone(), high) };
-        let Self { path, from, to } = self;
+        let Self { path, from, to, needed, spare_sums } = self;
         let (from, mut written) = (&*from, Ok(()));
         let is_damage = |e: &rusqlite::Error| matches!(failure(path, e), Error::Corrupt(_));
-        let walked = sql::walk(from, low, high, reverse, |row| {
+        let walked = sql::walk_past(from, (&low[..], &high[..]), reverse, spare_sums, |row| {
             let key = Bytes::copy_from_slice(row.key());
             if (key < reached) != reverse {
                 // A damaged page pointed to rows of another range.
@@ -315,7 +329,10 @@ impl Copier<'_> {
                 Err(e) if !is_damage(&e) => return Err(e),
                 read => read.ok().flatten(),
             };
-            written = to.add(key.clone(), value);
+            if value.is_some() || !needed.contains_key(&key) {
+                needed.remove(&key);
+                written = to.add(key.clone(), value);
+            }
             reached = if reverse { key } else { [&key, &[0][..]].concat().into() };
             Ok(written.is_ok())
         });

@@ -4,6 +4,8 @@
 //! fill its pages better. `sums` has the CRC-32 of the key in its upper half, and the CRC-32 of key and value
 //! in its lower half.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use rusqlite::{
     Connection, OptionalExtension, Result, TransactionBehavior,
@@ -27,7 +29,7 @@ pub(super) const TABLES: &str = "
 /// row into a page of its own.
 const INLINE: usize = 1900;
 
-const UP: &str = "SELECT k, sums, v, large FROM rows WHERE k >= ?1 ORDER BY k";
+pub(super) const UP: &str = "SELECT k, sums, v, large FROM rows WHERE k >= ?1 ORDER BY k";
 const DOWN: &str = "SELECT k, sums, v, large FROM rows WHERE k < ?1 ORDER BY k DESC";
 /// Writes a small value with a single search. It changes nothing if the row has a large value.
 const PUT_SMALL: &str = "INSERT INTO rows VALUES (?1, ?2, ?3, NULL)
@@ -51,7 +53,7 @@ pub(super) struct Row<'a> {
 
 impl<'a> Row<'a> {
     /// Returns `None` if the key is damaged.
-    fn new(row: &'a rusqlite::Row<'a>) -> Option<Self> {
+    pub(super) fn new(row: &'a rusqlite::Row<'a>) -> Option<Self> {
         let (Ok(ValueRef::Blob(key)), Ok(sums)) = (row.get_ref(0), row.get::<_, i64>(1)) else {
             return None;
         };
@@ -147,6 +149,22 @@ pub(super) fn walk(
     start: &[u8],
     end: &[u8],
     reverse: bool,
+    visit: impl FnMut(&Row<'_>) -> Result<bool>,
+) -> Result<Option<Bytes>> {
+    walk_past(db, (start, end), reverse, &BTreeSet::new(), visit)
+}
+
+/// The checksum of key and value. It still identifies a row whose key is damaged.
+pub(super) fn row_sum(sums: i64) -> i64 {
+    sums & 0xffff_ffff
+}
+
+/// Like [`walk`], but skips a damaged key if its [`row_sum`] is `known`.
+pub(super) fn walk_past(
+    db: &Connection,
+    (start, end): (&[u8], &[u8]),
+    reverse: bool,
+    known: &BTreeSet<i64>,
     mut visit: impl FnMut(&Row<'_>) -> Result<bool>,
 ) -> Result<Option<Bytes>> {
     let (way, from, back) = if reverse { (DOWN, end, UP) } else { (UP, start, DOWN) };
@@ -158,7 +176,13 @@ pub(super) fn walk(
         return Ok(Some(key));
     }
     while let Some(found) = rows.get() {
-        let Some(row) = Row::new(found) else { return Ok(Some(key_of(found))) };
+        let Some(row) = Row::new(found) else {
+            if !found.get(1).is_ok_and(|sums| known.contains(&row_sum(sums))) {
+                return Ok(Some(key_of(found)));
+            }
+            rows.advance()?;
+            continue;
+        };
         if row.key() < start || row.key() >= end {
             break;
         }

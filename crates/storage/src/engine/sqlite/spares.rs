@@ -1,0 +1,186 @@
+//! Keeps a second copy of some kinds of rows, and restores damaged rows from it.
+//!
+//! The table `spares` has its own pages, and changes in the same transactions as `rows`. No log, snapshot or backup
+//! has it. Earlier releases change rows but not their spares. So each start fills the table again, and a spare
+//! only ever replaces a row that is unreadable.
+
+use std::{collections::BTreeMap, sync::atomic::Ordering};
+
+use bytes::Bytes;
+use rusqlite::{Connection, ErrorCode, TransactionBehavior, params};
+use tracing::error;
+
+use super::{
+    END, SqliteStore, commit, hex,
+    repair::Lost,
+    sql::{self, Row, RowLookup},
+};
+use crate::{Error, Ops, Result, Store};
+
+const EMPTY_TABLE: &str = "
+    CREATE TABLE IF NOT EXISTS spares (k BLOB PRIMARY KEY, sums INTEGER NOT NULL, v BLOB NOT NULL);
+    DELETE FROM spares;
+";
+/// Begins one spare early, because a damaged key also puts its neighbours in doubt.
+const AROUND: &str = "SELECT k, sums, v, NULL FROM spares
+    WHERE k >= coalesce((SELECT max(k) FROM spares WHERE k < ?1), ?1) ORDER BY k";
+/// Ends the search for shards if damage hides the last row.
+const SHARDS_MAX: u32 = 1 << 16;
+
+/// Intact spares of unreadable rows, by key.
+pub(super) type NeededSpares = BTreeMap<Bytes, Bytes>;
+
+fn or_if_damaged<T>(read: rusqlite::Result<T>, substitute: T) -> rusqlite::Result<T> {
+    match read {
+        Err(e) if e.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => Ok(substitute),
+        read => read,
+    }
+}
+
+/// Passes the rows of a query to `visit` until it has enough. Skips damaged keys, and ends at a damaged page.
+fn visit_rows(
+    db: &Connection,
+    (query, start): (&str, &[u8]),
+    mut visit: impl FnMut(&Row<'_>) -> rusqlite::Result<bool>,
+) -> rusqlite::Result<()> {
+    let mut statement = db.prepare_cached(query)?;
+    let mut rows = statement.query([start])?;
+    while let Some(found) = or_if_damaged(rows.next(), None)? {
+        if let Some(row) = Row::new(found)
+            && !visit(&row)?
+        {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Finds the spares that are needed in a range of keys, or right beside it.
+pub(super) fn needed(db: &Connection, start: &[u8], end: &[u8]) -> rusqlite::Result<NeededSpares> {
+    let mut found = NeededSpares::new();
+    if !db.prepare_cached("SELECT 1 FROM sqlite_schema WHERE name = 'spares'")?.exists([])? {
+        return Ok(found);
+    }
+    visit_rows(db, (AROUND, start), |spare| {
+        let is_damaged = sql::get(db, spare.key()).map(|row| matches!(row, RowLookup::Damage(_)));
+        if or_if_damaged(is_damaged, true)?
+            && let Some(value) = spare.read(db)?
+        {
+            found.insert(Bytes::copy_from_slice(spare.key()), value);
+        }
+        Ok(spare.key() < end)
+    })?;
+    Ok(found)
+}
+
+fn put(db: &Connection, key: &[u8], value: &[u8]) -> rusqlite::Result<usize> {
+    let mut put = db.prepare_cached("INSERT OR REPLACE INTO spares VALUES (?1, ?2, ?3)")?;
+    put.execute(params![key, sql::sums(key, value), value])
+}
+
+/// Applies the changes of rows of these kinds to their spares, within a transaction.
+pub(super) fn write(db: &Connection, ops: Ops<'_>, kinds: &[u8]) -> rusqlite::Result<()> {
+    let has_spare =
+        |key: &[u8]| key.get(4).is_some_and(|kind| kinds.contains(kind)) && key[..4] != [0; 4];
+    for (key, value) in ops.iter().filter(|(key, _)| has_spare(key)) {
+        match value {
+            Some(value) => put(db, key, value)?,
+            None => db.prepare_cached("DELETE FROM spares WHERE k = ?1")?.execute([&key[..]])?,
+        };
+    }
+    Ok(())
+}
+
+/// Replaces all spares. It needs a `reader`, because a transaction that has met a damaged page cannot write.
+fn fill(reader: &Connection, writer: &mut Connection, kinds: &[u8]) -> rusqlite::Result<()> {
+    if kinds.is_empty() {
+        return writer.execute_batch("DROP TABLE IF EXISTS spares");
+    }
+    let tx = writer.transaction_with_behavior(TransactionBehavior::Immediate)?;
+    tx.execute_batch(EMPTY_TABLE)?;
+    for shard in (1..SHARDS_MAX).map(u32::to_be_bytes) {
+        if !or_if_damaged(reader.prepare_cached(sql::UP)?.exists([&shard[..]]), true)? {
+            break;
+        }
+        for kind in kinds {
+            let prefix = [&shard[..], &[*kind]].concat();
+            visit_rows(reader, (sql::UP, &prefix[..]), |row| {
+                let is_of_kind = row.key().starts_with(&prefix);
+                if is_of_kind && let Some(value) = or_if_damaged(row.read(reader), None)? {
+                    put(&tx, row.key(), &value)?;
+                }
+                Ok(is_of_kind)
+            })?;
+        }
+    }
+    tx.commit()
+}
+
+/// Tells the operator, who has a failing disk although no call fails.
+pub(super) fn report_use(key: &[u8]) {
+    error!(key = hex(key), "a row is damaged: restoring it from its spare");
+}
+
+impl SqliteStore {
+    pub(super) fn spare_kinds(&self) -> &'static [u8] {
+        self.spare_kinds.get().copied().unwrap_or_default()
+    }
+
+    /// Runs a read of a range of keys. If that meets damage, restores the rows that have spares, and reads again.
+    pub(super) fn read_or_restore<T>(
+        &self,
+        (start, end): (&[u8], &[u8]),
+        f: impl Fn(&Connection, &Lost) -> Result<T>,
+    ) -> Result<T> {
+        match self.read(&f) {
+            Err(Error::Corrupt(_)) if !self.spare_kinds().is_empty() => {}
+            read => return read,
+        }
+        if !self.read(|db, _| needed(db, start, end).map_err(|e| self.error(&e)))?.is_empty() {
+            self.are_spares_due.store(true, Ordering::SeqCst);
+            self.write(&[])?;
+        }
+        // Another thread may have restored the row too.
+        self.read(f)
+    }
+
+    /// Restores damaged rows and fills the table again, if that is due. The caller holds the lock of changes.
+    pub(super) fn renew_spares(&self) -> Result<()> {
+        if !self.are_spares_due.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+        match self.restore_and_fill() {
+            // Only a rebuild removes a damaged key or page. It uses the spares too.
+            Err(Error::Corrupt(_)) => {
+                self.request_rebuild();
+                self.repair_after_failure()?;
+                self.restore_and_fill()?;
+            }
+            done => done?,
+        }
+        self.are_spares_due.store(false, Ordering::SeqCst);
+        Ok(())
+    }
+
+    fn restore_and_fill(&self) -> Result<()> {
+        let failed = |e: rusqlite::Error| self.failed(&e);
+        self.read(|reader, _| {
+            let mut ops = Vec::new();
+            for (key, value) in needed(reader, &[], END).map_err(failed)? {
+                let walked = sql::walk(reader, &key, END, false, |_| Ok(false));
+                if let Some(damaged) = walked.map_err(failed)? {
+                    return Err(self.damaged(&damaged));
+                }
+                ops.push((key, Some(value)));
+            }
+            self.with(|db| {
+                let mut writer = db.writer.lock();
+                if !ops.is_empty() {
+                    commit(&mut writer, &ops, &[]).map_err(failed)?;
+                    ops.iter().for_each(|(key, _)| report_use(key));
+                }
+                fill(reader, &mut writer, self.spare_kinds()).map_err(failed)
+            })
+        })
+    }
+}
