@@ -88,3 +88,26 @@ async def test_a_restore_finds_a_forgotten_erasure_or_refuses(sites: Sites) -> N
     assert await listed(new) == set()
     new.does(*early, accept)
     await await_listed(new, {"first", "erased"})
+
+
+async def test_a_restore_refuses_if_the_newest_record_is_unreadable(sites: Sites) -> None:
+    [east] = await primary_with_standbys(sites)
+    moment = (await await_shipped(east.members[0]))["manifest"]
+    east.command("workflow", "erase", "-n", "default", "-w", "first", "-y").check_returncode()
+    await await_shipped(east.members[0])
+    east.kill()
+    new = sites.site("new", 1)
+    new.start()
+    early = ["cluster", "restore", "--from", str(sites.store), "--at", str(moment)]
+    manifest = max(sites.store.glob("manifests/*/" + "[0-9]" * 12))
+    records = [path for path in sites.store.glob("meta/*/[0-9]*") if int(path.name[:12]) > moment]
+    whole = manifest.read_bytes()
+    for damaged in [manifest], records:
+        for path in damaged:
+            path.write_bytes(b"damaged")
+        for more in [], ["-n", "default", "--as", "back"]:
+            assert "record of erasures is unreadable" in new.refuses(*early, *more)
+        manifest.write_bytes(whole)
+    assert await listed(new) == set()
+    assert "erased runs may return" in new.command(*early, "--accept-erased-runs").stderr
+    await await_listed(new, {"first"})

@@ -6,6 +6,7 @@ mod list;
 pub(crate) mod lost_work;
 pub(crate) mod progress;
 mod reencrypt;
+mod settled;
 pub(crate) mod source;
 mod status;
 mod verify;

@@ -9,6 +9,7 @@ use everspan_types::wire;
 
 use super::{
     error::{Fault, MomentError},
+    search::FoundManifest,
     timeline::Timeline,
 };
 
@@ -18,6 +19,8 @@ pub struct LastingRows {
     pub rows: Batch,
     /// Names of the namespaces with later erasures that the rows lack.
     pub incomplete: BTreeSet<String>,
+    /// Why the newest record cannot be read. The rows may then lack erasures of any namespace.
+    pub unreadable: Option<MomentError>,
 }
 
 /// The number of a manifest, and the meta group's state there.
@@ -44,13 +47,14 @@ impl Timeline {
         rows: Batch,
         protocol: u8,
     ) -> Result<LastingRows, MomentError> {
-        let newest = self.newest_manifest().await?.manifest;
+        let FoundManifest { manifest: newest, unreadable } = self.newest_manifest().await?;
+        let unreadable = unreadable.into_iter().next().map(MomentError::Fault);
         let newest_rows = self.meta_rows(&newest).await?;
         let rows = everspan_meta::without_revoked_keys(rows, &newest_rows);
         let mut incomplete = BTreeSet::new();
         // An earlier moment may go to nodes that know no erasures.
         if protocol < wire::ERASURES {
-            return Ok(LastingRows { rows, incomplete });
+            return Ok(LastingRows { rows, incomplete, unreadable });
         }
         let (first, last) = (load(moment, &rows)?, load(&newest, &newest_rows)?);
         let mut erasures = LaterErasures::default();
@@ -76,7 +80,7 @@ impl Timeline {
                 incomplete.extend(with_gaps);
             }
         }
-        Ok(LastingRows { rows: erasures.added_to(rows), incomplete })
+        Ok(LastingRows { rows: erasures.added_to(rows), incomplete, unreadable })
     }
 
     /// The state at a manifest about halfway between two others; None if there is none, or a read fails.

@@ -31,6 +31,7 @@ use uuid::Uuid;
 use super::{
     choice::{self, MomentChoice},
     progress::{BackupProgress, inform, megabytes},
+    settled,
     when::{self, LocalZone},
 };
 use crate::{plural::counted, store_args::StoreArgs};
@@ -244,7 +245,13 @@ impl BackupSource {
     pub(crate) async fn check_erasures(&self, namespace: Option<&str>) -> Result<(), String> {
         let SourceRows::Moment(timeline, plan) = &self.rows else { return Ok(()) };
         let refusal = match lasting_rows(timeline, &plan.target, wire::ERASURES).await {
-            Ok(LastingRows { rows, incomplete }) => {
+            Ok(LastingRows { unreadable: Some(error), .. }) => format!(
+                "erased runs may return and repeat their work, since the newest record of erasures is unreadable: \
+                 {}\nThis command has changed nothing. Repeat it if the store can recover. Or stop the workers, add \
+                 --accept-erased-runs, and repeat the erasures and revocations of API keys since the moment.",
+                choice::failure(timeline, &error)
+            ),
+            Ok(LastingRows { rows, incomplete, .. }) => {
                 let mut names: Vec<_> = incomplete.iter().map(String::as_str).collect();
                 names.retain(|name| namespace.is_none_or(|only| only == *name));
                 if names.is_empty() {
@@ -261,6 +268,26 @@ impl BackupSource {
             pin.release().await;
         }
         Err(refusal)
+    }
+
+    /// Tells what to restore instead of this moment, which is within a split or a merge.
+    pub(crate) async fn offer_settled_moment(&self) -> String {
+        let SourceRows::Moment(timeline, plan) = &self.rows else {
+            return "Restore another backup, or the whole cluster.".into();
+        };
+        inform("searching for a moment outside the split or merge");
+        match settled::moment_near(timeline, plan.target.number).await {
+            Ok(Some(Manifest { number, taken_at, .. })) => format!(
+                "None were at the {} moment {number} of {}:\n  {}",
+                if number < plan.target.number { "earlier" } else { "later" },
+                LocalZone::of_machine().show(taken_at),
+                choice::command_at(number)
+            ),
+            Ok(None) => "The search found no other moment. Restore the whole cluster.".into(),
+            Err(error) => {
+                format!("The search for another failed: {}", choice::failure(timeline, &error))
+            }
+        }
     }
 
     /// Fills a new cluster. Returns false if it already had this backup.
@@ -416,12 +443,10 @@ async fn lasting_rows(
 ) -> Result<LastingRows, MomentError> {
     let rows = timeline.meta_rows(moment).await?;
     let changed = timeline.with_lasting_changes(moment, rows.clone(), protocol).await;
-    Ok(changed.unwrap_or_else(|error| {
-        let why = choice::failure(timeline, &error);
-        inform(&format!(
-            "warning: API keys that were revoked after the moment work again, and erased runs may return: {why}"
-        ));
-        LastingRows { rows, incomplete: Default::default() }
+    Ok(changed.unwrap_or_else(|error| LastingRows {
+        rows,
+        incomplete: Default::default(),
+        unreadable: Some(error),
     }))
 }
 
@@ -445,11 +470,17 @@ fn moment_parts(
         });
     let (reader, plan, timeline) = (timeline.clone(), plan.clone(), timeline.clone());
     let meta = async move {
-        let rows = match checked_meta {
-            Some(rows) => rows,
-            None => lasting_rows(&reader, &plan.target, protocol).await?.rows.encode(),
-        };
-        Ok(part(0, rows))
+        if let Some(rows) = checked_meta {
+            return Ok(part(0, rows));
+        }
+        let lasting = lasting_rows(&reader, &plan.target, protocol).await?;
+        if let Some(error) = &lasting.unreadable {
+            let why = choice::failure(&reader, error);
+            inform(&format!(
+                "warning: API keys that were revoked after the moment may work again, and erased runs may return: {why}"
+            ));
+        }
+        Ok(part(0, lasting.rows.encode()))
     };
     let explained = move |error: MomentError| {
         let timeline = timeline.clone();
