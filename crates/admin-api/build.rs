@@ -49,7 +49,7 @@ const SHOWN: [&str; 35] = [
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 51] = [
+const NEEDS: [(&str, &str); 52] = [
     ("AbandonArchive", "Admin"),
     ("AttachArchive", "Admin"),
     ("Backup", "Admin"),
@@ -58,6 +58,7 @@ const NEEDS: [(&str, &str); 51] = [
     ("DrainNode", "Admin"),
     ("EndDrill", "Admin"),
     ("EndFault", "Admin"),
+    ("ExportStandalone", "Admin"),
     ("GetBackupStatus", "Read"),
     ("GetCluster", "Read"),
     ("GetNewNode", "Admin"),

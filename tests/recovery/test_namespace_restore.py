@@ -16,8 +16,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
-from google.protobuf.duration_pb2 import Duration
-from guarded import ADMIN_KEY
+from google.protobuf.message_factory import GetMessageClass
+from guarded import ADMIN_KEY, metadata
 from restorable import QUEUE, WORKFLOWS, Caller, Chatter, Listener, Order, Sleeper, stalls
 from temporalio import activity
 from temporalio.api import batch, common, enums, operatorservice, taskqueue, workflowservice
@@ -34,12 +34,14 @@ from temporalio.client import (
     WorkflowUpdateStage,
 )
 from temporalio.common import (
+    ActivityIDReusePolicy,
     Priority,
     RetryPolicy,
     SearchAttributeKey,
     SearchAttributePair,
     TypedSearchAttributes,
 )
+from temporalio.exceptions import ActivityAlreadyStartedError, ApplicationError
 from temporalio.service import RPCError
 from temporalio.worker import Worker
 
@@ -51,6 +53,7 @@ from permit_holders import CUSTOMER, Gate, Holder, begins, of_customer
 from polling import eventually
 from relay import relay
 from rpcs import create_worker_endpoint, register_namespace, reset_request, start_request
+from surface import admin_methods, request_of
 
 pytestmark = pytest.mark.everspan
 
@@ -488,61 +491,103 @@ async def test_limits_hold_wherever_a_restore_is_interrupted(site: Restorer) -> 
     await Gate(restored, "", {"workflow_type": "Holder"}).has(["holder", "other"])
 
 
-async def test_standalone_activities_run_once_with_what_they_had_left(site: Restorer) -> None:
+async def test_standalone_activities_go_on_where_they_were(site: Restorer) -> None:
     client, hour = await site.namespace("alone"), timedelta(hours=1)
+    restored = await site.client("alone-restored")
     old, new = (Api(site.server.address, name, KEY) for name in ("alone", "alone-restored"))
-    ran: list[str] = []
+    ran: list[Any] = []
 
     @activity.defn
     async def shout(word: str) -> str:
-        ran.append(word)
+        ran.append((word, activity.info().attempt, *activity.info().heartbeat_details))
         return word.upper()
 
-    async def start(name: str, attempts: int = 3, **options: Any) -> None:
-        options.setdefault("task_queue", QUEUE)
-        options["retry_policy"] = RetryPolicy(maximum_attempts=attempts)
-        await client.start_activity(shout, name, id=name, schedule_to_close_timeout=hour, **options)
+    async def start(name: str, queue: str = QUEUE, on: Client = client, **more: Any) -> None:
+        more |= {"id": name, "task_queue": queue, "schedule_to_close_timeout": hour}
+        await on.start_activity(shout, name, **more)
 
-    def info(of: Api, name: str) -> Any:
-        return of.call("DescribeActivityExecution", activity_id=name).info
+    async def attempt(name: str, queue: str = QUEUE, **options: Any) -> Any:
+        await start(name, queue, **options)
+        taken = client.get_async_activity_handle(task_token=old.poll("Activity", queue).task_token)
+        await taken.heartbeat("halfway")
+        return taken
 
-    for name, attempts in ("running", 3), ("last", 1), ("canceled", 3):
-        await start(name, attempts)
-        token = old.poll("Activity", QUEUE).task_token
-        await client.get_async_activity_handle(task_token=token).heartbeat("halfway")
-    await client.get_activity_handle("canceled").cancel()
-    Limits(site.server.http, "alone", KEY).set(1, task_queue="line")
-    for name in ("first", "second"):
-        await start(name, task_queue="line")
-    await start("delayed", start_delay=hour)
-    await start("paused")
-    old.call("PauseActivityExecution", activity_id="paused")
-    words = site.words(await site.backup(), "alone")
-
-    restored = await site.client("alone-restored")
+    def described(of: Api, name: str) -> Any:
+        parts = ("input", "outcome", "heartbeat_details", "last_failure")
+        flags = {f"include_{part}": True for part in parts}
+        found = of.call("DescribeActivityExecution", activity_id=name, **flags)
+        for field in ("run_id", "state_transition_count"):
+            found.info.ClearField(field)
+        return found.info, found.input, found.outcome
 
     async def result(name: str) -> Any:
         return await restored.get_activity_handle(name).result()
 
-    # The last one has started, and is not paused yet.
-    await asyncio.to_thread(site.kill_after, "StartActivityExecution", 5, *words)
+    for outcome in ("earlier", "latest"):
+        await (await attempt("done")).complete(outcome)
+    await start("paused")
+    old.call("PauseActivityExecution", activity_id="paused")
+    await attempt("canceled")
+    await client.get_activity_handle("canceled").cancel()
+    for name, wait in ("resting", hour / 2), ("retried", timedelta(milliseconds=1)):
+        await (await attempt(name, retry_policy=RetryPolicy(wait))).fail(ApplicationError("no"))
+    Limits(site.server.http, "alone", KEY).set(1, task_queue="line")
+    await attempt("holder", "line")
+    for name in ("first", "second"):
+        await start(name, "line")
+    for name in ("delayed", "taken"):
+        await start(name, start_delay=hour)
+    words = site.words(await site.backup(), "alone")
+
     free, limited = (working(restored, queue, [], [shout]) for queue in (QUEUE, "line"))
+    # The first call checks the role. The seventh copies "retried".
+    await asyncio.to_thread(site.kill_after, "ImportRun", 7, *words)
+    await start("taken", "nobody", restored)
     async with free, limited, asyncio.timeout(60):
-        assert await result("running") == "RUNNING"
-        out, errors = await site.run(*words, "--json", code=1)
+        assert await result("retried") == "RETRIED"
+        report = json.loads((await site.run(*words, "--json", code=1))[0])
+        for name in ("done", "paused", "canceled", "resting", "holder", "delayed"):
+            assert described(new, name) == described(old, name)
+        Limits(site.server.http, "alone-restored", KEY).await_gate(1, 2, task_queue="line")
+        new.call("RespondActivityTaskCompletedById", activity_id="holder")
         assert await result("second") == "SECOND"
-        assert ran == ["running", "first", "second"]
+        assert ran == [("retried", 2, "halfway"), ("first", 1), ("second", 1)]
         new.call("UnpauseActivityExecution", activity_id="paused")
-        assert await result("paused") == "PAUSED"
-    report = json.loads(out)
-    assert (report["standalone_activities"], report["task_queues"]) == (5, ["line", QUEUE])
-    assert [item["id"] for item in report["left_out"]] == ["last", "canceled"]
-    assert [item["id"] for item in report["warnings"]] == ["running"]
-    assert "restore the whole backup" in errors
-    assert [info(new, name).retry_policy.maximum_attempts for name in ran] == [2, 3, 3, 3]
-    for field in ("execution_time", "expiration_time"):
-        before, after = (getattr(info(of, "delayed"), field).seconds for of in (old, new))
-        assert 0 <= after - before < 120
+        assert (await result("paused"), await result("done")) == ("PAUSED", "latest")
+    counts = ("standalone_activities", "closed_standalone_runs", "started_activities")
+    assert [report[name] for name in counts] == [8, 2, 2]
+    assert report["task_queues"] == ["line", QUEUE]
+    assert [item["id"] for item in report["left_out"]] == ["taken"]
+    assert new.call("CountActivityExecutions").count == 11
+    with pytest.raises(ActivityAlreadyStartedError):
+        await start("done", on=restored, id_reuse_policy=ActivityIDReusePolicy.REJECT_DUPLICATE)
+
+
+async def test_a_standalone_copy_is_checked_and_its_attempt_times_out(site: Restorer) -> None:
+    for name in ("rows", "rows-copy"):
+        await site.namespace(name)
+    old, new = (Api(site.server.address, name, KEY) for name in ("rows", "rows-copy"))
+    methods = admin_methods(old.channel)
+
+    def admin(rpc: str, **fields: Any) -> Any:
+        named = {"namespace": "rows-copy", "workflow_id": "temporal-sys-activity:a"}
+        request = request_of(methods[rpc], named | {"run_id": str(uuid.uuid4())} | fields)
+        send = old.channel.unary_unary(f"/everspan.admin.v1.Admin/{rpc}")
+        return send.future(request.SerializeToString(), 30, metadata(KEY))
+
+    soon = {"nanos": 300_000_000}
+    run = old.start_activity("a", heartbeat_timeout=soon, retry_policy={"initial_interval": soon})
+    old.poll("Activity", "a")
+    raw = admin("ExportStandalone", namespace="rows", run_id=run.run_id).result()
+    assert admin("ExportStandalone", run_id=run.run_id).code().name == "NOT_FOUND"
+    found = GetMessageClass(methods["ExportStandalone"].output_type).FromString(raw)
+    whole = {"rows": found.rows, "history": found.history}
+    for fault in {"rows": []}, {"rows": found.rows[:1]}, {"history": b""}, {"history": b"?"}:
+        assert admin("ImportRun", standalone=whole | fault).code().name == "INVALID_ARGUMENT"
+    assert admin("ImportRun", standalone=whole, workflow_id="b").code().name == "INVALID_ARGUMENT"
+    assert admin("ImportRun", standalone=whole, run_id=run.run_id).code().name == "ALREADY_EXISTS"
+    admin("ImportRun", standalone=whole).result()
+    assert new.poll("Activity", "a").attempt == 2
 
 
 async def test_buffered_actions_run_although_the_schedule_is_paused(site: Restorer) -> None:
@@ -606,16 +651,13 @@ async def test_what_stays_behind_is_named(site: Restorer) -> None:
     client = await site.namespace("linked")
     await create_worker_endpoint(client, "billing", "nobody", namespace="linked")
     queue = taskqueue.v1.TaskQueue(name="nobody")
-    await client.workflow_service.start_activity_execution(
-        api.StartActivityExecutionRequest(
-            namespace="linked",
-            activity_id="alone",
-            activity_type=common.v1.ActivityType(name="any"),
-            task_queue=queue,
-            start_to_close_timeout=Duration(seconds=60),
-        )
-    )
-    await client.get_activity_handle("alone").terminate()
+    old, new = (Api(site.server.address, name, KEY) for name in ("linked", "linked-restored"))
+    operation = {"endpoint": "billing", "service": "bank", "operation": "pay"}
+    old.call("StartNexusOperationExecution", operation_id="closed", **operation)
+    token = old.poll("Nexus", "nobody").task_token
+    done = {"start_operation": {"sync_success": {"payload": {"data": b"paid"}}}}
+    old.call("RespondNexusTaskCompleted", task_token=token, response=done)
+    old.call("StartNexusOperationExecution", operation_id="open", **operation)
     callback = common.v1.Callback(nexus=common.v1.Callback.Nexus(url="temporal://system"))
     await client.workflow_service.start_workflow_execution(
         api.StartWorkflowExecutionRequest(
@@ -639,7 +681,8 @@ async def test_what_stays_behind_is_named(site: Restorer) -> None:
     left_out, warnings = (
         {(i["kind"], i["id"]) for i in report[k]} for k in ("left_out", "warnings")
     )
-    assert left_out == {("workflow", "caller"), ("activity", "alone")}
+    assert left_out == {("workflow", "caller"), ("Nexus operation", "open")}
+    assert new.call("PollNexusOperationExecution", operation_id="closed").result.data == b"paid"
     assert warnings == {("workflow", "handler"), ("Nexus endpoint", "billing")}
     restored = await site.client("linked-restored")
     assert not (await restored.get_workflow_handle("handler").describe()).raw_description.callbacks

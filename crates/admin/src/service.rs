@@ -337,6 +337,13 @@ impl Admin for AdminService {
         import::schedule_step(self, request.into_inner()).await.map(Response::new).map_err(status)
     }
 
+    async fn export_standalone(
+        &self,
+        request: Request<everspan_admin_api::ExportStandaloneRequest>,
+    ) -> Result<Response<everspan_admin_api::ExportedStandalone>, Status> {
+        import::export(self, request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
     async fn check_run_ids(
         &self,
         request: Request<everspan_admin_api::CheckRunIdsRequest>,

@@ -18,6 +18,7 @@ mod check;
 mod in_transit;
 mod pending;
 mod requests;
+mod standalone;
 
 use everspan_proto::{
     enums::EventType,
@@ -27,7 +28,7 @@ use everspan_types::{Error, Limits, NamespaceId, Result, RunId, Time};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub use self::{check::obstacle_to_begin, in_transit::InTransit};
+pub use self::{check::obstacle_to_begin, in_transit::InTransit, standalone::copy_standalone};
 pub use crate::permits::{FixedKeys, completes_task};
 
 use crate::{

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use everspan_admin_api::{
     AdminClient, AllNamespaceLimits, CheckRunIdsRequest, CheckedRunIds, ConcurrencyLimit,
-    ConcurrencyLimitList, ImportRunRequest, ImportScheduleRequest, ImportedRun, ImportedSchedule,
-    ListConcurrencyLimitsRequest, ListNamespaceLimitsRequest, NamespaceLimits,
-    RemoveConcurrencyLimitRequest, SetConcurrencyLimitRequest, SetNamespaceLimitsRequest,
+    ConcurrencyLimitList, ExportStandaloneRequest, ExportedStandalone, ImportRunRequest,
+    ImportScheduleRequest, ImportedRun, ImportedSchedule, ListConcurrencyLimitsRequest,
+    ListNamespaceLimitsRequest, NamespaceLimits, RemoveConcurrencyLimitRequest,
+    SetConcurrencyLimitRequest, SetNamespaceLimitsRequest,
 };
 use everspan_client::connect::Access;
 use everspan_proto::{
@@ -96,7 +97,7 @@ impl Remote {
             pace: Pace::new(access.rate),
             workflows: WorkflowServiceClient::new(channel()).max_decoding_message_size(usize::MAX),
             operators: OperatorServiceClient::new(channel()).max_decoding_message_size(usize::MAX),
-            admin: AdminClient::new(channel()),
+            admin: AdminClient::new(channel()).max_decoding_message_size(usize::MAX),
             access,
         }
     }
@@ -269,12 +270,6 @@ impl Remote {
             -> api::StartActivityExecutionResponse;
         workflows.start_workflow_execution(api::StartWorkflowExecutionRequest)
             -> api::StartWorkflowExecutionResponse;
-        workflows.describe_activity_execution(api::DescribeActivityExecutionRequest)
-            -> api::DescribeActivityExecutionResponse;
-        workflows.pause_activity_execution(api::PauseActivityExecutionRequest)
-            -> api::PauseActivityExecutionResponse;
-        workflows.update_activity_execution_options(api::UpdateActivityExecutionOptionsRequest)
-            -> api::UpdateActivityExecutionOptionsResponse;
         workflows.poll_activity_task_queue(api::PollActivityTaskQueueRequest)
             -> api::PollActivityTaskQueueResponse;
         workflows.record_activity_task_heartbeat(api::RecordActivityTaskHeartbeatRequest)
@@ -295,6 +290,7 @@ impl Remote {
         admin.set_concurrency_limit(SetConcurrencyLimitRequest) -> ConcurrencyLimit;
         admin.remove_concurrency_limit(RemoveConcurrencyLimitRequest) -> ConcurrencyLimit;
         admin.check_run_ids(CheckRunIdsRequest) -> CheckedRunIds;
+        admin.export_standalone(ExportStandaloneRequest) -> ExportedStandalone;
         admin.import_run(ImportRunRequest) -> ImportedRun;
         admin.import_schedule(ImportScheduleRequest) -> ImportedSchedule;
     }

@@ -2,15 +2,14 @@
 //!
 //! ```text
 //! claim      register the new namespace, with a record of this restore in its data
-//! copy       the latest run of each workflow ID, then the earlier ones; open runs stand still
+//! copy       the latest run of each workflow ID, the earlier ones, closed standalone runs; open runs stand still
 //! begin      only once all open runs are ready; from here on, no run is copied again
-//! finish     standalone activities, places of concurrency limits, messages of closed senders, schedules, limits;
+//! finish     open standalone activities, places of concurrency limits, messages of closed senders, schedules, limits;
 //!            the record says "done"
 //! ```
 //!
 //! Every step is idempotent, and all new IDs derive from the new namespace's ID. So a repeated command resumes.
 
-mod activities;
 mod claim;
 mod concurrency;
 mod messages;
@@ -22,6 +21,7 @@ mod runs;
 mod schedules;
 mod selection;
 mod settings;
+mod standalone;
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -129,7 +129,7 @@ impl NamespaceRestore {
     }
 
     /// Copies the namespace from a frozen node that has the backup. If an open run cannot be copied, none begins, and
-    /// the report's stage is [`RestoreStage::Copying`].
+    /// the report's stage is [`RestoreStage::Copying`]. The caller refuses a backup with [`InTransit::has_moving_runs`].
     ///
     /// # Errors
     /// If the backup lacks the namespace, the query is invalid, or a server does not answer.
@@ -144,11 +144,6 @@ impl NamespaceRestore {
         let remote = Remote::new(from, &order.namespace);
         let from = Source { remote: &remote, namespace: &order.namespace };
         let original = original(from).await?;
-        if transit.has_moving_runs {
-            return Err(Error::Invalid(
-                "workflows were moving between shards at this moment: choose another one".into(),
-            ));
-        }
         let selected = Selected::find(from, &order.query).await?;
         let old_id = namespace_id(&original)?;
         let survey = RunIdSurvey::take(from, &self.to, old_id, &selected).await?;
@@ -206,11 +201,14 @@ impl NamespaceRestore {
             copying.copy_settings(&original).await?;
         }
         if copying.copy_runs(&selected).await? {
+            if selected.is_whole() {
+                copying.copy_closed_standalones().await?;
+            }
             claim::advance(&self.to, order, RestoreStage::Beginning, 0).await?;
             copying.record(|report| report.stage = RestoreStage::Beginning);
             copying.begin_runs(&selected).await?;
             if selected.is_whole() {
-                copying.restart_activities().await?;
+                copying.copy_open_standalones().await?;
             }
             copying.copy_places().await?;
             let started = copying.send_messages(&selected).await?;

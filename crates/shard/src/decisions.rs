@@ -28,6 +28,7 @@ mod rules;
 mod schedule;
 mod schedule_import;
 mod standalone;
+mod standalone_import;
 pub(crate) mod start;
 mod tasks;
 mod time_skipping;

@@ -319,7 +319,7 @@ fn offers() -> Vec<Offer> {
     .into()
 }
 
-fn import_steps() -> [ImportCall; 7] {
+fn import_steps() -> [ImportCall; 9] {
     let run = ImportedRun {
         namespace: NAMESPACE,
         namespace_name: "default".into(),
@@ -337,6 +337,12 @@ fn import_steps() -> [ImportCall; 7] {
         ImportStep::Begin,
         ImportStep::Return,
         ImportStep::Discard,
+        ImportStep::ExportStandalone,
+        ImportStep::Standalone(crate::StandaloneRows {
+            rows: vec![(b"key"[..].into(), b"value"[..].into())],
+            history: b"events"[..].into(),
+            is_latest: true,
+        }),
     ]
     .map(|step| ImportCall { run: run.clone(), step })
 }

@@ -68,7 +68,7 @@ pub use backup::{
 pub use call::{
     CallId,
     attempt::CallAttempt,
-    import::{ImportCall, ImportProgress, ImportStep, ScheduleImportCall},
+    import::{ImportCall, ImportProgress, ImportStep, ScheduleImportCall, StandaloneRows},
     named_run::reset_base,
 };
 pub use closed_workflows::ClosedWorkflow;

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use everspan_admin_api::{
-    CheckRunIdsRequest, CheckedRunIds, ImportOrder, ImportRunRequest, ImportScheduleRequest,
-    ImportStage as Stage, ImportStep as Requested, ImportedRun, ImportedSchedule,
+    CheckRunIdsRequest, CheckedRunIds, ExportStandaloneRequest, ExportedRow, ExportedStandalone,
+    ImportOrder, ImportRunRequest, ImportScheduleRequest, ImportStage as Stage,
+    ImportStep as Requested, ImportedRun, ImportedSchedule,
 };
 use everspan_execution::{import, schedule::ScheduleStep, state::import::ImportStage};
-use everspan_shard::{ImportCall, ImportProgress, ImportStep};
+use everspan_shard::{ImportCall, ImportProgress, ImportStep, StandaloneRows};
 use everspan_types::{Error, NamespaceId, Result, RunId, wire};
 
 use super::AdminService;
@@ -36,6 +37,10 @@ fn requested(step: Option<Requested>) -> Result<ImportStep> {
                 text => Some(run_id(text)?),
             },
         },
+        Requested::Standalone(ExportedStandalone { rows, history, is_latest }) => {
+            let rows = rows.into_iter().map(|row| (row.key.into(), row.value.into())).collect();
+            ImportStep::Standalone(StandaloneRows { rows, history: history.into(), is_latest })
+        }
         Requested::Order(order) => match ImportOrder::try_from(order) {
             Ok(ImportOrder::Look) => ImportStep::Describe,
             Ok(ImportOrder::Keep) => ImportStep::Keep,
@@ -150,14 +155,46 @@ pub(super) async fn step(service: &AdminService, request: ImportRunRequest) -> R
         source,
     };
     let call = ImportCall { run, step: requested(step)? };
+    if matches!(call.step, ImportStep::Standalone(_)) {
+        check_copies_standalones(service)?;
+    }
     let copy_of = call.run.source.is_empty().then_some(call.run.workflow_id.as_str());
-    if matches!(call.step, ImportStep::Events { first_event_id: 1, .. })
-        && is_erased(service, known.id, call.run.run_id, copy_of).await
-    {
+    if call.step.creates_run() && is_erased(service, known.id, call.run.run_id, copy_of).await {
         let what = "the run was erased from this namespace: delete it at its source too";
         return Err(Error::FailedPrecondition(what.into()));
     }
     placement.shards.import(call).await.map(|progress| imported_run(&progress))
+}
+
+fn check_copies_standalones(service: &AdminService) -> Result<()> {
+    if service.placement.peers.protocol() < wire::STANDALONE_IMPORTS {
+        let what = "standalone executions can be copied once all nodes have this release";
+        return Err(Error::FailedPrecondition(what.into()));
+    }
+    Ok(())
+}
+
+/// Reads a standalone execution.
+pub(super) async fn export(
+    service: &AdminService,
+    request: ExportStandaloneRequest,
+) -> Result<ExportedStandalone> {
+    if !service.placement.peers.is_alone() {
+        check_copies_standalones(service)?;
+    }
+    let known = service.placement.meta.snapshot().namespace(&request.namespace)?;
+    let run = import::ImportedRun {
+        namespace: known.id,
+        namespace_name: known.name.clone(),
+        workflow_id: request.workflow_id,
+        run_id: run_id(&request.run_id)?,
+        source: String::new(),
+    };
+    let StandaloneRows { rows, history, is_latest } =
+        service.placement.shards.export_standalone(run).await?;
+    let rows =
+        rows.into_iter().map(|(key, value)| ExportedRow { key: key.into(), value: value.into() });
+    Ok(ExportedStandalone { rows: rows.collect(), history: history.into(), is_latest })
 }
 
 /// Does the step of a schedule.

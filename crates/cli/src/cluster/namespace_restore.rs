@@ -56,6 +56,8 @@ pub(crate) enum NamespaceError {
     Backup(String),
     #[error("{0}")]
     NoPrimary(String),
+    #[error("nothing was restored, since workflows were moving between shards at this moment. {0}")]
+    MovingRuns(String),
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error(transparent)]
@@ -152,6 +154,10 @@ async fn copy(
     let failed = |why| NamespaceError::Backup(format!("cannot make a temporary copy: {why}"));
     restored.await.map_err(failed)?;
     let transit = scanned.and_then(|()| scan.finish()).map_err(|e| failed(e.to_string()))?;
+    if transit.has_moving_runs {
+        scratch.stop().await;
+        return Err(NamespaceError::MovingRuns(source.offer_settled_moment().await));
+    }
     let mut from = scratch.node_args().access(0).await?;
     from.address = "the temporary node".into();
     let progress = RefCell::new(BackupProgress::new(is_json));
@@ -170,10 +176,11 @@ fn progress_line(report: &NamespaceReport) -> String {
     let NamespaceReport { open_workflows: open, closed_runs, begun_workflows, .. } = report;
     match report.stage {
         RestoreStage::Copying => {
+            let closed = closed_runs + report.closed_standalone_runs;
             format!(
                 "{} and {} copied",
                 counted(open, "open workflow"),
-                counted(closed_runs, "closed run")
+                counted(closed, "closed run")
             )
         }
         _ => format!("{begun_workflows} of {open} open workflows have begun"),
@@ -213,8 +220,13 @@ fn described(report: &NamespaceReport) -> String {
         ),
         (
             report.standalone_activities,
-            "standalone activity, which starts again",
-            "standalone activities, which start again",
+            "open standalone activity, with a new run ID",
+            "open standalone activities, with new run IDs",
+        ),
+        (
+            report.closed_standalone_runs,
+            "closed standalone run, with a new run ID",
+            "closed standalone runs, with new run IDs",
         ),
         (
             report.schedules,

@@ -90,10 +90,16 @@ impl State {
         limits: &KnownLimits,
         keys: &FixedKeys,
     ) -> Vec<Message> {
+        if self.is_ready_to_begin() { self.claim_started_places(limits, keys) } else { Vec::new() }
+    }
+
+    pub(crate) fn claim_started_places(
+        &mut self,
+        limits: &KnownLimits,
+        keys: &FixedKeys,
+    ) -> Vec<Message> {
         let mut messages = Vec::new();
-        let (KnownLimits::Some(limits), true) = (limits, self.is_ready_to_begin()) else {
-            return messages;
-        };
+        let KnownLimits::Some(limits) = limits else { return messages };
         if keys.is_reset && self.started_workflow_task().is_none() {
             let own = self.permits.remove(&WORKFLOW).unwrap_or_default();
             self.permits.insert(WORKFLOW, Permits { is_reset: true, ..own });

@@ -177,6 +177,11 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
         self.entries.insert(key, Box::new(value));
     }
 
+    /// Inserts all entries of another map.
+    pub(crate) fn insert_all(&mut self, other: &Self) {
+        other.iter().for_each(|(key, value)| self.insert(key.clone(), value.clone()));
+    }
+
     /// Removes an entry.
     pub fn remove(&mut self, key: &K) -> Option<V> {
         if self.entries.contains_key(key) {

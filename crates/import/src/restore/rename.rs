@@ -47,12 +47,16 @@ impl Renaming {
         }
     }
 
-    /// Replaces a run ID, unless it is empty or malformed. The new one has the same time, which keeps rows in order.
+    /// Replaces a workflow's run ID, unless it stays.
     pub(super) fn run_id(&self, id: &mut String) {
-        let Ok(old) = Uuid::parse_str(id) else { return };
-        if self.keeps_run_ids || self.needed.contains(&old) {
-            return;
+        if !self.keeps_run_ids && Uuid::parse_str(id).is_ok_and(|old| !self.needed.contains(&old)) {
+            self.replace_run_id(id);
         }
+    }
+
+    /// Replaces a run ID, unless it is empty or malformed. The new one has the same time, which keeps rows in order.
+    pub(super) fn replace_run_id(&self, id: &mut String) {
+        let Ok(old) = Uuid::parse_str(id) else { return };
         let hash = Uuid::new_v5(&self.new_id.0, old.as_bytes()).into_bytes();
         let mut random = [0; 10];
         random.copy_from_slice(&hash[6..]);
@@ -102,7 +106,7 @@ impl Renaming {
         }
     }
 
-    /// Links to anything but workflows stay: only the original namespace has their targets.
+    /// Links to anything but workflows stay: they name the originals.
     fn links(&self, links: &mut [Link]) {
         for link in links {
             let (namespace, run_id) = match &mut link.variant {

@@ -64,8 +64,10 @@ pub struct NamespaceReport {
     pub relatives: u64,
     /// Attempts that were running at the moment. They time out.
     pub started_activities: u64,
-    /// Open activities without a workflow, which start again.
+    /// Open activities without a workflow.
     pub standalone_activities: u64,
+    /// Closed activities and Nexus operations without a workflow.
+    pub closed_standalone_runs: u64,
     /// All of them are paused.
     pub schedules: u64,
     /// The first 1,000 queues that open workflows and activities have used.

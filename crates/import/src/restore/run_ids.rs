@@ -44,6 +44,11 @@ pub(super) async fn are_free(
     Ok(check_on_target(to, request).await?.are_free)
 }
 
+/// True if the target speaks the protocol of kept run IDs and of [`everspan_types::wire::STANDALONE_IMPORTS`].
+pub(super) async fn is_upgraded(to: &Remote, namespace: NamespaceId) -> Result<bool> {
+    are_free(to, namespace, Vec::new()).await
+}
+
 /// Those of at most [`CHECKED_AT_ONCE`] runs that were erased.
 pub(super) async fn erased(
     from: Source<'_>,
@@ -105,7 +110,7 @@ impl RunIdSurvey {
 
     /// Why the runs cannot keep their IDs, with the first of those that are taken.
     pub(super) async fn refusal(&self, to: &Remote, namespace: NamespaceId) -> Result<String> {
-        if !are_free(to, namespace, Vec::new()).await? {
+        if !is_upgraded(to, namespace).await? {
             return Ok(
                 "runs can keep their IDs once all nodes of the cluster run this release".into()
             );

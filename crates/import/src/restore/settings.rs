@@ -10,10 +10,10 @@ use everspan_proto::{
 use super::{Copying, ReportItem, selection::Selected};
 use crate::{error::Result, remote::Remote};
 
-const PAGE: i32 = 100;
+pub(super) const PAGE: i32 = 100;
 
 /// Calls `page` with each token that it returns, until one is empty.
-async fn pages(page: impl AsyncFn(Bytes) -> Result<Bytes>) -> Result<()> {
+pub(super) async fn pages(page: impl AsyncFn(Bytes) -> Result<Bytes>) -> Result<()> {
     let mut token = page(Bytes::new()).await?;
     while !token.is_empty() {
         token = page(token).await?;
@@ -70,7 +70,6 @@ impl Copying<'_> {
     pub(super) async fn name_the_rest(&self, selected: &Selected) -> Result<()> {
         if selected.is_whole() {
             self.name_inactive_copies().await?;
-            self.name_nexus_operations().await?;
         }
         let (remote, namespace) = (self.from.remote, || self.from.namespace.to_owned());
         let warn = |kind, id: &str, reason: &str| {
@@ -117,31 +116,6 @@ impl Copying<'_> {
                 {
                     warn("Nexus endpoint", &spec.name, "it does not target the new namespace");
                 }
-            }
-            Ok(page.next_page_token)
-        })
-        .await
-    }
-
-    /// A new start would call the handler a second time, outside the new namespace.
-    async fn name_nexus_operations(&self) -> Result<()> {
-        let (remote, namespace) = (self.from.remote, || self.from.namespace.to_owned());
-        pages(async |next_page_token| {
-            let request = api::ListNexusOperationExecutionsRequest {
-                namespace: namespace(),
-                page_size: PAGE,
-                next_page_token,
-                ..Default::default()
-            };
-            let page = remote.list_nexus_operation_executions(request).await?;
-            for info in &page.operations {
-                let reason = match info.close_time {
-                    None => "its handler answers the original: start it again if it may run twice",
-                    Some(_) => "it has no workflow, and was closed",
-                };
-                let item = ReportItem::new("Nexus operation", &info.operation_id, reason);
-                let item = ReportItem { run_id: info.run_id.clone(), ..item };
-                self.record(|report| report.leave_out(item));
             }
             Ok(page.next_page_token)
         })

@@ -40,17 +40,40 @@ pub enum ImportStep {
     Return,
     /// Deletes a run that has not begun, or a closed one from a file.
     Discard,
+    /// Reads a standalone execution, also from a frozen shard. The answer is [`StandaloneRows`]. Since
+    /// [`everspan_types::wire::STANDALONE_IMPORTS`].
+    ExportStandalone,
+    /// Creates a standalone execution, unless the run exists. Since the same protocol.
+    Standalone(StandaloneRows),
+}
+
+/// All that a shard stores of a standalone execution.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandaloneRows {
+    /// Keys within the run, and values.
+    pub rows: Vec<(Bytes, Bytes)>,
+    /// An encoded `History`.
+    pub history: Bytes,
+    /// True if it is the latest run of its ID.
+    pub is_latest: bool,
 }
 
 impl ImportStep {
     /// True if it has the first events.
-    pub(crate) fn creates_run(&self) -> bool {
-        matches!(self, Self::Events { first_event_id: 1, .. })
+    #[must_use]
+    pub fn creates_run(&self) -> bool {
+        matches!(self, Self::Events { first_event_id: 1, .. } | Self::Standalone(_))
     }
 
-    /// Size of the events that it adds, in bytes.
+    /// Size of the events and rows that it adds, in bytes.
     pub(crate) fn history_bytes(&self) -> usize {
-        if let Self::Events { history, .. } = self { history.len() } else { 0 }
+        match self {
+            Self::Events { history, .. } => history.len(),
+            Self::Standalone(StandaloneRows { rows, history, .. }) => {
+                history.len() + rows.iter().map(|(_, value)| value.len()).sum::<usize>()
+            }
+            _ => 0,
+        }
     }
 }
 

@@ -130,7 +130,9 @@ impl Run {
             None => !matches!(step, ImportStep::Events { .. }),
         };
         match step {
-            ImportStep::Describe => return Ok(()),
+            ImportStep::Describe | ImportStep::ExportStandalone | ImportStep::Standalone(_) => {
+                return Ok(());
+            }
             ImportStep::Events { first_event_id, history, .. } => {
                 if *first_event_id != self.state.info.next_event_id {
                     // The caller learns which events are missing.

@@ -9,7 +9,9 @@ use everspan_types::{Error, NamespaceId, Result, ShardId, wire};
 use serde::de::DeserializeOwned;
 
 use crate::{
-    call::import::{ImportCall, ImportProgress, ImportStep, ScheduleImportCall, run_id_taken},
+    call::import::{
+        ImportCall, ImportProgress, ImportStep, ScheduleImportCall, StandaloneRows, run_id_taken,
+    },
     node::{client::Shards, wire::ShardQuestion},
     replica::message::{FromAnswer, ShardRequest},
     routes::slot_search::SlotSearch,
@@ -58,7 +60,19 @@ impl Shards {
         if taken.contains(&true) { Err(run_id_taken(run.run_id)) } else { Ok(()) }
     }
 
+    /// Reads a standalone execution for [`ImportStep::Standalone`].
+    ///
+    /// # Errors
+    /// `NOT_FOUND` for any other run, and `UNAVAILABLE` if its shard has no leader.
+    pub async fn export_standalone(&self, run: ImportedRun) -> Result<StandaloneRows> {
+        self.send_step(ImportCall { run, step: ImportStep::ExportStandalone }).await
+    }
+
     async fn import_step(&self, call: ImportCall) -> Result<ImportProgress> {
+        self.send_step(call).await
+    }
+
+    async fn send_step<T: FromAnswer + DeserializeOwned>(&self, call: ImportCall) -> Result<T> {
         let question = |shard| ShardQuestion::Import { shard, call: call.clone() };
         let ImportedRun { namespace, workflow_id, .. } = &call.run;
         self.request_from_owner(

@@ -446,6 +446,7 @@ pub(crate) fn answer_bytes(answer: Result<Answer>) -> Bytes {
         Ok(Answer::Backlog(page)) => bytes(page),
         Ok(Answer::BacklogCounts(counts)) => bytes(counts),
         Ok(Answer::Imported(progress)) => bytes(progress),
+        Ok(Answer::Standalone(rows)) => bytes(rows),
         Ok(Answer::Schedule(found)) => bytes(found),
         Ok(Answer::RunIdTaken(taken)) => bytes(taken),
         Ok(Answer::Taken(receipt)) => bytes(receipt),

@@ -6,7 +6,9 @@ use everspan_types::{Error, NamespaceId, Result, RunId};
 use crate::{
     call::{
         CallId,
-        import::{ImportCall, ImportProgress, ScheduleImportCall, key_of, run_id_taken},
+        import::{
+            ImportCall, ImportProgress, ImportStep, ScheduleImportCall, key_of, run_id_taken,
+        },
     },
     outcome::{Effect, Outcome},
     replica::{
@@ -25,6 +27,9 @@ impl<D: Driver> Replica<D> {
         call: ImportCall,
         caller: D::Caller,
     ) {
+        if call.step == ImportStep::ExportStandalone {
+            return self.export_standalone(at, key_of(&call.run), caller);
+        }
         let refusal = self.refusal_of_request(at, || call.step.history_bytes());
         let has_events = || call.step.history_bytes() > 0;
         if let Some(error) = refusal.or_else(|| self.refusal_of_rows(at).filter(|_| has_events())) {
@@ -34,6 +39,20 @@ impl<D: Driver> Replica<D> {
         if let Err(error) = self.route_import(at, id, call) {
             let effects = vec![Effect::Imported(id, Err(error))];
             self.submit(at, Outcome { effects, ..Outcome::default() });
+        }
+    }
+
+    fn export_standalone(
+        &mut self,
+        at: &ReplicaContext<'_, D>,
+        key: RunKey<'_>,
+        caller: D::Caller,
+    ) {
+        let owned =
+            self.readable(at).and_then(|()| self.check_owns(key.namespace, key.workflow_id));
+        match owned.and_then(|()| self.shard.export_standalone(key)) {
+            Ok(rows) => self.answer_after_pending(at, caller, Answer::Standalone(rows)),
+            Err(error) => self.act(Action::Answer(caller, Err(error))),
         }
     }
 
@@ -57,7 +76,12 @@ impl<D: Driver> Replica<D> {
             if self.shard.is_run_id_taken(key)? {
                 return Err(run_id_taken(key.run_id));
             }
-            let (run, outcome) = self.shard.begin_import(id, &call)?;
+            let (run, outcome) = match &call.step {
+                ImportStep::Standalone(rows) => {
+                    self.shard.import_standalone(at.now, id, &call.run, rows)?
+                }
+                _ => self.shard.begin_import(id, &call)?,
+            };
             self.submit(at, outcome);
             self.load_run(run);
             return Ok(());

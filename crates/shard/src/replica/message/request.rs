@@ -21,7 +21,7 @@ use crate::{
     },
     call::{
         Reply, Request,
-        import::{ImportCall, ImportProgress, ScheduleImportCall},
+        import::{ImportCall, ImportProgress, ScheduleImportCall, StandaloneRows},
     },
     replica::{
         hold::{HeldAt, HoldStep},
@@ -149,6 +149,8 @@ pub enum Answer {
     BacklogCounts(BacklogCounts),
     /// The progress of an import.
     Imported(ImportProgress),
+    /// An exported standalone execution.
+    Standalone(StandaloneRows),
     /// The schedule after a step of its import, if there is one.
     Schedule(Option<Box<ScheduleSnapshot>>),
     /// Whether another run has the ID, and the shard's slots.
@@ -218,6 +220,7 @@ from_answer! {
     Backlog: BacklogPage;
     BacklogCounts: BacklogCounts;
     Imported: ImportProgress;
+    Standalone: StandaloneRows;
     Schedule: Option<Box<ScheduleSnapshot>>;
     RunIdTaken: (Slots, bool);
     Taken: Receipt;

@@ -1,0 +1,173 @@
+//! Copies standalone activities and closed standalone Nexus operations, each in one idempotent step.
+
+use std::cell::RefCell;
+
+use bytes::Bytes;
+use everspan_admin_api::{ExportStandaloneRequest, ImportStep};
+use everspan_execution::{State, UNDO_LEASE_ID, standalone::StandaloneKind};
+use everspan_proto::{history::History, workflowservice as api};
+use everspan_types::Time;
+use futures::{StreamExt, TryStreamExt, stream};
+use prost::Message;
+
+use super::{
+    Copying, ReportItem, run_ids,
+    runs::{CLOSED, OPEN},
+    settings::{PAGE, pages},
+};
+use crate::{
+    error::{Error, Result},
+    source::execution,
+    task_queues::{self, UsedQueues},
+};
+
+/// Closed executions that are copied at a time.
+const CLOSED_AT_ONCE: usize = 8;
+
+/// An execution in the backup.
+struct ListedStandalone {
+    kind: StandaloneKind,
+    id: String,
+    run_id: String,
+    scheduled: Option<Time>,
+    closed: Option<Time>,
+}
+
+impl ListedStandalone {
+    fn item(&self, reason: impl ToString) -> ReportItem {
+        let kind = match self.kind {
+            StandaloneKind::Activity => "activity",
+            StandaloneKind::Operation => "Nexus operation",
+        };
+        ReportItem { run_id: self.run_id.clone(), ..ReportItem::new(kind, &self.id, reason) }
+    }
+}
+
+impl Copying<'_> {
+    pub(super) async fn copy_closed_standalones(&self) -> Result<()> {
+        self.list_standalones(CLOSED, async |page| {
+            self.copy_standalones(&page, CLOSED_AT_ONCE).await
+        })
+        .await
+    }
+
+    /// Copies them one by one, so that they keep their order in queues.
+    pub(super) async fn copy_open_standalones(&self) -> Result<()> {
+        let open = RefCell::new(Vec::new());
+        self.list_standalones(OPEN, async |page| {
+            open.borrow_mut().extend(page);
+            Ok(())
+        })
+        .await?;
+        let mut open: Vec<ListedStandalone> = open.into_inner();
+        open.sort_by_key(|listed| listed.scheduled);
+        self.copy_standalones(&open, 1).await
+    }
+
+    async fn list_standalones(
+        &self,
+        query: &str,
+        visit: impl AsyncFn(Vec<ListedStandalone>) -> Result<()>,
+    ) -> Result<()> {
+        let (remote, namespace) = (self.from.remote, self.from.namespace);
+        pages(async |next_page_token: Bytes| {
+            let (namespace, query, page_size) = (namespace.into(), query.into(), PAGE);
+            let request =
+                api::ListActivityExecutionsRequest { namespace, page_size, next_page_token, query };
+            let page = remote.list_activity_executions(request).await?;
+            let listed = page.executions.into_iter().map(|info| ListedStandalone {
+                kind: StandaloneKind::Activity,
+                id: info.activity_id,
+                run_id: info.run_id,
+                scheduled: info.schedule_time.as_ref().map(Time::from_proto),
+                closed: info.close_time.as_ref().map(Time::from_proto),
+            });
+            visit(listed.filter(|listed| listed.id != UNDO_LEASE_ID).collect()).await?;
+            Ok(page.next_page_token)
+        })
+        .await?;
+        pages(async |next_page_token: Bytes| {
+            let (namespace, query, page_size) = (namespace.into(), query.into(), PAGE);
+            let request = api::ListNexusOperationExecutionsRequest {
+                namespace,
+                page_size,
+                next_page_token,
+                query,
+            };
+            let page = remote.list_nexus_operation_executions(request).await?;
+            let listed = page.operations.into_iter().map(|info| ListedStandalone {
+                kind: StandaloneKind::Operation,
+                id: info.operation_id,
+                run_id: info.run_id,
+                scheduled: info.schedule_time.as_ref().map(Time::from_proto),
+                closed: info.close_time.as_ref().map(Time::from_proto),
+            });
+            visit(listed.collect()).await?;
+            Ok(page.next_page_token)
+        })
+        .await
+    }
+
+    async fn copy_standalones(&self, all: &[ListedStandalone], at_once: usize) -> Result<()> {
+        for some in all.chunks(run_ids::CHECKED_AT_ONCE) {
+            let ids = some.iter().map(|listed| listed.run_id.clone()).collect();
+            let erased = run_ids::erased(self.from, self.to.remote, self.old_id, ids).await?;
+            let is_upgraded = run_ids::is_upgraded(self.to.remote, self.old_id).await?;
+            let copy = async |listed: &ListedStandalone| -> Result<()> {
+                let leave_out =
+                    |why: &str| self.record(|report| report.leave_out(listed.item(why)));
+                if erased.contains(&listed.run_id) {
+                    self.record(|report| report.erased_runs += 1);
+                } else if listed.closed.is_some_and(|time| time < self.retained_since) {
+                    self.record(|report| report.expired_runs += 1);
+                } else if listed.kind == StandaloneKind::Operation && listed.closed.is_none() {
+                    leave_out(
+                        "its handler answers the original: start it again if it may run twice",
+                    );
+                } else if !is_upgraded {
+                    leave_out("finish the cluster's upgrade, and restore under another name");
+                } else {
+                    self.unless_fatal(self.copy_standalone(listed).await, |why| listed.item(why))?;
+                }
+                Ok(())
+            };
+            let copies = stream::iter(some).map(copy);
+            copies.buffer_unordered(at_once).try_collect::<()>().await?;
+        }
+        Ok(())
+    }
+
+    async fn copy_standalone(&self, listed: &ListedStandalone) -> Result<()> {
+        let mut copy = execution(&listed.kind.workflow_id(&listed.id), &listed.run_id);
+        self.renaming.replace_run_id(&mut copy.run_id);
+        let request = ExportStandaloneRequest {
+            namespace: self.from.namespace.into(),
+            workflow_id: copy.workflow_id.clone(),
+            run_id: listed.run_id.clone(),
+        };
+        let mut exported = self.from.remote.export_standalone(request).await?;
+        let rows = exported.rows.iter().map(|row| (&row.key[..], &row.value[..]));
+        let state = State::from_rows(rows).map_err(|e| Error::Invalid(e.to_string()))?;
+        let mut history =
+            History::decode(&exported.history[..]).map_err(|e| Error::Invalid(e.to_string()))?;
+        history.events.iter_mut().for_each(|event| self.renaming.event(event));
+        exported.history = history.encode_to_vec();
+        let open = state.the_activity().filter(|_| state.is_running());
+        let queues = open.map(|a| UsedQueues::of_activity(&a.task_queue)).unwrap_or_default();
+        task_queues::copy_settings(self.from, self.to, &queues, &self.settled_queues).await?;
+        self.to.import(&copy, ImportStep::Standalone(exported)).await?;
+        self.record(|report| {
+            let Some(activity) = open else {
+                report.closed_standalone_runs += 1;
+                return;
+            };
+            report.standalone_activities += 1;
+            report.started_activities += u64::from(activity.started.is_some());
+            report.add_queues(queues.names());
+            if !state.callbacks.is_empty() {
+                report.warn(listed.item("its callback does not get the copy's result"));
+            }
+        });
+        Ok(())
+    }
+}
