@@ -99,7 +99,7 @@ pub(crate) fn run(args: &WorkflowArgs) -> Result<()> {
     let command = session::within(args.common.command_timeout, "the command", command);
     match runtime.map_err(WorkflowError::Runtime)?.block_on(command) {
         Err(WorkflowError::ClosedPipe) => Ok(()),
-        outcome => outcome,
+        outcome => outcome.map_err(|error| session.with_last_refusal(error)),
     }
 }
 

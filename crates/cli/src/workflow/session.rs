@@ -50,6 +50,8 @@ pub(super) struct Session<'f> {
     headers: MetadataMap,
     connection: OnceCell<Connection>,
     has_reply: Cell<bool>,
+    /// The error of the last attempt, if that is repeated.
+    last_refusal: Cell<Option<String>>,
 }
 
 impl<'f> Session<'f> {
@@ -60,6 +62,7 @@ impl<'f> Session<'f> {
             headers: MetadataMap::new(),
             connection: OnceCell::new(),
             has_reply: Cell::new(false),
+            last_refusal: Cell::new(None),
         };
         // Proxies route by it. A name that no header can hold is still in each request.
         let _ = session.set_header("temporal-namespace", &session.namespace());
@@ -159,7 +162,21 @@ impl<'f> Session<'f> {
         } else if began.elapsed() >= ATTEMPT_MAX {
             return Err(WorkflowError::Timeout("the server's reply", ATTEMPT_MAX));
         }
+        let refusal = reply.as_ref().err().filter(|status| is_passing(status));
+        self.last_refusal.set(refusal.map(|status| {
+            connect::connection_failure(status).unwrap_or_else(|| connect::message_of(status))
+        }));
         reply.map(tonic::Response::into_inner).map_err(WorkflowError::Call)
+    }
+
+    /// Adds to a timeout why the command was still trying.
+    pub(super) fn with_last_refusal(&self, error: WorkflowError) -> WorkflowError {
+        match (&error, self.last_refusal.take()) {
+            (WorkflowError::Timeout(..), Some(refusal)) => {
+                WorkflowError::Outcome(format!("{error}. The last attempt failed: {refusal}"))
+            }
+            _ => error,
+        }
     }
 
     async fn connect(&self) -> Result<Connection> {

@@ -182,7 +182,7 @@ impl ClusterRole {
     pub fn reason(&self) -> Option<String> {
         Some(match self {
             Self::Primary { .. } => return None,
-            Self::Frozen => "this cluster is frozen after a restore, and only answers reads: \
+            Self::Frozen => "this cluster is frozen, and only answers reads: \
                              `everspan cluster promote` makes it the primary, and `everspan cluster thaw` only lets it run"
                 .into(),
             Self::HandingOver { to, .. } => {
