@@ -9,7 +9,6 @@ import json
 import pathlib
 import shutil
 import signal
-import sqlite3
 import time
 from collections.abc import Iterator
 from datetime import timedelta
@@ -44,7 +43,6 @@ from sites import (
     is_primary,
     listed,
     newest,
-    primary_with_standbys,
 )
 
 pytestmark = pytest.mark.everspan
@@ -537,21 +535,3 @@ async def test_a_single_standby_takes_no_rows_beyond_its_protocol(sites: Sites) 
     del node.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"]
     east.start()
     west.await_status(lambda status: "upgrade the standby first" in json.dumps(status))
-
-
-async def test_a_standby_reports_rows_that_it_cannot_repair(sites: Sites) -> None:
-    east, west = await primary_with_standbys(sites, "west")
-    [node] = west.members
-    assert node.data_dir
-    node.stop()
-    with contextlib.closing(sqlite3.connect(node.data_dir / "store" / "rows.db")) as db, db:
-        histories = "k > x'0000000168' AND k < x'0000000169'"
-        assert db.execute(f"UPDATE rows SET v = zeroblob(length(v)) WHERE {histories}").rowcount
-    west.start()
-    west.await_state("behind")
-    east.await_status(lambda s: "damaged rows" in str(s["standbys"]) and not s["is_healthy"])
-    assert "damaged rows" in east.refuses("cluster", "switch-over")
-    east.kill()
-    assert "damaged rows" in west.refuses("cluster", "promote")
-    promoted = west.command("cluster", "promote", "--accept-loss")
-    assert promoted.returncode == 0 and "damaged rows" in promoted.stdout, promoted

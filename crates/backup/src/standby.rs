@@ -18,6 +18,7 @@ mod decide;
 mod head;
 mod metrics;
 mod orders;
+mod repair;
 mod service;
 mod start;
 mod unshipped;

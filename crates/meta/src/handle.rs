@@ -401,6 +401,15 @@ impl MetaHandle {
             .map_err(|e| Error::internal(format!("node {leader} answered with {e}")))?
     }
 
+    /// Checks whether reads have found damage in a cluster without other nodes.
+    ///
+    /// # Errors
+    /// `Damaged` if the primary's backup has the damaged rows, and `Internal` if they may be this cluster's own.
+    pub async fn check_known_damage(&self) -> Result<()> {
+        // The page after the last key costs no read.
+        self.local_rows(0, Bytes::from_static(&[u8::MAX])).await.map(drop)
+    }
+
     /// A page of the rows of this node's replica, as of `index` or later.
     ///
     /// # Errors

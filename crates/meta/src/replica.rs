@@ -5,6 +5,7 @@
 //! updates its state from the rows of each entry. It reloads all rows only if the entry deletes one.
 
 mod copy;
+mod salvage;
 #[cfg(test)]
 mod tests;
 
@@ -148,6 +149,8 @@ struct ProposedChanges<C> {
     /// Who waits for each, and why it was refused, if so. A refusal may depend on the changes before it. So it
     /// waits for their commit, too.
     decided: Vec<(Option<C>, Result<()>)>,
+    /// True if they replace all damaged rows.
+    is_repair: bool,
 }
 
 /// This node's replica of the meta group.
@@ -183,7 +186,7 @@ impl<C> Replica<C> {
     /// If the rows cannot be read and no other replica has them.
     pub fn open(table: Table, options: MetaReplicaOptions, at: &NodeStatus) -> Result<Self> {
         let internal = |e: String| Error::internal(format!("meta group: {e}"));
-        let (meta, damage) = match read(&table) {
+        let (meta, damage) = match salvage::read_or_salvage(&table, at.has_others) {
             Ok(meta) => (meta, None),
             // The other replicas have the row, too. Until it is copied, this node starts like a new one.
             Err(RowsError::Damaged(row)) if at.has_others => (Meta::default(), Some(row)),
@@ -338,7 +341,10 @@ impl<C> Replica<C> {
     /// The log committed the change that this replica proposed.
     fn committed(&mut self, seq: u64, index: u64) {
         self.table.commit(seq, index);
-        if let Some(ProposedChanges { meta, decided }) = self.proposed.take() {
+        if let Some(ProposedChanges { meta, decided, is_repair }) = self.proposed.take() {
+            if is_repair && let Err(error) = self.table.forget_damage() {
+                warn!(%error, "damaged rows were repaired, but the repair cannot be recorded");
+            }
             self.meta = meta;
             self.publish();
             self.answer_all(decided, index);
@@ -358,7 +364,7 @@ impl<C> Replica<C> {
             // During a copy, the rows are a mix of several states.
             return Ok(());
         }
-        match read(&self.table) {
+        match salvage::read_or_salvage(&self.table, at.has_others) {
             Ok(meta) => self.meta = meta,
             Err(RowsError::Now(reason)) => {
                 if !is_due_later {
@@ -441,6 +447,7 @@ impl<C> Replica<C> {
         while self.proposed.is_none() && !self.waiting.is_empty() {
             let (mut meta, mut rows, mut decided) =
                 (self.meta.clone(), Batch::default(), Vec::new());
+            let mut is_repair = false;
             while decided.len() < CHANGES_MAX
                 && let Some((change, caller)) = self.waiting.pop_front()
             {
@@ -450,9 +457,18 @@ impl<C> Replica<C> {
                 }
                 let is_of_its_own = change.is_of_its_own();
                 let mut next = meta.clone();
+                let may_repair = !at.has_others && matches!(change, Change::ReplaceRows(..));
                 let outcome = match self.refusal(at) {
                     Some(error) => Err(error),
-                    None => change.decide(&mut next, self.options.is_system, || self.backup(at)),
+                    None => {
+                        change.decide(&mut next, self.options.is_system, || match self.backup(at) {
+                            Err(error) if may_repair => {
+                                is_repair = true;
+                                salvage::replaceable_rows(&self.table).ok_or(error)
+                            }
+                            rows => rows,
+                        })
+                    }
                 };
                 let outcome = outcome.map(|batch| {
                     rows.merge(batch);
@@ -472,7 +488,7 @@ impl<C> Replica<C> {
             let (seq, data) = (self.seq, rows.encode());
             self.table.stage(seq, rows);
             self.log(LogAction::Propose { term, seq, data });
-            self.proposed = Some(ProposedChanges { meta, decided });
+            self.proposed = Some(ProposedChanges { meta, decided, is_repair });
         }
     }
 

@@ -9,7 +9,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_meta::ClusterRole;
 use everspan_placement::Placement;
 use everspan_types::ShardId;
 use tokio::time::{Instant, sleep};
@@ -62,12 +61,6 @@ pub(crate) async fn run(placement: Placement, dir: PathBuf, interval: Duration) 
     let file = dir.join(POSITION);
     let rested = || PatrolPosition { ended: wall(), next: 0 };
     let mut position = PatrolPosition::read(&file).unwrap_or_else(rested);
-    // A restart forgets damage, and no call would find it in a standby before that takes over.
-    let is_standby =
-        matches!(placement.meta.snapshot().role, ClusterRole::Standby { applied: 1.., .. });
-    if is_standby && placement.routes.shards().any(|id| placement.routes.replicas(id).len() <= 1) {
-        position = PatrolPosition { ended: Duration::ZERO, next: 0 };
-    }
     loop {
         position.write(file.clone()).await;
         sleep(interval.saturating_sub(wall().saturating_sub(position.ended))).await;

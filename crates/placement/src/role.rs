@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use everspan_meta::{ChangeRule, MetaHandle, Snapshot};
-use everspan_shard::{FreezeOrder, KnownRole};
+use everspan_meta::{ChangeRule, ClusterMode, MetaHandle, Snapshot};
+use everspan_shard::{FreezeOrder, KnownRole, Routes};
 use everspan_types::{Result, ShardId};
 use futures::{StreamExt, stream};
 use tracing::{info, warn};
@@ -27,10 +27,13 @@ fn order_of(snapshot: &Snapshot) -> FreezeOrder {
 
 /// Lets the shards of a node read the cluster's role.
 #[must_use]
-pub fn known_role(meta: MetaHandle) -> KnownRole {
-    let (own, erasures) = (meta.clone(), meta.clone());
+pub fn known_role(meta: MetaHandle, routes: Routes) -> KnownRole {
+    let (own, erasures, refills) = (meta.clone(), meta.clone(), meta.clone());
     KnownRole::new(move || order_of(&own.snapshot()))
         .with_erasures(move |namespace, run| erasures.snapshot().awaits_erasure(namespace, run))
+        .with_refills(move |shard| {
+            refills.snapshot().mode() == ClusterMode::Standby && routes.replicas(shard).len() <= 1
+        })
         .with_pauses(move || meta.snapshot().mode().rules().changes == ChangeRule::OnlyStops)
 }
 

@@ -35,7 +35,9 @@ pub(super) async fn promote(service: &AdminService, request: PromoteRequest) -> 
         ClusterMode::Primary | ClusterMode::Blocked | ClusterMode::Frozen => {
             let mut reply = match request.without_fencing {
                 true => serve_without_stores(service, mode).await?,
-                false => take_stores(service, mode, request.accept_loss).await?,
+                false => take_stores(service, mode, request.accept_loss)
+                    .await
+                    .map_err(with_all_overrides)?,
             };
             let snapshot = service.placement.meta.snapshot().clone();
             if let Some(block) = snapshot.block() {
@@ -50,6 +52,17 @@ pub(super) async fn promote(service: &AdminService, request: PromoteRequest) -> 
             reply.epoch = snapshot.role.writes().map_or(0, |writes| writes.epoch);
             Ok(Promoted { former_mode: mode.name().to_owned(), ..reply })
         }
+    }
+}
+
+/// Adds to a refusal that offers `--accept-loss` all else that the flag would override.
+fn with_all_overrides(error: Error) -> Error {
+    match error {
+        Error::FailedPrecondition(what) if what.contains("--accept-loss") => refused(format!(
+            "{what}. --accept-loss skips all checks: that no other cluster writes the backup or an archive, that \
+             this cluster has the newest data, and that the stores are complete"
+        )),
+        other => other,
     }
 }
 

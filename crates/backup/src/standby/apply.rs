@@ -136,12 +136,22 @@ pub(super) struct Applier {
     meta: Option<(String, u32)>,
     /// What keeps the standby from the newest moment, and the first manifest that is no use without it.
     pub(super) fault: Option<(Fault, u64)>,
+    /// The same for the repair of damaged rows.
+    pub(super) repair_fault: Option<(Fault, u64)>,
 }
 
 impl Applier {
     pub(super) fn new(placement: Placement, store: ObjectStore) -> Self {
         let timeline = Timeline::new(store.clone());
-        Self { placement, store, timeline, follower: None, meta: None, fault: None }
+        Self {
+            placement,
+            store,
+            timeline,
+            follower: None,
+            meta: None,
+            fault: None,
+            repair_fault: None,
+        }
     }
 
     /// Applies `moment`, or finishes the manifest that is partly applied. If an object is damaged, it gets as far as
@@ -177,6 +187,41 @@ impl Applier {
         Err(MomentError::Fault(fault).into())
     }
 
+    /// Fills all shards and the meta group again: with `moment`, or else with the applied manifest. It deletes no row
+    /// before it has read all objects once.
+    pub(super) async fn repair(&mut self, moment: &Manifest) -> Result<(), StepError> {
+        if let Some((fault, _)) =
+            self.repair_fault.as_ref().filter(|(fault, _)| needs(moment, fault))
+        {
+            self.store.get(&fault.object).await?;
+        }
+        let role = self.placement.meta.snapshot().role.clone();
+        let ClusterRole::Standby { timeline, applied, .. } = &role else {
+            return Err(deposed().into());
+        };
+        let is_later =
+            moment.number > *applied && timeline.is_none_or(|own| own == moment.timeline);
+        if !is_later && !is_applied(&role, moment) {
+            return Err(Error::unavailable("the store no longer has this standby's moment").into());
+        }
+        (self.follower, self.repair_fault) = (None, None);
+        let error = match self.attempt(moment.clone(), true).await {
+            Err(error @ (StepError::Timeline(_) | StepError::Diverged(_))) => error,
+            other => return other,
+        };
+        if is_later
+            && let Some(own) = readable(&self.timeline, *applied).await?
+            && is_applied(&role, &own)
+            && self.attempt(own, true).await.is_ok()
+        {
+            return Ok(());
+        }
+        if let StepError::Timeline(MomentError::Fault(fault)) = &error {
+            self.repair_fault = Some((fault.clone(), moment.number + 1));
+        }
+        Err(error)
+    }
+
     /// The applied manifest, and the one that is partly applied.
     fn position(&self) -> Result<(u64, Option<Applying>), Error> {
         match &self.placement.meta.snapshot().role {
@@ -206,6 +251,8 @@ impl Applier {
             let (applied, torn) = self.position()?;
             match self.timeline.moment_without(&target, &fault).await? {
                 Some(earlier) if earlier.number > applied => target = earlier,
+                // A torn standby may have no other way back to a whole moment.
+                Some(earlier) if earlier.number == applied && torn.is_some() => target = earlier,
                 _ => break,
             }
             match self.attempt(target.clone(), torn.is_some()).await {
@@ -232,12 +279,13 @@ impl Applier {
         }
         let layout = (target.meta.clone(), shard_count(target));
         let mut meta_rows = None;
-        if self.follower.is_none() || self.meta.as_ref() != Some(&layout) {
+        if is_refill || self.follower.is_none() || self.meta.as_ref() != Some(&layout) {
             meta_rows = Some(self.timeline.meta_rows(target).await?);
         }
         let mut rows = self.timeline.clone().with_retries(RETRIES).rows(plan.clone());
         let mut wave = Wave::read(&mut rows).await?;
-        if !wave.is_last && applied > 0 && torn.is_none() {
+        let risks_rows = torn.is_none_or(|torn| is_refill && !torn.is_refill);
+        if !wave.is_last && applied > 0 && risks_rows {
             self.timeline.check(&plan, |_| {}).await?;
         }
 
@@ -246,6 +294,12 @@ impl Applier {
             None => self.begin().await?,
         };
         let mut parts = self.tear(&follower, &plan, applied).await?;
+        if is_refill {
+            // Shards that the primary lacks may be damaged too. They get their marks with the meta rows.
+            let surplus = self.placement.routes.shards().filter(|shard| shard.0 > layout.1);
+            let wipes = surplus.map(|shard| follower.wipe(shard, target.founded_shards)).collect();
+            for_each_shard(wipes).await?;
+        }
         loop {
             let is_last = wave.is_last;
             write(&follower, target.number, wave, &mut parts).await?;

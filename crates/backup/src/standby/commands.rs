@@ -20,6 +20,7 @@ use super::{
     decide::is_announced,
     head::{newest_moment, succession},
     orders::{PROMOTION_MAX, PromoteOrder, SwitchOverOrder},
+    repair::{CHECKING, known_damage},
     service::{IDLE_SILENCE_MAX, StandbyService, role_changed},
 };
 use crate::{
@@ -37,6 +38,8 @@ const TAKE_OVER_MAX: Duration = Duration::from_secs(300);
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// How long a command waits for the store where it can do without it.
 const OPTIONAL_READ_MAX: Duration = Duration::from_secs(3);
+/// How long a promotion waits for the check or the repair of rows.
+const REPAIR_WAIT_MAX: Duration = Duration::from_secs(20);
 /// How long a command waits for an outcome after its deadline.
 const OUTCOME_MAX: Duration = Duration::from_secs(20);
 /// A standby is behind if its primary has missed its heartbeats for this long.
@@ -185,7 +188,10 @@ impl StandbyService {
             let mut reply = match request.without_fencing {
                 true => self.promote_without_fencing().await?,
                 false => match self.promote_with_fencing(request.accept_loss).await {
-                    Err(error) => return Err(self.with_further_standby(error).await),
+                    Err(error) => {
+                        let error = self.with_all_overrides(error).await;
+                        return Err(self.with_further_standby(error).await);
+                    }
                     Ok(reply) => reply,
                 },
             };
@@ -195,10 +201,56 @@ impl StandbyService {
                 ))
             })?;
             if reply.problem.is_empty() {
-                reply.problem = self.damage().await.unwrap_or_default();
+                let damage = known_damage(&self.placement).await;
+                reply.problem = damage.map(|damage| damage.to_string()).unwrap_or_default();
             }
             Ok(reply)
         })
+    }
+
+    /// Adds to a refusal that offers `--accept-loss` all else that the flag would override.
+    async fn with_all_overrides(&self, error: Error) -> Error {
+        let mut what = match error {
+            Error::FailedPrecondition(what) if what.contains("--accept-loss") => what,
+            other => return other,
+        };
+        let damage = known_damage(&self.placement).await.map(|damage| damage.to_string());
+        for problem in [damage.unwrap_or_default(), promoted(&self.role()).problem] {
+            if !what.contains(&problem) {
+                what = format!("{what}. Also, {problem}");
+            }
+        }
+        Error::FailedPrecondition(format!(
+            "{what}. --accept-loss skips all checks: that the primary has stopped writing its backup and its \
+             archives, that this standby has the newest moment, and that its rows are whole. Stop the primary \
+             first, or both clusters serve until it is fenced"
+        ))
+    }
+
+    /// Waits for the check of this node's rows, and for a repair that is under way.
+    async fn await_sound_rows(&self) -> Result<()> {
+        let until = Instant::now() + REPAIR_WAIT_MAX;
+        loop {
+            let is_checking = self.repairs.lock().is_checking;
+            let (damage, now) = (known_damage(&self.placement).await, Instant::now());
+            let (what, is_stuck) = match damage {
+                Some(damage) => {
+                    let repairs = self.repairs.lock();
+                    (repairs.describe(damage, now), repairs.obstacle(damage, now).is_some())
+                }
+                None if is_checking => {
+                    (format!("this standby is not ready yet: {CHECKING}"), false)
+                }
+                None => return Ok(()),
+            };
+            if is_stuck || now >= until {
+                let advice = if is_stuck { "" } else { " Repeat the command." };
+                return Err(Error::FailedPrecondition(format!(
+                    "{what}.{advice} To go on with the rows as they are, add --accept-loss"
+                )));
+            }
+            sleep(AGAIN).await;
+        }
     }
 
     /// Adds a better choice to the refusal of a standby that cannot follow.
@@ -229,12 +281,6 @@ impl StandbyService {
             && (role.is_primary()
                 || (role.is_taking_over() && is_announced(take_over_at, &head.newest)));
         if !accepts_loss && !is_own {
-            if let Some(damage) = self.damage().await {
-                return Err(Error::FailedPrecondition(format!(
-                    "{damage}. Start the standby with empty data directories, so that it reads them from the \
-                     store. To go on without those rows, add --accept-loss"
-                )));
-            }
             let (in_backup, in_archives) = tokio::join!(
                 despite_failures(|| check_primary_is_gone(store, &head, self.interval)),
                 check_archives_are_silent(
@@ -243,7 +289,8 @@ impl StandbyService {
                 )
             );
             in_backup.and(in_archives)?;
-            // The primary may have returned while an archive's store hung.
+            self.await_sound_rows().await?;
+            // The primary may have returned meanwhile.
             let primary = BackupOwner::of(store, head.clone(), self.interval).await;
             if primary.is_ok_and(|primary| primary.has_written_lately()) {
                 despite_failures(|| check_primary_is_gone(store, &head, self.interval)).await?;

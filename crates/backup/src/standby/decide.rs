@@ -293,7 +293,7 @@ pub fn before_applying(role: &ClusterRole, follower: u64, next: Applying) -> Opt
     let covers = |torn: Applying| next == torn || next.is_refill;
     let may = progress.follower <= follower
         && !role.is_taking_over()
-        && next.manifest > *applied
+        && (next.manifest > *applied || (next.is_refill && next.manifest == *applied))
         && progress.applying.is_none_or(covers);
     may.then(|| changed(role, |p| (p.follower, p.applying) = (follower, Some(next))))
 }

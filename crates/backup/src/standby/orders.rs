@@ -5,7 +5,10 @@ use std::time::Duration;
 use everspan_meta::{ClusterRole, OtherCluster, Promotion, StandbyProgress};
 use everspan_types::{Error, Result, Time};
 
-use super::decide::changed;
+use super::{
+    decide::changed,
+    repair::{CHECKING, REFILLING},
+};
 use crate::{standby_record::StandbyRecord, store_head::StoreHead};
 
 /// A promotion that has claimed no number after this time is dropped, so that it cannot surprise anybody later.
@@ -194,10 +197,13 @@ impl SwitchOverOrder<'_> {
         };
         let standby = self.choose(head, records)?;
         let name = named(&standby.cluster);
+        let wait = |what: String| Err(Error::Unavailable(what));
+        if [CHECKING, REFILLING].contains(&standby.problem.as_str()) {
+            return wait(format!("the standby {name} is not ready yet: {}", standby.problem));
+        }
         if !standby.problem.is_empty() {
             return refuse(format!("the standby {name} does not follow: {}", standby.problem));
         }
-        let wait = |what: String| Err(Error::Unavailable(what));
         if !newest.is_moment() {
             return wait("the backup is still copying bases: see `everspan backup status`".into());
         }

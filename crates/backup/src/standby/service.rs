@@ -1,6 +1,6 @@
 //! Takes the steps of `decide` on the meta leader, and exchanges the standbys' records.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everspan_backup_format::{LogPosition, Manifest, ManifestKind, names};
 use everspan_clock::now;
@@ -9,6 +9,7 @@ use everspan_objects::{ObjectStore, StoreError};
 use everspan_placement::Placement;
 use everspan_shard::VoidCut;
 use everspan_types::{Error, Time};
+use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -24,6 +25,7 @@ use super::{
     },
     head::{HeadReader, readable, succession},
     metrics,
+    repair::{CHECKING, REFILLING, RepairState, check_rows, known_damage, unreplicated},
 };
 use crate::{
     continuous::ContinuousBackup,
@@ -41,6 +43,8 @@ const URGENT_POLL: Duration = Duration::from_millis(100);
 const RETRY_MIN: Duration = Duration::from_millis(250);
 /// After a damaged object, so many polls pass until the next attempt.
 const FAULT_POLLS: u32 = 5;
+/// After a failed repair, the standby only follows for so many times as long.
+const REPAIR_REST_FACTOR: u32 = 4;
 /// A primary reads the standbys' records once in so many intervals of the backup.
 const RECORD_READ_INTERVALS: u32 = 6;
 /// Time that a healthy standby may take to apply a moment.
@@ -57,6 +61,7 @@ pub struct StandbyService {
     pub(super) backup: ContinuousBackup,
     /// `backup.interval_ms`.
     pub(super) interval: Duration,
+    pub(super) repairs: Arc<Mutex<RepairState>>,
 }
 
 /// What only the meta leader of a standby knows.
@@ -112,7 +117,10 @@ impl StandbyService {
     /// `interval` is `backup.interval_ms`.
     #[must_use]
     pub fn new(placement: Placement, backup: ContinuousBackup, interval: Duration) -> Self {
-        Self { placement, backup, interval }
+        let has_rows =
+            matches!(placement.meta.snapshot().role, ClusterRole::Standby { applied: 1.., .. });
+        let repairs = Arc::new(Mutex::new(RepairState::new(has_rows)));
+        Self { placement, backup, interval, repairs }
     }
 
     /// Does the meta leader's work whenever this node is that. Returns at once if the node has no store.
@@ -131,6 +139,7 @@ impl StandbyService {
             };
             tokio::join!(
                 leader.run(),
+                self.check_own_rows(),
                 self.watch_primary(&store, &state),
                 self.measure(&seen),
                 self.report(&store, &seen),
@@ -204,16 +213,15 @@ impl StandbyService {
         }
     }
 
-    /// Names a shard with damaged rows that no replica can repair.
-    pub(super) async fn damage(&self) -> Option<String> {
-        let (statuses, mut shards) = (self.placement.statuses().await, BTreeMap::new());
-        for replica in statuses.values().flatten() {
-            // A voter that does not answer may have sound rows.
-            let do_all_answer = replica.voters.iter().all(|node| statuses.contains_key(node));
-            *shards.entry(replica.shard).or_insert(true) &= replica.is_damaged && do_all_answer;
+    /// Reads the rows of which only this node has a replica, if it has started as a standby.
+    async fn check_own_rows(&self) {
+        if !self.repairs.lock().is_checking {
+            return;
         }
-        let (shard, _) = shards.into_iter().find(|(_, is_damaged)| *is_damaged)?;
-        Some(format!("shard {shard} has damaged rows, and no replica to repair them from"))
+        for shard in unreplicated(&self.placement) {
+            check_rows(&self.placement, Some(shard)).await;
+        }
+        self.repairs.lock().is_checking = false;
     }
 
     /// The record of this cluster, if its role is that of a standby.
@@ -221,8 +229,9 @@ impl StandbyService {
         let ClusterRole::Standby { timeline, applied, taken_at, progress, .. } = role? else {
             return None;
         };
-        let advise = |damage| format!("{damage}: start the standby with empty data directories");
-        let problem = self.damage().await.map_or(progress.problem, advise);
+        let damage = known_damage(&self.placement).await;
+        let describe = |damage| self.repairs.lock().describe(damage, Instant::now());
+        let problem = damage.map_or(progress.problem, describe);
         Some(StandbyRecord {
             cluster: cluster_of(&self.backup.writer()),
             timeline,
@@ -248,6 +257,7 @@ impl StandbyService {
             }
             let role = self.led_role();
             let is_primary = role.as_ref().is_some_and(ClusterRole::is_primary);
+            let is_checking = self.repairs.lock().is_checking;
             let Some(mut record) = self.own_record(role).await else {
                 if last.take().is_some() && is_primary {
                     // Readers pass over the record of the timeline's writer anyway.
@@ -255,6 +265,11 @@ impl StandbyService {
                 }
                 continue;
             };
+            if record.problem.is_empty() && is_checking {
+                record.problem = CHECKING.into();
+            } else if record.problem.is_empty() && record.applied > 0 && self.is_refilling() {
+                record.problem = REFILLING.into();
+            }
             record.needs_bases_from = state.borrow().needs_bases_from;
             if last.as_ref().is_some_and(|last| !is_due(last, &record, self.interval)) {
                 continue;
@@ -339,6 +354,11 @@ fn is_urgent(role: &ClusterRole) -> bool {
     }
 }
 
+fn accepts_loss(role: &ClusterRole) -> bool {
+    matches!(role, ClusterRole::Standby { progress, .. }
+        if progress.promotion.is_some_and(|promotion| promotion.accepts_loss))
+}
+
 /// The primary that an operator's promotion replaces.
 fn replaced_primary(role: &ClusterRole) -> Option<Uuid> {
     let ClusterRole::Standby { primary, progress, .. } = role else { return None };
@@ -393,6 +413,9 @@ impl Leader<'_> {
             self.reader.distrust();
         }
         let read = self.reader.refresh(&self.timeline).await;
+        if let Some(is_due) = Box::pin(self.repair(role)).await {
+            return Ok(is_due);
+        }
         let head = self.reader.head.as_ref();
         let mut ended = Succession::default();
         if let ClusterRole::Primary { writes: Some(writes) }
@@ -418,6 +441,12 @@ impl Leader<'_> {
                 if let Some(newest) =
                     newest.filter(|_| next.is_taking_over() && !role.is_taking_over())
                 {
+                    let is_checking = self.service.repairs.lock().is_checking;
+                    if !accepts_loss(role)
+                        && (is_checking || known_damage(&self.service.placement).await.is_some())
+                    {
+                        return Ok(false);
+                    }
                     announce_take_over(meta, self.service.backup.options(), newest.taken_at)
                         .await?;
                 }
@@ -442,6 +471,56 @@ impl Leader<'_> {
         Ok(true)
     }
 
+    /// Repairs damaged rows from the store. If that takes the place of a step, returns whether the next is due at once.
+    async fn repair(&mut self, role: &ClusterRole) -> Option<bool> {
+        let service = self.service;
+        let StandbyService { placement, repairs, .. } = service;
+        let ClusterRole::Standby { progress, .. } = role else { return None };
+        let is_torn = progress.applying.is_some();
+        if role.is_taking_over()
+            || (accepts_loss(role) && !is_torn)
+            || unreplicated(placement).is_empty()
+        {
+            return None;
+        }
+        if known_damage(placement).await.is_none() {
+            (repairs.lock().failure, self.applier.repair_fault) = (None, None);
+            return None;
+        }
+        let began = Instant::now();
+        // Without a refill, a promotion would never reach a whole moment.
+        let is_needed = is_torn && accepts_loss(role) && repairs.lock().failure.is_none();
+        if !is_needed && !repairs.lock().is_due(began) {
+            // An ordinary step would begin the refill again.
+            let must_rest = service.is_refilling() && progress.promotion.is_none();
+            return (must_rest && repairs.lock().is_exhausted(began)).then_some(false);
+        }
+        let moment = self.reader.moment.clone()?;
+        // A refill cannot end if the meta group's own rows are damaged.
+        check_rows(placement, None).await;
+        let damage = known_damage(placement).await.filter(|damage| damage.is_refillable)?;
+        if repairs.lock().failure.is_none() {
+            warn!(%damage, "the standby repairs damaged rows from the store");
+        }
+        let outcome = self.applier.repair(&moment).await;
+        self.request_bases();
+        let (mut repairs, ended) = (repairs.lock(), Instant::now());
+        if matches!(outcome, Ok(()) | Err(StepError::Cluster(Error::Damaged(_)))) {
+            repairs.record_refill(ended);
+        }
+        let rest =
+            (began.elapsed() * REPAIR_REST_FACTOR).max(service.poll_interval() * FAULT_POLLS);
+        repairs.failure = outcome.err().map(|error| (error.to_string(), ended + rest));
+        Some(true)
+    }
+
+    /// Asks the primary for new bases while a damaged object is in the way.
+    fn request_bases(&self) {
+        let faults = self.applier.fault.iter().chain(&self.applier.repair_fault);
+        let from = faults.map(|(_, from)| *from).max().unwrap_or(0);
+        self.state.send_modify(|state| state.needs_bases_from = from);
+    }
+
     /// Records that the standby is up to date, if it has the end of the store as of `read_at`.
     fn record_lag(&self, read_at: Time) {
         if let ClusterRole::Standby { applied, progress, .. } = self.service.role()
@@ -460,8 +539,7 @@ impl Leader<'_> {
             return Ok(false);
         }
         let followed = self.applier.follow(&moment).await;
-        let needs_bases_from = self.applier.fault.as_ref().map_or(0, |(_, from)| *from);
-        self.state.send_modify(|state| state.needs_bases_from = needs_bases_from);
+        self.request_bases();
         let problem = match followed {
             Ok(()) => {
                 self.record_lag(read_at);

@@ -24,6 +24,9 @@ impl<C> Replica<C> {
                 "the meta group on this node has not reached entry {index}"
             )));
         }
+        if !at.has_others {
+            self.check_known_damage()?;
+        }
         let page = self.table.page(from, PAGE_BYTES);
         page.map_err(|error| self.unread(at, &error))
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     outcome::{Effect, Outcome},
-    rows::keys,
+    rows::{keys, unreadable},
     shard::{
         Shard,
         freezing::{FreezeOrder, Freezing},
@@ -25,6 +25,8 @@ use crate::{
 
 /// Most rows that one step deletes.
 const WIPE_STEP: usize = 4_096;
+/// Above all keys.
+const END: &[u8] = &[u8::MAX];
 
 /// A step of following another cluster. Every step is idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -179,14 +181,44 @@ impl Shard {
 
     /// The next deletions, and where to continue.
     fn wipe_some(&self, from: &[u8], first_rows: &Bytes) -> Result<(Batch, Option<Bytes>)> {
-        let part = self.scan_part(from, &[u8::MAX], WIPE_STEP)?;
-        let rows = part.rows.into_iter().filter(|(key, _)| !keys::is_of_cluster(key));
+        let is_refillable = self.is_refillable();
+        let (found, mut next) = match self.scan_part(from, END, WIPE_STEP) {
+            Ok(part) => (part.rows.into_iter().map(|(key, _)| key).collect(), part.next),
+            Err(Error::Damaged(_)) if is_refillable => self.keys_despite_damage(from)?,
+            Err(error) => return Err(error),
+        };
+        let is_deleted = |key: &Bytes| {
+            !keys::is_of_cluster(key) || matches!(self.get(key), Err(Error::Damaged(_)))
+        };
         let mut batch = Batch::default();
-        batch.ops.extend(rows.map(|(key, _)| (key, None)));
-        if part.next.is_none() {
+        batch.ops.extend(found.into_iter().filter(is_deleted).map(|key| (key, None)));
+        if next.is_none() && is_refillable && from != END {
+            // The replica ends a repair before the last step.
+            next = Some(Bytes::from_static(END));
+        }
+        if next.is_none() {
             batch.merge(self.restored_rows(first_rows)?);
         }
-        Ok((batch, part.next))
+        Ok((batch, next))
+    }
+
+    /// The next keys, and where to continue. Rebuilds the database if a key or a page is damaged.
+    fn keys_despite_damage(&self, from: &[u8]) -> Result<(Vec<Bytes>, Option<Bytes>)> {
+        let (mut found, mut from) = (Vec::new(), from.to_vec());
+        while found.len() < WIPE_STEP {
+            let first = || self.table.first_key(&from, END, false);
+            let key = first()
+                .or_else(|_| self.table.drop_damaged_keys(&from, END).and_then(|()| first()));
+            let Some(key) = key.map_err(unreadable)? else { return Ok((found, None)) };
+            from = [&key[..], &[0]].concat();
+            found.push(key);
+        }
+        Ok((found, Some(from.into())))
+    }
+
+    /// True if a wipe has deleted all rows, and only its last step is left.
+    pub(crate) fn is_wiped(&self) -> bool {
+        self.freezing.wiping.as_deref() == Some(END)
     }
 
     /// Decodes a follower's batch, and counts its changes of list records and of usage.

@@ -31,6 +31,7 @@ impl<D: Driver> Replica<D> {
             self.checkpoint_timer.is_due(at.counted, self.last_checkpoint, is_leader, is_urgent);
         let is_due = self.stopping.is_some()
             || self.copy.as_ref().is_some_and(RowCopy::is_done)
+            || (self.is_damaged && self.shard.is_wiped())
             || self.is_table_large(at)
             || (bytes > 0 && is_time);
         if self.is_writing || !is_due || self.closing.is_some() {

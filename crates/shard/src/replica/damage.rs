@@ -1,12 +1,13 @@
 //! Repairs damaged rows in a cluster. Another replica takes over the leadership, and calls that hit the
 //! damage are retried there. Then this replica replaces all of its rows with copies, since more rows are
 //! likely to be damaged. Until then it leads only if no other replica can, and callers get the error. A
-//! single-node server returns the error at once.
+//! single-node server returns the error at once. A standby wipes a shard's only replica, and fills it again.
 
 use std::mem;
 
 use everspan_replication::LogAction;
 use everspan_storage::TableCopy;
+use everspan_types::{Error, Result};
 use tracing::{error, info, warn};
 
 use crate::{
@@ -40,6 +41,21 @@ impl<D: Driver> Replica<D> {
         if !mem::replace(&mut self.is_damaged, true) {
             self.log(LogAction::SetDamaged(true));
         }
+    }
+
+    /// Forgets the damage of a wiped shard. Fails until the deletions are on disk, since reads would find it again.
+    pub(super) fn end_repair_by_wipe(&mut self, at: &ReplicaContext<'_, D>) -> Result<()> {
+        if !self.is_damaged || !self.shard.is_wiped() {
+            return Ok(());
+        }
+        if self.pipeline.is_idle() && self.shard.table.memory_bytes() == 0 {
+            self.forget_damage();
+            return Ok(());
+        }
+        if !self.has_checkpoint_failed {
+            self.checkpoint_if_due(at);
+        }
+        Err(Error::unavailable(format!("shard {} deletes its damaged rows", self.shard.id)))
     }
 
     /// Ends the repair once all rows are replaced.

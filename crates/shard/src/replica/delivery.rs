@@ -185,6 +185,7 @@ impl<D: Driver> Replica<D> {
         self.shard.mail.has_gap = false;
         if self.options.is_alone
             && self.shard.checks_waits()
+            && !self.shard.is_refillable()
             && self.shard.has_damaged_outbox()
             && let Err(error) = self.shard.salvage_outbox()
         {

@@ -110,6 +110,7 @@ impl<D: Driver> Replica<D> {
     ) {
         let was_wiping = self.shard.progress().is_wiping;
         let refusal = self.refusal_of_changes(at).or_else(|| self.refusal_of_step(at, step));
+        let refusal = refusal.or_else(|| self.end_repair_by_wipe(at).err());
         let batch = refusal.map_or_else(|| self.shard.follow(at.now, follower, step), Err);
         let batch = match batch {
             Ok(batch) => batch,

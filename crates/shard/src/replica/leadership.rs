@@ -79,7 +79,7 @@ impl<D: Driver> Replica<D> {
             self.shard.table.forget_stored_keys();
         }
         let led_before = self.term().is_some();
-        if let Err(error) = self.load_to_lead(at) {
+        if let Err(error) = self.load_to_lead(at).or_else(|error| self.shard.await_refill(error)) {
             error!(shard = %self.shard.id, term, %error,
                 "the shard cannot lead yet: rows cannot be read");
             if self.options.is_alone && !self.has_led {

@@ -4,7 +4,7 @@
 use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
-use everspan_types::{EnvelopeError, Error, NamespaceId, Result, RunId, decode, encode};
+use everspan_types::{EnvelopeError, Error, NamespaceId, Result, RunId, ShardId, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use crate::{rows::keys, shard::Shard};
@@ -24,6 +24,7 @@ pub struct KnownRole {
     order: Arc<dyn Fn() -> FreezeOrder + Send + Sync>,
     permits_pauses: Arc<dyn Fn() -> bool + Send + Sync>,
     awaits_erasure: Arc<dyn Fn(NamespaceId, RunId) -> bool + Send + Sync>,
+    is_refillable: Arc<dyn Fn(ShardId) -> bool + Send + Sync>,
 }
 
 impl KnownRole {
@@ -33,6 +34,7 @@ impl KnownRole {
             order: Arc::new(order),
             permits_pauses: Arc::new(|| false),
             awaits_erasure: Arc::new(|_, _| false),
+            is_refillable: Arc::new(|_| false),
         }
     }
 
@@ -49,6 +51,16 @@ impl KnownRole {
         awaits: impl Fn(NamespaceId, RunId) -> bool + Send + Sync + 'static,
     ) -> Self {
         Self { awaits_erasure: Arc::new(awaits), ..self }
+    }
+
+    /// Lets a shard lead despite damaged rows, and wipe them, while `is_refillable` is true of it. It must be in a
+    /// standby, and have no other replica: that would keep the rows whose keys are lost here.
+    #[must_use]
+    pub fn with_refills(
+        self,
+        is_refillable: impl Fn(ShardId) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        Self { is_refillable: Arc::new(is_refillable), ..self }
     }
 
     /// True if the run was erased, and a restore has brought it back.
@@ -132,6 +144,31 @@ impl Shard {
     pub(crate) fn refusal_while_torn(&self) -> Option<Error> {
         let what = || format!("shard {} is being filled from the primary's backup", self.id);
         self.freezing.is_torn.then(|| Error::unavailable(what()))
+    }
+
+    /// See [`KnownRole::with_refills`].
+    pub(crate) fn is_refillable(&self) -> bool {
+        (self.role.is_refillable)(self.id)
+    }
+
+    /// Lets a standby's shard lead although it cannot load its records, since only a leader can be refilled.
+    ///
+    /// # Errors
+    /// `error`, if no refill would help.
+    pub(crate) fn await_refill(&mut self, error: Error) -> Result<()> {
+        if !self.table.has_damage() || !self.is_refillable() {
+            return Err(error);
+        }
+        if self.load_freezing().is_err() {
+            let FreezeOrder { role_number, is_frozen } = self.role.get();
+            self.freezing = Freezing { role_number, is_frozen, ..Freezing::default() };
+            self.is_frozen = is_frozen;
+        }
+        if !self.is_frozen {
+            return Err(error);
+        }
+        self.freezing.is_torn = true;
+        Ok(())
     }
 
     /// Loads whether the shard is frozen.

@@ -209,7 +209,7 @@ impl Shard {
         is_alone: bool,
     ) -> Result<(NotificationAnswer, Batch)> {
         match self.answer_about_notifications(now, call, is_alone) {
-            Err(Error::Damaged(_)) if is_alone => {
+            Err(Error::Damaged(_)) if is_alone && !self.is_refillable() => {
                 self.table.drop_damaged_keys(EVENTS, &keys::past(JOURNALS)).map_err(unreadable)?;
                 self.table.accept_loss(EVENTS, &keys::past(JOURNALS)).map_err(unreadable)?;
                 self.answer_about_notifications(now, call, is_alone)

@@ -78,7 +78,7 @@ impl StartContext<'_> {
             archival: archive::lookup(meta.clone()),
             subscriptions: everspan_notify::lookup(meta.clone(), config.notifications.backlog_max),
             concurrency: meta.concurrency_lookup(),
-            role: everspan_placement::known_role(meta.clone()),
+            role: everspan_placement::known_role(meta.clone(), routes.clone()),
             admission: everspan_gateway::admission(
                 meta.clone(),
                 peers.clone(),

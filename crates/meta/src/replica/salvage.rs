@@ -1,0 +1,72 @@
+//! Damaged rows in a standby's only replica. The primary's backup has all rows but those about this cluster itself.
+//! So the replica goes on without the damaged ones, until a follower replaces them.
+
+use bytes::Bytes;
+use everspan_storage::{Error as StoreError, Table};
+use everspan_types::{Error, Result};
+
+use super::{Replica, RowsError, read};
+use crate::state::{Meta, backup::is_backed_up, claim::CLAIMS, role::ClusterRole};
+
+/// All rows, with None for a damaged value. None unless the cluster is a standby whose own rows are whole.
+fn rows_of_standby(table: &Table) -> Option<Vec<(Bytes, Option<Bytes>)>> {
+    let (start, end) = Meta::ROWS;
+    let mut own = Vec::new();
+    for kind in (start[0]..end[0]).filter(|kind| !is_backed_up(&[*kind])) {
+        own.extend(table.scan_committed(&[kind], &[kind + 1], usize::MAX).ok()?);
+    }
+    table.get(CLAIMS).ok()?;
+    if !matches!(Meta::load(&own).ok()?.snapshot().role, ClusterRole::Standby { .. }) {
+        return None;
+    }
+    table.drop_damaged_keys(start, end).ok()?;
+    let (mut rows, mut from) = (Vec::new(), start.to_vec());
+    while let Some(key) = table.first_key(&from, end, false).ok()? {
+        from = [&key[..], &[0]].concat();
+        let value = match table.get(&key) {
+            Err(StoreError::Corrupt(_)) => None,
+            value => value.ok()?,
+        };
+        rows.push((key, value));
+    }
+    Some(rows)
+}
+
+/// Reads the state. A standby without other nodes leaves damaged rows out.
+pub(super) fn read_or_salvage(table: &Table, has_others: bool) -> Result<Meta, RowsError> {
+    let salvage = || {
+        let rows = rows_of_standby(table)?.into_iter();
+        Meta::load(&rows.filter_map(|(key, value)| Some((key, value?))).collect::<Vec<_>>()).ok()
+    };
+    match read(table) {
+        Err(damage @ RowsError::Damaged(_)) if !has_others => salvage().ok_or(damage),
+        other => other,
+    }
+}
+
+/// The rows that a follower replaces. A damaged one is empty, and so differs from any valid row.
+pub(super) fn replaceable_rows(table: &Table) -> Option<Vec<(Bytes, Bytes)>> {
+    let rows = rows_of_standby(table)?.into_iter().filter(|(key, _)| is_backed_up(key));
+    Some(rows.map(|(key, value)| (key, value.unwrap_or_default())).collect())
+}
+
+impl<C> Replica<C> {
+    /// Fails while there is damage that a read has found: with `Damaged` if a follower can replace the rows, and
+    /// else with `Internal`.
+    pub(super) fn check_known_damage(&mut self) -> Result<()> {
+        if !self.table.has_damage() {
+            return Ok(());
+        }
+        match read(&self.table) {
+            Err(RowsError::Damaged(row)) if rows_of_standby(&self.table).is_some() => {
+                Err(Error::Damaged(row))
+            }
+            Err(RowsError::Damaged(row)) => Err(Error::internal(row)),
+            Err(RowsError::Now(what) | RowsError::Never(what)) => Err(Error::unavailable(what)),
+            Ok(_) => {
+                self.table.take_damage();
+                Ok(())
+            }
+        }
+    }
+}
