@@ -15,6 +15,7 @@ from test_page import HOSTILE
 
 from concurrency_limits import Limits
 from harness import Process, process
+from nodes import cluster
 from orders import QUEUE
 from polling import until
 from shop import Shop
@@ -140,6 +141,30 @@ def test_pages_and_rows_show_that_a_line_is_stalled(tmp_path: pathlib.Path, tab:
         # A line without places stands on purpose.
         limits.set(0, task_queue=QUEUE)
         expect(part).to_contain_text("which has none", timeout=30_000)
+        tab.goto("about:blank")
+
+
+def test_a_waiter_says_that_its_line_was_not_checked(tmp_path: pathlib.Path, tab: Page) -> None:
+    """The search for deadlocks fails until a cluster's upgrade is complete."""
+    environment = {
+        "EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0",
+        "EVERSPAN_CLUSTER_PROTOCOL_MAX": "13",
+    }
+    own = cluster(tmp_path, environment=environment)
+    node = own.nodes[0]
+    with own, contextlib.closing(Shop(node.address)) as shop:
+        limits = Limits(node.http)
+        limits.set(1, workflow_type="Order")
+        for waiters, id in enumerate(["holder", "waiter"]):
+            shop.start(id)
+            limits.await_gate(1, waiters, workflow_type="Order")
+        tab.goto(f"http://{node.http}{WORKFLOWS}/waiter")
+        work = tab.locator("#work")
+        expect(work).to_contain_text("held by holder (the server could not check", timeout=30_000)
+        # A line without places needs no search.
+        limits.set(0, workflow_type="Order")
+        expect(work).to_contain_text("which has none", timeout=30_000)
+        expect(work).not_to_contain_text("could not check", timeout=30_000)
         tab.goto("about:blank")
 
 
