@@ -263,7 +263,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Namespace {{ $labels.namespace }} exceeds the bound of a list: {{ $labels.list }}"
+          summary: "Namespace {{ $labels.namespace }} has an incomplete list: {{ $labels.list }}"
 
       - alert: EverspanShardsUncounted
         expr: max by (job, list) (everspan_uncounted_shards) > 0

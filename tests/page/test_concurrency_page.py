@@ -14,7 +14,7 @@ from temporalio.common import Priority
 from test_page import HOSTILE
 
 from concurrency_limits import Limits
-from harness import Process, process
+from harness import Process, process, run_everspan
 from nodes import cluster
 from orders import QUEUE
 from polling import until
@@ -161,10 +161,12 @@ def test_a_waiter_says_that_its_line_was_not_checked(tmp_path: pathlib.Path, tab
         tab.goto(f"http://{node.http}{WORKFLOWS}/waiter")
         work = tab.locator("#work")
         expect(work).to_contain_text("held by holder (the server could not check", timeout=30_000)
+        assert "More may be stuck" in run_everspan("stuck", "--address", node.address).stdout
         # A line without places needs no search.
         limits.set(0, workflow_type="Order")
         expect(work).to_contain_text("which has none", timeout=30_000)
         expect(work).not_to_contain_text("could not check", timeout=30_000)
+        assert "More may be stuck" not in run_everspan("stuck", "--address", node.address).stdout
         tab.goto("about:blank")
 
 

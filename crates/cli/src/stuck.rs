@@ -16,8 +16,7 @@ use crate::namespace::NamespaceFlag;
 /// Exit code if something is stuck, or may be. 1 stands for a failed command, and 2 for wrong flags.
 const STUCK: u8 = 3;
 /// Ends an answer that a bound has cut.
-const CUT: &str =
-    "More may be stuck: the namespace has more queues or causes than the server looks at";
+const CUT: &str = "More may be stuck: a check failed, or there are more queues or causes than the server looks at";
 /// Columns of the output to a pipe or a file.
 const WIDTH_DEFAULT: usize = 80;
 const WIDTH_MIN: usize = 40;

@@ -82,7 +82,8 @@ impl PageBackend for LocalServices {
             if !sender.may(Needs::Read, Some(namespace)) {
                 return StuckListing::default();
             }
-            self.api.frontend.stuck(namespace).await.unwrap_or_default()
+            let unchecked = |_| StuckListing { is_cut: true, ..StuckListing::default() };
+            self.api.frontend.stuck(namespace).await.unwrap_or_else(unchecked)
         })
     }
 

@@ -125,7 +125,7 @@ pub struct StuckListing {
     pub delays: Vec<StuckGroup>,
     /// Those with most skipped starts first.
     pub schedules: Vec<BlockedSchedule>,
-    /// True if the namespace has more queues or causes than the server looks at. More executions may be stuck.
+    /// True if more may be stuck: a check failed, or there are more queues or causes than the server looks at.
     pub is_cut: bool,
     /// The filters of the `worker_gone` lines that may be missing, since a node is away or has just started.
     pub unjudged_workers: Vec<String>,

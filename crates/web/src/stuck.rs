@@ -141,7 +141,7 @@ pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Marku
                 p.soft { "More may be stuck: no leader answers for " (text::many(unled, "shard")) }
             }
             @if *is_cut {
-                p.soft { "More may be stuck: this namespace has more queues or causes than the server looks at" }
+                p.soft { "More may be stuck: a check failed, or there are more queues or causes than the server looks at" }
             }
         }
     }

@@ -116,13 +116,9 @@ impl Frontend {
             let limited: Vec<NamespaceId> =
                 self.meta().snapshot().concurrency.values().map(|all| all.namespace).collect();
             for namespace in limited {
-                for line in self
-                    .judge_lines(namespace)
-                    .await
-                    .groups
-                    .into_iter()
-                    .filter(|line| line.cause.is_stuck())
-                {
+                let lines = self.judge_lines(namespace).await;
+                cut.extend(lines.is_partial.then_some(namespace));
+                for line in lines.groups.into_iter().filter(|line| line.cause.is_stuck()) {
                     *series.entry((namespace, line.cause)).or_default() += line.count;
                 }
             }

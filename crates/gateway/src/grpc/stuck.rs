@@ -122,12 +122,10 @@ impl Frontend {
         let mut listing = StuckListing { schedules, ..verdicts.listing };
         // Questions about gates would wait for a missing leader.
         if unled.is_empty() {
-            let (stuck, delays): (Vec<_>, Vec<_>) = self
-                .judge_lines(id)
-                .await
-                .groups
-                .into_iter()
-                .partition(|line| line.cause.is_stuck());
+            let lines = self.judge_lines(id).await;
+            listing.is_cut |= lines.is_partial;
+            let (stuck, delays): (Vec<_>, Vec<_>) =
+                lines.groups.into_iter().partition(|line| line.cause.is_stuck());
             listing.total += stuck.iter().map(|line| line.count).sum::<u64>();
             for (all, lines) in [(&mut listing.groups, stuck), (&mut listing.delays, delays)] {
                 all.extend(lines);
