@@ -21,6 +21,7 @@ from temporalio.client import Client
 from temporalio.workflow import ParentClosePolicy
 
 import harness
+from disks import metric
 from helpers import await_event, kinds, working
 from notified import numbered, orders, subscribe
 from polling import until
@@ -156,6 +157,7 @@ async def test_any_damage_of_any_row(tmp_path: pathlib.Path, protocol: int, kind
         DAMAGES[damage](file, key)
         with server:
             await assert_delivered_once(server)
+            assert metric(server, "everspan_damaged_rows_total") >= 1
         assert RESTORED in server.log.read_text()
         assert not query(file, "SELECT * FROM lost"), "the row's neighbours are in doubt"
         assert keys(file, b"oOpi", "spares") == keys(file, b"oOpi")

@@ -173,6 +173,7 @@ pub(crate) fn gather_with(more: Vec<MetricFamily>) -> Vec<MetricFamily> {
     // An alert misses the first count of a counter that was absent.
     LazyLock::force(&AUDIT_MISSING);
     LazyLock::force(&MEMORY_REFUSALS);
+    everspan_shard::count_restored_rows();
     let mut families = prometheus::gather();
     families.retain(|known| more.iter().all(|new| new.name() != known.name()));
     families.extend(more);

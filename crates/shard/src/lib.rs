@@ -73,7 +73,7 @@ pub use call::{
 };
 pub use closed_workflows::ClosedWorkflow;
 pub use decisions::start::StartParams;
-pub use metrics::{PermitCounts, permit_counts};
+pub use metrics::{PermitCounts, count_restored_rows, permit_counts};
 pub use node::{
     archive::ArchiveSurvey,
     client::Shards,

@@ -78,7 +78,8 @@ pub fn permit_counts() -> BTreeMap<NamespaceId, PermitCounts> {
 }
 
 static DAMAGED_ROWS: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
-    let help = "Damaged rows that the node has read, at most one per second for each shard";
+    let help = "Damaged rows that the node has read, at most one per second for each shard, \
+                and rows restored from spares";
     register_int_counter!("everspan_damaged_rows_total", help).ok()
 });
 
@@ -86,6 +87,13 @@ static DAMAGED_ROWS: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
 pub(crate) fn met_damage() {
     if let Some(counter) = DAMAGED_ROWS.as_ref() {
         counter.inc();
+    }
+}
+
+/// Counts the damaged rows that no shard has met, because the store has restored them. A scrape calls it first.
+pub fn count_restored_rows() {
+    if let Some(counter) = DAMAGED_ROWS.as_ref() {
+        counter.inc_by(everspan_storage::take_restored_rows());
     }
 }
 

@@ -11,7 +11,7 @@ use tracing::{error, info, warn};
 
 pub use self::{
     sled::{SledMode, SledOptions, SledStore},
-    sqlite::{SqliteOptions, SqliteStore},
+    sqlite::{SqliteOptions, SqliteStore, take_restored_rows},
 };
 use crate::{Error, Result, Store};
 

@@ -38,7 +38,7 @@ pub use copy::{Page, TableCopy};
 pub use disk_switch::{DiskSwitch, SwitchedStore};
 pub use engine::{
     Engine, SledMode, SledOptions, SledStore, SqliteOptions, SqliteStore, database_exists,
-    open as open_store, set_aside,
+    open as open_store, set_aside, take_restored_rows,
 };
 pub use mem::MemStore;
 pub use row_copy::{Fetch, PageOutcome, RowCopy};

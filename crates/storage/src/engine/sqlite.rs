@@ -33,6 +33,7 @@ use parking_lot::{Mutex, RwLock};
 use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior, ffi};
 use tracing::error;
 
+pub use self::spares::take_restored_rows;
 pub(super) use self::{
     new_database::{END, NewDatabase},
     repair::Lost,

@@ -4,7 +4,10 @@
 //! has it. Earlier releases change rows but not their spares. So each start fills the table again, and a spare
 //! only ever replaces a row that is unreadable.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicU64, Ordering},
+};
 
 use bytes::Bytes;
 use rusqlite::{Connection, ErrorCode, TransactionBehavior, params};
@@ -26,6 +29,8 @@ const AROUND: &str = "SELECT k, sums, v, NULL FROM spares
     WHERE k >= coalesce((SELECT max(k) FROM spares WHERE k < ?1), ?1) ORDER BY k";
 /// Ends the search for shards if damage hides the last row.
 const SHARDS_MAX: u32 = 1 << 16;
+
+static RESTORED_ROWS: AtomicU64 = AtomicU64::new(0);
 
 /// Intact spares of unreadable rows, by key.
 pub(super) type NeededSpares = BTreeMap<Bytes, Bytes>;
@@ -118,7 +123,14 @@ fn fill(reader: &Connection, writer: &mut Connection, kinds: &[u8]) -> rusqlite:
 
 /// Tells the operator, who has a failing disk although no call fails.
 pub(super) fn report_use(key: &[u8]) {
+    RESTORED_ROWS.fetch_add(1, Ordering::Relaxed);
     error!(key = hex(key), "a row is damaged: restoring it from its spare");
+}
+
+/// The number of rows that this process has restored from their spares since the last call.
+#[must_use]
+pub fn take_restored_rows() -> u64 {
+    RESTORED_ROWS.swap(0, Ordering::Relaxed)
 }
 
 impl SqliteStore {
