@@ -17,6 +17,7 @@ from helpers import await_event, working
 from nodes import Cluster
 from nodes import cluster as make
 from polling import eventually
+from timing import long_case
 
 pytestmark = pytest.mark.everspan
 
@@ -44,6 +45,9 @@ async def canceled(worker: RawWorker, count: int = 1) -> list[bytes]:
     while len(tokens) < count:
         queue = {"name": worker.name, "kind": "TASK_QUEUE_KIND_WORKER_COMMANDS"}
         task = await worker.call("PollNexusTaskQueue", task_queue=queue)
+        if not task.task_token and tokens:
+            # A repetition can take longer than a poll.
+            task = await worker.call("PollNexusTaskQueue", task_queue=queue)
         assert task.request.start_operation.operation == "ExecuteCommands"
         request = ExecuteCommandsRequest.FromString(task.request.start_operation.payload.data)
         tokens += [each.cancel_activity.task_token for each in request.commands]
@@ -114,3 +118,22 @@ async def test_the_sdk_cancels_an_activity_without_heartbeats(three: Cluster) ->
         await eventually(started.is_set)
         await worker.decide(command("request_cancel_activity_task", scheduled_event_id=11))
         await await_event(worker.handle, "ACTIVITY_TASK_CANCELED")
+
+
+@pytest.mark.parametrize("wake_up", ["timer", long_case("own")])
+async def test_a_cancel_request_is_repeated(three: Cluster, wake_up: str) -> None:
+    worker = await connect(three)
+    await worker.start()
+    step = worker.activity("a", start_to_close_timeout={"seconds": 3600})
+    await worker.decide(step, force_create_new_workflow_task=True)
+    token = await worker.take_activity(worker_control_task_queue=worker.name)
+    cancel = command("request_cancel_activity_task", scheduled_event_id=5)
+    if wake_up == "timer":
+        timer = command("start_timer", timer_id="t", start_to_fire_timeout={"seconds": 1})
+        await worker.decide(cancel, timer)
+    else:
+        await worker.decide(cancel)
+        three.stop()
+        three.start()
+        worker = RawWorker(await Client.connect(three.nodes[0].address), worker.name)
+    assert await canceled(worker, 2) == [token, token]

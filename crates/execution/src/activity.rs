@@ -288,6 +288,7 @@ impl Transaction<'_> {
         }
         let id = activity.scheduled_event_id;
         self.record_worker();
+        self.state.control_queues.remove(&id);
         self.close_canceled_activity(id, details, identity);
         self.ensure_workflow_task();
         Ok(())

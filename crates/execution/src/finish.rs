@@ -59,7 +59,7 @@ impl Transaction<'_> {
             }
         }
         self.settle_permits();
-        let cancel_commands = self.take_cancel_commands();
+        let (cancel_commands, repeat_at) = self.take_cancel_commands();
         let long_attempt_at = self.state.report_problems(self.ctx.now, self.ctx.limits);
         let long_attempt_at = long_attempt_at.filter(|_| self.state.is_running());
         let late_workers_at = self.state.next_worker_check(self.ctx.now);
@@ -86,7 +86,11 @@ impl Transaction<'_> {
             next: self.next,
             is_soft: false,
             updates: self.updates,
-            next_worker_check: late_workers_at.into_iter().chain(long_attempt_at).min(),
+            next_worker_check: late_workers_at
+                .into_iter()
+                .chain(long_attempt_at)
+                .chain(repeat_at)
+                .min(),
         }
     }
 }

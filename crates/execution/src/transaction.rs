@@ -81,7 +81,8 @@ pub struct Transition {
     /// Results of updates, in order.
     pub updates: Vec<UpdateChange>,
     /// When to wake the run although no deadline of its own passes: workers that it waits for may have come, or
-    /// an attempt has run for so long that it matters whether its worker is still there.
+    /// an attempt has run for so long that it matters whether its worker is still there, or a worker may have missed
+    /// a command.
     pub next_worker_check: Option<Time>,
 }
 
@@ -106,6 +107,8 @@ pub struct Transaction<'a> {
     /// See [`Transition::had_speculative_task`].
     pub(crate) had_speculative_task: bool,
     pub(crate) was_running: bool,
+    /// The activities whose commands to workers a wake-up may repeat. None in other changes.
+    pub(crate) woken_attempts: Option<Vec<i64>>,
     size_check: SizeCheck,
     /// See [`Transaction::review_permits`].
     pub(crate) permit_check: PermitCheck,
@@ -139,6 +142,7 @@ impl<'a> Transaction<'a> {
             speculative_stamp,
             had_speculative_task: speculative_stamp.is_some(),
             was_running,
+            woken_attempts: None,
             size_check,
             permit_check: PermitCheck::Touched,
             passed_children: Vec::new(),

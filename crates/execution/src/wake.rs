@@ -12,6 +12,7 @@ impl Transaction<'_> {
         if !self.state.is_running() {
             return;
         }
+        self.woken_attempts = Some(self.state.control_queues.iter().map(|(id, _)| *id).collect());
         let effects = |tx: &Self| {
             (tx.events.len(), tx.tasks.len(), tx.state.buffered.len(), tx.state.info.first_task_at)
         };

@@ -2,7 +2,11 @@
 //!
 //! Commands live in memory. A worker has one call at a time, so one that is gone delays no other.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    iter,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use everspan_broker::Brokers;
@@ -77,7 +81,7 @@ impl WorkerCommands {
 
     async fn run(self, mut commands: mpsc::Receiver<CancelCommand>) {
         // Each worker with a call in progress, and the tokens for its next ones.
-        let mut workers: HashMap<QueueKey, Vec<Bytes>> = HashMap::new();
+        let mut workers: HashMap<QueueKey, BTreeSet<Bytes>> = HashMap::new();
         let mut calls: JoinSet<QueueKey> = JoinSet::new();
         let (mut waiting, mut called) =
             (SharedPlaces::new(WAITING_MAX), SharedPlaces::new(WORKERS_MAX));
@@ -86,20 +90,23 @@ impl WorkerCommands {
                 command = commands.recv() => {
                     let Some(CancelCommand { queue, task_token }) = command else { return };
                     match workers.get_mut(&queue) {
-                        Some(tokens) if waiting.take(queue.namespace) => tokens.push(task_token),
+                        Some(tokens) if tokens.contains(&task_token) => {}
+                        Some(tokens) if waiting.take(queue.namespace) => {
+                            tokens.insert(task_token);
+                        }
                         None if called.take(queue.namespace) => {
-                            workers.insert(queue.clone(), Vec::new());
+                            workers.insert(queue.clone(), BTreeSet::new());
                             calls.spawn(self.clone().deliver(queue, vec![task_token]));
                         }
                         _ => debug!(queue = queue.name, "too many commands wait for workers"),
                     }
                 }
                 Some(Ok(queue)) = calls.join_next() => {
-                    let mut tokens = workers.remove(&queue).unwrap_or_default();
+                    let mut later = workers.remove(&queue).unwrap_or_default();
+                    let tokens: Vec<_> = iter::from_fn(|| later.pop_first()).take(BATCH_MAX).collect();
                     if tokens.is_empty() {
                         called.release(queue.namespace, 1);
                     } else {
-                        let later = tokens.split_off(tokens.len().min(BATCH_MAX));
                         waiting.release(queue.namespace, tokens.len());
                         workers.insert(queue.clone(), later);
                         calls.spawn(self.clone().deliver(queue, tokens));

@@ -1,11 +1,16 @@
 //! Tells workers to stop the attempts that a run no longer wants. A heartbeat would learn the same.
 
-use everspan_types::{CancelCommand, Poller, QueueKey, TaskKind, TaskRef, TaskToken};
+use std::time::Duration;
+
+use everspan_types::{CancelCommand, Poller, QueueKey, TaskKind, TaskRef, TaskToken, Time};
 
 use crate::{
     state::{ControlQueue, State},
     transaction::Transaction,
 };
+
+/// A node tries to deliver a command for this long.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Transaction<'_> {
     /// Records where the worker that has just started an attempt takes commands.
@@ -21,26 +26,44 @@ impl Transaction<'_> {
     }
 
     /// The commands for the attempts that this change has canceled, timed out or closed with the run.
-    pub(crate) fn take_cancel_commands(&mut self) -> Vec<CancelCommand> {
+    ///
+    /// Commands can be lost. So each wake-up repeats those whose attempts the run still waits for. Also returns the
+    /// time of the next wake-up for that, by the node's clock.
+    pub(crate) fn take_cancel_commands(&mut self) -> (Vec<CancelCommand>, Option<Time>) {
+        let now = self.wall_clock();
         let state = &mut *self.state;
+        let (mut commands, mut repeat_at) = (Vec::new(), None);
         if state.control_queues.is_empty() {
-            return Vec::new();
+            return (commands, repeat_at);
         }
-        let unwanted: Vec<i64> = if state.is_running() {
-            state.activities.touched().copied().filter(|id| !wants_attempt(state, *id)).collect()
+        let ids: Vec<i64> = if state.is_running() {
+            self.woken_attempts
+                .take()
+                .unwrap_or_else(|| state.activities.touched().copied().collect())
         } else {
             state.control_queues.iter().map(|(id, _)| *id).collect()
         };
-        unwanted.into_iter().filter_map(|id| take_command(state, id)).collect()
+        for id in ids {
+            let awaited =
+                state.activities.get(&id).filter(|a| state.is_running() && a.started.is_some());
+            if awaited.is_some_and(|activity| !activity.cancel_requested) {
+                continue;
+            }
+            let Some(command) = cancel_command(state, id) else { continue };
+            commands.push(command);
+            if awaited.is_some() {
+                repeat_at = Some(now + REPEAT_INTERVAL);
+            } else {
+                state.control_queues.remove(&id);
+            }
+        }
+        (commands, repeat_at)
     }
 }
 
-fn wants_attempt(state: &State, id: i64) -> bool {
-    state.activities.get(&id).is_some_and(|a| a.started.is_some() && !a.cancel_requested)
-}
-
-fn take_command(state: &mut State, scheduled_event_id: i64) -> Option<CancelCommand> {
-    let ControlQueue { name, attempt, stamp } = state.control_queues.remove(&scheduled_event_id)?;
+fn cancel_command(state: &State, scheduled_event_id: i64) -> Option<CancelCommand> {
+    let ControlQueue { name, attempt, stamp } =
+        state.control_queues.get(&scheduled_event_id)?.clone();
     let queue = QueueKey { namespace: state.info.namespace, kind: TaskKind::Nexus, name };
     let token = state.activity_token(scheduled_event_id, attempt, stamp);
     Some(CancelCommand { queue, task_token: token.to_bytes() })
