@@ -98,6 +98,25 @@ async def test_a_child_belongs_to_the_last_reset(
         await await_event(child, "WORKFLOW_EXECUTION_TERMINATED")
 
 
+@pytest.mark.usefixtures("worker")
+@pytest.mark.parametrize("policy", ["TERMINATE", "REQUEST_CANCEL", "ABANDON"])
+async def test_a_reset_to_before_a_child(client: Client, name: str, policy: str) -> None:
+    parent, child = await family(client, name, name, ParentClosePolicy[policy])
+    first = client.get_workflow_handle(child.id, run_id=(await child.describe()).run_id)
+    await reset(client, name, point=BEFORE_START)
+    if policy == "TERMINATE":
+        await await_event(first, "WORKFLOW_EXECUTION_TERMINATED")
+        await await_event(parent, "CHILD_WORKFLOW_EXECUTION_STARTED")
+        await child.signal(Ward.hear, "again")
+        assert await result(parent) == "again"
+    elif policy == "REQUEST_CANCEL":
+        await await_event(first, "WORKFLOW_EXECUTION_CANCEL_REQUESTED")
+    else:
+        await await_event(parent, "START_CHILD_WORKFLOW_EXECUTION_FAILED")
+        await first.signal(Ward.hear, "alive")
+        assert await result(first) == "alive"
+
+
 async def test_a_second_reset_ends_a_child_that_nobody_adopted(tmp_path: pathlib.Path) -> None:
     server, name = harness.process(tmp_path, tmp_path / "data"), "parent"
     # Under this protocol, a child keeps the base run as its parent.

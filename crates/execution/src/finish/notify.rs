@@ -83,12 +83,17 @@ impl Transaction<'_> {
         if !is_reset {
             self.complete_update_callbacks();
         }
-        if is_reset && self.state.info.reset_to.is_some() {
-            // The next run takes over the children.
-            return;
-        }
+        // The next run takes over the children from before the reset point.
+        let reset_to = self.state.info.reset_to.as_ref().filter(|_| is_reset);
+        let kept_before = reset_to.map_or(0, |to| to.from_event_id);
         let initiated_now = self.first_event_id;
-        let children: Vec<Child> = self.state.children.values().cloned().collect();
+        let children: Vec<Child> = self
+            .state
+            .children
+            .values()
+            .filter(|child| child.initiated_event_id >= kept_before)
+            .cloned()
+            .collect();
         for child in children {
             if child.run_id.is_empty() && child.initiated_event_id >= initiated_now {
                 continue;

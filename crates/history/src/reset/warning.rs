@@ -4,7 +4,7 @@ use std::{collections::HashSet, fmt};
 
 use everspan_proto::{
     common::WorkflowExecution,
-    enums::{VersioningBehavior, WorkflowIdReusePolicy as Reuse},
+    enums::{ParentClosePolicy, VersioningBehavior, WorkflowIdReusePolicy as Reuse},
     workflow::WorkflowExecutionInfo,
 };
 
@@ -166,9 +166,15 @@ impl ResetBase<'_> {
             ),
         );
         let again = [E::RunsAgain, E::RunsTwice];
+        let is_closed = |step: &RunStep| self.is_open && step.is_open() && ends_with_parent(step);
+        warn(&again, &is_closed, ("The reset terminates or cancels ", " by its close policy."));
+        let is_terminated = |step: &RunStep| {
+            is_closed(step)
+                && step.child.as_ref().is_some_and(|c| c.close != ParentClosePolicy::RequestCancel)
+        };
         warn(
             &again,
-            &|step| step.kind == StepKind::Child && self.runs(step),
+            &|step| step.kind == StepKind::Child && self.runs(step) && !is_terminated(step),
             ("The new run cannot start ", " under the same ID while the earlier one runs."),
         );
         let is_refused = |step: &RunStep| match step.child.as_ref().map(|child| child.reuse) {

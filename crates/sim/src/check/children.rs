@@ -105,11 +105,13 @@ pub(super) fn close_policies(
     histories: &Histories,
 ) -> CheckResult {
     let heir = histories.of(&run.workflow_id).find(|next| next.created == run.closed);
-    if heir.and_then(|heir| heir.reset.as_ref()).is_some_and(|reset| reset.base == run.id) {
-        // As in the Temporal server, a run that ends by its own reset leaves all its children running.
-        return Ok(());
-    }
+    // A run that ends by its own reset leaves the children from before the reset point to its heir.
+    let own_heir =
+        heir.filter(|heir| heir.reset.as_ref().is_some_and(|reset| reset.base == run.id));
     for (initiated, pending) in run.state.children.iter().filter(|_| run.closed != Commit::NEVER) {
+        if own_heir.is_some_and(|heir| *initiated <= heir.copied_up_to) {
+            continue;
+        }
         if *initiated <= run.copied_up_to
             && pending.run_id.is_empty()
             && record.is_before_upgrade(run.started_at)
