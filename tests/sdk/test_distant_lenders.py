@@ -15,6 +15,7 @@ from temporalio.client import Client, WorkflowHandle
 from concurrency_limits import Limits
 from harness import Process, process, run_everspan
 from helpers import await_event, working
+from nodes import cluster
 from permit_holders import CUSTOMER, Gate, Holder, begins, of_customer, order, reset
 from polling import eventually
 from timing import long_case
@@ -94,6 +95,32 @@ async def test_a_deep_descendant_borrows(node: Process, depth: int, case: str) -
             await gate.has(["1", borrower], ["stranger", waiter])
             await order(client.get_workflow_handle(borrower), "complete")
         await gate.has(["1", "D"], ["stranger"])
+
+
+@pytest.mark.long
+async def test_searches_outlast_a_node(tmp_path: pathlib.Path) -> None:
+    with cluster(tmp_path) as three:
+        victim = three.leader_of_most()
+        survivor = three.others(victim)[0]
+        client = await Client.connect(survivor.address)
+        async with working(client, QUEUE, [Holder]):
+            handles = await family(client, 80)
+            gate = await limit(survivor)
+            await client.start_workflow(
+                Holder.run, id="stranger", task_queue=QUEUE, search_attributes=of_customer("a")
+            )
+            await gate.has(["1"], ["stranger"])
+            await spawn(handles[-1], "A", "a")
+            # The search takes a commit for each ancestor, so it is still under way.
+            victim.kill9()
+            await asyncio.to_thread(three.await_leaders)
+            for borrower, waiter in pairwise("ABC"):
+                await begins(client.get_workflow_handle(borrower))
+                await spawn(handles[-1], waiter, "a")
+                await gate.has(["1", borrower], ["stranger", waiter])
+                await order(client.get_workflow_handle(borrower), "complete")
+                await asyncio.to_thread(three.start)
+            await gate.has(["1", "C"], ["stranger"])
 
 
 async def test_a_deleted_workflow_hands_its_ancestors_down(
