@@ -6,7 +6,11 @@
 
 use everspan_proto::{
     common::WorkflowExecution,
-    enums::WorkflowIdConflictPolicy,
+    enums::{
+        CancelExternalWorkflowExecutionFailedCause as CancelCause,
+        SignalExternalWorkflowExecutionFailedCause as SignalCause,
+        StartChildWorkflowExecutionFailedCause as StartCause, WorkflowIdConflictPolicy,
+    },
     history::{
         HistoryEvent, StartChildWorkflowExecutionInitiatedEventAttributes,
         history_event::Attributes,
@@ -32,6 +36,34 @@ impl State {
     pub fn unanswered_requests(&self) -> Vec<i64> {
         self.waits().into_iter().filter(|id| self.is_unanswered(*id)).collect()
     }
+
+    /// The other namespace that an imported request names. The request must fail: nobody has checked that its worker may
+    /// write there.
+    #[must_use]
+    pub fn unreachable_namespace<'e>(&self, event: &'e HistoryEvent) -> Option<&'e str> {
+        let (name, id, child) = match event.attributes.as_ref()? {
+            Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a) => {
+                (&a.namespace, &a.namespace_id, None)
+            }
+            Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(a) => {
+                let child = a.workflow_execution.as_ref().filter(|_| a.child_workflow_only);
+                (&a.namespace, &a.namespace_id, child)
+            }
+            Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a) => {
+                let child = a.workflow_execution.as_ref().filter(|_| a.child_workflow_only);
+                (&a.namespace, &a.namespace_id, child)
+            }
+            _ => return None,
+        };
+        let is_own = name.is_empty()
+            || *name == self.info.namespace_name
+            || *id == self.info.namespace.to_string();
+        // The files of a family may come from a namespace of another name. No stranger takes a request for a child.
+        let is_for_child = child.is_some_and(|to| {
+            self.children.values().filter(|child| child.workflow_id == to.workflow_id).count() == 1
+        });
+        (!is_own && !is_for_child && !self.is_foreign(event.event_id)).then_some(name.as_str())
+    }
 }
 
 impl Transaction<'_> {
@@ -43,6 +75,9 @@ impl Transaction<'_> {
     /// The same, with this request ID.
     pub(crate) fn repeat_request_as(&mut self, event: &HistoryEvent, request_id: String) {
         let id = event.event_id;
+        if self.state.unreachable_namespace(event).is_some() {
+            return self.fail_for_unknown_namespace(id);
+        }
         match &event.attributes {
             Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a)) => {
                 self.start_child_again(event, a, request_id);
@@ -72,6 +107,20 @@ impl Transaction<'_> {
             }
             _ => {}
         }
+    }
+
+    /// Answers with a message, since a check of waits must not change the run.
+    fn fail_for_unknown_namespace(&mut self, event_id: i64) {
+        let body = if self.state.children.contains(&event_id) {
+            Body::ChildNotStarted { cause: StartCause::NamespaceNotFound as i32 }
+        } else if self.state.external_signals.contains(&event_id) {
+            Body::SignalAnswer { failed: SignalCause::NamespaceNotFound as i32 }
+        } else {
+            Body::CancelAnswer { failed: CancelCause::NamespaceNotFound as i32 }
+        };
+        let mut answer = self.message(&self.state.info.workflow_id, event_id, body);
+        answer.run_id = Some(self.state.info.run_id);
+        self.messages.push(answer);
     }
 
     fn send_again(&mut self, to: Option<&WorkflowExecution>, event_id: i64, body: Body) {
