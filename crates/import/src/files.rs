@@ -13,6 +13,7 @@ mod fields;
 mod identity;
 mod import;
 mod json;
+mod open_work;
 mod payloads;
 mod runs;
 

@@ -1,12 +1,13 @@
 //! The calls that import one history. If they fail, the server is left unchanged.
 
-use everspan_admin_api::{ImportDescription, ImportOrder, ImportStage, ImportStep, ImportedRun};
+use everspan_admin_api::{ImportOrder, ImportStage, ImportStep, ImportedRun};
 use everspan_execution::import::obstacle_to_begin;
 use everspan_proto::{common::WorkflowExecution, history::HistoryEvent, workflowservice as api};
 
 use super::{
     decision::{FileAction, Relation, decide, relation},
     identity::{OpenRun, RunIdentity},
+    open_work::OpenWork,
 };
 use crate::{
     error::{Error, Result},
@@ -83,13 +84,18 @@ impl Arrival<'_> {
         self.open == OpenRun::Begin && !self.identity.is_closed
     }
 
-    fn check_may_begin(&self) -> Result<()> {
+    /// If the run may begin, it also notes the work that does not go on.
+    fn check_may_begin(&mut self) -> Result<()> {
         let of_event = |event: &HistoryEvent| {
             obstacle_to_begin(event).map(|why| format!("event {}: {why}", event.event_id))
         };
         let obstacle = self.obstacle.clone().or_else(|| self.events.iter().find_map(of_event));
         match obstacle.filter(|_| self.begins()) {
             Some(why) => Err(Error::Invalid(format!("it cannot begin: {why}"))),
+            None if self.begins() => {
+                self.notes.extend(OpenWork::of(self.events, self.target.namespace).notes());
+                Ok(())
+            }
             None => Ok(()),
         }
     }
@@ -113,7 +119,7 @@ impl Arrival<'_> {
         Ok(None)
     }
 
-    async fn create(&self, obsolete: Option<&WorkflowExecution>) -> Result<WorkflowExecution> {
+    async fn create(&mut self, obsolete: Option<&WorkflowExecution>) -> Result<WorkflowExecution> {
         self.check_may_begin()?;
         let [usual, second] = self.identity.executions(self.open, self.target.namespace);
         match self.put(&usual, self.events, self.begins(), obsolete).await {
@@ -145,7 +151,7 @@ impl Arrival<'_> {
             }
             FileAction::Resume => {
                 self.check_may_begin()?;
-                let finished = self.finish(&run, self.begins(), obsolete).await;
+                let finished = self.finish(&run, self.events, self.begins(), obsolete).await;
                 self.discard_if_failed(&run, finished).await?;
             }
             FileAction::Replace => {
@@ -178,7 +184,7 @@ impl Arrival<'_> {
         let arrived = async {
             // It takes the workflow ID only once all events are there.
             self.target.send(run, ImportedRun::default(), events.to_vec(), true).await?;
-            self.finish(run, begins, obsolete).await
+            self.finish(run, events, begins, obsolete).await
         };
         self.discard_if_failed(run, arrived.await).await
     }
@@ -187,11 +193,13 @@ impl Arrival<'_> {
     async fn finish(
         &self,
         run: &WorkflowExecution,
+        events: &[HistoryEvent],
         begins: bool,
         obsolete: Option<&WorkflowExecution>,
     ) -> Result<()> {
         if begins {
-            self.target.import(run, ImportStep::Description(ImportDescription::default())).await?;
+            let description = OpenWork::of(events, self.target.namespace).description();
+            self.target.import(run, ImportStep::Description(description)).await?;
             self.check_is_latest(run).await?;
         }
         if let Some(copy) = obsolete {

@@ -1,0 +1,88 @@
+//! The work that is open at the end of a file, and that its run must not repeat when it begins.
+
+use std::time::SystemTime;
+
+use everspan_admin_api::ImportDescription;
+use everspan_execution::{State, import::ImportedRun};
+use everspan_proto::{
+    enums::PendingActivityState,
+    history::{HistoryEvent, history_event::Attributes},
+    workflow::PendingActivityInfo,
+    workflowservice::DescribeWorkflowExecutionResponse,
+};
+use everspan_types::{Limits, NamespaceId, RunId};
+use prost::Message;
+use uuid::Uuid;
+
+#[derive(Debug, Default)]
+pub(super) struct OpenWork<'e> {
+    /// IDs of the activities that have only one attempt. A history does not show whether it has begun.
+    single_attempts: Vec<&'e str>,
+    /// The unanswered requests to other namespaces: the ID of the event, and the name.
+    unreachable: Vec<(i64, &'e str)>,
+}
+
+impl<'e> OpenWork<'e> {
+    /// Finds nothing in an invalid history, which the server refuses.
+    pub(super) fn of(events: &'e [HistoryEvent], namespace: &str) -> Self {
+        let mut state = State::importing(ImportedRun {
+            namespace: NamespaceId(Uuid::nil()),
+            namespace_name: namespace.to_owned(),
+            workflow_id: String::new(),
+            run_id: RunId(Uuid::nil()),
+            source: String::new(),
+        });
+        let limits = Limits { history_events_max: i64::MAX, ..Limits::default() };
+        let mut work = Self::default();
+        if state.import_events(events, 0, &limits).is_err() {
+            return work;
+        }
+        for event in events {
+            let id = event.event_id;
+            if let Some(Attributes::ActivityTaskScheduledEventAttributes(a)) = &event.attributes
+                && state.activities.get(&id).is_some()
+                && a.retry_policy.as_ref().is_some_and(|policy| policy.maximum_attempts == 1)
+            {
+                work.single_attempts.push(&a.activity_id);
+            } else if state.is_unanswered(id) {
+                work.unreachable.extend(state.unreachable_namespace(event).map(|name| (id, name)));
+            }
+        }
+        work
+    }
+
+    /// Describes the single attempts as running. They began now at the latest.
+    pub(super) fn description(&self) -> ImportDescription {
+        let running = |id: &&str| PendingActivityInfo {
+            activity_id: (*id).to_owned(),
+            state: PendingActivityState::Started as i32,
+            attempt: 1,
+            last_started_time: Some(SystemTime::now().into()),
+            ..Default::default()
+        };
+        let pending_activities = self.single_attempts.iter().map(running).collect();
+        let described =
+            DescribeWorkflowExecutionResponse { pending_activities, ..Default::default() };
+        ImportDescription {
+            description: described.encode_to_vec().into(),
+            parent_run_id: String::new(),
+        }
+    }
+
+    /// Remarks for the user.
+    pub(super) fn notes(&self) -> Vec<String> {
+        let activities = self.single_attempts.iter().map(|id| {
+            format!(
+                "its activity {id:?} may run only once, and may have begun. No worker gets it: it times out, unless \
+                 you complete it by ID"
+            )
+        });
+        let requests = self.unreachable.iter().map(|(id, name)| {
+            format!(
+                "the unanswered request of event {id} fails, since it names the namespace {name:?}. If the file \
+                 comes from there, delete the run, put the new name into that event, and import the file again"
+            )
+        });
+        activities.chain(requests).collect()
+    }
+}
