@@ -208,7 +208,7 @@ impl NamespaceRestore {
             copying.record(|report| report.stage = RestoreStage::Beginning);
             copying.begin_runs(&selected).await?;
             if selected.is_whole() {
-                copying.copy_open_standalones().await?;
+                copying.copy_open_standalones(claim.standalones, now).await?;
             }
             copying.copy_places().await?;
             let started = copying.send_messages(&selected).await?;

@@ -14,6 +14,17 @@ use crate::{
 const KEY: &str = "everspan.restore";
 /// Key of the entry that says which runs have kept their IDs.
 const KEEPS_RUN_IDS: &str = "everspan.restore.keeps_run_ids";
+/// Key of the [`StandaloneProgress`].
+const STANDALONES: &str = "everspan.restore.standalones";
+
+/// How far the copy of the open standalone executions is.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct StandaloneProgress {
+    /// How many are done, in the order of their copies.
+    pub(super) done: usize,
+    /// No copy of a later one is older than this.
+    pub(super) since_nanos: u64,
+}
 
 /// Which runs keep their IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +117,7 @@ pub(super) struct Claim {
     /// Known once the restore is done.
     pub(super) left_out: u64,
     pub(super) kept_ids: KeptIds,
+    pub(super) standalones: Option<StandaloneProgress>,
 }
 
 /// The new namespace; none if the name is free.
@@ -130,7 +142,9 @@ pub(super) async fn find(to: &Remote, order: &RestoreOrder) -> Result<Option<Cla
         let is_named = |kept: &KeptIds| entry.is_some_and(|text| text == kept.entry());
         let kept_ids =
             [KeptIds::All, KeptIds::Needed].into_iter().find(is_named).unwrap_or(KeptIds::None);
-        return Ok(Some(Claim { id, stage: *stage, left_out: *left_out, kept_ids }));
+        let progress = existing.namespace_info.as_ref().and_then(|info| info.data.get(STANDALONES));
+        let standalones = progress.and_then(|text| serde_json::from_str(text).ok());
+        return Ok(Some(Claim { id, stage: *stage, left_out: *left_out, kept_ids, standalones }));
     }
     let selected =
         if query.is_empty() { String::new() } else { format!(" with the query {query}") };
@@ -157,6 +171,8 @@ pub(super) async fn take(
     let mut info = original.namespace_info.clone().unwrap_or_default();
     info.data.extend([order.record(RestoreStage::Copying, 0).entry()]);
     info.data.insert(KEEPS_RUN_IDS.to_owned(), kept_ids.entry().to_owned());
+    // The original may itself come from a restore.
+    info.data.remove(STANDALONES);
     let config = original.config.as_ref();
     let request = api::RegisterNamespaceRequest {
         namespace: order.new_name.clone(),
@@ -184,9 +200,22 @@ pub(super) async fn advance(
     stage: RestoreStage,
     left_out: u64,
 ) -> Result<()> {
-    let data = [order.record(stage, left_out).entry()].into_iter().collect();
+    put(to, &order.new_name, order.record(stage, left_out).entry()).await
+}
+
+pub(super) async fn advance_standalones(
+    to: &Remote,
+    namespace: &str,
+    progress: StandaloneProgress,
+) -> Result<()> {
+    let text = serde_json::to_string(&progress).unwrap_or_default();
+    put(to, namespace, (STANDALONES.to_owned(), text)).await
+}
+
+async fn put(to: &Remote, namespace: &str, entry: (String, String)) -> Result<()> {
+    let data = [entry].into_iter().collect();
     let request = api::UpdateNamespaceRequest {
-        namespace: order.new_name.clone(),
+        namespace: namespace.to_owned(),
         update_info: Some(UpdateNamespaceInfo { data, ..Default::default() }),
         ..Default::default()
     };

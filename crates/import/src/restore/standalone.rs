@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
-use everspan_admin_api::{ExportStandaloneRequest, ImportStep};
+use everspan_admin_api::{ExportStandaloneRequest, ImportOrder, ImportStep};
 use everspan_execution::{State, UNDO_LEASE_ID, standalone::StandaloneKind};
 use everspan_proto::{history::History, workflowservice as api};
 use everspan_types::Time;
@@ -11,7 +11,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 
 use super::{
-    Copying, ReportItem, run_ids,
+    Copying, ReportItem,
+    claim::{self, StandaloneProgress},
+    run_ids,
     runs::{CLOSED, OPEN},
     settings::{PAGE, pages},
 };
@@ -23,6 +25,9 @@ use crate::{
 
 /// Closed executions that are copied at a time.
 const CLOSED_AT_ONCE: usize = 8;
+/// Open executions between two records of progress. A resumed restore relies on the same number.
+const OPEN_PER_RECORD: usize = 32;
+const MAY_HAVE_RUN: &str = "an earlier command may have copied it, and the new namespace lacks it: start it again if it has not run";
 
 /// An execution in the backup.
 struct ListedStandalone {
@@ -31,6 +36,8 @@ struct ListedStandalone {
     run_id: String,
     scheduled: Option<Time>,
     closed: Option<Time>,
+    /// True if a missing copy may have run, and was then deleted.
+    may_have_run: bool,
 }
 
 impl ListedStandalone {
@@ -52,7 +59,11 @@ impl Copying<'_> {
     }
 
     /// Copies them one by one, so that they keep their order in queues.
-    pub(super) async fn copy_open_standalones(&self) -> Result<()> {
+    pub(super) async fn copy_open_standalones(
+        &self,
+        earlier: Option<StandaloneProgress>,
+        now: Time,
+    ) -> Result<()> {
         let open = RefCell::new(Vec::new());
         self.list_standalones(OPEN, async |page| {
             open.borrow_mut().extend(page);
@@ -61,7 +72,28 @@ impl Copying<'_> {
         .await?;
         let mut open: Vec<ListedStandalone> = open.into_inner();
         open.sort_by_key(|listed| listed.scheduled);
-        self.copy_standalones(&open, 1).await
+        let record = async |done: usize| {
+            let progress = StandaloneProgress { done, since_nanos: now.as_nanos() };
+            claim::advance_standalones(self.to.remote, self.to.namespace, progress).await
+        };
+        if let Some(earlier) = earlier {
+            let may_have_expired = Time::from_nanos(earlier.since_nanos) < self.retained_since;
+            let uncertain = if may_have_expired { OPEN_PER_RECORD } else { 0 };
+            for listed in open.iter_mut().take(earlier.done.saturating_add(uncertain)) {
+                listed.may_have_run = true;
+            }
+        } else if !open.is_empty() {
+            record(0).await?;
+        }
+        let mut done = 0;
+        for some in open.chunks(OPEN_PER_RECORD) {
+            self.copy_standalones(some, 1).await?;
+            done += some.len();
+            if earlier.is_none_or(|earlier| earlier.done < done) {
+                record(done).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn list_standalones(
@@ -81,6 +113,7 @@ impl Copying<'_> {
                 run_id: info.run_id,
                 scheduled: info.schedule_time.as_ref().map(Time::from_proto),
                 closed: info.close_time.as_ref().map(Time::from_proto),
+                may_have_run: false,
             });
             visit(listed.filter(|listed| listed.id != UNDO_LEASE_ID).collect()).await?;
             Ok(page.next_page_token)
@@ -101,6 +134,7 @@ impl Copying<'_> {
                 run_id: info.run_id,
                 scheduled: info.schedule_time.as_ref().map(Time::from_proto),
                 closed: info.close_time.as_ref().map(Time::from_proto),
+                may_have_run: false,
             });
             visit(listed.collect()).await?;
             Ok(page.next_page_token)
@@ -140,6 +174,9 @@ impl Copying<'_> {
     async fn copy_standalone(&self, listed: &ListedStandalone) -> Result<()> {
         let mut copy = execution(&listed.kind.workflow_id(&listed.id), &listed.run_id);
         self.renaming.replace_run_id(&mut copy.run_id);
+        if listed.may_have_run && !self.to.order(&copy, ImportOrder::Look).await?.is_here {
+            return Err(Error::Invalid(MAY_HAVE_RUN.into()));
+        }
         let request = ExportStandaloneRequest {
             namespace: self.from.namespace.into(),
             workflow_id: copy.workflow_id.clone(),
