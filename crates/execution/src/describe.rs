@@ -162,7 +162,10 @@ fn request_ids(state: &State) -> HashMap<String, RequestIdInfo> {
         };
         (id.clone(), info)
     });
-    attached.chain([start]).chain(updates).collect()
+    // Only this entry takes the ID through a move or a namespace's restore. The state lacks the ID of its event.
+    let reset = Some(&state.info.reset_request_id).filter(|id| !id.is_empty());
+    let reset = reset.map(|id| (id.clone(), info(EventType::WorkflowTaskFailed, 0)));
+    reset.into_iter().chain(attached).chain([start]).chain(updates).collect()
 }
 
 /// The Temporal server's value for "no time": year one.

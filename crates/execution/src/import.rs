@@ -42,6 +42,8 @@ use crate::{
 
 /// The source of the runs of a restored namespace.
 pub const BACKUP_SOURCE: &str = "a backup";
+/// The feature of clients that get the request ID of a reset in a run's description. The Temporal server shows none.
+pub const RESET_REQUEST_FEATURE: &str = "everspan-reset-request-id";
 
 /// Identifies a run that is being imported.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

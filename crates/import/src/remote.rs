@@ -10,6 +10,7 @@ use everspan_admin_api::{
     SetConcurrencyLimitRequest, SetNamespaceLimitsRequest,
 };
 use everspan_client::connect::Access;
+use everspan_execution::import::RESET_REQUEST_FEATURE;
 use everspan_proto::{
     common::WorkflowExecution,
     operatorservice::{self as operator, operator_service_client::OperatorServiceClient},
@@ -118,6 +119,8 @@ impl Remote {
         let mut request = Request::new(message);
         request.set_timeout(CALL_MAX);
         let metadata = request.metadata_mut();
+        metadata
+            .insert("supported-features", AsciiMetadataValue::from_static(RESET_REQUEST_FEATURE));
         if let Some(value) = &self.access.authorization {
             metadata.insert("authorization", value.clone());
         }

@@ -43,8 +43,10 @@ impl State {
         }
         let extended = description.workflow_extended_info.as_ref();
         for (id, request) in extended.iter().flat_map(|extended| &extended.request_id_infos) {
-            if request.event_type() == EventType::WorkflowExecutionStarted {
-                info.start_request_id.clone_from(id);
+            match request.event_type() {
+                EventType::WorkflowExecutionStarted => info.start_request_id.clone_from(id),
+                EventType::WorkflowTaskFailed => info.reset_request_id.clone_from(id),
+                _ => {}
             }
         }
         if let (Some(parent), Some(run_id)) = (&mut info.parent, parent_run_id) {

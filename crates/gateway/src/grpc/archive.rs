@@ -7,9 +7,12 @@ use everspan_archive_format::{ColumnSet, MicrosRange, RunKey, Table, description
 use everspan_archiver::{
     ArchiveReader, ArchivedEvents, ArchivedRun, EventRange, NamespaceReader, ScanRequest,
 };
+use everspan_execution::import::RESET_REQUEST_FEATURE;
 use everspan_meta::Namespace;
 use everspan_proto::{
-    common::WorkflowExecution, enums::HistoryEventFilterType, history::History,
+    common::WorkflowExecution,
+    enums::{EventType, HistoryEventFilterType},
+    history::History,
     workflowservice as api,
 };
 use everspan_shard::HistoryToken;
@@ -101,8 +104,18 @@ impl Frontend {
         cx: CallContext,
         r: api::DescribeWorkflowExecutionRequest,
     ) -> Result<api::DescribeWorkflowExecutionResponse> {
-        let missing = match self.forward(cx, r.clone()).await {
+        let shows_reset = cx.client.has(RESET_REQUEST_FEATURE);
+        let response: Result<api::DescribeWorkflowExecutionResponse> =
+            self.forward(cx, r.clone()).await;
+        let missing = match response {
             Err(missing @ Error::NotFound(_)) => missing,
+            Ok(mut described) if !shows_reset => {
+                if let Some(info) = &mut described.workflow_extended_info {
+                    info.request_id_infos
+                        .retain(|_, request| request.event_type() != EventType::WorkflowTaskFailed);
+                }
+                return Ok(described);
+            }
             response => return response,
         };
         let namespace = self.meta().snapshot().namespace(&r.namespace)?;
