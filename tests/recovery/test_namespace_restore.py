@@ -47,7 +47,7 @@ from temporalio.worker import Worker
 
 from concurrency_limits import Limits
 from harness import Process, binary, process
-from helpers import working
+from helpers import await_event, working
 from newer_api import Api
 from permit_holders import CUSTOMER, Gate, Holder, begins, of_customer
 from polling import eventually
@@ -142,6 +142,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Restorer]:
         "EVERSPAN_AUTH_ADMIN_KEY_FILE": str(directory / "key"),
         "EVERSPAN_BACKUP_TO": str(directory / "store"),
         "EVERSPAN_BACKUP_INTERVAL_MS": "200",
+        "EVERSPAN_NAMESPACES_CROSS_COMMANDS": "true",
     }
     with server.killed_afterwards():
         yield Restorer(server, directory)
@@ -768,6 +769,68 @@ async def test_a_closed_run_remembers_the_request_that_started_it(site: Restorer
     await client.workflow_service.start_workflow_execution(request)
     copy = await site.client(request.namespace)
     assert (await count(copy), await count(copy, RUNNING)) == (1, 0)
+
+
+async def test_a_reset_acts_once_across_a_restore(site: Restorer) -> None:
+    client = await site.namespace("reset")
+    order = await client.start_workflow("Idle", id="order", task_queue="nobody")
+    await order.signal("hear")
+    resets = [reset_request("order", 3, namespace="reset") for _ in range(2)]
+    for reset in resets:
+        await client.workflow_service.reset_workflow_execution(reset)
+    await site.restore(await site.backup(), "reset")
+    copy = (await site.client("reset-restored")).get_workflow_handle("order")
+    before = (await copy.describe()).run_id
+    for reset in resets:
+        reset.namespace = "reset-restored"
+        await client.workflow_service.reset_workflow_execution(reset)
+    assert (await copy.describe()).run_id == before
+
+
+async def test_a_request_to_another_namespace_fails_in_the_copy(site: Restorer) -> None:
+    client, _ = await site.namespace("caller"), await site.namespace("bank")
+    await client.start_workflow("Idle", id="other", task_queue="nobody")
+    await client.start_workflow("Idle", id="order", task_queue=QUEUE)
+    old = Api(site.server.address, "caller", KEY)
+    to = {"namespace": "bank", "execution": {"workflow_id": "other"}, "signal_name": "hear"}
+    command = {
+        "command_type": "COMMAND_TYPE_SIGNAL_EXTERNAL_WORKFLOW_EXECUTION",
+        "signal_external_workflow_execution_command_attributes": to,
+    }
+    token = old.poll("Workflow", QUEUE).task_token
+    done = {"task_token": token, "commands": [command], "force_create_new_workflow_task": True}
+    old.call("RespondWorkflowTaskCompleted", **done, return_new_workflow_task=True)
+    await client.get_workflow_handle("order").terminate()
+    await site.restore(await site.backup(), "caller")
+    copy = await site.client("caller-restored")
+    # A reset that repeats no later event drops the answer.
+    reset = reset_request("order", 8, namespace=copy.namespace)
+    reset.reset_reapply_exclude_types.extend([1, 2, 3, 4])
+    await copy.workflow_service.reset_workflow_execution(reset)
+    order = copy.get_workflow_handle("order")
+    await await_event(order, "SIGNAL_EXTERNAL_WORKFLOW_EXECUTION_FAILED")
+    assert "NAMESPACE_NOT_FOUND" in (await order.fetch_history()).to_json()
+    assert (await copy.get_workflow_handle("other").describe()).history_length == 2
+
+
+@pytest.mark.parametrize("is_late", [False, True], ids=["soon", "after-retention"])
+async def test_a_deleted_standalone_copy_stays_away(site: Restorer, is_late: bool) -> None:
+    client = await site.namespace(f"gone-{is_late}")
+    options = {"task_queue": QUEUE, "start_to_close_timeout": timedelta(hours=1)}
+    for number in range(35):
+        await client.start_activity("charge", id=str(number), **options)
+    words = site.words(await site.backup(), client.namespace)
+    # The restore has then recorded 32 copies, and made 33.
+    await asyncio.to_thread(site.kill_after, "ImportRun", 33, *words)
+    new = Api(site.server.address, f"{client.namespace}-restored", KEY)
+    new.call("DeleteActivityExecution", activity_id="0")
+    if is_late:
+        aged = {"everspan.restore.standalones": '{"done":32,"since_nanos":1}'}
+        new.call("UpdateNamespace", update_info={"data": aged})
+    report = json.loads((await site.run(*words, "--json", code=1))[0])
+    missing = ["0", "33", "34"] if is_late else ["0"]
+    assert [item["id"] for item in report["left_out"]] == missing
+    assert new.call("CountActivityExecutions").count == 35 - len(missing)
 
 
 async def test_a_soft_deleted_namespace_comes_back_with_its_priorities(site: Restorer) -> None:
