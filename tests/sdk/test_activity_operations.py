@@ -184,6 +184,46 @@ async def test_a_worker_hears_of_a_pause_and_of_a_reset(client: Client, name: st
         assert await handle.result() >= 1
 
 
+@pytest.mark.everspan
+@pytest.mark.parametrize(
+    ("running", "by_unpause", "fails", "expected"),
+    [
+        (1, False, True, [1, 1]),
+        (2, False, True, [1, 2, 2]),
+        (2, False, False, [1, 2]),
+        (2, True, True, [1, 2, 2]),
+        (2, True, False, [1, 2]),
+    ],
+)
+async def test_the_last_attempt_reports_after_its_reset(
+    client: Client, name: str, running: int, by_unpause: bool, fails: bool, expected: list[int]
+) -> None:
+    """Temporal refuses its report, waits for its timeout, and repeats its work."""
+    attempts: list[int] = []
+    handle = client.get_workflow_handle(name)
+
+    @activity.defn(name="flaky")
+    async def resetting() -> None:
+        attempts.append(activity.info().attempt)
+        if len(attempts) == running and by_unpause:
+            await pause(client, handle)
+            await unpause(client, handle, reset_attempts=True)
+        elif len(attempts) == running:
+            await reset(client, handle)
+        if len(attempts) < running + fails:
+            raise ApplicationError("reported")
+
+    async with working(client, name, [OneActivity], [resetting]):
+        await client.execute_workflow(
+            OneActivity.run, args=["flaky", "", 0.01, running], id=name, task_queue=name
+        )
+    assert attempts == expected
+    events = (await handle.fetch_history()).events
+    assert "reported" in [
+        e.activity_task_started_event_attributes.last_failure.message for e in events
+    ]
+
+
 async def test_a_reset_ends_a_long_backoff(client: Client, name: str) -> None:
     flaky = Flaky()
     async with working(client, name, [OneActivity], [flaky.flaky]):

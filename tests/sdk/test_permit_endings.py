@@ -143,6 +143,15 @@ def operation(method: str, **fields: Any) -> Callable[[Subject], Awaitable[None]
     )
 
 
+async def time_out_in_a_pause(s: Subject) -> None:
+    await operation("pause_activity_execution")(s)
+    await operation(
+        "update_activity_execution_options",
+        update_mask={"paths": ["heartbeat_timeout"]},
+        activity_options={"heartbeat_timeout": {"seconds": 1}},
+    )(s)
+
+
 MOVE = {"activity_options": {"task_queue": {"name": "nobody"}}}
 OF_ACTIVITIES = {
     "completed": Ending(lambda s: s.task().complete(), (HOLDER,)),
@@ -160,6 +169,7 @@ OF_ACTIVITIES = {
     "schedule-to-close": Ending(options={"schedule_to_close_timeout": SHORT}),
     "schedule-to-start": Ending(None, (WAITER,), {"schedule_to_start_timeout": SHORT}),
     "start-to-close": Ending(None, (HOLDER,), {"start_to_close_timeout": SHORT}),
+    "timeout in a pause": Ending(time_out_in_a_pause, (HOLDER,)),
     "heartbeat": Ending(None, (HOLDER,), {"heartbeat_timeout": SHORT}),
 }
 

@@ -145,7 +145,13 @@ impl Transaction<'_> {
                 let is_moved = stamp == TaskToken::MOVED_STAMP
                     && self.state.import.is_some()
                     && started_elsewhere(started.stamp, &started.request_id);
-                if activity.attempt != token.attempt || (started.stamp != stamp && !is_moved) {
+                let is_same = if activity.attempt == token.attempt {
+                    started.stamp == stamp || is_moved
+                } else {
+                    // A reset gives a running attempt the number 1.
+                    started.stamp == stamp && activity.attempt == 1
+                };
+                if !is_same {
                     return Err(gone());
                 }
                 activity
@@ -432,12 +438,15 @@ impl Transaction<'_> {
         let is_paused = activity.paused.is_some() && !self.state.counts_pauses();
         // A paused activity does not expire, and waits until the pause ends.
         let expiration = activity.expiration().filter(|_| !is_paused);
-        let wait = activity.retry.next(now, activity.attempt, expiration, failure)?;
+        // A reset interrupts the running attempt, so at least one must follow.
+        let is_repeated = activity.reset && activity.retry.maximum_attempts == 1;
+        let attempts = if is_repeated { 0 } else { activity.attempt };
+        let wait = activity.retry.next(now, attempts, expiration, failure)?;
         self.state.record_attempt_failure(now, id, failure);
         let Some(activity) = self.state.activities.get_mut(&id) else {
             return Err(RetryState::InternalServerError);
         };
-        activity.attempt += 1;
+        activity.attempt = attempts + 1;
         activity.stamp += 1;
         activity.started = None;
         if !is_paused {

@@ -130,12 +130,12 @@ fn an_eager_start_has_its_task_started() {
 }
 
 #[test]
-fn a_paused_activity_has_no_deadline_and_no_backoff() {
+fn a_paused_activity_has_no_deadline_after_its_attempt() {
     let mut life = Life::new(Default::default());
     let done = life.schedule(&[("a", "q")]);
     assert!(next_deadline(&life.state).is_some());
     life.transact(|t| t.pause_activities(Selector::All, &by("one"))).unwrap();
-    assert_eq!(next_deadline(&life.state), None);
+    assert!(next_deadline(&life.state).is_some(), "its worker may be dead");
     let refused = life.transact(|t| t.pause_activities(Selector::Id("a"), &by("two")));
     assert!(matches!(refused, Err(Error::FailedPrecondition(_))));
     let id = ActivityRef::Id("a");

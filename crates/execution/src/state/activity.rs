@@ -71,7 +71,7 @@ pub struct Activity {
     /// [`Activity::expiration`] at its last change. Nodes of the first release start no attempt after it;
     /// nothing else uses it.
     pub retry_expiration: Option<Time>,
-    /// Set while the activity is paused: it is not offered, and its timeouts are suspended.
+    /// Set while the activity is paused: it is not offered, and only a running attempt can time out.
     pub paused: Option<Pause>,
     /// True if the activity is not offered for an outside reason: the whole run is paused, or a worker is
     /// about to get the activity without a poll.
@@ -127,18 +127,18 @@ impl Activity {
         self.backoff_until.filter(|_| self.paused.is_none())
     }
 
-    /// Deadlines of the activity, without the end of its backoff. A paused activity has none, unless its
-    /// timeouts include pauses: see [`State::counts_pauses`](super::State::counts_pauses).
+    /// Deadlines of the activity, without the end of its backoff. A paused activity has only those of a running
+    /// attempt, unless its timeouts include pauses: see [`State::counts_pauses`](super::State::counts_pauses).
     pub(crate) fn timeouts(
         &self,
         counts_pauses: bool,
     ) -> impl Iterator<Item = (Time, TimeoutType)> + use<> {
         let after = |from: Time, wait: Duration| (!wait.is_zero()).then(|| from + wait);
-        let is_live = self.paused.is_none() || counts_pauses;
+        let expires = self.paused.is_none() || counts_pauses;
         let started = self.started.as_ref().map(|s| s.time);
         let beat = started.map(|s| self.last_heartbeat_time.map_or(s, |h| h.max(s)));
         [
-            self.expiration().map(|at| (at, TimeoutType::ScheduleToClose)),
+            self.expiration().filter(|_| expires).map(|at| (at, TimeoutType::ScheduleToClose)),
             (self.is_due() && self.paused.is_none())
                 .then(|| after(self.attempt_scheduled_time, self.schedule_to_start))
                 .flatten()
@@ -150,7 +150,6 @@ impl Activity {
         ]
         .into_iter()
         .flatten()
-        .filter(move |_| is_live)
     }
 }
 

@@ -180,8 +180,20 @@ fn activity_failed(p: &AcknowledgedCall<'_>) -> CheckResult {
         Some(FailureInfo::ApplicationFailureInfo(info))
             if closed.is_err() && !info.non_retryable =>
         {
-            must_have_activity(p, id, |a| {
-                a.attempt == token.attempt + 1 && a.last_failure == r.failure
+            // A reset may have given the running attempt another number.
+            let follows = |old: &Activity, new: &Activity| {
+                let is_repeated = old.reset && old.retry.maximum_attempts == 1;
+                let is_reported =
+                    |stamp| token.task == TaskRef::Activity { scheduled_event_id: id, stamp };
+                old.started.as_ref().is_some_and(|started| is_reported(started.stamp))
+                    && new.started.is_none()
+                    && new.attempt == old.attempt + i32::from(!is_repeated)
+            };
+            p.must_have_state("had the next attempt", |run, state| {
+                let new = state.activities.get(&id).filter(|new| new.last_failure == r.failure);
+                let mut earlier =
+                    run.changes().filter_map(|(_, before, _)| before.activities.get(&id));
+                new.is_some_and(|new| earlier.any(|old| follows(old, new)))
             })
         }
         _ => closed,
