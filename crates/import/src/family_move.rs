@@ -85,6 +85,7 @@ pub(crate) struct CopiedHistory {
     on_target: ImportedRun,
     requests: Requests,
     has_completed_task: bool,
+    pub(crate) has_reset: bool,
     queues: UsedQueues,
     pub(crate) unknown_fields: UnknownFields,
 }
@@ -280,10 +281,11 @@ impl Migration {
         let mut reader = HistoryReader::new(&self.from, &self.namespace, execution);
         let (mut last, mut requests, mut queues) =
             (Vec::new(), Requests::default(), UsedQueues::default());
-        let mut has_completed_task = false;
+        let (mut has_completed_task, mut has_reset) = (false, false);
         while let Some(page) = reader.next().await? {
             for event in &page {
                 has_completed_task = completes_task(event).unwrap_or(has_completed_task);
+                has_reset |= completes_task(event) == Some(false);
                 requests.record(event);
                 queues.record(event);
             }
@@ -298,7 +300,14 @@ impl Migration {
         }
         on_target = self.target().send(execution, on_target, last, is_closed).await?;
         let unknown_fields = reader.unknown_fields;
-        Ok(CopiedHistory { on_target, requests, has_completed_task, queues, unknown_fields })
+        Ok(CopiedHistory {
+            on_target,
+            requests,
+            has_completed_task,
+            has_reset,
+            queues,
+            unknown_fields,
+        })
     }
 
     async fn follow(&self, run: &mut MovingRun) -> Result<()> {

@@ -293,8 +293,8 @@ impl Migration {
             self.target().order(run, ImportOrder::Discard).await?;
             return Err(error);
         }
-        if !is_child {
-            // Only the description has the ID of the request that started the run.
+        if !is_child || copied.has_reset {
+            // Only the description has the IDs of the requests that started or reset the run.
             let description = member.description.encode_to_vec().into();
             let step = ImportDescription { description, parent_run_id: String::new() };
             self.target().import(run, ImportStep::Description(step)).await?;
