@@ -246,6 +246,8 @@ impl Remote {
         ) -> api::GetWorkflowExecutionHistoryReverseResponse;
         workflows.terminate_workflow_execution(api::TerminateWorkflowExecutionRequest)
             -> api::TerminateWorkflowExecutionResponse;
+        workflows.delete_workflow_execution(api::DeleteWorkflowExecutionRequest)
+            -> api::DeleteWorkflowExecutionResponse;
         workflows.reset_workflow_execution(api::ResetWorkflowExecutionRequest)
             -> api::ResetWorkflowExecutionResponse;
         workflows.list_schedules(api::ListSchedulesRequest) -> api::ListSchedulesResponse;

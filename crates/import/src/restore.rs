@@ -81,6 +81,8 @@ struct Copying<'a> {
     moment: Time,
     /// Runs that closed before this time are past their retention.
     retained_since: Time,
+    /// True if an earlier command may have copied runs.
+    is_resumed: bool,
     /// True if an earlier command has let runs begin. A missing run may then have run here already.
     has_begun: bool,
     report: Mutex<NamespaceReport>,
@@ -157,7 +159,7 @@ impl NamespaceRestore {
         }
         let dependents = match keeps_all {
             true => Vec::new(),
-            false => needed_ids::find(from, &selected, &survey).await?,
+            false => needed_ids::find(from, &selected).await?,
         };
         let needed: BTreeSet<_> = dependents.iter().flat_map(|run| &run.needs).copied().collect();
         let kept_ids = match earlier {
@@ -186,6 +188,7 @@ impl NamespaceRestore {
             retained_since: Time::from_nanos(
                 now.as_nanos().saturating_sub(retention.saturating_mul(1_000_000_000)),
             ),
+            is_resumed: earlier.is_some(),
             has_begun: claim.stage != RestoreStage::Copying,
             report: Mutex::new(NamespaceReport {
                 relatives: selected.relatives(),
@@ -208,13 +211,13 @@ impl NamespaceRestore {
             copying.record(|report| report.stage = RestoreStage::Beginning);
             copying.begin_runs(&selected).await?;
             if selected.is_whole() {
-                copying.copy_open_standalones(claim.standalones, now).await?;
+                copying.copy_open_standalones(claim.standalones).await?;
             }
             copying.copy_places().await?;
             let started = copying.send_messages(&selected).await?;
             copying.copy_schedules(&selected, &started).await?;
             copying.name_the_rest(&selected).await?;
-            for run in &endangered {
+            for run in endangered.iter().filter(|one| !copying.erased.contains(&one.run.run_id)) {
                 copying.record(|report| report.leave_out(run.item()));
             }
             copying.copy_limits().await?;

@@ -20,10 +20,8 @@ const STANDALONES: &str = "everspan.restore.standalones";
 /// How far the copy of the open standalone executions is.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct StandaloneProgress {
-    /// How many are done, in the order of their copies.
+    /// How many are done, in the order of their copies. Of the others, only the next one may have arrived.
     pub(super) done: usize,
-    /// No copy of a later one is older than this.
-    pub(super) since_nanos: u64,
 }
 
 /// Which runs keep their IDs.

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::{
     report::ReportItem,
-    run_ids::{self, CHECKED_AT_ONCE, RunIdSurvey},
+    run_ids::{self, CHECKED_AT_ONCE},
     runs::OPEN,
     selection::Selected,
 };
@@ -21,7 +21,7 @@ use crate::{error::Result, histories::HistoryReader, remote::Remote, source::Sou
 
 /// An open run, and the run IDs that its replay needs.
 pub(super) struct DependentRun {
-    run: WorkflowExecution,
+    pub(super) run: WorkflowExecution,
     pub(super) needs: BTreeSet<Uuid>,
 }
 
@@ -84,16 +84,10 @@ pub(crate) fn step_built_from<'a>(
     events.iter().filter_map(step_id).find(|step| has_id(step) && !has_id(workflow_id))
 }
 
-pub(super) async fn find(
-    from: Source<'_>,
-    selected: &Selected,
-    survey: &RunIdSurvey,
-) -> Result<Vec<DependentRun>> {
+/// Includes erased runs: an erasure must not change the IDs of the copies that an interrupted command has made.
+pub(super) async fn find(from: Source<'_>, selected: &Selected) -> Result<Vec<DependentRun>> {
     let dependents = Mutex::new(Vec::new());
     let visit = async |run: WorkflowExecution, _| {
-        if survey.erased.contains(&run.run_id) {
-            return Ok(());
-        }
         let mut shown: BTreeSet<Uuid> = Uuid::parse_str(&run.run_id).into_iter().collect();
         let mut needs = BTreeSet::new();
         let mut reader = HistoryReader::new(from.remote, from.namespace, &run);

@@ -5,8 +5,10 @@ use std::cell::Cell;
 use everspan_admin_api::{ImportDescription, ImportOrder, ImportStage, ImportStep, ImportedRun};
 use everspan_execution::{State, import};
 use everspan_proto::{
-    common::WorkflowExecution, enums::CallbackState, workflow::WorkflowExecutionInfo,
-    workflowservice::DescribeWorkflowExecutionResponse,
+    common::WorkflowExecution,
+    enums::CallbackState,
+    workflow::WorkflowExecutionInfo,
+    workflowservice::{DeleteWorkflowExecutionRequest, DescribeWorkflowExecutionResponse},
 };
 use everspan_types::{Limits, RunId, Time};
 use prost::Message;
@@ -39,7 +41,7 @@ impl Copying<'_> {
         let (is_complete, has_earlier) = (Cell::new(true), Cell::new(false));
         let open = async |run: WorkflowExecution, _| {
             if self.erased.contains(&run.run_id) {
-                return Ok(());
+                return self.remove_copy(&self.renaming.copy_of(&run)).await;
             }
             if run.run_id.parse().is_ok_and(|id| self.transit.inactive_copies.contains(&RunId(id)))
             {
@@ -55,12 +57,12 @@ impl Copying<'_> {
         for wants_latest in [true, false] {
             let closed = async |run: WorkflowExecution, info: WorkflowExecutionInfo| {
                 if self.erased.contains(&run.run_id) {
-                    return Ok(());
+                    return self.remove_copy(&self.renaming.copy_of(&run)).await;
                 }
                 let close_time = info.close_time.as_ref().map(Time::from_proto);
                 if close_time.is_some_and(|time| time < self.retained_since) {
                     self.record(|report| report.expired_runs += u64::from(wants_latest));
-                    return Ok(());
+                    return self.discard_unfinished(&self.renaming.copy_of(&run)).await.map(drop);
                 }
                 let latest = self.description_if_latest(&run).await?;
                 if latest.is_some() != wants_latest {
@@ -75,6 +77,30 @@ impl Copying<'_> {
             }
         }
         Ok(is_complete.get())
+    }
+
+    /// Discards a copy that an earlier command left unfinished. Returns true if it left a finished one.
+    async fn discard_unfinished(&self, copy: &WorkflowExecution) -> Result<bool> {
+        if !self.is_resumed {
+            return Ok(false);
+        }
+        let mut on_target = self.to.order(copy, ImportOrder::Look).await?;
+        if matches!(on_target.stage(), ImportStage::Arriving | ImportStage::Ready) {
+            on_target = self.to.order(copy, ImportOrder::Discard).await?;
+        }
+        Ok(on_target.is_here)
+    }
+
+    /// Removes what an earlier command has copied of an erased run, even if it has begun.
+    pub(super) async fn remove_copy(&self, copy: &WorkflowExecution) -> Result<()> {
+        if self.discard_unfinished(copy).await? {
+            let request = DeleteWorkflowExecutionRequest {
+                namespace: self.to.namespace.into(),
+                workflow_execution: Some(copy.clone()),
+            };
+            found(self.to.remote.delete_workflow_execution(request).await)?;
+        }
+        Ok(())
     }
 
     fn leave_out_if_failed(&self, run: &WorkflowExecution, copied: Result<()>) -> Result<()> {
@@ -180,12 +206,20 @@ impl Copying<'_> {
         self.report_distant_relatives(&member).await
     }
 
-    /// Names the relatives of an open run that are not in its namespace.
+    /// Names the relatives of an open run that are not in its namespace, and an erased parent.
     async fn report_distant_relatives(&self, member: &Member) -> Result<()> {
         let run = &member.execution;
         let of_parent = member.info().map_or("", |info| info.parent_namespace_id.as_str());
         if !of_parent.is_empty() && of_parent != self.old_id.to_string() {
             let reason = "its parent is in another namespace, and does not get the copy's result";
+            self.record(|report| report.warn(ReportItem::workflow(run, reason)));
+        }
+        if !self.erased.is_empty()
+            && let Some(parent) = self.from.waiting_parent(member).await?
+            && self.erased.contains(&parent.execution.run_id)
+        {
+            let reason =
+                "it runs without its parent, which was erased: terminate it if it should not go on";
             self.record(|report| report.warn(ReportItem::workflow(run, reason)));
         }
         for child in &member.description.pending_children {

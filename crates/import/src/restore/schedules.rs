@@ -4,7 +4,10 @@ use everspan_execution::{
     schedule::{ScheduleSnapshot, ScheduleStep, WORKFLOW_ID_PREFIX},
     state::schedule::{ScheduleImport, ScheduleStage},
 };
-use everspan_proto::{common::WorkflowExecution, enums::ScheduleOverlapPolicy};
+use everspan_proto::{
+    common::WorkflowExecution,
+    enums::{ScheduleOverlapPolicy, WorkflowExecutionStatus},
+};
 
 use super::{Copying, ReportItem, messages::StartedRuns, selection::Selected};
 use crate::{
@@ -12,7 +15,7 @@ use crate::{
     schedules::Schedules,
 };
 
-/// Notes of a schedule that the restore has paused.
+/// Start of the notes of a schedule that the restore has paused.
 const PAUSED: &str = "paused by its restore from a backup";
 
 /// Pauses a schedule. A pause skips the buffered times of the spec, so those that would have run become manual.
@@ -21,7 +24,10 @@ fn pause(snapshot: &mut ScheduleSnapshot) {
     if std::mem::replace(&mut state.paused, true) {
         return;
     }
-    state.notes = PAUSED.into();
+    state.notes = match state.notes.as_str() {
+        "" => PAUSED.into(),
+        notes => format!("{PAUSED}; before: {notes}"),
+    };
     for action in snapshot.buffer.iter_mut().filter(|action| !action.is_manual) {
         if state.limited_actions && state.remaining_actions <= 0 {
             break;
@@ -99,6 +105,14 @@ impl Copying<'_> {
         pause(&mut snapshot);
         let may_overlap = allows_all(&snapshot);
         let info = &mut snapshot.info;
+        for action in &mut info.recent_actions {
+            let run = action.start_workflow_result.as_ref();
+            if run.is_some_and(|run| self.erased.contains(&run.run_id))
+                && action.start_workflow_status() == WorkflowExecutionStatus::Running
+            {
+                action.set_start_workflow_status(WorkflowExecutionStatus::Terminated);
+            }
+        }
         let recent = info.recent_actions.iter_mut().flat_map(|a| &mut a.start_workflow_result);
         for run in recent.chain(&mut info.running_workflows) {
             self.renaming.run_id(&mut run.run_id);

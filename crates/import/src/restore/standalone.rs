@@ -3,31 +3,39 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
-use everspan_admin_api::{ExportStandaloneRequest, ImportOrder, ImportStep};
-use everspan_execution::{State, UNDO_LEASE_ID, standalone::StandaloneKind};
-use everspan_proto::{history::History, workflowservice as api};
+use everspan_admin_api::{ExportStandaloneRequest, ExportedStandalone, ImportStep};
+use everspan_execution::{State, UNDO_LEASE_ID, standalone::StandaloneKind, state::pause::Pause};
+use everspan_proto::{common::WorkflowExecution, history::History, workflowservice as api};
 use everspan_types::Time;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 
 use super::{
-    Copying, ReportItem,
+    Copying, IDENTITY, ReportItem,
     claim::{self, StandaloneProgress},
     run_ids,
     runs::{CLOSED, OPEN},
     settings::{PAGE, pages},
 };
 use crate::{
-    error::{Error, Result},
+    error::{Error, Result, found},
     source::execution,
     task_queues::{self, UsedQueues},
 };
 
 /// Closed executions that are copied at a time.
 const CLOSED_AT_ONCE: usize = 8;
-/// Open executions between two records of progress. A resumed restore relies on the same number.
-const OPEN_PER_RECORD: usize = 32;
 const MAY_HAVE_RUN: &str = "an earlier command may have copied it, and the new namespace lacks it: start it again if it has not run";
+
+const PAUSED: &str = "it is paused, since an interrupted restore was copying it: unpause it, unless that copy ran and was deleted";
+
+/// What earlier commands have done with an execution. A copy that is missing may have run before its deletion.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EarlierCopy {
+    None,
+    Uncertain,
+    Recorded,
+}
 
 /// An execution in the backup.
 struct ListedStandalone {
@@ -36,8 +44,7 @@ struct ListedStandalone {
     run_id: String,
     scheduled: Option<Time>,
     closed: Option<Time>,
-    /// True if a missing copy may have run, and was then deleted.
-    may_have_run: bool,
+    earlier: EarlierCopy,
 }
 
 impl ListedStandalone {
@@ -48,6 +55,33 @@ impl ListedStandalone {
         };
         ReportItem { run_id: self.run_id.clone(), ..ReportItem::new(kind, &self.id, reason) }
     }
+}
+
+fn state_of(exported: &ExportedStandalone) -> Result<State> {
+    let rows = exported.rows.iter().map(|row| (&row.key[..], &row.value[..]));
+    State::from_rows(rows).map_err(|e| Error::Invalid(e.to_string()))
+}
+
+/// Pauses an activity in its rows, so that no worker gets it between its arrival and a second call.
+fn pause(exported: &mut ExportedStandalone, time: Time) -> Result<()> {
+    let mut state = state_of(exported)?;
+    let id = state.the_activity().map(|activity| activity.scheduled_event_id);
+    if let Some(activity) = id.and_then(|id| state.activities.get_mut(&id))
+        && activity.paused.is_none()
+        && !activity.cancel_requested
+    {
+        let (identity, reason) = (IDENTITY.into(), PAUSED.into());
+        activity.paused = Some(Pause { time, identity, reason, ..Pause::default() });
+    }
+    for (key, value) in state.take_changed_rows() {
+        if key != State::head_row()
+            && let Some(row) = exported.rows.iter_mut().find(|row| row.key == key)
+            && let Some(value) = value
+        {
+            row.value = value;
+        }
+    }
+    Ok(())
 }
 
 impl Copying<'_> {
@@ -62,7 +96,6 @@ impl Copying<'_> {
     pub(super) async fn copy_open_standalones(
         &self,
         earlier: Option<StandaloneProgress>,
-        now: Time,
     ) -> Result<()> {
         let open = RefCell::new(Vec::new());
         self.list_standalones(OPEN, async |page| {
@@ -73,22 +106,20 @@ impl Copying<'_> {
         let mut open: Vec<ListedStandalone> = open.into_inner();
         open.sort_by_key(|listed| listed.scheduled);
         let record = async |done: usize| {
-            let progress = StandaloneProgress { done, since_nanos: now.as_nanos() };
+            let progress = StandaloneProgress { done };
             claim::advance_standalones(self.to.remote, self.to.namespace, progress).await
         };
         if let Some(earlier) = earlier {
-            let may_have_expired = Time::from_nanos(earlier.since_nanos) < self.retained_since;
-            let uncertain = if may_have_expired { OPEN_PER_RECORD } else { 0 };
-            for listed in open.iter_mut().take(earlier.done.saturating_add(uncertain)) {
-                listed.may_have_run = true;
+            let mut open = open.iter_mut();
+            open.by_ref().take(earlier.done).for_each(|one| one.earlier = EarlierCopy::Recorded);
+            if let Some(next) = open.next() {
+                next.earlier = EarlierCopy::Uncertain;
             }
         } else if !open.is_empty() {
             record(0).await?;
         }
-        let mut done = 0;
-        for some in open.chunks(OPEN_PER_RECORD) {
-            self.copy_standalones(some, 1).await?;
-            done += some.len();
+        for (done, one) in (1..).zip(open.chunks(1)) {
+            self.copy_standalones(one, 1).await?;
             if earlier.is_none_or(|earlier| earlier.done < done) {
                 record(done).await?;
             }
@@ -113,7 +144,7 @@ impl Copying<'_> {
                 run_id: info.run_id,
                 scheduled: info.schedule_time.as_ref().map(Time::from_proto),
                 closed: info.close_time.as_ref().map(Time::from_proto),
-                may_have_run: false,
+                earlier: EarlierCopy::None,
             });
             visit(listed.filter(|listed| listed.id != UNDO_LEASE_ID).collect()).await?;
             Ok(page.next_page_token)
@@ -134,7 +165,7 @@ impl Copying<'_> {
                 run_id: info.run_id,
                 scheduled: info.schedule_time.as_ref().map(Time::from_proto),
                 closed: info.close_time.as_ref().map(Time::from_proto),
-                may_have_run: false,
+                earlier: EarlierCopy::None,
             });
             visit(listed.collect()).await?;
             Ok(page.next_page_token)
@@ -151,6 +182,7 @@ impl Copying<'_> {
                 let leave_out =
                     |why: &str| self.record(|report| report.leave_out(listed.item(why)));
                 if erased.contains(&listed.run_id) {
+                    self.remove_copy(&self.standalone_copy(listed)).await?;
                     self.record(|report| report.erased_runs += 1);
                 } else if listed.closed.is_some_and(|time| time < self.retained_since) {
                     self.record(|report| report.expired_runs += 1);
@@ -171,20 +203,35 @@ impl Copying<'_> {
         Ok(())
     }
 
-    async fn copy_standalone(&self, listed: &ListedStandalone) -> Result<()> {
+    fn standalone_copy(&self, listed: &ListedStandalone) -> WorkflowExecution {
         let mut copy = execution(&listed.kind.workflow_id(&listed.id), &listed.run_id);
         self.renaming.replace_run_id(&mut copy.run_id);
-        if listed.may_have_run && !self.to.order(&copy, ImportOrder::Look).await?.is_here {
-            return Err(Error::Invalid(MAY_HAVE_RUN.into()));
-        }
-        let request = ExportStandaloneRequest {
-            namespace: self.from.namespace.into(),
+        copy
+    }
+
+    async fn copy_standalone(&self, listed: &ListedStandalone) -> Result<()> {
+        let copy = self.standalone_copy(listed);
+        let request = |namespace: &str, run_id: &str| ExportStandaloneRequest {
+            namespace: namespace.into(),
             workflow_id: copy.workflow_id.clone(),
-            run_id: listed.run_id.clone(),
+            run_id: run_id.into(),
         };
-        let mut exported = self.from.remote.export_standalone(request).await?;
-        let rows = exported.rows.iter().map(|row| (&row.key[..], &row.value[..]));
-        let state = State::from_rows(rows).map_err(|e| Error::Invalid(e.to_string()))?;
+        let original = request(self.from.namespace, &listed.run_id);
+        let mut exported = self.from.remote.export_standalone(original).await?;
+        let state = state_of(&exported)?;
+        let mut on_target = None;
+        if listed.earlier != EarlierCopy::None {
+            let request = request(self.to.namespace, &copy.run_id);
+            on_target = found(self.to.remote.export_standalone(request).await)?;
+        }
+        match (listed.earlier, &on_target) {
+            (EarlierCopy::Recorded, None) => return Err(Error::Invalid(MAY_HAVE_RUN.into())),
+            (EarlierCopy::Uncertain, None) => pause(&mut exported, self.moment)?,
+            _ => {}
+        }
+        let is_held = state_of(on_target.as_ref().unwrap_or(&exported))?
+            .the_activity()
+            .is_some_and(|a| a.paused.as_ref().is_some_and(|pause| pause.reason == PAUSED));
         let mut history =
             History::decode(&exported.history[..]).map_err(|e| Error::Invalid(e.to_string()))?;
         history.events.iter_mut().for_each(|event| self.renaming.event(event));
@@ -192,7 +239,9 @@ impl Copying<'_> {
         let open = state.the_activity().filter(|_| state.is_running());
         let queues = open.map(|a| UsedQueues::of_activity(&a.task_queue)).unwrap_or_default();
         task_queues::copy_settings(self.from, self.to, &queues, &self.settled_queues).await?;
-        self.to.import(&copy, ImportStep::Standalone(exported)).await?;
+        if on_target.is_none() {
+            self.to.import(&copy, ImportStep::Standalone(exported)).await?;
+        }
         self.record(|report| {
             let Some(activity) = open else {
                 report.closed_standalone_runs += 1;
@@ -201,6 +250,9 @@ impl Copying<'_> {
             report.standalone_activities += 1;
             report.started_activities += u64::from(activity.started.is_some());
             report.add_queues(queues.names());
+            if is_held {
+                report.warn(listed.item(PAUSED));
+            }
             if !state.callbacks.is_empty() {
                 report.warn(listed.item("its callback does not get the copy's result"));
             }
