@@ -64,6 +64,7 @@ pub(crate) async fn run(placement: Placement, dir: PathBuf, interval: Duration) 
     loop {
         position.write(file.clone()).await;
         sleep(interval.saturating_sub(wall().saturating_sub(position.ended))).await;
+        placement.shards.check_structure(REST_FACTOR).await;
         let mut bytes = 0;
         let last = placement.routes.shards().last().map_or(0, |shard| shard.0);
         for next in position.next..=last {

@@ -125,6 +125,10 @@ impl Store for SwitchedStore {
         self.store.scrub(position)
     }
 
+    fn check_structure(&self, position: Option<usize>) -> Result<Option<usize>> {
+        self.store.check_structure(position)
+    }
+
     fn keep_spares(&self, kinds: &'static [u8]) -> Result<()> {
         self.store.keep_spares(kinds)
     }

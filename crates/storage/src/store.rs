@@ -107,6 +107,15 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         Ok(None)
     }
 
+    /// Checks some pages for damage that hides rows. Begin with `None`, and pass each result on until it is `None`.
+    /// Damage makes it rebuild the database, after which hidden rows read as damaged. Only SQLite does this.
+    ///
+    /// # Errors
+    /// If the pages cannot be read, or the rebuild fails.
+    fn check_structure(&self, _position: Option<usize>) -> Result<Option<usize>> {
+        Ok(None)
+    }
+
     /// Keeps a second copy of the rows of shards whose keys begin with one of `kinds`. A read that finds such a row
     /// damaged restores it. Call this once, before any write. Only SQLite does this.
     ///

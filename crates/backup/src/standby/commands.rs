@@ -20,7 +20,7 @@ use super::{
     decide::is_announced,
     head::{newest_moment, succession},
     orders::{PROMOTION_MAX, PromoteOrder, SwitchOverOrder},
-    repair::{CHECKING, known_damage},
+    repair::{CHECKING, RowDamage, known_damage},
     service::{IDLE_SILENCE_MAX, StandbyService, role_changed},
 };
 use crate::{
@@ -146,14 +146,19 @@ async fn fencing_head(store: &ObjectStore) -> Result<StoreHead> {
 }
 
 /// Adds the way to promote without the store.
-fn with_last_resort(error: Error) -> Error {
+fn with_last_resort(error: Error, damage: Option<RowDamage>) -> Error {
     const ADVICE: &str =
         "To promote anyway, make sure that the primary is stopped, and add --without-fencing";
+    let also = damage
+        .map(|damage| format!(". Also, {damage}, which a promotion keeps"))
+        .unwrap_or_default();
     match error {
         Error::Unavailable(what) => Error::Unavailable(format!(
-            "{what}. If the store will be back, try again then. {ADVICE}"
+            "{what}{also}. If the store will be back, try again then. {ADVICE}"
         )),
-        Error::FailedPrecondition(what) => Error::FailedPrecondition(format!("{what}. {ADVICE}")),
+        Error::FailedPrecondition(what) => {
+            Error::FailedPrecondition(format!("{what}{also}. {ADVICE}"))
+        }
         other => other,
     }
 }
@@ -273,8 +278,11 @@ impl StandbyService {
     async fn promote_with_fencing(&self, accepts_loss: bool) -> Result<Promoted> {
         let meta = &self.placement.meta;
         PromoteOrder::check_role(&self.role())?;
-        let store = self.store().map_err(with_last_resort)?;
-        let head = despite_failures(|| fencing_head(store)).await.map_err(with_last_resort)?;
+        let store = self.store().map_err(|error| with_last_resort(error, None))?;
+        let head = match despite_failures(|| fencing_head(store)).await {
+            Ok(head) => head,
+            Err(error) => return Err(with_last_resort(error, known_damage(&self.placement).await)),
+        };
         // A repeated command may find the take-over of the first.
         let (role, take_over_at) = (self.role(), meta.snapshot().take_over_at());
         let is_own = head.newest.writer.cluster_id == self.me()
@@ -510,7 +518,10 @@ impl StandbyService {
             }
             let mut own = self.own_record(Some(role)).await;
             if let Some((own, failure)) = own.as_mut().zip(failure) {
-                own.problem = failure;
+                own.problem = match known_damage(&self.placement).await {
+                    Some(damage) => format!("{failure}. Also, {damage}"),
+                    None => failure,
+                };
             }
             if let Some(own) = own.as_mut().filter(|own| own.problem.is_empty() && own.applied > 0)
             {

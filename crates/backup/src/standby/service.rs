@@ -218,6 +218,13 @@ impl StandbyService {
         if !self.repairs.lock().is_checking {
             return;
         }
+        let is_only_copy = !unreplicated(&self.placement).is_empty();
+        while is_only_copy && !self.placement.shards.check_structure(1).await {
+            sleep(REMIND).await;
+        }
+        if is_only_copy {
+            check_rows(&self.placement, None).await;
+        }
         for shard in unreplicated(&self.placement) {
             check_rows(&self.placement, Some(shard)).await;
         }

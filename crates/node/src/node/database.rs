@@ -1,6 +1,9 @@
 //! Opens a node's database.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use everspan_config::Config;
 use everspan_storage::{self as storage, Store};
@@ -8,6 +11,19 @@ use tracing::{error, warn};
 
 use super::{Error, sled_move, state};
 use crate::DataDir;
+
+/// The longest that the check of pages delays a start, unless it finds damage.
+const CHECK_MAX: Duration = Duration::from_secs(1);
+
+/// Checks pages before any row is read. A single node checks all of them again in the background.
+fn check_first_pages(store: &dyn Store) -> storage::Result<()> {
+    let began = Instant::now();
+    let mut position = store.check_structure(None)?;
+    while position.is_some() && began.elapsed() < CHECK_MAX {
+        position = store.check_structure(position)?;
+    }
+    Ok(())
+}
 
 /// Opens the database. If it does not open and the node belongs to a cluster, creates an empty one, and
 /// replicas copy their rows from other nodes.
@@ -40,6 +56,9 @@ pub(super) fn open_database(
         }
         opened => opened.map_err(state),
     }?;
+    if !knows_others && let Err(error) = check_first_pages(&*store) {
+        warn!(%error, "the check of the database's pages failed");
+    }
     // In a cluster, other replicas repair damaged rows.
     let kinds = if config.cluster.is_set() { &[][..] } else { everspan_shard::MESSAGE_KINDS };
     if let Err(error) = store.keep_spares(kinds) {

@@ -237,6 +237,26 @@ impl Shards {
         self.inner.services.store.clone()
     }
 
+    /// Checks all pages of the node's database, so that rows which damage hides read as damaged. Each pause is
+    /// `rest_factor` times as long as the step before it. Returns false if the check or a rebuild fails.
+    pub async fn check_structure(&self, rest_factor: u32) -> bool {
+        const REST_MAX: Duration = Duration::from_secs(2);
+        let mut position = None;
+        loop {
+            let (store, began) = (self.store(), tokio::time::Instant::now());
+            match tokio::task::spawn_blocking(move || store.check_structure(position)).await {
+                Ok(Ok(None)) => return true,
+                Ok(Ok(next)) => position = next,
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, "the check of the database's pages failed");
+                    return false;
+                }
+                Err(_) => return false,
+            }
+            tokio::time::sleep((began.elapsed() * rest_factor).min(REST_MAX)).await;
+        }
+    }
+
     pub(crate) fn sent_members(&self) -> &Mutex<BTreeMap<ShardId, Vec<u64>>> {
         &self.inner.sent_members
     }

@@ -15,8 +15,10 @@ mod repair;
 mod scrub;
 mod spares;
 mod sql;
+mod structure;
 #[cfg(test)]
 mod tests;
+mod tree;
 
 use std::{
     fs::{self, File},
@@ -38,7 +40,7 @@ pub(super) use self::{
     new_database::{END, NewDatabase},
     repair::Lost,
 };
-use self::{repair::RepairBackoff, scrub::ScrubStep, sql::RowLookup};
+use self::{repair::RepairBackoff, scrub::ScrubStep, sql::RowLookup, structure::PageReader};
 use super::unsynced;
 use crate::{Error, Ops, Result, Store};
 
@@ -562,6 +564,24 @@ impl Store for SqliteStore {
             }
             self.sync(&db.file).map(|()| next)
         })
+    }
+
+    fn check_structure(&self, position: Option<usize>) -> Result<Option<usize>> {
+        let _changes = self.changes.lock();
+        let (damaged, next) = self.with(|db| {
+            PageReader::new(db)
+                .and_then(|pages| pages.check(position))
+                .map_err(|e| io(&self.path, &e))
+        })?;
+        if let Some(page) = damaged {
+            if !self.is_torn.swap(true, Ordering::SeqCst) {
+                spares::count_damage();
+                error!(path = %self.path.display(), page, "a page of the database is damaged");
+            }
+            self.repair_after_failure()?;
+            self.renew_spares()?;
+        }
+        Ok(next)
     }
 
     fn keep_spares(&self, kinds: &'static [u8]) -> Result<()> {

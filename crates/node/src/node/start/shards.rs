@@ -152,7 +152,12 @@ impl StartContext<'_> {
         });
         let heartbeats = self.threads.peers.clone();
         let patrol_interval = self.config.storage.patrol_interval_ms;
+        let is_alone = !crate::cluster::names_others(self.config);
         let following = async move {
+            if is_alone {
+                let shards = shards.clone();
+                tokio::spawn(async move { shards.check_structure(1).await });
+            }
             tokio::spawn(crate::patrol::run(placement.clone(), dir.clone(), patrol_interval));
             tokio::spawn(node_usage::follow(peers.clone(), dir.clone()));
             tokio::spawn(versions::follow(meta.clone(), shards.clone()));

@@ -69,6 +69,10 @@ impl NewDatabase {
         self.write(key, value).map_err(|e| failed(&self.path, &e))
     }
 
+    pub(super) fn lacks(&self, key: &[u8]) -> rusqlite::Result<bool> {
+        Ok(matches!(sql::get(&self.db, key)?, sql::RowLookup::Nothing))
+    }
+
     fn write(&mut self, key: Bytes, value: Option<Bytes>) -> rusqlite::Result<()> {
         let bytes = value.as_deref().unwrap_or_default();
         self.written.add(sql::sums(&key, bytes), value.is_none());

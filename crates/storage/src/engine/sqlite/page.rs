@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-const INDEX_INTERIOR: u8 = 2;
+pub(super) const INDEX_INTERIOR: u8 = 2;
 const TABLE_INTERIOR: u8 = 5;
-const INDEX_LEAF: u8 = 10;
+pub(super) const INDEX_LEAF: u8 = 10;
 const TABLE_LEAF: u8 = 13;
 /// Bytes of a page's number, of the header of a free block, and of the smallest cell.
 pub(super) const WORD: usize = 4;
@@ -21,7 +21,7 @@ pub(super) fn number(page: &[u8], at: usize, length: usize) -> Option<usize> {
     Some(page.get(at..at + length)?.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
 }
 
-fn varint(page: &[u8], at: &mut usize) -> Option<usize> {
+pub(super) fn varint(page: &[u8], at: &mut usize) -> Option<usize> {
     let mut value = 0;
     for _ in 0..8 {
         let byte = number(page, *at, 1)?;
@@ -32,6 +32,15 @@ fn varint(page: &[u8], at: &mut usize) -> Option<usize> {
     }
     // No length and no ID of a row needs the ninth byte.
     None
+}
+
+/// The pages that an interior page points to.
+pub(super) fn children(page: &[u8]) -> Vec<usize> {
+    if !matches!(page[0], INDEX_INTERIOR | TABLE_INTERIOR) {
+        return Vec::new();
+    }
+    let cells = (0..number(page, 3, 2).unwrap_or(0)).map_while(|n| number(page, 12 + 2 * n, 2));
+    cells.chain([8]).filter_map(|at| number(page, at, WORD)).collect()
 }
 
 impl PageLayout {
@@ -70,7 +79,7 @@ impl PageLayout {
     }
 
     /// Returns the end of a cell, and records its overflow.
-    fn read_cell(&mut self, page: &[u8], kind: u8, start: usize) -> Option<usize> {
+    pub(super) fn read_cell(&mut self, page: &[u8], kind: u8, start: usize) -> Option<usize> {
         let mut at = start + if matches!(kind, INDEX_INTERIOR | TABLE_INTERIOR) { WORD } else { 0 };
         let payload = if kind == TABLE_INTERIOR { 0 } else { varint(page, &mut at)? };
         if matches!(kind, TABLE_INTERIOR | TABLE_LEAF) {

@@ -1,9 +1,8 @@
 //! Copies all readable rows of a damaged database to a new one.
 //!
-//! A damaged page hides its rows from searches, and may prevent writes of other rows. The repair copies the
-//! rows on both sides of the page, from either end. Between them, it searches from ever closer keys to find
-//! the rows among several damaged pages. Where it finds nothing, rows may be missing. [`Lost`] records those
-//! ranges, so reads there report damage instead of an empty result.
+//! A damaged page hides its rows from searches, and may prevent writes of other rows. The repair reads the pages
+//! itself (`tree.rs`). [`Lost`] records the ranges in which rows may be missing, so reads there report damage
+//! instead of an empty result.
 
 use std::{
     collections::BTreeSet,
@@ -13,15 +12,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use rusqlite::Connection;
 use tracing::warn;
 
 use super::{
     Connections, FILE, PAGE, REPAIRED, failure, io,
     new_database::{END, NewDatabase},
-    reader,
-    spares::{self, NeededSpares},
-    sql,
+    reader, spares, sql,
+    structure::PageReader,
+    tree::{RowRecord, TreeWalk, successor},
 };
 use crate::{Error, Result};
 
@@ -29,8 +27,6 @@ use crate::{Error, Result};
 const UNFINISHED: &str = "unfinished.db";
 /// Suffixes of the files that SQLite keeps beside a database.
 const BESIDE: [&str; 3] = ["-wal", "-shm", "-journal"];
-/// How often the search for readable rows halves a range.
-const HALVINGS: u32 = 12;
 /// Most writes refused before a failed repair is retried.
 const REFUSED_MAX: u32 = 1_024;
 /// Disk space that a repair leaves for the log and others: one in this many bytes that it writes, and at
@@ -47,23 +43,7 @@ impl Lost {
     }
 
     pub(in crate::engine) fn everything() -> Self {
-        Self::beside(Vec::new())
-    }
-
-    /// All keys outside the ranges of `known`.
-    fn beside(mut known: Vec<(Bytes, Bytes)>) -> Self {
-        known.sort();
-        let (mut lost, mut at) = (Vec::new(), Bytes::new());
-        for (from, until) in known {
-            if from > at {
-                lost.push((at.clone(), from));
-            }
-            at = at.max(until);
-        }
-        if at < END {
-            lost.push((at, Bytes::from_static(END)));
-        }
-        Self(lost)
+        Self(vec![(Bytes::new(), Bytes::from_static(END))])
     }
 
     pub(super) fn ranges(&self) -> &[(Bytes, Bytes)] {
@@ -201,34 +181,43 @@ fn salvage(path: &Path, db: &Connections) -> Result<usize> {
 /// Fills a new database with all readable rows.
 fn copy_rows(path: &Path, file: &Path, db: &Connections) -> Result<usize> {
     let from = reader(&path.join(FILE)).map_err(|e| failure(path, &e))?;
-    let needed = spares::needed(&from, &[], END).map_err(|e| failure(path, &e))?;
-    let spare_sums =
+    let mut needed = spares::needed(&from, &[], END).map_err(|e| failure(path, &e))?;
+    let spare_sums: BTreeSet<i64> =
         needed.iter().map(|(key, value)| sql::row_sum(sql::sums(key, value))).collect();
-    let mut copier = Copier { path, from, to: NewDatabase::create(file)?, needed, spare_sums };
-    let mut known = Vec::new();
-    let mut open = vec![(Bytes::new(), Bytes::from_static(END), HALVINGS)];
-    while let Some((low, high, halvings)) = open.pop() {
-        let up = copier.copy(&low, &high, false)?;
-        known.push((low, up.clone()));
-        if up >= high {
-            continue;
+    let root: u32 = from
+        .query_row("SELECT rootpage FROM sqlite_schema WHERE name = 'rows'", [], |row| row.get(0))
+        .map_err(|e| failure(path, &e))?;
+    let mut to = NewDatabase::create(file)?;
+    let mut copy = |row: RowRecord| -> io::Result<()> {
+        let value = match (row.value, row.large) {
+            (Some(value), _) => sql::checked(&row.key, row.sums, &value),
+            (None, Some(id)) => {
+                spares::or_if_damaged(sql::read_large(&from, &row.key, row.sums, id), None)
+                    .map_err(io::Error::other)?
+            }
+            (None, None) => None,
+        };
+        if value.is_none() && needed.contains_key(&row.key) {
+            return Ok(());
         }
-        let down = copier.copy(&up, &high, true)?;
-        known.push((down.clone(), high));
-        if halvings > 0
-            && let Some(middle) = between(&up, &down)
-        {
-            open.push((up, middle.clone(), halvings - 1));
-            open.push((middle, down, halvings - 1));
-        }
+        needed.remove(&row.key);
+        to.add(row.key, value).map_err(io::Error::other)
+    };
+    let pages = PageReader::new(db).map_err(|e| io(path, &e))?;
+    let gaps = TreeWalk::run(&pages, root as usize, &spare_sums, &mut copy);
+    let mut lost = Lost(gaps.map_err(|e| io(path, &e))?);
+    // A query may still reach a row that the walk does not trust.
+    for (first, until) in lost.ranges() {
+        let found = spares::select(&from, (&first[..], &until[..]), |key| to.lacks(key));
+        needed.extend(found.map_err(|e| failure(path, &e))?);
     }
-    for (key, value) in copier.needed {
+    lost.0.retain(|(first, until)| !needed.contains_key(first) || *until != successor(first));
+    for (key, value) in needed {
         spares::report_use(&key);
-        copier.to.add(key, Some(value))?;
+        to.add(key, Some(value))?;
     }
-    let mut lost = Lost::beside(known);
     lost.0.extend(db.lost.read().ranges().iter().cloned());
-    copier.to.finish(&lost)?;
+    to.finish(&lost)?;
     Ok(lost.ranges().len())
 }
 
@@ -283,67 +272,6 @@ fn remove(file: &Path) -> io::Result<()> {
         ErrorKind::NotFound => Ok(()),
         _ => Err(e),
     })
-}
-
-/// A key between the two, or `None` if they are too close.
-fn between(low: &[u8], high: &[u8]) -> Option<Bytes> {
-    let shared = low.iter().zip(high).take_while(|(a, b)| a == b).count();
-    let number = |key: &[u8]| {
-        let mut next = [0; 8];
-        for (to, from) in next.iter_mut().zip(key.iter().skip(shared)) {
-            *to = *from;
-        }
-        u64::from_be_bytes(next)
-    };
-    let (low_number, high_number) = (number(low), number(high));
-    let middle = low_number + high_number.checked_sub(low_number)? / 2;
-    let is_between = low_number < middle && middle < high_number;
-    is_between.then(|| [&low[..shared], &middle.to_be_bytes()].concat().into())
-}
-
-struct Copier<'a> {
-    path: &'a Path,
-    from: Connection,
-    to: NewDatabase,
-    /// They are added last, unless a walk can read their rows.
-    needed: NeededSpares,
-    /// A damaged key with one of these sums leaves no gap.
-    spare_sums: BTreeSet<i64>,
-}
-
-impl Copier<'_> {
-    /// Copies rows with `low <= key < high` from one end until damage hides the next row. Returns the bound
-    /// up to which all rows were found: the other end if there was no damage.
-    fn copy(&mut self, low: &Bytes, high: &Bytes, reverse: bool) -> Result<Bytes> {
-        let (mut reached, end) = if reverse { (high.clone(), low) } else { (low.clone(), high) };
-        let Self { path, from, to, needed, spare_sums } = self;
-        let (from, mut written) = (&*from, Ok(()));
-        let is_damage = |e: &rusqlite::Error| matches!(failure(path, e), Error::Corrupt(_));
-        let walked = sql::walk_past(from, (&low[..], &high[..]), reverse, spare_sums, |row| {
-            let key = Bytes::copy_from_slice(row.key());
-            if (key < reached) != reverse {
-                // A damaged page pointed to rows of another range.
-                return Err(sql::damage());
-            }
-            let value = match row.read(from) {
-                Err(e) if !is_damage(&e) => return Err(e),
-                read => read.ok().flatten(),
-            };
-            if value.is_some() || !needed.contains_key(&key) {
-                needed.remove(&key);
-                written = to.add(key.clone(), value);
-            }
-            reached = if reverse { key } else { [&key, &[0][..]].concat().into() };
-            Ok(written.is_ok())
-        });
-        written?;
-        match walked {
-            Ok(None) => Ok(end.clone()),
-            Ok(Some(_)) => Ok(reached),
-            Err(e) if is_damage(&e) => Ok(reached),
-            Err(e) => Err(failure(path, &e)),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -13,15 +13,15 @@ use super::page::{PageLayout, WORD, number};
 /// Most pages of one step.
 const STEP_PAGES: usize = 1024;
 /// The first page that can have rows. The schema and a pointer map come before it.
-const FIRST_PAGE: usize = 3;
+pub(super) const FIRST_PAGE: usize = 3;
 /// Bytes of a page's entry in a pointer map: its kind, and its parent.
-const MAP_ENTRY: usize = 5;
+pub(super) const MAP_ENTRY: usize = 5;
 /// Kinds of pages in a pointer map.
-const ROOT: u8 = 1;
-const FREE: u8 = 2;
+pub(super) const ROOT: u8 = 1;
+pub(super) const FREE: u8 = 2;
 const FIRST_OVERFLOW: u8 = 3;
 const LATER_OVERFLOW: u8 = 4;
-const BTREE: u8 = 5;
+pub(super) const BTREE: u8 = 5;
 
 /// One step of a scrub.
 pub(super) struct ScrubStep<'a> {

@@ -1,8 +1,8 @@
 //! Keeps a second copy of some kinds of rows, and restores damaged rows from it.
 //!
 //! The table `spares` has its own pages, and changes in the same transactions as `rows`. No log, snapshot or backup
-//! has it. Earlier releases change rows but not their spares. So each start fills the table again, and a spare
-//! only ever replaces a row that is unreadable.
+//! has it. Earlier releases know no spares, so triggers delete those of the rows that they change. A spare without
+//! a row therefore proves damage. Each start fills the table again.
 
 use std::{
     collections::BTreeMap,
@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use rusqlite::{Connection, ErrorCode, TransactionBehavior, params};
+use rusqlite::{Connection, ErrorCode, TransactionBehavior, config::DbConfig, params};
 use tracing::error;
 
 use super::{
@@ -23,6 +23,19 @@ use crate::{Error, Ops, Result, Store};
 const EMPTY_TABLE: &str = "
     CREATE TABLE IF NOT EXISTS spares (k BLOB PRIMARY KEY, sums INTEGER NOT NULL, v BLOB NOT NULL);
     DELETE FROM spares;
+    CREATE TRIGGER IF NOT EXISTS row_deleted AFTER DELETE ON rows
+        BEGIN DELETE FROM spares WHERE k = old.k; END;
+    CREATE TRIGGER IF NOT EXISTS row_inserted AFTER INSERT ON rows
+        BEGIN DELETE FROM spares WHERE k = new.k; END;
+    CREATE TRIGGER IF NOT EXISTS row_updated AFTER UPDATE ON rows
+        WHEN new.sums != old.sums AND new.v IS NOT old.v
+        BEGIN DELETE FROM spares WHERE k = old.k; END;
+";
+const DROP_TABLE: &str = "
+    DROP TRIGGER IF EXISTS row_deleted;
+    DROP TRIGGER IF EXISTS row_inserted;
+    DROP TRIGGER IF EXISTS row_updated;
+    DROP TABLE IF EXISTS spares;
 ";
 /// Begins one spare early, because a damaged key also puts its neighbours in doubt.
 const AROUND: &str = "SELECT k, sums, v, NULL FROM spares
@@ -32,10 +45,10 @@ const SHARDS_MAX: u32 = 1 << 16;
 
 static RESTORED_ROWS: AtomicU64 = AtomicU64::new(0);
 
-/// Intact spares of unreadable rows, by key.
+/// Intact spares of unreadable or missing rows, by key.
 pub(super) type NeededSpares = BTreeMap<Bytes, Bytes>;
 
-fn or_if_damaged<T>(read: rusqlite::Result<T>, substitute: T) -> rusqlite::Result<T> {
+pub(super) fn or_if_damaged<T>(read: rusqlite::Result<T>, substitute: T) -> rusqlite::Result<T> {
     match read {
         Err(e) if e.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => Ok(substitute),
         read => read,
@@ -62,13 +75,21 @@ fn visit_rows(
 
 /// Finds the spares that are needed in a range of keys, or right beside it.
 pub(super) fn needed(db: &Connection, start: &[u8], end: &[u8]) -> rusqlite::Result<NeededSpares> {
+    select(db, (start, end), |key| Ok(!matches!(sql::get(db, key)?, RowLookup::Row(_))))
+}
+
+/// Like [`needed`], but `is_needed` decides.
+pub(super) fn select(
+    db: &Connection,
+    (start, end): (&[u8], &[u8]),
+    is_needed: impl Fn(&[u8]) -> rusqlite::Result<bool>,
+) -> rusqlite::Result<NeededSpares> {
     let mut found = NeededSpares::new();
     if !db.prepare_cached("SELECT 1 FROM sqlite_schema WHERE name = 'spares'")?.exists([])? {
         return Ok(found);
     }
     visit_rows(db, (AROUND, start), |spare| {
-        let is_damaged = sql::get(db, spare.key()).map(|row| matches!(row, RowLookup::Damage(_)));
-        if or_if_damaged(is_damaged, true)?
+        if or_if_damaged(is_needed(spare.key()), true)?
             && let Some(value) = spare.read(db)?
         {
             found.insert(Bytes::copy_from_slice(spare.key()), value);
@@ -99,8 +120,10 @@ pub(super) fn write(db: &Connection, ops: Ops<'_>, kinds: &[u8]) -> rusqlite::Re
 /// Replaces all spares. It needs a `reader`, because a transaction that has met a damaged page cannot write.
 fn fill(reader: &Connection, writer: &mut Connection, kinds: &[u8]) -> rusqlite::Result<()> {
     if kinds.is_empty() {
-        return writer.execute_batch("DROP TABLE IF EXISTS spares");
+        return writer.execute_batch(DROP_TABLE);
     }
+    // This connection keeps the spares up to date by itself.
+    writer.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
     let tx = writer.transaction_with_behavior(TransactionBehavior::Immediate)?;
     tx.execute_batch(EMPTY_TABLE)?;
     for shard in (1..SHARDS_MAX).map(u32::to_be_bytes) {
@@ -121,13 +144,18 @@ fn fill(reader: &Connection, writer: &mut Connection, kinds: &[u8]) -> rusqlite:
     tx.commit()
 }
 
+pub(super) fn count_damage() {
+    RESTORED_ROWS.fetch_add(1, Ordering::Relaxed);
+}
+
 /// Tells the operator, who has a failing disk although no call fails.
 pub(super) fn report_use(key: &[u8]) {
-    RESTORED_ROWS.fetch_add(1, Ordering::Relaxed);
+    count_damage();
     error!(key = hex(key), "a row is damaged: restoring it from its spare");
 }
 
-/// The number of rows that this process has restored from their spares since the last call.
+/// The number of rows that this process has restored from their spares since the last call. A damaged page
+/// counts as one more.
 #[must_use]
 pub fn take_restored_rows() -> u64 {
     RESTORED_ROWS.swap(0, Ordering::Relaxed)

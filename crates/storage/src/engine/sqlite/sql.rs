@@ -4,8 +4,6 @@
 //! fill its pages better. `sums` has the CRC-32 of the key in its upper half, and the CRC-32 of key and value
 //! in its lower half.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use rusqlite::{
     Connection, OptionalExtension, Result, TransactionBehavior,
@@ -44,6 +42,11 @@ pub(super) fn sums(key: &[u8], value: &[u8]) -> i64 {
     i64::from_be_bytes((u64::from(of_key) << 32 | u64::from(hasher.finalize())).to_be_bytes())
 }
 
+/// The checksum of key and value. It still identifies a row whose key is damaged.
+pub(super) fn row_sum(sums: i64) -> i64 {
+    sums & 0xffff_ffff
+}
+
 /// The row at a cursor. Its key has the right checksum.
 pub(super) struct Row<'a> {
     row: &'a rusqlite::Row<'a>,
@@ -71,25 +74,9 @@ impl<'a> Row<'a> {
 
     /// The value, or `None` if it is damaged.
     pub(super) fn read(&self, db: &Connection) -> Result<Option<Bytes>> {
-        let checked = |value: &[u8]| {
-            (sums(self.key, value) == self.sums).then(|| Bytes::copy_from_slice(value))
-        };
         match (self.row.get_ref(2), self.row.get_ref(3)) {
-            (Ok(ValueRef::Blob(value)), _) => Ok(checked(value)),
-            (_, Ok(ValueRef::Integer(id))) => {
-                let mut found = db.prepare_cached("SELECT v FROM large WHERE id = ?1")?;
-                let mut read = || {
-                    let value =
-                        found.query_row([id], |row| Ok(row.get_ref(0)?.as_blob().map(checked)));
-                    Ok(value.optional()?.and_then(|value| value.ok().flatten()))
-                };
-                // SQLite can report a failed read of the disk as damage, which a repair would make permanent.
-                // A second read distinguishes the two.
-                match read() {
-                    Ok(Some(value)) => Ok(Some(value)),
-                    Ok(None) | Err(_) => read(),
-                }
-            }
+            (Ok(ValueRef::Blob(value)), _) => Ok(checked(self.key, self.sums, value)),
+            (_, Ok(ValueRef::Integer(id))) => read_large(db, self.key, self.sums, id),
             _ => Ok(None),
         }
     }
@@ -97,6 +84,27 @@ impl<'a> Row<'a> {
     /// Like [`Row::read`], but damage is an error that [`walk`] understands.
     pub(super) fn value(&self, db: &Connection) -> Result<Bytes> {
         self.read(db)?.ok_or_else(damage)
+    }
+}
+
+/// The value, if it matches the checksums of its row.
+pub(super) fn checked(key: &[u8], expected: i64, value: &[u8]) -> Option<Bytes> {
+    (sums(key, value) == expected).then(|| Bytes::copy_from_slice(value))
+}
+
+/// A value of the table `large`, or `None` if it is damaged.
+pub(super) fn read_large(db: &Connection, key: &[u8], sums: i64, id: i64) -> Result<Option<Bytes>> {
+    let mut found = db.prepare_cached("SELECT v FROM large WHERE id = ?1")?;
+    let check = |value: &[u8]| checked(key, sums, value);
+    let mut read = || {
+        let value = found.query_row([id], |row| Ok(row.get_ref(0)?.as_blob().map(check)));
+        Ok(value.optional()?.and_then(|value| value.ok().flatten()))
+    };
+    // SQLite can report a failed read of the disk as damage, which a repair would make permanent.
+    // A second read distinguishes the two.
+    match read() {
+        Ok(Some(value)) => Ok(Some(value)),
+        Ok(None) | Err(_) => read(),
     }
 }
 
@@ -149,22 +157,6 @@ pub(super) fn walk(
     start: &[u8],
     end: &[u8],
     reverse: bool,
-    visit: impl FnMut(&Row<'_>) -> Result<bool>,
-) -> Result<Option<Bytes>> {
-    walk_past(db, (start, end), reverse, &BTreeSet::new(), visit)
-}
-
-/// The checksum of key and value. It still identifies a row whose key is damaged.
-pub(super) fn row_sum(sums: i64) -> i64 {
-    sums & 0xffff_ffff
-}
-
-/// Like [`walk`], but skips a damaged key if its [`row_sum`] is `known`.
-pub(super) fn walk_past(
-    db: &Connection,
-    (start, end): (&[u8], &[u8]),
-    reverse: bool,
-    known: &BTreeSet<i64>,
     mut visit: impl FnMut(&Row<'_>) -> Result<bool>,
 ) -> Result<Option<Bytes>> {
     let (way, from, back) = if reverse { (DOWN, end, UP) } else { (UP, start, DOWN) };
@@ -177,11 +169,7 @@ pub(super) fn walk_past(
     }
     while let Some(found) = rows.get() {
         let Some(row) = Row::new(found) else {
-            if !found.get(1).is_ok_and(|sums| known.contains(&row_sum(sums))) {
-                return Ok(Some(key_of(found)));
-            }
-            rows.advance()?;
-            continue;
+            return Ok(Some(key_of(found)));
         };
         if row.key() < start || row.key() >= end {
             break;

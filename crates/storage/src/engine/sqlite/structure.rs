@@ -1,0 +1,113 @@
+//! Checks the structure of pages. SQLite trusts it, so damage there can hide rows without any error.
+//!
+//! `PRAGMA quick_check` is one long transaction, during which the write-ahead log only grows. This check takes short
+//! steps between writes instead. It judges each page by its own bytes and by the pointer map.
+
+use std::{collections::BTreeMap, fs::File, io, os::unix::fs::FileExt};
+
+use super::{
+    Connections, PAGE,
+    page::{PageLayout, WORD, children, number},
+    scrub::{BTREE, FIRST_PAGE, FREE, MAP_ENTRY, ROOT},
+};
+
+/// Most pages of one step.
+const STEP_PAGES: usize = 128;
+#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
+const PAGE_BYTES: usize = PAGE as usize;
+/// Bytes of the headers of the write-ahead log, and of each of its frames.
+const WAL_HEADER: u64 = 32;
+const FRAME_HEADER: u64 = 24;
+
+/// Reads the committed pages. The caller keeps writers out while this exists.
+pub(super) struct PageReader<'a> {
+    db: &'a Connections,
+    /// The offsets of the pages whose newest copy is in the write-ahead log.
+    in_wal: BTreeMap<usize, u64>,
+    page_count: usize,
+}
+
+/// Bytes that the file lacks read as zeros, as they do in SQLite.
+fn read_at(file: &File, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; length];
+    match file.read_exact_at(&mut bytes, offset) {
+        Err(e) if e.kind() != io::ErrorKind::UnexpectedEof => Err(e),
+        _ => Ok(bytes),
+    }
+}
+
+impl<'a> PageReader<'a> {
+    pub(super) fn new(db: &'a Connections) -> io::Result<Self> {
+        let frames = |row: &rusqlite::Row<'_>| Ok(row.get::<_, u32>(2)?..row.get::<_, u32>(1)?);
+        let uncopied = db.writer.lock().query_row("PRAGMA wal_checkpoint(NOOP)", [], frames);
+        let mut in_wal = BTreeMap::new();
+        for frame in uncopied.map_err(io::Error::other)? {
+            let offset = WAL_HEADER + u64::from(frame) * (FRAME_HEADER + PAGE.unsigned_abs());
+            let page = number(&read_at(&db.wal, offset, WORD)?, 0, WORD).unwrap_or(0);
+            in_wal.insert(page, offset + FRAME_HEADER);
+        }
+        let mut reader = Self { db, in_wal, page_count: 1 };
+        let header = reader.read(1)?;
+        if number(&header, 16, 2) != Some(PAGE_BYTES) {
+            return Err(io::Error::other("the size of the pages has changed"));
+        }
+        reader.page_count = number(&header, 28, WORD).unwrap_or(0);
+        Ok(reader)
+    }
+
+    /// A page outside the database has only zeros.
+    pub(super) fn read(&self, page: usize) -> io::Result<Vec<u8>> {
+        self.read_part(page, 0, PAGE_BYTES)
+    }
+
+    fn read_part(&self, page: usize, at: usize, length: usize) -> io::Result<Vec<u8>> {
+        match self.in_wal.get(&page) {
+            _ if page == 0 || page > self.page_count => Ok(vec![0; length]),
+            Some(offset) => read_at(&self.db.wal, offset + at as u64, length),
+            None => read_at(&self.db.file, ((page - 1) * PAGE_BYTES + at) as u64, length),
+        }
+    }
+
+    /// The kind and the parent of a page. Zeros for a pointer map, and outside the database.
+    fn map_entry(&self, page: usize) -> io::Result<(u8, usize)> {
+        let after_map = page.saturating_sub(2) % (PAGE_BYTES / MAP_ENTRY + 1);
+        if after_map == 0 || page > self.page_count {
+            return Ok((0, 0));
+        }
+        let entry = self.read_part(page - after_map, (after_map - 1) * MAP_ENTRY, MAP_ENTRY)?;
+        Ok((entry[0], number(&entry, 1, WORD).unwrap_or(0)))
+    }
+
+    /// True if a page has another place than below `parent`. A damaged pointer map alone does not show that.
+    pub(super) fn belongs_elsewhere(&self, page: usize, parent: usize) -> io::Result<bool> {
+        Ok(match self.map_entry(page)? {
+            (ROOT | FREE, 0) => true,
+            (BTREE, other) if other != parent => children(&self.read(other)?).contains(&page),
+            _ => false,
+        })
+    }
+
+    /// Checks some pages before `end`. Returns a damaged one, and the next step's end. It runs backwards, like a scrub.
+    pub(super) fn check(&self, end: Option<usize>) -> io::Result<(Option<usize>, Option<usize>)> {
+        let end = end.unwrap_or(usize::MAX).min(self.page_count + 1);
+        let start = end.saturating_sub(STEP_PAGES).max(FIRST_PAGE);
+        for page in start..end {
+            if matches!(self.map_entry(page)?, (ROOT | BTREE, _)) && !self.is_sound(page)? {
+                return Ok((Some(page), None));
+            }
+        }
+        Ok((None, (start > FIRST_PAGE).then_some(start)))
+    }
+
+    fn is_sound(&self, page: usize) -> io::Result<bool> {
+        let bytes = self.read(page)?;
+        let mut children = children(&bytes);
+        children.sort_unstable();
+        for child in &children {
+            if self.map_entry(*child)? != (BTREE, page) {
+                return Ok(false);
+            }
+        }
+        Ok(PageLayout::of(&bytes).is_some() && children.is_sorted_by(|a, b| a < b))
+    }
+}

@@ -1,0 +1,231 @@
+//! Reads the table `rows` from its pages, for a repair. A query would pass over rows that a damaged page hides.
+//!
+//! A hidden row counts as lost even if its bytes are intact: a later change or deletion may have missed it.
+
+use std::{collections::BTreeSet, io, mem};
+
+use bytes::Bytes;
+
+use super::{
+    END,
+    page::{INDEX_INTERIOR, INDEX_LEAF, PageLayout, WORD, number, varint},
+    sql,
+    structure::PageReader,
+};
+
+/// Bounds the work for a damaged length. Only a long key makes a record exceed its page.
+const RECORD_BYTES_MAX: usize = 16 << 20;
+
+/// The columns of a row, unchecked.
+pub(super) struct RowRecord {
+    pub(super) key: Bytes,
+    pub(super) sums: i64,
+    pub(super) value: Option<Bytes>,
+    pub(super) large: Option<i64>,
+}
+
+impl RowRecord {
+    fn parse(payload: &Bytes) -> Option<Self> {
+        let mut at = 0;
+        let mut body = varint(payload, &mut at)?;
+        let mut column = || {
+            let serial_type = varint(payload, &mut at)?;
+            let length = match serial_type {
+                0..=4 => serial_type,
+                5 => 6,
+                6 | 7 => 8,
+                _ => serial_type.saturating_sub(12) / 2,
+            };
+            let bytes = payload.slice_ref(payload.get(body..body + length)?);
+            body += length;
+            Some((serial_type, bytes))
+        };
+        let (key, sums) = (column()?.1, integer(column()?)?);
+        let value = column().filter(|(serial_type, _)| *serial_type >= 12).map(|(_, bytes)| bytes);
+        Some(Self { key, sums, value, large: column().and_then(integer) })
+    }
+
+    fn has_intact_key(&self) -> bool {
+        self.sums >> 32 == sql::sums(&self.key, &[]) >> 32
+    }
+}
+
+fn integer((serial_type, bytes): (usize, Bytes)) -> Option<i64> {
+    match serial_type {
+        1..=6 => {
+            let sign = -i64::from(*bytes.first()? >> 7);
+            Some(bytes.iter().fold(sign, |sum, byte| sum << 8 | i64::from(*byte)))
+        }
+        8 | 9 => Some(i64::from(serial_type == 9)),
+        _ => None,
+    }
+}
+
+/// The smallest key after this one.
+pub(super) fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
+
+struct TreeCell {
+    /// Its key. For a damaged cell, the key before it.
+    place: Bytes,
+    child: Option<usize>,
+    /// `None` if the key is damaged, or belongs elsewhere.
+    row: Option<RowRecord>,
+    has_spare: bool,
+}
+
+/// A walk over all rows, in the order of their keys.
+pub(super) struct TreeWalk<'a> {
+    pages: &'a PageReader<'a>,
+    /// A damaged key with one of these sums leaves no gap.
+    spare_sums: &'a BTreeSet<i64>,
+    visit: &'a mut dyn FnMut(RowRecord) -> io::Result<()>,
+    ancestors: Vec<usize>,
+    /// All smaller keys are done.
+    reached: Bytes,
+    /// Rows may be missing between `reached` and the next row.
+    is_in_gap: bool,
+    lost: Vec<(Bytes, Bytes)>,
+}
+
+impl<'a> TreeWalk<'a> {
+    /// Passes each row with an intact key to `visit`. Returns the ranges of keys that may have had other rows.
+    pub(super) fn run(
+        pages: &'a PageReader<'a>,
+        root: usize,
+        spare_sums: &'a BTreeSet<i64>,
+        visit: &'a mut dyn FnMut(RowRecord) -> io::Result<()>,
+    ) -> io::Result<Vec<(Bytes, Bytes)>> {
+        let (ancestors, reached, lost) = (Vec::new(), Bytes::new(), Vec::new());
+        let mut walk =
+            Self { pages, spare_sums, visit, ancestors, reached, is_in_gap: false, lost };
+        let end = Bytes::from_static(END);
+        walk.descend(root, &end)?;
+        walk.reach(&end);
+        Ok(walk.lost)
+    }
+
+    fn reach(&mut self, key: &Bytes) {
+        let from = mem::replace(&mut self.reached, successor(key));
+        if mem::take(&mut self.is_in_gap) && from < *key {
+            self.lost.push((from, key.clone()));
+        }
+    }
+
+    /// Walks a page and all below it. Their keys must be less than `end`.
+    fn descend(&mut self, page: usize, end: &Bytes) -> io::Result<()> {
+        let bytes = self.pages.read(page)?;
+        let is_misplaced = match self.ancestors.last() {
+            Some(parent) => {
+                number(&bytes, 3, 2) == Some(0)
+                    || self.ancestors.contains(&page)
+                    || self.pages.belongs_elsewhere(page, *parent)?
+            }
+            None => false,
+        };
+        if is_misplaced || !matches!(bytes[0], INDEX_INTERIOR | INDEX_LEAF) {
+            self.is_in_gap = true;
+            return Ok(());
+        }
+        let (cells, is_sound) = (self.cells(&bytes, end)?, PageLayout::of(&bytes).is_some());
+        if !is_sound {
+            self.record_hidden_rows(&bytes, &cells, end)?;
+        }
+        self.ancestors.push(page);
+        let mut cells = cells.into_iter();
+        while let Some(cell) = cells.next() {
+            if cell.row.is_some() && cell.place < self.reached {
+                // A second pointer to the same cell.
+                continue;
+            }
+            self.is_in_gap |= cell.row.is_none() && !is_sound;
+            if let Some(child) = cell.child {
+                let later = || cells.as_slice().iter().find_map(|cell| cell.row.as_ref());
+                self.descend(child, cell.row.as_ref().or_else(later).map_or(end, |row| &row.key))?;
+            }
+            match cell.row {
+                Some(row) => {
+                    self.reach(&row.key);
+                    (self.visit)(row)?;
+                }
+                None => self.is_in_gap |= !cell.has_spare,
+            }
+        }
+        if bytes[0] == INDEX_INTERIOR {
+            self.descend(number(&bytes, 8, WORD).unwrap_or(0), end)?;
+        }
+        self.ancestors.pop();
+        Ok(())
+    }
+
+    /// The cells that a page points to, in order.
+    fn cells(&self, page: &[u8], end: &Bytes) -> io::Result<Vec<TreeCell>> {
+        let child_bytes = if page[0] == INDEX_INTERIOR { WORD } else { 0 };
+        let (mut cells, mut place) = (Vec::new(), Bytes::new());
+        let pointers = (0..number(page, 3, 2).unwrap_or(0)).map(|n| 8 + child_bytes + 2 * n);
+        for start in pointers.map_while(|pointer| number(page, pointer, 2)) {
+            // SQLite ignores the upper bits too.
+            let start = start % page.len();
+            let record = self.record(page, start + child_bytes)?;
+            let has_spare = record.as_ref().is_some_and(|row| {
+                !row.has_intact_key() && self.spare_sums.contains(&sql::row_sum(row.sums))
+            });
+            let row = record.filter(|row| self.is_expected(row, end));
+            if let Some(row) = &row {
+                place.clone_from(&row.key);
+            }
+            let child = number(page, start, WORD).filter(|_| child_bytes > 0);
+            cells.push(TreeCell { place: place.clone(), child, row, has_spare });
+        }
+        cells.sort_by(|a, b| a.place.cmp(&b.place));
+        Ok(cells)
+    }
+
+    fn is_expected(&self, row: &RowRecord, end: &Bytes) -> bool {
+        // The checksum of an empty key is zero, which stray bytes often match.
+        !row.key.is_empty() && row.has_intact_key() && self.reached <= row.key && row.key < *end
+    }
+
+    /// Searches a damaged page for rows to which nothing points.
+    fn record_hidden_rows(
+        &mut self,
+        page: &[u8],
+        cells: &[TreeCell],
+        end: &Bytes,
+    ) -> io::Result<()> {
+        for start in 0..page.len() {
+            let Some(row) = self.record(page, start)?.filter(|row| self.is_expected(row, end))
+            else {
+                continue;
+            };
+            let before = cells.iter().rfind(|cell| cell.row.is_some() && cell.place <= row.key);
+            let from = match before {
+                Some(cell) if cell.place == row.key => continue,
+                _ if page[0] == INDEX_LEAF => row.key.clone(),
+                // The cell's child is hidden too.
+                Some(cell) => successor(&cell.place),
+                None => self.reached.clone(),
+            };
+            self.lost.push((from, successor(&row.key)));
+        }
+        Ok(())
+    }
+
+    /// Reads the record whose length is at `start`.
+    fn record(&self, page: &[u8], start: usize) -> io::Result<Option<RowRecord>> {
+        let (mut layout, mut at) = (PageLayout::default(), start);
+        let length = varint(page, &mut at).filter(|length| *length <= RECORD_BYTES_MAX);
+        let Some((length, _)) = length.zip(layout.read_cell(page, INDEX_LEAF, start)) else {
+            return Ok(None);
+        };
+        let (mut next, elsewhere) = layout.overflows.pop().unwrap_or_default();
+        let mut payload = page.get(at..at + length - elsewhere).unwrap_or_default().to_vec();
+        while next != 0 && payload.len() < length {
+            let overflow = self.pages.read(next)?;
+            payload.extend_from_slice(&overflow[WORD..]);
+            next = number(&overflow, 0, WORD).unwrap_or(0);
+        }
+        Ok(RowRecord::parse(&payload.into()))
+    }
+}
