@@ -175,6 +175,30 @@ async def test_damage_while_the_node_runs(tmp_path: pathlib.Path) -> None:
         await assert_delivered_once(server)
 
 
+def hide(file: pathlib.Path, key: bytes) -> None:
+    """Overwrites the pointer to a row's cell with its neighbour."""
+    [(sums,)] = query(file, "SELECT sums FROM spares WHERE k = ?", key)
+    raw, at = bytearray(file.read_bytes()), 0
+    while (at := raw.find(key + struct.pack(">q", sums), at + 1)) > 0:
+        if raw[page := at - at % PAGE] == 10:
+            [count] = struct.unpack_from(">H", raw, page + 3)
+            cells = struct.unpack_from(f">{count}H", raw, page + 8)
+            index = cells.index(max(cell for cell in cells if page + cell < at))
+            struct.pack_into(">H", raw, page + 8 + 2 * index, cells[index - 1])
+    file.write_bytes(raw)
+
+
+async def test_a_damaged_page_hides_no_message(tmp_path: pathlib.Path) -> None:
+    server, file = node(tmp_path, 13)
+    (await hold_messages(server, file))()
+    # One of them may be in an interior page.
+    for key in keys(file, b"o")[::-3]:
+        hide(file, key)
+    with server:
+        await assert_delivered_once(server)
+    assert "a page of the database is damaged" in server.log.read_text()
+
+
 def in_value_after_spares(file: pathlib.Path, key: bytes) -> None:
     """A start in between must replace the damaged page of spares."""
     [(page,)] = query(file, "SELECT rootpage FROM sqlite_master WHERE name = 'spares'")

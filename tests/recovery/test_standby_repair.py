@@ -51,13 +51,20 @@ def all_values(store: pathlib.Path) -> None:
     assert update(store, "sums = (sums | 1) - (sums & 1) WHERE k > x'00000001'")
 
 
-def page(store: pathlib.Path) -> None:
+def page(store: pathlib.Path, hides_rows: bool = False) -> None:
     update(store, "v = v WHERE 0")  # Empties the write-ahead log.
     raw = bytearray((store / "rows.db").read_bytes())
     leaves = [at for at in range(PAGE, len(raw), PAGE) if raw[at] == 10]
     at = max(leaves, key=lambda at: raw[at : at + PAGE].count(b"\0\0\0\2h"))
-    raw[at : at + 64] = b"\xee" * 64
+    if hides_rows:
+        raw[at + 4] //= 2
+    else:
+        raw[at : at + 64] = b"\xee" * 64
     (store / "rows.db").write_bytes(raw)
+
+
+def cell_count(store: pathlib.Path) -> None:
+    page(store, hides_rows=True)
 
 
 def database(site: Site) -> pathlib.Path:
@@ -105,7 +112,7 @@ async def test_each_kind_of_damage_is_repaired(sites: Sites, count: int) -> None
     east, west = await two_sites(sites, count)
     [node] = west.members
     stop_both(sites, east, west)
-    for damage in (page, keys, rows_with("copied"), all_values):
+    for damage in (cell_count, page, keys, rows_with("copied"), all_values):
         damage(database(west))
         fills = logged(west, FILLS)
         west.start()
@@ -149,6 +156,18 @@ async def test_rows_stay_until_the_store_has_them_again(sites: Sites) -> None:
         "workflow", "signal", "-w", "any", "--name", "add", "--command-timeout", "1s"
     )
     assert "took longer" in late and "is a standby" in late
+
+
+@pytest.mark.long
+async def test_damage_is_named_without_the_store(sites: Sites) -> None:
+    east, west = await two_sites(sites)
+    stop_both(sites, east, west)
+    keys(database(west))
+    sites.store.rename(sites.store.with_name("unmounted"))
+    west.start()
+    west.await_status(lambda status: "damaged rows" in status["detail"])
+    refusal = west.refuses("cluster", "promote")
+    assert "damaged rows" in refusal and "--without-fencing" in refusal
 
 
 async def test_a_disk_that_keeps_damaging_rows_is_given_up(sites: Sites) -> None:
