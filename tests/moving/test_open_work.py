@@ -53,6 +53,13 @@ class Charges:
         return list(await asyncio.gather(*steps))
 
 
+@workflow.defn
+class Delegates:
+    @workflow.run
+    async def run(self) -> None:
+        await workflow.execute_child_workflow("Idle", id="child", task_queue="nobody")
+
+
 @activity.defn
 async def charge() -> str:
     return "ran"
@@ -116,5 +123,22 @@ async def test_a_reset_acts_once_across_a_move(server: Server, pair: Pair) -> No
     first = await old.workflow_service.reset_workflow_execution(reset)
     assert reset.request_id not in str((await order.describe()).raw_description)
     everspan("import", "--from", server.address, "--to", pair.new.address, "-n", old.namespace)
+    new = await Client.connect(pair.new.address)
+    assert await new.workflow_service.reset_workflow_execution(reset) == first
+
+
+async def test_a_closed_child_remembers_its_reset(server: Server, pair: Pair) -> None:
+    old = await namespace(server)
+    async with working(old, "q", [Delegates]):
+        parent = await old.start_workflow(Delegates.run, id="order", task_queue="q")
+        await await_event(parent, "CHILD_WORKFLOW_EXECUTION_STARTED")
+        child = old.get_workflow_handle("child")
+        await child.signal("hear")
+        reset = reset_request("child", 3, namespace=old.namespace)
+        first = await old.workflow_service.reset_workflow_execution(reset)
+        await child.terminate()
+        await await_event(parent, "WORKFLOW_EXECUTION_FAILED")
+    servers = "--from", server.address, "--to", pair.new.address
+    everspan("import", *servers, "-n", old.namespace, "--closed")
     new = await Client.connect(pair.new.address)
     assert await new.workflow_service.reset_workflow_execution(reset) == first

@@ -88,6 +88,9 @@ class Restorer:
         assert command.returncode == code, out + errors
         return out, errors
 
+    async def erase(self, name: str, query: str) -> None:
+        await self.run("workflow", "erase", "--tls=false", "-n", name, "-q", query, "-y")
+
     async def backup(self) -> str:
         path = str(self.dir / uuid.uuid4().hex)
         await self.run("cluster", "backup", "--to", path)
@@ -813,24 +816,82 @@ async def test_a_request_to_another_namespace_fails_in_the_copy(site: Restorer) 
     assert (await copy.get_workflow_handle("other").describe()).history_length == 2
 
 
-@pytest.mark.parametrize("is_late", [False, True], ids=["soon", "after-retention"])
-async def test_a_deleted_standalone_copy_stays_away(site: Restorer, is_late: bool) -> None:
-    client = await site.namespace(f"gone-{is_late}")
+@pytest.mark.parametrize("has_arrived", [False, True], ids=["never-arrived", "deleted"])
+async def test_a_standalone_copy_is_neither_repeated_nor_dropped(
+    site: Restorer, has_arrived: bool
+) -> None:
+    client = await site.namespace(f"gone-{has_arrived}")
     options = {"task_queue": QUEUE, "start_to_close_timeout": timedelta(hours=1)}
-    for number in range(35):
-        await client.start_activity("charge", id=str(number), **options)
+    for name in ("recorded", "uncertain", "later"):
+        await client.start_activity(stalls, "runs", id=name, **options)
     words = site.words(await site.backup(), client.namespace)
-    # The restore has then recorded 32 copies, and made 33.
-    await asyncio.to_thread(site.kill_after, "ImportRun", 33, *words)
-    new = Api(site.server.address, f"{client.namespace}-restored", KEY)
-    new.call("DeleteActivityExecution", activity_id="0")
-    if is_late:
-        aged = {"everspan.restore.standalones": '{"done":32,"since_nanos":1}'}
-        new.call("UpdateNamespace", update_info={"data": aged})
+    await asyncio.to_thread(site.kill_after, "ImportRun", 1 + has_arrived, *words)
+    copy = await site.client(f"{client.namespace}-restored")
+    new = Api(site.server.address, copy.namespace, KEY)
+    if has_arrived:
+        new.call("DeleteActivityExecution", activity_id="uncertain")
+        # The warning must outlast a second interruption.
+        await asyncio.to_thread(site.kill_after, "ImportRun", 2, *words)
+    else:
+        await asyncio.to_thread(site.kill_after, "UpdateNamespace", 2, *words)
+    new.call("DeleteActivityExecution", activity_id="recorded")
     report = json.loads((await site.run(*words, "--json", code=1))[0])
-    missing = ["0", "33", "34"] if is_late else ["0"]
-    assert [item["id"] for item in report["left_out"]] == missing
-    assert new.call("CountActivityExecutions").count == 35 - len(missing)
+    assert [item["id"] for item in report["left_out"]] == ["recorded"]
+    assert [item["id"] for item in report["warnings"] if item["kind"] == "activity"] == [
+        "uncertain"
+    ]
+    async with worker(copy), asyncio.timeout(30):
+        assert await copy.get_activity_handle("later").result() == [1]
+        assert "STATE_PAUSED" in str(new.call("DescribeActivityExecution", activity_id="uncertain"))
+        new.call("UnpauseActivityExecution", activity_id="uncertain")
+        assert await copy.get_activity_handle("uncertain").result() == [1]
+    assert new.call("CountActivityExecutions").count == 2
+
+
+@pytest.mark.parametrize("has_begun", [False, True], ids=["staged", "begun"])
+async def test_a_resumed_restore_removes_erased_runs(site: Restorer, has_begun: bool) -> None:
+    client = await site.namespace(f"erasing-{has_begun}")
+    await client.start_workflow("Idle", id="kept", task_queue="kept")
+    options = {"task_queue": "secret", "start_to_close_timeout": timedelta(hours=1)}
+    for name in ("open", "closed"):
+        run = await client.start_workflow("Idle", id=name, task_queue="secret")
+        alone = await client.start_activity("charge", id=name, **options)
+    await run.terminate()
+    await alone.terminate()
+    words = site.words(await site.backup(), client.namespace)
+    await asyncio.to_thread(site.kill_after, "UpdateNamespace", 3 if has_begun else 1, *words)
+    copy = await site.client(f"{client.namespace}-restored")
+    every = "(TemporalNamespaceDivision IS NULL OR TemporalNamespaceDivision IS NOT NULL)"
+    assert (await count(copy, every), await count(copy, RUNNING)) == (4 + has_begun, 2 * has_begun)
+    secret = f"TaskQueue = 'secret' AND {every}"
+    await site.erase(client.namespace, secret)
+    report = json.loads((await site.run(*words, "--json"))[0])
+    assert [report[n] for n in ("erased_runs", "open_workflows", "begun_workflows")] == [4, 1, 1]
+    assert [run.id async for run in copy.list_workflows(every)] == ["kept"]
+
+
+async def test_a_schedule_and_a_child_show_an_erasure(site: Restorer) -> None:
+    client = await site.namespace("bereft")
+    action = ScheduleActionStartWorkflow(Order.run, id="order", task_queue=QUEUE)
+    schedule = Schedule(action, ScheduleSpec())
+    schedule.state.note = "mine"
+    original = await client.create_schedule("orders", schedule, trigger_immediately=True)
+
+    async def has_acted() -> int:
+        return len((await original.describe()).info.recent_actions)
+
+    async with working(client, QUEUE, WORKFLOWS):
+        await has(client, 2)
+    await eventually(has_acted)
+    backup = await site.backup()
+    await site.erase("bereft", "WorkflowType = 'Order'")
+    report = await site.restore(backup, "bereft")
+    copy = await site.client("bereft-restored")
+    (child,) = [run.id async for run in copy.list_workflows()]
+    assert [item["id"] for item in report["warnings"] if "erased" in item["reason"]] == [child]
+    shown = (await copy.get_schedule_handle("orders").describe()).raw_description
+    assert shown.info.recent_actions[0].start_workflow_status == WorkflowExecutionStatus.TERMINATED
+    assert shown.schedule.state.notes.endswith("mine")
 
 
 async def test_a_soft_deleted_namespace_comes_back_with_its_priorities(site: Restorer) -> None:
