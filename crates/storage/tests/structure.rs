@@ -54,27 +54,36 @@ fn structure(file: &[u8]) -> Vec<usize> {
     offsets
 }
 
-/// Flips one in `stride` bits, each in a copy of its own.
+/// Checks a damaged file, and returns how many rows it has lost.
+fn lost_rows(file: &[u8], case: &str) -> usize {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("rows.db"), file).unwrap();
+    let (store, mut lost) = (open(dir.path()), 0);
+    check(&store, || ());
+    for (key, value) in (0..ROWS).map(row) {
+        match store.get(&key) {
+            Err(Error::Corrupt(_)) => lost += 1,
+            found => assert!(found == Ok(value), "{case}: {found:?}"),
+        }
+    }
+    match store.scan(&[], &[9], usize::MAX, false) {
+        Ok(rows) => assert_eq!(rows.len(), usize::from(ROWS), "{case}"),
+        Err(error) => assert!(matches!(error, Error::Corrupt(_)), "{error}"),
+    }
+    lost
+}
+
+/// Flips one in `stride` bits, each in a copy of its own. A long run flips all.
 fn flip_bits(spare_kinds: &'static [u8], stride: usize) {
+    let stride = if std::env::var_os("EVERSPAN_LONG").is_some() { 1 } else { stride };
     let sound = fs::read(filled(spare_kinds).path().join("rows.db")).unwrap();
     let bits = structure(&sound).into_iter().flat_map(|at| (0..8).map(move |bit| (at, bit)));
     let (mut cases, mut lost) = (0, 0);
     for (at, bit) in bits.step_by(stride) {
-        let (dir, mut file) = (tempfile::tempdir().unwrap(), sound.clone());
+        let (case, mut file) = (format!("bit {bit} of byte {at}"), sound.clone());
         file[at] ^= 1 << bit;
-        fs::write(dir.path().join("rows.db"), file).unwrap();
-        let store = open(dir.path());
-        check(&store, || ());
-        for (key, value) in (0..ROWS).map(row) {
-            match store.get(&key) {
-                Err(Error::Corrupt(_)) if spare_kinds.is_empty() => lost += 1,
-                found => assert!(found == Ok(value), "bit {bit} of byte {at}: {found:?}"),
-            }
-        }
-        match store.scan(&[], &[9], usize::MAX, false) {
-            Ok(rows) => assert_eq!(rows.len(), usize::from(ROWS), "bit {bit} of byte {at}"),
-            Err(error) => assert!(matches!(error, Error::Corrupt(_)), "{error}"),
-        }
+        lost += lost_rows(&file, &case);
+        assert!(lost == 0 || spare_kinds.is_empty(), "{case}");
         cases += 1;
     }
     println!("{cases} cases lost {lost} rows");
@@ -92,10 +101,22 @@ fn spares_restore_hidden_rows() {
 }
 
 #[test]
-#[ignore = "long: the other tests take a sample"]
-fn every_bit() {
-    flip_bits(b"", 1);
-    flip_bits(b"o", 1);
+fn misplaced_pages_and_cells_hide_no_row() {
+    let sound = fs::read(filled(b"").path().join("rows.db")).unwrap();
+    let is_leaf = |at: &usize| sound[*at] == 10 && sound[at + 4] >= 2;
+    let leaves: Vec<usize> = (2 * PAGE..sound.len()).step_by(PAGE).filter(is_leaf).collect();
+    assert!(leaves.len() > 10);
+    for pair in leaves.windows(2) {
+        for (from, to) in [(pair[0], pair[1]), (pair[1], pair[0])] {
+            let mut file = sound.clone();
+            file.copy_within(from..from + PAGE, to);
+            let lost = lost_rows(&file, &format!("the page at {from} over that at {to}"));
+            assert_eq!(lost, usize::from(sound[to + 4]));
+        }
+        let mut file = sound.clone();
+        file[pair[0] + 8..pair[0] + 12].rotate_left(2);
+        assert_eq!(lost_rows(&file, "swapped cells"), 0);
+    }
 }
 
 #[test]

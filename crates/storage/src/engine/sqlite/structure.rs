@@ -1,18 +1,23 @@
 //! Checks the structure of pages. SQLite trusts it, so damage there can hide rows without any error.
 //!
 //! `PRAGMA quick_check` is one long transaction, during which the write-ahead log only grows. This check takes short
-//! steps between writes instead. It judges each page by its own bytes and by the pointer map.
+//! steps between writes instead. It judges each page by its own bytes, the pointer map, and the keys of its ancestors.
 
 use std::{collections::BTreeMap, fs::File, io, os::unix::fs::FileExt};
 
+use bytes::Bytes;
+
 use super::{
     Connections, PAGE,
-    page::{PageLayout, WORD, children, number},
+    page::{INDEX_INTERIOR, INDEX_LEAF, PageLayout, WORD, children, number},
     scrub::{BTREE, FIRST_PAGE, FREE, MAP_ENTRY, ROOT},
+    tree::RowRecord,
 };
 
 /// Most pages of one step.
 const STEP_PAGES: usize = 128;
+/// SQLite allows no deeper tree.
+const DEPTH_MAX: usize = 20;
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
 const PAGE_BYTES: usize = PAGE as usize;
 /// Bytes of the headers of the write-ahead log, and of each of its frames.
@@ -108,6 +113,47 @@ impl<'a> PageReader<'a> {
                 return Ok(false);
             }
         }
-        Ok(PageLayout::of(&bytes).is_some() && children.is_sorted_by(|a, b| a < b))
+        Ok(PageLayout::of(&bytes).is_some()
+            && children.is_sorted_by(|a, b| a < b)
+            && self.is_in_order(page, &bytes)?)
+    }
+
+    /// False if a search would miss a page's rows, as after a write to the wrong place.
+    fn is_in_order(&self, mut page: usize, bytes: &[u8]) -> io::Result<bool> {
+        let cells = 0..number(bytes, 3, 2).unwrap_or(0);
+        let keys = cells.filter_map(|cell| self.key(bytes, cell).transpose());
+        let keys = keys.collect::<io::Result<Vec<_>>>()?;
+        let (mut before, mut after) = (None, None);
+        for _ in 0..DEPTH_MAX {
+            if keys.is_empty() || (before.is_some() && after.is_some()) {
+                break;
+            }
+            let (BTREE, parent) = self.map_entry(page)? else { break };
+            let above = self.read(parent)?;
+            let Some(cell) = children(&above).iter().position(|child| *child == page) else {
+                return Ok(false);
+            };
+            if before.is_none() && cell > 0 {
+                before = self.key(&above, cell - 1)?;
+            }
+            if after.is_none() {
+                after = self.key(&above, cell)?;
+            }
+            page = parent;
+        }
+        Ok(before.iter().chain(&keys).chain(&after).is_sorted_by(|a, b| a < b))
+    }
+
+    /// The key in a cell, if it is an intact one of the table `rows`. Reads report damaged keys.
+    fn key(&self, page: &[u8], cell: usize) -> io::Result<Option<Bytes>> {
+        let child_bytes = match page[0] {
+            _ if Some(cell) >= number(page, 3, 2) => return Ok(None),
+            INDEX_INTERIOR => WORD,
+            INDEX_LEAF => 0,
+            _ => return Ok(None),
+        };
+        let Some(start) = number(page, 8 + child_bytes + 2 * cell, 2) else { return Ok(None) };
+        let row = RowRecord::read(self, page, start + child_bytes)?;
+        Ok(row.filter(|row| !row.key.is_empty() && row.has_intact_key()).map(|row| row.key))
     }
 }

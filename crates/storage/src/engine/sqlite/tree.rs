@@ -25,6 +25,27 @@ pub(super) struct RowRecord {
 }
 
 impl RowRecord {
+    /// Reads the record whose length is at `start`.
+    pub(super) fn read(
+        pages: &PageReader<'_>,
+        page: &[u8],
+        start: usize,
+    ) -> io::Result<Option<Self>> {
+        let (mut layout, mut at) = (PageLayout::default(), start);
+        let length = varint(page, &mut at).filter(|length| *length <= RECORD_BYTES_MAX);
+        let Some((length, _)) = length.zip(layout.read_cell(page, INDEX_LEAF, start)) else {
+            return Ok(None);
+        };
+        let (mut next, elsewhere) = layout.overflows.pop().unwrap_or_default();
+        let mut payload = page.get(at..at + length - elsewhere).unwrap_or_default().to_vec();
+        while next != 0 && payload.len() < length {
+            let overflow = pages.read(next)?;
+            payload.extend_from_slice(&overflow[WORD..]);
+            next = number(&overflow, 0, WORD).unwrap_or(0);
+        }
+        Ok(Self::parse(&payload.into()))
+    }
+
     fn parse(payload: &Bytes) -> Option<Self> {
         let mut at = 0;
         let mut body = varint(payload, &mut at)?;
@@ -45,7 +66,7 @@ impl RowRecord {
         Some(Self { key, sums, value, large: column().and_then(integer) })
     }
 
-    fn has_intact_key(&self) -> bool {
+    pub(super) fn has_intact_key(&self) -> bool {
         self.sums >> 32 == sql::sums(&self.key, &[]) >> 32
     }
 }
@@ -167,7 +188,7 @@ impl<'a> TreeWalk<'a> {
         for start in pointers.map_while(|pointer| number(page, pointer, 2)) {
             // SQLite ignores the upper bits too.
             let start = start % page.len();
-            let record = self.record(page, start + child_bytes)?;
+            let record = RowRecord::read(self.pages, page, start + child_bytes)?;
             let has_spare = record.as_ref().is_some_and(|row| {
                 !row.has_intact_key() && self.spare_sums.contains(&sql::row_sum(row.sums))
             });
@@ -195,7 +216,8 @@ impl<'a> TreeWalk<'a> {
         end: &Bytes,
     ) -> io::Result<()> {
         for start in 0..page.len() {
-            let Some(row) = self.record(page, start)?.filter(|row| self.is_expected(row, end))
+            let Some(row) =
+                RowRecord::read(self.pages, page, start)?.filter(|row| self.is_expected(row, end))
             else {
                 continue;
             };
@@ -210,22 +232,5 @@ impl<'a> TreeWalk<'a> {
             self.lost.push((from, successor(&row.key)));
         }
         Ok(())
-    }
-
-    /// Reads the record whose length is at `start`.
-    fn record(&self, page: &[u8], start: usize) -> io::Result<Option<RowRecord>> {
-        let (mut layout, mut at) = (PageLayout::default(), start);
-        let length = varint(page, &mut at).filter(|length| *length <= RECORD_BYTES_MAX);
-        let Some((length, _)) = length.zip(layout.read_cell(page, INDEX_LEAF, start)) else {
-            return Ok(None);
-        };
-        let (mut next, elsewhere) = layout.overflows.pop().unwrap_or_default();
-        let mut payload = page.get(at..at + length - elsewhere).unwrap_or_default().to_vec();
-        while next != 0 && payload.len() < length {
-            let overflow = self.pages.read(next)?;
-            payload.extend_from_slice(&overflow[WORD..]);
-            next = number(&overflow, 0, WORD).unwrap_or(0);
-        }
-        Ok(RowRecord::parse(&payload.into()))
     }
 }
