@@ -18,10 +18,16 @@ const KEEPS_RUN_IDS: &str = "everspan.restore.keeps_run_ids";
 const STANDALONES: &str = "everspan.restore.standalones";
 
 /// How far the copy of the open standalone executions is.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StandaloneProgress {
     /// How many are done, in the order of their copies. Of the others, only the next one may have arrived.
     pub(super) done: usize,
+}
+
+impl StandaloneProgress {
+    fn entry(self) -> (String, String) {
+        (STANDALONES.to_owned(), serde_json::to_string(&self).unwrap_or_default())
+    }
 }
 
 /// Which runs keep their IDs.
@@ -206,8 +212,7 @@ pub(super) async fn advance_standalones(
     namespace: &str,
     progress: StandaloneProgress,
 ) -> Result<()> {
-    let text = serde_json::to_string(&progress).unwrap_or_default();
-    put(to, namespace, (STANDALONES.to_owned(), text)).await
+    put(to, namespace, progress.entry()).await
 }
 
 async fn put(to: &Remote, namespace: &str, entry: (String, String)) -> Result<()> {
@@ -218,4 +223,43 @@ async fn put(to: &Remote, namespace: &str, entry: (String, String)) -> Result<()
         ..Default::default()
     };
     to.update_namespace(request).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fmt::Debug;
+
+    use everspan_types::golden::RecordKind;
+    use serde::de::DeserializeOwned;
+
+    use super::*;
+
+    fn check<T: DeserializeOwned + PartialEq + Debug>(
+        name: &str,
+        sample: &T,
+        (key, text): (String, String),
+    ) {
+        let kind = RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name, version: 1 };
+        let rows = vec![(key.into_bytes(), text.into_bytes())];
+        kind.check(sample, &rows, |rows| serde_json::from_slice(&rows[0].1));
+    }
+
+    #[test]
+    fn golden_the_progress_of_standalones() {
+        let progress = StandaloneProgress { done: 3 };
+        check("restore-standalones", &progress, progress.entry());
+    }
+
+    #[test]
+    fn golden_the_record_of_a_restore() {
+        let record = RestoreRecord {
+            namespace: "shop".into(),
+            query: "WorkflowType = 'Order'".into(),
+            backup_id: "backup".into(),
+            taken_at: "2026-01-01T00:00:00Z".into(),
+            stage: RestoreStage::Done,
+            left_out: 2,
+        };
+        check("restore-record", &record, record.entry());
+    }
 }

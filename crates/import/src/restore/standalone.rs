@@ -9,6 +9,7 @@ use everspan_proto::{common::WorkflowExecution, history::History, workflowservic
 use everspan_types::Time;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
+use prost_types::Timestamp;
 
 use super::{
     Copying, IDENTITY, ReportItem,
@@ -132,45 +133,58 @@ impl Copying<'_> {
         query: &str,
         visit: impl AsyncFn(Vec<ListedStandalone>) -> Result<()>,
     ) -> Result<()> {
-        let (remote, namespace) = (self.from.remote, self.from.namespace);
-        pages(async |next_page_token: Bytes| {
-            let (namespace, query, page_size) = (namespace.into(), query.into(), PAGE);
-            let request =
-                api::ListActivityExecutionsRequest { namespace, page_size, next_page_token, query };
-            let page = remote.list_activity_executions(request).await?;
-            let listed = page.executions.into_iter().map(|info| ListedStandalone {
-                kind: StandaloneKind::Activity,
-                id: info.activity_id,
-                run_id: info.run_id,
-                scheduled: info.schedule_time.as_ref().map(Time::from_proto),
-                closed: info.close_time.as_ref().map(Time::from_proto),
-                earlier: EarlierCopy::None,
-            });
-            visit(listed.filter(|listed| listed.id != UNDO_LEASE_ID).collect()).await?;
-            Ok(page.next_page_token)
+        for kind in [StandaloneKind::Activity, StandaloneKind::Operation] {
+            pages(async |token: Bytes| {
+                let (listed, next) = self.standalone_page(kind, query, token).await?;
+                visit(listed).await?;
+                Ok(next)
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// A page of the backup's list, and the token of the next page.
+    async fn standalone_page(
+        &self,
+        kind: StandaloneKind,
+        query: &str,
+        next_page_token: Bytes,
+    ) -> Result<(Vec<ListedStandalone>, Bytes)> {
+        let (namespace, query, page_size) = (self.from.namespace.into(), query.into(), PAGE);
+        let entry = |id, run_id, times: [Option<Timestamp>; 2]| {
+            let [scheduled, closed] = times.map(|time| time.as_ref().map(Time::from_proto));
+            ListedStandalone { kind, id, run_id, scheduled, closed, earlier: EarlierCopy::None }
+        };
+        Ok(match kind {
+            StandaloneKind::Activity => {
+                let request = api::ListActivityExecutionsRequest {
+                    namespace,
+                    page_size,
+                    next_page_token,
+                    query,
+                };
+                let page = self.from.remote.list_activity_executions(request).await?;
+                let all = page.executions.into_iter().filter(|a| a.activity_id != UNDO_LEASE_ID);
+                let all =
+                    all.map(|a| entry(a.activity_id, a.run_id, [a.schedule_time, a.close_time]));
+                (all.collect(), page.next_page_token)
+            }
+            StandaloneKind::Operation => {
+                let request = api::ListNexusOperationExecutionsRequest {
+                    namespace,
+                    page_size,
+                    next_page_token,
+                    query,
+                };
+                let page = self.from.remote.list_nexus_operation_executions(request).await?;
+                let all = page
+                    .operations
+                    .into_iter()
+                    .map(|o| entry(o.operation_id, o.run_id, [o.schedule_time, o.close_time]));
+                (all.collect(), page.next_page_token)
+            }
         })
-        .await?;
-        pages(async |next_page_token: Bytes| {
-            let (namespace, query, page_size) = (namespace.into(), query.into(), PAGE);
-            let request = api::ListNexusOperationExecutionsRequest {
-                namespace,
-                page_size,
-                next_page_token,
-                query,
-            };
-            let page = remote.list_nexus_operation_executions(request).await?;
-            let listed = page.operations.into_iter().map(|info| ListedStandalone {
-                kind: StandaloneKind::Operation,
-                id: info.operation_id,
-                run_id: info.run_id,
-                scheduled: info.schedule_time.as_ref().map(Time::from_proto),
-                closed: info.close_time.as_ref().map(Time::from_proto),
-                earlier: EarlierCopy::None,
-            });
-            visit(listed.collect()).await?;
-            Ok(page.next_page_token)
-        })
-        .await
     }
 
     async fn copy_standalones(&self, all: &[ListedStandalone], at_once: usize) -> Result<()> {
