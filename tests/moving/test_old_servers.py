@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from datetime import timedelta
 
 import pytest
+from raw_worker import RawWorker
 from temporalio import activity, workflow
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import (
@@ -87,6 +88,23 @@ async def test_a_token_of_the_old_server_completes_its_activity(pair: Pair, name
         assert refused.value.status in (RPCStatusCode.NOT_FOUND, RPCStatusCode.INVALID_ARGUMENT)
         await second.complete("no")
         assert await new.get_workflow_handle(name).result() == ["yes", "no"]
+
+
+async def test_a_reset_does_not_confuse_the_old_servers_tokens(pair: Pair, name: str) -> None:
+    old, new = (RawWorker(client, name) for client in await clients(pair))
+    await old.start()
+    await old.decide(old.activity("a", retry_policy={"initial_interval": {"nanos": 1_000_000}}))
+    stale = await old.take_activity()
+    failure = {"application_failure_info": {}}
+    await old.call("RespondActivityTaskFailed", task_token=stale, failure=failure)
+    running = await old.take_activity()
+    assert pair.run(*only(name))["started_activities"] == 1
+
+    await new.call("ResetActivity", execution={"workflow_id": name}, id="a")
+    with pytest.raises(RPCError):
+        await new.call("RespondActivityTaskCompleted", task_token=stale)
+    await new.call("RespondActivityTaskCompleted", task_token=running)
+    await new.handle.terminate()
 
 
 async def test_a_new_run_of_the_parent_does_not_cost_its_children(pair: Pair, name: str) -> None:

@@ -1,5 +1,6 @@
 //! Activities after their scheduling: started, completed, failed, cancelled, timed out, retried.
 
+mod identity;
 mod lost_attempt;
 mod options;
 mod standalone;
@@ -19,7 +20,10 @@ use everspan_proto::{
 };
 use everspan_types::{Error, Poller, Result, TaskRef, TaskToken, Version};
 
-pub use self::options::{OriginalOptions, ResetOptions, Selector, UnpauseOptions, select};
+pub use self::{
+    identity::AttemptIdentity,
+    options::{OriginalOptions, ResetOptions, Selector, UnpauseOptions, select},
+};
 pub(crate) use self::{
     options::{jitter, original_options},
     standalone_status::StandaloneStatus,
@@ -30,7 +34,7 @@ use crate::{
     convert::{timeout_failure, truncate_failure},
     errors::closed,
     state::{Activity, ActivityStarted},
-    transaction::{Transaction, is_same_poll, start_stamp, started_elsewhere, took_offer},
+    transaction::{Transaction, is_same_poll, start_stamp, took_offer},
 };
 
 /// Identifies an activity in a call.
@@ -137,24 +141,10 @@ impl Transaction<'_> {
         };
         let activity = match which {
             ActivityRef::Token(token) => {
-                let TaskRef::Activity { scheduled_event_id, stamp } = token.task else {
+                if !matches!(token.task, TaskRef::Activity { .. }) {
                     return Err(Error::invalid("Error deserializing task token."));
-                };
-                let activity = self.state.activities.get(&scheduled_event_id).ok_or_else(gone)?;
-                let started = activity.started.as_ref().ok_or_else(gone)?;
-                let is_moved = stamp == TaskToken::MOVED_STAMP
-                    && self.state.import.is_some()
-                    && started_elsewhere(started.stamp, &started.request_id);
-                let is_same = if activity.attempt == token.attempt {
-                    started.stamp == stamp || is_moved
-                } else {
-                    // A reset gives a running attempt the number 1.
-                    started.stamp == stamp && activity.attempt == 1
-                };
-                if !is_same {
-                    return Err(gone());
                 }
-                activity
+                self.state.activity_of(token).ok_or_else(gone)?
             }
             ActivityRef::Id(id) => self.state.activities.named(id).ok_or_else(|| {
                 Error::not_found(format!(

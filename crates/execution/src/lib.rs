@@ -82,8 +82,8 @@ mod wake;
 mod workflow_task;
 
 pub use activity::{
-    ActivityRef, ActivityTask, Heartbeat, OriginalOptions, ResetOptions, Selector, UnpauseOptions,
-    select,
+    ActivityRef, ActivityTask, AttemptIdentity, Heartbeat, OriginalOptions, ResetOptions, Selector,
+    UnpauseOptions, select,
 };
 pub use cron::validate as validate_cron;
 pub use describe::describe;

@@ -7,6 +7,7 @@ use crate::common;
 use everspan_execution::{
     ActivityRef, next_deadline,
     standalone::{SCHEDULED_EVENT_ID, activity},
+    state::ControlQueue,
 };
 use everspan_proto::{
     activity::{
@@ -104,6 +105,15 @@ fn pause() -> api::PauseActivityExecutionRequest {
 
 fn unpause() -> api::UnpauseActivityExecutionRequest {
     api::UnpauseActivityExecutionRequest { request_id: "unpause".into(), ..Default::default() }
+}
+
+#[test]
+fn a_command_names_the_token_of_a_renumbered_attempt() {
+    let mut life = start(api::StartActivityExecutionRequest::default());
+    let queue = ControlQueue { name: "control".into(), attempt: 2, stamp: 7 };
+    life.state.control_queues.insert(SCHEDULED_EVENT_ID, queue);
+    let number = |stamp| life.state.activity_token(SCHEDULED_EVENT_ID, 1, stamp).attempt;
+    assert_eq!((number(7), number(8)), (2, 1));
 }
 
 #[test]

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use everspan_execution::{
-    OrphanedAttempt,
+    AttemptIdentity, OrphanedAttempt,
     gate::{
         Declaration, GateCall, GateId, PermitId, PermitIntent, PermitOwner, PlacePart, PlaceRequest,
     },
@@ -569,7 +569,7 @@ fn golden_an_orphan_moves_with_its_slot_and_expires() {
         run_id,
         scheduled_event_id: 1,
         activity_id: "mail".into(),
-        attempt: 2,
+        attempt: AttemptIdentity { number: 2, stamp: 7, is_moved: false },
         permits: vec![Permit { gate: gate("a"), number, request: None }],
         until,
         deadline: Time::from_millis(3_000_000),

@@ -98,6 +98,10 @@ impl Transaction<'_> {
             activity.last_attempt_reported = is_reported;
             activity.last_failure = Some(truncate_failure(failure, limit));
         }
+        // The next attempt may have the same number, and must not inherit the places.
+        if let Some(own) = self.state.permits.get_mut(&SCHEDULED_EVENT_ID) {
+            own.attempt = 0;
+        }
         self.begin_activity_again(reset.original, now);
         true
     }

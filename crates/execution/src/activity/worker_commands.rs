@@ -73,6 +73,9 @@ impl State {
     /// The token of an attempt, from the stamp of its start.
     #[must_use]
     pub fn activity_token(&self, scheduled_event_id: i64, attempt: i32, stamp: u32) -> TaskToken {
+        // A poll that is repeated after a reset must get the token that commands name.
+        let queue = self.control_queues.get(&scheduled_event_id).filter(|q| q.stamp == stamp);
+        let attempt = queue.map_or(attempt, |queue| queue.attempt);
         TaskToken {
             namespace: self.info.namespace,
             workflow_id: self.info.workflow_id.clone(),

@@ -127,7 +127,7 @@ impl Activity {
             ActivityStarted {
                 time,
                 identity: pending.last_worker_identity.clone(),
-                stamp: self.stamp,
+                stamp: self.attempt.unsigned_abs(),
                 ..ActivityStarted::default()
             }
         });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everspan_proto::enums::WorkflowExecutionStatus as Status;
-use everspan_types::{TaskRef, Time};
+use everspan_types::Time;
 
 use super::plan::PermitPlan;
 use crate::{
@@ -29,10 +29,7 @@ impl State {
         self.info.close_time?;
         let activity = match which {
             ActivityRef::Id(id) => self.activities.named(id)?,
-            ActivityRef::Token(token) => {
-                let TaskRef::Activity { scheduled_event_id, .. } = token.task else { return None };
-                self.activities.get(&scheduled_event_id).filter(|a| a.attempt == token.attempt)?
-            }
+            ActivityRef::Token(token) => self.activity_of(token)?,
         };
         Some(activity.scheduled_event_id).filter(|id| self.permits.contains(id))
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::lingering::STOP_WAIT;
 use crate::{
-    activity::ActivityRef,
+    activity::{ActivityRef, AttemptIdentity},
     gate::{GateCall, PermitId},
     message::Message,
     state::{
@@ -24,7 +24,7 @@ pub struct OrphanedAttempt {
     pub run_id: RunId,
     pub scheduled_event_id: i64,
     pub activity_id: String,
-    pub attempt: i32,
+    pub attempt: AttemptIdentity,
     pub permits: Vec<Permit>,
     /// When its permits end.
     pub until: Time,
@@ -39,7 +39,7 @@ impl OrphanedAttempt {
         match which {
             ActivityRef::Id(id) => id == self.activity_id,
             ActivityRef::Token(token) => {
-                token.attempt == self.attempt
+                self.attempt.matches(token)
                     && matches!(token.task, TaskRef::Activity { scheduled_event_id: id, .. }
                         if id == self.scheduled_event_id)
             }
@@ -74,7 +74,7 @@ impl State {
                 run_id: self.info.run_id,
                 scheduled_event_id: *owner,
                 activity_id: activity.activity_id.clone(),
-                attempt: activity.attempt,
+                attempt: AttemptIdentity::of(self, activity)?,
                 permits: own.all().cloned().collect(),
                 until,
                 deadline: fixed.map(|(at, _)| self.wall_clock(at)).min().unwrap_or(until),

@@ -53,7 +53,7 @@ pub struct PendingRequest {
 pub struct Permits {
     /// At most one of them waits.
     pub permits: Vec<Permit>,
-    /// The attempt of the activity; 0 for a workflow.
+    /// The attempt of the activity; 0 for a workflow, or if they belong to no attempt any more.
     pub attempt: i32,
     /// When the last wait ended, by the node's clock. The task waits for a worker only since then.
     pub admitted_time: Time,
