@@ -65,6 +65,7 @@ class Site:
     """A cluster, or a single node."""
 
     members: list[harness.Process]
+    cluster: nodes.Cluster | None = None
 
     @property
     def address(self) -> str:
@@ -157,14 +158,16 @@ class Sites:
             "EVERSPAN_SHARDS_COUNT": str(shards),
             **settings,
         }
+        cluster = None
         if count:
             environment["EVERSPAN_CLUSTER_NAME"] = name
-            members: list[harness.Process] = [*nodes.cluster(directory, count, environment).nodes]
+            cluster = nodes.cluster(directory, count, environment)
+            members: list[harness.Process] = [*cluster.nodes]
         else:
             members = [harness.process(directory, directory / "data")]
             public = {"EVERSPAN_GRPC_PUBLIC_ADDRESS": members[0].address}
             members[0].environment = environment | public
-        self.made.append(Site(members))
+        self.made.append(Site(members, cluster))
         return self.made[-1]
 
     def end(self) -> None:
@@ -213,6 +216,23 @@ async def primary_with_standbys(sites: Sites, *names: str, **settings: str) -> l
     for site in made:
         await await_listed(site, {"first"})
     return made
+
+
+async def switch_over_to_stopped(
+    store: pathlib.Path, primary: Site, standby: Site, timeout: str
+) -> asyncio.Task[str]:
+    """Stops a single standby between its check of rows and the offer. The task has the refusal."""
+    [old], [new] = primary.members, standby.members
+    new.send(signal.SIGSTOP)
+    arguments = ("cluster", "switch-over", "--timeout", timeout)
+    command = asyncio.create_task(asyncio.to_thread(primary.refuses, *arguments))
+    await asyncio.to_thread(until, lambda: list(store.glob("checks/" + "?" * 36)), old.tail)
+    old.send(signal.SIGSTOP)
+    new.send(signal.SIGCONT)
+    until(lambda: "is ready for a switch-over" in new.tail(), new.tail)
+    new.send(signal.SIGSTOP)
+    old.send(signal.SIGCONT)
+    return command
 
 
 def await_heartbeats(folder: pathlib.Path, count: int) -> None:

@@ -20,6 +20,7 @@ from sites import (
     newest,
     own_sites,
     primary_with_standbys,
+    switch_over_to_stopped,
 )
 
 pytestmark = [pytest.mark.everspan, pytest.mark.overlap(sites=own_sites)]
@@ -104,10 +105,9 @@ async def test_a_standby_that_cannot_follow_names_a_better_one(sites: Sites) -> 
 async def test_an_offer_lapses_and_a_stuck_hand_over_is_not_healthy(sites: Sites) -> None:
     east, west = await primary_with_standbys(sites, "west")
     east.await_status(lambda status: [x["lag_seconds"] for x in status["standbys"]] == [0])
-    west.kill()
     store, before = sites.store, newest(sites.store)
-    arguments = ("cluster", "switch-over", "--timeout", "3s")
-    command = asyncio.create_task(asyncio.to_thread(east.refuses, *arguments))
+    command = await switch_over_to_stopped(store, east, west, "3s")
+    west.kill()
     await asyncio.to_thread(east.await_role, "handing-over")
     until(lambda: newest(store) > before, east.members[0].tail)
     away = store.rename(store.with_name("away"))

@@ -43,6 +43,7 @@ from sites import (
     is_primary,
     listed,
     newest,
+    switch_over_to_stopped,
 )
 
 pytestmark = pytest.mark.everspan
@@ -160,10 +161,7 @@ async def test_a_switch_over_is_undone_without_the_standby(sites: Sites) -> None
     await begin(east, "before")
     await await_listed(west, {"before"})
     east.await_status(lambda s: [x["lag_seconds"] for x in s["standbys"]] == [0])
-    west.members[0].send(signal.SIGSTOP)
-    command = asyncio.create_task(
-        asyncio.to_thread(east.refuses, "cluster", "switch-over", "--timeout", "1")
-    )
+    command = await switch_over_to_stopped(sites.store, east, west, "1")
     await asyncio.to_thread(
         until, lambda: command.done() or not is_primary(east.members[0]), east.members[0].tail
     )

@@ -46,6 +46,7 @@ use tracing::warn;
 use uuid::Uuid;
 
 pub use crate::options::ContinuousOptions;
+use crate::row_check::{CheckProgress, CheckReport, RowChecker};
 use context::{Context, NO_STORE};
 use coordinator::{Command, Coordinator};
 pub use questions::message_samples;
@@ -61,6 +62,8 @@ const LAST_MANIFEST_MAX: Duration = Duration::from_secs(2);
 const AGAIN: Duration = Duration::from_millis(20);
 /// Limit for the coordinator's status.
 const STATUS_MAX: Duration = Duration::from_secs(5);
+/// Limit for a node's report on its check of rows.
+const CHECK_REPORT_MAX: Duration = Duration::from_secs(2);
 
 /// One node's part of the continuous backup. Cloning is cheap.
 #[derive(Clone, Debug)]
@@ -68,12 +71,14 @@ pub struct ContinuousBackup {
     context: Arc<Context>,
     commands: mpsc::Sender<Command>,
     tasks: Arc<Mutex<JoinSet<()>>>,
+    pub(crate) checker: Arc<RowChecker>,
 }
 
 impl ContinuousBackup {
     /// Starts the node's tasks on the current runtime. Waits for nothing.
     #[must_use]
     pub fn start(placement: Placement, options: ContinuousOptions) -> Self {
+        let checker = Arc::new(RowChecker::new(placement.clone()));
         let context = Arc::new(Context::new(placement, options));
         let (commands, received) = mpsc::channel(COMMANDS_MAX);
         let mut tasks = JoinSet::new();
@@ -84,7 +89,7 @@ impl ContinuousBackup {
             tasks.spawn(early_cuts::request(context.clone()));
         }
         heartbeats::spawn(&context, &mut tasks);
-        Self { context, commands, tasks: Arc::new(Mutex::new(tasks)) }
+        Self { context, commands, tasks: Arc::new(Mutex::new(tasks)), checker }
     }
 
     /// The store, if this node has one.
@@ -149,6 +154,18 @@ impl ContinuousBackup {
         *self.context.has_standby.lock() = exists;
     }
 
+    /// Calls [`RowChecker::poll`] on a node.
+    pub(crate) async fn poll_check(&self, node: u64, id: Option<Uuid>) -> Result<CheckReport> {
+        let peers = &self.context.placement.peers;
+        if node == peers.me() {
+            return Ok(self.checker.poll(id));
+        }
+        if peers.protocol() < wire::STANDBY_CHECKS {
+            return Ok(CheckReport { progress: CheckProgress::Done, repair_obstacle: None });
+        }
+        self.context.request(node, &BackupQuestion::CheckRows(id), CHECK_REPORT_MAX).await
+    }
+
     async fn command<T>(
         &self,
         command: impl FnOnce(oneshot::Sender<Result<T>>) -> Command,
@@ -179,6 +196,7 @@ impl ContinuousBackup {
             BackupQuestion::TakeOverEpoch(epoch) => {
                 wire::to_bytes(&self.take_over_here(Some(epoch)).await)
             }
+            BackupQuestion::CheckRows(id) => wire::to_bytes(&self.checker.poll(id)),
             BackupQuestion::EarlyCut => {
                 context.log_fills.notify_one();
                 wire::to_bytes(&())

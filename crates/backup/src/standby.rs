@@ -13,6 +13,7 @@
 //! until a manifest has it. So the late write of a deposed meta leader is either still wanted, or fails.
 
 mod apply;
+mod check;
 mod commands;
 mod decide;
 mod head;
@@ -24,6 +25,7 @@ mod start;
 mod unshipped;
 
 pub use crate::{standby_record::StandbyRecord, store_head::StoreHead};
+pub use check::{CheckRecord, CheckVerdict};
 pub use decide::{
     NextStep, Observation, Succession, after_applying, before_applying, decide, take_over,
     withdrawal,

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use everspan_backup::{continuous::StoredRetention, ownership::Heartbeat};
+use everspan_backup::{
+    continuous::StoredRetention,
+    ownership::Heartbeat,
+    standby::{CheckRecord, CheckVerdict},
+};
 use everspan_meta::{BeatId, OtherCluster};
 use everspan_types::{Time, golden::RecordKind};
 use uuid::Uuid;
@@ -44,5 +48,24 @@ fn golden_retention() {
         RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name: "retention", version: 1 };
     kind.check(&record, &vec![(Vec::new(), record.to_bytes())], |rows| {
         StoredRetention::from_bytes(&rows[0].1)
+    });
+}
+
+#[test]
+fn golden_standby_check() {
+    let (id, requested_at) = (Uuid::from_u128(1), Time::from_millis(6));
+    let verdicts = [
+        None,
+        Some(CheckVerdict::Passed),
+        Some(CheckVerdict::Busy("why".into())),
+        Some(CheckVerdict::Stalled("why".into())),
+        Some(CheckVerdict::Failed("why".into())),
+    ];
+    let records = verdicts.map(|verdict| CheckRecord { id, requested_at, verdict }).to_vec();
+    let rows: Vec<_> = records.iter().map(|record| (Vec::new(), record.to_bytes())).collect();
+    let kind =
+        RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name: "standby-check", version: 1 };
+    kind.check(&records, &rows, |rows| {
+        rows.iter().map(|row| CheckRecord::from_bytes(&row.1)).collect::<Result<Vec<_>, _>>()
     });
 }

@@ -21,7 +21,7 @@
 //! | 11 | runs have rows for failures in a row, shards report long attempts and what holds up a single run, and nodes report the polls of workers, [`VERDICTS`] |
 //! | 12 | rows of histories may be compressed, [`COMPRESSED_HISTORIES`]; a node merges the lists of its shards, [`MERGED_LISTS`]; nodes report the sizes of their shards, [`SHARD_SIZES`]; shards report the runs with several obstacles, [`STUCK_OVERLAPS`]; idle nodes send heartbeats and usage to few others, [`RESTING_PEERS`]; shards hold their replies for a cut, and nodes ship their logs, [`CONTINUOUS_BACKUPS`]; a cluster may be frozen or a standby, [`CLUSTER_ROLES`] |
 //! | 13 | concurrency limits; archives, [`ARCHIVES`]; soft deletions of namespaces; principals |
-//! | 14 | owners of stores, [`STORE_OWNERS`]; grace periods and erasures, [`ERASURES`]; nodes return without their logs, [`INCARNATIONS`]; workers drop stale runs, [`CACHE_EVICTIONS`]; [`CROSS_NAMESPACE_COMMANDS`]; [`WORKER_COMMANDS`]; [`SCHEDULE_FILTERS`]; [`START_NOTES`]; [`RELAYS`]; [`NOTIFICATIONS`]; [`NAMESPACE_TURNS`]; [`FAILURE_RECORDS`]; [`PROVISIONAL_PERMITS`]; [`PERMIT_AUDITS`]; [`SLOW_NODES`]; runs check their waits, [`WAIT_CHECKS`]; the index of requests, [`REQUEST_INDEX`] |
+//! | 14 | owners of stores, [`STORE_OWNERS`]; [`STANDBY_CHECKS`]; grace periods and erasures, [`ERASURES`]; nodes return without their logs, [`INCARNATIONS`]; workers drop stale runs, [`CACHE_EVICTIONS`]; [`CROSS_NAMESPACE_COMMANDS`]; [`WORKER_COMMANDS`]; [`SCHEDULE_FILTERS`]; [`START_NOTES`]; [`RELAYS`]; [`NOTIFICATIONS`]; [`NAMESPACE_TURNS`]; [`FAILURE_RECORDS`]; [`PROVISIONAL_PERMITS`]; [`PERMIT_AUDITS`]; [`SLOW_NODES`]; runs check their waits, [`WAIT_CHECKS`]; the index of requests, [`REQUEST_INDEX`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -129,6 +129,8 @@ pub const OPERATION_BATCHES: u8 = 13;
 pub const GROUPED_COUNTS: u8 = 13;
 /// First protocol in which the meta group records whether the cluster owns its stores.
 pub const STORE_OWNERS: u8 = 14;
+/// First protocol in which all nodes of a standby check their rows on request.
+pub const STANDBY_CHECKS: u8 = 14;
 /// First protocol that a cluster must speak to restore a one-time backup that was taken under it.
 pub const VERSIONED_BACKUPS: u8 = 14;
 /// First protocol in which a deletion from an archive has a grace period, and differs from an erasure.

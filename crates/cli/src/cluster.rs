@@ -158,12 +158,12 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
                 standby::open_work(&args.node)
             );
             cluster.announce(&format!("Take charge of {work}"));
-            let report = standby::promote(&mut client, flags).await?;
+            let report = standby::promote(&mut client, flags, ProgressLog::of(args)).await?;
             let lost = report.lost.as_ref().map(LostWork::of_backup).unwrap_or_default();
             show(args, &report, || lost + &standby::promoted(&report.reply))
         }
         ClusterCommand::SwitchOver(flags) => {
-            let reply = standby::switch_over(&mut client, flags).await?;
+            let reply = standby::switch_over(&mut client, flags, ProgressLog::of(args)).await?;
             show(args, &reply, || standby::switched_over(&reply))
         }
         ClusterCommand::Unshipped(flags) => {

@@ -9,6 +9,8 @@ use everspan_types::{Error, ShardId, Time, golden::MessageSamples, wire};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::row_check::{CheckProgress, CheckReport};
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum BackupQuestion {
     /// Starts an upload unless it runs, and waits a while. Answer: `Option<Result<Uploaded>>`, none while it runs.
@@ -25,6 +27,8 @@ pub(super) enum BackupQuestion {
     EarlyCut,
     /// Like `TakeOver`, unless the store has a later epoch than this. Since [`everspan_types::wire::STORE_OWNERS`].
     TakeOverEpoch(u64),
+    /// Begins a check of rows unless the node knows its ID. Answer: [`CheckReport`]. Since [`wire::STANDBY_CHECKS`].
+    CheckRows(Option<Uuid>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -131,8 +135,11 @@ pub fn message_samples() -> (MessageSamples, MessageSamples) {
         BackupQuestion::TakeOver,
         BackupQuestion::EarlyCut,
         BackupQuestion::TakeOverEpoch(2),
+        BackupQuestion::CheckRows(Some(Uuid::from_u128(1))),
     ]);
     let shipped = vec![ShippedRange { shard, last: at(5), bytes: 9 }];
+    let checks =
+        [CheckProgress::Running, CheckProgress::Done, CheckProgress::Failed("full".into())];
     let answers = MessageSamples::default()
         .and([
             None,
@@ -143,6 +150,7 @@ pub fn message_samples() -> (MessageSamples, MessageSamples) {
         .and([NodeReport { freshness, kept_log_bytes: 10 }])
         .and([2_u64])
         .and([EncodedStatus(BackupStatus { state: "off".into(), ..BackupStatus::default() })])
-        .and([Ok::<(), Error>(())]);
+        .and([Ok::<(), Error>(())])
+        .and(checks.map(|progress| CheckReport { progress, repair_obstacle: Some("disk".into()) }));
     (questions, answers)
 }

@@ -10,17 +10,18 @@ use everspan_clock::now;
 use everspan_meta::{ClusterRole, OtherCluster};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_shard::VoidCut;
-use everspan_types::{Error, Result, Time, stuck::rough};
+use everspan_types::{Error, Result, Time, stuck::rough, wire::STANDBY_CHECKS};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 use super::{
     apply::update_role,
+    check::{CheckRecord, CheckVerdict, CommandCheck},
     decide::is_announced,
     head::{newest_moment, succession},
-    orders::{PROMOTION_MAX, PromoteOrder, SwitchOverOrder},
-    repair::{CHECKING, RowDamage, known_damage},
+    orders::{PROMOTION_MAX, PromoteOrder, SwitchOverOrder, named},
+    repair::{RowDamage, known_damage},
     service::{IDLE_SILENCE_MAX, StandbyService, role_changed},
 };
 use crate::{
@@ -38,8 +39,8 @@ const TAKE_OVER_MAX: Duration = Duration::from_secs(300);
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// How long a command waits for the store where it can do without it.
 const OPTIONAL_READ_MAX: Duration = Duration::from_secs(3);
-/// How long a promotion waits for the check or the repair of rows.
-const REPAIR_WAIT_MAX: Duration = Duration::from_secs(20);
+/// How long a command waits for the check or the repair of rows, before it tells its caller.
+const CHECK_WAIT: Duration = Duration::from_secs(3);
 /// How long a command waits for an outcome after its deadline.
 const OUTCOME_MAX: Duration = Duration::from_secs(20);
 /// A standby is behind if its primary has missed its heartbeats for this long.
@@ -105,6 +106,28 @@ async fn despite_failures<T, F: Future<Output = Result<T>>>(read: impl Fn() -> F
             other => return other,
         }
     }
+}
+
+/// Polls a check for a while. Returns what it still waits for, or none once it has passed. `refusal` words a failure.
+async fn await_check<F: Future<Output = Result<CheckVerdict>>>(
+    poll: impl Fn() -> F,
+    refusal: impl Fn(String) -> String,
+) -> Result<Option<String>> {
+    let until = Instant::now() + CHECK_WAIT;
+    loop {
+        match despite_failures(&poll).await? {
+            CheckVerdict::Passed => return Ok(None),
+            CheckVerdict::Failed(why) => return Err(Error::FailedPrecondition(refusal(why))),
+            _ if Instant::now() < until => sleep(AGAIN).await,
+            CheckVerdict::Busy(what) | CheckVerdict::Stalled(what) => return Ok(Some(what)),
+        }
+    }
+}
+
+/// How far a request for a switch-over has come.
+enum HandOverStart {
+    WaitsFor(String),
+    Begun { role: Box<ClusterRole>, at: Instant },
 }
 
 fn moment_text(time: Time) -> String {
@@ -183,20 +206,22 @@ impl StandbyService {
         }
     }
 
-    /// Makes this standby the primary. Returns once its shards serve.
+    /// Makes this standby the primary. Returns once its shards serve, or with `waits_for`.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the request needs a flag, or the cluster is no standby. `UNAVAILABLE` without the store
     /// or a majority; the message says whether the promotion goes on.
     pub fn promote(&self, request: PromoteRequest) -> BoxFuture<'_, Result<Promoted>> {
         Box::pin(async move {
+            let check = CommandCheck::parse(&request.check_id)?;
             let mut reply = match request.without_fencing {
                 true => self.promote_without_fencing().await?,
-                false => match self.promote_with_fencing(request.accept_loss).await {
+                false => match self.promote_with_fencing(request.accept_loss, check).await {
                     Err(error) => {
                         let error = self.with_all_overrides(error).await;
                         return Err(self.with_further_standby(error).await);
                     }
+                    Ok(reply) if !reply.waits_for.is_empty() => return Ok(reply),
                     Ok(reply) => reply,
                 },
             };
@@ -232,32 +257,6 @@ impl StandbyService {
         ))
     }
 
-    /// Waits for the check of this node's rows, and for a repair that is under way.
-    async fn await_sound_rows(&self) -> Result<()> {
-        let until = Instant::now() + REPAIR_WAIT_MAX;
-        loop {
-            let is_checking = self.repairs.lock().is_checking;
-            let (damage, now) = (known_damage(&self.placement).await, Instant::now());
-            let (what, is_stuck) = match damage {
-                Some(damage) => {
-                    let repairs = self.repairs.lock();
-                    (repairs.describe(damage, now), repairs.obstacle(damage, now).is_some())
-                }
-                None if is_checking => {
-                    (format!("this standby is not ready yet: {CHECKING}"), false)
-                }
-                None => return Ok(()),
-            };
-            if is_stuck || now >= until {
-                let advice = if is_stuck { "" } else { " Repeat the command." };
-                return Err(Error::FailedPrecondition(format!(
-                    "{what}.{advice} To go on with the rows as they are, add --accept-loss"
-                )));
-            }
-            sleep(AGAIN).await;
-        }
-    }
-
     /// Adds a better choice to the refusal of a standby that cannot follow.
     async fn with_further_standby(&self, error: Error) -> Error {
         let role = self.role();
@@ -275,7 +274,43 @@ impl StandbyService {
         }
     }
 
-    async fn promote_with_fencing(&self, accepts_loss: bool) -> Result<Promoted> {
+    /// Checks that the primary is gone, and that the rows are whole. Returns what a polling caller still waits for.
+    async fn guard_promotion(
+        &self,
+        store: &ObjectStore,
+        head: &StoreHead,
+        check: CommandCheck,
+    ) -> Result<Option<String>> {
+        // The nodes check their rows while this one watches the primary.
+        let (_, in_backup, in_archives) = tokio::join!(
+            self.poll_nodes(Some(check.id)),
+            despite_failures(|| check_primary_is_gone(store, head, self.interval)),
+            check_archives_are_silent(
+                &self.backup.options().archive_stores,
+                head.newest.writer.cluster_id
+            )
+        );
+        in_backup.and(in_archives)?;
+        let poll = || async move { Ok(self.command_verdict(check.id).await) };
+        let refusal = |why| format!("{why}. To go on with the rows as they are, add --accept-loss");
+        while let Some(what) = await_check(poll, refusal).await? {
+            if check.is_polled {
+                return Ok(Some(what));
+            }
+        }
+        // The primary may have returned meanwhile.
+        let primary = BackupOwner::of(store, head.clone(), self.interval).await;
+        if primary.is_ok_and(|primary| primary.has_written_lately()) {
+            despite_failures(|| check_primary_is_gone(store, head, self.interval)).await?;
+        }
+        Ok(None)
+    }
+
+    async fn promote_with_fencing(
+        &self,
+        accepts_loss: bool,
+        check: CommandCheck,
+    ) -> Result<Promoted> {
         let meta = &self.placement.meta;
         PromoteOrder::check_role(&self.role())?;
         let store = self.store().map_err(|error| with_last_resort(error, None))?;
@@ -288,21 +323,11 @@ impl StandbyService {
         let is_own = head.newest.writer.cluster_id == self.me()
             && (role.is_primary()
                 || (role.is_taking_over() && is_announced(take_over_at, &head.newest)));
-        if !accepts_loss && !is_own {
-            let (in_backup, in_archives) = tokio::join!(
-                despite_failures(|| check_primary_is_gone(store, &head, self.interval)),
-                check_archives_are_silent(
-                    &self.backup.options().archive_stores,
-                    head.newest.writer.cluster_id
-                )
-            );
-            in_backup.and(in_archives)?;
-            self.await_sound_rows().await?;
-            // The primary may have returned meanwhile.
-            let primary = BackupOwner::of(store, head.clone(), self.interval).await;
-            if primary.is_ok_and(|primary| primary.has_written_lately()) {
-                despite_failures(|| check_primary_is_gone(store, &head, self.interval)).await?;
-            }
+        if !accepts_loss
+            && !is_own
+            && let Some(waits_for) = self.guard_promotion(store, &head, check).await?
+        {
+            return Ok(Promoted { waits_for, ..Promoted::default() });
         }
         let order = PromoteOrder { now: now(), accepts_loss };
         let mut last = update_role(meta, |role| order.begin(role, &head)).await?;
@@ -399,7 +424,7 @@ impl StandbyService {
         }
     }
 
-    /// Hands this primary's role to a standby, and returns once this cluster follows that one.
+    /// Hands this primary's role to a standby, and returns once this cluster follows that one, or with `waits_for`.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` or `UNAVAILABLE`. The message says which cluster is the primary, if the hand-over began.
@@ -414,12 +439,19 @@ impl StandbyService {
                 }
             };
             self.catch_up().await?;
-            let (role, began) = self.begin_hand_over(&request.to, limit).await?;
+            let check = CommandCheck::parse(&request.check_id)?;
+            let (role, began) = match self.begin_hand_over(&request.to, limit, check).await? {
+                HandOverStart::Begun { role, at } => (*role, at),
+                HandOverStart::WaitsFor(waits_for) => {
+                    return Ok(SwitchedOver { waits_for, ..SwitchedOver::default() });
+                }
+            };
             let primary = self.await_hand_over(role, began + limit + OUTCOME_MAX).await?;
             Ok(SwitchedOver {
                 primary: primary.name,
                 primary_address: primary.address,
                 took_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
+                waits_for: String::new(),
             })
         })
     }
@@ -433,8 +465,14 @@ impl StandbyService {
         TAKE_OVER_DEFAULT.max(began.elapsed() * HAND_OVER_REQUESTS)
     }
 
-    async fn begin_hand_over(&self, to: &str, limit: Duration) -> Result<(ClusterRole, Instant)> {
-        let until = Instant::now() + CATCH_UP_MAX.min(self.interval * 10);
+    async fn begin_hand_over(
+        &self,
+        to: &str,
+        limit: Duration,
+        check: CommandCheck,
+    ) -> Result<HandOverStart> {
+        let patience = CATCH_UP_MAX.min(self.interval * 10);
+        let (mut until, mut checked) = (Instant::now() + patience, None);
         SwitchOverOrder::check_role(&self.role())?;
         let store = self.store()?;
         loop {
@@ -444,13 +482,33 @@ impl StandbyService {
             self.placement.shards.survey(&[]).await.map_err(VoidCut::into_error)?;
             let order = SwitchOverOrder { now: now(), interval: self.interval, to, timeout: limit };
             let (before, began) = (self.role(), Instant::now());
+            // A standby that follows this protocol knows the request.
+            if head.newest.protocol.max(self.placement.peers.protocol()) >= STANDBY_CHECKS
+                && let Ok((_, StandbyRecord { cluster, .. })) =
+                    order.candidate(&before, &head, &records)
+                && checked != Some(cluster.cluster_id)
+            {
+                let (standby, name, limit) =
+                    (cluster.cluster_id, named(cluster), limit.max(TAKE_OVER_DEFAULT));
+                let poll = || async move {
+                    CheckRecord::poll(store, standby, check.id, limit).await.map_err(unavailable)
+                };
+                let refusal = |why| format!("the standby {name} cannot take over: {why}");
+                match await_check(poll, refusal).await? {
+                    Some(what) if check.is_polled => return Ok(HandOverStart::WaitsFor(what)),
+                    Some(_) => {}
+                    None => checked = Some(standby),
+                }
+                until = Instant::now() + patience;
+                continue;
+            }
             match order.begin(&before, &head, &records) {
                 Err(Error::Unavailable(_)) if began < until => sleep(AGAIN).await,
                 Err(error) => return Err(error),
                 Ok(after) => {
                     self.placement.meta.set_role(before, after.clone()).await?;
                     info!("handing over to a standby");
-                    return Ok((after, began));
+                    return Ok(HandOverStart::Begun { role: Box::new(after), at: began });
                 }
             }
         }

@@ -2,13 +2,10 @@
 
 use std::time::Duration;
 
-use everspan_meta::{ClusterRole, OtherCluster, Promotion, StandbyProgress};
+use everspan_meta::{ClusterRole, OtherCluster, Promotion, StandbyProgress, TimelineEpoch};
 use everspan_types::{Error, Result, Time};
 
-use super::{
-    decide::changed,
-    repair::{CHECKING, REFILLING},
-};
+use super::{decide::changed, repair::is_transient};
 use crate::{standby_record::StandbyRecord, store_head::StoreHead};
 
 /// A promotion that has claimed no number after this time is dropped, so that it cannot surprise anybody later.
@@ -18,6 +15,10 @@ const SLACK: Duration = Duration::from_secs(2);
 
 fn refuse<T>(what: String) -> Result<T> {
     Err(Error::FailedPrecondition(what))
+}
+
+fn wait<T>(what: String) -> Result<T> {
+    Err(Error::Unavailable(what))
 }
 
 pub(super) fn named(cluster: &OtherCluster) -> String {
@@ -175,6 +176,26 @@ impl SwitchOverOrder<'_> {
         head: &StoreHead,
         records: &[StandbyRecord],
     ) -> Result<ClusterRole> {
+        let (writes, standby) = self.candidate(role, head, records)?;
+        let name = named(&standby.cluster);
+        if !standby.problem.is_empty() {
+            return wait(format!("the standby {name} is not ready yet: {}", standby.problem));
+        }
+        let lag = head.newest.taken_at.since(standby.taken_at);
+        if lag > self.interval * 4 + SLACK {
+            return wait(format!("the standby {name} is {} s behind", lag.as_secs()));
+        }
+        let (to, until) = (standby.cluster.clone(), self.now + self.timeout);
+        Ok(ClusterRole::HandingOver { writes, to, until, offer: 0 })
+    }
+
+    /// What this cluster writes, and the standby, unless a check of its rows would be in vain.
+    pub(super) fn candidate<'r>(
+        &self,
+        role: &ClusterRole,
+        head: &StoreHead,
+        records: &'r [StandbyRecord],
+    ) -> Result<(TimelineEpoch, &'r StandbyRecord)> {
         Self::check_role(role)?;
         let newest = &head.newest;
         let writes = match role {
@@ -197,11 +218,7 @@ impl SwitchOverOrder<'_> {
         };
         let standby = self.choose(head, records)?;
         let name = named(&standby.cluster);
-        let wait = |what: String| Err(Error::Unavailable(what));
-        if [CHECKING, REFILLING].contains(&standby.problem.as_str()) {
-            return wait(format!("the standby {name} is not ready yet: {}", standby.problem));
-        }
-        if !standby.problem.is_empty() {
+        if !standby.problem.is_empty() && !is_transient(&standby.problem) {
             return refuse(format!("the standby {name} does not follow: {}", standby.problem));
         }
         if !newest.is_moment() {
@@ -210,12 +227,7 @@ impl SwitchOverOrder<'_> {
         if standby.applied == 0 {
             return wait(format!("the standby {name} has no whole moment yet"));
         }
-        let lag = newest.taken_at.since(standby.taken_at);
-        if lag > self.interval * 4 + SLACK {
-            return wait(format!("the standby {name} is {} s behind", lag.as_secs()));
-        }
-        let (to, until) = (standby.cluster.clone(), self.now + self.timeout);
-        Ok(ClusterRole::HandingOver { writes, to, until, offer: 0 })
+        Ok((writes, standby))
     }
 
     fn choose<'r>(

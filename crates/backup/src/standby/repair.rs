@@ -1,21 +1,34 @@
-//! Finds damaged rows of which a standby has no other replica, and paces their repair from the store.
+//! Repairs damaged rows of which a standby has no other replica, from the store.
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{collections::BTreeMap, fmt};
 
-use bytes::Bytes;
+use everspan_backup_format::Manifest;
+use everspan_meta::ClusterRole;
 use everspan_placement::Placement;
 use everspan_types::{Error, ShardId, wire::STORE_OWNERS};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
+use tracing::warn;
 
-/// The most refills within [`WINDOW`]. A disk that needs more keeps damaging rows.
-const REFILLS_MAX: usize = 3;
-const WINDOW: Duration = Duration::from_secs(24 * 3_600);
+use super::{
+    apply::{Applier, StepError},
+    service::{FAULT_POLLS, StandbyService, accepts_loss},
+};
+use crate::row_check::{check_rows, unreplicated};
+
+/// After a failed repair, the standby only follows for so many times as long.
+const REPAIR_REST_FACTOR: u32 = 4;
 /// Nodes of earlier protocols cannot wipe a damaged shard.
 const PROTOCOL_MIN: u8 = STORE_OWNERS;
 
 /// Problems in a standby's record that pass by themselves. A switch-over waits for their end.
 pub(super) const CHECKING: &str = "it checks its rows after a start";
 pub(super) const REFILLING: &str = "it fills its shards again";
+const REPAIRING: &str = "the standby repairs them from the store";
+
+/// True for those problems. A record has only their text, since earlier releases read it too.
+pub(super) fn is_transient(problem: &str) -> bool {
+    [CHECKING, REFILLING, REPAIRING].iter().any(|end| problem.ends_with(end))
+}
 
 /// Damage that no other replica can repair.
 #[derive(Clone, Copy, Debug)]
@@ -34,10 +47,17 @@ impl fmt::Display for RowDamage {
     }
 }
 
-/// The shards with one replica.
-pub(super) fn unreplicated(placement: &Placement) -> Vec<ShardId> {
-    let routes = &placement.routes;
-    routes.shards().filter(|shard| routes.replicas(*shard).len() <= 1).collect()
+impl RowDamage {
+    /// The damage, and what happens about it. `obstacle` is what hinders repairs.
+    pub(super) fn describe(self, obstacle: Option<String>) -> String {
+        match obstacle {
+            _ if !self.is_refillable => {
+                format!("{self}: start the standby with empty data directories")
+            }
+            Some(obstacle) => format!("{self}: {obstacle}"),
+            None => format!("{self}: {REPAIRING}"),
+        }
+    }
 }
 
 /// The worst damage that reads have found.
@@ -63,73 +83,49 @@ pub(super) async fn known_damage(placement: &Placement) -> Option<RowDamage> {
     in_shards.chain(in_meta).min_by_key(|damage| damage.is_refillable)
 }
 
-/// Reads all rows of this node's replica of a shard, or of the meta group, which then knows of any damage.
-pub(super) async fn check_rows(placement: &Placement, shard: Option<ShardId>) {
-    let (mut next, mut has_failed) = (Some(Bytes::new()), false);
-    while let Some(from) = next.clone() {
+impl StandbyService {
+    /// Repairs damaged rows from the store. If that takes the place of a step, returns whether the next is due at once.
+    pub(super) async fn repair(
+        &self,
+        role: &ClusterRole,
+        applier: &mut Applier,
+        moment: Option<&Manifest>,
+    ) -> Option<bool> {
+        let (placement, repairs) = (&self.placement, &self.backup.checker.repairs);
+        let ClusterRole::Standby { progress, .. } = role else { return None };
+        let is_torn = progress.applying.is_some();
+        if role.is_taking_over()
+            || (accepts_loss(role) && !is_torn)
+            || unreplicated(placement).is_empty()
+        {
+            return None;
+        }
+        if known_damage(placement).await.is_none() {
+            (repairs.lock().failure, applier.repair_fault) = (None, None);
+            return None;
+        }
         let began = Instant::now();
-        let page = match shard {
-            Some(shard) => placement.shards.local_rows(shard, from).await,
-            None => placement.meta.local_rows(0, from).await,
-        };
-        match page {
-            Ok(page) => next = page.into_rows().1,
-            Err(_) if has_failed => return,
-            // A shard reports the damage when it gets its next request.
-            Err(_) => has_failed = true,
+        // Without a refill, a promotion would never reach a whole moment.
+        let is_needed = is_torn && accepts_loss(role) && repairs.lock().failure.is_none();
+        if !is_needed && !repairs.lock().is_due(began) {
+            // An ordinary step would begin the refill again.
+            let must_rest = self.is_refilling() && progress.promotion.is_none();
+            return (must_rest && repairs.lock().is_exhausted(began)).then_some(false);
         }
-        sleep(began.elapsed()).await;
-    }
-}
-
-/// This node's check of its rows, and its repairs.
-#[derive(Debug, Default)]
-pub(super) struct RepairState {
-    /// A restart forgets damage, and no call would find it before the standby takes over.
-    pub(super) is_checking: bool,
-    /// Why the last attempt failed, and when the next one is due.
-    pub(super) failure: Option<(String, Instant)>,
-    /// The times of the last refills, newest first.
-    refills: Vec<Instant>,
-}
-
-impl RepairState {
-    pub(super) fn new(is_checking: bool) -> Self {
-        Self { is_checking, ..Self::default() }
-    }
-
-    pub(super) fn record_refill(&mut self, now: Instant) {
-        self.refills.insert(0, now);
-        self.refills.truncate(REFILLS_MAX);
-    }
-
-    pub(super) fn is_exhausted(&self, now: Instant) -> bool {
-        self.refills.get(REFILLS_MAX - 1).is_some_and(|oldest| now < *oldest + WINDOW)
-    }
-
-    pub(super) fn is_due(&self, now: Instant) -> bool {
-        !self.is_exhausted(now) && self.failure.as_ref().is_none_or(|(_, due)| now >= *due)
-    }
-
-    /// Why waiting may not help, if so.
-    pub(super) fn obstacle(&self, damage: RowDamage, now: Instant) -> Option<String> {
-        if !damage.is_refillable {
-            return Some("start the standby with empty data directories".into());
+        let moment = moment?;
+        // A refill cannot end if the meta group's own rows are damaged.
+        let _ = check_rows(placement, None, 1).await;
+        let damage = known_damage(placement).await.filter(|damage| damage.is_refillable)?;
+        if repairs.lock().failure.is_none() {
+            warn!(%damage, "the standby repairs damaged rows from the store");
         }
-        if self.is_exhausted(now) {
-            return Some(format!(
-                "replace the disk, which has needed {REFILLS_MAX} repairs in a day"
-            ));
+        let outcome = applier.repair(moment).await;
+        let (mut repairs, ended) = (repairs.lock(), Instant::now());
+        if matches!(outcome, Ok(()) | Err(StepError::Cluster(Error::Damaged(_)))) {
+            repairs.record_refill(ended);
         }
-        self.failure.as_ref().map(|(why, _)| format!("their repair from the store fails: {why}"))
-    }
-
-    /// The damage, and what happens about it.
-    pub(super) fn describe(&self, damage: RowDamage, now: Instant) -> String {
-        let obstacle = self.obstacle(damage, now);
-        format!(
-            "{damage}: {}",
-            obstacle.as_deref().unwrap_or("the standby repairs them from the store")
-        )
+        let rest = (began.elapsed() * REPAIR_REST_FACTOR).max(self.poll_interval() * FAULT_POLLS);
+        repairs.failure = outcome.err().map(|error| (error.to_string(), ended + rest));
+        Some(true)
     }
 }

@@ -19,13 +19,14 @@ use uuid::Uuid;
 
 use super::{
     apply::{Applier, StepError, update_role},
+    check::CheckVerdict,
     decide::{
         NextStep, Observation, Succession, changed, decide, is_applied, take_over, withdrawal,
         without_bases,
     },
     head::{HeadReader, readable, succession},
     metrics,
-    repair::{CHECKING, REFILLING, RepairState, check_rows, known_damage, unreplicated},
+    repair::{CHECKING, REFILLING, known_damage},
 };
 use crate::{
     continuous::ContinuousBackup,
@@ -42,9 +43,7 @@ const URGENT_POLL: Duration = Duration::from_millis(100);
 /// Shortest delay after a failed step.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 /// After a damaged object, so many polls pass until the next attempt.
-const FAULT_POLLS: u32 = 5;
-/// After a failed repair, the standby only follows for so many times as long.
-const REPAIR_REST_FACTOR: u32 = 4;
+pub(super) const FAULT_POLLS: u32 = 5;
 /// A primary reads the standbys' records once in so many intervals of the backup.
 const RECORD_READ_INTERVALS: u32 = 6;
 /// Time that a healthy standby may take to apply a moment.
@@ -61,7 +60,8 @@ pub struct StandbyService {
     pub(super) backup: ContinuousBackup,
     /// `backup.interval_ms`.
     pub(super) interval: Duration,
-    pub(super) repairs: Arc<Mutex<RepairState>>,
+    /// The check that makes no progress, and since when.
+    pub(super) stall: Arc<Mutex<Option<(Uuid, Instant)>>>,
 }
 
 /// What only the meta leader of a standby knows.
@@ -117,16 +117,15 @@ impl StandbyService {
     /// `interval` is `backup.interval_ms`.
     #[must_use]
     pub fn new(placement: Placement, backup: ContinuousBackup, interval: Duration) -> Self {
-        let has_rows =
-            matches!(placement.meta.snapshot().role, ClusterRole::Standby { applied: 1.., .. });
-        let repairs = Arc::new(Mutex::new(RepairState::new(has_rows)));
-        Self { placement, backup, interval, repairs }
+        Self { placement, backup, interval, stall: Arc::default() }
     }
 
-    /// Does the meta leader's work whenever this node is that. Returns at once if the node has no store.
+    /// Checks this node's rows. With a store, also does the meta leader's work whenever this node is that.
     pub fn run(self) -> futures::future::BoxFuture<'static, ()> {
         Box::pin(async move {
-            let Some(store) = self.backup.store().cloned() else { return };
+            let Some(store) = self.backup.store().cloned() else {
+                return self.backup.checker.run().await;
+            };
             let (state, seen) = watch::channel(LeaderState::default());
             let leader = Leader {
                 timeline: Timeline::new(store.clone()),
@@ -139,7 +138,7 @@ impl StandbyService {
             };
             tokio::join!(
                 leader.run(),
-                self.check_own_rows(),
+                self.backup.checker.run(),
                 self.watch_primary(&store, &state),
                 self.measure(&seen),
                 self.report(&store, &seen),
@@ -169,12 +168,12 @@ impl StandbyService {
         self.placement.meta.snapshot().cluster_id
     }
 
-    fn poll_interval(&self) -> Duration {
+    pub(super) fn poll_interval(&self) -> Duration {
         self.interval.min(POLL_MAX)
     }
 
     /// The role, if this node leads the meta group.
-    fn led_role(&self) -> Option<ClusterRole> {
+    pub(super) fn led_role(&self) -> Option<ClusterRole> {
         self.placement.meta.leads().then(|| self.role())
     }
 
@@ -213,32 +212,14 @@ impl StandbyService {
         }
     }
 
-    /// Reads the rows of which only this node has a replica, if it has started as a standby.
-    async fn check_own_rows(&self) {
-        if !self.repairs.lock().is_checking {
-            return;
-        }
-        let is_only_copy = !unreplicated(&self.placement).is_empty();
-        while is_only_copy && !self.placement.shards.check_structure(1).await {
-            sleep(REMIND).await;
-        }
-        if is_only_copy {
-            check_rows(&self.placement, None).await;
-        }
-        for shard in unreplicated(&self.placement) {
-            check_rows(&self.placement, Some(shard)).await;
-        }
-        self.repairs.lock().is_checking = false;
-    }
-
     /// The record of this cluster, if its role is that of a standby.
     pub(super) async fn own_record(&self, role: Option<ClusterRole>) -> Option<StandbyRecord> {
         let ClusterRole::Standby { timeline, applied, taken_at, progress, .. } = role? else {
             return None;
         };
         let damage = known_damage(&self.placement).await;
-        let describe = |damage| self.repairs.lock().describe(damage, Instant::now());
-        let problem = damage.map_or(progress.problem, describe);
+        let obstacle = self.backup.checker.repairs.lock().obstacle(Instant::now());
+        let problem = damage.map_or(progress.problem, |damage| damage.describe(obstacle));
         Some(StandbyRecord {
             cluster: cluster_of(&self.backup.writer()),
             timeline,
@@ -250,7 +231,7 @@ impl StandbyService {
         })
     }
 
-    /// Writes a standby's record, and deletes it once the cluster is a primary.
+    /// Writes a standby's record and its answers about checks. Deletes the record once the cluster is a primary.
     async fn report(&self, store: &ObjectStore, state: &watch::Receiver<LeaderState>) {
         let (mut last, mut warned_at) = (None::<StandbyRecord>, None::<Instant>);
         // Each node does this, since a record has the address of the node that led.
@@ -262,9 +243,11 @@ impl StandbyService {
                 let deleted = StandbyRecord::delete_former(store, &me).await;
                 may_have_former = matches!(deleted, Err(StoreError::Unavailable(_)));
             }
+            let answer = self.next_answer(store).await;
             let role = self.led_role();
             let is_primary = role.as_ref().is_some_and(ClusterRole::is_primary);
-            let is_checking = self.repairs.lock().is_checking;
+            let is_checking =
+                matches!(role, Some(ClusterRole::Standby { .. })) && self.is_checking().await;
             let Some(mut record) = self.own_record(role).await else {
                 if last.take().is_some() && is_primary {
                     // Readers pass over the record of the timeline's writer anyway.
@@ -278,10 +261,17 @@ impl StandbyService {
                 record.problem = REFILLING.into();
             }
             record.needs_bases_from = state.borrow().needs_bases_from;
-            if last.as_ref().is_some_and(|last| !is_due(last, &record, self.interval)) {
+            if answer.is_none()
+                && last.as_ref().is_some_and(|last| !is_due(last, &record, self.interval))
+            {
                 continue;
             }
-            match record.write(store).await {
+            // The record goes first, so that the primary finds no outdated problem after a check.
+            let mut written = record.write(store).await;
+            if let (Ok(()), Some(answer)) = (&written, answer) {
+                written = self.answer(store, &answer).await;
+            }
+            match written {
                 Ok(()) => last = Some(record),
                 Err(error) if warned_at.is_none_or(|at| at.elapsed() >= REMIND) => {
                     warned_at = Some(Instant::now());
@@ -361,7 +351,7 @@ fn is_urgent(role: &ClusterRole) -> bool {
     }
 }
 
-fn accepts_loss(role: &ClusterRole) -> bool {
+pub(super) fn accepts_loss(role: &ClusterRole) -> bool {
     matches!(role, ClusterRole::Standby { progress, .. }
         if progress.promotion.is_some_and(|promotion| promotion.accepts_loss))
 }
@@ -420,7 +410,9 @@ impl Leader<'_> {
             self.reader.distrust();
         }
         let read = self.reader.refresh(&self.timeline).await;
-        if let Some(is_due) = Box::pin(self.repair(role)).await {
+        let repair = self.service.repair(role, &mut self.applier, self.reader.moment.as_ref());
+        if let Some(is_due) = Box::pin(repair).await {
+            self.request_bases();
             return Ok(is_due);
         }
         let head = self.reader.head.as_ref();
@@ -448,9 +440,8 @@ impl Leader<'_> {
                 if let Some(newest) =
                     newest.filter(|_| next.is_taking_over() && !role.is_taking_over())
                 {
-                    let is_checking = self.service.repairs.lock().is_checking;
                     if !accepts_loss(role)
-                        && (is_checking || known_damage(&self.service.placement).await.is_some())
+                        && self.service.verdict(None).await != CheckVerdict::Passed
                     {
                         return Ok(false);
                     }
@@ -476,49 +467,6 @@ impl Leader<'_> {
             }
         }
         Ok(true)
-    }
-
-    /// Repairs damaged rows from the store. If that takes the place of a step, returns whether the next is due at once.
-    async fn repair(&mut self, role: &ClusterRole) -> Option<bool> {
-        let service = self.service;
-        let StandbyService { placement, repairs, .. } = service;
-        let ClusterRole::Standby { progress, .. } = role else { return None };
-        let is_torn = progress.applying.is_some();
-        if role.is_taking_over()
-            || (accepts_loss(role) && !is_torn)
-            || unreplicated(placement).is_empty()
-        {
-            return None;
-        }
-        if known_damage(placement).await.is_none() {
-            (repairs.lock().failure, self.applier.repair_fault) = (None, None);
-            return None;
-        }
-        let began = Instant::now();
-        // Without a refill, a promotion would never reach a whole moment.
-        let is_needed = is_torn && accepts_loss(role) && repairs.lock().failure.is_none();
-        if !is_needed && !repairs.lock().is_due(began) {
-            // An ordinary step would begin the refill again.
-            let must_rest = service.is_refilling() && progress.promotion.is_none();
-            return (must_rest && repairs.lock().is_exhausted(began)).then_some(false);
-        }
-        let moment = self.reader.moment.clone()?;
-        // A refill cannot end if the meta group's own rows are damaged.
-        check_rows(placement, None).await;
-        let damage = known_damage(placement).await.filter(|damage| damage.is_refillable)?;
-        if repairs.lock().failure.is_none() {
-            warn!(%damage, "the standby repairs damaged rows from the store");
-        }
-        let outcome = self.applier.repair(&moment).await;
-        self.request_bases();
-        let (mut repairs, ended) = (repairs.lock(), Instant::now());
-        if matches!(outcome, Ok(()) | Err(StepError::Cluster(Error::Damaged(_)))) {
-            repairs.record_refill(ended);
-        }
-        let rest =
-            (began.elapsed() * REPAIR_REST_FACTOR).max(service.poll_interval() * FAULT_POLLS);
-        repairs.failure = outcome.err().map(|error| (error.to_string(), ended + rest));
-        Some(true)
     }
 
     /// Asks the primary for new bases while a damaged object is in the way.

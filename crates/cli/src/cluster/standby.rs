@@ -15,7 +15,9 @@ use everspan_proto::workflowservice::{
 };
 use everspan_types::{Time, duration};
 use tonic::Status;
+use uuid::Uuid;
 
+use super::ProgressLog;
 use crate::{
     backup::{lost_work::LostWork, when::from_rfc3339},
     plural::counted,
@@ -108,10 +110,19 @@ async fn count_open(node: &NodeArgs) -> Option<i64> {
 pub(super) async fn promote(
     client: &mut Client,
     args: &PromoteArgs,
+    mut progress: ProgressLog,
 ) -> Result<PromotionReport, String> {
     let PromoteArgs { accept_loss, without_fencing } = *args;
-    let reply = client.promote(PromoteRequest { accept_loss, without_fencing }).await;
-    let (reply, mut lost) = (reply.map_err(failure)?.into_inner(), None);
+    let request =
+        PromoteRequest { accept_loss, without_fencing, check_id: Uuid::new_v4().to_string() };
+    let reply = loop {
+        let reply = client.promote(request.clone()).await.map_err(failure)?.into_inner();
+        if reply.waits_for.is_empty() {
+            break reply;
+        }
+        progress.say(format!("waiting for this standby: {}\n", escape(&reply.waits_for)));
+    };
+    let mut lost = None;
     let since_nanos = from_rfc3339(&reply.moment).map(Time::as_nanos);
     if since_nanos.is_some() && (reply.took_backup || reply.skipped_manifests > 0) {
         lost =
@@ -175,12 +186,23 @@ pub(super) fn promoted(reply: &Promoted) -> String {
 pub(super) async fn switch_over(
     client: &mut Client,
     args: &SwitchOverArgs,
+    mut progress: ProgressLog,
 ) -> Result<SwitchedOver, String> {
-    let to = args.to.clone().unwrap_or_default();
-    let reply = client
-        .switch_over(SwitchOverRequest { to, timeout_seconds: args.timeout.unwrap_or(0) })
-        .await;
-    reply.map(tonic::Response::into_inner).map_err(failure)
+    let request = SwitchOverRequest {
+        to: args.to.clone().unwrap_or_default(),
+        timeout_seconds: args.timeout.unwrap_or(0),
+        check_id: Uuid::new_v4().to_string(),
+    };
+    loop {
+        let reply = client.switch_over(request.clone()).await.map_err(failure)?.into_inner();
+        if reply.waits_for.is_empty() {
+            return Ok(reply);
+        }
+        progress.say(format!(
+            "the primary serves, and waits for the standby: {}\n",
+            escape(&reply.waits_for)
+        ));
+    }
 }
 
 pub(super) fn switched_over(reply: &SwitchedOver) -> String {

@@ -1,0 +1,252 @@
+//! One standby node's check of its pages and rows, and the pace of its repairs.
+
+use std::{collections::VecDeque, time::Duration};
+
+use bytes::Bytes;
+use everspan_meta::ClusterRole;
+use everspan_placement::Placement;
+use everspan_types::{Error, Result, ShardId};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+use tracing::info;
+use uuid::Uuid;
+
+/// The most refills within [`WINDOW`]. A disk that needs more keeps damaging rows.
+const REFILLS_MAX: usize = 3;
+const WINDOW: Duration = Duration::from_secs(24 * 3_600);
+/// The most requests that a node remembers. A forgotten one costs another check.
+const REQUESTS_MAX: usize = 16;
+/// Attempts to read a page of rows, and the delay between them.
+const READS_MAX: u32 = 200;
+const READ_AGAIN: Duration = Duration::from_millis(50);
+/// Delay after a failed check.
+const CHECK_AGAIN: Duration = Duration::from_secs(30);
+
+/// How far a node is with a check.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum CheckProgress {
+    Running,
+    /// The node's replicas know of all their damage.
+    Done,
+    /// The node tries again later.
+    Failed(String),
+}
+
+/// A node's answer about a check.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CheckReport {
+    pub(crate) progress: CheckProgress,
+    /// See [`RepairState::obstacle`]. Only the meta leader has one.
+    pub(crate) repair_obstacle: Option<String>,
+}
+
+/// Who waits for a check. A restart forgets this together with the damage, so the node then checks again.
+#[derive(Debug, Default)]
+struct CheckRequests {
+    is_due_after_start: bool,
+    /// Newest first.
+    ids: VecDeque<Uuid>,
+    /// So many of them wait.
+    pending: usize,
+    failure: Option<String>,
+}
+
+impl CheckRequests {
+    /// Returns true if the ID is new.
+    fn add(&mut self, id: Uuid) -> bool {
+        let is_new = !self.ids.contains(&id);
+        if is_new {
+            self.ids.push_front(id);
+            self.ids.truncate(REQUESTS_MAX);
+            (self.pending, self.failure) = (self.pending + 1, None);
+        }
+        is_new
+    }
+
+    fn progress(&self, id: Option<Uuid>) -> CheckProgress {
+        let is_pending = self.ids.iter().take(self.pending).any(|pending| Some(*pending) == id);
+        match is_pending || self.is_due_after_start {
+            true => self.failure.clone().map_or(CheckProgress::Running, CheckProgress::Failed),
+            false => CheckProgress::Done,
+        }
+    }
+
+    /// Ends a check that began when `pending` requests waited. It is too old for any later one.
+    fn finish(&mut self, pending: usize) {
+        self.pending -= pending;
+        (self.is_due_after_start, self.failure) = (false, None);
+    }
+}
+
+/// Checks this node's rows after its start as a standby, and on request.
+#[derive(Debug)]
+pub(crate) struct RowChecker {
+    placement: Placement,
+    requests: watch::Sender<CheckRequests>,
+    pub(crate) repairs: Mutex<RepairState>,
+}
+
+impl RowChecker {
+    pub(crate) fn new(placement: Placement) -> Self {
+        let is_due_after_start =
+            matches!(placement.meta.snapshot().role, ClusterRole::Standby { applied: 1.., .. });
+        let requests = CheckRequests { is_due_after_start, ..CheckRequests::default() };
+        Self { placement, requests: watch::Sender::new(requests), repairs: Mutex::default() }
+    }
+
+    /// Reports on a check, and begins it if the ID is new. None is the check after the start.
+    pub(crate) fn poll(&self, id: Option<Uuid>) -> CheckReport {
+        self.requests.send_if_modified(|requests| id.is_some_and(|id| requests.add(id)));
+        let obstacle = self.repairs.lock().obstacle(Instant::now());
+        CheckReport {
+            repair_obstacle: obstacle.filter(|_| self.placement.meta.leads()),
+            progress: self.requests.borrow().progress(id),
+        }
+    }
+
+    /// Runs the checks. A new request begins the running one again, which then serves both.
+    pub(crate) async fn run(&self) {
+        let mut requests = self.requests.subscribe();
+        loop {
+            let due = requests.wait_for(|all| all.is_due_after_start || all.pending > 0);
+            let Ok(pending) = due.await.map(|all| all.pending) else { return };
+            tokio::select! {
+                () = self.check_until_done(pending > 0) => {
+                    self.requests.send_modify(|all| all.finish(pending));
+                }
+                _ = requests.changed() => {}
+            }
+        }
+    }
+
+    async fn check_until_done(&self, is_requested: bool) {
+        if !is_requested && unreplicated(&self.placement).is_empty() {
+            return;
+        }
+        let began = Instant::now();
+        // Nothing rests while an operator waits.
+        while let Err(error) = self.check(u32::from(!is_requested)).await {
+            self.requests.send_if_modified(|all| {
+                all.failure = Some(error.to_string());
+                false
+            });
+            sleep(CHECK_AGAIN).await;
+            while self.placement.meta.snapshot().role.is_primary() {
+                sleep(CHECK_AGAIN).await;
+            }
+        }
+        info!(took = ?began.elapsed(), "the standby has checked this node's rows");
+    }
+
+    async fn check(&self, rest_factor: u32) -> Result<()> {
+        let shards = &self.placement.shards;
+        if !shards.check_structure(rest_factor).await {
+            return Err(Error::unavailable("the check of the database's pages failed"));
+        }
+        shards.drop_cached_pages().await?;
+        check_rows(&self.placement, None, rest_factor).await?;
+        for replica in shards.local_statuses().await {
+            check_rows(&self.placement, Some(replica.shard), rest_factor).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The shards with one replica.
+pub(crate) fn unreplicated(placement: &Placement) -> Vec<ShardId> {
+    let routes = &placement.routes;
+    routes.shards().filter(|shard| routes.replicas(*shard).len() <= 1).collect()
+}
+
+/// Reads all rows of this node's replica of a shard, or of the meta group, which then knows of any damage. Each pause is
+/// `rest_factor` times as long as the read before it. Fails if rows stay unread for another reason than damage.
+pub(crate) async fn check_rows(
+    placement: &Placement,
+    shard: Option<ShardId>,
+    rest_factor: u32,
+) -> Result<()> {
+    let (mut next, mut failures) = (Some(Bytes::new()), 0);
+    while let Some(from) = next.clone() {
+        let began = Instant::now();
+        let page = match shard {
+            Some(shard) => placement.shards.local_rows(shard, from).await,
+            None => placement.meta.local_rows(0, from).await,
+        };
+        match page {
+            Ok(page) => {
+                (next, failures) = (page.into_rows().1, 0);
+                sleep(began.elapsed() * rest_factor).await;
+            }
+            Err(_) if is_damaged_or_gone(placement, shard).await => break,
+            Err(error) if failures == READS_MAX => return Err(error),
+            // A shard reports the damage when it gets its next request.
+            Err(_) => {
+                failures += 1;
+                sleep(READ_AGAIN).await;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn is_damaged_or_gone(placement: &Placement, shard: Option<ShardId>) -> bool {
+    let Some(shard) = shard else {
+        let known = placement.meta.check_known_damage().await;
+        return matches!(known, Err(Error::Damaged(_) | Error::Internal(_)));
+    };
+    let replicas = placement.shards.local_statuses().await;
+    replicas.iter().all(|replica| replica.shard != shard || replica.is_damaged)
+}
+
+/// The repairs that this node has made as the meta leader.
+#[derive(Debug, Default)]
+pub(crate) struct RepairState {
+    /// Why the last attempt failed, and when the next one is due.
+    pub(crate) failure: Option<(String, Instant)>,
+    /// The times of the last refills, newest first.
+    refills: Vec<Instant>,
+}
+
+impl RepairState {
+    pub(crate) fn record_refill(&mut self, now: Instant) {
+        self.refills.insert(0, now);
+        self.refills.truncate(REFILLS_MAX);
+    }
+
+    pub(crate) fn is_exhausted(&self, now: Instant) -> bool {
+        self.refills.get(REFILLS_MAX - 1).is_some_and(|oldest| now < *oldest + WINDOW)
+    }
+
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
+        !self.is_exhausted(now) && self.failure.as_ref().is_none_or(|(_, due)| now >= *due)
+    }
+
+    /// Why waiting for a repair may not help, if so.
+    pub(crate) fn obstacle(&self, now: Instant) -> Option<String> {
+        if self.is_exhausted(now) {
+            return Some(format!(
+                "replace the disk, which has needed {REFILLS_MAX} repairs in a day"
+            ));
+        }
+        self.failure.as_ref().map(|(why, _)| format!("their repair from the store fails: {why}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_check_serves_only_the_requests_before_it() {
+        let (mut requests, [early, late]) = (CheckRequests::default(), [1, 2].map(Uuid::from_u128));
+        assert!(requests.add(early) && requests.add(late) && !requests.add(early));
+        requests.finish(1);
+        assert_eq!(requests.progress(Some(early)), CheckProgress::Done);
+        assert_eq!(requests.progress(Some(late)), CheckProgress::Running);
+        assert_eq!(requests.progress(None), CheckProgress::Done);
+    }
+}

@@ -1,0 +1,239 @@
+//! The check of all nodes' rows before a standby takes over.
+//!
+//! ```text
+//!  switch-over ─▶ store: checks/CLUSTER_ID ◀─▶ the standby's meta leader ─┬─▶ each node: RowChecker
+//!                                                                promote ─┘
+//! ```
+//!
+//! Each command has an ID, and all parties repeat their question until it has an outcome. So any of them may restart.
+//! Both clusters write the one object: if a late answer replaces a request, the primary writes that again.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use everspan_clock::now;
+use everspan_meta::ClusterRole;
+use everspan_objects::{ObjectStore, StoreError};
+use everspan_types::{EnvelopeError, Error, Result, ShardId, Time, decode, encode};
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use tracing::info;
+use uuid::Uuid;
+
+use super::{
+    repair::{REFILLING, RowDamage, known_damage},
+    service::StandbyService,
+};
+use crate::row_check::{CheckProgress, CheckReport};
+
+const VERSION: u8 = 1;
+/// How long a check waits for a node that is away, or cannot read its rows.
+const STALL_MAX: Duration = Duration::from_secs(60);
+
+/// Whether a standby's rows are fit for a take-over.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CheckVerdict {
+    Passed,
+    /// A check or a repair is under way.
+    Busy(String),
+    /// Nothing is under way, but a node may return.
+    Stalled(String),
+    Failed(String),
+}
+
+/// A primary's request for a check, and the standby's answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckRecord {
+    pub id: Uuid,
+    /// By the primary's clock.
+    pub requested_at: Time,
+    /// None until the standby answers.
+    pub verdict: Option<CheckVerdict>,
+}
+
+fn name(standby: Uuid) -> String {
+    format!("checks/{standby}")
+}
+
+impl CheckRecord {
+    /// The stored form.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        encode(VERSION, self)
+    }
+
+    /// Reads the stored form.
+    ///
+    /// # Errors
+    /// If it is damaged, or of a newer release.
+    pub fn from_bytes(raw: &[u8]) -> Result<Self, EnvelopeError> {
+        decode(VERSION, raw)
+    }
+
+    fn has_ended(&self) -> bool {
+        matches!(self.verdict, Some(CheckVerdict::Passed | CheckVerdict::Failed(_)))
+    }
+
+    /// An unreadable record counts as none, so that the next request replaces it.
+    async fn read(store: &ObjectStore, standby: Uuid) -> Result<Option<Self>, StoreError> {
+        match store.get(&name(standby)).await {
+            Err(error @ StoreError::Unavailable(_)) => Err(error),
+            read => Ok(read.ok().and_then(|raw| Self::from_bytes(&raw).ok())),
+        }
+    }
+
+    async fn write(&self, store: &ObjectStore, standby: Uuid) -> Result<(), StoreError> {
+        store.put(&name(standby), self.to_bytes().into()).await.map(drop)
+    }
+
+    /// Requests a check unless the store has that request, and returns the verdict so far. The standby must give its
+    /// first answer within `limit`.
+    pub(super) async fn poll(
+        store: &ObjectStore,
+        standby: Uuid,
+        id: Uuid,
+        limit: Duration,
+    ) -> Result<CheckVerdict, StoreError> {
+        let unanswered = CheckVerdict::Stalled("it has not begun to check its rows".into());
+        let (read_at, found) = (now(), Self::read(store, standby).await?);
+        let Some(mut record) = found.filter(|record| record.id == id) else {
+            Self { id, requested_at: now(), verdict: None }.write(store, standby).await?;
+            return Ok(unanswered);
+        };
+        if record.verdict.is_none() && read_at.since(record.requested_at) > limit {
+            let why = format!("it has not answered for {} s", limit.as_secs());
+            record.verdict = Some(CheckVerdict::Failed(why));
+        }
+        if record.has_ended() {
+            // A record that stays is harmless, since the next command has another ID.
+            let _ = store.delete(vec![name(standby)]).await;
+        }
+        Ok(record.verdict.unwrap_or(unanswered))
+    }
+}
+
+/// The check for which a command waits.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CommandCheck {
+    pub(super) id: Uuid,
+    /// True if the caller wants to hear of a wait, and then repeats its request.
+    pub(super) is_polled: bool,
+}
+
+impl CommandCheck {
+    pub(super) fn parse(check_id: &str) -> Result<Self> {
+        let id = match check_id {
+            "" => Uuid::new_v4(),
+            text => text.parse().map_err(|_| Error::invalid("check_id must be a UUID"))?,
+        };
+        Ok(Self { id, is_polled: !check_id.is_empty() })
+    }
+}
+
+/// What the nodes of a standby know of their rows.
+struct CheckFindings {
+    /// By living node. None if it did not answer.
+    reports: BTreeMap<u64, Option<CheckReport>>,
+    damage: Option<RowDamage>,
+    /// A shard without a sound replica on those nodes.
+    uncovered: Option<ShardId>,
+    is_refilling: bool,
+}
+
+impl CheckFindings {
+    fn verdict(&self) -> CheckVerdict {
+        if let Some(damage) = self.damage {
+            let obstacle = self.reports.values().flatten().find_map(|r| r.repair_obstacle.clone());
+            return match damage.is_refillable && obstacle.is_none() {
+                true => CheckVerdict::Busy(damage.describe(None)),
+                false => CheckVerdict::Failed(damage.describe(obstacle)),
+            };
+        }
+        let mut busy = self.is_refilling.then(|| REFILLING.to_owned());
+        for (node, report) in &self.reports {
+            match report.as_ref().map(|report| &report.progress) {
+                Some(CheckProgress::Done) => {}
+                Some(CheckProgress::Running) => busy = Some(format!("node {node} checks its rows")),
+                Some(CheckProgress::Failed(why)) => {
+                    return CheckVerdict::Stalled(format!(
+                        "node {node} cannot check its rows: {why}"
+                    ));
+                }
+                None => return CheckVerdict::Stalled(format!("node {node} does not answer")),
+            }
+        }
+        match self.uncovered {
+            Some(shard) => {
+                CheckVerdict::Stalled(format!("no sound replica of shard {shard} answers"))
+            }
+            None => busy.map_or(CheckVerdict::Passed, CheckVerdict::Busy),
+        }
+    }
+}
+
+impl StandbyService {
+    /// Asks all living nodes about a check, which a new ID begins. None is the check after each node's start.
+    pub(super) async fn poll_nodes(&self, id: Option<Uuid>) -> BTreeMap<u64, Option<CheckReport>> {
+        let nodes: Vec<u64> = self.placement.peers.view().nodes().collect();
+        let poll = |node| async move { (node, self.backup.poll_check(node, id).await.ok()) };
+        join_all(nodes.into_iter().map(poll)).await.into_iter().collect()
+    }
+
+    /// True while any node checks its rows after its start.
+    pub(super) async fn is_checking(&self) -> bool {
+        let reports = self.poll_nodes(None).await;
+        reports.values().flatten().any(|report| report.progress != CheckProgress::Done)
+    }
+
+    /// The verdict of all nodes. See [`Self::poll_nodes`].
+    pub(super) async fn verdict(&self, id: Option<Uuid>) -> CheckVerdict {
+        // The order matters: a check leaves damage behind, and damage a refill.
+        let reports = self.poll_nodes(id).await;
+        let damage = known_damage(&self.placement).await;
+        let nodes: Vec<u64> = reports.keys().copied().collect();
+        let statuses = self.placement.shards.statuses(nodes).await;
+        let mut uncovered: BTreeSet<_> = self.placement.routes.shards().collect();
+        for (node, replicas) in &statuses {
+            for sound in replicas.iter().filter(|r| !r.is_damaged && !r.learners.contains(node)) {
+                uncovered.remove(&sound.shard);
+            }
+        }
+        // The commands refuse a standby with a problem themselves.
+        let is_refilling = self.is_refilling()
+            && matches!(self.role(), ClusterRole::Standby { progress, .. } if progress.problem.is_empty());
+        CheckFindings { reports, damage, uncovered: uncovered.pop_first(), is_refilling }.verdict()
+    }
+
+    /// The verdict for a command. A long stall is a failure.
+    pub(super) async fn command_verdict(&self, id: Uuid) -> CheckVerdict {
+        let verdict = self.verdict(Some(id)).await;
+        let mut stall = self.stall.lock();
+        let earlier = stall.take().filter(|(stalled, _)| *stalled == id);
+        let CheckVerdict::Stalled(why) = &verdict else { return verdict };
+        let (_, since) = stall.insert(earlier.unwrap_or((id, Instant::now())));
+        if since.elapsed() < STALL_MAX { verdict } else { CheckVerdict::Failed(why.clone()) }
+    }
+
+    /// The answer to the primary's request, if there is a new one.
+    pub(super) async fn next_answer(&self, store: &ObjectStore) -> Option<CheckRecord> {
+        let ClusterRole::Standby { .. } = self.led_role()? else { return None };
+        let record = CheckRecord::read(store, self.me()).await.ok()?.filter(|r| !r.has_ended())?;
+        let verdict = Some(self.command_verdict(record.id).await);
+        (verdict != record.verdict).then_some(CheckRecord { verdict, ..record })
+    }
+
+    pub(super) async fn answer(
+        &self,
+        store: &ObjectStore,
+        answer: &CheckRecord,
+    ) -> Result<(), StoreError> {
+        answer.write(store, self.me()).await?;
+        if answer.verdict == Some(CheckVerdict::Passed) {
+            info!("the standby is ready for a switch-over");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,220 @@
+"""A standby checks the rows of all its nodes before it takes over."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import pathlib
+import random
+import sqlite3
+import subprocess
+from collections.abc import Callable, Iterator
+
+import pytest
+from temporalio.client import Client
+
+import harness
+from polling import until
+from sites import QUEUE, Collector, Site, Sites, await_listed, begin, listed
+from timing import long_case
+
+pytestmark = pytest.mark.everspan
+
+RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
+IDS = {f"kept-{number}" for number in range(120)}
+PAGE = 8192
+LEAF = 10
+
+# From a row's offset in the file, its key and its value: where to write, and what.
+Damage = Callable[[int, bytes, bytes], tuple[int, bytes]]
+
+
+def value(at: int, k: bytes, v: bytes) -> tuple[int, bytes]:
+    return at + len(k) + len(v) // 2, b"damaged"
+
+
+def key(at: int, k: bytes, _: bytes) -> tuple[int, bytes]:
+    return at + len(k) - 1, bytes([k[-1] ^ 64])
+
+
+def page(at: int, *_: bytes) -> tuple[int, bytes]:
+    return at - at % PAGE, bytes(PAGE)
+
+
+def database(node: harness.Process) -> pathlib.Path:
+    assert node.data_dir
+    return node.data_dir / "store" / "rows.db"
+
+
+def stored_histories(node: harness.Process) -> list[tuple[bytes, bytes]]:
+    """The rows of histories, once the database's file has their only copy."""
+    with contextlib.closing(sqlite3.connect(database(node))) as db:
+        rows = db.execute(
+            "SELECT k, v FROM rows WHERE k > x'00000001' AND substr(k, 5, 1) = x'68' ORDER BY k"
+        ).fetchall()
+        until(lambda: not db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0])
+    return rows
+
+
+def await_stored(site: Site) -> None:
+    until(lambda: all(len(stored_histories(node)) >= len(IDS) for node in site.members))
+
+
+def spoil(node: harness.Process, damage: Damage) -> None:
+    """Changes a history as a disk would: unknown to SQLite."""
+    rows = stored_histories(node)
+    raw = database(node).read_bytes()
+    at, k, v = next(
+        (at, k, v)
+        for k, v in rows[len(rows) // 2 :]
+        if raw.count(k) == 1 and raw[(at := raw.find(k)) // PAGE * PAGE] == LEAF
+    )
+    at, changed = damage(at, k, v)
+    with database(node).open("r+b") as file:
+        file.seek(at)
+        file.write(changed)
+
+
+async def histories(site: Site) -> list[str]:
+    client = await Client.connect(site.address)
+    reads = (client.get_workflow_handle(name).fetch_history() for name in sorted(IDS))
+    return [history.to_json() for history in await asyncio.gather(*reads)]
+
+
+async def filled_sites(sites: Sites, count: int = 0) -> tuple[Site, Site]:
+    settings = {"EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "100"}
+    east = sites.site("east", 1, EVERSPAN_BACKUP_TO=str(sites.store), **settings)
+    west = sites.site("west", 1, count, EVERSPAN_STANDBY_OF=str(sites.store), **settings)
+    east.start()
+    west.start()
+    client = await Client.connect(east.address)
+    memo = {"padding": random.Random(0).randbytes(400)}
+    await asyncio.gather(
+        *(client.start_workflow(Collector.run, id=i, task_queue=QUEUE, memo=memo) for i in IDS)
+    )
+    await await_listed(west, IDS)
+    await_stored(west)
+    east.await_status(lambda status: any(x["manifest"] for x in status["standbys"]))
+    return east, west
+
+
+def leader_first(site: Site) -> list[harness.Process]:
+    leader = site.members[until(lambda: site.does("cluster", "status")["meta_leader"]) - 1]
+    return sorted(site.members, key=lambda node: node is not leader)
+
+
+@contextlib.contextmanager
+def waiting_switch_over(primary: Site) -> Iterator[subprocess.Popen[str]]:
+    """A command that has said what it waits for."""
+    words = [str(harness.binary()), "cluster", "switch-over", "--address", primary.address]
+    with subprocess.Popen([*words, "--timeout", "60"], stdout=subprocess.PIPE, text=True) as run:
+        try:
+            assert run.stdout and any("checks its rows" in line for line in run.stdout)
+            yield run
+        finally:
+            run.kill()
+
+
+async def test_damage_since_the_start_is_repaired_before_each_take_over(sites: Sites) -> None:
+    primary, standby = await filled_sites(sites)
+    whole = await histories(primary)
+    for damage in (value, key, page):
+        await_stored(standby)
+        assert await histories(standby) == whole  # Also fills its caches.
+        spoil(standby.members[0], damage)
+        primary.does("cluster", "switch-over")
+        standby.await_role("primary")
+        assert await histories(standby) == whole and await listed(standby) == IDS
+        primary, standby = standby, primary
+        standby.await_following()
+
+    primary.kill()
+    await_stored(standby)
+    spoil(standby.members[0], value)
+    assert not standby.does("cluster", "promote")["problem"]
+    assert await histories(standby) == whole
+    logs = [site.members[0].log.read_text() for site in (primary, standby)]
+    assert [log.count("all damaged rows are repaired") for log in logs] == [2, 2]
+
+
+@pytest.mark.parametrize("damage", [page, long_case(value), long_case(key)])
+async def test_the_check_of_each_node_counts(sites: Sites, damage: Damage) -> None:
+    east, west = await filled_sites(sites, count=3)
+    whole = await histories(east)
+    followers = leader_first(west)[1:]
+    for node in followers:
+        spoil(node, damage)
+    east.does("cluster", "switch-over")
+    assert all("a row is damaged" in node.log.read_text() for node in followers)
+    west.await_role("primary")
+    assert await histories(west) == whole and await listed(west) == IDS
+
+
+async def test_a_promotion_checks_the_only_replica_on_another_node(sites: Sites) -> None:
+    east, west = await filled_sites(sites, count=1)
+    whole = await histories(east)
+    [first] = west.members
+    assert west.cluster
+    second = west.cluster.new_node()
+    west.members.append(second)
+    second.start()
+    east.kill()
+    spoil(first, page)
+    assert not Site([second]).does("cluster", "promote")["problem"]
+    assert "repairs damaged rows from the store" in first.log.read_text()
+    assert await histories(west) == whole
+
+
+@pytest.mark.long
+async def test_a_check_outlasts_its_command_and_the_meta_leader(sites: Sites) -> None:
+    east, west = await filled_sites(sites, count=3)
+    whole = await histories(east)
+    leader, slow, _ = leader_first(west)
+    with contextlib.closing(sqlite3.connect(database(slow))) as db:
+        # A check waits for the readers of the write-ahead log.
+        db.execute("BEGIN").execute("SELECT count(*) FROM rows").fetchall()
+        with waiting_switch_over(east):
+            assert east.takes_changes()
+        with waiting_switch_over(east) as command:
+            leader.kill9()
+            spoil(leader, value)
+            west.start()
+            until(lambda: "a row is damaged" in leader.log.read_text(), leader.tail)
+            assert east.takes_changes()
+            db.rollback()
+            assert "Nothing is lost" in command.communicate(timeout=120)[0]
+    west.await_role("primary")
+    assert await histories(west) == whole
+
+
+@pytest.mark.long
+async def test_a_dead_standby_costs_callers_no_pause(sites: Sites) -> None:
+    east, west = await filled_sites(sites)
+    west.kill()
+    assert "has not answered" in east.refuses("cluster", "switch-over")
+    assert "handing over" not in east.members[0].log.read_text()
+
+
+async def test_no_switch_over_if_all_replicas_are_damaged(sites: Sites) -> None:
+    east, west = await filled_sites(sites, count=3)
+    for node in west.members:
+        spoil(node, value)
+    assert "shard 1 has damaged rows" in east.refuses("cluster", "switch-over")
+    assert "handing over" not in east.members[0].log.read_text()
+
+
+@pytest.mark.skipif(not RELEASED, reason="EVERSPAN_RELEASED_BIN names no binary")
+async def test_the_released_build_switches_over_and_back(sites: Sites) -> None:
+    held = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}
+    east = sites.site("east", 1, EVERSPAN_BACKUP_TO=str(sites.store))
+    west = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store), **held)
+    east.members[0].release = pathlib.Path(RELEASED)
+    east.start()
+    west.start()
+    await begin(east, "first")
+    for old, new in ((east, west), (west, east)):
+        old.await_status(lambda status: any(x["manifest"] for x in status["standbys"]))
+        old.does("cluster", "switch-over")
+        new.await_role("primary")
+        await await_listed(new, {"first"})
