@@ -117,7 +117,8 @@ def waiting_switch_over(primary: Site) -> Iterator[subprocess.Popen[str]]:
 
 
 async def test_damage_since_the_start_is_repaired_before_each_take_over(sites: Sites) -> None:
-    primary, standby = await filled_sites(sites)
+    """The single node has a parity for that. The cluster of one needs the store."""
+    primary, standby = await filled_sites(sites, count=1)
     whole = await histories(primary)
     for damage in (value, key, page):
         await_stored(standby)
@@ -135,7 +136,8 @@ async def test_damage_since_the_start_is_repaired_before_each_take_over(sites: S
     assert not standby.does("cluster", "promote")["problem"]
     assert await histories(standby) == whole
     logs = [site.members[0].log.read_text() for site in (primary, standby)]
-    assert [log.count("all damaged rows are repaired") for log in logs] == [2, 2]
+    assert logs[0].count("all damaged rows are repaired") == 2
+    assert logs[1].count("was rebuilt, and has all its rows") == 2
 
 
 @pytest.mark.parametrize("damage", [page, long_case(value), long_case(key)])

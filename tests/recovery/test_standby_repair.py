@@ -42,6 +42,13 @@ def update(store: pathlib.Path, change: str) -> int:
         return db.execute(f"UPDATE rows SET {change}").rowcount
 
 
+def drop_redundancy(store: pathlib.Path) -> None:
+    """With these tables, a single node would not need the store."""
+    with contextlib.closing(sqlite3.connect(store / "rows.db")) as db, db:
+        if db.execute("SELECT 1 FROM sqlite_master WHERE name = 'parity'").fetchall():
+            db.executescript("DELETE FROM parity; DELETE FROM spares")
+
+
 def keys(store: pathlib.Path) -> None:
     assert update(store, f"sums = ~sums WHERE {HISTORIES}")
 
@@ -113,6 +120,7 @@ async def test_each_kind_of_damage_is_repaired(sites: Sites, count: int) -> None
     [node] = west.members
     stop_both(sites, east, west)
     for damage in (cell_count, page, keys, rows_with("copied"), all_values):
+        drop_redundancy(database(west))
         damage(database(west))
         fills = logged(west, FILLS)
         west.start()

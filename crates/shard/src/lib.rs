@@ -97,7 +97,7 @@ pub use routes::{Routes, leader_search, slot_search::SlotSearch};
 pub use rows::{
     gate::GateMember,
     history::{Token as HistoryToken, decompressed, seal, unsealed},
-    keys::MESSAGE_KINDS,
+    keys::SPARE_KINDS,
     letter::Letter,
 };
 pub use run::Run;

@@ -79,7 +79,7 @@ pub fn permit_counts() -> BTreeMap<NamespaceId, PermitCounts> {
 
 static DAMAGED_ROWS: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
     let help = "Damaged rows that the node has read, at most one per second for each shard, \
-                and rows restored from spares";
+                and rows restored from spares or the parity";
     register_int_counter!("everspan_damaged_rows_total", help).ok()
 });
 

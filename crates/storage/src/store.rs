@@ -89,8 +89,8 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         1_000
     }
 
-    /// Frees part of the disk space of deleted rows, in a few milliseconds. Returns true if there is more to
-    /// free.
+    /// Frees part of the disk space of deleted rows, and computes part of a missing parity, in a few milliseconds.
+    /// Returns true if there is more to do.
     ///
     /// # Errors
     /// If the database cannot be changed.
@@ -116,8 +116,9 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         Ok(None)
     }
 
-    /// Keeps a second copy of the rows of shards whose keys begin with one of `kinds`. A read that finds such a row
-    /// damaged restores it. Call this once, before any write. Only SQLite does this.
+    /// Keeps a parity of all rows, and a second copy of some: the meta group's, and those of shards whose keys begin
+    /// with one of `kinds`. A read that finds a row damaged restores it. Without `kinds`, it keeps nothing. Call this
+    /// once, before any write. Only SQLite does this.
     ///
     /// # Errors
     /// If the copies cannot be written now. The next write tries again.

@@ -60,9 +60,9 @@ pub(super) fn open_database(
         warn!(%error, "the check of the database's pages failed");
     }
     // In a cluster, other replicas repair damaged rows.
-    let kinds = if config.cluster.is_set() { &[][..] } else { everspan_shard::MESSAGE_KINDS };
+    let kinds = if config.cluster.is_set() { &[][..] } else { everspan_shard::SPARE_KINDS };
     if let Err(error) = store.keep_spares(kinds) {
-        warn!(%error, "the spares of messages cannot be written; it will be tried again");
+        warn!(%error, "the spares of rows cannot be written; it will be tried again");
     }
     Ok(store)
 }

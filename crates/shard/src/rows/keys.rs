@@ -54,9 +54,9 @@ use uuid::Uuid;
 
 const VERSION: u8 = 1;
 
-/// First bytes of the keys of messages, of the rows that make each take effect once, and of notifications. No other
-/// row could rebuild them, so a single node stores them twice.
-pub const MESSAGE_KINDS: &[u8] = b"oOpiIN";
+/// First bytes of the keys of rows that a single node stores twice: messages, the rows that make each take effect once,
+/// notifications, and the shard's own records, which all its runs need.
+pub const SPARE_KINDS: &[u8] = b"oOpiIN\0bdDfFGLmMnsuUwWXY";
 
 /// First byte of the keys of latest runs.
 pub(crate) const CURRENT: u8 = b'c';

@@ -7,14 +7,21 @@
 //! SQLite does not verify its pages, so each row has two checksums: one of its key, and one of key and value.
 //! A row with a damaged key is in the wrong place, right beside the place where a search for it ends. So a
 //! read also checks the neighbours of its result, and reports damage where a row would otherwise seem to be
-//! missing. If damage prevents writes, `repair.rs` copies all readable rows to a new database.
+//! missing. If damage prevents writes, `repair.rs` copies all readable rows to a new database. A single
+//! node gets the others back from its spares and its parity.
 
+mod large_leaves;
 mod new_database;
 mod page;
+mod parity;
+mod parity_table;
+mod reads;
 mod repair;
+mod salvage;
 mod scrub;
 mod spares;
 mod sql;
+mod stored_row;
 mod structure;
 #[cfg(test)]
 mod tests;
@@ -40,7 +47,9 @@ pub(super) use self::{
     new_database::{END, NewDatabase},
     repair::Lost,
 };
-use self::{repair::RepairBackoff, scrub::ScrubStep, sql::RowLookup, structure::PageReader};
+use self::{
+    repair::RepairBackoff, salvage::SalvageReport, scrub::ScrubStep, structure::PageReader,
+};
 use super::unsynced;
 use crate::{Error, Ops, Result, Store};
 
@@ -200,29 +209,41 @@ impl SqliteStore {
 
     /// Repairs what an earlier change found: files that may not be on disk, or damage.
     fn repair_after_failure(&self) -> Result<()> {
-        let (is_in_doubt, is_torn) =
-            (self.is_in_doubt.load(Ordering::SeqCst), self.is_torn.load(Ordering::SeqCst));
+        let is_torn = self.is_torn.load(Ordering::SeqCst);
         // The database is closed if it did not reopen after an earlier attempt, which may have repaired it.
         if is_torn && self.db.read().is_some() {
-            let lost = self.with(|db| self.attempts.lock().salvage(&self.path, db))?;
-            let path = self.path.display();
-            error!(%path, lost, "the database was rebuilt; rows may be missing");
+            self.salvage()?;
         }
-        if is_in_doubt || is_torn {
-            let mut db = self.db.write();
-            // The write-ahead log stays if the last connection cannot empty it.
-            *db = None;
-            if is_torn {
-                self.are_spares_due.store(!self.spare_kinds().is_empty(), Ordering::SeqCst);
-                repair::take_over(&self.path).map_err(|e| io(&self.path, &e))?;
-            }
-            if is_in_doubt {
-                unsynced::write_again(&self.path).map_err(|e| io(&self.path, &e))?;
-            }
-            *db = Some(connect(&self.path, &self.options)?);
-            self.is_in_doubt.store(false, Ordering::SeqCst);
-            self.is_torn.store(false, Ordering::SeqCst);
+        if is_torn || self.has_failed() { self.reopen(is_torn) } else { Ok(()) }
+    }
+
+    /// Copies the rows to a new database. Nothing may be written until [`Self::reopen`] has opened that.
+    fn salvage(&self) -> Result<()> {
+        let SalvageReport { lost, damaged, is_whole } =
+            self.with(|db| self.attempts.lock().salvage(&self.path, db))?;
+        let path = self.path.display();
+        if is_whole {
+            error!(%path, "the database was rebuilt, and has all its rows");
+        } else {
+            error!(%path, lost, damaged, "the database was rebuilt; rows may be missing");
         }
+        Ok(())
+    }
+
+    fn reopen(&self, is_rebuilt: bool) -> Result<()> {
+        let mut db = self.db.write();
+        // The write-ahead log stays if the last connection cannot empty it.
+        *db = None;
+        if is_rebuilt {
+            self.are_spares_due.store(!self.spare_kinds().is_empty(), Ordering::SeqCst);
+            repair::take_over(&self.path).map_err(|e| io(&self.path, &e))?;
+        }
+        if self.has_failed() {
+            unsynced::write_again(&self.path).map_err(|e| io(&self.path, &e))?;
+        }
+        *db = Some(connect(&self.path, &self.options)?);
+        self.is_in_doubt.store(false, Ordering::SeqCst);
+        self.is_torn.store(false, Ordering::SeqCst);
         Ok(())
     }
 
@@ -287,8 +308,12 @@ fn drop_copies(writer: &Connection) -> rusqlite::Result<bool> {
 
 fn commit(db: &mut Connection, ops: Ops<'_>, spare_kinds: &[u8]) -> rusqlite::Result<()> {
     let tx = db.transaction_with_behavior(TransactionBehavior::Immediate)?;
-    sql::write(&tx, ops)?;
-    spares::write(&tx, ops, spare_kinds)?;
+    if spare_kinds.is_empty() {
+        sql::write(&tx, ops)?;
+    } else {
+        parity_table::write(&tx, ops)?;
+        spares::write(&tx, ops, spare_kinds)?;
+    }
     tx.commit()
 }
 
@@ -410,15 +435,7 @@ fn is_unsynced(e: &rusqlite::Error) -> bool {
 
 impl Store for SqliteStore {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.read_or_restore((key, key), |db, lost| {
-            let found = sql::get(db, key).map_err(|e| self.error(&e))?;
-            match found {
-                RowLookup::Row(value) => Ok(Some(value)),
-                RowLookup::Nothing if lost.has(key) => Err(self.missing(key)),
-                RowLookup::Nothing => Ok(None),
-                RowLookup::Damage(key) => Err(self.damaged(&key)),
-            }
-        })
+        self.read_or_restore((key, key), |db, lost| reads::get(db, lost, key))
     }
 
     fn scan(
@@ -442,29 +459,7 @@ impl Store for SqliteStore {
             return Ok(Vec::new());
         }
         self.read_or_restore((start, end), |db, lost| {
-            let mut rows = Vec::new();
-            let (mut bytes, mut is_full) = (0, false);
-            let visit = |row: &sql::Row<'_>| {
-                let value = row.value(db)?;
-                bytes += value.len();
-                rows.push((Bytes::copy_from_slice(row.key()), value));
-                is_full = rows.len() >= limit || bytes >= bytes_max;
-                Ok(!is_full)
-            };
-            let walked = sql::walk(db, start, end, reverse, visit);
-            if let Some(key) = walked.map_err(|e| self.error(&e))? {
-                return Err(self.damaged(&key));
-            }
-            // The part of the range that was read.
-            let (start, end) = match rows.last() {
-                Some((last, _)) if is_full && reverse => (&last[..], end),
-                Some((last, _)) if is_full => (start, &last[..]),
-                _ => (start, end),
-            };
-            if lost.meets(start, end) {
-                return Err(self.missing(start));
-            }
-            Ok(rows)
+            reads::scan(db, lost, (start, end), (limit, bytes_max), reverse)
         })
     }
 
@@ -472,18 +467,7 @@ impl Store for SqliteStore {
         if start >= end || limit == 0 {
             return Ok(Vec::new());
         }
-        self.read_or_restore((start, end), |db, _| {
-            let mut keys = Vec::new();
-            let visit = |row: &sql::Row<'_>| {
-                keys.push(Bytes::copy_from_slice(row.key()));
-                Ok(keys.len() < limit)
-            };
-            let walked = sql::walk(db, start, end, reverse, visit);
-            match walked.map_err(|e| self.error(&e))? {
-                Some(key) => Err(self.damaged(&key)),
-                None => Ok(keys),
-            }
-        })
+        self.read_or_restore((start, end), |db, _| reads::keys(db, (start, end), limit, reverse))
     }
 
     fn write(&self, ops: Ops<'_>) -> Result<()> {
@@ -529,7 +513,11 @@ impl Store for SqliteStore {
             return Ok(false);
         }
         self.with(|db| {
-            let writer = db.writer.lock();
+            let mut writer = db.writer.lock();
+            let keeps_parity =
+                !self.spare_kinds().is_empty() && !self.are_spares_due.load(Ordering::SeqCst);
+            let lacks_parity =
+                keeps_parity && parity_table::extend(&mut writer).map_err(|e| self.failed(&e))?;
             let count = |pragma: &str| -> Result<i64> {
                 writer.query_row(pragma, [], |row| row.get(0)).map_err(|e| self.failed(&e))
             };
@@ -542,7 +530,7 @@ impl Store for SqliteStore {
             drop(writer);
             self.shorten_file(db)?;
             self.empty_wal(db)?;
-            Ok(free - pages > spare)
+            Ok(lacks_parity || free - pages > spare)
         })
     }
 
@@ -616,18 +604,6 @@ impl Store for SqliteStore {
     fn size_on_disk(&self) -> u64 {
         let length = |name: String| fs::metadata(self.path.join(name)).map_or(0, |m| m.len());
         length(FILE.into()) + length(format!("{FILE}-wal"))
-    }
-}
-
-impl SqliteStore {
-    fn damaged(&self, key: &[u8]) -> Error {
-        let path = self.path.display();
-        Error::Corrupt(format!("{path}: the row with key {} fails its checksum", hex(key)))
-    }
-
-    fn missing(&self, key: &[u8]) -> Error {
-        let path = self.path.display();
-        Error::Corrupt(format!("{path}: damaged rows at key {} were lost in a repair", hex(key)))
     }
 }
 

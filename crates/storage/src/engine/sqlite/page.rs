@@ -5,7 +5,7 @@ use std::ops::Range;
 pub(super) const INDEX_INTERIOR: u8 = 2;
 const TABLE_INTERIOR: u8 = 5;
 pub(super) const INDEX_LEAF: u8 = 10;
-const TABLE_LEAF: u8 = 13;
+pub(super) const TABLE_LEAF: u8 = 13;
 /// Bytes of a page's number, of the header of a free block, and of the smallest cell.
 pub(super) const WORD: usize = 4;
 

@@ -1,11 +1,10 @@
 //! Copies all readable rows of a damaged database to a new one.
 //!
 //! A damaged page hides its rows from searches, and may prevent writes of other rows. The repair reads the pages
-//! itself (`tree.rs`). [`Lost`] records the ranges in which rows may be missing, so reads there report damage
+//! itself (`salvage.rs`). [`Lost`] records the ranges in which rows may be missing, so reads there report damage
 //! instead of an empty result.
 
 use std::{
-    collections::BTreeSet,
     fs::{self, File},
     io::{self, ErrorKind, Read},
     path::Path,
@@ -15,11 +14,10 @@ use bytes::Bytes;
 use tracing::warn;
 
 use super::{
-    Connections, FILE, PAGE, REPAIRED, failure, io,
-    new_database::{END, NewDatabase},
-    reader, spares, sql,
-    structure::PageReader,
-    tree::{RowRecord, TreeWalk, successor},
+    Connections, FILE, PAGE, REPAIRED, io,
+    new_database::END,
+    reader,
+    salvage::{SalvageReport, copy_rows},
 };
 use crate::{Error, Result};
 
@@ -48,6 +46,14 @@ impl Lost {
 
     pub(super) fn ranges(&self) -> &[(Bytes, Bytes)] {
         &self.0
+    }
+
+    pub(super) fn add(&mut self, range: (Bytes, Bytes)) {
+        self.0.push(range);
+    }
+
+    pub(super) fn retain(&mut self, keep: impl Fn(&Bytes, &Bytes) -> bool) {
+        self.0.retain(|(from, until)| keep(from, until));
     }
 
     pub(super) fn has(&self, key: &[u8]) -> bool {
@@ -104,13 +110,12 @@ impl RepairBackoff {
         };
     }
 
-    /// Copies all readable rows into a new database beside the damaged one. Returns the number of ranges that
-    /// may lack rows. [`take_over`] then replaces the damaged database.
+    /// Copies all readable rows into a new database beside the damaged one. [`take_over`] then replaces that.
     ///
     /// # Errors
     /// If the disk lacks space, the copy fails, or the last attempt failed a short time ago. The damaged
     /// database is unchanged.
-    pub(super) fn salvage(&mut self, path: &Path, db: &Connections) -> Result<usize> {
+    pub(super) fn salvage(&mut self, path: &Path, db: &Connections) -> Result<SalvageReport> {
         self.wait()?;
         let missing = missing_room(path).map_err(|e| io(path, &e))?;
         if missing > 0 {
@@ -128,9 +133,9 @@ impl RepairBackoff {
         self.without_room = 0;
         warn!(path = %path.display(), "the database is damaged: copying its rows to a new one");
         match salvage(path, db) {
-            Ok(lost) => {
+            Ok(report) => {
                 *self = Self::default();
-                Ok(lost)
+                Ok(report)
             }
             Err(error) => {
                 self.fail(&error);
@@ -159,16 +164,16 @@ fn missing_room(path: &Path) -> io::Result<u64> {
     Ok((used + (used / SPARE.0).max(SPARE.1)).saturating_sub(room))
 }
 
-fn salvage(path: &Path, db: &Connections) -> Result<usize> {
+fn salvage(path: &Path, db: &Connections) -> Result<SalvageReport> {
     let file = path.join(UNFINISHED);
-    let copy = || -> Result<usize> {
+    let copy = || -> Result<SalvageReport> {
         remove_new(path).map_err(|e| io(path, &e))?;
-        let lost = copy_rows(path, &file, db)?;
+        let report = copy_rows(path, &file, db).map_err(|e| io(path, &e))?;
         // From here on, the next process uses the new database.
         fs::rename(&file, path.join(REPAIRED))
             .and_then(|()| File::open(path)?.sync_all())
             .map_err(|e| io(path, &e))?;
-        Ok(lost)
+        Ok(report)
     };
     copy().inspect_err(|_| {
         // The node needs the disk space.
@@ -176,49 +181,6 @@ fn salvage(path: &Path, db: &Connections) -> Result<usize> {
             warn!(path = %path.display(), %error, "an unfinished copy of the database cannot be deleted");
         }
     })
-}
-
-/// Fills a new database with all readable rows.
-fn copy_rows(path: &Path, file: &Path, db: &Connections) -> Result<usize> {
-    let from = reader(&path.join(FILE)).map_err(|e| failure(path, &e))?;
-    let mut needed = spares::needed(&from, &[], END).map_err(|e| failure(path, &e))?;
-    let spare_sums: BTreeSet<i64> =
-        needed.iter().map(|(key, value)| sql::row_sum(sql::sums(key, value))).collect();
-    let root: u32 = from
-        .query_row("SELECT rootpage FROM sqlite_schema WHERE name = 'rows'", [], |row| row.get(0))
-        .map_err(|e| failure(path, &e))?;
-    let mut to = NewDatabase::create(file)?;
-    let mut copy = |row: RowRecord| -> io::Result<()> {
-        let value = match (row.value, row.large) {
-            (Some(value), _) => sql::checked(&row.key, row.sums, &value),
-            (None, Some(id)) => {
-                spares::or_if_damaged(sql::read_large(&from, &row.key, row.sums, id), None)
-                    .map_err(io::Error::other)?
-            }
-            (None, None) => None,
-        };
-        if value.is_none() && needed.contains_key(&row.key) {
-            return Ok(());
-        }
-        needed.remove(&row.key);
-        to.add(row.key, value).map_err(io::Error::other)
-    };
-    let pages = PageReader::new(db).map_err(|e| io(path, &e))?;
-    let gaps = TreeWalk::run(&pages, root as usize, &spare_sums, &mut copy);
-    let mut lost = Lost(gaps.map_err(|e| io(path, &e))?);
-    // A query may still reach a row that the walk does not trust.
-    for (first, until) in lost.ranges() {
-        let found = spares::select(&from, (&first[..], &until[..]), |key| to.lacks(key));
-        needed.extend(found.map_err(|e| failure(path, &e))?);
-    }
-    lost.0.retain(|(first, until)| !needed.contains_key(first) || *until != successor(first));
-    for (key, value) in needed {
-        spares::report_use(&key);
-        to.add(key, Some(value))?;
-    }
-    lost.0.extend(db.lost.read().ranges().iter().cloned());
-    to.finish(&lost)?;
-    Ok(lost.ranges().len())
 }
 
 /// Replaces the closed, damaged database with the repaired one, if there is one. Until the last step, the

@@ -10,13 +10,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use rusqlite::{Connection, ErrorCode, TransactionBehavior, config::DbConfig, params};
+use rusqlite::{Connection, TransactionBehavior, config::DbConfig, params};
 use tracing::error;
 
 use super::{
-    END, SqliteStore, commit, hex,
-    repair::Lost,
-    sql::{self, Row, RowLookup},
+    END, SqliteStore, hex, parity_table,
+    sql::{self, Row, RowLookup, or_if_damaged},
 };
 use crate::{Error, Ops, Result, Store};
 
@@ -40,6 +39,7 @@ const DROP_TABLE: &str = "
 /// Begins one spare early, because a damaged key also puts its neighbours in doubt.
 const AROUND: &str = "SELECT k, sums, v, NULL FROM spares
     WHERE k >= coalesce((SELECT max(k) FROM spares WHERE k < ?1), ?1) ORDER BY k";
+const META_GROUP: &[u8] = &[0; 4];
 /// Ends the search for shards if damage hides the last row.
 const SHARDS_MAX: u32 = 1 << 16;
 
@@ -47,13 +47,6 @@ static RESTORED_ROWS: AtomicU64 = AtomicU64::new(0);
 
 /// Intact spares of unreadable or missing rows, by key.
 pub(super) type NeededSpares = BTreeMap<Bytes, Bytes>;
-
-pub(super) fn or_if_damaged<T>(read: rusqlite::Result<T>, substitute: T) -> rusqlite::Result<T> {
-    match read {
-        Err(e) if e.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => Ok(substitute),
-        read => read,
-    }
-}
 
 /// Passes the rows of a query to `visit` until it has enough. Skips damaged keys, and ends at a damaged page.
 fn visit_rows(
@@ -85,7 +78,7 @@ pub(super) fn select(
     is_needed: impl Fn(&[u8]) -> rusqlite::Result<bool>,
 ) -> rusqlite::Result<NeededSpares> {
     let mut found = NeededSpares::new();
-    if !db.prepare_cached("SELECT 1 FROM sqlite_schema WHERE name = 'spares'")?.exists([])? {
+    if !sql::has_table(db, "spares")? {
         return Ok(found);
     }
     visit_rows(db, (AROUND, start), |spare| {
@@ -104,10 +97,11 @@ fn put(db: &Connection, key: &[u8], value: &[u8]) -> rusqlite::Result<usize> {
     put.execute(params![key, sql::sums(key, value), value])
 }
 
-/// Applies the changes of rows of these kinds to their spares, within a transaction.
+/// Applies the changes of the meta group's rows, and of rows of these kinds, to their spares, within a transaction.
 pub(super) fn write(db: &Connection, ops: Ops<'_>, kinds: &[u8]) -> rusqlite::Result<()> {
-    let has_spare =
-        |key: &[u8]| key.get(4).is_some_and(|kind| kinds.contains(kind)) && key[..4] != [0; 4];
+    let has_spare = |key: &[u8]| {
+        key.get(4).is_some_and(|kind| kinds.contains(kind)) || key.starts_with(META_GROUP)
+    };
     for (key, value) in ops.iter().filter(|(key, _)| has_spare(key)) {
         match value {
             Some(value) => put(db, key, value)?,
@@ -119,29 +113,58 @@ pub(super) fn write(db: &Connection, ops: Ops<'_>, kinds: &[u8]) -> rusqlite::Re
 
 /// Replaces all spares. It needs a `reader`, because a transaction that has met a damaged page cannot write.
 fn fill(reader: &Connection, writer: &mut Connection, kinds: &[u8]) -> rusqlite::Result<()> {
-    if kinds.is_empty() {
-        return writer.execute_batch(DROP_TABLE);
-    }
-    // This connection keeps the spares up to date by itself.
-    writer.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
     let tx = writer.transaction_with_behavior(TransactionBehavior::Immediate)?;
     tx.execute_batch(EMPTY_TABLE)?;
+    let copy = |prefix: &[u8]| {
+        visit_rows(reader, (sql::UP, prefix), |row| {
+            let is_of_kind = row.key().starts_with(prefix);
+            if is_of_kind && let Some(value) = or_if_damaged(row.read(reader), None)? {
+                put(&tx, row.key(), &value)?;
+            }
+            Ok(is_of_kind)
+        })
+    };
+    copy(META_GROUP)?;
     for shard in (1..SHARDS_MAX).map(u32::to_be_bytes) {
         if !or_if_damaged(reader.prepare_cached(sql::UP)?.exists([&shard[..]]), true)? {
             break;
         }
-        for kind in kinds {
-            let prefix = [&shard[..], &[*kind]].concat();
-            visit_rows(reader, (sql::UP, &prefix[..]), |row| {
-                let is_of_kind = row.key().starts_with(&prefix);
-                if is_of_kind && let Some(value) = or_if_damaged(row.read(reader), None)? {
-                    put(&tx, row.key(), &value)?;
-                }
-                Ok(is_of_kind)
-            })?;
-        }
+        kinds.iter().try_for_each(|kind| copy(&[&shard[..], &[*kind]].concat()))?;
     }
     tx.commit()
+}
+
+/// Writes spares over their damaged rows.
+fn restore(writer: &mut Connection, needed: &NeededSpares) -> rusqlite::Result<()> {
+    let tx = writer.transaction_with_behavior(TransactionBehavior::Immediate)?;
+    for (key, value) in needed {
+        // The parity has the row as it was, but a large value gets a new ID.
+        let write = if sql::is_inline(key, value) { sql::write } else { parity_table::write };
+        write(&tx, &[(key.clone(), Some(value.clone()))])?;
+    }
+    tx.commit().inspect(|()| needed.keys().for_each(|key| report_use(key)))
+}
+
+/// Restores the needed rows. Then renews the spares and begins the parity, or drops both if there are no `kinds`.
+fn renew(
+    reader: &Connection,
+    writer: &mut Connection,
+    needed: &NeededSpares,
+    kinds: &[u8],
+) -> rusqlite::Result<()> {
+    // This connection keeps both tables up to date by itself.
+    writer.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
+    if !kinds.is_empty() || !needed.is_empty() {
+        writer.execute_batch(parity_table::CREATE)?;
+        restore(writer, needed)?;
+    }
+    if kinds.is_empty() {
+        let tx = writer.transaction()?;
+        tx.execute_batch(&[DROP_TABLE, parity_table::DROP].concat())?;
+        return tx.commit();
+    }
+    fill(reader, writer, kinds)?;
+    parity_table::extend(writer).map(drop)
 }
 
 pub(super) fn count_damage() {
@@ -154,7 +177,7 @@ pub(super) fn report_use(key: &[u8]) {
     error!(key = hex(key), "a row is damaged: restoring it from its spare");
 }
 
-/// The number of rows that this process has restored from their spares since the last call. A damaged page
+/// The number of rows that this process has restored from spares or the parity since the last call. A damaged page
 /// counts as one more.
 #[must_use]
 pub fn take_restored_rows() -> u64 {
@@ -164,24 +187,6 @@ pub fn take_restored_rows() -> u64 {
 impl SqliteStore {
     pub(super) fn spare_kinds(&self) -> &'static [u8] {
         self.spare_kinds.get().copied().unwrap_or_default()
-    }
-
-    /// Runs a read of a range of keys. If that meets damage, restores the rows that have spares, and reads again.
-    pub(super) fn read_or_restore<T>(
-        &self,
-        (start, end): (&[u8], &[u8]),
-        f: impl Fn(&Connection, &Lost) -> Result<T>,
-    ) -> Result<T> {
-        match self.read(&f) {
-            Err(Error::Corrupt(_)) if !self.spare_kinds().is_empty() => {}
-            read => return read,
-        }
-        if !self.read(|db, _| needed(db, start, end).map_err(|e| self.error(&e)))?.is_empty() {
-            self.are_spares_due.store(true, Ordering::SeqCst);
-            self.write(&[])?;
-        }
-        // Another thread may have restored the row too.
-        self.read(f)
     }
 
     /// Restores damaged rows and fills the table again, if that is due. The caller holds the lock of changes.
@@ -205,21 +210,15 @@ impl SqliteStore {
     fn restore_and_fill(&self) -> Result<()> {
         let failed = |e: rusqlite::Error| self.failed(&e);
         self.read(|reader, _| {
-            let mut ops = Vec::new();
-            for (key, value) in needed(reader, &[], END).map_err(failed)? {
-                let walked = sql::walk(reader, &key, END, false, |_| Ok(false));
+            let needed = needed(reader, &[], END).map_err(failed)?;
+            for key in needed.keys() {
+                let walked = sql::walk(reader, key, END, false, |_| Ok(false));
                 if let Some(damaged) = walked.map_err(failed)? {
                     return Err(self.damaged(&damaged));
                 }
-                ops.push((key, Some(value)));
             }
             self.with(|db| {
-                let mut writer = db.writer.lock();
-                if !ops.is_empty() {
-                    commit(&mut writer, &ops, &[]).map_err(failed)?;
-                    ops.iter().for_each(|(key, _)| report_use(key));
-                }
-                fill(reader, &mut writer, self.spare_kinds()).map_err(failed)
+                renew(reader, &mut db.writer.lock(), &needed, self.spare_kinds()).map_err(failed)
             })
         })
     }

@@ -6,13 +6,16 @@
 
 use bytes::Bytes;
 use rusqlite::{
-    Connection, OptionalExtension, Result, TransactionBehavior,
+    CachedStatement, Connection, ErrorCode, OptionalExtension, Result, TransactionBehavior,
     fallible_streaming_iterator::FallibleStreamingIterator,
     params,
     types::{Type, ValueRef},
 };
 
-use super::repair::Lost;
+use super::{
+    repair::Lost,
+    stored_row::{StoredRow, StoredValue},
+};
 use crate::Ops;
 
 /// Schema of a new database.
@@ -28,7 +31,7 @@ pub(super) const TABLES: &str = "
 const INLINE: usize = 1900;
 
 pub(super) const UP: &str = "SELECT k, sums, v, large FROM rows WHERE k >= ?1 ORDER BY k";
-const DOWN: &str = "SELECT k, sums, v, large FROM rows WHERE k < ?1 ORDER BY k DESC";
+pub(super) const DOWN: &str = "SELECT k, sums, v, large FROM rows WHERE k < ?1 ORDER BY k DESC";
 /// Writes a small value with a single search. It changes nothing if the row has a large value.
 const PUT_SMALL: &str = "INSERT INTO rows VALUES (?1, ?2, ?3, NULL)
     ON CONFLICT DO UPDATE SET sums = ?2, v = ?3 WHERE large IS NULL";
@@ -72,6 +75,14 @@ impl<'a> Row<'a> {
         self.sums
     }
 
+    /// The row without its large value, or `None` if it is damaged.
+    pub(super) fn stored(&self) -> Option<StoredRow> {
+        let value = self.row.get_ref(2).ok()?.as_blob_or_null().ok()?;
+        let large: Option<i64> = self.row.get(3).ok()?;
+        // With both, a write would delete another row's large value.
+        stored(self.key, self.sums, value, large).filter(|_| value.is_none() || large.is_none())
+    }
+
     /// The value, or `None` if it is damaged.
     pub(super) fn read(&self, db: &Connection) -> Result<Option<Bytes>> {
         match (self.row.get_ref(2), self.row.get_ref(3)) {
@@ -85,6 +96,21 @@ impl<'a> Row<'a> {
     pub(super) fn value(&self, db: &Connection) -> Result<Bytes> {
         self.read(db)?.ok_or_else(damage)
     }
+}
+
+/// The row with these columns, unless they show damage.
+pub(super) fn stored(
+    key: &[u8],
+    sums: i64,
+    value: Option<&[u8]>,
+    large: Option<i64>,
+) -> Option<StoredRow> {
+    let value = match (value, large) {
+        (Some(value), _) => StoredValue::Inline(checked(key, sums, value)?),
+        (None, Some(id)) => StoredValue::Large { sums, id },
+        (None, None) => checked(key, sums, &[]).map(|_| StoredValue::Damaged)?,
+    };
+    Some(StoredRow { key: Bytes::copy_from_slice(key), value })
 }
 
 /// The value, if it matches the checksums of its row.
@@ -113,6 +139,22 @@ pub(super) fn damage() -> rusqlite::Error {
     rusqlite::Error::InvalidColumnType(2, String::new(), Type::Blob)
 }
 
+pub(super) fn or_if_damaged<T>(read: Result<T>, substitute: T) -> Result<T> {
+    match read {
+        Err(e) if e.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => Ok(substitute),
+        read => read,
+    }
+}
+
+pub(super) fn has_table(db: &Connection, name: &str) -> Result<bool> {
+    db.prepare_cached("SELECT 1 FROM sqlite_schema WHERE name = ?1")?.exists([name])
+}
+
+pub(super) fn root_page(db: &Connection, table: &str) -> Result<usize> {
+    let query = "SELECT rootpage FROM sqlite_schema WHERE name = ?1";
+    db.query_row(query, [table], |row| row.get(0)).map(|page: u32| page as usize)
+}
+
 /// Result of a search for a key.
 pub(super) enum RowLookup {
     Row(Bytes),
@@ -139,7 +181,7 @@ pub(super) fn get(db: &Connection, key: &[u8]) -> Result<RowLookup> {
 }
 
 /// The key of the next row from `at` in that direction, if it is damaged.
-fn beside(db: &Connection, way: &str, at: &[u8]) -> Result<Option<Bytes>> {
+pub(super) fn beside(db: &Connection, way: &str, at: &[u8]) -> Result<Option<Bytes>> {
     let mut next = db.prepare_cached(way)?;
     let mut rows = next.query([at])?;
     Ok(rows.next()?.filter(|row| Row::new(row).is_none()).map(key_of))
@@ -185,40 +227,68 @@ pub(super) fn walk(
     Ok(None)
 }
 
+/// True if a value is stored beside its key.
+pub(super) fn is_inline(key: &[u8], value: &[u8]) -> bool {
+    key.len() + value.len() <= INLINE
+}
+
 /// Applies changes within a transaction.
 pub(super) fn write(db: &Connection, ops: Ops<'_>) -> Result<()> {
-    let mut put_small = db.prepare_cached(PUT_SMALL)?;
-    let mut find = db.prepare_cached("SELECT large FROM rows WHERE k = ?1")?;
-    let mut remove = db.prepare_cached("DELETE FROM rows WHERE k = ?1")?;
-    let mut remove_large = db.prepare_cached("DELETE FROM large WHERE id = ?1")?;
-    let mut put = db.prepare_cached("INSERT OR REPLACE INTO rows VALUES (?1, ?2, ?3, ?4)")?;
-    let mut put_large = db.prepare_cached("INSERT INTO large (v) VALUES (?1)")?;
-    for (key, value) in ops {
-        let key = &key[..];
-        if let Some(value) = value.as_ref().filter(|value| key.len() + value.len() <= INLINE)
-            && put_small.execute(params![key, sums(key, value), &value[..]])? > 0
+    let mut writer = RowWriter::new(db)?;
+    ops.iter().try_for_each(|(key, value)| writer.write(key, value.as_ref()).map(drop))
+}
+
+/// The statements that change a row.
+pub(super) struct RowWriter<'a> {
+    put_small: CachedStatement<'a>,
+    find: CachedStatement<'a>,
+    remove: CachedStatement<'a>,
+    remove_large: CachedStatement<'a>,
+    put: CachedStatement<'a>,
+    put_large: CachedStatement<'a>,
+}
+
+impl<'a> RowWriter<'a> {
+    pub(super) fn new(db: &'a Connection) -> Result<Self> {
+        Ok(Self {
+            put_small: db.prepare_cached(PUT_SMALL)?,
+            find: db.prepare_cached("SELECT large FROM rows WHERE k = ?1")?,
+            remove: db.prepare_cached("DELETE FROM rows WHERE k = ?1")?,
+            remove_large: db.prepare_cached("DELETE FROM large WHERE id = ?1")?,
+            put: db.prepare_cached("INSERT OR REPLACE INTO rows VALUES (?1, ?2, ?3, ?4)")?,
+            put_large: db.prepare_cached("INSERT INTO large (v) VALUES (?1)")?,
+        })
+    }
+
+    /// Puts or deletes a row, and returns what it has stored.
+    pub(super) fn write(
+        &mut self,
+        key: &[u8],
+        value: Option<&Bytes>,
+    ) -> Result<Option<StoredValue>> {
+        if let Some(value) = value.filter(|value| is_inline(key, value))
+            && self.put_small.execute(params![key, sums(key, value), &value[..]])? > 0
         {
-            continue;
+            return Ok(Some(StoredValue::Inline(value.clone())));
         }
-        let old: Option<Option<i64>> = find.query_row([key], |row| row.get(0)).optional()?;
+        let old: Option<Option<i64>> = self.find.query_row([key], |row| row.get(0)).optional()?;
         if let Some(Some(id)) = old {
-            remove_large.execute([id])?;
+            self.remove_large.execute([id])?;
         }
         match value {
-            Some(value) if key.len() + value.len() > INLINE => {
-                let id = put_large.insert([&value[..]])?;
-                put.execute(params![key, sums(key, value), None::<&[u8]>, id])?;
+            Some(value) if is_inline(key, value) => {
+                self.put.execute(params![key, sums(key, value), &value[..], None::<i64>])?;
+                Ok(Some(StoredValue::Inline(value.clone())))
             }
             Some(value) => {
-                put.execute(params![key, sums(key, value), &value[..], None::<i64>])?;
+                let (sums, id) = (sums(key, value), self.put_large.insert([&value[..]])?);
+                self.put.execute(params![key, sums, None::<&[u8]>, id])?;
+                Ok(Some(StoredValue::Large { sums, id }))
             }
-            None if old.is_some() => {
-                remove.execute([key])?;
-            }
-            None => {}
+            None if old.is_some() => self.remove.execute([key]).map(|_| None),
+            None => Ok(None),
         }
     }
-    Ok(())
 }
 
 /// Removes this many free pages from the file.

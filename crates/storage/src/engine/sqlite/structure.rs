@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{
     Connections, PAGE,
-    page::{INDEX_INTERIOR, INDEX_LEAF, PageLayout, WORD, children, number},
+    page::{INDEX_INTERIOR, INDEX_LEAF, PageLayout, TABLE_LEAF, WORD, children, number, varint},
     scrub::{BTREE, FIRST_PAGE, FREE, MAP_ENTRY, ROOT},
     tree::RowRecord,
 };
@@ -23,6 +23,9 @@ const PAGE_BYTES: usize = PAGE as usize;
 /// Bytes of the headers of the write-ahead log, and of each of its frames.
 const WAL_HEADER: u64 = 32;
 const FRAME_HEADER: u64 = 24;
+
+/// Bounds the work for a damaged length.
+const RECORD_BYTES_MAX: usize = 64 << 20;
 
 /// Reads the committed pages. The caller keeps writers out while this exists.
 pub(super) struct PageReader<'a> {
@@ -71,6 +74,43 @@ impl<'a> PageReader<'a> {
             Some(offset) => read_at(&self.db.wal, offset + at as u64, length),
             None => read_at(&self.db.file, ((page - 1) * PAGE_BYTES + at) as u64, length),
         }
+    }
+
+    /// The record of the cell at `start` in a leaf of this kind, with its overflow.
+    pub(super) fn payload(&self, page: &[u8], kind: u8, start: usize) -> io::Result<Option<Bytes>> {
+        let (mut layout, mut at) = (PageLayout::default(), start);
+        let length = varint(page, &mut at).filter(|length| *length <= RECORD_BYTES_MAX);
+        let Some((length, _)) = length.zip(layout.read_cell(page, kind, start)) else {
+            return Ok(None);
+        };
+        if kind == TABLE_LEAF {
+            varint(page, &mut at);
+        }
+        let (mut next, elsewhere) = layout.overflows.pop().unwrap_or_default();
+        let mut payload = page.get(at..at + length - elsewhere).unwrap_or_default().to_vec();
+        while next != 0 && payload.len() < length {
+            let overflow = self.read(next)?;
+            payload.extend_from_slice(&overflow[WORD..]);
+            next = number(&overflow, 0, WORD).unwrap_or(0);
+        }
+        payload.truncate(length);
+        Ok(Some(payload.into()))
+    }
+
+    /// The pages of a tree by the pointer map, without the root. Parents come before their children.
+    pub(super) fn below(&self, root: usize) -> io::Result<Vec<usize>> {
+        let mut children = BTreeMap::<_, Vec<_>>::new();
+        for page in FIRST_PAGE..=self.page_count {
+            if let (BTREE, parent) = self.map_entry(page)? {
+                children.entry(parent).or_default().push(page);
+            }
+        }
+        let (mut pages, mut done) = (children.remove(&root).unwrap_or_default(), 0);
+        while let Some(page) = pages.get(done) {
+            pages.extend(children.remove(page).unwrap_or_default());
+            done += 1;
+        }
+        Ok(pages)
     }
 
     /// The kind and the parent of a page. Zeros for a pointer map, and outside the database.
@@ -154,6 +194,6 @@ impl<'a> PageReader<'a> {
         };
         let Some(start) = number(page, 8 + child_bytes + 2 * cell, 2) else { return Ok(None) };
         let row = RowRecord::read(self, page, start + child_bytes)?;
-        Ok(row.filter(|row| !row.key.is_empty() && row.has_intact_key()).map(|row| row.key))
+        Ok(row.filter(RowRecord::has_intact_key).map(|row| row.key))
     }
 }

@@ -9,12 +9,10 @@ use bytes::Bytes;
 use super::{
     END,
     page::{INDEX_INTERIOR, INDEX_LEAF, PageLayout, WORD, number, varint},
+    repair::Lost,
     sql,
     structure::PageReader,
 };
-
-/// Bounds the work for a damaged length. Only a long key makes a record exceed its page.
-const RECORD_BYTES_MAX: usize = 16 << 20;
 
 /// The columns of a row, unchecked.
 pub(super) struct RowRecord {
@@ -31,19 +29,7 @@ impl RowRecord {
         page: &[u8],
         start: usize,
     ) -> io::Result<Option<Self>> {
-        let (mut layout, mut at) = (PageLayout::default(), start);
-        let length = varint(page, &mut at).filter(|length| *length <= RECORD_BYTES_MAX);
-        let Some((length, _)) = length.zip(layout.read_cell(page, INDEX_LEAF, start)) else {
-            return Ok(None);
-        };
-        let (mut next, elsewhere) = layout.overflows.pop().unwrap_or_default();
-        let mut payload = page.get(at..at + length - elsewhere).unwrap_or_default().to_vec();
-        while next != 0 && payload.len() < length {
-            let overflow = pages.read(next)?;
-            payload.extend_from_slice(&overflow[WORD..]);
-            next = number(&overflow, 0, WORD).unwrap_or(0);
-        }
-        Ok(Self::parse(&payload.into()))
+        Ok(pages.payload(page, INDEX_LEAF, start)?.as_ref().and_then(Self::parse))
     }
 
     fn parse(payload: &Bytes) -> Option<Self> {
@@ -67,7 +53,8 @@ impl RowRecord {
     }
 
     pub(super) fn has_intact_key(&self) -> bool {
-        self.sums >> 32 == sql::sums(&self.key, &[]) >> 32
+        // The checksum of an empty key is zero, which stray bytes often match.
+        !self.key.is_empty() && self.sums >> 32 == sql::sums(&self.key, &[]) >> 32
     }
 }
 
@@ -93,7 +80,38 @@ struct TreeCell {
     child: Option<usize>,
     /// `None` if the key is damaged, or belongs elsewhere.
     row: Option<RowRecord>,
+    has_intact_key: bool,
     has_spare: bool,
+}
+
+/// How a walk has found a row.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    FromRoot,
+    /// Below a damaged page, by the pointer map. These rows come last, in any order.
+    Orphaned,
+}
+
+/// The ranges of keys that may have had other rows than a walk has found.
+#[derive(Default)]
+pub(super) struct TreeGaps {
+    pub(super) lost: Lost,
+    /// Those of them in which a search ends without any sign of damage.
+    pub(super) hidden: Lost,
+}
+
+impl TreeGaps {
+    fn add(&mut self, range: (Bytes, Bytes), is_hidden: bool) {
+        if is_hidden {
+            self.hidden.add(range.clone());
+        }
+        self.lost.add(range);
+    }
+
+    /// True if a write of this key meets the damage, so no deletion has missed its row.
+    pub(super) fn stop_writes_of(&self, key: &[u8]) -> bool {
+        self.lost.has(key) && !self.hidden.has(key)
+    }
 }
 
 /// A walk over all rows, in the order of their keys.
@@ -101,52 +119,84 @@ pub(super) struct TreeWalk<'a> {
     pages: &'a PageReader<'a>,
     /// A damaged key with one of these sums leaves no gap.
     spare_sums: &'a BTreeSet<i64>,
-    visit: &'a mut dyn FnMut(RowRecord) -> io::Result<()>,
+    visit: &'a mut dyn FnMut(RowRecord, Reach) -> io::Result<()>,
     ancestors: Vec<usize>,
+    walked: BTreeSet<usize>,
     /// All smaller keys are done.
     reached: Bytes,
     /// Rows may be missing between `reached` and the next row.
     is_in_gap: bool,
-    lost: Vec<(Bytes, Bytes)>,
+    /// A search in that gap may end without an error.
+    is_gap_hidden: bool,
+    gaps: TreeGaps,
 }
 
 impl<'a> TreeWalk<'a> {
-    /// Passes each row with an intact key to `visit`. Returns the ranges of keys that may have had other rows.
+    fn new(
+        pages: &'a PageReader<'a>,
+        spare_sums: &'a BTreeSet<i64>,
+        visit: &'a mut dyn FnMut(RowRecord, Reach) -> io::Result<()>,
+    ) -> Self {
+        let (ancestors, walked, reached, gaps) = Default::default();
+        Self {
+            pages,
+            spare_sums,
+            visit,
+            ancestors,
+            walked,
+            reached,
+            is_in_gap: false,
+            is_gap_hidden: false,
+            gaps,
+        }
+    }
+
+    /// Passes each row with an intact key to `visit`.
     pub(super) fn run(
         pages: &'a PageReader<'a>,
         root: usize,
         spare_sums: &'a BTreeSet<i64>,
-        visit: &'a mut dyn FnMut(RowRecord) -> io::Result<()>,
-    ) -> io::Result<Vec<(Bytes, Bytes)>> {
-        let (ancestors, reached, lost) = (Vec::new(), Bytes::new(), Vec::new());
-        let mut walk =
-            Self { pages, spare_sums, visit, ancestors, reached, is_in_gap: false, lost };
-        let end = Bytes::from_static(END);
+        visit: &'a mut dyn FnMut(RowRecord, Reach) -> io::Result<()>,
+    ) -> io::Result<TreeGaps> {
+        let (mut walk, end) = (Self::new(pages, spare_sums, visit), Bytes::from_static(END));
         walk.descend(root, &end)?;
         walk.reach(&end);
-        Ok(walk.lost)
+        let Self { visit, mut walked, gaps, .. } = walk;
+        let mut adopt = |row: RowRecord, _| {
+            if gaps.stop_writes_of(&row.key) { visit(row, Reach::Orphaned) } else { Ok(()) }
+        };
+        for page in pages.below(root)? {
+            if !walked.contains(&page) {
+                let mut orphan = TreeWalk::new(pages, spare_sums, &mut adopt);
+                orphan.descend(page, &end)?;
+                walked.extend(orphan.walked);
+            }
+        }
+        Ok(gaps)
     }
 
     fn reach(&mut self, key: &Bytes) {
         let from = mem::replace(&mut self.reached, successor(key));
+        let is_hidden = mem::take(&mut self.is_gap_hidden);
         if mem::take(&mut self.is_in_gap) && from < *key {
-            self.lost.push((from, key.clone()));
+            self.gaps.add((from, key.clone()), is_hidden);
         }
     }
 
     /// Walks a page and all below it. Their keys must be less than `end`.
     fn descend(&mut self, page: usize, end: &Bytes) -> io::Result<()> {
         let bytes = self.pages.read(page)?;
+        let is_refused = !matches!(bytes[0], INDEX_INTERIOR | INDEX_LEAF)
+            || (!self.ancestors.is_empty() && number(&bytes, 3, 2) == Some(0));
         let is_misplaced = match self.ancestors.last() {
             Some(parent) => {
-                number(&bytes, 3, 2) == Some(0)
-                    || self.ancestors.contains(&page)
-                    || self.pages.belongs_elsewhere(page, *parent)?
+                self.ancestors.contains(&page) || self.pages.belongs_elsewhere(page, *parent)?
             }
             None => false,
         };
-        if is_misplaced || !matches!(bytes[0], INDEX_INTERIOR | INDEX_LEAF) {
+        if is_refused || is_misplaced {
             self.is_in_gap = true;
+            self.is_gap_hidden |= !is_refused;
             return Ok(());
         }
         let (cells, is_sound) = (self.cells(&bytes, end)?, PageLayout::of(&bytes).is_some());
@@ -154,6 +204,7 @@ impl<'a> TreeWalk<'a> {
             self.record_hidden_rows(&bytes, &cells, end)?;
         }
         self.ancestors.push(page);
+        self.walked.insert(page);
         let mut cells = cells.into_iter();
         while let Some(cell) = cells.next() {
             if cell.row.is_some() && cell.place < self.reached {
@@ -168,9 +219,12 @@ impl<'a> TreeWalk<'a> {
             match cell.row {
                 Some(row) => {
                     self.reach(&row.key);
-                    (self.visit)(row)?;
+                    (self.visit)(row, Reach::FromRoot)?;
                 }
-                None => self.is_in_gap |= !cell.has_spare,
+                None => {
+                    self.is_in_gap |= !cell.has_spare;
+                    self.is_gap_hidden |= cell.has_intact_key;
+                }
             }
         }
         if bytes[0] == INDEX_INTERIOR {
@@ -192,20 +246,20 @@ impl<'a> TreeWalk<'a> {
             let has_spare = record.as_ref().is_some_and(|row| {
                 !row.has_intact_key() && self.spare_sums.contains(&sql::row_sum(row.sums))
             });
+            let has_intact_key = record.as_ref().is_some_and(RowRecord::has_intact_key);
             let row = record.filter(|row| self.is_expected(row, end));
             if let Some(row) = &row {
                 place.clone_from(&row.key);
             }
             let child = number(page, start, WORD).filter(|_| child_bytes > 0);
-            cells.push(TreeCell { place: place.clone(), child, row, has_spare });
+            cells.push(TreeCell { place: place.clone(), child, row, has_intact_key, has_spare });
         }
         cells.sort_by(|a, b| a.place.cmp(&b.place));
         Ok(cells)
     }
 
     fn is_expected(&self, row: &RowRecord, end: &Bytes) -> bool {
-        // The checksum of an empty key is zero, which stray bytes often match.
-        !row.key.is_empty() && row.has_intact_key() && self.reached <= row.key && row.key < *end
+        row.has_intact_key() && self.reached <= row.key && row.key < *end
     }
 
     /// Searches a damaged page for rows to which nothing points.
@@ -215,6 +269,8 @@ impl<'a> TreeWalk<'a> {
         cells: &[TreeCell],
         end: &Bytes,
     ) -> io::Result<()> {
+        // If a damaged pointer has replaced theirs, a search for them ends beside it.
+        let is_hidden = cells.iter().all(|cell| cell.has_intact_key);
         for start in 0..page.len() {
             let Some(row) =
                 RowRecord::read(self.pages, page, start)?.filter(|row| self.is_expected(row, end))
@@ -229,7 +285,7 @@ impl<'a> TreeWalk<'a> {
                 Some(cell) => successor(&cell.place),
                 None => self.reached.clone(),
             };
-            self.lost.push((from, successor(&row.key)));
+            self.gaps.add((from, successor(&row.key)), is_hidden);
         }
         Ok(())
     }

@@ -1,0 +1,73 @@
+"""A single node that loses a page of its database finishes its workflows, and takes new ones."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import pathlib
+import shutil
+import sqlite3
+
+import pytest
+from families import FAMILY, Ward, family, result
+from temporalio.client import Client
+
+import harness
+from disks import metric
+from helpers import working
+from timing import sized
+
+pytestmark = pytest.mark.everspan
+
+PAGE = 8192
+# The first bytes of pages with keys.
+INDEX_PAGES = (2, 10)
+PARENTS = [f"parent-{number}" for number in range(4)]
+WAITING = [f"waiting-{number}" for number in range(20)]
+
+
+def node(directory: pathlib.Path) -> tuple[harness.Process, pathlib.Path]:
+    server = harness.process(directory, directory / "data", ["--shards=2"])
+    return server, directory / "data" / "store" / "rows.db"
+
+
+async def finish_all(server: harness.Process) -> None:
+    client = await Client.connect(server.address)
+    await client.start_workflow(Ward.run, id="new", task_queue="q")
+    wards = ["new", *WAITING, *(f"{name}-child" for name in PARENTS)]
+    for name in wards:
+        await client.get_workflow_handle(name).signal(Ward.hear, "done")
+    async with working(client, "q", FAMILY, max_cached_workflows=0):
+        results = [result(client.get_workflow_handle(name)) for name in wards + PARENTS]
+        assert set(await asyncio.gather(*results)) == {"done"}
+    assert sorted([run.id async for run in client.list_workflows()]) == sorted(wards + PARENTS)
+
+
+async def test_any_lost_page(tmp_path: pathlib.Path) -> None:
+    server, file = node(tmp_path)
+    with server:
+        client = await Client.connect(server.address)
+        async with working(client, "q", FAMILY, max_cached_workflows=0):
+            await asyncio.gather(*(family(client, name, "q") for name in PARENTS))
+        for name in WAITING:
+            await client.start_workflow(Ward.run, id=name, task_queue="q")
+    with contextlib.closing(sqlite3.connect(file)) as db:
+        db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+    sound = file.read_bytes()
+    with_rows = [
+        at
+        for at in range(PAGE, len(sound), PAGE)
+        if sound[at] in INDEX_PAGES and b"waiting-" in sound[at : at + PAGE]
+    ]
+    assert len(with_rows) > 4
+    for at in sized(with_rows[:3], range(PAGE, len(sound), PAGE)):
+        print("page", at // PAGE + 1)
+        shutil.copytree(tmp_path / "data", tmp_path / str(at) / "data")
+        server, file = node(tmp_path / str(at))
+        file.write_bytes(sound[:at] + bytes(PAGE) + sound[at + PAGE :])
+        with server:
+            await finish_all(server)
+            if at in with_rows:
+                assert metric(server, "everspan_damaged_rows_total") >= 1
+                assert "was rebuilt, and has all its rows" in server.log.read_text()
+        assert "may be lost" not in server.log.read_text()
