@@ -144,10 +144,10 @@ impl RowChecker {
 
     async fn check(&self, rest_factor: u32) -> Result<()> {
         let shards = &self.placement.shards;
+        shards.drop_cached_pages().await?;
         if !shards.check_structure(rest_factor).await {
             return Err(Error::unavailable("the check of the database's pages failed"));
         }
-        shards.drop_cached_pages().await?;
         check_rows(&self.placement, None, rest_factor).await?;
         for replica in shards.local_statuses().await {
             check_rows(&self.placement, Some(replica.shard), rest_factor).await?;

@@ -129,6 +129,10 @@ impl Store for SwitchedStore {
         self.store.check_structure(position)
     }
 
+    fn drop_caches(&self) -> Result<()> {
+        self.store.drop_caches()
+    }
+
     fn keep_spares(&self, kinds: &'static [u8]) -> Result<()> {
         self.store.keep_spares(kinds)
     }

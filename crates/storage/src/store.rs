@@ -116,6 +116,15 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         Ok(None)
     }
 
+    /// Makes the next reads use the disk, since a cached page would hide damage there. Only SQLite does this, and only
+    /// Linux drops its own cache.
+    ///
+    /// # Errors
+    /// If the files cannot be changed now.
+    fn drop_caches(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// Keeps a parity of all rows, and a second copy of some: the meta group's, and those of shards whose keys begin
     /// with one of `kinds`. A read that finds a row damaged restores it. Without `kinds`, it keeps nothing. Call this
     /// once, before any write. Only SQLite does this.

@@ -257,16 +257,14 @@ impl Shards {
         }
     }
 
-    /// Makes the next reads use the database's file. A cached page would hide damage there.
+    /// Makes the next reads use the disk. A cached page would hide damage there.
     ///
     /// # Errors
     /// `UNAVAILABLE` if the database cannot be written.
     pub async fn drop_cached_pages(&self) -> Result<()> {
         let store = self.store();
-        // The empty write does a rebuild that is due. Each step of a scrub drops all copies, and this one has no pages.
-        let work = move || store.write(&[]).and_then(|()| store.scrub(Some(0)));
-        match tokio::task::spawn_blocking(work).await {
-            Ok(done) => done.map(drop).map_err(|error| Error::unavailable(error.to_string())),
+        match tokio::task::spawn_blocking(move || store.drop_caches()).await {
+            Ok(done) => done.map_err(|error| Error::unavailable(error.to_string())),
             Err(_) => Err(Error::unavailable("the node is stopping")),
         }
     }

@@ -572,6 +572,16 @@ impl Store for SqliteStore {
         Ok(next)
     }
 
+    fn drop_caches(&self) -> Result<()> {
+        // The empty write does a rebuild that is due. Each step of a scrub drops all copies, and this one has no pages.
+        self.write(&[])?;
+        self.scrub(Some(0))?;
+        self.with(|db| {
+            new_database::evict(&db.file);
+            Ok(())
+        })
+    }
+
     fn keep_spares(&self, kinds: &'static [u8]) -> Result<()> {
         self.spare_kinds.get_or_init(|| kinds);
         self.are_spares_due.store(true, Ordering::SeqCst);

@@ -102,12 +102,17 @@ impl NewDatabase {
         };
         close().map_err(|e| failed(&path, &e))?;
         file.sync_all().map_err(|e| io(&path, &e))?;
-        // Drop the kernel's cache, so the check reads the disk. If the kernel refuses, the check is weaker.
-        #[cfg(target_os = "linux")]
-        let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+        evict(&file);
         drop(file);
         read_through(&path, &written, lost)
     }
+}
+
+/// Drops a synced file from the kernel's cache, so a check reads the disk. If the kernel refuses, the check is weaker.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+pub(super) fn evict(file: &File) {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
 }
 
 /// Reports an I/O error even if SQLite calls it damage, because the database was just written.
