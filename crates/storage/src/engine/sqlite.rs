@@ -12,6 +12,7 @@
 
 mod large_leaves;
 mod new_database;
+mod open;
 mod page;
 mod parity;
 mod parity_table;
@@ -39,7 +40,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior, ffi};
+use rusqlite::{Connection, ErrorCode, TransactionBehavior, ffi};
 use tracing::error;
 
 pub use self::spares::take_restored_rows;
@@ -48,7 +49,11 @@ pub(super) use self::{
     repair::Lost,
 };
 use self::{
-    repair::RepairBackoff, salvage::SalvageReport, scrub::ScrubStep, structure::PageReader,
+    open::{connect, reader},
+    repair::RepairBackoff,
+    salvage::SalvageReport,
+    scrub::ScrubStep,
+    structure::PageReader,
 };
 use super::unsynced;
 use crate::{Error, Ops, Result, Store};
@@ -315,104 +320,6 @@ fn commit(db: &mut Connection, ops: Ops<'_>, spare_kinds: &[u8]) -> rusqlite::Re
         spares::write(&tx, ops, spare_kinds)?;
     }
     tx.commit()
-}
-
-/// Opens the connections, and creates missing tables.
-fn connect(path: &Path, options: &SqliteOptions) -> Result<Connections> {
-    let failed = |e: rusqlite::Error| failure(path, &e);
-    repair::finish(path).map_err(|e| io(path, &e))?;
-    let writer = writer(&path.join(FILE), options.cache_bytes).map_err(failed)?;
-    let format: i64 =
-        writer.query_row("PRAGMA user_version", [], |row| row.get(0)).map_err(failed)?;
-    if format != FORMAT {
-        return Err(Error::Io(format!(
-            "{}: the tables have format {format}, but this release reads only format {FORMAT}; use the \
-             release that created them",
-            path.display()
-        )));
-    }
-    let (lost, is_torn) = match sql::lost(&writer).map_err(failed) {
-        // The page of an empty table is damaged. A repair fixes that.
-        Err(Error::Corrupt(_)) if !sql::has_lost(&writer).map_err(failed)? => {
-            (Lost::default(), true)
-        }
-        read => (read?, false),
-    };
-    let wal = File::open(path.join(format!("{FILE}-wal"))).map_err(|e| io(path, &e))?;
-    // Sync the directories, or a power cut could remove the new database.
-    for dir in [Some(path), path.parent()].into_iter().flatten() {
-        File::open(dir).and_then(|dir| dir.sync_all()).map_err(|e| io(path, &e))?;
-    }
-    Ok(Connections {
-        readers: Mutex::default(),
-        writer: Mutex::new(writer),
-        wal,
-        file: File::options()
-            .read(true)
-            .write(true)
-            .open(path.join(FILE))
-            .map_err(|e| io(path, &e))?,
-        lost: RwLock::new(lost),
-        is_torn,
-    })
-}
-
-/// Opens the writing connection.
-fn writer(file: &Path, cache_bytes: u64) -> rusqlite::Result<Connection> {
-    let mut db = open_to_write(file, "WAL")?;
-    // `flush` syncs the write-ahead log, and so does SQLite before it copies the log into the database.
-    db.pragma_update(None, "synchronous", "NORMAL")?;
-    db.pragma_update_and_check(None, "wal_autocheckpoint", 0, |_| Ok(()))?;
-    db.pragma_update_and_check(None, "journal_size_limit", WAL_RETAINED_BYTES, |_| Ok(()))?;
-    db.pragma_update(None, "cache_size", cache_size(cache_bytes))?;
-    // This costs no writes, and leaves a scrub fewer pages to change.
-    db.pragma_update_and_check(None, "secure_delete", "FAST", |_| Ok(()))?;
-    create_tables(&mut db)?;
-    Ok(db)
-}
-
-fn open_connection(file: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
-    let db = Connection::open_with_flags(file, flags)?;
-    db.busy_timeout(BUSY)?;
-    // A plain sync leaves data in a Mac's drive cache. A reader syncs too, if it is the last to close.
-    db.pragma_update(None, "fullfsync", true)?;
-    db.pragma_update(None, "checkpoint_fullfsync", true)?;
-    Ok(db)
-}
-
-fn open_to_write(file: &Path, journal_mode: &str) -> rusqlite::Result<Connection> {
-    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
-        | OpenFlags::SQLITE_OPEN_CREATE
-        | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let db = open_connection(file, flags)?;
-    db.pragma_update(None, "page_size", PAGE)?;
-    db.pragma_update(None, "auto_vacuum", "INCREMENTAL")?;
-    db.pragma_update_and_check(None, "journal_mode", journal_mode, |_| Ok(()))?;
-    Ok(db)
-}
-
-/// Creates missing tables.
-fn create_tables(db: &mut Connection) -> rusqlite::Result<()> {
-    let tx = db.transaction_with_behavior(TransactionBehavior::Immediate)?;
-    let format: i64 = tx.query_row("PRAGMA user_version", [], |row| row.get(0))?;
-    if format == 0 {
-        tx.execute_batch(sql::TABLES)?;
-        tx.pragma_update(None, "user_version", FORMAT)?;
-    }
-    tx.commit()
-}
-
-fn reader(file: &Path) -> rusqlite::Result<Connection> {
-    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let db = open_connection(file, flags)?;
-    db.pragma_update(None, "cache_size", cache_size(READER_CACHE))?;
-    db.pragma_update(None, "query_only", true)?;
-    Ok(db)
-}
-
-/// Negative numbers are KiB.
-fn cache_size(bytes: u64) -> i64 {
-    -i64::try_from(bytes / 1024).unwrap_or(i64::MAX)
 }
 
 fn io(path: &Path, e: &std::io::Error) -> Error {

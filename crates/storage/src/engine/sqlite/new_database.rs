@@ -12,7 +12,12 @@ use std::{
 use bytes::Bytes;
 use rusqlite::{Connection, OpenFlags};
 
-use super::{create_tables, io, open_to_write, repair::Lost, sql};
+use super::{
+    io,
+    open::{create_tables, open_to_write},
+    repair::Lost,
+    sql,
+};
 use crate::{Error, Result};
 
 /// Limits of one transaction: rows, and their bytes.
