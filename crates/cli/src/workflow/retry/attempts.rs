@@ -80,7 +80,9 @@ pub(super) async fn plan(
 pub(super) async fn why_none(session: &Session<'_>, run: &WorkflowExecution) -> Result<String> {
     let pending = session.describe(run).await?.pending_activities;
     let mut why = "the workflow has no attempt whose worker is known to be gone".to_owned();
-    if let Some(running) = pending.iter().find(|activity| is_started(activity)) {
+    // An imported attempt may have no worker.
+    let mut with_worker = pending.iter().filter(|a| !a.last_worker_identity.is_empty());
+    if let Some(running) = with_worker.find(|activity| is_started(activity)) {
         why += &format!(". If {:?} is gone, name it with --worker", running.last_worker_identity);
     }
     if pending.iter().any(|activity| activity.next_attempt_schedule_time.is_some()) {
