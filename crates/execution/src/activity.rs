@@ -426,8 +426,8 @@ impl Transaction<'_> {
             });
         }
         let is_paused = activity.paused.is_some() && !self.state.counts_pauses();
-        // A paused activity does not expire, and waits until the pause ends.
-        let expiration = activity.expiration().filter(|_| !is_paused);
+        // A paused activity does not expire, and waits until the pause ends. A reset one gets its full time again.
+        let expiration = activity.expiration().filter(|_| !is_paused && !activity.reset);
         // A reset interrupts the running attempt, so at least one must follow.
         let is_repeated = activity.reset && activity.retry.maximum_attempts == 1;
         let attempts = if is_repeated { 0 } else { activity.attempt };
@@ -442,6 +442,9 @@ impl Transaction<'_> {
         if !is_paused {
             activity.backoff_until = Some(now + wait);
             activity.attempt_scheduled_time = now + wait;
+            if activity.reset {
+                activity.count_from(now + wait);
+            }
             activity.forget_reset();
         }
         activity.last_attempt_complete_time = Some(now);

@@ -56,7 +56,7 @@ impl Transaction<'_> {
                 },
             ),
         );
-        // A started activity may still be retried, as in the Temporal server.
+        // A running attempt continues. `offer_activity` withholds the next.
         let waiting = self.state.activities.iter().filter(|(_, a)| a.started.is_none());
         let ids: Vec<i64> = waiting.map(|(id, _)| *id).collect();
         for id in ids {

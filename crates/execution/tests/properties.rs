@@ -280,6 +280,7 @@ impl Model {
             if self.state.is_paused() {
                 let task = self.state.info.workflow_task.as_ref();
                 assert!(task.is_none_or(|t| t.is_started()), "a paused run offers no task");
+                assert!(self.state.activities.values().all(|a| !a.is_offered()), "nor an activity");
             }
             assert!(progress, "held-back events have a workflow task to wait for");
         }

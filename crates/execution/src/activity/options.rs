@@ -108,15 +108,21 @@ impl Activity {
     /// Finishes a reset once a new attempt follows.
     pub(super) fn forget_reset(&mut self) {
         if self.reset_heartbeats {
-            self.forget_heartbeat();
+            self.heartbeat_details = None;
+            self.last_heartbeat_time = None;
         }
         self.reset = false;
         self.reset_heartbeats = false;
     }
 
-    fn forget_heartbeat(&mut self) {
-        self.heartbeat_details = None;
-        self.last_heartbeat_time = None;
+    /// Restores the options in a reset. A running attempt may have outlasted the original timeouts, so they
+    /// count from `now`.
+    fn restore_options(&mut self, original: &OriginalOptions, now: Time) {
+        let before = (self.start_to_close, self.heartbeat);
+        self.set_options(&original_options(&original.attributes));
+        if self.started.is_some() && before != (self.start_to_close, self.heartbeat) {
+            self.attempt_scheduled_time = now;
+        }
     }
 
     /// Ends a pause. Paused time does not count for the timeouts.
@@ -252,9 +258,7 @@ impl Transaction<'_> {
             if how.reset_attempts {
                 activity.attempt = 1;
             }
-            if how.reset_heartbeat {
-                activity.forget_heartbeat();
-            }
+            activity.reset_heartbeats |= how.reset_heartbeat;
             if activity.is_scheduled() {
                 self.reschedule_activity(id, at);
             }
@@ -283,16 +287,13 @@ impl Transaction<'_> {
             activity.reset = true;
             activity.reset_heartbeats |= how.reset_heartbeat;
             if let Some(original) = original_of(originals, id) {
-                activity.set_options(&original_options(&original.attributes));
+                activity.restore_options(original, self.ctx.now);
             }
             if activity.paused.is_some() && !how.keep_paused {
                 activity.unpause(self.ctx.now);
             }
             activity.count_from(self.ctx.now);
             if activity.paused.is_none() && activity.is_scheduled() {
-                if how.reset_heartbeat {
-                    activity.forget_heartbeat();
-                }
                 activity.stamp += 1;
                 self.reschedule_activity(id, at);
             }

@@ -37,7 +37,8 @@ pub struct Activity {
     /// Start of the schedule-to-close timeout: the first attempt or the last reset, plus the time spent
     /// paused.
     pub scheduled_time: Time,
-    /// When the current attempt was or will be offered to workers.
+    /// When the current attempt was or will be offered to workers. A reset that changes the timeouts of a running
+    /// attempt sets it too, and they count from then.
     pub attempt_scheduled_time: Time,
     /// From 1.
     pub attempt: i32,
@@ -135,7 +136,8 @@ impl Activity {
     ) -> impl Iterator<Item = (Time, TimeoutType)> + use<> {
         let after = |from: Time, wait: Duration| (!wait.is_zero()).then(|| from + wait);
         let expires = self.paused.is_none() || counts_pauses;
-        let started = self.started.as_ref().map(|s| s.time);
+        let restored = self.reset.then_some(self.attempt_scheduled_time);
+        let started = self.started.as_ref().map(|s| restored.map_or(s.time, |at| at.max(s.time)));
         let beat = started.map(|s| self.last_heartbeat_time.map_or(s, |h| h.max(s)));
         [
             self.expiration().filter(|_| expires).map(|at| (at, TimeoutType::ScheduleToClose)),

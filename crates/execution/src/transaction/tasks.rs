@@ -61,6 +61,12 @@ impl Transaction<'_> {
 
     /// Offers an activity to workers.
     pub(crate) fn offer_activity(&mut self, scheduled_event_id: i64) {
+        // A paused run offers it when it is unpaused.
+        if self.state.is_paused()
+            && let Some(activity) = self.state.activities.get_mut(&scheduled_event_id)
+        {
+            activity.withheld = activity.started.is_none();
+        }
         if let Some(task) = pending_activity(self.state, scheduled_event_id) {
             self.tasks.push(TaskChange::Add(task));
         }
