@@ -124,7 +124,7 @@ async def test_damage_since_the_start_is_repaired_before_each_take_over(sites: S
         await_stored(standby)
         assert await histories(standby) == whole  # Also fills its caches.
         spoil(standby.members[0], damage)
-        primary.does("cluster", "switch-over")
+        assert primary.does("cluster", "switch-over")["checked_rows"]
         standby.await_role("primary")
         assert await histories(standby) == whole and await listed(standby) == IDS
         primary, standby = standby, primary
@@ -217,6 +217,7 @@ async def test_the_released_build_switches_over_and_back(sites: Sites) -> None:
     await begin(east, "first")
     for old, new in ((east, west), (west, east)):
         old.await_status(lambda status: any(x["manifest"] for x in status["standbys"]))
-        old.does("cluster", "switch-over")
+        done = old.command("cluster", "switch-over")
+        assert done.returncode == 0 and "checks no rows" in done.stdout
         new.await_role("primary")
         await await_listed(new, {"first"})

@@ -127,7 +127,7 @@ async fn await_check<F: Future<Output = Result<CheckVerdict>>>(
 /// How far a request for a switch-over has come.
 enum HandOverStart {
     WaitsFor(String),
-    Begun { role: Box<ClusterRole>, at: Instant },
+    Begun { role: Box<ClusterRole>, at: Instant, checked_rows: bool },
 }
 
 fn moment_text(time: Time) -> String {
@@ -440,18 +440,20 @@ impl StandbyService {
             };
             self.catch_up().await?;
             let check = CommandCheck::parse(&request.check_id)?;
-            let (role, began) = match self.begin_hand_over(&request.to, limit, check).await? {
-                HandOverStart::Begun { role, at } => (*role, at),
-                HandOverStart::WaitsFor(waits_for) => {
-                    return Ok(SwitchedOver { waits_for, ..SwitchedOver::default() });
-                }
-            };
+            let (role, began, checked_rows) =
+                match self.begin_hand_over(&request.to, limit, check).await? {
+                    HandOverStart::Begun { role, at, checked_rows } => (*role, at, checked_rows),
+                    HandOverStart::WaitsFor(waits_for) => {
+                        return Ok(SwitchedOver { waits_for, ..SwitchedOver::default() });
+                    }
+                };
             let primary = self.await_hand_over(role, began + limit + OUTCOME_MAX).await?;
             Ok(SwitchedOver {
                 primary: primary.name,
                 primary_address: primary.address,
                 took_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
                 waits_for: String::new(),
+                checked_rows,
             })
         })
     }
@@ -508,7 +510,11 @@ impl StandbyService {
                 Ok(after) => {
                     self.placement.meta.set_role(before, after.clone()).await?;
                     info!("handing over to a standby");
-                    return Ok(HandOverStart::Begun { role: Box::new(after), at: began });
+                    return Ok(HandOverStart::Begun {
+                        role: Box::new(after),
+                        at: began,
+                        checked_rows: checked.is_some(),
+                    });
                 }
             }
         }
