@@ -163,6 +163,16 @@ fn it_undoes_the_loss_of_four_pages_again_and_again() {
 }
 
 #[test]
+fn it_undoes_the_loss_of_the_end_of_the_file() {
+    let (dir, mut model) = (tempfile::tempdir().unwrap(), Model::new());
+    let ops: Vec<_> = (5..200).map(|n| (key(n), Some(vec![7; 300].into()))).collect();
+    write(&open(dir.path()), &mut model, &ops);
+    let file = fs::File::options().write(true).open(dir.path().join("rows.db")).unwrap();
+    file.set_len(file.metadata().unwrap().len() - 2 * PAGE as u64).unwrap();
+    assert_whole(&open(dir.path()), &model, "two pages short");
+}
+
+#[test]
 fn what_it_cannot_undo_reads_as_damaged() {
     let (dir, model) = filled();
     let large = pages(&dir, "name = 'large' AND pagetype = 'leaf'")[1];

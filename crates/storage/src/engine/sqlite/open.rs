@@ -1,21 +1,32 @@
 //! Opens connections, with their settings.
 
-use std::{fs::File, path::Path};
+use std::{fs::File, io::Read, path::Path};
 
 use parking_lot::{Mutex, RwLock};
 use rusqlite::{Connection, OpenFlags, TransactionBehavior};
 
 use super::{
     BUSY, Connections, FILE, FORMAT, Lost, PAGE, READER_CACHE, SqliteOptions, WAL_RETAINED_BYTES,
-    failure, io, repair, sql,
+    failure, io,
+    page::{WORD, number},
+    repair, sql,
 };
 use crate::{Error, Result};
+
+/// Most pages that the file may have lost at its end. The parity could not restore more.
+const LOST_END_PAGES_MAX: u64 = 8;
 
 /// Opens the connections, and creates missing tables.
 pub(super) fn connect(path: &Path, options: &SqliteOptions) -> Result<Connections> {
     let failed = |e: rusqlite::Error| failure(path, &e);
     repair::finish(path).map_err(|e| io(path, &e))?;
-    let writer = writer(&path.join(FILE), options.cache_bytes).map_err(failed)?;
+    let open = || writer(&path.join(FILE), options.cache_bytes).map_err(failed);
+    let (writer, was_short) = match open() {
+        Err(Error::Corrupt(_)) if pad_lost_end(&path.join(FILE)).unwrap_or(false) => {
+            (open()?, true)
+        }
+        opened => (opened?, false),
+    };
     let format: i64 =
         writer.query_row("PRAGMA user_version", [], |row| row.get(0)).map_err(failed)?;
     if format != FORMAT {
@@ -30,7 +41,7 @@ pub(super) fn connect(path: &Path, options: &SqliteOptions) -> Result<Connection
         Err(Error::Corrupt(_)) if !sql::has_lost(&writer).map_err(failed)? => {
             (Lost::default(), true)
         }
-        read => (read?, false),
+        read => (read?, was_short),
     };
     let wal = File::open(path.join(format!("{FILE}-wal"))).map_err(|e| io(path, &e))?;
     // Sync the directories, or a power cut could remove the new database.
@@ -49,6 +60,19 @@ pub(super) fn connect(path: &Path, options: &SqliteOptions) -> Result<Connection
         lost: RwLock::new(lost),
         is_torn,
     })
+}
+
+/// Replaces a few missing pages with zeros, because SQLite refuses a file that is shorter than its header says. Returns
+/// true if it has.
+fn pad_lost_end(file: &Path) -> std::io::Result<bool> {
+    let (mut file, mut header) = (File::options().read(true).write(true).open(file)?, [0; 32]);
+    file.read_exact(&mut header)?;
+    let pages = number(&header, 28, WORD).unwrap_or(0) as u64;
+    let missing = pages.saturating_sub(file.metadata()?.len() / PAGE.unsigned_abs());
+    if !(1..=LOST_END_PAGES_MAX).contains(&missing) {
+        return Ok(false);
+    }
+    file.set_len(pages * PAGE.unsigned_abs()).map(|()| true)
 }
 
 /// Opens the writing connection.
