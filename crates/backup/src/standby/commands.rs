@@ -292,7 +292,12 @@ impl StandbyService {
         );
         in_backup.and(in_archives)?;
         let poll = || async move { Ok(self.command_verdict(check.id).await) };
-        let refusal = |why| format!("{why}. To go on with the rows as they are, add --accept-loss");
+        let refusal = |why| {
+            format!(
+                "{why}. A standby with empty data directories would copy the rows from the store. To go on \
+                 with the rows as they are, add --accept-loss"
+            )
+        };
         while let Some(what) = await_check(poll, refusal).await? {
             if check.is_polled {
                 return Ok(Some(what));
