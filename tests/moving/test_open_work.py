@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import json
 import pathlib
+import re
 from datetime import timedelta
 
 import pytest
+from raw_worker import RawWorker, command
 from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.common import RetryPolicy
@@ -113,6 +115,27 @@ async def test_a_single_attempt_does_not_run_again(server: Server, tmp_path: pat
         ids = {"workflow_id": "order", "run_id": None, "activity_id": "reported"}
         await new.get_async_activity_handle(**ids).complete("by ID")
         assert await order.result() == ["TimeoutError", "by ID", "ran"]
+
+
+async def test_an_old_file_restarts_only_wanted_activities(
+    server: Server, tmp_path: pathlib.Path
+) -> None:
+    old, new = [RawWorker(await namespace(server), "order") for _ in range(2)]
+    await old.start()
+    prompt = old.activity("prompt", schedule_to_start_timeout={"seconds": 600})
+    await old.decide(old.activity("unwanted"), prompt)
+    for _ in range(2):
+        await old.take_activity()
+    await old.handle.signal("hear")
+    await old.decide(command("request_cancel_activity_task", scheduled_event_id=5))
+    file = export(old.client, tmp_path / "order.json", "-w", "order")
+    file.write_text(re.sub(r'"\d{4}(-\d\d-\d\dT)', r'"2020\1', file.read_text()))
+    said = bring(new.client, file, "--begin")
+    task = await new.call("PollActivityTaskQueue", task_queue=new.queue)
+    assert task.activity_id == "prompt" and '"unwanted" has a cancel request' in said
+    assert task.current_attempt_scheduled_time.ToDatetime().year > 2020
+    await new.call("RespondActivityTaskCanceledById", workflow_id="order", activity_id="unwanted")
+    await await_event(new.handle, "ACTIVITY_TASK_CANCELED")
 
 
 async def test_a_reset_acts_once_across_a_move(server: Server, pair: Pair) -> None:

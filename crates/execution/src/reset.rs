@@ -300,6 +300,7 @@ impl ResetState {
         // it.
         tx.settle_activities(None);
         tx.offer_activities();
+        tx.cancel_requested_activities();
         tx.offer_operations();
         for operation in operations {
             tx.apply_options(operation);
@@ -358,6 +359,15 @@ impl Transaction<'_> {
         let ids: Vec<i64> = self.state.activities.iter().map(|(id, _)| *id).collect();
         for id in ids {
             self.offer_activity(id);
+        }
+    }
+
+    /// No attempt may follow a cancel request, and the running one answers the base run.
+    fn cancel_requested_activities(&mut self) {
+        let requested = self.state.activities.values().filter(|a| a.cancel_requested);
+        let ids: Vec<i64> = requested.map(|a| a.scheduled_event_id).collect();
+        for id in ids {
+            self.close_canceled_activity(id, None, SERVER_IDENTITY);
         }
     }
 

@@ -135,6 +135,7 @@ impl ResetBase<'_> {
         // It was under way at the point.
         match step.kind {
             StepKind::Activity if (1..point).contains(&step.started_event) => Some(E::StaysFailed),
+            StepKind::Activity if (1..point).contains(&step.cancel_event) => Some(E::StaysFailed),
             StepKind::Activity => Some(again),
             StepKind::Timer if step.due().is_some_and(|due| due <= self.now) => {
                 Some(E::FiresAtOnce)

@@ -145,18 +145,18 @@ pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<(
     } else {
         let is_open = session::is_open(latest.status());
         let has_later_run = latest.execution.as_ref().is_some_and(|run| run.run_id != base.run_id);
-        let terminated = latest.execution.filter(|_| is_open).unwrap_or_default();
-        let was_open = terminated.run_id == base.run_id;
+        let terminated = latest.execution.filter(|_| is_open);
         if has_later_run {
             printer::warn(reset_warnings::LATER_RUNS);
         }
         // The reset has succeeded, so an error here must not fail the command.
-        let warnings = reset_warnings::of_run(session, &base, was_open, event_id, event_id).await;
+        let warnings =
+            reset_warnings::of_run(session, &base, terminated.as_ref(), event_id, event_id).await;
         let unknown = |_| vec![reset_warnings::repeats("any activity or child", event_id)];
         warnings.unwrap_or_else(unknown).iter().for_each(|warning| printer::warn(warning));
         fields.extend([
             ("Reset to", format!("event {event_id} of run {}", base.run_id)),
-            ("Terminated run", terminated.run_id),
+            ("Terminated run", terminated.unwrap_or_default().run_id),
             ("New run ID", reply.run_id.clone()),
         ]);
     }

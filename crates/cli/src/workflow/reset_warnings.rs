@@ -115,32 +115,44 @@ async fn before_reset(
         return Ok(vec![REPLACED.to_owned()]);
     }
     let is_latest = latest.execution.as_ref() == Some(run);
-    let is_open = is_latest && session::is_open(latest.status());
-    let mut warnings = of_run(session, run, is_open, point, i64::MAX).await?;
+    let open_run = latest.execution.as_ref().filter(|_| session::is_open(latest.status()));
+    let mut warnings = of_run(session, run, open_run, point, i64::MAX).await?;
     warnings.extend((!is_latest).then(|| LATER_RUNS.to_owned()));
     Ok(warnings)
 }
 
-/// The warnings for a reset to the event `point`. It looks up only the children that began before `children_end`,
-/// since a new run may have started the later ones again.
+/// The warnings for a reset to the event `point`. `open_run` is the run that it terminates. A new run may have started
+/// the children from `children_end` on again, so their IDs alone tell nothing.
 pub(super) async fn of_run(
     session: &Session<'_>,
     run: &WorkflowExecution,
-    was_open: bool,
+    open_run: Option<&WorkflowExecution>,
     point: i64,
     children_end: i64,
 ) -> Result<Vec<String>> {
     let described = session.describe(run).await?;
     let info = described.workflow_execution_info.unwrap_or_default();
     let (steps, last) = history::steps(session, run).await?;
+    let was_open = open_run == Some(run);
     let mut children = HashMap::new();
     for (event, namespace, id) in unfinished_children(&steps, &session.namespace()) {
         // An open run has missed no child's end.
         if !was_open && event < children_end {
             let is_open = session.is_open_in(namespace, id).await?;
             children.extend(is_open.map(|is_open| (event, is_open)));
+        } else if let Some(step) = steps.by_event(event).filter(|s| event > point && !s.is_open())
+            && let Some(first) = step.child.as_ref().and_then(|child| child.run_id.as_deref())
+            && let Some(latest) = session.latest_in(namespace, id).await?
+        {
+            // Somebody may have reset the child after its end.
+            children
+                .insert(event, latest.first_run_id == first && session::is_open(latest.status()));
         }
     }
+    let later_children = match open_run.filter(|_| !was_open) {
+        Some(later) => session.describe(later).await?.pending_children,
+        None => Vec::new(),
+    };
     let (pending, now) = (&described.pending_activities, everspan_clock::now());
     let base = ResetBase { steps: &steps, is_open: was_open, children: &children, pending, now };
     let repeated = steps.all.iter().filter(|step| {
@@ -154,6 +166,7 @@ pub(super) async fn of_run(
     };
     let failed = last.and_then(|last| RetryPlan::new(&base, &last)?.failed.step());
     let others = base.warnings(point, failed).into_iter().chain(base.origin_warnings(&info));
+    let others = others.chain(base.later_children_warning(point, &later_children));
     Ok(repeated.into_iter().chain(others.map(|warning| warning.to_string())).collect())
 }
 

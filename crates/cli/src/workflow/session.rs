@@ -208,11 +208,23 @@ impl<'f> Session<'f> {
         namespace: String,
         workflow_id: String,
     ) -> Result<Option<bool>> {
+        let latest = self.latest_in(namespace, workflow_id).await?;
+        Ok(latest.map(|info| info.execution.is_some() && is_open(info.status())))
+    }
+
+    /// The latest run of a workflow in any namespace. It is empty if there is none, and None if the caller may not see it.
+    pub(super) async fn latest_in(
+        &self,
+        namespace: String,
+        workflow_id: String,
+    ) -> Result<Option<WorkflowExecutionInfo>> {
         let execution = Some(WorkflowExecution { workflow_id, run_id: String::new() });
         match self.call(&api::DescribeWorkflowExecutionRequest { namespace, execution }).await {
-            Err(WorkflowError::Call(status)) if status.code() == Code::NotFound => Ok(Some(false)),
+            Err(WorkflowError::Call(status)) if status.code() == Code::NotFound => {
+                Ok(Some(WorkflowExecutionInfo::default()))
+            }
             Err(WorkflowError::Call(status)) if status.code() == Code::PermissionDenied => Ok(None),
-            described => Ok(described?.workflow_execution_info.map(|info| is_open(info.status()))),
+            described => Ok(described?.workflow_execution_info),
         }
     }
 

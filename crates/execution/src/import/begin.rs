@@ -55,6 +55,9 @@ impl Transaction<'_> {
             self.notify_of_earlier_close(events);
             return Ok(());
         }
+        if self.state.import.as_ref().is_some_and(|import| import.source.is_empty()) {
+            self.restart_schedule_to_start();
+        }
         self.messages.extend(self.state.claim_imported_places(self.ctx.concurrency, keys));
         self.mark_begun();
         // From now on, others are notified when it closes.
@@ -83,6 +86,22 @@ impl Transaction<'_> {
         }
         self.mark_begun();
         Ok(())
+    }
+
+    /// A file does not show whether a worker took an activity in time. Activities without a timeout of their own keep
+    /// their times, which order the queue.
+    fn restart_schedule_to_start(&mut self) {
+        let timed = self.state.activities.values().filter(|a| {
+            a.is_due()
+                && !a.schedule_to_start.is_zero()
+                && a.schedule_to_start != a.schedule_to_close
+        });
+        let ids: Vec<i64> = timed.map(|a| a.scheduled_event_id).collect();
+        for id in ids {
+            if let Some(activity) = self.state.activities.get_mut(&id) {
+                activity.attempt_scheduled_time = self.ctx.now;
+            }
+        }
     }
 
     fn mark_begun(&mut self) {

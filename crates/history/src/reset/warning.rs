@@ -5,7 +5,7 @@ use std::{collections::HashSet, fmt};
 use everspan_proto::{
     common::WorkflowExecution,
     enums::{ParentClosePolicy, VersioningBehavior, WorkflowIdReusePolicy as Reuse},
-    workflow::WorkflowExecutionInfo,
+    workflow::{PendingChildExecutionInfo, WorkflowExecutionInfo},
 };
 
 use super::{ResetBase, ResetEffect, StepCounts, counted, ends_with_parent};
@@ -37,6 +37,16 @@ pub enum WarningSubject {
 impl ResetWarning {
     fn plain(before: &'static str) -> Self {
         Self { before, subject: WarningSubject::Nothing, after: "" }
+    }
+
+    /// None without steps.
+    fn of_steps<'s>(
+        before: &'static str,
+        steps: impl Iterator<Item = (StepKind, &'s str, usize)>,
+        after: &'static str,
+    ) -> Option<Self> {
+        let steps = counted(steps);
+        (!steps.is_empty()).then_some(Self { before, subject: WarningSubject::Steps(steps), after })
     }
 
     pub(super) fn of_step(before: &'static str, step: &RunStep, after: &'static str) -> Self {
@@ -95,14 +105,8 @@ impl ResetBase<'_> {
         };
         let mut warn = |effects: &[E], is_meant: &dyn Fn(&RunStep) -> bool, (before, after)| {
             let steps = effects.iter().copied().flat_map(with_effect).filter(|step| is_meant(step));
-            let steps = counted(steps.map(|step| (step.kind, &*step.name, 1)));
-            if !steps.is_empty() {
-                warnings.push(ResetWarning {
-                    before,
-                    subject: WarningSubject::Steps(steps),
-                    after,
-                });
-            }
+            let steps = steps.map(|step| (step.kind, &*step.name, 1));
+            warnings.extend(ResetWarning::of_steps(before, steps, after));
         };
         warn(
             &[E::StaysFailed],
@@ -187,6 +191,7 @@ impl ResetBase<'_> {
             &is_refused,
             ("The ID reuse policy of ", " refuses a second start under the same ID."),
         );
+        warnings.extend(self.stopped_activity_warnings(point));
         let mut kept = self.steps.all.iter().filter(|step| step.first < point);
         warnings.extend(kept.find(|step| has_run_id(step, &self.steps.run_id)).map(|step| {
             ResetWarning::of_step(
@@ -203,6 +208,54 @@ impl ResetBase<'_> {
             })
         }));
         warnings
+    }
+
+    /// Warnings on what a reset does to activities that were canceled or paused.
+    fn stopped_activity_warnings(&self, point: i64) -> impl Iterator<Item = ResetWarning> {
+        let activities = || self.steps.all.iter().filter(|step| step.kind == StepKind::Activity);
+        let is_canceled = |step: &RunStep| (1..point).contains(&step.cancel_event);
+        let canceled = activities().filter(|s| is_canceled(s) && (s.is_open() || s.last > point));
+        let paused = self.pending.iter().filter(|a| a.paused);
+        let ids: HashSet<&str> = paused.map(|a| a.activity_id.as_str()).collect();
+        let paused =
+            activities().filter(|s| s.is_open() && !is_canceled(s) && ids.contains(&*s.id));
+        let warnings = [
+            ResetWarning::of_steps(
+                "The new run sees ",
+                canceled.map(|step| (step.kind, &*step.name, 1)),
+                " as canceled, although it may have taken effect.",
+            ),
+            ResetWarning::of_steps(
+                "The new run does not keep the pause of ",
+                paused.map(|step| (step.kind, &*step.name, 1)),
+                ".",
+            ),
+        ];
+        warnings.into_iter().flatten()
+    }
+
+    /// Names the `children` of a later, open run that end with it, since the new run does not adopt them.
+    pub fn later_children_warning(
+        &self,
+        point: i64,
+        children: &[PendingChildExecutionInfo],
+    ) -> Option<ResetWarning> {
+        let is_adopted = |child: &PendingChildExecutionInfo| {
+            self.steps.by_event(child.initiated_id).is_some_and(|step| {
+                let run_id = step.child.as_ref().and_then(|own| own.run_id.as_deref());
+                step.first < point
+                    && *step.id == *child.workflow_id
+                    && run_id.is_none_or(|id| id == child.run_id)
+            })
+        };
+        let closed = children.iter().filter(|child| {
+            child.parent_close_policy() != ParentClosePolicy::Abandon && !is_adopted(child)
+        });
+        ResetWarning::of_steps(
+            "The reset terminates or cancels the open run's ",
+            closed.map(|child| (StepKind::Child, child.workflow_id.as_str(), 1)),
+            " by its close policy.",
+        )
     }
 
     /// Warnings that follow from who started the run, and for which workers.

@@ -1,8 +1,15 @@
 //! The calls that import one history. If they fail, the server is left unchanged.
 
+use std::collections::HashSet;
+
 use everspan_admin_api::{ImportOrder, ImportStage, ImportStep, ImportedRun};
 use everspan_execution::import::obstacle_to_begin;
-use everspan_proto::{common::WorkflowExecution, history::HistoryEvent, workflowservice as api};
+use everspan_proto::{
+    common::WorkflowExecution,
+    history::{HistoryEvent, history_event::Attributes},
+    workflow::WorkflowExecutionInfo,
+    workflowservice as api,
+};
 
 use super::{
     decision::{FileAction, Relation, decide, relation},
@@ -10,8 +17,9 @@ use super::{
     open_work::OpenWork,
 };
 use crate::{
-    error::{Error, Result},
+    error::{Error, Result, found},
     histories::HistoryReader,
+    source::execution,
     target::Target,
 };
 
@@ -24,6 +32,8 @@ pub(super) struct Arrival<'a> {
     pub(super) open: OpenRun,
     /// Why the run must not begin, if the other files show a reason.
     pub(super) obstacle: Option<String>,
+    /// The workflow IDs of all files of the command.
+    pub(super) workflow_ids: &'a HashSet<String>,
     /// Remarks for the user.
     pub(super) notes: &'a mut Vec<String>,
 }
@@ -85,7 +95,7 @@ impl Arrival<'_> {
     }
 
     /// If the run may begin, it also notes the work that does not go on.
-    fn check_may_begin(&mut self) -> Result<()> {
+    async fn check_may_begin(&mut self) -> Result<()> {
         let of_event = |event: &HistoryEvent| {
             obstacle_to_begin(event).map(|why| format!("event {}: {why}", event.event_id))
         };
@@ -93,11 +103,55 @@ impl Arrival<'_> {
         match obstacle.filter(|_| self.begins()) {
             Some(why) => Err(Error::Invalid(format!("it cannot begin: {why}"))),
             None if self.begins() => {
-                self.notes.extend(OpenWork::of(self.events, self.target.namespace).notes());
+                let work = OpenWork::of(self.events, self.target.namespace);
+                for (child, namespace) in &work.distant_children {
+                    self.check_child_follows(child, namespace).await?;
+                }
+                let of_parent = self.distant_parent_note();
+                self.notes.extend(work.notes().into_iter().chain(of_parent));
                 Ok(())
             }
             None => Ok(()),
         }
+    }
+
+    fn has_file_of_relative(&self, workflow_id: &str) -> bool {
+        workflow_id != self.identity.workflow_id && self.workflow_ids.contains(workflow_id)
+    }
+
+    /// An imported run finds children only in its own namespace, and would wait forever for others. A file does not
+    /// tell whether `namespace` is just the former name of its own.
+    async fn check_child_follows(&self, child: &WorkflowExecution, namespace: &str) -> Result<()> {
+        let id = &child.workflow_id;
+        if self.has_file_of_relative(id) {
+            return Ok(());
+        }
+        match found(self.latest(id).await)? {
+            Some(latest) if latest.first_run_id == child.run_id => Ok(()),
+            _ => Err(Error::Invalid(format!(
+                "it cannot begin: it waits for its child {id:?} in the namespace {namespace:?}, which it cannot reach. \
+                 Add the child's file to this command, or export the parent after the child has ended"
+            ))),
+        }
+    }
+
+    fn distant_parent_note(&self) -> Option<String> {
+        let first = self.events.first()?.attributes.as_ref()?;
+        let Attributes::WorkflowExecutionStartedEventAttributes(a) = first else { return None };
+        let id = &a.parent_workflow_execution.as_ref()?.workflow_id;
+        let (name, own) = (&a.parent_workflow_namespace, self.target.namespace);
+        (!name.is_empty() && name != own && !self.has_file_of_relative(id)).then(|| {
+            format!("its parent {id:?} from the namespace {name:?} gets the result only if it runs in {own:?}, too")
+        })
+    }
+
+    async fn latest(&self, workflow_id: &str) -> Result<WorkflowExecutionInfo> {
+        let request = api::DescribeWorkflowExecutionRequest {
+            namespace: self.target.namespace.to_owned(),
+            execution: Some(execution(workflow_id, "")),
+        };
+        let described = self.target.remote.describe_workflow_execution(request).await?;
+        Ok(described.workflow_execution_info.unwrap_or_default())
     }
 
     async fn find(&self, open: OpenRun) -> Result<Option<StoredRun>> {
@@ -120,7 +174,7 @@ impl Arrival<'_> {
     }
 
     async fn create(&mut self, obsolete: Option<&WorkflowExecution>) -> Result<WorkflowExecution> {
-        self.check_may_begin()?;
+        self.check_may_begin().await?;
         let [usual, second] = self.identity.executions(self.open, self.target.namespace);
         match self.put(&usual, self.events, self.begins(), obsolete).await {
             Err(error) if error.is_run_id_taken() => {
@@ -150,12 +204,12 @@ impl Arrival<'_> {
                 }
             }
             FileAction::Resume => {
-                self.check_may_begin()?;
+                self.check_may_begin().await?;
                 let finished = self.finish(&run, self.events, self.begins(), obsolete).await;
                 self.discard_if_failed(&run, finished).await?;
             }
             FileAction::Replace => {
-                self.check_may_begin()?;
+                self.check_may_begin().await?;
                 if stage == ImportStage::Begun {
                     self.target.order(&run, ImportOrder::Return).await?;
                 }
@@ -211,12 +265,7 @@ impl Arrival<'_> {
 
     /// Nodes of earlier releases let a run begin that has not got its workflow ID.
     async fn check_is_latest(&self, run: &WorkflowExecution) -> Result<()> {
-        let request = api::DescribeWorkflowExecutionRequest {
-            namespace: self.target.namespace.to_owned(),
-            execution: Some(WorkflowExecution { run_id: String::new(), ..run.clone() }),
-        };
-        let described = self.target.remote.describe_workflow_execution(request).await?;
-        match described.workflow_execution_info.and_then(|info| info.execution) {
+        match self.latest(&run.workflow_id).await?.execution {
             Some(latest) if latest == *run => Ok(()),
             _ => Err(Error::Invalid(format!(
                 "the workflow ID {:?} has another run here: delete it, or use the server's own release of this command",

@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     fs::File,
     io::Read,
     path::{Path, PathBuf},
@@ -78,6 +78,7 @@ pub async fn import(
     }
     let target = Target { remote: to, namespace, source: "" };
     let mut outage: Option<String> = None;
+    let ids: HashSet<_> = files.iter().map(|file| file.identity.workflow_id.clone()).collect();
     let mut files = in_order(files);
     let holders = put_waiters_last(target, &mut files, open).await;
     let mut hold = GateHold::default();
@@ -98,7 +99,7 @@ pub async fn import(
             }
             let result = match &outage {
                 Some(reason) => Err(reason.clone()),
-                None => import_file(target, file, open, obstacle).await.map_err(|error| {
+                None => import_file(target, file, open, obstacle, &ids).await.map_err(|error| {
                     outage = error.is_of_all().then(|| error.to_string());
                     error.to_string()
                 }),
@@ -205,13 +206,21 @@ async fn import_file(
     file: SurveyedFile<'_>,
     open: OpenRun,
     obstacle: Option<String>,
+    workflow_ids: &HashSet<String>,
 ) -> Result<ImportedFile> {
     let (identity, FileHistory { events, mut notes, .. }) = match file.history {
         Some(history) => (file.identity, history),
         None => read(file.path).map_err(Error::Invalid)?,
     };
-    let arrival =
-        Arrival { target, identity: &identity, events: &events, open, obstacle, notes: &mut notes };
+    let arrival = Arrival {
+        target,
+        identity: &identity,
+        events: &events,
+        open,
+        obstacle,
+        workflow_ids,
+        notes: &mut notes,
+    };
     let run = arrival.run().await?;
     if open == OpenRun::Begin
         && !identity.is_closed

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use everspan_admin_api::ImportDescription;
 use everspan_execution::{State, import::ImportedRun};
 use everspan_proto::{
+    common::WorkflowExecution,
     enums::PendingActivityState,
     history::{HistoryEvent, history_event::Attributes},
     workflow::PendingActivityInfo,
@@ -14,12 +15,16 @@ use everspan_types::{Limits, NamespaceId, RunId};
 use prost::Message;
 use uuid::Uuid;
 
+use crate::source::execution;
+
 #[derive(Debug, Default)]
 pub(super) struct OpenWork<'e> {
-    /// IDs of the activities that have only one attempt. A history does not show whether it has begun.
-    single_attempts: Vec<&'e str>,
+    /// The activities that must not get another attempt: the ID, and the reason.
+    last_attempts: Vec<(&'e str, &'static str)>,
     /// The unanswered requests to other namespaces: the ID of the event, and the name.
     unreachable: Vec<(i64, &'e str)>,
+    /// The started children whose events name another namespace, with that name.
+    pub(super) distant_children: Vec<(WorkflowExecution, &'e str)>,
 }
 
 impl<'e> OpenWork<'e> {
@@ -40,27 +45,34 @@ impl<'e> OpenWork<'e> {
         for event in events {
             let id = event.event_id;
             if let Some(Attributes::ActivityTaskScheduledEventAttributes(a)) = &event.attributes
-                && state.activities.get(&id).is_some()
-                && a.retry_policy.as_ref().is_some_and(|policy| policy.maximum_attempts == 1)
+                && let Some(activity) = state.activities.get(&id)
             {
-                work.single_attempts.push(&a.activity_id);
+                if activity.cancel_requested {
+                    work.last_attempts.push((&a.activity_id, "has a cancel request"));
+                } else if activity.retry.maximum_attempts == 1 {
+                    work.last_attempts.push((&a.activity_id, "may run only once"));
+                }
             } else if state.is_unanswered(id) {
                 work.unreachable.extend(state.unreachable_namespace(event).map(|name| (id, name)));
+            } else if let Some(child) = state.children.get(&id)
+                && let Some(name) = state.unreachable_namespace(event)
+            {
+                work.distant_children.push((execution(&child.workflow_id, &child.run_id), name));
             }
         }
         work
     }
 
-    /// Describes the single attempts as running. They began now at the latest.
+    /// Describes the last attempts as running. They began now at the latest.
     pub(super) fn description(&self) -> ImportDescription {
-        let running = |id: &&str| PendingActivityInfo {
+        let running = |(id, _): &(&str, &str)| PendingActivityInfo {
             activity_id: (*id).to_owned(),
             state: PendingActivityState::Started as i32,
             attempt: 1,
             last_started_time: Some(SystemTime::now().into()),
             ..Default::default()
         };
-        let pending_activities = self.single_attempts.iter().map(running).collect();
+        let pending_activities = self.last_attempts.iter().map(running).collect();
         let described =
             DescribeWorkflowExecutionResponse { pending_activities, ..Default::default() };
         ImportDescription {
@@ -71,9 +83,9 @@ impl<'e> OpenWork<'e> {
 
     /// Remarks for the user.
     pub(super) fn notes(&self) -> Vec<String> {
-        let activities = self.single_attempts.iter().map(|id| {
+        let activities = self.last_attempts.iter().map(|(id, reason)| {
             format!(
-                "its activity {id:?} may run only once, and may have begun. No worker gets it: it times out, unless \
+                "its activity {id:?} {reason}, and may have begun. No worker gets it: it times out, unless \
                  you complete it by ID"
             )
         });

@@ -93,6 +93,11 @@ async fn screen(
         reader::latest(visit, run, 1),
         fetch::reset::running_children(visit, children),
     )?;
+    let later = RunName { run: run_id(&latest).to_owned(), ..run.clone() };
+    let later_children = match later.run != run.run && state::is_open(latest.status()) {
+        true => watch::describe(visit, &later).await?.pending_children,
+        false => Vec::new(),
+    };
     let read = shared.get();
     let is_open = state::is_open(info.status());
     let base =
@@ -116,6 +121,8 @@ async fn screen(
     }
     preview.warnings.extend(sentences(run, base.origin_warnings(&info)));
     preview.warnings.extend(later_run_warning(run, &latest));
+    let of_children = base.later_children_warning(point, &later_children);
+    preview.warnings.extend(sentences(run, of_children.into_iter().collect()));
     let cause = (!is_open).then(|| state::closed(&info, &last).line);
     let form = ResetForm { run, base, plan, event, point, latest: run_id(&latest), cause, preview };
     Ok(form.screen(visit, refused))
