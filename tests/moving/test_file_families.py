@@ -29,9 +29,6 @@ async def test_a_parent_gets_the_result(
             await child.signal(Ward.hear, "done")
             await result(child)
         files.append(export(old, tmp_path / "child.json", "-w", child.id))
-    if order == 1:
-        assert "cannot reach" in bring(new, files[0], "--begin", fails=True)
-        files[0].write_text(files[0].read_text().replace(old.namespace, new.namespace))
     for file in files[::order]:
         bring(new, file, "--begin")
     async with working(new, "q", FAMILY):
@@ -40,7 +37,7 @@ async def test_a_parent_gets_the_result(
         assert await result(new.get_workflow_handle(parent.id)) == "done"
 
 
-async def test_a_family_does_not_begin_in_two_namespaces(
+async def test_a_family_in_two_namespaces_gets_a_warning(
     server: Server, tmp_path: pathlib.Path
 ) -> None:
     old, near, far = [await namespace(server) for _ in range(3)]
@@ -51,9 +48,9 @@ async def test_a_family_does_not_begin_in_two_namespaces(
         file.write_text(file.read_text().replace(old.namespace, other.namespace))
     assert "gets the result only if" in bring(far, files[1], "--begin")
     stranger = await near.start_workflow("Idle", id=child.id, task_queue="nobody")
-    assert "cannot reach" in bring(near, files[0], "--begin", fails=True)
+    assert "cannot reach" in bring(near, files[0], "--begin")
     await stranger.terminate()
-    bring(near, *files, "--begin")
+    bring(near, files[1], "--begin")
     async with working(near, "q", FAMILY):
         await near.get_workflow_handle(child.id).signal(Ward.hear, "done")
         assert await result(near.get_workflow_handle(parent.id)) == "done"
@@ -66,7 +63,6 @@ async def test_a_new_run_id_inside_a_childs_id_is_reported(
     async with working(old, "q", FAMILY):
         parent, child = await family(old, "order", "q")
     file = export(old, tmp_path / "parent.json", "-w", parent.id)
-    file.write_text(file.read_text().replace(old.namespace, ""))
     assert "fail to replay" not in bring(await namespace(server), file, "--begin")
     built = f'"kid-{(await parent.describe()).run_id}"'
     file.write_text(file.read_text().replace(f'"{child.id}"', built))

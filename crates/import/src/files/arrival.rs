@@ -105,7 +105,8 @@ impl Arrival<'_> {
             None if self.begins() => {
                 let work = OpenWork::of(self.events, self.target.namespace);
                 for (child, namespace) in &work.distant_children {
-                    self.check_child_follows(child, namespace).await?;
+                    let note = self.distant_child_note(child, namespace).await?;
+                    self.notes.extend(note);
                 }
                 let of_parent = self.distant_parent_note();
                 self.notes.extend(work.notes().into_iter().chain(of_parent));
@@ -119,20 +120,20 @@ impl Arrival<'_> {
         workflow_id != self.identity.workflow_id && self.workflow_ids.contains(workflow_id)
     }
 
-    /// An imported run finds children only in its own namespace, and would wait forever for others. A file does not
-    /// tell whether `namespace` is just the former name of its own.
-    async fn check_child_follows(&self, child: &WorkflowExecution, namespace: &str) -> Result<()> {
-        let id = &child.workflow_id;
-        if self.has_file_of_relative(id) {
-            return Ok(());
-        }
-        match found(self.latest(id).await)? {
-            Some(latest) if latest.first_run_id == child.run_id => Ok(()),
-            _ => Err(Error::Invalid(format!(
-                "it cannot begin: it waits for its child {id:?} in the namespace {namespace:?}, which it cannot reach. \
-                 Add the child's file to this command, or export the parent after the child has ended"
-            ))),
-        }
+    /// An imported run finds children only in its own namespace. This is no refusal, since `namespace` may be just the
+    /// former name of its own, and the child may follow.
+    async fn distant_child_note(
+        &self,
+        child: &WorkflowExecution,
+        namespace: &str,
+    ) -> Result<Option<String>> {
+        let (id, own) = (&child.workflow_id, self.target.namespace);
+        let is_near = self.has_file_of_relative(id)
+            || found(self.latest(id).await)?
+                .is_some_and(|latest| latest.first_run_id == child.run_id);
+        Ok((!is_near).then(|| {
+            format!("it cannot reach its child {id:?} in the namespace {namespace:?}, and waits until you import that into {own:?}")
+        }))
     }
 
     fn distant_parent_note(&self) -> Option<String> {
