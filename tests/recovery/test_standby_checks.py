@@ -178,7 +178,10 @@ async def test_a_check_outlasts_its_command_and_the_meta_leader(sites: Sites) ->
         db.execute("BEGIN").execute("SELECT count(*) FROM rows").fetchall()
         with waiting_switch_over(east):
             assert east.takes_changes()
+        [request] = sites.store.glob("checks/*")
+        first_id = request.read_bytes()[6:22]
         with waiting_switch_over(east) as command:
+            assert request.read_bytes()[6:22] == first_id, "two commands would starve each other"
             leader.kill9()
             spoil(leader, value)
             west.start()

@@ -99,11 +99,15 @@ impl CheckRecord {
     ) -> Result<CheckVerdict, StoreError> {
         let unanswered = CheckVerdict::Stalled("it has not begun to check its rows".into());
         let (read_at, found) = (now(), Self::read(store, standby).await?);
-        let Some(mut record) = found.filter(|record| record.id == id) else {
+        let is_overdue =
+            |record: &Self| record.verdict.is_none() && read_at.since(record.requested_at) > limit;
+        // Another command's check must end first, or the two would keep replacing each other's requests.
+        let stays = |record: &Self| record.id == id || !(record.has_ended() || is_overdue(record));
+        let Some(mut record) = found.filter(stays) else {
             Self { id, requested_at: now(), verdict: None }.write(store, standby).await?;
             return Ok(unanswered);
         };
-        if record.verdict.is_none() && read_at.since(record.requested_at) > limit {
+        if is_overdue(&record) {
             let why = format!("it has not answered for {} s", limit.as_secs());
             record.verdict = Some(CheckVerdict::Failed(why));
         }
