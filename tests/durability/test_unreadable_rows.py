@@ -260,3 +260,17 @@ async def test_notifications_pass_one_with_a_damaged_key(own: harness.Process) -
             receiver.recover()
         [gap] = until(lambda: receiver.events("notification.gap"))
         assert (gap["count"], len(set(receiver.workflows()))) == (1, 2)
+
+
+async def test_a_run_with_a_damaged_history_is_erased(own: harness.Process) -> None:
+    with own:
+        client = await Client.connect(own.address)
+        run = await client.start_workflow(Ward.run, id="damaged", task_queue="q")
+        await run.signal(Ward.hear, "secret")
+        with stopped(own) as db:
+            flip(db, b"h")
+        done = harness.run_everspan("workflow", "erase", "-yw", run.id, "--address", own.address)
+        assert done.returncode == 0, done.stderr
+        with stopped(own) as db:
+            histories = "SELECT k FROM rows WHERE substr(k, 1, 5) = ?"
+            assert not db.execute(histories, [SHARD + b"h"]).fetchall()

@@ -153,7 +153,8 @@ pub struct Replica<D: Driver> {
 impl<D: Driver> Replica<D> {
     /// Creates a follower. `counted` is the boot-time clock.
     #[must_use]
-    pub fn new(shard: Shard, options: ReplicaOptions, counted: Duration) -> Self {
+    pub fn new(mut shard: Shard, options: ReplicaOptions, counted: Duration) -> Self {
+        shard.is_alone = options.is_alone;
         let checkpoint_timer = CheckpointTimer::new(counted, options.checkpoint_every);
         let lease = Lease::new(options.is_alone);
         Self {

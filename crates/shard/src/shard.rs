@@ -125,6 +125,8 @@ pub struct Shard {
     pub(crate) protocol: SpokenProtocol,
     compression: CompressionPermit,
     runs_to_seal: Vec<RunId>,
+    /// No other replica can repair damaged rows.
+    pub(crate) is_alone: bool,
     pub usage: Ledger,
     pub(crate) backlog: TaskBacklog,
     pub(crate) stuck: StuckRuns,
@@ -171,6 +173,7 @@ impl Shard {
             protocol: SpokenProtocol::default(),
             compression: CompressionPermit::default(),
             runs_to_seal: Vec::new(),
+            is_alone: false,
             usage: Ledger::new(id),
             backlog: TaskBacklog::default(),
             stuck: StuckRuns::default(),

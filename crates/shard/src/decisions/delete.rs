@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use everspan_execution::{TaskChange, nexus::delivery::waiting_deliveries};
 use everspan_storage::Batch;
-use everspan_types::{Result, Time, Usage};
+use everspan_types::{Error, Result, Time, Usage};
 use everspan_visibility as visibility;
 
 use crate::{
     call::Reply,
     decisions::repetition::record_deletion,
     outcome::{Effect, Outcome},
-    rows::keys,
+    rows::{ReadRows, keys},
     run::Run,
     shard::Shard,
     usage,
@@ -18,6 +18,26 @@ use crate::{
 
 /// History rows read at a time.
 const PAGE: usize = 128;
+
+fn delete_rows(shard: &Shard, prefix: &[u8], batch: &mut Batch) -> Result<()> {
+    let (mut next, end) = (Some(Bytes::copy_from_slice(prefix)), keys::past(prefix));
+    while let Some(start) = next {
+        next = match shard.scan_part(&start, &end, PAGE) {
+            Ok(part) => {
+                batch.ops.extend(part.rows.into_iter().map(|(key, _)| (key, None)));
+                part.next
+            }
+            // In a cluster, a sound replica must decide: this one may lack keys.
+            Err(Error::Damaged(_)) if shard.is_alone => {
+                let key = shard.table.next_key(&start, &end)?;
+                batch.ops.extend(key.clone().map(|key| (key, None)));
+                key.map(|key| [&key[..], &[0]].concat().into())
+            }
+            Err(error) => return Err(error),
+        };
+    }
+    Ok(())
+}
 
 impl Run {
     /// Deletes the run for a caller. An open run is terminated first.
@@ -44,12 +64,7 @@ impl Run {
         let prefixes = [keys::run(self.id()), keys::histories(self.id())];
         let mut gone = Batch::default();
         for prefix in &prefixes {
-            let (mut next, end) = (Some(Bytes::copy_from_slice(prefix)), keys::past(prefix));
-            while let Some(start) = next {
-                let part = shard.scan_part(&start, &end, PAGE)?;
-                gone.ops.extend(part.rows.into_iter().map(|(key, _)| (key, None)));
-                next = part.next;
-            }
+            delete_rows(shard, prefix, &mut gone)?;
         }
         shard.indexed_requests(&self.state)?.into_iter().for_each(|key| gone.delete(key));
         shard.forget_archive_rows(&self.state, &mut out.batch)?;
