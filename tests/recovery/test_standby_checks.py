@@ -105,12 +105,14 @@ def leader_first(site: Site) -> list[harness.Process]:
 
 
 @contextlib.contextmanager
-def waiting_switch_over(primary: Site) -> Iterator[subprocess.Popen[str]]:
+def waiting_switch_over(
+    primary: Site, what: str = "checks its rows"
+) -> Iterator[subprocess.Popen[str]]:
     """A command that has said what it waits for."""
     words = [str(harness.binary()), "cluster", "switch-over", "--address", primary.address]
     with subprocess.Popen([*words, "--timeout", "60"], stdout=subprocess.PIPE, text=True) as run:
         try:
-            assert run.stdout and any("checks its rows" in line for line in run.stdout)
+            assert run.stdout and any(what in line for line in run.stdout)
             yield run
         finally:
             run.kill()
@@ -199,6 +201,14 @@ async def test_a_dead_standby_costs_callers_no_pause(sites: Sites) -> None:
     west.kill()
     assert "has not answered" in east.refuses("cluster", "switch-over")
     assert "handing over" not in east.members[0].log.read_text()
+
+
+async def test_the_status_names_a_failed_check(sites: Sites) -> None:
+    east, west = await filled_sites(sites)
+    spoil(west.members[0], lambda *_: (0, bytes(PAGE)))
+    with waiting_switch_over(east, "waits for the standby"):
+        west.await_status(lambda s: not s["is_healthy"] and "rows" in s["detail"])
+        assert east.takes_changes()
 
 
 async def test_no_switch_over_if_all_replicas_are_damaged(sites: Sites) -> None:

@@ -108,6 +108,11 @@ impl RowChecker {
         }
     }
 
+    /// Why the last attempt of a check has failed, until one succeeds or a new request comes.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.requests.borrow().failure.clone()
+    }
+
     /// Runs the checks. A new request begins the running one again, which then serves both.
     pub(crate) async fn run(&self) {
         let mut requests = self.requests.subscribe();

@@ -23,11 +23,12 @@ const PROTOCOL_MIN: u8 = STORE_OWNERS;
 /// Problems in a standby's record that pass by themselves. A switch-over waits for their end.
 pub(super) const CHECKING: &str = "it checks its rows after a start";
 pub(super) const REFILLING: &str = "it fills its shards again";
+pub(super) const RECHECKING: &str = "it tries again";
 const REPAIRING: &str = "the standby repairs them from the store";
 
 /// True for those problems. A record has only their text, since earlier releases read it too.
 pub(super) fn is_transient(problem: &str) -> bool {
-    [CHECKING, REFILLING, REPAIRING].iter().any(|end| problem.ends_with(end))
+    [CHECKING, RECHECKING, REFILLING, REPAIRING].iter().any(|end| problem.ends_with(end))
 }
 
 /// Damage that no other replica can repair.

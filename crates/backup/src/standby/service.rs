@@ -26,7 +26,7 @@ use super::{
     },
     head::{HeadReader, readable, succession},
     metrics,
-    repair::{CHECKING, REFILLING, known_damage},
+    repair::{CHECKING, RECHECKING, REFILLING, known_damage},
 };
 use crate::{
     continuous::ContinuousBackup,
@@ -219,7 +219,13 @@ impl StandbyService {
         };
         let damage = known_damage(&self.placement).await;
         let obstacle = self.backup.checker.repairs.lock().obstacle(Instant::now());
-        let problem = damage.map_or(progress.problem, |damage| damage.describe(obstacle));
+        let problem = match (damage, self.backup.checker.failure()) {
+            (Some(damage), _) => damage.describe(obstacle),
+            (None, Some(why)) if progress.problem.is_empty() => {
+                format!("it cannot check its rows: {why}; {RECHECKING}")
+            }
+            (None, _) => progress.problem,
+        };
         Some(StandbyRecord {
             cluster: cluster_of(&self.backup.writer()),
             timeline,
