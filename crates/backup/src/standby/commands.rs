@@ -124,6 +124,16 @@ async fn await_check<F: Future<Output = Result<CheckVerdict>>>(
     }
 }
 
+/// A change of the role that found no majority may be committed once there is one.
+fn with_open_outcome(error: Error) -> Error {
+    match error {
+        Error::Unavailable(why) => Error::unavailable(format!(
+            "{why}. The command may still take effect: see `everspan backup status`"
+        )),
+        other => other,
+    }
+}
+
 /// How far a request for a switch-over has come.
 enum HandOverStart {
     WaitsFor(String),
@@ -335,7 +345,8 @@ impl StandbyService {
             return Ok(Promoted { waits_for, ..Promoted::default() });
         }
         let order = PromoteOrder { now: now(), accepts_loss };
-        let mut last = update_role(meta, |role| order.begin(role, &head)).await?;
+        let mut last =
+            update_role(meta, |role| order.begin(role, &head)).await.map_err(with_open_outcome)?;
         info!("promoting this standby");
         let until = Instant::now() + PROMOTION_MAX + OUTCOME_MAX;
         let epoch = loop {
@@ -513,7 +524,11 @@ impl StandbyService {
                 Err(Error::Unavailable(_)) if began < until => sleep(AGAIN).await,
                 Err(error) => return Err(error),
                 Ok(after) => {
-                    self.placement.meta.set_role(before, after.clone()).await?;
+                    self.placement
+                        .meta
+                        .set_role(before, after.clone())
+                        .await
+                        .map_err(with_open_outcome)?;
                     info!("handing over to a standby");
                     return Ok(HandOverStart::Begun {
                         role: Box::new(after),
