@@ -120,6 +120,25 @@ fn misplaced_pages_and_cells_hide_no_row() {
 }
 
 #[test]
+fn a_damaged_free_list_gives_no_used_page_away() {
+    let (dir, later) = (filled(b""), ROWS..2 * ROWS);
+    let puts: Vec<_> = later.clone().map(row).collect();
+    open(dir.path()).write(&puts).unwrap();
+    open(dir.path()).write(&later.map(|n| (row(n).0, None)).collect::<Vec<_>>()).unwrap();
+    let path = dir.path().join("rows.db");
+    let sound = fs::read(&path).unwrap();
+    for bit in 0..6 {
+        let mut file = sound.clone();
+        file[(usize::from(sound[35]) - 1) * PAGE + 11] ^= 1 << bit;
+        fs::write(&path, file).unwrap();
+        let store = open(dir.path());
+        check(&store, || ());
+        store.write(&puts).unwrap();
+        assert!((0..2 * ROWS).map(row).all(|(key, value)| store.get(&key) == Ok(value)), "{bit}");
+    }
+}
+
+#[test]
 fn writes_between_steps_raise_no_alarm() {
     let dir = filled(b"");
     // A rebuild would drop this table.

@@ -3,7 +3,12 @@
 //! `PRAGMA quick_check` is one long transaction, during which the write-ahead log only grows. This check takes short
 //! steps between writes instead. It judges each page by its own bytes, the pointer map, and the keys of its ancestors.
 
-use std::{collections::BTreeMap, fs::File, io, os::unix::fs::FileExt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    io,
+    os::unix::fs::FileExt,
+};
 
 use bytes::Bytes;
 
@@ -134,6 +139,11 @@ impl<'a> PageReader<'a> {
 
     /// Checks some pages before `end`. Returns a damaged one, and the next step's end. It runs backwards, like a scrub.
     pub(super) fn check(&self, end: Option<usize>) -> io::Result<(Option<usize>, Option<usize>)> {
+        if end.is_none()
+            && let Some(trunk) = self.damaged_free_list()?
+        {
+            return Ok((Some(trunk), None));
+        }
         let end = end.unwrap_or(usize::MAX).min(self.page_count + 1);
         let start = end.saturating_sub(STEP_PAGES).max(FIRST_PAGE);
         for page in start..end {
@@ -142,6 +152,23 @@ impl<'a> PageReader<'a> {
             }
         }
         Ok((None, (start > FIRST_PAGE).then_some(start)))
+    }
+
+    /// A page of the free list that names a page in use, or one twice. SQLite would write over its rows.
+    fn damaged_free_list(&self) -> io::Result<Option<usize>> {
+        let word = |bytes: &[u8], index: usize| number(bytes, index * WORD, WORD).unwrap_or(0);
+        let (mut trunk, mut seen) = (word(&self.read(1)?, 8), BTreeSet::new());
+        while trunk != 0 {
+            let bytes = self.read(trunk)?;
+            let leaves = (2..).take(word(&bytes, 1)).map(|index| word(&bytes, index));
+            for page in [trunk].into_iter().chain(leaves) {
+                if !seen.insert(page) || self.map_entry(page)? != (FREE, 0) {
+                    return Ok(Some(trunk));
+                }
+            }
+            trunk = word(&bytes, 0);
+        }
+        Ok(None)
     }
 
     fn is_sound(&self, page: usize) -> io::Result<bool> {
