@@ -84,9 +84,9 @@ async def count(client: Client, status: str) -> int:
 
 async def ship(client: Client, timeline: Timeline, name: str) -> None:
     """Waits until a moment has all changes so far. An idle server writes none, so it signals."""
-    now = datetime.now(timezone.utc)
     command = [harness.binary(), "cluster", "restore", "--check", "--json", *timeline.flags()]
     marker = await client.start_workflow(Listener.run, [], id=name, task_queue="nobody")
+    now = datetime.now(timezone.utc)
 
     async def check() -> None:
         ran = subprocess.run(command, capture_output=True)
