@@ -143,8 +143,9 @@ def update_default_stage(t: Tape) -> None:
     idle(t)
     request = asked(t)
     request.ClearField("wait_policy")
-    calls = [Ask(t, "UpdateWorkflowExecution", request), ask(t, "v", stage=0)]
+    calls = [Ask(t, "UpdateWorkflowExecution", request)]
     t.await_condition(lambda: known(t, "u"), "update u")
+    calls.append(ask(t, "v", stage=0))
     t.complete(t.poll(), c.timer("t", 60), messages=[accept(), accept("v")])
     poll_update(t, stage=ACCEPTED)
     t.note("done", any(call.done() for call in calls))
