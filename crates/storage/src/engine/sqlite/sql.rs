@@ -260,7 +260,7 @@ impl<'a> RowWriter<'a> {
         })
     }
 
-    /// Puts or deletes a row, and returns what it has stored.
+    /// Puts or deletes a row, and returns the stored value.
     pub(super) fn write(
         &mut self,
         key: &[u8],
