@@ -6,6 +6,7 @@ between runs, so that only the first run downloads and compiles everything).
 
 from __future__ import annotations
 
+import faulthandler
 import fcntl
 import json
 import os
@@ -17,10 +18,12 @@ import tempfile
 
 import pytest
 
+from tools import needs
+
 BUILD = pathlib.Path(
     os.environ.get("EVERSPAN_HELLO_BUILD") or pathlib.Path(tempfile.gettempdir(), "everspan-hello")
 )
-BUILD_TIMEOUT = 540
+BUILD_TIMEOUT = 1800
 RUN_TIMEOUT = 120
 
 
@@ -36,6 +39,9 @@ def call(
 
     Its failure is the test's, unless its exit code is `harmless`.
     """
+    if timeout >= BUILD_TIMEOUT:
+        # A first build may take minutes. That is no hang, so pytest should dump no stacks.
+        faulthandler.cancel_dump_traceback_later()
     done = subprocess.run(
         command,
         cwd=folder,
@@ -52,18 +58,14 @@ def call(
     return done.stdout
 
 
-def needs(tool: str) -> None:
-    """Skips where a language's tools are not installed."""
-    if shutil.which(tool) is None:
-        pytest.skip(f"{tool} is not installed")
-
-
-def chromium() -> str:
-    """The path of a browser. The headless shell takes the least processor time."""
-    for name in ("chromium-headless-shell", "chromium", "google-chrome"):
-        if path := shutil.which(name):
-            return path
-    pytest.skip("chromium is not installed")
+def build_go(source: pathlib.Path, name: str) -> pathlib.Path:
+    """A Go program of this repository. Go's own cache makes later builds quick."""
+    needs("go")
+    BUILD.mkdir(parents=True, exist_ok=True)
+    with (BUILD / f"{name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        call(["go", "build", "-o", str(BUILD / name), "."], source, BUILD_TIMEOUT)
+    return BUILD / name
 
 
 def build_npm(source: pathlib.Path, name: str) -> pathlib.Path:
@@ -110,9 +112,7 @@ def build_hello(sdk: str, name: str) -> list[str]:
     """Builds a program in hello/, and returns its command."""
     source, built = pathlib.Path(__file__).parent / "hello" / sdk, f"{name}-{sdk}"
     if sdk == "go":
-        needs("go")
-        call(["go", "build", "-o", str(BUILD / built), f"./{name}"], source, BUILD_TIMEOUT)
-        return [str(BUILD / built)]
+        return [str(build_go(source / name, built))]
     if sdk == "java":
         goals = ["compile", "exec:exec", "-Dexec.executable=echo", "-Dexec.args=%classpath"]
         [classes] = re.findall(r"/.*/classes:.*\.jar", run_maven(source, built, goals))

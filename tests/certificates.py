@@ -7,12 +7,14 @@ import ssl
 import subprocess
 from collections.abc import Sequence
 
+from tools import needs
+
 CURVE = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes")
 
 
 def openssl(*arguments: str | pathlib.Path, stdin: bytes | None = None) -> bytes:
     """Runs a command of openssl, and gives what it printed."""
-    words = ["openssl", *map(str, arguments)]
+    words = [needs("openssl"), *map(str, arguments)]
     done = subprocess.run(words, input=stdin, capture_output=True, timeout=60)
     assert done.returncode == 0, f"{words}: {done.stderr.decode()}"
     return done.stdout

@@ -13,10 +13,8 @@ import hmac
 import http.client
 import http.server
 import json
-import os
 import pathlib
 import re
-import shutil
 import socket
 import subprocess
 import threading
@@ -25,24 +23,15 @@ import urllib.parse
 import uuid
 from collections.abc import Callable, Iterator
 
-import pytest
-
 from harness import READY_TIMEOUT, free_port
 from polling import retried
+from tools import needs
 
 HOST = "127.0.0.1"
 BUCKET = "backups"
 # An access key and its secret. The first may use one bucket; the second may also make buckets.
 KEYS = ("everspan-test", "secret-of-the-tests-0123456789")
 ADMIN_KEYS = ("everspan-admin", "secret-of-the-admin-0123456789")
-
-
-def store_program(name: str) -> str:
-    """`weed` or `rclone`, from EVERSPAN_STORES or the PATH."""
-    found = shutil.which(name, path=os.environ.get("EVERSPAN_STORES")) or shutil.which(name)
-    if found is None:
-        pytest.skip(f"{name} is not installed")
-    return found
 
 
 def signed(
@@ -176,7 +165,7 @@ def _running(
 @contextlib.contextmanager
 def seaweedfs(directory: pathlib.Path) -> Iterator[int]:
     """Runs SeaweedFS, which honours conditional writes; its port."""
-    weed, port = store_program("weed"), free_port()
+    weed, port = str(needs("weed")), free_port()
     users = [(KEYS, [f"{verb}:{BUCKET}" for verb in ("Read", "Write", "List")])]
     identities = [
         {"name": key, "credentials": [{"accessKey": key, "secretKey": secret}], "actions": actions}
@@ -214,7 +203,7 @@ def seaweedfs(directory: pathlib.Path) -> Iterator[int]:
 @contextlib.contextmanager
 def rclone(directory: pathlib.Path) -> Iterator[int]:
     """Runs rclone's S3 server, which ignores the conditions of writes; its port."""
-    program, port = store_program("rclone"), free_port()
+    program, port = str(needs("rclone")), free_port()
     (directory / "data" / BUCKET).mkdir(parents=True)
     command = [program, "serve", "s3", "data", f"--addr={HOST}:{port}"]
     command += [f"--auth-key={','.join(KEYS)}", "--config="]

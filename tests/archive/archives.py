@@ -22,6 +22,7 @@ import harness
 from nodes import PATIENCE
 from polling import becomes, retried
 from stores import Bucket
+from tools import needs
 
 HOUR = 3_600
 ON, OFF = ArchivalState.ARCHIVAL_STATE_ENABLED, ArchivalState.ARCHIVAL_STATE_DISABLED
@@ -72,7 +73,9 @@ class Clock:
 
 def histories_in(body: bytes) -> list[list[HistoryEvent]]:
     """The histories of an object, as standard tools read them."""
-    plain = subprocess.run(["zstd", "-dc"], input=body, capture_output=True, check=True).stdout
+    plain = subprocess.run(
+        [needs("zstd"), "-dc"], input=body, capture_output=True, check=True
+    ).stdout
     return [list(item.history.events) for item in WorkflowExecutions.FromString(plain).items]
 
 

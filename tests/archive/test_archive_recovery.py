@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
 import pathlib
 import shutil
 from collections.abc import Iterator
@@ -20,8 +19,7 @@ from archive_site import ArchiveSite, ids
 from archives import ON, Namespace, objects_in, settings
 from polling import PATIENCE, becomes
 from surface import admin_methods, request_of
-
-RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
+from tools import release_0_4
 
 
 @contextmanager
@@ -354,10 +352,9 @@ def test_retention_waits_while_the_store_has_lost_runs(site: ArchiveSite) -> Non
     assert shop.archived() == ids(runs)
 
 
-@pytest.mark.skipif(not RELEASED, reason="EVERSPAN_RELEASED_BIN names no binary")
 def test_an_archive_that_the_released_build_wrote(site: ArchiveSite) -> None:
     """That build also reads what this one writes until the cluster's protocol rises."""
-    shop = site.start(RELEASED).register()
+    shop = site.start(str(release_0_4())).register()
     runs, histories = site.old_runs(shop, 3)
     for release, protocol in [(None, "13"), (site.node.release, "13"), (None, "14")]:
         site.node.release = release

@@ -26,11 +26,10 @@ import harness
 import stores
 from archived_work import LISTED_ONLY, ArchivedShop, Purchase, Shipment, archive_shop
 from archives import Clock, Namespace, histories_in, settings
-from builds import chromium
 from newer_api import Api
 from nodes import PATIENCE
 from polling import becomes
-from programs_in_go import temporal_cli
+from tools import needs
 
 pytestmark = pytest.mark.everspan
 
@@ -237,7 +236,7 @@ def test_a_bucket_is_read_through_its_faults(
 
 def test_the_commands_read_it(old: ArchivedShop, tmp_path: pathlib.Path) -> None:
     address, count = ["--address", old.node.address], len(old.histories[old.run("order-2").run_id])
-    for command in (temporal_cli(), harness.binary()):
+    for command in (needs("temporal"), harness.binary()):
 
         def workflow(*words: str, command: object = command) -> Any:
             return json.loads(printed(command, "workflow", *words, *address, "-o", "json"))
@@ -278,7 +277,9 @@ def test_the_calls_of_temporals_web_ui_work(old: ArchivedShop) -> None:
 
 def test_the_page_opens_and_lists_archived_runs(old: ArchivedShop) -> None:
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=chromium(), args=["--no-sandbox"])
+        browser = playwright.chromium.launch(
+            executable_path=needs("chromium"), args=["--no-sandbox"]
+        )
         size = {"width": 1440, "height": 900}
         tab = browser.new_context(base_url=f"http://{old.node.http}", viewport=size).new_page()
         rows = tab.locator("table.runs tbody tr")

@@ -9,7 +9,8 @@ import pytest
 from temporalio.client import Client
 
 import harness
-from builds import BUILD, BUILD_TIMEOUT, RUN_TIMEOUT, call, needs
+from builds import BUILD, BUILD_TIMEOUT, RUN_TIMEOUT, call
+from tools import needs
 
 pytestmark = pytest.mark.everspan
 

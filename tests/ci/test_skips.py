@@ -10,10 +10,10 @@ import sys
 
 import pytest
 
+import builds
 import harness
-import programs_in_go
-from builds import needs
 from skips import ALLOWED, ALLOWED_IN_RUST
+from tools import needs
 
 # Each way in which pytest leaves a test out.
 WAYS = {
@@ -72,10 +72,23 @@ def test_a_program_that_does_not_build_fails_its_tests(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     needs("go")
-    monkeypatch.setattr(programs_in_go, "CACHE", tmp_path / "cache")
+    monkeypatch.setattr(builds, "BUILD", tmp_path / "cache")
     (tmp_path / "go.mod").write_text("module broken\n")
     (tmp_path / "main.go").write_text("package main\n\nfunc main() { missing() }\n")
     with pytest.raises((pytest.fail.Exception, pytest.skip.Exception)) as ended:
-        programs_in_go.built("broken", "broken", ["install", "."], tmp_path)
+        builds.build_go(tmp_path, "broken")
     assert ended.type is pytest.fail.Exception
     assert "undefined: missing" in str(ended.value)
+
+
+def test_a_missing_tool_skips_with_its_install_command(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path / "empty"))
+    monkeypatch.delenv("EVERSPAN_CLI", raising=False)
+    with pytest.raises(pytest.skip.Exception, match="temporal is not installed: .*temporalio-cli"):
+        needs("temporal")
+    (program := tmp_path / "temporal").touch(0o755)
+    for given in (program, tmp_path):
+        monkeypatch.setenv("EVERSPAN_CLI", str(given))
+        assert needs("temporal") == program

@@ -1,4 +1,4 @@
-"""The `temporal` command of the field, installed where the hello worlds keep their builds."""
+"""Fixtures for tests of Temporal's CLI."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ import uuid
 import pytest
 
 from command import Cli
-from programs_in_go import temporal_cli
+from tools import needs
 
 
 @pytest.fixture(scope="session")
 def temporal() -> pathlib.Path:
-    return temporal_cli()
+    return needs("temporal")
 
 
 @pytest.fixture

@@ -1,6 +1,5 @@
-"""Nodes of this build beside nodes of the last release, whose binary EVERSPAN_RELEASED_BIN names.
+"""Nodes of this build beside nodes of a release, which `.ci/released` builds.
 
-`.ci/released` builds that binary.
 `test_upgrade.py` only has this build speak older protocols, so it cannot notice that both ends
 changed alike.
 """
@@ -10,10 +9,9 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-import os
 import pathlib
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 from temporalio.api.workflowservice.v1 import SignalWithStartWorkflowExecutionRequest
@@ -32,13 +30,9 @@ from nodes import cluster as make
 from polling import until
 from starts import Load
 from timing import long_case, sized
+from tools import last_release, release_0_4
 
-RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
-
-pytestmark = [
-    pytest.mark.everspan,
-    pytest.mark.skipif(not RELEASED, reason="EVERSPAN_RELEASED_BIN names no binary"),
-]
+pytestmark = pytest.mark.everspan
 
 
 def assert_same_rows(cluster: Cluster) -> None:
@@ -52,18 +46,21 @@ def mixed(request: pytest.FixtureRequest, tmp_path: pathlib.Path) -> Iterator[Cl
     environment = FORGETFUL | {"EVERSPAN_QUEUES_PARTITION_TASKS_PER_SECOND": str(BUSY)}
     own = make(tmp_path, environment=environment)
     for number in request.param:
-        own.nodes[number - 1].release = pathlib.Path(RELEASED)
+        own.nodes[number - 1].release = last_release()
     with own:
         yield own
         assert_same_rows(own)
 
 
-@pytest.mark.parametrize("engine", ["sqlite", long_case("sled")])
+@pytest.mark.parametrize(
+    ("old", "engine"),
+    [(last_release, "sqlite"), (release_0_4, "sqlite"), long_case(release_0_4, "sled")],
+)
 async def test_an_upgrade_can_be_undone_until_its_last_node(
-    tmp_path: pathlib.Path, engine: str
+    tmp_path: pathlib.Path, old: Callable[[], pathlib.Path], engine: str
 ) -> None:
     """No call fails meanwhile, and all workflows end as they should."""
-    cluster, released = make(tmp_path), pathlib.Path(RELEASED)
+    cluster, released = make(tmp_path), old()
     first, second, third = cluster.nodes
     for node in cluster.nodes:
         node.release = released
@@ -91,7 +88,7 @@ async def test_an_upgrade_can_be_undone_until_its_last_node(
 
 async def test_no_pause_is_needed_between_two_nodes(tmp_path: pathlib.Path) -> None:
     """On the way up, new nodes are ready late enough. On the way back, they stop late enough."""
-    cluster, released = make(tmp_path, environment=FORGETFUL), pathlib.Path(RELEASED)
+    cluster, released = make(tmp_path, environment=FORGETFUL), last_release()
     first, second, third = cluster.nodes
     for node in cluster.nodes:
         node.release = released
@@ -109,7 +106,7 @@ async def test_a_single_node_counts_what_the_release_changed(tmp_path: pathlib.P
     own = harness.process(tmp_path, tmp_path / "data")
     # This keeps the way back.
     own.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"] = "13"
-    for turn, release in enumerate([None, pathlib.Path(RELEASED), None, None], start=1):
+    for turn, release in enumerate([None, release_0_4(), None, None], start=1):
         own.release = release
         with own.killed_afterwards():
             client = await Client.connect(own.address)
@@ -139,7 +136,7 @@ async def test_a_signal_with_start_is_known_after_an_upgrade(tmp_path: pathlib.P
         return (await service.signal_with_start_workflow_execution(request)).run_id
 
     own = harness.process(tmp_path, tmp_path / "data")
-    own.release = pathlib.Path(RELEASED)
+    own.release = release_0_4()
     with own:
         runs = [await start(request_id) for request_id in "abc"]
         own.release = None
@@ -153,7 +150,7 @@ async def test_the_hold_of_a_dead_import_ends_under_a_released_leader(
 ) -> None:
     cluster = make(tmp_path)
     for node in cluster.nodes:
-        node.release = pathlib.Path(RELEASED)
+        node.release = release_0_4()
     with cluster:
         leader = cluster.nodes[cluster.look()["meta_leader"] - 1]
         upgraded = cluster.others(leader)[0]

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import json
-import os
 import pathlib
 import secrets
-import shutil
 import subprocess
 from typing import Any
 
-import pytest
 import requests
 
 import harness
 from certificates import Authority
 from chart import FOLDER, Chart
 from polling import until
+from tools import needs
 
 CONTROLLERS = "statefulset,job,serviceaccount,garbagecollector,resourcequota,pvc-protection"
 # The APIs of the resources outside the core.
@@ -92,9 +90,7 @@ class ControlPlane:
 
     def spawn(self, name: str, *flags: str) -> None:
         """Starts one of its programs."""
-        program = shutil.which(name, path=os.environ.get("EVERSPAN_KUBERNETES"))
-        if program is None:
-            pytest.skip(f"no {name}: set EVERSPAN_KUBERNETES")
+        program = needs(name)
         with (self.directory / f"{name}.log").open("ab") as log:
             self.processes.append(
                 subprocess.Popen([program, *flags], env={}, stdout=log, stderr=log)

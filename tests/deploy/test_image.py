@@ -19,6 +19,7 @@ import harness
 from containers import Container, Files
 from polling import until
 from readme_client import ReadmeClient
+from tools import needs
 
 pytestmark = pytest.mark.everspan
 
@@ -28,6 +29,8 @@ IMAGE = "localhost/everspan"
 
 @pytest.fixture(scope="module")
 def files() -> Iterator[Files]:
+    needs("buildah")
+    needs("ip")
     if reason := containers.obstacle():
         pytest.skip(reason)
     architecture = {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()]

@@ -6,7 +6,6 @@ import asyncio
 import json
 import pathlib
 import re
-import shutil
 import subprocess
 import uuid
 from collections.abc import Iterator
@@ -23,6 +22,7 @@ from temporalio.worker import Worker
 
 import harness
 from polling import until
+from tools import needs
 
 pytestmark = pytest.mark.everspan
 
@@ -62,14 +62,6 @@ class Prometheus:
         return told["data"]
 
 
-def program(name: str) -> str:
-    """A program of Debian's package `prometheus`."""
-    found = shutil.which(name)
-    if found is None:
-        pytest.skip(f"{name} is not there: it is in Debian's package prometheus")
-    return found
-
-
 @pytest.fixture
 def watching(server: harness.Server, tmp_path: pathlib.Path) -> Iterator[Prometheus]:
     """A Prometheus with the alerts, which reads the tests' server."""
@@ -90,7 +82,7 @@ def watching(server: harness.Server, tmp_path: pathlib.Path) -> Iterator[Prometh
     }
     (tmp_path / "prometheus.yml").write_text(json.dumps(settings))
     command = [
-        program("prometheus"),
+        needs("prometheus"),
         f"--config.file={tmp_path}/prometheus.yml",
         f"--storage.tsdb.path={tmp_path}/data",
         f"--web.listen-address={address}",
@@ -181,7 +173,7 @@ def test_alerts_are_evaluated(watching: Prometheus) -> None:
 
 def test_alerts_tell_the_sick_from_the_sound() -> None:
     """The tests beside the rules pass."""
-    promtool = program("promtool")
+    promtool = needs("promtool")
     for words in (["check", "rules", RULES.name], ["test", "rules", "alerts.test.yml"]):
         done = subprocess.run([promtool, *words], cwd=RULES.parent, capture_output=True, text=True)
         assert done.returncode == 0, done.stdout + done.stderr

@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 
-from builds import needs
+from tools import needs
 
 pytestmark = pytest.mark.everspan
 

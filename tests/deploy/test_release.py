@@ -11,8 +11,8 @@ import tarfile
 import pytest
 
 import harness
-from builds import needs
 from timing import long_case
+from tools import needs
 
 pytestmark = pytest.mark.everspan
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import pathlib
 import random
 import subprocess
@@ -22,11 +21,10 @@ from helpers import working
 from nodes import cluster as make
 from polling import until
 from rpcs import reset_request
+from tools import release_0_4
 
 pytestmark = pytest.mark.everspan
 
-RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
-needs_release = pytest.mark.skipif(not RELEASED, reason="EVERSPAN_RELEASED_BIN names no binary")
 BEFORE_COMPRESSION = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "11"}
 STEPS = 6
 
@@ -156,16 +154,15 @@ async def test_histories_survive_a_kill_a_reset_and_a_restore(
     assert [format_of(directory) for directory in directories] == [2, 2, 1]
 
 
-@needs_release
 async def test_the_released_build_shares_plain_and_compressed_rows(
     servers: list[harness.Process], tmp_path: pathlib.Path
 ) -> None:
     server, restored, _ = servers
     results: list[str] = []
     turns = [
-        (RELEASED, BEFORE_COMPRESSION, "apple"),
+        (str(release_0_4()), BEFORE_COMPRESSION, "apple"),
         ("", BEFORE_COMPRESSION, "pear"),
-        (RELEASED, {}, "plum"),
+        (str(release_0_4()), {}, "plum"),
     ]
     for release, environment, name in [
         *turns,
@@ -180,7 +177,7 @@ async def test_the_released_build_shares_plain_and_compressed_rows(
     server.stop()
     assert is_plain(tmp_path / "0", "apple") and not is_plain(tmp_path / "0", "cherry")
 
-    server.release = restored.release = pathlib.Path(RELEASED)
+    server.release = restored.release = release_0_4()
     server.start()
     assert (
         await (await Client.connect(server.address)).get_workflow_handle("one").result() == results
@@ -195,7 +192,7 @@ async def test_the_released_build_shares_plain_and_compressed_rows(
     command(server, "backup", "--to", str(tmp_path / "newer"))
     with pytest.raises(AssertionError, match="the backup needs protocol 14"):
         command(restored, "restore", "--from", str(tmp_path / "newer"))
-    server.release = pathlib.Path(RELEASED)
+    server.release = release_0_4()
     with pytest.raises(pytest.fail.Exception, match="protocol"):
         server.restart()
 

@@ -23,7 +23,7 @@ from rpcs import reset_request
 pytestmark = pytest.mark.everspan
 
 # Without the last release's binary, this build writes the old rows.
-RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
+RELEASED = os.environ.get("EVERSPAN_RELEASED_0_4_BIN", "")
 DONE = SearchAttributeKey.for_int("Done")
 FLAGS = ["--shards=1", "--search-attribute=Done=Int"]
 NOTE = "n" * 2_000

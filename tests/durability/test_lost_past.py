@@ -7,11 +7,10 @@ The calls come from the table of RPCs: one that takes a token of an execution ne
 from __future__ import annotations
 
 import contextlib
-import os
 import pathlib
 import shutil
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
-from typing import AsyncIterator, Awaitable, Callable
 
 import pytest
 import pytest_asyncio
@@ -24,6 +23,7 @@ from harness import Process
 from nodes import cluster as make
 from rpc_table import ROWS
 from tokens import Subject
+from tools import last_release, release_0_4
 
 pytestmark = pytest.mark.everspan
 
@@ -268,27 +268,22 @@ async def test_recover(tmp_path: pathlib.Path) -> None:
         await story.check(left)
 
 
-RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
-needs_release = pytest.mark.skipif(not RELEASED, reason="EVERSPAN_RELEASED_BIN names no binary")
-
-
-@needs_release
-async def test_tokens_of_the_last_release(nodes: Nodes) -> None:
+@pytest.mark.parametrize("old", [last_release, release_0_4])
+async def test_tokens_of_a_release(nodes: Nodes, old: Callable[[], pathlib.Path]) -> None:
     """They are told apart as well, in a backup that the release wrote."""
     story = Story("story", ANSWERS)
-    node = nodes.new(release=RELEASED)
+    node = nodes.new(release=str(old()))
     await story.before_the_backup(node)
     backup = nodes.backup()
     await story.after_the_backup(node)
     await story.check(nodes.new(backup))
 
 
-@needs_release
 async def test_the_last_release_takes_tokens_of_this_build(tmp_path: pathlib.Path) -> None:
     """Both builds hand out tokens side by side. Then the release is left alone with them."""
     story, cluster = Story("story", ANSWERS + READERS), make(tmp_path)
     old, *new = cluster.nodes
-    old.release = pathlib.Path(RELEASED)
+    old.release = last_release()
 
     async def is_taken(n: int, case: Case, early: Subject, _: Subject) -> None:
         assert not case.lasts or await case.hand_back(early, story.kept[n]), str(case)

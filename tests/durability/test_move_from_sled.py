@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import pathlib
 import secrets
 import shutil
@@ -12,10 +11,9 @@ from temporalio.client import Client
 
 import harness
 from disks import mount, mounted
+from tools import last_release
 
 pytestmark = pytest.mark.everspan
-
-RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
 
 
 async def add_workflow(server: harness.Process, **settings: str) -> int:
@@ -89,10 +87,9 @@ def test_a_move_that_failed_despite_room_is_repeated(tmp_path: pathlib.Path) -> 
             server.await_serving()
 
 
-@pytest.mark.skipif(not RELEASED, reason="EVERSPAN_RELEASED_BIN names no binary")
 async def test_the_last_release_reads_the_moved_rows(tmp_path: pathlib.Path) -> None:
     old, new = (harness.process(tmp_path, tmp_path / "data", ["--shards=1"]) for _ in range(2))
-    old.release = pathlib.Path(RELEASED)
+    old.release = last_release()
     await add_workflow(old, storage_engine="sled", cluster_protocol_max="13")
     assert await add_workflow(new, cluster_protocol_max="13") == 2
     assert (tmp_path / "data/store/rows.db").exists()

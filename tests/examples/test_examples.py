@@ -12,8 +12,9 @@ import pytest
 from temporalio.client import Client
 
 import harness
-from builds import BUILD, BUILD_TIMEOUT, RUN_TIMEOUT, build_npm, call, needs, run_maven
+from builds import BUILD, BUILD_TIMEOUT, RUN_TIMEOUT, build_npm, call, run_maven
 from harness import Process, Server
+from tools import needs
 
 EXAMPLES = harness.ROOT / "examples"
 # What each example prints, in this order.

@@ -7,7 +7,8 @@ import pathlib
 import pytest
 
 import harness
-from builds import BUILD, BUILD_TIMEOUT, RUN_TIMEOUT, build_npm, call, needs, run_maven
+from builds import BUILD, BUILD_TIMEOUT, RUN_TIMEOUT, build_npm, call, run_maven
+from tools import needs
 
 HERE = pathlib.Path(__file__).parent
 

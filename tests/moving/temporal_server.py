@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import pathlib
 import subprocess
 
@@ -13,15 +12,7 @@ from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceSt
 
 from harness import READY_TIMEOUT, free_port
 from polling import until
-from programs_in_go import installed
-
-
-def temporal_command() -> pathlib.Path:
-    """The command that EVERSPAN_CLI names. Without it, `go install` makes one with server 1.31."""
-    named = os.environ.get("EVERSPAN_CLI")
-    if named:
-        return pathlib.Path(named)
-    return installed("temporal-cli-1.7", "github.com/temporalio/cli/cmd/temporal", "v1.7.0")
+from tools import needs
 
 
 class TemporalServer:
@@ -39,7 +30,7 @@ class TemporalServer:
     def start(self) -> None:
         """Starts it, and waits until the namespace `default` answers."""
         host, port = self.address.split(":")
-        command = [str(temporal_command()), "server", "start-dev", "--headless"]
+        command = [str(needs("temporal")), "server", "start-dev", "--headless"]
         command += ["--ip", host, "--port", port]
         command += ["--http-port", str(free_port()), "--metrics-port", str(free_port())]
         with self.log.open("ab") as log:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import pathlib
 
 import pytest
@@ -20,10 +19,10 @@ from helpers import working
 from movable import QUEUE, Chain, Waits
 from pair import Pair
 from polling import eventually
+from tools import release_0_4
 
 pytestmark = pytest.mark.everspan
 
-RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
 COPIES = "EverspanRunMode = 'InactiveCopy'"
 
 
@@ -81,10 +80,9 @@ async def test_a_copy_is_shown_and_does_not_move(pair: Pair, tmp_path: pathlib.P
     await check_is_shown(client, run_id)
 
 
-@pytest.mark.skipif(not RELEASED, reason="EVERSPAN_RELEASED_BIN names no binary")
 async def test_a_copy_of_the_released_server(pair: Pair, tmp_path: pathlib.Path) -> None:
     server = process(tmp_path, tmp_path / "data")
-    server.release = pathlib.Path(RELEASED)
+    server.release = release_0_4()
     with server:
         client, run_id = await copy_beside_its_original(server, tmp_path)
         check_stays(Pair(server, pair.new), client)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import os
 import subprocess
 from pathlib import Path
 
@@ -20,18 +19,15 @@ from test_inactive_copies import command
 from harness import Process, process, run_everspan
 from pair import Pair
 from polling import eventually
+from tools import release_0_4
 
-RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
-pytestmark = [
-    pytest.mark.everspan,
-    pytest.mark.skipif(not RELEASED, reason="EVERSPAN_RELEASED_BIN names no binary"),
-]
+pytestmark = pytest.mark.everspan
 
 
 @pytest.fixture
 def released(tmp_path: Path) -> Process:
     server = process(tmp_path, tmp_path / "data")
-    server.release = Path(RELEASED)
+    server.release = release_0_4()
     return server
 
 
@@ -103,7 +99,7 @@ async def test_a_retry_warns_of_open_activities(
         client = await Client.connect(released.address, namespace=old.namespace)
         await fail_beside_an_activity(old, "moved")
         _, *move = Pair(pair.old, released).command("--namespace", old.namespace, "--closed")
-        await asyncio.to_thread(subprocess.run, [RELEASED, *move], check=True, timeout=60)
+        await asyncio.to_thread(subprocess.run, [str(release_0_4()), *move], check=True, timeout=60)
         await fail_beside_an_activity(old, "file")
         command(old, "export", "-w", "file", str(tmp_path / "file.json"))
         bring(client, tmp_path / "file.json")

@@ -7,12 +7,12 @@ from typing import Iterator
 import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
-from builds import chromium
 from codec_server import ENCRYPTING, CodecServer
 from harness import Process, process
 from shop import Shop
 from steps import RAN, REPAIRED
 from timing import long_case
+from tools import needs
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -46,7 +46,7 @@ def codec(request: pytest.FixtureRequest) -> Iterator[CodecServer | None]:
 def browser() -> Iterator[Browser]:
     """Chromium."""
     with sync_playwright() as playwright:
-        own = playwright.chromium.launch(executable_path=chromium(), args=["--no-sandbox"])
+        own = playwright.chromium.launch(executable_path=needs("chromium"), args=["--no-sandbox"])
         yield own
         own.close()
 

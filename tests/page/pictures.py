@@ -23,8 +23,8 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 TESTS = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(TESTS))
 
-from builds import chromium  # noqa: E402
 from harness import process  # noqa: E402
+from tools import needs  # noqa: E402
 
 LIMIT = {"start_to_close_timeout": timedelta(minutes=30)}
 STUCK = "order-84213-7c1e"
@@ -117,7 +117,7 @@ async def stage(client: Client) -> None:
 async def take(http: str, directory: Path) -> None:
     async with async_playwright() as playwright:
         browser = await playwright.chromium.launch(
-            executable_path=chromium(), args=["--no-sandbox"]
+            executable_path=needs("chromium"), args=["--no-sandbox"]
         )
         tab = await browser.new_page(base_url=f"http://{http}")
         for name, page, height, part, texts in [

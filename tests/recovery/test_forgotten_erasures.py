@@ -13,6 +13,7 @@ from continuous import await_shipped
 
 from archives import Namespace
 from sites import Site, Sites, await_listed, begin, listed, own_sites, primary_with_standbys
+from tools import needs
 
 pytestmark = [pytest.mark.everspan, pytest.mark.overlap(sites=own_sites)]
 
@@ -36,9 +37,11 @@ def fill_record(store: pathlib.Path, largest: bytes) -> None:
     for file in store.glob("meta/*/[0-9]*"):
         stored = file.read_bytes()
         start = 12 + int.from_bytes(stored[10:12], "big")
-        body = record(subprocess.check_output(["zstd", "-dc"], input=stored[start:-4])[5:] + rows)
+        body = record(
+            subprocess.check_output([needs("zstd"), "-dc"], input=stored[start:-4])[5:] + rows
+        )
         stored = stored[:6] + struct.pack(">I", len(body)) + stored[10:start]
-        stored += subprocess.check_output(["zstd", "-c"], input=body)
+        stored += subprocess.check_output([needs("zstd"), "-c"], input=body)
         file.write_bytes(stored + struct.pack(">I", zlib.crc32(stored)))
 
 

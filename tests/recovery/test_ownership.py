@@ -38,10 +38,10 @@ from sites import (
     primary_with_standbys,
 )
 from timing import long_case
+from tools import release_0_4
 
 pytestmark = [pytest.mark.everspan, pytest.mark.overlap(sites=own_sites)]
 
-RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
 TAKING_CHARGE = [("cluster", "promote"), ("backup", "take-over")]
 
 
@@ -196,9 +196,7 @@ async def test_one_command_puts_a_restored_cluster_in_charge(sites: Sites, write
     both = settings(sites.directory / "archive") | {"EVERSPAN_BACKUP_TO": str(sites.store)}
     east, new = sites.site("east", 1, **both), sites.site("new", 2, **both)
     if writer == "released":
-        if not RELEASED:
-            pytest.skip("EVERSPAN_RELEASED_BIN names no binary")
-        east.members[0].release = pathlib.Path(RELEASED)
+        east.members[0].release = release_0_4()
     east.start()
     shop = Namespace([east.address]).register()
     run = shop.echo()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import pathlib
 import secrets
 
@@ -12,6 +11,7 @@ from temporalio.client import Client
 from harness import Process
 from polling import until
 from sites import Site, Sites, await_listed, begin
+from tools import release_0_4
 
 pytestmark = pytest.mark.everspan
 
@@ -74,11 +74,9 @@ async def test_a_cluster_with_an_absent_node_and_its_standby(sites: Sites) -> No
 
 
 async def test_an_overdue_scrub_removes_what_the_released_server_left(sites: Sites) -> None:
-    if not (released := os.environ.get("EVERSPAN_RELEASED_BIN")):
-        pytest.skip("EVERSPAN_RELEASED_BIN names no binary")
     site = sites.site("one", 1, EVERSPAN_CLUSTER_PROTOCOL_MAX="13", EVERSPAN_LOG_LEVEL="info")
     [node] = site.members
-    node.release = pathlib.Path(released)
+    node.release = release_0_4()
     site.start()
     await store_secret(site, node)
     site.command("workflow", "delete", "-w", SECRET).check_returncode()
@@ -93,6 +91,6 @@ async def test_an_overdue_scrub_removes_what_the_released_server_left(sites: Sit
     node.environment |= OFTEN
     node.restart()
     until(lambda: "scrubbed the data directory" in node.log.read_text(), node.tail)
-    node.release, node.environment = pathlib.Path(released), {}
+    node.release, node.environment = release_0_4(), {}
     node.restart()
     await await_listed(site, {"kept", "later"})

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import pathlib
 import random
 import sqlite3
@@ -18,10 +17,10 @@ import harness
 from polling import until
 from sites import QUEUE, Collector, Site, Sites, await_listed, begin, listed
 from timing import long_case
+from tools import release_0_4
 
 pytestmark = pytest.mark.everspan
 
-RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
 IDS = {f"kept-{number}" for number in range(120)}
 PAGE = 8192
 LEAF = 10
@@ -219,12 +218,11 @@ async def test_no_switch_over_if_all_replicas_are_damaged(sites: Sites) -> None:
     assert "handing over" not in east.members[0].log.read_text()
 
 
-@pytest.mark.skipif(not RELEASED, reason="EVERSPAN_RELEASED_BIN names no binary")
 async def test_the_released_build_switches_over_and_back(sites: Sites) -> None:
     held = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}
     east = sites.site("east", 1, EVERSPAN_BACKUP_TO=str(sites.store))
     west = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store), **held)
-    east.members[0].release = pathlib.Path(RELEASED)
+    east.members[0].release = release_0_4()
     east.start()
     west.start()
     await begin(east, "first")

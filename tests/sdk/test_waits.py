@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import pathlib
 from collections.abc import AsyncIterator
 
@@ -18,6 +17,7 @@ import harness
 from helpers import await_event, working
 from polling import eventually
 from rpcs import reset_request
+from tools import release_0_4
 
 pytestmark = pytest.mark.everspan
 # The event that completes the parent's first task.
@@ -138,9 +138,7 @@ async def test_a_reset_before_the_upgrade(tmp_path: pathlib.Path, by: str) -> No
     server, name = harness.process(tmp_path, tmp_path / "data"), "parent"
     server.environment = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}
     if by == "released":
-        if not (released := os.environ.get("EVERSPAN_RELEASED_BIN")):
-            pytest.skip("EVERSPAN_RELEASED_BIN names no binary")
-        server.release = pathlib.Path(released)
+        server.release = release_0_4()
     with server:
         client = await Client.connect(server.address)
         async with working(client, name, FAMILY):
