@@ -555,6 +555,18 @@ class Tape:
                 raise Stopped(f"never saw {what}")
             time.sleep(0.02)
 
+    def let_time_pass(self, seconds: float, reason: str) -> None:
+        """The only sleep in programs: for a rule about elapsed time, where longer does no harm.
+
+        To order two calls, wait for the server's state with `await_condition`.
+        """
+        assert reason
+        time.sleep(seconds)
+
+    def outlast_run_interval(self) -> None:
+        """Lets the run get old enough that its successor has a workflow task at once."""
+        self.let_time_pass(1, "the server keeps a workflow's runs one second apart")
+
     def describe(self, run_id: str | None = None, quiet: bool = False) -> Any:
         """Describes the run and records the answer."""
         return self.call(

@@ -8,8 +8,9 @@ dropped here and nowhere else:
 - a timestamp becomes `$time` (that it is set is compared, its value is not);
 - a payload becomes one line of its encoding and data;
 - opaque bytes (task tokens, page tokens) become `$token`;
-- the backoff of a run that follows another becomes `$measured` where it is not a whole number
-  of milliseconds: the server then took from it how long that run was;
+- a backoff below one second is dropped from a run that follows another: the server keeps runs a
+  second apart, so its value and its presence depend on speed (sdk/test_chains.py tests it);
+- a skipped duration becomes `$measured` unless it is a whole number of milliseconds;
 - a space that does not break, which protobuf's Go library writes in some builds' errors so
   that nobody compares them, becomes one that does;
 - event times, event task IDs and counters of the server's own storage are dropped.
@@ -61,7 +62,7 @@ TOKENS = {"taskToken", "nextPageToken", "token"}
 # Durations that the server measures: compared to ten milliseconds.
 MEASURED = {"currentRetryInterval"}
 # Given as asked for, or measured: the latter have digits below a millisecond.
-PARTLY_MEASURED = {"firstWorkflowTaskBackoff", "initialSkippedDuration"}
+PARTLY_MEASURED = {"initialSkippedDuration"}
 # Fields that the recorded server leaves out, against the API's comments.
 UNFILLED = {
     "UpdateWorkflowExecutionOptionsResponse": "update_time",
@@ -121,13 +122,22 @@ class Normaliser:
                 if key in PARTLY_MEASURED
                 else self._walk(item, (*path, key), times)
                 for key, item in value.items()
-                if key not in DROPPED
+                if key not in DROPPED and not _depends_on_speed(key, value)
             }
         if isinstance(value, list):
             return [self._walk(item, (*path, index), times) for index, item in enumerate(value)]
         if isinstance(value, str):
             return self.text(value)
         return value
+
+
+def _depends_on_speed(key: str, attributes: dict[str, Any]) -> bool:
+    """True for a backoff that the previous run's duration may have determined."""
+    return (
+        key == "firstWorkflowTaskBackoff"
+        and "continuedExecutionRunId" in attributes
+        and float(attributes[key].removesuffix("s")) < 1
+    )
 
 
 def _rounded(duration: str) -> str:

@@ -1,6 +1,6 @@
 """Records what a server answers to the programs: `python record.py ADDRESS [NAME…]`.
 
-Writes expected/NAME.json. Record only from the real server (shared/reference); with
+Writes expected/NAME.json. Record only from `temporal server start-dev`; with
 `--twice` each program runs twice and must give the same recording. `--raw DIR` also
 writes the histories as they came. `--own` is for Everspan, where it differs on purpose:
 it writes own/NAME.json, and `DIFFERENT` in test_differential.py says why.

@@ -1,6 +1,6 @@
 """Every recording made from the real server, compared with what Everspan answers.
 
-`expected/NAME.json` is what the real server (shared/reference) answered to the program
+`expected/NAME.json` is what Temporal's development server answered to the program
 NAME; `record.py` writes it. A difference is shown as a diff, ours with `+`. Where Everspan
 differs on purpose, `DIFFERENT` says why, and own/NAME.json what it answers instead.
 """

@@ -25,7 +25,7 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
-from helpers import kind, working
+from helpers import await_event, events, kind, working
 from polling import eventually
 from rpcs import raises_status
 
@@ -185,3 +185,20 @@ async def test_a_chain_named_by_its_first_run(client: Client, name: str) -> None
                 return (await latest(id))[1] == status
 
             await eventually(has_ended, f"the latest run is {status.name}")
+
+
+@pytest.mark.everspan
+@pytest.mark.parametrize("seconds", [0, 1])
+async def test_runs_are_a_second_apart(client: Client, name: str, seconds: int) -> None:
+    """The expected backoff comes from the events' times, so it holds at any speed."""
+    async with working(client, name, [Steps]):
+        latest = await client.start_workflow(Steps.run, "continues", id=name, task_queue=name)
+        first = client.get_workflow_handle(name, run_id=latest.result_run_id)
+        await asyncio.sleep(seconds)
+        await first.signal(Steps.end)
+        await await_event(first, "WORKFLOW_EXECUTION_CONTINUED_AS_NEW")
+    started, *_, closed = await events(first)
+    lifetime = closed.event_time.ToNanoseconds() - started.event_time.ToNanoseconds()
+    successor = (await events(latest))[0].workflow_execution_started_event_attributes
+    assert successor.first_workflow_task_backoff.ToNanoseconds() == max(0, 10**9 - lifetime)
+    await latest.terminate()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from typing import Any, Callable, Iterator
 
 import grpc
@@ -15,7 +14,8 @@ from temporalio.api.operatorservice.v1 import request_response_pb2 as operator
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 
 import commands as c
-from driver import Stopped, Tape
+from driver import Tape
+from polling import retried
 from programs import program
 from values import application_failure, payload
 
@@ -65,7 +65,7 @@ def own_namespace(t: Tape, **attributes: int) -> str:
                 asked = api.CountWorkflowExecutionsRequest(namespace=name, query=probe)
                 t.stub.CountWorkflowExecutions(asked, timeout=10)
             except grpc.RpcError:
-                time.sleep(0.3)
+                t.let_time_pass(0.3, "Temporal limits the rate of lists")
                 return False
             return True
 
@@ -75,14 +75,12 @@ def own_namespace(t: Tape, **attributes: int) -> str:
 
 def asked(call: Callable[[Any], Any], request: Any) -> Any:
     """The answer to a list or count, of which a namespace may ask for some a second."""
-    for _ in range(200):
-        try:
-            return call(request, timeout=20)
-        except grpc.RpcError as error:
-            if error.code() != grpc.StatusCode.RESOURCE_EXHAUSTED:
-                raise
-            time.sleep(0.15)
-    raise Stopped("lists are refused for ever")
+    return retried(
+        lambda: call(request, timeout=20),
+        grpc.RpcError,
+        lambda error: error.code() == grpc.StatusCode.RESOURCE_EXHAUSTED,
+        every=0.15,
+    )
 
 
 def pages(t: Tape, query: str, size: int = PAGE) -> Iterator[list[Any]]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Any
 
 from google.protobuf.field_mask_pb2 import FieldMask
@@ -363,8 +362,7 @@ def compare_lists(t: Tape, kind: str, status: str, queries: tuple[str, ...], fie
     own, lists, counts = queries[0], f"List{kind}Executions", f"Count{kind}Executions"
 
     def request(method: str, query: str) -> Any:
-        # Below the real server's limit on lists.
-        time.sleep(0.3)
+        t.let_time_pass(0.3, "Temporal limits the rate of lists")
         return getattr(api, f"{method}Request")(namespace=t.namespace, query=query)
 
     def shown(response: Any) -> Any:
@@ -411,7 +409,7 @@ def alone_listed(t: Tape) -> None:
         f"{own} AND TaskQueue = '{t.queue}'",
     )
     compare_lists(t, "Activity", "Completed", queries, "ActivityId")
-    time.sleep(0.3)
+    t.let_time_pass(0.3, "Temporal limits the rate of lists")
     request = api.ListWorkflowExecutionsRequest(namespace=t.namespace, query=own)
     t.call("ListWorkflowExecutions", request)
     on(t, "Terminate", activity_id=t.named("a0"))

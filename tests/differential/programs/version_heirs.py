@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import contextmanager
 from typing import Any, Iterator
 
@@ -281,7 +280,7 @@ def heirs_of_one_time_override(t: Tape) -> None:
     begin(t)
     t.start(versioning_override=once(t, "2"))
     t.describe()
-    time.sleep(1)
+    t.outlast_run_interval()
     task, build = taken(t)
     complete(t, task, build, PINNED, child(t, "same", t.queue))
     orphaned(t, 1)
@@ -299,7 +298,7 @@ def heirs_continuing_pinned(t: Tape) -> None:
     switch(t, "2")
     for queue in (t.queue, t.named("known"), t.named("unknown")):
         t.signal("go on")
-        time.sleep(1)
+        t.outlast_run_interval()
         complete(t, poll(t, "1"), "1", PINNED, continued(queue))
         next_run(t, queue)
     finish(t)
@@ -313,7 +312,7 @@ def heirs_continuing_upgraded(t: Tape) -> None:
     complete(t, poll(t, "1"), "1", PINNED)
     switch(t, "2")
     t.signal("go on")
-    time.sleep(1)
+    t.outlast_run_interval()
     complete(
         t,
         poll(t, "1"),
@@ -322,7 +321,7 @@ def heirs_continuing_upgraded(t: Tape) -> None:
         continued(t.queue, enums.CONTINUE_AS_NEW_VERSIONING_BEHAVIOR_AUTO_UPGRADE),
     )
     next_run(t)
-    time.sleep(1)
+    t.outlast_run_interval()
     ramping = enums.CONTINUE_AS_NEW_VERSIONING_BEHAVIOR_USE_RAMPING_VERSION
     finish(t, PINNED, continued(t.queue, ramping))
     next_run(t)
@@ -337,7 +336,7 @@ def heirs_continuing_moving(t: Tape) -> None:
     complete(t, poll(t, "1"), "1", AUTO_UPGRADE)
     for queue in (t.queue, t.named("known"), t.named("unknown")):
         t.signal("go on")
-        time.sleep(1)
+        t.outlast_run_interval()
         complete(t, poll(t, "1"), "1", AUTO_UPGRADE, continued(queue))
         next_run(t, queue)
     finish(t)
@@ -350,7 +349,7 @@ def heirs_continuing_overridden(t: Tape) -> None:
     switch(t, "2")
     t.start(versioning_override=pinned(t, "1"))
     for queue in (t.queue, t.named("known"), t.named("unknown")):
-        time.sleep(1)
+        t.outlast_run_interval()
         complete(t, poll(t, "1"), "1", AUTO_UPGRADE, continued(queue))
         next_run(t, queue)
 
@@ -363,7 +362,7 @@ def heirs_continuing_overridden_upgraded(t: Tape) -> None:
     upgrade = enums.CONTINUE_AS_NEW_VERSIONING_BEHAVIOR_AUTO_UPGRADE
     t.start(versioning_override=pinned(t, "1"))
     for queue in (t.queue, t.named("known")):
-        time.sleep(1)
+        t.outlast_run_interval()
         complete(t, poll(t, "1"), "1", PINNED, continued(queue, upgrade))
         next_run(t, queue)
     finish(t, PINNED)
@@ -385,7 +384,7 @@ def heirs_retrying(t: Tape) -> None:
     with about(t, t.named("child"), t.named("known")):
         next_run(t)
         finish(t)
-    time.sleep(1)
+    t.outlast_run_interval()
     complete(t, poll(t, "1"), "1", PINNED, failure)
     next_run(t)
     finish(t)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Any
 
 from temporalio.api.deployment.v1 import message_pb2 as deployment
@@ -118,8 +117,7 @@ def version_pinned(t: Tape) -> None:
     t.signal("go on")
     complete(t, poll(t, "1"), "1", PINNED)
     t.signal("again")
-    # A run that follows a shorter one waits for the rest of a second.
-    time.sleep(1)
+    t.outlast_run_interval()
     complete(t, poll(t, "1"), "1", PINNED, c.continue_as_new())
     t.history()
     task = poll(t, "1")
@@ -143,7 +141,7 @@ def version_moves(t: Tape) -> None:
     complete(t, task, "2", AUTO_UPGRADE)
     t.describe()
     t.signal("fail")
-    time.sleep(1)
+    t.outlast_run_interval()
     complete(t, poll(t, "2"), "2", AUTO_UPGRADE, c.fail(application_failure("again", "E")))
     t.history()
     task = poll(t, "2")
