@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import pathlib
 import re
 import subprocess
@@ -16,11 +17,15 @@ import asyncio, os, sys
 from temporalio.client import Client
 
 async def main(name):
-    client = await Client.connect("127.0.0.1:7233")
+    client = await Client.connect(os.environ["TEMPORAL_ADDRESS"])
     await client.start_workflow("Hello", name, id=name, task_queue="hello")
 
 asyncio.run(main(sys.argv[1]))
-os._exit(0)
+"""
+# Skips Python's shutdown, which the SDK's threads can crash on a busy machine.
+EXIT = """
+if __name__ == "__main__":
+    os._exit(0)
 """
 
 
@@ -48,9 +53,9 @@ class ReadmeClient:
         return README.read_text().split("```python\n")[1].split("```")[0]
 
     def _python(self, program: str, *arguments: str) -> str:
-        assert "127.0.0.1:7233" in program
+        environment = os.environ | {"TEMPORAL_ADDRESS": self.address}
         with tempfile.TemporaryDirectory() as directory:
             file = pathlib.Path(directory, "hello.py")
-            file.write_text(program.replace("127.0.0.1:7233", self.address))
-            command = [*self.enter, sys.executable, file, *arguments]
-            return subprocess.check_output(command, text=True, timeout=120)
+            file.write_text(program + EXIT)
+            command = [*self.enter, sys.executable, "-u", file, *arguments]
+            return subprocess.check_output(command, env=environment, text=True, timeout=120)
