@@ -11,8 +11,10 @@ from typing import Iterator
 
 import pytest
 
+import rpc_coverage
 import stores
 from harness import Process, Server, add_search_attributes, process
+from polling import PATIENCE
 
 # A shell starts a background job with SIGINT ignored. The commands that tests interrupt would
 # inherit that.
@@ -26,7 +28,7 @@ def pytest_collection_finish() -> None:
 
 
 @pytest.fixture(scope="session")
-def server() -> Iterator[Server]:
+def server(pytestconfig: pytest.Config) -> Iterator[Server]:
     """One server for all tests: the one that runs, or an ephemeral one of our own."""
     address = os.environ.get("EVERSPAN_ADDRESS")
     if address:
@@ -38,6 +40,8 @@ def server() -> Iterator[Server]:
         own.start()
         try:
             yield own
+            if own.running:
+                rpc_coverage.record(pytestconfig, own.metrics(timeout=PATIENCE))
         finally:
             if own.running:
                 own.stop()

@@ -37,6 +37,17 @@ READY_TIMEOUT = 60.0
 STOP_TIMEOUT = 30.0
 # Search attributes that tests set; other servers get them through the API.
 SEARCH_ATTRIBUTES = {"EverspanKeyword": "Keyword", "EverspanInt": "Int"}
+HOUR_MS = "3600000"
+# Every server gets these, unless its test sets another value.
+SETTINGS = {
+    # Tests list workflows more often than the default allows.
+    "EVERSPAN_LIMITS_VISIBILITY_REQUESTS_PER_SECOND_MAX": "0",
+    # These timers change what clients see, and would fire only on a slow machine.
+    "EVERSPAN_GRPC_CONNECTION_AGE_MS_MAX": HOUR_MS,
+    "EVERSPAN_HTTP_IDLE_MS_MAX": HOUR_MS,
+    "EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": HOUR_MS,
+    "EVERSPAN_QUEUES_DRAINAGE_INTERVAL_MS": HOUR_MS,
+}
 
 
 def health(
@@ -194,9 +205,7 @@ class Process(Server):
     def spawn(self) -> None:
         """Starts the binary, without waiting."""
         with self.log.open("ab") as log:
-            # Tests look at lists more often than the default lets a namespace do.
-            unlimited = {"EVERSPAN_LIMITS_VISIBILITY_REQUESTS_PER_SECOND_MAX": "0"}
-            environment = {**unlimited, **os.environ, **self.environment}
+            environment = {**SETTINGS, **os.environ, **self.environment}
             self._child = subprocess.Popen(self.command(), stdout=log, stderr=log, env=environment)
 
     def start(self) -> None:

@@ -29,6 +29,8 @@ def takes_part(item: pytest.Function) -> bool:
     mark = item.get_closest_marker("overlap")
     if not mark or item.get_closest_marker("skipif") or "tmp_path_factory" not in item.fixturenames:
         return False
+    if item.get_closest_marker("alone"):
+        return False
     known = {"tmp_path", *mark.kwargs, *_parameters(item)}
     return known.issuperset(inspect.signature(item.function).parameters)
 

@@ -23,18 +23,20 @@ ALLOWED_IN_RUST = {
 Report = pytest.TestReport | pytest.CollectReport
 
 
+def reason_of(report: Report) -> str:
+    """The reason of a skip, or of an expected failure."""
+    if hasattr(report, "wasxfail"):
+        return report.wasxfail
+    return report.longrepr[2].removeprefix("Skipped: ")
+
+
 def judged(report: Report) -> Report:
     """Turns a skip into a failure, if CI does not allow it. An expected failure counts as one."""
     if not report.skipped or os.environ.get("CI", "").lower() not in ("true", "1"):
         return report
-    if hasattr(report, "wasxfail"):
-        reason = report.wasxfail
-        # pytest would not count the failure.
-        if reason not in ALLOWED:
-            del report.wasxfail
-    else:
-        reason = report.longrepr[2].removeprefix("Skipped: ")
-    if reason not in ALLOWED:
+    if (reason := reason_of(report)) not in ALLOWED:
+        # With this attribute, pytest would not count the failure.
+        vars(report).pop("wasxfail", None)
         report.outcome = "failed"
         report.longrepr = f"{report.nodeid}: CI does not allow this skip (tests/skips.py): {reason}"
     return report

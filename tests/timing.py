@@ -11,7 +11,6 @@ T = TypeVar("T")
 
 # Slow files with few tests. At the end of a run, the other processes would sit idle beside them.
 SLOW_FILES = {
-    "benches/test_memory_budget.py",
     "chaos/test_chaos.py",
     "cluster/test_auto_split.py",
     "cluster/test_busy_nodes.py",
@@ -75,7 +74,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         for report in reports:
             if isinstance(report, pytest.TestReport):
                 seconds[report.fspath] += report.duration
-    if len(seconds) > 1:
+    if len(seconds) > 1 and terminalreporter.verbosity >= 0:
         terminalreporter.section(f"slowest files, of {sum(seconds.values()):.0f}s in all")
         for file in sorted(seconds, key=lambda file: -seconds[file])[:SHOWN_FILES]:
             terminalreporter.line(f"{seconds[file]:.1f}s {file}")

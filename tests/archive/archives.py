@@ -50,25 +50,27 @@ def series(node: harness.Process, name: str) -> float:
 
 
 class Clock:
-    """The wall clock of all nodes that have its `environment`. No retention is below an hour."""
+    """The wall clock of all nodes that have its `environment`. No retention is below an hour.
 
-    def __init__(self, directory: pathlib.Path) -> None:
+    It begins at the next midnight in UTC, since an archive merges the files of a past day. With
+    `begins_now` it agrees with this machine, as buckets, browsers and Prometheus expect.
+    """
+
+    def __init__(self, directory: pathlib.Path, begins_now: bool = False) -> None:
         library, self._file = directory / "clock_ahead.so", directory / "ahead"
         source = harness.ROOT / "tests" / "deploy" / "clock_ahead.c"
         subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
         self._file.write_bytes(bytes(8))
         self.ahead = 0
         self.environment = {"LD_PRELOAD": str(library), "CLOCK_AHEAD": str(self._file)}
+        if not begins_now:
+            self.jump(24 * HOUR - int(time.time()) % (24 * HOUR))
 
     def jump(self, seconds: int = HOUR + 60) -> None:
         """Lets time pass. Nodes wait a minute before they believe a jump of a day."""
         self.ahead += seconds
         with self._file.open("r+b") as file:
             file.write(struct.pack("q", self.ahead))
-
-    def begin_day(self) -> None:
-        """Jumps to the next midnight in UTC. An archive merges the files of a past day."""
-        self.jump(24 * HOUR - (int(time.time()) + self.ahead) % (24 * HOUR))
 
 
 def histories_in(body: bytes) -> list[list[HistoryEvent]]:

@@ -83,7 +83,7 @@ def seaweedfs(place: pathlib.Path) -> Iterator[Store]:
 def soak(options: argparse.Namespace, place: pathlib.Path, store: Store) -> None:
     """Runs the load, and then the checks."""
     environment, url, fail, objects = store
-    clock, port = Clock(place), options.port
+    clock, port = Clock(place, begins_now=True), options.port
     addresses = [f"127.0.0.1:{port + node}" for node in range(3)]
     cluster = ["--ip", "127.0.0.1", "--nodes", "3", "--peer-port", str(port + 20)]
     server = harness.Process(addresses[0], f"127.0.0.1:{port + 10}", place / "data", cluster)

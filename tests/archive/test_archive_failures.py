@@ -153,7 +153,7 @@ def test_a_promoted_standby_continues_the_archive(tmp_path: pathlib.Path) -> Non
 def test_a_history_of_50_mb(tmp_path: pathlib.Path, store_proxy: stores.StoreProxy) -> None:
     """It is far larger than a batch and than the cache. The budget counts both."""
     bucket, node = store_proxy.bucket, harness.process(tmp_path, tmp_path / "data")
-    clock, pool = Clock(tmp_path), 'everspan_memory_bytes{pool="archive"}'
+    clock, pool = Clock(tmp_path, begins_now=True), 'everspan_memory_bytes{pool="archive"}'
     node.environment = bucket.environment | clock.environment | settings(bucket.url)
     node.environment["EVERSPAN_NODE_MEMORY_BYTES"] = str(1 << 30)
     node.start()

@@ -26,7 +26,6 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ArchiveSite]:
     """One node for all tests."""
     site = ArchiveSite(tmp_path_factory.mktemp("archived-rows"))
     site.store.mkdir()
-    site.clock.begin_day()
     site.start(**settings(site.store, interval_ms=50))
     yield site
     site.node.stop()

@@ -210,7 +210,11 @@ def test_a_store_that_is_gone_is_not_an_unknown_run(old: ArchivedShop) -> None:
 def test_a_bucket_is_read_through_its_faults(
     tmp_path: pathlib.Path, store_proxy: stores.StoreProxy
 ) -> None:
-    bucket, clock, node = store_proxy.bucket, Clock(tmp_path), harness.process(tmp_path)
+    bucket, clock, node = (
+        store_proxy.bucket,
+        Clock(tmp_path, begins_now=True),
+        harness.process(tmp_path),
+    )
     node.environment = bucket.environment | clock.environment | settings(bucket.url)
     node.start()
     try:

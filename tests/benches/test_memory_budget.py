@@ -76,6 +76,7 @@ class Produces:
         )
 
 
+@pytest.mark.alone
 def test_all_loads_at_once_stay_within_the_budget(tmp_path: pathlib.Path) -> None:
     command = [harness.program("everspan-benches"), "memory", "all", "--percent", "20"]
     command += ["--budget", str(BUDGET >> 20), "--slow-seconds", "3"]
@@ -84,6 +85,7 @@ def test_all_loads_at_once_stay_within_the_budget(tmp_path: pathlib.Path) -> Non
     assert done.returncode == 0 and "nothing lost" in done.stdout, done.stdout + done.stderr
 
 
+@pytest.mark.alone
 async def test_an_sdk_finishes_more_large_workflows_than_fit(node: harness.Process) -> None:
     client, given = await Client.connect(node.address), os.urandom(1_000_000)
     options = {"task_queue": "large", "task_timeout": timedelta(minutes=2)}
@@ -96,6 +98,7 @@ async def test_an_sdk_finishes_more_large_workflows_than_fit(node: harness.Proce
 
 
 @pytest.mark.parametrize("status", ["TimedOut", pytest.param("Terminated", marks=pytest.mark.long)])
+@pytest.mark.alone
 async def test_runs_with_large_memos_close_together(node: harness.Process, status: str) -> None:
     client, memo = await Client.connect(node.address), {"large": os.urandom(900_000)}
     due, handles = time.monotonic() + 5, []
@@ -114,6 +117,7 @@ async def test_runs_with_large_memos_close_together(node: harness.Process, statu
 
 
 @pytest.mark.long
+@pytest.mark.alone
 async def test_a_restarted_node_closes_overdue_runs_and_returns_their_memory(
     tmp_path: pathlib.Path,
 ) -> None:
@@ -138,6 +142,7 @@ async def test_a_restarted_node_closes_overdue_runs_and_returns_their_memory(
         await eventually(lambda: metric(own, "everspan_memory_pressure") < 2, "relief", 60, 0.3)
 
 
+@pytest.mark.alone
 async def test_a_client_that_reads_nothing_stalls_nobody(node: harness.Process) -> None:
     client = await Client.connect(node.address)
     handle = await client.start_workflow("T", id="large", task_queue="nobody")
@@ -177,6 +182,7 @@ async def test_slow_uploads_hold_up_no_other_request(node: harness.Process) -> N
         assert metric(node, arriving) > 20_000_000, "the slow ones are still there"
 
 
+@pytest.mark.alone
 async def test_waiting_calls_are_refused_before_they_fill_the_node(node: harness.Process) -> None:
     crowd, other = await Client.connect(node.address), await Client.connect(node.address)
     for n in range(20):
@@ -256,6 +262,7 @@ def first_http_reply(node: harness.Process, crowd: ExitStack, request: bytes) ->
 
 
 @pytest.mark.parametrize("runs", [16, pytest.param(200, marks=pytest.mark.long)])
+@pytest.mark.alone
 async def test_large_runs_are_reset_and_replaced_together(node: harness.Process, runs: int) -> None:
     patient = RetryConfig(max_retries=0, max_elapsed_time_millis=120_000)
     client = await Client.connect(node.address, retry_config=patient)
@@ -286,6 +293,7 @@ async def test_large_runs_are_reset_and_replaced_together(node: harness.Process,
 @pytest.mark.parametrize(
     ("runs", "megabytes"), [(3, 3), pytest.param(16, 12, marks=pytest.mark.long)]
 )
+@pytest.mark.alone
 async def test_long_histories_are_reset_in_turn(
     node: harness.Process, runs: int, megabytes: int
 ) -> None:
@@ -309,6 +317,7 @@ async def test_long_histories_are_reset_in_turn(
 
 @pytest.mark.long
 @pytest.mark.parametrize("node", [{"EVERSPAN_SHARDS_COUNT": "4"}], indirect=True)
+@pytest.mark.alone
 async def test_large_calls_give_way_to_a_slow_backup(node: harness.Process) -> None:
     client = await Client.connect(node.address, retry_config=RetryConfig(max_retries=2))
     given, kept = os.urandom(1_000_000), 'everspan_memory_bytes{pool="backup"}'

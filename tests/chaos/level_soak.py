@@ -243,7 +243,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="everspan-soak-") as name:
         place = pathlib.Path(name)
         (place / "archive").mkdir()
-        clock = archives.Clock(place)
+        clock = archives.Clock(place, begins_now=True)
         environment = {
             **clock.environment,
             **archives.settings(place / "archive", interval_ms=1_000),

@@ -85,6 +85,7 @@ def worker(client: Client, queue: str) -> Worker:
     return working(client, queue, [Player, Echo])
 
 
+@pytest.mark.alone
 async def test_a_cluster_goes_on_elsewhere(tmp_path: pathlib.Path) -> None:
     """Three nodes are backed up while workflows of all shards send each other messages and others
     start. All are killed. A new cluster takes the backup: each start acknowledged before it is

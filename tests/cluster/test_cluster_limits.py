@@ -170,6 +170,7 @@ async def test_a_limit_holds_while_leaders_change(tmp_path: pathlib.Path) -> Non
         assert statuses.count(RPCStatusCode.OK) == 0
 
 
+@pytest.mark.alone
 async def test_starts_are_counted_together(cluster: Cluster) -> None:
     """However many nodes a tenant calls, it starts no more than its limit allows."""
     rate = 10

@@ -60,6 +60,7 @@ async def test_it_ends_and_begins_anew(tmp_path: pathlib.Path) -> None:
         await load.finish(await Client.connect(broken.address))
 
 
+@pytest.mark.alone
 async def test_a_disk_that_does_not_answer_holds_nobody_up(tmp_path: pathlib.Path) -> None:
     """Its node takes calls still, and has others answer them; it goes on when the disk does."""
     flag = tmp_path / "syncs-hang"

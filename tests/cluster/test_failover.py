@@ -92,6 +92,7 @@ async def connect(node: Node) -> Client:
 
 
 @pytest.mark.parametrize("how", ["kill9", "stop", "pause"])
+@pytest.mark.quick
 async def test_work_goes_on_when_a_node_goes(cluster: Cluster, how: str) -> None:
     """Workflows with activities, timers and signals end as they should while the node that leads
     the most is killed, stopped, or does not answer."""
@@ -125,6 +126,7 @@ async def test_work_goes_on_when_a_node_goes(cluster: Cluster, how: str) -> None
             victim.go_on()
 
 
+@pytest.mark.quick
 async def test_no_call_fails_where_a_leader_dies(cluster: Cluster) -> None:
     """After the death of a leader, starts, signals and updates of any workflow are answered by the
     nodes that are left, once another leads, and so are questions about task queues. Callers need
@@ -240,6 +242,7 @@ async def test_a_minority_refuses_at_once(cluster: Cluster) -> None:
     await client.workflow_service.start_workflow_execution(request)
 
 
+@pytest.mark.quick
 async def test_every_node_shows_what_was_acknowledged(cluster: Cluster) -> None:
     """A namespace that was registered, a workflow that was started, an attribute that was added:
     another node knows at once."""

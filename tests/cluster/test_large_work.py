@@ -86,6 +86,7 @@ async def children(client: Client, ids: list[str], _due: float) -> str:
     "prepare",
     [children, *(pytest.param(case, marks=pytest.mark.long) for case in (schedules, retries))],
 )
+@pytest.mark.alone
 async def test_a_crowd_outlives_its_leader(
     tmp_path: pathlib.Path, prepare: Callable[[Client, list[str], float], Awaitable[str]]
 ) -> None:

@@ -22,6 +22,7 @@ pytestmark = pytest.mark.everspan
 ENVIRONMENT = {"EVERSPAN_CLUSTER_REPLACE_AFTER_MS": "3000"}
 
 
+@pytest.mark.alone
 async def test_nodes_come_and_go(tmp_path: pathlib.Path) -> None:
     """Under load, a fourth node joins and gets its part; a founder is drained and removed; another
     dies, and what it had is rebuilt. No acknowledged start is lost, and none fails."""

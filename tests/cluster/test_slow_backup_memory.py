@@ -25,6 +25,7 @@ def kept(node: harness.Process) -> float:
     return float(re.findall(r'everspan_memory_bytes{pool="backup"} (\S+)', node.metrics())[0])
 
 
+@pytest.mark.alone
 async def test_a_follower_passes_a_slow_backup_on(tmp_path: pathlib.Path) -> None:
     own = cluster(tmp_path)
     _, small, large = own.nodes

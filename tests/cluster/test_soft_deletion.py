@@ -49,6 +49,7 @@ async def restored(api: Api) -> Any:
     return await eventually(ended, "the end of the restore", PATIENCE)
 
 
+@pytest.mark.quick
 async def test_the_states(server) -> None:
     api = Api(server.address, f"states-{time.time_ns()}")
     assert api.refusal("SoftDeleteNamespace").startswith("NOT_FOUND")

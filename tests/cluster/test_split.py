@@ -70,6 +70,7 @@ def run(cluster: Cluster, *arguments: str) -> str:
     return done.stdout
 
 
+@pytest.mark.alone
 async def test_shards_split_and_merge_under_load(tmp_path: pathlib.Path) -> None:
     """`split` doubles the shards, `merge` undoes that; no start fails or waits for long, lists are
     complete all the while, and what was begun before ends as it should."""

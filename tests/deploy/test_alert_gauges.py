@@ -207,7 +207,7 @@ def restore(site: IdleCluster) -> None:
 def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdleCluster]:
     """The site, before anything happens to it."""
     directory = tmp_path_factory.mktemp("gauges")
-    clock = Clock(directory)
+    clock = Clock(directory, begins_now=True)
     (directory / "store").mkdir()
     environment = {
         **clock.environment,

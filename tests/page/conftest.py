@@ -14,6 +14,9 @@ from steps import RAN, REPAIRED
 from timing import long_case
 from tools import needs
 
+# Playwright's default of 5 s is too short for a busy machine.
+expect.set_options(timeout=30_000)
+
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Tests run again with encryption: those with the mark `encrypted`, or all with `--long`."""
@@ -36,10 +39,7 @@ def codec(request: pytest.FixtureRequest) -> Iterator[CodecServer | None]:
     with CodecServer() as server, pytest.MonkeyPatch.context() as patch:
         patch.setenv("EVERSPAN_HTTP_CODEC_URL", server.url)
         patch.setattr(Shop, "converter", ENCRYPTING)
-        # A click waits for the next page only if no call of the codec comes between.
-        expect.set_options(timeout=30_000)
         yield server
-        expect.set_options(timeout=None)
 
 
 @pytest.fixture(scope="module")

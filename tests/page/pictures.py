@@ -139,7 +139,9 @@ async def take(http: str, directory: Path) -> None:
 async def main(directory: Path) -> None:
     logging.disable(logging.WARNING)
     with tempfile.TemporaryDirectory() as logs:
-        with process(Path(logs)) as server:
+        server = process(Path(logs))
+        server.environment = {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "30000"}
+        with server:
             client = await Client.connect(server.address, identity="worker-3@shop")
             async with Worker(
                 client,

@@ -31,7 +31,7 @@ RUNS = {
 
 @pytest.fixture(scope="module")
 def clock(codec: object, tmp_path_factory: pytest.TempPathFactory) -> Clock:
-    return Clock(tmp_path_factory.mktemp("clock"))
+    return Clock(tmp_path_factory.mktemp("clock"), begins_now=True)
 
 
 @pytest.fixture(scope="module")

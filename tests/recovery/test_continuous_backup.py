@@ -37,7 +37,7 @@ def objects(store: pathlib.Path, folder: str = "") -> list[pathlib.Path]:
 
 
 def test_a_clock_ahead_of_the_stores_removes_no_write_in_progress(tmp_path: pathlib.Path) -> None:
-    staging, clock = tmp_path / "store" / ".staging", Clock(tmp_path)
+    staging, clock = tmp_path / "store" / ".staging", Clock(tmp_path, begins_now=True)
     staging.mkdir(parents=True)
     (staging / "in-progress").touch()
     (staging / "leftover").touch()
@@ -66,10 +66,11 @@ async def test_a_single_node_ships_rests_and_writes_when_it_stops(tmp_path: path
 
         # Idle rounds add no object and hold nothing, and yet the backup stays fresh.
         before = objects(store), metric(node, "hold_seconds_count")
+        idle_since = time.time()
         for _ in range(4):
             await await_shipped(node)
         assert (objects(store), metric(node, "hold_seconds_count")) == before
-        assert metric(node, "age_seconds") < 5
+        assert metric(node, "age_seconds") < time.time() - idle_since
 
         # After a crash it goes on without new bases. Only the stop writes the last links.
         bases = objects(store, "bases")
@@ -189,10 +190,10 @@ async def test_a_broken_store_stops_nothing_and_the_backup_catches_up(
         store_proxy.hang()
         chain.payload_bytes = 64 << 10
         await chain.extend(node, 40)
-        began = time.monotonic()
         node.stop()
-        assert time.monotonic() - began < 8
         assert "the backup lacks the last changes" in node.tail()
+        # The stop's own limit ended the wait, and not a timeout of the upload.
+        assert "the store did not answer in time" in node.tail()
         node.start()
         await chain.extend(node, 20)
         store_proxy.heal()

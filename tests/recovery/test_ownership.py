@@ -342,7 +342,7 @@ async def test_a_standby_without_its_store_is_not_healthy(sites: Sites) -> None:
 
 
 async def test_a_forgotten_or_dead_standby_shows(sites: Sites) -> None:
-    clock = Clock(sites.directory)
+    clock = Clock(sites.directory, begins_now=True)
     east, west, north = await primary_with_standbys(sites, "west", "north", **clock.environment)
     east.await_status(lambda status: len(status["standbys"]) == 2 and status["is_healthy"])
     north.kill()
@@ -388,7 +388,7 @@ async def test_a_restored_cluster_whose_original_has_gone_on(sites: Sites) -> No
 
 @pytest.mark.long
 async def test_a_recovered_trial_does_not_replace_its_original(sites: Sites) -> None:
-    clock = Clock(sites.directory)
+    clock = Clock(sites.directory, begins_now=True)
     east, west = await primary_with_standbys(sites, "west")
     east.await_status(lambda status: status["standbys"])
     west.kill()

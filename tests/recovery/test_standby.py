@@ -185,6 +185,7 @@ async def test_a_switch_over_is_undone_without_the_standby(sites: Sites) -> None
 
 
 @pytest.mark.parametrize("keeps_log", [True, False])
+@pytest.mark.alone
 async def test_promote_fences_the_old_primary(
     sites: Sites, bucket: stores.Bucket, store_proxy: stores.StoreProxy, keeps_log: bool
 ) -> None:

@@ -14,6 +14,7 @@ pytestmark = [pytest.mark.everspan, pytest.mark.long]
 BUDGET = 256 << 20
 
 
+@pytest.mark.alone
 async def test_a_standby_fills_with_large_payloads(sites: Sites) -> None:
     east, ids = sites.site("east", 16), {str(n) for n in range(250)}
     east.start()

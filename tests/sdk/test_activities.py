@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from datetime import timedelta
 from typing import Any
@@ -23,7 +24,7 @@ from activities import (
     worker,
 )
 from helpers import await_event, events, kind, kinds, working
-from polling import eventually
+from polling import PATIENCE, eventually
 
 
 async def test_success(client: Client, name: str) -> None:
@@ -190,7 +191,7 @@ async def test_non_retryable(client: Client, name: str, how: str) -> None:
 
 
 async def test_next_retry_delay(client: Client, name: str) -> None:
-    """The failure's own delay goes before the policy's interval of a minute."""
+    """The failure's own delay goes before the policy's interval of an hour."""
     async with worker(client, name):
         begun = time.monotonic()
         handle = await start(
@@ -199,10 +200,10 @@ async def test_next_retry_delay(client: Client, name: str) -> None:
             "fail_with_delay",
             [500],
             start_to_close_timeout=10,
-            retry={"initial": 60},
+            retry={"initial": 3600},
         )
-        assert await handle.result() == 2
-        assert 0.5 <= time.monotonic() - begun < 30
+        assert await asyncio.wait_for(handle.result(), PATIENCE) == 2
+        assert time.monotonic() - begun >= 0.5
 
 
 async def test_retry_interval_is_kept(client: Client, name: str) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import grpc
 import pytest
 import requests
+from temporalio.api.operatorservice.v1 import ListClustersRequest
 from temporalio.api.workflowservice.v1 import GetClusterInfoRequest, GetSystemInfoRequest
 from temporalio.bridge.proto.health.v1 import health_pb2
 from temporalio.client import Client
@@ -131,3 +132,9 @@ def test_healthz_readyz_metrics(server, everspan_http: str) -> None:
     assert page.status_code == 200
     assert page.headers["content-type"].startswith("text/plain")
     assert "# HELP" in page.text and "# TYPE" in page.text
+
+
+async def test_the_cluster_lists_only_itself(client: Client) -> None:
+    own = await client.workflow_service.get_cluster_info(GetClusterInfoRequest())
+    [listed] = (await client.operator_service.list_clusters(ListClustersRequest())).clusters
+    assert (listed.cluster_name, listed.cluster_id) == (own.cluster_name, own.cluster_id)

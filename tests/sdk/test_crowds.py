@@ -24,7 +24,7 @@ CROWD = 1_500
 
 @pytest.fixture
 def clock(tmp_path: pathlib.Path) -> Clock:
-    return Clock(tmp_path)
+    return Clock(tmp_path, begins_now=True)
 
 
 @pytest.fixture

@@ -10,6 +10,7 @@ from collections import Counter
 from datetime import timedelta
 from typing import Any, Awaitable, Callable
 
+import pytest
 from temporalio import activity, workflow
 from temporalio.api.enums.v1 import NamespaceState
 from temporalio.api.workflowservice.v1 import (
@@ -197,6 +198,7 @@ async def test_killed_again_and_again(durable_server, name: str) -> None:
     print(f"{len(started)} workflows over {KILLS} kills")
 
 
+@pytest.mark.quick
 async def test_acknowledged_then_killed(durable_server, name: str) -> None:
     """Killed right after each acknowledgement: every one of them is there."""
     client = await Client.connect(durable_server.address)
@@ -231,6 +233,7 @@ class Sleeper:
         return "awake"
 
 
+@pytest.mark.quick
 async def test_timer_that_fell_due_while_down(durable_server, name: str) -> None:
     """A timer whose time came while the server was down fires when it is back."""
     client = await Client.connect(durable_server.address)
@@ -249,6 +252,7 @@ async def test_timer_that_fell_due_while_down(durable_server, name: str) -> None
         assert await asyncio.wait_for(handle.result(), 30) == "awake"
 
 
+@pytest.mark.quick
 async def test_clean_stop_and_start(durable_server, name: str) -> None:
     """SIGTERM, start: runs, closed histories, namespaces and the list are as before."""
     client = await Client.connect(durable_server.address)

@@ -343,6 +343,7 @@ def test_a_namespace_over_http(api: Http, name: str) -> None:
     assert updated.json()["namespaceInfo"]["description"] == "second"
 
 
+@pytest.mark.alone
 def test_timeout_of_a_call(api: Http, name: str) -> None:
     """grpc-timeout bounds a long poll; what is no timeout is a 400."""
     api.start(name)

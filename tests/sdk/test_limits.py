@@ -276,6 +276,7 @@ async def until_refused(call: Callable[[], Any]) -> str:
     raise AssertionError("it is never refused")
 
 
+@pytest.mark.alone
 async def test_rates(own: Process) -> None:
     """Starts, requests, lists and waiting calls, each by itself."""
     client = await connect(own)
@@ -360,6 +361,7 @@ class Quick:
         return n
 
 
+@pytest.mark.alone
 async def test_one_tenant_does_not_starve_the_other(own: Process, name: str) -> None:
     """One floods the server with calls. The other's workflows all come to their end, and the first
     has no more than its limit allows."""

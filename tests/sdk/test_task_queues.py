@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import pathlib
 import time
 import uuid
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any
 
@@ -23,9 +24,9 @@ from temporalio.api.workflowservice.v1 import service_pb2_grpc as service
 from temporalio.client import Client
 from temporalio.common import Priority
 
-from harness import process
+from harness import HOUR_MS, Process, process
 from helpers import working
-from polling import becomes, eventually, until
+from polling import PATIENCE, becomes, eventually, until
 
 WORKFLOW = TaskQueueType.TASK_QUEUE_TYPE_WORKFLOW
 ACTIVITY = TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY
@@ -201,6 +202,7 @@ def check_rate(notes: Notes, rate: float) -> None:
     assert times[-1] - times[0] > least - 0.5
 
 
+@pytest.mark.alone
 async def test_rate_of_the_api(client: Client, name: str) -> None:
     """The queue's configured rate is obeyed, and wins over the worker's."""
     await client.workflow_service.update_task_queue_config(
@@ -225,6 +227,7 @@ async def test_rate_of_the_api(client: Client, name: str) -> None:
     assert described.config.queue_rate_limit.metadata.update_identity == "operator"
 
 
+@pytest.mark.alone
 async def test_rate_of_the_worker(client: Client, name: str) -> None:
     """Without one the rate that the worker asks for is obeyed."""
     notes = await hand_out(
@@ -235,6 +238,7 @@ async def test_rate_of_the_worker(client: Client, name: str) -> None:
     assert described.effective_rate_limit.rate_limit_source == 2  # WORKER
 
 
+@pytest.mark.alone
 async def test_rate_of_each_key(client: Client, name: str) -> None:
     """A key at its rate does not keep others back."""
     await client.workflow_service.update_task_queue_config(
@@ -388,22 +392,24 @@ def test_counts_and_config_outlive_the_server(durable_server, name: str) -> None
     assert described.effective_rate_limit.requests_per_second == 7
 
 
-def test_shutdown_ends_the_polls_of_the_worker(server, name: str) -> None:
-    """Polls of the instance are answered empty, also those that come late; others wait on."""
-    stub = raw(server.address)
+@pytest.fixture
+def patient_server(tmp_path: pathlib.Path) -> Iterator[Process]:
+    """A server whose polls do not time out during a test."""
+    own = process(tmp_path)
+    own.environment = {"EVERSPAN_QUEUES_POLL_MS_MAX": HOUR_MS}
+    with own:
+        yield own
 
-    def poll(key: str) -> tuple[bool, float]:
-        began = time.monotonic()
-        task = stub.PollActivityTaskQueue(
-            api.PollActivityTaskQueueRequest(
-                namespace="default",
-                task_queue=queue_of(name),
-                identity=key,
-                worker_instance_key=key,
-            ),
-            timeout=12,
+
+def test_shutdown_ends_the_polls_of_the_worker(patient_server: Process, name: str) -> None:
+    """Polls of the instance are answered empty, also those that come late; others wait on."""
+    stub = raw(patient_server.address)
+
+    def poll(key: str) -> grpc.Future:
+        request = api.PollActivityTaskQueueRequest(
+            namespace="default", task_queue=queue_of(name), identity=key, worker_instance_key=key
         )
-        return bool(task.task_token), time.monotonic() - began
+        return stub.PollActivityTaskQueue.future(request, timeout=3600)
 
     def pollers() -> set[str]:
         described = stub.DescribeTaskQueue(
@@ -415,27 +421,18 @@ def test_shutdown_ends_the_polls_of_the_worker(server, name: str) -> None:
         return {p.identity for p in described.pollers}
 
     going, staying = f"{name}-going", f"{name}-staying"
-    with ThreadPoolExecutor(3) as pool:
-        gone = [pool.submit(poll, going) for _ in range(2)]
-        stays = pool.submit(poll, staying)
-        becomes(pollers, {going, staying}, timeout=10)
-        stub.ShutdownWorker(
-            api.ShutdownWorkerRequest(
-                namespace="default",
-                identity=going,
-                task_queue=name,
-                worker_instance_key=going,
-            ),
-            timeout=20,
-        )
-        for one in gone:
-            has_task, took = one.result()
-            assert not has_task and took < 9
-        assert pollers() == {staying}
-        has_task, took = poll(going)
-        assert not has_task and took < 5
-        _, took = stays.result()
-        assert took > 9
+    gone, stays = [poll(going), poll(going)], poll(staying)
+    becomes(pollers, {going, staying})
+    stub.ShutdownWorker(
+        api.ShutdownWorkerRequest(
+            namespace="default", identity=going, task_queue=name, worker_instance_key=going
+        ),
+        timeout=PATIENCE,
+    )
+    assert not any(one.result(PATIENCE).task_token for one in gone)
+    assert pollers() == {staying}
+    assert not poll(going).result(PATIENCE).task_token
+    assert stays.cancel(), "the other worker's poll has ended"
 
 
 def test_workers_are_listed(server, name: str) -> None:

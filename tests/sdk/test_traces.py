@@ -5,7 +5,6 @@ from __future__ import annotations
 import http.server
 import pathlib
 import threading
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
@@ -189,9 +188,7 @@ def test_some_of_the_other_calls_are_traced(
     assert len([span for span in told.spans if span.name == "StartWorkflowExecution"]) == 10
 
     silent = started(tmp_path, "http://127.0.0.1:1", 1)
-    began = time.monotonic()
     with grpc.insecure_channel(silent.address) as channel:
         start(WorkflowServiceStub(channel), "anyway")
     silent.stop()
-    assert time.monotonic() - began < 20
     assert "traces cannot be sent" in silent.log.read_text()

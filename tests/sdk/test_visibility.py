@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import pathlib
 from datetime import datetime, timedelta, timezone
 from typing import Any
 
@@ -34,8 +35,11 @@ from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSear
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
+import archives
+import rpc_coverage
+from harness import process
 from helpers import events, working
-from polling import eventually
+from polling import eventually, until
 
 # A namespace may list and count ten times a second.
 PAUSE = 0.3
@@ -362,3 +366,26 @@ async def test_a_batch_ends_what_its_filter_names(client: Client, name: str) -> 
     for workflow_id in there:
         if workflow_id != f"{name}'":
             await client.get_workflow_handle(workflow_id).terminate()
+
+
+@pytest.mark.everspan
+async def test_the_deepest_filter_fits_the_stack(client: Client, name: str) -> None:
+    """The quick build needs the most stack."""
+    handle = await client.start_workflow("Any", id=name, task_queue=name)
+    condition = f"WorkflowId = '{name}'"
+    query = f"({condition} AND ({condition} OR " * 99 + condition + "))" * 99
+    assert (await client.count_workflows(query)).count == 1
+    await handle.terminate()
+
+
+@pytest.mark.quick
+@pytest.mark.everspan
+def test_archived_runs_are_listed(tmp_path: pathlib.Path, pytestconfig: pytest.Config) -> None:
+    own = process(tmp_path)
+    own.environment = archives.settings(tmp_path / "store")
+    with own:
+        namespace = archives.Namespace([own.address]).register()
+        run = namespace.echo()
+        listed = until(lambda: namespace.call("ListArchivedWorkflowExecutions").executions)
+        assert [found.execution.run_id for found in listed] == [run.run_id]
+        rpc_coverage.record(pytestconfig, own.metrics())

@@ -21,8 +21,6 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
         # All runs are neighbours.
         "EVERSPAN_SHARDS_COUNT": "1",
         "EVERSPAN_LIMITS_BATCH_OPERATIONS_MAX": "1000",
-        # After this time, the server records a long attempt. That looks like a stranger's change.
-        "EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "3600000",
         "EVERSPAN_NEXUS_ALLOWED_ADDRESSES": "http://127.0.0.1:*",
     }
     server.start()
