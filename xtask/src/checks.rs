@@ -1,99 +1,24 @@
-//! The commands `test` and `ci`.
+//! The command `ci`.
 
-use std::{
-    path::{Path, PathBuf},
-    process::Command,
-    thread,
-};
+use std::process::Command;
 
 use crate::{
-    HELP, Result, binaries, cargo, files, root,
-    steps::{run, run_cargo_test},
+    Result, binaries, cargo, root,
+    steps::run,
     succeeds,
-    tools::python_with,
-    without_package_variables,
+    testing::{Suite, test},
 };
 
-pub(crate) fn test(flags: &[&str]) -> Result {
-    let (mut rust, mut sdk, mut is_long, mut pytest) = (true, true, false, &[][..]);
-    for (at, flag) in flags.iter().enumerate() {
-        match *flag {
-            "--no-rust" => rust = false,
-            "--no-sdk" => sdk = false,
-            "--long" => is_long = true,
-            "--" => {
-                pytest = &flags[at + 1..];
-                break;
-            }
-            other => return Err(format!("test: {other:?} is not known\n\n{HELP}")),
-        }
-    }
-    // Builds the same targets as the tests, so that nothing is built twice.
-    let is_selection = !pytest.is_empty();
-    let tools = ["--bin", "everspan-benches", "--bin", "damage"];
-    let tools = if is_selection { &[][..] } else { &tools };
-    run(cargo().args(["build", "--workspace", "--bin", "everspan"]).args(tools))?;
-    let rust = rust && !is_selection;
-    let mut outcome = Ok(());
-    if sdk {
-        let python = python()?;
-        outcome = thread::scope(|scope| {
-            // If this build fails, `cargo test` below fails too.
-            rust.then(|| scope.spawn(build_tests_when_idle));
-            run_pytest(&python, is_long, pytest)
-        });
-    }
-    if rust {
-        let mut command = cargo();
-        command.args(["test", "--workspace", "--no-fail-fast"]);
-        // No comment has a test, and rustdoc takes seconds for each crate to find that out.
-        if is_long {
-            command.env("EVERSPAN_LONG", "1")
-        } else {
-            command.arg("--tests")
-        };
-        outcome = outcome.and(run_cargo_test(&mut command));
-    }
-    outcome
-}
-
-/// Builds the crates' tests in the processor time that the Python tests leave.
-fn build_tests_when_idle() -> Result {
-    let mut nice = without_package_variables(Command::new("nice"));
-    nice.args(["-n", "19"]).arg(cargo().get_program()).current_dir(root());
-    run(nice.args(["test", "--workspace", "--no-run", "--quiet"]))
-}
-
-/// Runs the tests of the whole server, or those that `selection` names.
-fn run_pytest(python: &Path, is_long: bool, selection: &[&str]) -> Result {
-    // Most tests spend their time waiting. Tests in one file share a server.
-    let at_once = thread::available_parallelism().map_or(1, usize::from) * 2;
-    // A selected test builds the other programs that it needs.
-    let builder = selection.first().map(|_| ("EVERSPAN_CARGO", cargo().get_program().to_owned()));
-    run(without_package_variables(Command::new(python))
-        .envs(builder)
-        .args(["-m", "pytest", "--dist", "loadfile", "--no-loadscope-reorder"])
-        .args(["-n", &at_once.to_string()])
-        .args(is_long.then_some("--long"))
-        .args(selection)
-        .current_dir(root().join("tests"))
-        .env("EVERSPAN_BIN", binaries()?.join("everspan")))
-}
-
-/// Path of a Python interpreter with the packages that the tests need.
-fn python() -> Result<PathBuf> {
-    python_with("venv", &files::read("tests/sdk/requirements.txt")?)
-}
-
-pub(crate) fn ci() -> Result {
+/// Runs all checks, and the tests that this flag of `test` selects.
+pub(crate) fn ci(suite: &str) -> Result {
     run(cargo().args(["fmt", "--all", "--check"]))?;
     run(cargo().args(["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))?;
     macos()?;
     deny()?;
     ruff()?;
     actionlint()?;
-    run(Command::new(python()?).args(["-m", "mypy"]).current_dir(root()))?;
-    test(&[])?;
+    run(Command::new(Suite::All.python()?).args(["-m", "mypy"]).current_dir(root()))?;
+    test(&[suite])?;
     run(Command::new(binaries()?.join("everspan-benches"))
         .arg("instructions")
         .env("EVERSPAN_BIN", binaries()?.join("everspan")))
@@ -113,7 +38,7 @@ fn macos() -> Result {
 
 /// Checks the Python code of the tests, the examples and the benchmarks with ruff, as `tests/ruff.toml` says.
 fn ruff() -> Result {
-    let python = python()?;
+    let python = Suite::All.python()?;
     let files = ["--config", "ruff.toml", ".", "../examples", "../benches"];
     for check in [&["check"][..], &["format", "--check"]] {
         run(Command::new(&python)

@@ -14,6 +14,7 @@ mod package;
 mod platform;
 mod release;
 mod steps;
+mod testing;
 mod tools;
 mod training;
 
@@ -21,7 +22,7 @@ use std::{
     env,
     path::{Path, PathBuf},
     process::{Command, ExitCode, Stdio},
-    time::Instant,
+    thread,
 };
 
 use steps::run;
@@ -29,11 +30,19 @@ use steps::run;
 const HELP: &str = "\
 cargo xtask COMMAND
 
-  test [--long] [--no-rust] [--no-sdk] [-- PYTEST…]
-            run the tests: first the whole server's with the Python SDK, then the crates';
-            --long adds soaks, long generated runs and more seeds of the simulator;
-            with arguments after --, build only the server, and run what pytest selects
-  ci        check formatting, lints, types and dependencies, then run `test`; every change must pass
+  test [FLAG…] [-- PYTEST…]
+            run the quick tests on the build of `cargo run --profile quick`;
+            needs only Rust, a C compiler and Python 3.11 or newer
+      --all      run every test, on a debug build; a missing tool skips its tests
+      --rest     run only what --all adds to the quick tests
+      --long     like --all, with soak tests, long generated runs and more simulator seeds
+      --stress   run changed or selected tests ten times beside busy loops
+      --no-rust  leave out the Rust tests
+      --no-sdk   leave out the Python tests
+      PYTEST     run what these arguments select from all Python tests, on a debug build
+  ci [--rest]
+            check formatting, lints, types and dependencies, then run `test --all` or
+            `test --rest`; every change must pass
   config    write config/everspan.toml
   golden    write the golden files of stored bytes, except those of released versions
   train     build the fastest server, target/trained/everspan: a first build runs benchmarks, and
@@ -58,22 +67,22 @@ type Result<T = ()> = std::result::Result<T, String>;
 fn main() -> ExitCode {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let began = Instant::now();
     let outcome = match words.as_slice() {
-        ["test", flags @ ..] => checks::test(flags),
-        ["ci"] => checks::ci(),
+        ["help" | "--help" | "-h"] | ["test", "--help" | "-h"] => {
+            print!("{HELP}");
+            Ok(())
+        }
+        ["test", flags @ ..] => testing::test(flags),
+        ["ci"] => checks::ci("--all"),
+        ["ci", "--rest"] => checks::ci("--rest"),
         ["config"] => config(),
         ["golden"] => golden(),
         ["train"] => training::Toolchain::find().and_then(|tools| tools.train()).map(drop),
         ["package", words @ ..] => release::package(words),
         ["release", words @ ..] => release::release(words),
-        ["help" | "--help" | "-h"] => {
-            print!("{HELP}");
-            Ok(())
-        }
         _ => Err(format!("unknown command\n\n{HELP}")),
     };
-    steps::print_summary(began.elapsed());
+    steps::print_times_so_far();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
@@ -100,6 +109,10 @@ fn target_dir() -> Result<PathBuf> {
     let mut directory = binaries()?;
     directory.pop();
     Ok(directory)
+}
+
+fn cores() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
 }
 
 fn cargo() -> Command {
@@ -144,7 +157,7 @@ fn output(command: &mut Command) -> Result<String> {
 
 /// Writes the golden files of the current format versions; see CONTRIBUTING.md.
 fn golden() -> Result {
-    // The same build as in `test`, so that nothing is built twice.
+    // The same build as in `test --all`, so that nothing is built twice.
     run(cargo()
         .args(["test", "--workspace", "--tests", "golden_"])
         .env("EVERSPAN_GOLDEN", "write"))?;

@@ -1,8 +1,8 @@
 //! Runs commands, and reports where the time went.
 
 use std::{
-    cmp::Reverse,
     io::{self, BufRead, BufReader},
+    mem,
     path::Path,
     process::{Command, ExitStatus, Stdio},
     sync::{Mutex, PoisonError},
@@ -11,7 +11,8 @@ use std::{
 
 use crate::Result;
 
-const SLOWEST_SHOWN: usize = 10;
+/// Characters of a command in the table of times.
+const WIDTH: usize = 100;
 
 static FINISHED: Mutex<Vec<(Duration, String)>> = Mutex::new(Vec::new());
 
@@ -20,29 +21,21 @@ pub(crate) fn run(command: &mut Command) -> Result {
     run_with(command, Command::status)
 }
 
-/// Like [`run`] for `cargo test`, and prints the slowest of its programs.
-pub(crate) fn run_cargo_test(command: &mut Command) -> Result {
+/// Like [`run`], but `read` gets each line of the standard output.
+pub(crate) fn run_reading(command: &mut Command, mut read: impl FnMut(&str)) -> Result {
     run_with(command, |command| {
-        let mut child = command.stderr(Stdio::piped()).spawn()?;
-        let mut starts = Vec::new();
-        for line in child.stderr.take().into_iter().flat_map(|e| BufReader::new(e).split(b'\n')) {
-            let line = String::from_utf8_lossy(&line?).into_owned();
-            eprintln!("{line}");
-            if let Some(program) = line.trim().strip_prefix("Running ") {
-                starts.push((Instant::now(), program.to_owned()));
-            }
+        let mut child = command.stdout(Stdio::piped()).spawn()?;
+        for line in child.stdout.take().into_iter().flat_map(|o| BufReader::new(o).split(b'\n')) {
+            read(&String::from_utf8_lossy(&line?));
         }
-        starts.push((Instant::now(), String::new()));
-        let mut times: Vec<_> =
-            starts.windows(2).map(|pair| (pair[1].0 - pair[0].0, pair[0].1.clone())).collect();
-        times.sort_by_key(|(time, _)| Reverse(*time));
-        times.truncate(SLOWEST_SHOWN);
-        print_times("the slowest programs of tests", &times);
         child.wait()
     })
 }
 
-fn run_with(command: &mut Command, wait: fn(&mut Command) -> io::Result<ExitStatus>) -> Result {
+fn run_with(
+    command: &mut Command,
+    wait: impl FnOnce(&mut Command) -> io::Result<ExitStatus>,
+) -> Result {
     let program = Path::new(command.get_program()).file_name();
     let words = program.into_iter().chain(command.get_args()).map(|word| word.to_string_lossy());
     let shown = words.collect::<Vec<_>>().join(" ");
@@ -53,17 +46,13 @@ fn run_with(command: &mut Command, wait: fn(&mut Command) -> io::Result<ExitStat
     if status.success() { Ok(()) } else { Err(format!("{shown}: {status}")) }
 }
 
-/// Prints the duration of each command so far.
-pub(crate) fn print_summary(total: Duration) {
-    let finished = FINISHED.lock().unwrap_or_else(PoisonError::into_inner);
+/// Prints the duration of each command since the last call.
+pub(crate) fn print_times_so_far() {
+    let finished = mem::take(&mut *FINISHED.lock().unwrap_or_else(PoisonError::into_inner));
     if !finished.is_empty() {
-        print_times(&format!("{} s in all", total.as_secs()), &finished);
+        eprintln!("── Time of each step");
     }
-}
-
-fn print_times(title: &str, times: &[(Duration, String)]) {
-    eprintln!("── {title}:");
-    for (time, name) in times {
-        eprintln!("{:6} s  {name}", time.as_secs());
+    for (time, name) in finished {
+        eprintln!("{:6} s  {name:.WIDTH$}", time.as_secs());
     }
 }

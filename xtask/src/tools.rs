@@ -6,9 +6,32 @@ use std::{
     process::Command,
 };
 
-use crate::{Result, files, output, root, run, target_dir, without_package_variables};
+use crate::{Result, files, output, root, run, succeeds, target_dir, without_package_variables};
 
 const ZIG: &str = "cargo-zigbuild==0.24.1\nziglang==0.17.1\n";
+
+/// The name of an installed Python that is new enough, and can create a virtual environment.
+pub(crate) fn find_python() -> Result<&'static str> {
+    const NAMES: [&str; 5] = ["python3", "python3.14", "python3.13", "python3.12", "python3.11"];
+    let runs = |name, code| succeeds(Command::new(name).args(["-c", code]));
+    let mut problem = None;
+    for name in NAMES {
+        if runs(name, "import sys; sys.exit(sys.version_info < (3, 11))") {
+            if runs(name, "import venv, ensurepip") {
+                return Ok(name);
+            }
+            problem.get_or_insert(format!("{name} lacks venv: apt-get install {name}-venv"));
+        }
+    }
+    Err(problem.unwrap_or_else(|| {
+        let version = output(Command::new("python3").arg("--version"));
+        let found = version.as_deref().map_or("not in the PATH", str::trim);
+        format!(
+            "Python 3.11 or newer is missing (python3 is {found}): install it with your package \
+             manager, or with `uv python install 3.13`"
+        )
+    }))
+}
 
 /// Path of a Python interpreter with these packages. Its virtual environment is `name` in the build directory,
 /// and is rebuilt when the requirements change.
@@ -18,7 +41,7 @@ pub(crate) fn python_with(name: &str, requirements: &str) -> Result<PathBuf> {
     if python.exists() && fs::read_to_string(&marker).is_ok_and(|found| found == requirements) {
         return Ok(python);
     }
-    run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&venv))?;
+    run(Command::new(find_python()?).args(["-m", "venv", "--clear"]).arg(&venv))?;
     run(Command::new(&python)
         .args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"])
         .args(requirements.lines().filter(|line| !line.is_empty() && !line.starts_with('#'))))?;
