@@ -313,6 +313,8 @@ def test_a_store_is_checked_when_it_is_named(
     """The archive's own endpoint counts, and not that of backups."""
     own = {"EVERSPAN_ARCHIVE_ENDPOINT": rclone_bucket.environment["EVERSPAN_BACKUP_ENDPOINT"]}
     site.store.touch()
+    # Buckets check the time in a signature.
+    site.clock.jump(-site.clock.ahead)
     shop = site.start(**bucket.environment, **own, **settings(rclone_bucket.url, site.store))
     shop.register(None)
     for uri, reason in [("", "ignores conditional writes"), (str(site.store), "cannot list")]:

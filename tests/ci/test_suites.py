@@ -68,7 +68,9 @@ def test_an_rpc_without_a_successful_call_fails_the_run(tmp_path: pathlib.Path) 
 def test_each_test_is_in_exactly_one_suite() -> None:
     def collected(suite: str) -> list[str]:
         files = ["sdk/test_task_queues.py", "cluster/test_failover.py"]
-        output = call([*PYTEST, "--co", "-q", f"--suite={suite}", *files], TESTS, RUN_TIMEOUT)
+        output = call(
+            [*PYTEST, "--co", "--verbosity=-1", f"--suite={suite}", *files], TESTS, RUN_TIMEOUT
+        )
         return [line for line in output.splitlines() if "::" in line]
 
     quick, rest = collected("quick"), collected("rest")
