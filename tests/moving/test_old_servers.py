@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Iterator
+from contextlib import ExitStack
 from datetime import timedelta
 
 import pytest
@@ -41,13 +42,11 @@ def pair(
     directory = tmp_path_factory.mktemp("old")
     old = TemporalServer(directory, *raw) if request.param == "temporal" else process(directory)
     new = process(tmp_path_factory.mktemp("new"))
-    try:
-        old.start()
-        new.start()
+    with ExitStack() as started:
+        for server in old, new:
+            server.start()
+            started.callback(server.stop)
         yield Pair(Server(old.address), new)
-    finally:
-        old.stop()
-        new.stop()
 
 
 @workflow.defn
