@@ -15,6 +15,7 @@ import random
 import signal
 import socket
 import subprocess
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -89,23 +90,30 @@ WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
 # Below those that systems give to outgoing connections, which could take a port while the
 # server that had it is down for a moment.
-PORTS = range(10_000 + WORKER, 32_000, WORKERS)
+PORTS = range(10_000 + 22_000 * WORKER // WORKERS, 10_000 + 22_000 * (WORKER + 1) // WORKERS)
 _given: set[int] = set()
+_giving = threading.Lock()
 
 
-def free_port() -> int:
-    """A port of the loopback interface that nobody listens on now, another one each time."""
-    while True:
-        port = random.choice(PORTS)
-        if port in _given:
-            continue
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        _given.add(port)
-        return port
+def free_port(count: int = 1) -> int:
+    """The first of `count` consecutive free ports on loopback, which no other test gets."""
+    with _giving:
+        for _ in range(100_000):
+            first = random.randint(PORTS.start, PORTS.stop - count)
+            ports = range(first, first + count)
+            if _given.isdisjoint(ports) and all(map(_can_bind, ports)):
+                _given.update(ports)
+                return first
+    pytest.fail(f"no {count} consecutive ports are left in {PORTS}")
+
+
+def _can_bind(port: int) -> bool:
+    with socket.socket() as probe:
+        try:
+            probe.bind(("127.0.0.1", port))
+        except OSError:
+            return False
+    return True
 
 
 def binary() -> pathlib.Path:

@@ -6,7 +6,6 @@ import contextlib
 import fcntl
 import pathlib
 import signal
-import socket
 import subprocess
 
 import pytest
@@ -18,23 +17,10 @@ from polling import until
 pytestmark = pytest.mark.everspan
 
 
-def first_port() -> int:
-    """The first of three free ports that follow each other."""
-    while True:
-        port = harness.free_port()
-        try:
-            for n in range(3):
-                with socket.socket() as probe:
-                    probe.bind(("127.0.0.1", port + n))
-        except OSError:
-            continue
-        return port
-
-
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGKILL])
 def test_it_comes_and_goes_as_a_whole(tmp_path: pathlib.Path, how: signal.Signals) -> None:
     """Three nodes serve; none of them is left, however the command ends."""
-    grpc, http, peers = first_port(), first_port(), first_port()
+    grpc, http, peers = harness.free_port(3), harness.free_port(3), harness.free_port(3)
     dev = harness.Process(
         address=f"127.0.0.1:{grpc}",
         http=f"127.0.0.1:{http}",
@@ -55,9 +41,9 @@ def test_it_comes_and_goes_as_a_whole(tmp_path: pathlib.Path, how: signal.Signal
 def test_it_allows_drills(tmp_path: pathlib.Path, environment: dict[str, str]) -> None:
     """Unless the variable forbids them, which the refusal then names."""
     dev = harness.Process(
-        address=f"127.0.0.1:{first_port()}",
-        http=f"127.0.0.1:{first_port()}",
-        arguments=["--nodes", "3", "--peer-port", str(first_port())],
+        address=f"127.0.0.1:{harness.free_port(3)}",
+        http=f"127.0.0.1:{harness.free_port(3)}",
+        arguments=["--nodes", "3", "--peer-port", str(harness.free_port(3))],
         log=tmp_path / "dev.log",
         environment=environment,
     )
@@ -95,9 +81,9 @@ def test_the_next_ephemeral_server_removes_only_a_killed_clusters_data(
 ) -> None:
     environment = {"TMPDIR": str(tmp_path)}
     dev = harness.Process(
-        address=f"127.0.0.1:{first_port()}",
-        http=f"127.0.0.1:{first_port()}",
-        arguments=["--nodes", "3", "--peer-port", str(first_port())],
+        address=f"127.0.0.1:{harness.free_port(3)}",
+        http=f"127.0.0.1:{harness.free_port(3)}",
+        arguments=["--nodes", "3", "--peer-port", str(harness.free_port(3))],
         log=tmp_path / "dev.log",
         environment=environment,
     )

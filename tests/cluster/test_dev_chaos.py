@@ -15,7 +15,7 @@ import pytest
 from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.service import RPCError
-from test_dev import first_port, is_open
+from test_dev import is_open
 
 import harness
 from helpers import working
@@ -64,7 +64,7 @@ async def order(client: Client) -> None:
 
 def breaking(directory: pathlib.Path, *flags: str) -> tuple[harness.Process, list[int]]:
     """A cluster that breaks, not yet started, and all of its ports."""
-    grpc, http, peers = first_port(), first_port(), first_port()
+    grpc, http, peers = harness.free_port(3), harness.free_port(3), harness.free_port(3)
     dev = harness.Process(
         address=f"127.0.0.1:{grpc}",
         http=f"127.0.0.1:{http}",

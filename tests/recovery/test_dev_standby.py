@@ -9,7 +9,6 @@ import re
 import shlex
 import shutil
 import signal
-import socket
 import subprocess
 
 import pytest
@@ -26,24 +25,11 @@ pytestmark = pytest.mark.everspan
 FAST = {"EVERSPAN_BACKUP_INTERVAL_MS": "200"}
 
 
-def free_ports() -> int:
-    """The first of four free ports that follow each other."""
-    while True:
-        port = harness.free_port()
-        try:
-            for n in range(4):
-                with socket.socket() as probe:
-                    probe.bind(("127.0.0.1", port + n))
-        except OSError:
-            continue
-        return port
-
-
 def sites(directory: pathlib.Path, *arguments: str) -> harness.Process:
     """The command, not yet started."""
     return harness.Process(
-        address=f"127.0.0.1:{free_ports()}",
-        http=f"127.0.0.1:{free_ports()}",
+        address=f"127.0.0.1:{harness.free_port(4)}",
+        http=f"127.0.0.1:{harness.free_port(4)}",
         arguments=["--standby", *arguments],
         log=directory / "dev.log",
         environment=FAST,

@@ -200,8 +200,7 @@ def test_silent_strangers_do_not_keep_others_out_of_http(
 async def test_dev_tls_says_how_to_connect(tmp_path: pathlib.Path, nodes: int) -> None:
     """`everspan dev --tls` prints the authority that clients need, and deletes it when it ends."""
     log = tmp_path / "dev.log"
-    base = free_port()
-    ports = ["--port", str(base), "--http-port", str(base + 100), "--peer-port", str(base + 200)]
+    ports = [f"--{flag}={free_port(nodes)}" for flag in ("port", "http-port", "peer-port")]
     command = [str(binary()), "dev", "--tls", "--ephemeral", "--nodes", str(nodes), *ports]
     with log.open("wb") as out:
         dev = subprocess.Popen(command, stdout=out, stderr=out)
