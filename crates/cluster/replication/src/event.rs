@@ -17,6 +17,12 @@ pub enum LogEvent {
         /// The proposed data; empty for Raft's own entries.
         data: Bytes,
     },
+    /// Committed entries are on a majority of disks, but maybe not on this one. Their rows must not reach the store
+    /// first: after a crash, the log would lack entries that the rows have.
+    DiskLag {
+        /// The last entry on this disk. None if the disk has all reported entries again.
+        synced: Option<u64>,
+    },
     /// A proposal was definitively refused. Later proposals may depend on it, so the group refuses them too
     /// until it leads again. `Lost` and `Leader` follow as soon as the log can be written. Earlier proposals
     /// that are still pending come as `Committed` without `seq`.

@@ -95,6 +95,8 @@ pub(crate) struct RaftGroup {
     pub(crate) reported_term: u64,
     /// Index of the last entry that was reported, or that the rows had from the start.
     pub(crate) reported_index: u64,
+    /// Some reported entries are not on this disk yet.
+    pub(crate) is_ahead_of_disk: bool,
     /// Index up to which the rows are in the store.
     pub(crate) checkpointed: u64,
     /// The last reported index at the previous scrub.
@@ -214,7 +216,8 @@ impl RaftGroup {
             broken,
             reported_term,
             reported_index: applied,
-            checkpointed: applied,
+            is_ahead_of_disk: false,
+checkpointed: applied,
             scrub_mark: 0,
             reported_leader: 0,
             announced_shared: 0,

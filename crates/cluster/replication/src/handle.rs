@@ -135,6 +135,16 @@ pub(crate) enum LogCall {
     Stop,
 }
 
+impl LogCall {
+    /// True if the call must wait for the end of a running write.
+    pub(crate) fn needs_idle_disk(&self) -> bool {
+        matches!(
+            self,
+            Self::Register { .. } | Self::Remove { .. } | Self::Trace { .. } | Self::Compacted { .. } | Self::Scrub(_) | Self::Stop
+        )
+    }
+}
+
 /// State of the log's thread that callers can read.
 #[derive(Debug, Default)]
 pub(crate) struct LogStatus {

@@ -29,12 +29,12 @@
 //! Callers name nodes by their numbers. Only [`Config::node_id`], the initial members of a group and Raft's messages
 //! have replica IDs, which include the incarnation (`node/incarnations.rs`).
 //!
-//! Proposals that arrive while the disk is busy wait in the channel, and share the next fsync. If the disk
-//! is fast and the log busy, they wait up to a millisecond (`pace.rs`).
+//! Proposals that arrive while the disk is busy share the next fsync. If the disk is fast and the log busy, they wait
+//! up to a millisecond (`pace.rs`). In a cluster, they go to the followers at once (`node/overlap.rs`).
 //!
 //! Architecture invariants:
-//! - The log reports an entry as committed only after it has synced the write with that entry.
-//! - It repeats a failed write unchanged, and writes nothing else before it.
+//! - The log reports an entry as committed only after a majority of the replicas has synced it.
+//! - One write runs at a time. It repeats a failed write, and writes nothing else before it.
 //! - After a failed fsync it writes nothing at all, because the state of the disk is unknown.
 //! - If it refuses a proposal of a group, it also refuses all later ones that may depend on it.
 
@@ -76,6 +76,7 @@ pub use node::{
     keeping::{EntryRange, LogExtent, MissingEntries},
     poll::BeforeWrite,
     recover::{OrphanedGroup, SUPERSEDED},
+    write::{LogWrite, WriteOutcome},
 };
 pub use notes::EntryNote;
 pub use outbox::Outgoing;

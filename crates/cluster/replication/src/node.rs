@@ -3,11 +3,13 @@
 mod incarnations;
 pub(crate) mod keeping;
 mod members;
+mod overlap;
 pub(crate) mod poll;
 pub(crate) mod recover;
 mod replicas;
 mod scrub;
 mod sleep;
+pub(crate) mod write;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -30,7 +32,7 @@ use raft_engine::{
 };
 use slog::o;
 
-use self::{keeping::KeptEntries, sleep::Neighbour};
+use self::{keeping::KeptEntries, sleep::Neighbour, write::{UnsyncedEntries, WriteContent}};
 use crate::{
     beat::Beat,
     error::{Error, Result},
@@ -107,6 +109,8 @@ pub(crate) enum PendingInput {
     Proposal(Proposal),
     Received { group: u64, message: Box<Message> },
     Restored { group: u64, index: u64 },
+    Transfer { group: u64, to: u64 },
+    Beat { from: u64, beat: Beat },
 }
 
 pub(crate) struct Proposal {
@@ -119,7 +123,7 @@ pub(crate) struct Proposal {
 /// The Raft groups of one node. It writes only in [`RaftNode::poll`], [`RaftNode::purge`] and a few calls
 /// that say so. It reads its files when it opens and when groups are added.
 pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
-    pub(crate) engine: Engine<GuardedFs<F>>,
+    pub(crate) engine: Arc<Engine<GuardedFs<F>>>,
     pub(crate) doubt: Arc<SyncFailure>,
     /// The replica ID.
     pub(crate) id: u64,
@@ -151,9 +155,12 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     pub(crate) touched: BTreeSet<u64>,
     /// Groups with a refused proposal.
     pub(crate) fenced: BTreeSet<u64>,
-    /// Content of a failed write.
+    /// Groups that wait for a running or a failed write.
     pub(crate) unwritten: Vec<(u64, Ready)>,
-    /// Input since the failed write, in order.
+    /// The leaders' entries for the next write.
+    unsynced: BTreeMap<u64, UnsyncedEntries>,
+    writing: Option<WriteContent>,
+    /// Input that waits for a running or a failed write, in order.
     pub(crate) waiting: VecDeque<PendingInput>,
     pub(crate) waiting_bytes: usize,
     pub(crate) waiting_bytes_max: usize,
@@ -234,7 +241,7 @@ impl<F: FileSystem> RaftNode<F> {
             amnesia: None,
             has_diverged: false,
             has_superseded_replica: false,
-            engine,
+            engine: Arc::new(engine),
             doubt,
             id: config.node_id,
             salt: config.salt,
@@ -252,6 +259,8 @@ impl<F: FileSystem> RaftNode<F> {
             touched: BTreeSet::new(),
             fenced: BTreeSet::new(),
             unwritten: Vec::new(),
+unsynced: BTreeMap::new(),
+writing: None,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             waiting_bytes_max: WAITING_BYTES_MAX,
@@ -338,11 +347,11 @@ impl<F: FileSystem> RaftNode<F> {
             return Err(Error::Refused("an earlier proposal was rejected".into()));
         }
         let context = self.notes.context(group, seq ^ self.salt);
-        if self.unwritten.is_empty() {
+        if self.takes_leader_input(group) {
             return self.append(Proposal { group, seq, data, context });
         }
         let size = data.len() + PROPOSAL_OVERHEAD;
-        if self.waiting_bytes + size > self.waiting_bytes_max {
+        if !self.has_room_to_wait(size) {
             self.fence(group);
             let reason = self.stalled.as_ref().map_or_else(String::new, ToString::to_string);
             return Err(Error::Refused(format!("the log cannot be written: {reason}")));
@@ -350,6 +359,26 @@ impl<F: FileSystem> RaftNode<F> {
         self.waiting_bytes += size;
         self.waiting.push_back(PendingInput::Proposal(Proposal { group, seq, data, context }));
         Ok(())
+    }
+
+    /// True if input must wait for a running or a failed write.
+    fn awaits_write(&self) -> bool {
+        let has_failed = self.stalled.is_some() && !(self.unsynced.is_empty() && self.waiting.is_empty());
+        self.writing.is_some() || !self.unwritten.is_empty() || has_failed
+    }
+
+    fn is_leading(&self, group: u64) -> bool {
+        self.groups.get(&group).is_some_and(|found| found.broken.is_none() && found.leads())
+    }
+
+    /// True if a group's proposals and leadership checks need not wait.
+    fn takes_leader_input(&self, group: u64) -> bool {
+        !self.awaits_write() || (self.writing.is_some() && self.is_leading(group))
+    }
+
+    /// During a running write, the caller limits the input.
+    fn has_room_to_wait(&self, bytes: usize) -> bool {
+        self.writing.is_some() || self.waiting_bytes + bytes <= self.waiting_bytes_max
     }
 
     /// Like [`RaftNode::propose`], for a proposer that may not know yet that it lost the leadership. The log
@@ -482,7 +511,7 @@ impl<F: FileSystem> RaftNode<F> {
         if let Some(error @ Error::Unsynced(_)) = &self.stalled {
             return Err(error.clone());
         }
-        if !self.unwritten.is_empty() {
+        if self.awaits_write() {
             return Ok(Vec::new());
         }
         self.write()?;

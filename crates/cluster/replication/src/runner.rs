@@ -1,7 +1,7 @@
 //! The thread that drives a [`RaftNode`].
 //!
-//! It also has a tokio runtime, whose tasks run between its writes. A connection there needs no other thread to carry
-//! the log's messages.
+//! It also has a tokio runtime. A connection there needs no other thread to carry the log's messages. In a cluster, a
+//! second thread waits for the disk.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -12,11 +12,11 @@ use std::{
 use bytes::Bytes;
 use everspan_memory::{Account, Fill, Pool, budget};
 use raft_engine::env::FileSystem;
-use tokio::{runtime, sync::mpsc, task::yield_now, time::timeout};
+use tokio::{runtime, sync::mpsc, task::{spawn_blocking, yield_now}, time::timeout};
 use tracing::{debug, error, info, warn};
 
 use crate::{
-    Error, Handle, LogEvent, RaftNode, Result, TICK,
+    Error, Handle, LogEvent, RaftNode, Result, TICK, WriteOutcome,
     handle::{AmnesiaHook, LogCall, LogStatus, moment},
     log::PROPOSAL_OVERHEAD,
     metrics,
@@ -35,6 +35,8 @@ const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// Most messages and bytes handled before the next write, so that a flood cannot starve the disk.
 const DRAIN_MAX: usize = 8_192;
 const DRAIN_BYTES_MAX: usize = 32 << 20;
+/// How long leaders keep working during one write. Then they fall silent, so that nodes with working disks take over.
+const OVERLAP_MAX: Duration = Duration::from_secs(1);
 
 /// The log's thread. It ends when this is dropped.
 #[derive(Debug)]
@@ -66,11 +68,13 @@ impl Runner {
             is_failed: false,
             has_peers: None,
             proposals: 0,
+            drained_bytes: 0,
+            postponed: None,
             drained_at: Instant::now(),
             memory: budget().account(Pool::Log),
         };
         let (sender, receiver) = std::sync::mpsc::channel();
-        let run = move || match runtime::Builder::new_current_thread().enable_all().build() {
+        let run = move || match runtime::Builder::new_current_thread().thread_name("log-writer").enable_all().build() {
             Ok(runtime) => {
                 let _ = sender.send(Ok(runtime.handle().clone()));
                 // As a task, the driver resumes from a yield after the connections that have input.
@@ -89,8 +93,7 @@ impl Runner {
         self.handle.clone()
     }
 
-    /// The thread's runtime. Its tasks must not block, and do not run while the thread waits for the disk. A
-    /// task that [`Outgoing`] wakes runs before the next write.
+    /// The thread's runtime. Its tasks must not block, and may have to wait for the disk.
     #[must_use]
     pub fn runtime(&self) -> runtime::Handle {
         self.runtime.clone()
@@ -127,14 +130,19 @@ struct LogDriver<F: FileSystem> {
     /// Number of proposals among the calls that were handled last, and when that began.
     proposals: usize,
     drained_at: Instant,
+    /// Bytes of the calls that were handled since the last write began.
+    drained_bytes: usize,
+    /// The next call, if it had to wait for the end of a write.
+    postponed: Option<LogCall>,
     memory: Account,
 }
 
-impl<F: FileSystem> LogDriver<F> {
+impl<F: FileSystem + 'static> LogDriver<F> {
     async fn run(mut self) {
         let mut purged_at = Instant::now();
         let mut ticked_at = Instant::now();
         let mut measured_at = Instant::now();
+        let mut has_written = false;
         loop {
             self.shared.at_disk.store(0, Ordering::SeqCst);
             let mut wait = PURGE_EVERY;
@@ -149,13 +157,18 @@ impl<F: FileSystem> LogDriver<F> {
             if self.rx.is_empty() {
                 self.outbox.flush();
             }
-            let is_open = match timeout(wait, self.rx.recv()).await {
-                Ok(Some(message)) => {
-                    self.await_more(has_peers).await;
-                    self.drain(message)
+            let is_open = if std::mem::take(&mut has_written) {
+                let call = self.postponed.take().or_else(|| self.rx.try_recv().ok());
+                call.is_none_or(|call| self.drain(call, false))
+            } else {
+                match timeout(wait, self.rx.recv()).await {
+                    Ok(Some(call)) => {
+                        self.await_more(has_peers).await;
+                        self.drain(call, false)
+                    }
+                    Ok(None) => false,
+                    Err(_) => true,
                 }
-                Ok(None) => false,
-                Err(_) => true,
             };
             if has_peers && ticked_at.elapsed() >= TICK {
                 ticked_at = Instant::now();
@@ -171,7 +184,11 @@ impl<F: FileSystem> LogDriver<F> {
             if has_peers {
                 self.shared.at_disk.store(moment(), Ordering::SeqCst);
             }
-            if !is_open || self.retry_at.is_none_or(|at| at <= Instant::now()) {
+            self.drained_bytes = 0;
+            if has_peers && is_open && self.node.stalled().is_none() {
+                has_written = self.write_in_background().await;
+                self.end_poll();
+            } else if !is_open || self.retry_at.is_none_or(|at| at <= Instant::now()) {
                 self.poll().await;
             } else {
                 self.outbox.flush();
@@ -204,12 +221,15 @@ impl<F: FileSystem> LogDriver<F> {
     }
 
     /// Handles queued calls. Returns false if the thread should stop.
-    fn drain(&mut self, first: LogCall) -> bool {
+    fn drain(&mut self, first: LogCall, is_writing: bool) -> bool {
         (self.proposals, self.drained_at) = (0, Instant::now());
         let mut message = first;
-        let mut bytes = 0;
         let mut count = 0;
         loop {
+            if is_writing && message.needs_idle_disk() {
+                self.postponed = Some(message);
+                return true;
+            }
             match message {
                 LogCall::Register { group, rows, founders, sink, done } => {
                     self.has_peers = None;
@@ -233,14 +253,14 @@ impl<F: FileSystem> LogDriver<F> {
                     let _ = done.send(self.node.compacted(group));
                 }
                 LogCall::Propose { group, term, seq, data } => {
-                    bytes += data.len();
+                    self.drained_bytes += data.len();
                     self.proposals += 1;
                     self.propose(group, term, seq, data);
                 }
                 LogCall::Annotate { group, seq, note } => self.node.annotate(group, seq, note),
                 LogCall::FindNote { key, done } => drop(done.send(self.node.find_note(&key))),
                 LogCall::Received(batch) => {
-                    bytes += batch.len();
+                    self.drained_bytes += batch.len();
                     self.receive(batch);
                 }
                 LogCall::Confirm { group, term, token } => {
@@ -301,7 +321,7 @@ impl<F: FileSystem> LogDriver<F> {
                 LogCall::Stop => return false,
             }
             count += 1;
-            if count >= DRAIN_MAX || bytes >= DRAIN_BYTES_MAX {
+            if count >= DRAIN_MAX || self.drained_bytes >= DRAIN_BYTES_MAX {
                 return true;
             }
             match self.rx.try_recv() {
@@ -381,6 +401,36 @@ impl<F: FileSystem> LogDriver<F> {
         self.sinks.deliver(vec![(group, LogEvent::Refused { seq, reason })]);
     }
 
+    /// Runs the next write on another thread, and serves the leaders meanwhile. Returns false if there was none.
+    async fn write_in_background(&mut self) -> bool {
+        let mut write = self.node.start_write().map(|write| spawn_blocking(|| write.run()));
+        let began = Instant::now();
+        let written = loop {
+            self.outbox.send(&mut self.node.take_messages());
+            self.sinks.deliver(self.node.take_events());
+            let Some(write) = &mut write else { return false };
+            let takes_calls = self.postponed.is_none()
+                && self.drained_bytes < DRAIN_BYTES_MAX
+                && began.elapsed() < OVERLAP_MAX;
+            tokio::select! {
+                biased;
+                written = write => break written,
+                Some(call) = self.rx.recv(), if takes_calls => {
+                    self.await_more(true).await;
+                    self.drain(call, true);
+                    self.node.start_write();
+                }
+            }
+        };
+        let failed = |error| WriteOutcome(Err(Error::Unsynced(format!("a write failed: {error}"))));
+        self.node.finish_write(written.unwrap_or_else(failed));
+        // A message that had to wait can show this too.
+        if let Some(reason) = self.node.amnesia() {
+            (self.on_amnesia)(reason);
+        }
+        true
+    }
+
     async fn poll(&mut self) {
         let Self { node, outbox, sinks, .. } = self;
         if let Some((mut messages, events)) = node.before_write() {
@@ -395,6 +445,13 @@ impl<F: FileSystem> LogDriver<F> {
             outbox.send(messages);
             sinks.deliver(std::mem::take(events));
         });
+        sinks.deliver(polled.unwrap_or_default());
+        self.end_poll();
+    }
+
+    /// Sends the remaining messages, and publishes whether the log can be written.
+    fn end_poll(&mut self) {
+        let Self { node, outbox, .. } = self;
         outbox.defer(node.take_messages());
         for (to, group, index) in node.take_shared_indexes() {
             outbox.send_alone(to, |batch| wire::put_shared_index(batch, group, index));
@@ -402,7 +459,6 @@ impl<F: FileSystem> LogDriver<F> {
         for (to, beat) in node.take_beats() {
             outbox.send_alone(to, |batch| wire::put_beat(batch, node.id(), &beat));
         }
-        sinks.deliver(polled.unwrap_or_default());
         let error = self.node.stalled().cloned();
         let reason = error.as_ref().map(ToString::to_string);
         let before = self.shared.stall(reason.clone());

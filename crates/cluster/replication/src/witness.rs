@@ -24,6 +24,8 @@ struct PeerLog {
     /// A message of it has arrived since this log was opened. Until then `sent_max` stays, so an older copy cannot
     /// catch up with what the peer has seen.
     has_answered: bool,
+    /// `has_answered` as of the latest record. A first message may arrive while that is being written.
+    is_recorded: bool,
 }
 
 /// What a message shows about the two logs.
@@ -54,14 +56,15 @@ impl Witness {
         let stored = record.map(|raw| decode(VERSION, raw)).transpose()?;
         let (writes, peers): (u64, Vec<(u64, u64, u64)>) = stored.unwrap_or_default();
         let peer = |(id, writes, sent_max)| {
-            (node_of(id), PeerLog { id, writes, sent_max, has_answered: false })
+            (node_of(id), PeerLog { id, writes, sent_max, ..PeerLog::default() })
         };
         let peers = peers.into_iter().map(peer).collect();
         Ok(Self { me, is_counting: record.is_some(), writes, peers })
     }
 
     /// The record for the next write.
-    pub(crate) fn next_record(&self) -> Vec<u8> {
+    pub(crate) fn next_record(&mut self) -> Vec<u8> {
+        self.peers.values_mut().for_each(|peer| peer.is_recorded = peer.has_answered);
         let next = self.writes + 1;
         let stored = |peer: &PeerLog| {
             (peer.id, peer.writes, if peer.has_answered { next } else { peer.sent_max })
@@ -72,7 +75,7 @@ impl Witness {
     /// Records that [`Witness::next_record`] is on disk.
     pub(crate) fn count_write(&mut self) {
         self.writes += 1;
-        for peer in self.peers.values_mut().filter(|peer| peer.has_answered) {
+        for peer in self.peers.values_mut().filter(|peer| peer.is_recorded) {
             peer.sent_max = self.writes;
         }
     }

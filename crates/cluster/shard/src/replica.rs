@@ -363,6 +363,7 @@ impl<D: Driver> Replica<D> {
                 self.begin_copy(at, TableCopy::new(index, term), from);
             }
             LogEvent::Confirmed { token } => self.confirmed(at, token),
+            LogEvent::DiskLag { synced } => self.set_log_synced(synced),
             LogEvent::Follows { leader } => self.follow(leader),
             other @ (LogEvent::Refused { .. } | LogEvent::Lost) => {
                 // The fate of proposals in flight is unknown: drop all decisions based on them.
@@ -422,6 +423,7 @@ impl<D: Driver> Replica<D> {
         self.end_copy();
         self.see_to_damage(at);
         self.give_up_if_stalled(at);
+        self.fail_deferred_checkpoint(at);
         self.forget_gone(at);
         self.forget_answered_reads();
         self.write_rewind(at);

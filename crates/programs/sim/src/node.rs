@@ -19,7 +19,7 @@ mod tampering;
 use std::{collections::BTreeMap, time::Duration};
 
 use everspan_meta::replica::Input as MetaInput;
-use everspan_replication::{RaftNode as Log, faulty::FaultyFs};
+use everspan_replication::{LogWrite, RaftNode as Log, faulty::FaultyFs};
 use everspan_shard::message::Input;
 use everspan_storage::Checkpoint;
 use everspan_types::{Error, Routing, Time};
@@ -86,6 +86,10 @@ pub(crate) struct NodeProcess {
     pub(crate) routing: Routing,
     pub(crate) concurrency: everspan_types::concurrency::ConcurrencyLookup,
     log_retries: bool,
+    log_write: Option<LogWrite<FaultyFs>>,
+    /// A tick of the log waits for the end of its write.
+    is_tick_due: bool,
+    pub(crate) syncs_stall_until: Time,
     /// See `DiskIdentity::has_forgotten`.
     has_forgotten: bool,
     log_failed: bool,
@@ -119,7 +123,7 @@ impl NodeProcess {
         event: NodeEvent,
     ) -> Result<bool, String> {
         match event {
-            NodeEvent::Dispatch(Addr::Log) | NodeEvent::LogTick | NodeEvent::LogRetry
+            NodeEvent::Dispatch(Addr::Log) | NodeEvent::LogTick | NodeEvent::LogRetry | NodeEvent::LogSync
                 if cx.sched.now < self.log_hangs_until =>
             {
                 cx.after(self.log_hangs_until.since(cx.sched.now), event);
@@ -187,7 +191,7 @@ impl NodeProcess {
             NodeEvent::Measure => self.broker.measure(&mut self.post, cx),
             NodeEvent::LogTick => {
                 cx.after(LOG_TICK, NodeEvent::LogTick);
-                self.log.tick();
+                self.is_tick_due = true;
                 return Ok(self.log_retries || self.write_log(cx));
             }
             NodeEvent::Broken { number, was_sent } => self.post.broken(cx, number, was_sent),
@@ -209,6 +213,7 @@ impl NodeProcess {
                 self.log_retries = false;
                 return Ok(self.write_log(cx));
             }
+            NodeEvent::LogSync => return Ok(self.sync_log(cx)),
             NodeEvent::Purge => {
                 cx.after(PURGE_EVERY, NodeEvent::Purge);
                 return Ok(self.log.purge().is_ok());

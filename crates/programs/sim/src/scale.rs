@@ -141,6 +141,7 @@ fn setup(nodes: u32) -> Setup {
         hiccup_every: 0,
         dispatch_delay_us: 50,
         log_delay_us: 1_000,
+slow_syncs: 0,
         limits: Arc::default(),
         lag_bytes_max: 256 << 20,
         checkpoint_every: Duration::from_secs(5),

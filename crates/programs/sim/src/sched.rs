@@ -62,6 +62,8 @@ pub(crate) enum NodeEvent {
     /// The node notifies its shards that concurrency limits have changed.
     ConcurrencyChanged,
     LogRetry,
+    /// The log's running write reaches the disk.
+    LogSync,
     Purge,
 }
 

@@ -64,6 +64,8 @@ pub(crate) struct Setup {
     pub(crate) hiccup_every: usize,
     /// Longest time that the log collects proposals, in microseconds.
     pub(crate) log_delay_us: u64,
+    /// Syncs of a cluster's logs that take up to half a second, of a hundred.
+    pub(crate) slow_syncs: u32,
     pub(crate) checkpoint_every: Duration,
     pub(crate) checkpoint_bytes: usize,
     /// Rows per write of a checkpoint.
@@ -229,6 +231,7 @@ impl Setup {
             queue_rate: if rng.chance(10) { Some(1.0 + rng.below(3) as f32) } else { None },
             kept_bytes_max: [0, 0, 0, 16 << 10, usize::MAX, usize::MAX][rng.below(6)],
             cut_every_ms: [300, 2_000, 5_000][rng.below(3)],
+            slow_syncs: if nodes > 1 && rng.chance(30) { 2 } else { 0 },
             limits_only_workflows: false,
             limits_by_key: false,
             limits_only_activities: false,

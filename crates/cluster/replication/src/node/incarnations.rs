@@ -54,13 +54,19 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Writes and syncs a batch, and counts that write.
-    pub(super) fn write_counted(&mut self, batch: &mut LogBatch) -> Result<usize> {
+    /// Adds the count of writes to a batch. Returns false if the log does not count them yet.
+    pub(super) fn put_count(&mut self, batch: &mut LogBatch) -> Result<bool> {
         if self.witness.is_counting {
             batch.put(WHOLE_LOG, WITNESS.to_vec(), self.witness.next_record())?;
         }
+        Ok(self.witness.is_counting)
+    }
+
+    /// Writes and syncs a batch, and counts that write.
+    pub(super) fn write_counted(&mut self, batch: &mut LogBatch) -> Result<usize> {
+        let is_counted = self.put_count(batch)?;
         let size = self.guarded(|engine| engine.write(batch, true))?;
-        if self.witness.is_counting {
+        if is_counted {
             self.witness.count_write();
         }
         Ok(size)

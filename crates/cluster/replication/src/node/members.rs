@@ -152,7 +152,7 @@ impl<F: FileSystem> RaftNode<F> {
         if let Some(error) = &self.stalled {
             return Err(error.clone());
         }
-        if !self.unwritten.is_empty() {
+        if self.awaits_write() {
             return Err(Error::Refused("a write is under way".into()));
         }
         let Some(found) = self.groups.get(&group) else { return Ok(()) };
@@ -163,6 +163,7 @@ impl<F: FileSystem> RaftNode<F> {
         self.groups.remove(&group);
         self.awake.remove(&group);
         self.touched.remove(&group);
+        self.unsynced.remove(&group);
         self.fenced.remove(&group);
         self.reconfigured.remove(&group);
         self.compactions.remove(&group);

@@ -1,25 +1,18 @@
 //! One poll of a [`RaftNode`]: it writes and syncs what its groups have ready, and reports the results.
 
-use std::{
-    panic::{AssertUnwindSafe, catch_unwind},
-    time::Instant,
-};
-
 use bytes::Bytes;
 use everspan_base::incarnation::node_of;
 use raft::{
     StateRole,
-    eraftpb::{Entry, EntryType, HardState, Message},
+    eraftpb::{Entry, EntryType, Message},
 };
-use raft_engine::{Command, Engine, env::FileSystem};
+use raft_engine::env::FileSystem;
 
 use super::{PendingInput, RaftNode, members};
 use crate::{
     error::{Error, Result},
     event::LogEvent,
-    group::{EntryExt, HARD_STATE, RaftGroup, put_members, put_offered, restart_log},
-    guard::GuardedFs,
-    metrics,
+    group::RaftGroup,
 };
 
 /// Receives the messages and events that need not wait for a write, each with its group.
@@ -53,7 +46,7 @@ impl<F: FileSystem> RaftNode<F> {
                 self.collect(&mut reported);
                 reported.append(&mut self.pending_events);
             }
-            if self.unwritten.is_empty() && self.fenced.is_empty() && self.offered.is_empty() {
+            if !self.needs_write() {
                 return Ok(reported);
             }
             self.outbox = self.take_messages();
@@ -64,13 +57,23 @@ impl<F: FileSystem> RaftNode<F> {
                 // Earlier commits are valid whether this write succeeds or not.
                 return if reported.is_empty() { Err(error) } else { Ok(reported) };
             }
-            for (id, event) in std::mem::take(&mut self.offered) {
-                reported.push((id, event));
-            }
-            self.advance(&mut reported);
-            self.append_waiting(&mut reported);
-            self.start_new_terms()?;
+            self.after_write(&mut reported)?;
         }
+    }
+
+    pub(super) fn needs_write(&self) -> bool {
+        !(self.unwritten.is_empty()
+            && self.unsynced.is_empty()
+            && self.fenced.is_empty()
+            && self.offered.is_empty())
+    }
+
+    /// Continues all that has waited for a write.
+    pub(super) fn after_write(&mut self, reported: &mut Vec<(u64, LogEvent)>) -> Result<()> {
+        reported.append(&mut self.offered);
+        self.advance(reported);
+        self.append_waiting(reported);
+        self.start_new_terms()
     }
 
     /// Begins a poll, and returns the messages and events that it would hand over first, unless it has nothing to do.
@@ -89,9 +92,13 @@ impl<F: FileSystem> RaftNode<F> {
         Some((self.take_messages(), reported))
     }
 
-    /// Collects the `Ready` of all touched groups.
-    fn collect(&mut self, reported: &mut Vec<(u64, LogEvent)>) {
+    /// Collects the `Ready` of all touched groups; during a write, only of those that lead.
+    pub(super) fn collect(&mut self, reported: &mut Vec<(u64, LogEvent)>) {
         for id in std::mem::take(&mut self.touched) {
+            if self.writing.is_some() && !self.is_leading(id) {
+                self.touched.insert(id);
+                continue;
+            }
             let Some(group) = self.groups.get_mut(&id) else { continue };
             if group.broken.is_some() {
                 if std::mem::take(&mut group.reported_term) != 0 {
@@ -118,83 +125,6 @@ impl<F: FileSystem> RaftNode<F> {
             }
             self.unwritten.push((id, ready));
         }
-    }
-
-    /// Writes one batch with one sync. Every write is synced before the next begins, and `inspect` relies on
-    /// that.
-    pub(crate) fn write(&mut self) -> Result<()> {
-        let mut batch = self.spare_batch.take().unwrap_or_default();
-        let mut count = 0;
-        for (id, ready) in &self.unwritten {
-            count += ready.entries().len();
-            if let Some(group) = self.groups.get(id).filter(|_| !ready.snapshot().is_empty()) {
-                let meta = ready.snapshot().get_metadata();
-                let hard_state = ready.hs().unwrap_or(group.raw.store().hard_state());
-                let at = (meta.index, meta.term);
-                restart_log(&mut batch, *id, at, hard_state, meta.get_conf_state())?;
-                self.compactions.remove(id);
-                self.reconfigured.remove(id);
-            }
-            batch.add_entries::<EntryExt>(*id, ready.entries())?;
-            // The commit index alone is not worth a write: after a restart, the leader or the rows supply it.
-            // The next write includes it.
-            if let Some(group) = self.groups.get(id).filter(|_| ready.must_sync()) {
-                let hard_state = ready.hs().unwrap_or(group.raw.store().hard_state());
-                batch.put_message::<HardState>(*id, HARD_STATE.to_vec(), hard_state)?;
-            }
-            if let Some(group) = self.groups.get(id).filter(|g| g.is_new) {
-                put_members(&mut batch, *id, group.raw.store().conf_state(), 0)?;
-            }
-        }
-        for id in &self.reconfigured {
-            let Some(group) = self.groups.get(id) else { continue };
-            let store = group.raw.store();
-            put_members(&mut batch, *id, store.conf_state(), store.conf_index())?;
-        }
-        for (id, _) in &self.offered {
-            let behind = self.groups.get(id).and_then(|group| group.behind.as_ref());
-            behind.map_or(Ok(()), |snapshot| put_offered(&mut batch, *id, snapshot))?;
-        }
-        for (id, index) in &self.compactions {
-            // This keeps the entry at `index` itself, for its term.
-            batch.add_command(*id, Command::Compact { index: *index });
-        }
-        if batch.is_empty() && !self.witness.needs_write() {
-            self.spare_batch = Some(batch);
-            return Ok(());
-        }
-        let began = Instant::now();
-        let size = self.write_counted(&mut batch)?;
-        self.spare_batch = Some(batch);
-        self.written_bytes += size as u64;
-        self.compactions.clear();
-        self.reconfigured.clear();
-        if let Some(histogram) = metrics::WRITE_SECONDS.as_ref() {
-            histogram.observe(began.elapsed().as_secs_f64());
-        }
-        if let Some(histogram) = metrics::BATCH_ENTRIES.as_ref().filter(|_| count > 0) {
-            histogram.observe(count as f64);
-        }
-        Ok(())
-    }
-
-    /// Runs a writing operation, and records a failed sync.
-    pub(crate) fn guarded<T>(
-        &mut self,
-        f: impl FnOnce(&Engine<GuardedFs<F>>) -> raft_engine::Result<T>,
-    ) -> Result<T> {
-        // raft-engine panics if it cannot sync its directory.
-        let done = catch_unwind(AssertUnwindSafe(|| f(&self.engine)));
-        let outcome = match (self.doubt.reason(), done) {
-            (Some(reason), _) => Err(Error::Unsynced(reason)),
-            (None, Err(_)) => Err(Error::Unsynced("the log's directory cannot be synced".into())),
-            (None, Ok(Err(error))) => Err(error.into()),
-            (None, Ok(Ok(value))) => Ok(value),
-        };
-        if let Err(error @ Error::Unsynced(_)) = &outcome {
-            self.stalled = Some(error.clone());
-        }
-        outcome
     }
 
     fn advance(&mut self, reported: &mut Vec<(u64, LogEvent)>) {
@@ -248,6 +178,8 @@ impl<F: FileSystem> RaftNode<F> {
                     }
                 }
                 PendingInput::Restored { group, index } => self.restored(group, index),
+                PendingInput::Transfer { group, to } => self.transfer(group, to),
+                PendingInput::Beat { from, beat } => self.receive_beat(from, &beat),
                 PendingInput::Received { group, message } => {
                     // The sender does not wait for an answer. A broken group stays broken.
                     let _ = self.receive(group, *message);
@@ -281,7 +213,7 @@ impl<F: FileSystem> RaftNode<F> {
 }
 
 /// Converts committed entries to events, and applies membership changes. Returns true if there was one.
-fn report_committed(
+pub(super) fn report_committed(
     id: u64,
     group: &mut RaftGroup,
     salt: u64,
@@ -295,7 +227,8 @@ fn report_committed(
         group.reported_term = 0;
         reported.push((id, LogEvent::Lost));
     }
-    for entry in entries {
+    let reported_before = group.reported_index;
+    for entry in entries.into_iter().filter(|entry| entry.index > reported_before) {
         is_reconfigured |= members::apply_once(id, group, &entry);
         let leads = leads && group.raw.raft.state == StateRole::Leader;
         let is_own = leads && entry.term == term;

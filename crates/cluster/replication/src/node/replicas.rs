@@ -70,7 +70,10 @@ impl<F: FileSystem> RaftNode<F> {
         for entry in message.entries.iter() {
             self.notes.record(self.ticks, &entry.context);
         }
-        if self.unwritten.is_empty() {
+        if self.writing.is_some() && self.is_reply_to_leader(group, &message) {
+            return self.step(group, message);
+        }
+        if !self.awaits_write() {
             self.remove_if_superseded(group, &message)?;
             if kind == MessageType::MsgSnapshot {
                 return self.receive_snapshot(group, message);
@@ -79,7 +82,7 @@ impl<F: FileSystem> RaftNode<F> {
         }
         let entries = message.entries.iter().map(|e| e.data.len() + PROPOSAL_OVERHEAD);
         let size = entries.sum::<usize>() + PROPOSAL_OVERHEAD;
-        if self.waiting_bytes + size <= self.waiting_bytes_max {
+        if self.has_room_to_wait(size) {
             self.waiting_bytes += size;
             self.waiting.push_back(PendingInput::Received { group, message: Box::new(message) });
         }
@@ -111,7 +114,7 @@ impl<F: FileSystem> RaftNode<F> {
     /// Reports that the rows have been copied from another replica as of `index`, as `Behind` requested, and
     /// are on disk. The group then accepts the entries that follow.
     pub fn restored(&mut self, group: u64, index: u64) {
-        if !self.unwritten.is_empty() {
+        if self.awaits_write() {
             return self.waiting.push_back(PendingInput::Restored { group, index });
         }
         let Some(found) = self.groups.get_mut(&group) else { return };
@@ -219,7 +222,7 @@ impl<F: FileSystem> RaftNode<F> {
     ///
     /// Data read before the confirmation is at least as new as this call. (Raft, section 6.4.)
     pub fn confirm(&mut self, group: u64, token: u64) {
-        if !self.unwritten.is_empty() {
+        if !self.takes_leader_input(group) {
             // The latest check also answers the earlier ones.
             self.confirms.insert(group, token);
             return;
@@ -237,9 +240,10 @@ impl<F: FileSystem> RaftNode<F> {
     /// Transfers the leadership to the replica on another node, as soon as that has all entries. Until then
     /// the group refuses proposals.
     pub fn transfer(&mut self, group: u64, to: u64) {
+if self.writing.is_some() { return self.waiting.push_back(PendingInput::Transfer { group, to }); }
         self.keep_awake(group);
         // raft-rs accepts no input between `ready` and `advance`.
-        if self.unwritten.is_empty()
+        if !self.awaits_write()
             && let Some(found) = self.groups.get_mut(&group)
             && found.broken.is_none()
             && found.leads()
@@ -258,7 +262,7 @@ impl<F: FileSystem> RaftNode<F> {
     }
 
     /// Declares that no caller waits for a group's followers. On a busy node, they then learn of commits only with
-    /// the next entries or the next heartbeat.
+    /// the next entries or the next heartbeat. The group must also handle [`LogEvent::DiskLag`].
     pub fn allow_holding(&mut self, group: u64) {
         if let Some(found) = self.groups.get_mut(&group) {
             found.allows_holding = true;
@@ -281,7 +285,7 @@ impl<F: FileSystem> RaftNode<F> {
     /// Advances the Raft clock for elections and heartbeats. Only groups with peers need it.
     pub fn tick(&mut self) {
         // raft-rs accepts no input between `ready` and `advance`.
-        if self.unwritten.is_empty() {
+        if !self.awaits_write() {
             let me = self.id;
             let awake = self.awake.iter().filter_map(|id| self.groups.get(id));
             let held = awake.filter(|group| group.allows_holding && group.takes_part());

@@ -27,7 +27,7 @@ impl<F: FileSystem> RaftNode<F> {
     /// # Errors
     /// Those of the log. After a failed copy, [`Error::Unsynced`].
     pub fn scrub(&mut self) -> Result<Vec<u64>> {
-        if self.stalled.is_some() || !self.unwritten.is_empty() {
+        if self.stalled.is_some() || self.awaits_write() {
             return Err(Error::Refused("the log cannot be written".into()));
         }
         // This write is never empty, so a disk that refuses writes gives an error before the copy.

@@ -151,6 +151,7 @@ impl World {
                 }
                 replica.behind = Some((index, term, false));
             }
+            LogEvent::DiskLag { .. } => panic!("`poll` syncs before it reports"),
             LogEvent::Confirmed { token } => {
                 if let Some((_, latest)) =
                     replica.requested.take_if(|(requested, _)| token >= *requested)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use everspan_memory::{Fill, Pool};
 use everspan_replication::LogAction;
-use everspan_storage::RowCopy;
+use everspan_storage::{Checkpoint, RowCopy};
 use everspan_types::Error;
 use tracing::error;
 
@@ -13,7 +13,7 @@ use crate::{
     replica::{
         Replica,
         checkpoint_timer::CheckpointTimer,
-        message::{Action, Answer, Driver, ReplicaContext},
+        message::{Action, Answer, Driver, ReplicaBug, ReplicaContext},
     },
 };
 
@@ -26,6 +26,10 @@ pub(super) struct Checkpoints<C> {
     pub(super) last_at: Duration,
     pub(super) timer: CheckpointTimer,
     pub(super) is_writing: bool,
+    /// See [`everspan_replication::LogEvent::DiskLag`].
+    log_synced: Option<u64>,
+    /// A checkpoint that waits until the log has synced the entry with this index.
+    deferred: Option<(u64, Checkpoint)>,
     /// True if the last checkpoint was not written.
     pub(super) has_failed: bool,
     pub(super) stopping: Option<C>,
@@ -38,6 +42,8 @@ impl<C> Checkpoints<C> {
             last_at: counted,
             timer: CheckpointTimer::new(counted, every),
             is_writing: false,
+log_synced: None,
+deferred: None,
             has_failed: false,
             stopping: None,
             closing: None,
@@ -73,7 +79,28 @@ impl<D: Driver> Replica<D> {
         self.checkpoints.is_writing = true;
         self.checkpoints.last_at = at.counted;
         self.checkpoints.timer = CheckpointTimer::new(at.counted, self.options.checkpoint_every);
-        self.act(Action::Checkpoint(checkpoint));
+        let skips_wait = at.driver.has(ReplicaBug::CheckpointBeforeSync);
+        let index = if skips_wait { 0 } else { self.shard.store.table.applied() };
+        self.checkpoints.deferred = Some((index, checkpoint));
+        self.set_log_synced(self.checkpoints.log_synced);
+    }
+
+    /// Starts the deferred checkpoint if this node's log has all its entries on disk.
+    pub(super) fn set_log_synced(&mut self, synced: Option<u64>) {
+        self.checkpoints.log_synced = synced;
+        let is_synced = |(index, _): &mut (u64, _)| synced.is_none_or(|synced| *index <= synced);
+        if let Some((_, checkpoint)) = self.checkpoints.deferred.take_if(is_synced) {
+            self.act(Action::Checkpoint(checkpoint));
+        }
+    }
+
+    /// A shutdown must not wait for a log that cannot be written.
+    pub(super) fn fail_deferred_checkpoint(&mut self, at: &ReplicaContext<'_, D>) {
+        if let Some(reason) = &at.stalled
+            && self.checkpoints.deferred.take().is_some()
+        {
+            self.end_checkpoint(at, Err(reason.to_string()), Duration::ZERO);
+        }
     }
 
     /// Does not wait for the next tick, since large payloads can fill the table before it. After a failure, only
@@ -144,7 +171,7 @@ impl<D: Driver> Replica<D> {
     /// Shuts the replica down for its removal.
     pub(super) fn close(&mut self, at: &ReplicaContext<'_, D>, caller: D::Caller) {
         self.abandon(at, &Error::unavailable("the replica was removed"));
-        if self.checkpoints.is_writing {
+        if self.checkpoints.is_writing && self.checkpoints.deferred.take().is_none() {
             self.checkpoints.closing = Some(caller);
         } else {
             self.end(caller);

@@ -90,7 +90,7 @@ impl<D: Driver> Replica<D> {
                 return;
             }
             // What waits for a confirmation depends on no deferred commit.
-            (None, _) | (_, LogEvent::Confirmed { .. }) => {}
+            (None, _) | (_, LogEvent::Confirmed { .. } | LogEvent::DiskLag { .. }) => {}
             (Some(_), _) => self.break_hold(at),
         }
         self.handle_log_event(at, event);

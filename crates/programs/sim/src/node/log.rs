@@ -15,6 +15,9 @@ use crate::{
 
 /// Pause before a failed log write is retried, as in the log's thread.
 const LOG_RETRY: Duration = Duration::from_millis(500);
+/// Longest usual sync and longest slow one, in microseconds.
+const SYNC_US: u64 = 10_000;
+const SLOW_SYNC_US: u64 = 500_000;
 
 impl NodeProcess {
     pub(super) fn dispatch_log(&mut self, cx: &mut NodeContext<'_>) -> bool {
@@ -107,7 +110,35 @@ impl NodeProcess {
         }
     }
 
+    pub(super) fn sync_log(&mut self, cx: &mut NodeContext<'_>) -> bool {
+        if let Some(write) = self.log_write.take() {
+            self.log.finish_write(write.run());
+        }
+        if self.log.stalled().is_some() {
+            return self.send_log_output(cx, Vec::new(), Vec::new());
+        }
+        self.write_log(cx)
+    }
+
+    fn sync_time(&self, cx: &mut NodeContext<'_>) -> Duration {
+        let is_slow = cx.sched.rng.chance(cx.setup.slow_syncs);
+        let most = if is_slow { SLOW_SYNC_US } else { cx.setup.log_delay_us.min(SYNC_US) };
+        cx.sched.rng.micros(50, most).max(self.syncs_stall_until.since(cx.sched.now))
+    }
+
     pub(super) fn write_log(&mut self, cx: &mut NodeContext<'_>) -> bool {
+        if self.log_write.is_none() && std::mem::take(&mut self.is_tick_due) {
+            self.log.tick();
+        }
+        if cx.setup.nodes > 1 && self.log.stalled().is_none() {
+            if let Some(write) = self.log.start_write() {
+                self.log_write = Some(write);
+                let wait = self.sync_time(cx);
+                cx.after(wait, NodeEvent::LogSync);
+            }
+            let reported = self.log.take_events();
+            return self.send_log_output(cx, Vec::new(), reported);
+        }
         // Some messages and events leave before this node has written to its disk, and so even if the write
         // fails.
         let (mut outgoing, mut reported) = (Vec::new(), Vec::new());
@@ -116,6 +147,16 @@ impl NodeProcess {
             reported.append(events);
         });
         reported.extend(later.unwrap_or_default());
+        self.send_log_output(cx, outgoing, reported)
+    }
+
+    /// Returns false if the log cannot be written.
+    fn send_log_output(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        mut outgoing: Vec<(u64, LogTalk)>,
+        reported: Vec<(u64, LogEvent)>,
+    ) -> bool {
         outgoing.append(&mut self.log.take_messages());
         let mut by_node: BTreeMap<u64, Vec<(u64, LogTalk)>> = BTreeMap::new();
         for (group, message) in outgoing {

@@ -90,6 +90,7 @@ impl Driver for SimReplicaDriver {
     fn has(&self, bug: ReplicaBug) -> bool {
         let mutation = match bug {
             ReplicaBug::EffectsBeforeCommit => Mutation::EffectsBeforeCommit,
+            ReplicaBug::CheckpointBeforeSync => Mutation::CheckpointBeforeSync,
             ReplicaBug::ReadsBeforeCommit => Mutation::ReadsBeforeCommit,
             ReplicaBug::KeepStaged => Mutation::KeepStaged,
             ReplicaBug::KeepWakes => Mutation::KeepWakes,

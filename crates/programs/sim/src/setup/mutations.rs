@@ -152,6 +152,9 @@ mutations! {
     CountHeldTasks: [Partitions], |s| s.partitions(1.0).with(|s| s.queue_rate = Some(1.0));
 
     // Disks.
+    /// A leader stores the rows of entries that only its followers have synced.
+    CheckpointBeforeSync: [NodeFailures],
+        |s| s.cluster().faults(5_000, &["crash before a sync"]).with(|s| s.checkpoint_bytes = 1);
     /// A node ignores how many of its writes the others have seen.
     TrustOldDisks: [Amnesia], |s| s.cluster().faults(3_000, &["a disk goes back"]);
     /// A node with an empty disk returns under its old identity.

@@ -26,6 +26,7 @@ pub(crate) struct Fault {
 pub(crate) const FAULTS: &[Fault] = &[
     Fault { name: "crash", weight: 20, strike: Simulation::power_off },
     Fault { name: "crash while the log is written", weight: 25, strike: crash_in_log },
+    Fault { name: "crash before a sync", weight: 10, strike: crash_before_sync },
     Fault { name: "crash in a checkpoint", weight: 20, strike: crash_in_checkpoint },
     Fault { name: "disk full", weight: 10, strike: disk_full },
     Fault { name: "writes fail", weight: 10, strike: writes_fail },
@@ -62,6 +63,17 @@ pub(crate) const FAULTS: &[Fault] = &[
 fn other(world: &mut Simulation, node: u64) -> Option<u64> {
     let others: Vec<u64> = world.setup.nodes().into_iter().filter(|n| *n != node).collect();
     world.sched.rng.pick(&others).copied()
+}
+
+/// The log's disk stalls while the node's leaders go on, and then the node loses power.
+fn crash_before_sync(world: &mut Simulation, node: u64) {
+    let now = world.sched.now;
+    if let Some(up) = &mut world.at(node).0.up {
+        let wait = std::time::Duration::from_millis(800);
+        up.syncs_stall_until = now + wait * 2;
+        let (_, cx) = world.at(node);
+        cx.sched.after(wait, SimEvent::PowerOff(cx.at));
+    }
 }
 
 /// Cuts the node off from all others, in both directions.

@@ -82,6 +82,8 @@ pub enum ReplicaBug {
     EffectsBeforeCommit,
     /// Reads and refusals do not wait until the rows that they read are committed.
     ReadsBeforeCommit,
+    /// A checkpoint does not wait for the leader's own log.
+    CheckpointBeforeSync,
     /// Rows of a refused proposal stay in the shard's table.
     KeepStaged,
     /// Wake-ups moved by a refused proposal stay moved.
