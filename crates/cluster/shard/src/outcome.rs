@@ -54,6 +54,8 @@ pub struct Outcome {
     pub exceeded_limit: Option<&'static str>,
     /// Travels with the rows to the followers.
     pub note: Option<EntryNote>,
+    /// Without rows, the effects wait only for this proposal. By default, they wait for all.
+    pub awaited: Option<u64>,
 }
 
 impl Outcome {

@@ -32,6 +32,7 @@ mod ration;
 mod refusals;
 pub(crate) mod request_types;
 mod reservations;
+mod run_reads;
 mod scans;
 mod skipping;
 mod slot_transfer;

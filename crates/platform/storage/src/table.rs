@@ -340,6 +340,12 @@ impl Table {
         self.staged.push(seq, batch);
     }
 
+    /// The newest staged proposal that changes a row with `start <= key < end`.
+    #[must_use]
+    pub fn newest_proposal(&self, start: &[u8], end: &[u8]) -> Option<u64> {
+        self.staged.newest_proposal((Bound::Included(start), Bound::Excluded(end)))
+    }
+
     /// Commits proposal `seq` and all earlier ones at log index `index`.
     pub fn commit(&mut self, seq: u64, index: u64) {
         while let Some(batch) = self.staged.pop(seq) {

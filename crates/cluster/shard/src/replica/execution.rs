@@ -19,6 +19,7 @@ use crate::{
             Action, Driver, ReceiveOutcome, ReplicaBug, ReplicaContext, RunInput, RunOutput,
             RunTimer, SelfMessage,
         },
+        run_reads::reads_own_run,
     },
     run::Run,
     shard::Shard,
@@ -76,7 +77,7 @@ impl<D: Driver> Replica<D> {
         let bytes = run.memory_bytes();
         self.runs.resize(&run, number, bytes);
         metrics::add(&metrics::EXECUTION_ACTORS, 1);
-        let execution = Execution { run, number, term: Some(term), timer: None, left: None, bytes };
+        let execution = Execution { run, number, term: Some(term), awaited: 0, timer: None, left: None, bytes };
         self.act(Action::Load(Box::new(execution)));
         Some(handle)
     }
@@ -191,6 +192,7 @@ impl<D: Driver> Replica<D> {
         let may_start =
             matches!(input, RunInput::Call(..) | RunInput::Wake | RunInput::Receive { .. })
                 && self.loaded(execution).is_some_and(|loaded| loaded.pending == 0);
+        let is_read = reads_own_run(&input);
         if let Some(mut outcome) = self.decide(at, &mut execution.run, input) {
             execution.run.release_queries(&self.shard, at.now, &mut outcome);
             if at.driver.has(ReplicaBug::ReleaseAtClose) && !execution.run.state.is_running() {
@@ -201,12 +203,19 @@ impl<D: Driver> Replica<D> {
             if may_start {
                 self.start_scheduled_task(at, &mut execution.run, &mut outcome);
             }
-            self.submit(at, outcome);
+            let has_effects = !outcome.effects.is_empty();
+            let overtakes = is_read && has_effects && outcome.batch.is_empty();
+            let awaited = overtakes.then(|| self.proposal_before_read(at, execution));
+            self.submit(at, Outcome { awaited, ..outcome });
+            if has_effects {
+                execution.awaited = awaited.unwrap_or(self.pipeline.newest());
+            }
         }
         if !execution.run.held_starts.is_empty() {
             self.prune(at, &mut execution.run);
             while let Some(outcome) = execution.run.continue_held_start(&mut self.shard, at.now) {
                 self.submit(at, outcome);
+                execution.awaited = self.pipeline.newest();
             }
         }
     }

@@ -12,6 +12,8 @@ pub struct Execution {
     /// The shard's term when the run was loaded. In any other term, the run's state may include
     /// changes that were never committed.
     pub(super) term: Option<u64>,
+    /// The proposal that its latest effects wait for. A run's effects keep their order.
+    pub(super) awaited: u64,
     /// When its timer fires.
     pub(super) timer: Option<Time>,
     /// For a deleted run that the shard has forgotten: how many inputs are still to come.

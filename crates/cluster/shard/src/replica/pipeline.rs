@@ -62,10 +62,11 @@ impl<R> Default for Pipeline<R> {
 impl<R> Pipeline<R> {
     /// Submits an outcome: stages its rows in `table` and holds its effects until their commit.
     pub(crate) fn submit(&mut self, table: &mut Table, outcome: Outcome) -> Submitted {
-        let Outcome { mut batch, effects, runs, .. } = outcome;
+        let Outcome { mut batch, effects, runs, awaited, .. } = outcome;
         debug_assert!(runs.is_empty(), "runs that began are loaded by the shell");
         if batch.ops.is_empty() {
-            return match self.commits.back_mut() {
+            let awaited = awaited.unwrap_or(self.next_seq);
+            return match self.commits.iter_mut().rfind(|commit| commit.seq <= awaited) {
                 // The effects may depend on uncommitted rows.
                 Some(commit) => {
                     commit.later.extend(effects);
@@ -86,6 +87,11 @@ impl<R> Pipeline<R> {
             reads: Vec::new(),
         });
         Submitted::Propose { seq, data }
+    }
+
+    /// Number of the newest proposal.
+    pub(crate) fn newest(&self) -> u64 {
+        self.next_seq
     }
 
     /// Holds a read until all earlier proposals are committed. Returns it if they already are.

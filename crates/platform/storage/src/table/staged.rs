@@ -72,6 +72,15 @@ impl StagedRows {
         newest.map(|(_, value)| value).or_else(|| self.index.get(key).map(|(_, value)| value))
     }
 
+    /// The newest proposal that writes or deletes a row of a range.
+    pub(super) fn newest_proposal(&self, range: KeyRange<'_>) -> Option<u64> {
+        let is_in_range = |(key, _): &(Bytes, _)| RangeBounds::<[u8]>::contains(&range, &key[..]);
+        let mut unindexed = self.batches.range(self.indexed..);
+        let newest = unindexed.rfind(|(_, batch)| batch.ops.iter().any(is_in_range));
+        let indexed = || self.index.range::<[u8], _>(range).map(|(_, (seq, _))| *seq).max();
+        newest.map(|(seq, _)| *seq).or_else(indexed)
+    }
+
     /// The rows of a range in order, in two layers. The first layer has the newer values.
     pub(super) fn layers<'s>(
         &'s self,

@@ -91,6 +91,7 @@ impl Driver for SimReplicaDriver {
         let mutation = match bug {
             ReplicaBug::EffectsBeforeCommit => Mutation::EffectsBeforeCommit,
             ReplicaBug::CheckpointBeforeSync => Mutation::CheckpointBeforeSync,
+            ReplicaBug::ReadsOvertakeOwnRun => Mutation::ReadsOvertakeOwnRun,
             ReplicaBug::ReadsBeforeCommit => Mutation::ReadsBeforeCommit,
             ReplicaBug::KeepStaged => Mutation::KeepStaged,
             ReplicaBug::KeepWakes => Mutation::KeepWakes,

@@ -38,6 +38,8 @@ mutations! {
     EffectsBeforeCommit: [ShownEvents, Acknowledged], |s| s.refusals();
     /// Reads and refusals are answered before the state that they saw is committed.
     ReadsBeforeCommit: [Linearizability], |s| s.refusals().one_id().seconds(5);
+    /// A read of a run does not wait for that run's own changes.
+    ReadsOvertakeOwnRun: [Linearizability], |s| s.refusals().one_id().seconds(5);
     /// The server ignores a signal's request ID.
     ForgetDedupe: [RequestIds], |s| s.repeats();
     /// A run's clock is ahead when it wakes.

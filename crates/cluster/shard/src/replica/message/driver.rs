@@ -82,6 +82,8 @@ pub enum ReplicaBug {
     EffectsBeforeCommit,
     /// Reads and refusals do not wait until the rows that they read are committed.
     ReadsBeforeCommit,
+    /// A read of a run does not wait for that run's own changes.
+    ReadsOvertakeOwnRun,
     /// A checkpoint does not wait for the leader's own log.
     CheckpointBeforeSync,
     /// Rows of a refused proposal stay in the shard's table.

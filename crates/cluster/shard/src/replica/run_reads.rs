@@ -1,0 +1,51 @@
+//! Lets a read of one run overtake the uncommitted changes of other runs. A busy shard always has some.
+
+use everspan_types::TaskRef;
+
+use crate::{
+    call::Call,
+    replica::{
+        Replica,
+        loaded_run::Execution,
+        message::{Driver, ReplicaBug, ReplicaContext, RunInput},
+    },
+    rows::keys,
+};
+
+/// True if the reply to an input shows nothing but its own run.
+pub(super) fn reads_own_run(input: &RunInput) -> bool {
+    match input {
+        RunInput::Call(_, request) => matches!(
+            request.call,
+            Call::DescribeWorkflowExecution(_)
+                | Call::GetWorkflowExecutionHistory(_)
+                | Call::GetWorkflowExecutionHistoryReverse(_)
+                | Call::QueryWorkflow(_)
+                | Call::RespondQueryTaskCompleted(_)
+        ),
+        RunInput::Start { task, .. } => matches!(task, TaskRef::Query { .. }),
+        _ => false,
+    }
+}
+
+impl<D: Driver> Replica<D> {
+    /// The proposal that a read of a run must wait for. The rows decide, since resets, slot moves and earlier runs of
+    /// the workflow ID change them too.
+    pub(super) fn proposal_before_read(&self, at: &ReplicaContext<'_, D>, execution: &Execution) -> u64 {
+        if at.driver.has(ReplicaBug::ReadsOvertakeOwnRun) {
+            return 0;
+        }
+        if self.pipeline.is_idle() || self.shard.mode.is_halted() {
+            return self.pipeline.newest();
+        }
+        let (table, key) = (&self.shard.store.table, execution.run.key());
+        let under = |prefix: Vec<u8>| table.newest_proposal(&prefix, &keys::past(&prefix));
+        let current = keys::current(key.namespace, key.workflow_id);
+        let proposals = [
+            under(keys::run(key.run_id)),
+            under(keys::histories(key.run_id)),
+            table.newest_proposal(&current, &[&current[..], &[0]].concat()),
+        ];
+        proposals.into_iter().flatten().fold(execution.awaited, u64::max)
+    }
+}
