@@ -68,6 +68,7 @@ struct QueueHarness {
     answers: Vec<StartedTask>,
     stale: HashSet<i64>,
     most_in_memory: usize,
+    rows_read: usize,
 }
 
 impl QueueHarness {
@@ -88,6 +89,7 @@ impl QueueHarness {
             answers: Vec::new(),
             stale: HashSet::new(),
             most_in_memory: 0,
+rows_read: 0,
         }
     }
 
@@ -146,6 +148,7 @@ impl QueueHarness {
                 }
                 QueueAction::Read(read) => {
                     let page = self.read(read.shard, &read.lanes, read.survey, read.lane_limit);
+self.rows_read += page.offers.len();
                     self.queue.backlog(self.now, read.shard, page)
                 }
                 QueueAction::StickyUnavailable(offer) => {
@@ -201,6 +204,19 @@ impl QueueHarness {
     fn numbers(&self) -> Vec<i64> {
         self.started.iter().map(number).collect()
     }
+}
+
+#[test]
+fn many_shards_do_not_multiply_the_rows_read() {
+    let rows_read = |shards: u32| {
+        let mut world = QueueHarness::new(shards);
+        (1..=45_000).for_each(|n| world.store(offer(n as u32 % shards + 1, n, 3, "")));
+        (0..12_500).for_each(|_| world.poll());
+        assert_eq!(world.numbers(), (1..=12_500).collect::<Vec<_>>());
+        world.rows_read
+    };
+    let (few, many) = (rows_read(4), rows_read(48));
+    assert!(many * 10 <= few * 12, "{few} rows with 4 shards, {many} with 48");
 }
 
 #[test]

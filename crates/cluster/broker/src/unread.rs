@@ -13,6 +13,8 @@ const LANES_AT_ONCE: usize = 64;
 const SURVEY_LANE: usize = 32;
 /// Fewest tasks of a lane that a read requests.
 const LANE_MIN: usize = 16;
+/// Most tasks of a lane that all shards together are asked for. More would be evicted, and read again.
+const ALL_SHARDS_PAGE: usize = 4 * BACKLOG_PAGE;
 
 /// Where each shard's backlog continues.
 #[derive(Debug, Default)]
@@ -212,6 +214,9 @@ impl UnreadBacklog {
     }
 
     fn begin(&mut self, shard: ShardId, lanes: &[Lane], survey: bool) -> BacklogRead {
+        let with_lane = lanes.iter().filter_map(|lane| self.lanes.get(lane)).map(BTreeMap::len);
+        let shards = with_lane.max().unwrap_or(0) + self.reading.len();
+        let page = (ALL_SHARDS_PAGE / shards.max(1)).min(BACKLOG_PAGE);
         let mut places = Vec::with_capacity(lanes.len());
         for lane in lanes {
             let Some(shards) = self.lanes.get_mut(lane) else { continue };
@@ -227,7 +232,7 @@ impl UnreadBacklog {
         }
         let lane_limit = match (survey, places.len()) {
             (Some(_), 0) => SURVEY_LANE,
-            (_, n) => (BACKLOG_PAGE / n.max(1)).max(LANE_MIN),
+            (_, n) => (page / n.max(1)).max(LANE_MIN),
         };
         BacklogRead { shard, lanes: places, survey, lane_limit }
     }
