@@ -82,6 +82,10 @@ impl Driver for NodeDriver {
         self.dispatcher.is_local(partition, self.thread)
     }
 
+    fn is_alone(&self) -> bool {
+        self.dispatcher.owners.nodes.is_alone()
+    }
+
     fn reports_backlog(&self) -> bool {
         let peers = &self.dispatcher.owners.nodes;
         !peers.may_send(wire::SURVEYS)

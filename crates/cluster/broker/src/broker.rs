@@ -58,6 +58,8 @@ struct Slot {
     has_metric: bool,
     /// True if a poll or a task was for a sticky queue. Lists of queues leave it out.
     is_sticky: bool,
+    /// False for a cluster's sticky queue. Every worker has one, so shards repeat their offers instead of being asked.
+    reads_shards: bool,
     /// Decides the number of partitions. Used only by the first partition of a queue.
     scale: Scale,
     /// Time of the partition's last input.
@@ -277,6 +279,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             return self.actions.push(Action::Offer(offer));
         }
         let is_sticky = offer.sticky;
+        self.open_for(at, partition, is_sticky);
         self.with(at, partition, |queue, now| queue.offer(now, offer));
         if let Some(slot) = self.slots.get_mut(partition) {
             slot.count_offer(is_sticky);
@@ -300,6 +303,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         }
         self.polls.insert(poll_id, caller);
         let is_sticky = poller.is_sticky;
+        self.open_for(at, partition, is_sticky);
         self.with(at, partition, |queue, now| queue.poll(now, poll_id, poller, now + wait));
         if let Some(slot) = self.slots.get_mut(partition) {
             slot.is_sticky |= is_sticky;
@@ -308,7 +312,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
 
     /// Makes the matching queues reread a shard's backlog.
     fn refresh(&mut self, at: Moment<'_>, shard: ShardId, is_meant: impl Fn(&QueueKey) -> bool) {
-        let slots = self.slots.iter();
+        let slots = self.slots.iter().filter(|(_, slot)| slot.reads_shards);
         let meant = slots.filter(|(key, slot)| slot.partition.has(shard) && is_meant(&key.queue));
         let keys: Vec<Arc<PartitionKey>> = meant.map(|(key, _)| key.clone()).collect();
         for key in keys {
@@ -316,14 +320,23 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         }
     }
 
-    /// Runs `f` on the queue of a partition. Opens the partition first if it is not here.
-    fn with(
-        &mut self,
-        at: Moment<'_>,
-        key: &PartitionKey,
-        f: impl FnOnce(&mut Queue, Time) -> Vec<queue::QueueAction>,
-    ) {
-        if !self.slots.contains_key(key) {
+    /// Prepares a partition for a poll or a task, which tells the kind of its queue.
+    fn open_for(&mut self, at: Moment<'_>, key: &PartitionKey, is_sticky: bool) {
+        if at.driver.is_alone() {
+            return;
+        }
+        match self.slots.get_mut(key) {
+            None => self.open_slot(at, key, !is_sticky),
+            // A client has used the name of a normal queue for a sticky one.
+            Some(slot) if !is_sticky && !slot.reads_shards => {
+                slot.reads_shards = true;
+                self.refresh_all_shards(at, key);
+            }
+            Some(_) => {}
+        }
+    }
+
+    fn open_slot(&mut self, at: Moment<'_>, key: &PartitionKey, reads_shards: bool) {
             let shards = at.driver.shards();
             if shards.is_empty() {
                 // The node is starting. The first poll finds the tasks that are offered now. Do not open the
@@ -336,19 +349,32 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                 division = Division::plain(key.number + 1);
             }
             let place = (key.number, division);
-            let slot = Slot {
-                partition: Partition::new(at.now, place, &shards, config, self.rate_max),
+            let unread = if reads_shards { &shards[..] } else { &[] };
+let slot = Slot {
+                partition: Partition::new(at.now, place, unread, config, self.rate_max),
                 tick: None,
                 is_leaving: false,
                 offered: 0,
                 given: 0,
                 has_metric: false,
                 is_sticky: false,
+reads_shards,
                 scale: Scale::default(),
                 used: at.now,
             };
             self.bytes += slot.memory_bytes();
             self.slots.insert(Arc::new(key.clone()), slot);
+    }
+
+    /// Runs `f` on the queue of a partition. Opens the partition first if it is not here.
+    fn with(
+        &mut self,
+        at: Moment<'_>,
+        key: &PartitionKey,
+        f: impl FnOnce(&mut Queue, Time) -> Vec<queue::QueueAction>,
+    ) {
+        if !self.slots.contains_key(key) {
+            self.open_slot(at, key, true);
         }
         if self.slots.get_mut(key).is_some_and(|slot| std::mem::take(&mut slot.is_leaving)) {
             // Another broker had the partition for a while, and got offers that this one does not know.

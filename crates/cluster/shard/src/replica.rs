@@ -181,7 +181,10 @@ impl<D: Driver> Replica<D> {
                 self.checkpoint_if_large(at);
             }
             Input::Give { slots, to } => self.order_giving(at, slots, to),
-            Input::NodesChanged => self.offer_soft(),
+            Input::NodesChanged => {
+self.offer_soft();
+self.resume_scan(BackgroundScan::Sticky);
+}
             Input::AuditGates => self.audit_gates(),
             Input::ConcurrencyChanged => self.on_concurrency_changed(at),
             Input::Delivered { to, term, taken } => self.delivered(at, to, term, taken),

@@ -7,6 +7,7 @@
 //! | sweeps and reviews of gates | at [`ScanPace::GATES`] |
 //! | the audit of gates, then the sweep of waits | at [`ScanPace::WAITS`] |
 //! | messages that are set aside | at [`ScanPace::PARKED`] |
+//! | tasks of sticky queues | at [`ScanPace::STICKY`] |
 //! | overdue runs | at [`ScanPace::OVERDUE`]; the shard's wake-ups begin each round |
 //! | queue sums, stuck runs | after the waiting inputs, while a caller wants the answer |
 
@@ -31,6 +32,8 @@ pub enum BackgroundScan {
     Orphans,
     /// See [`crate::Wakes::continue_overdue`].
     Overdue,
+    /// Offers the tasks of sticky queues again.
+    Sticky,
 }
 
 /// The delays between the steps of a scan.
@@ -51,6 +54,8 @@ impl ScanPace {
     pub(crate) const GATES: Self = Self::from_millis(1, 20, 1_000);
     /// It waits for slots.
     pub(crate) const WAITS: Self = Self::from_millis(20, 200, 10_000);
+    /// It never waits, and ends at an unreadable row.
+    pub(crate) const STICKY: Self = Self::from_millis(1, 1, 1);
     /// It waits for timeouts.
     pub(crate) const ORPHANS: Self = Self::from_millis(20, 500, 1_000);
     /// A closing run soon takes messages again, but damage rarely goes away.

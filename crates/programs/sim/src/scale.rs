@@ -4,6 +4,7 @@
 //! `docs/internals/simulation.md` lists the traffic that is missing here.
 
 mod echo;
+pub(crate) mod idle_workers;
 pub(crate) mod traffic;
 
 use std::{
@@ -104,10 +105,7 @@ fn sum<'a>(parts: impl Iterator<Item = &'a Traffic>) -> Traffic {
 /// # Errors
 /// If the cluster does not do its work.
 pub fn measure_scale(nodes: u32) -> Result<ScaleReport, ScaleError> {
-    let world = Simulation::new(0, Scheduler::new(0, false), setup(nodes));
-    let world = world.map_err(ScaleError::Violation)?;
-    let mut cluster = CountedCluster { world, traffic: TrafficCounter::default(), closed: 0 };
-    cluster.start()?;
+    let mut cluster = CountedCluster::started(nodes)?;
 
     cluster.run_for(IDLE)?;
     let mut senders = std::mem::take(&mut cluster.traffic.by_sender);
@@ -171,6 +169,14 @@ struct CountedCluster {
 }
 
 impl CountedCluster {
+    fn started(nodes: u32) -> Result<Self, ScaleError> {
+        let world = Simulation::new(0, Scheduler::new(0, false), setup(nodes));
+        let world = world.map_err(ScaleError::Violation)?;
+        let mut cluster = Self { world, traffic: TrafficCounter::default(), closed: 0 };
+        cluster.start()?;
+        Ok(cluster)
+    }
+
     /// Brings the cluster to where it is after a while: nodes know all leaders, workers poll, and shards sleep.
     fn start(&mut self) -> Result<(), ScaleError> {
         let world = &mut self.world;
@@ -227,6 +233,10 @@ impl CountedCluster {
                 let kind = self.world.record.ops[attempt.op].kind;
                 self.closed += u32::from(kind.name == echo::CLOSE.name);
             }
+            SimEvent::PollAnswer(id, _) if id.poller >= idle_workers::FIRST_POLLER => {
+ idle_workers::poll(&mut self.world, PollId { number: id.number + 1, ..*id });
+ return Ok(true);
+}
             SimEvent::PollAnswer(id, task) => {
                 task.iter().for_each(|task| echo::work(&mut self.world, task));
                 echo::poll(&mut self.world, PollId { number: id.number + 1, ..*id });

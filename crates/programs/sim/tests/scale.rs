@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use everspan_sim::{ScaleReport, Traffic, measure_scale};
+use everspan_sim::{ScaleReport, Traffic, measure_idle_workers, measure_scale};
 
 /// On nine nodes, a ninth of all questions stay on their node. On a hundred, hardly any do.
 const GROWTH_MAX: f64 = 1.15;
@@ -29,4 +29,14 @@ fn traffic_stays_flat_from_nine_nodes_to_a_hundred() {
         assert!(is_within(report.idle_mean, IDLE_MAX), "{table}");
         assert!(is_within(report.idle_other_max, IDLE_MAX), "{table}");
     }
+}
+
+/// The cluster has 200 shards. A worker costs its forwarded poll, and a share of what the normal queues read.
+#[test]
+fn idle_workers_cost_no_message_for_each_shard() {
+    let restarts = if std::env::var_os("EVERSPAN_LONG").is_some() { 100 } else { 3 };
+    let messages = measure_idle_workers(100, 3_000, restarts).unwrap();
+    println!("{messages:?}");
+    assert!((0.9..=1.0).contains(&messages.arrival), "{messages:?}");
+    assert!(messages.restart > 0.0 && messages.restart < 10.0, "{messages:?}");
 }

@@ -28,6 +28,11 @@ pub trait Driver {
     /// See [`crate::Owners::leaders`].
     fn leaders(&self) -> Option<ShardLeaders>;
 
+    /// True for a single node.
+    fn is_alone(&self) -> bool {
+        true
+    }
+
     /// True while the cluster has nodes of earlier releases. Each broker then reports the waiting tasks of its queues,
     /// as theirs do. Otherwise one node counts them in the shards.
     fn reports_backlog(&self) -> bool {

@@ -292,7 +292,7 @@ impl<D: Driver> Replica<D> {
 
     /// Takes over runs, new or returned: offers their tasks and wakes them.
     pub(super) fn adopt(&mut self) {
-        self.act(Action::Refresh { is_adopted: true });
+        self.refresh_queues(true);
         self.act(Action::SendToSelf(SelfMessage::Rearm));
     }
 

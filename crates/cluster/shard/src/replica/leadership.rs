@@ -59,11 +59,13 @@ pub(super) struct Leadership<C> {
     pub(super) followed: u64,
     /// Ticks since the log became unwritable while another replica could lead.
     pub(super) stalled_ticks: u32,
+    /// The key at which [`BackgroundScan::Sticky`] continues.
+    pub(super) sticky_scan: Option<Vec<u8>>,
 }
 
 impl<C> Leadership<C> {
     pub(super) fn new() -> Self {
-        Self { role: Role::Following, has_led: false, followed: 0, stalled_ticks: 0 }
+        Self { role: Role::Following, has_led: false, followed: 0, stalled_ticks: 0, sticky_scan: None }
     }
 }
 
@@ -126,7 +128,7 @@ impl<D: Driver> Replica<D> {
         self.write_rewind(at);
         self.freeze_by_role(at);
         // Offers that were in flight when the leadership was lost reached nobody.
-        self.act(Action::Refresh { is_adopted: false });
+        self.refresh_queues(false);
         self.act(Action::SetLeader(self.options.me));
         info!(shard = %self.shard.id, term, "this node leads the shard");
         if at.driver.has(ReplicaBug::ForgetTimers) {

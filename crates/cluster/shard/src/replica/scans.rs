@@ -6,13 +6,15 @@ use everspan_types::{NamespaceId, Result, Time};
 use tracing::{error, warn};
 
 use crate::{
+    outcome::{Effect, Outcome},
+    rows::keys,
     replica::{
         Replica,
         message::{Action, Answer, Driver, ReplicaContext, SelfMessage},
     },
     scans::{
-        BackgroundScan::{self, Counting, Gates, Orphans, Overdue, Parked, Waits},
-        ScanPace,
+        BackgroundScan::{self, Counting, Gates, Orphans, Overdue, Parked, Sticky, Waits},
+        ScanPace, ScanStep,
     },
     shard::Shard,
 };
@@ -36,6 +38,11 @@ impl<D: Driver> Replica<D> {
             Orphans if !self.shard.gates.may_have_orphans() => {}
             Orphans => self.schedule_scan(scan, ScanPace::ORPHANS.wait),
             Overdue => self.schedule_scan(scan, ScanPace::OVERDUE.next),
+            Sticky if self.options.is_alone || self.term().is_none() => {}
+            Sticky => {
+                self.leadership.sticky_scan = Some(keys::BACKLOG.to_vec());
+                self.schedule_scan(scan, ScanPace::STICKY.next);
+            }
         }
     }
 
@@ -50,7 +57,7 @@ impl<D: Driver> Replica<D> {
     /// Does the next step, and schedules the one after it.
     pub(super) fn step_scan(&mut self, at: &ReplicaContext<'_, D>, scan: BackgroundScan) {
         self.scheduled_scans.retain(|other| *other != scan);
-        let sends_messages = matches!(scan, Gates | Waits | Parked | Orphans | Overdue);
+        let sends_messages = matches!(scan, Gates | Waits | Parked | Orphans | Overdue | Sticky);
         if !self.is_active_leader() || (sends_messages && self.shard.mode.is_halted()) {
             // The next leader, or the thaw, continues.
             return;
@@ -59,6 +66,7 @@ impl<D: Driver> Replica<D> {
         let is_busy = match scan {
             // Deletions free the disk, so a busy shard must not starve them.
             Overdue => !self.spend_overdue_ration(at),
+            Sticky => false,
             _ => is_full || (sends_messages && (at.is_congested || at.stalled.is_some())),
         };
         if is_busy {
@@ -90,6 +98,7 @@ impl<D: Driver> Replica<D> {
                 self.shard.gates.expire_orphans(&self.shard.store, &mut self.shard.mail, at.now),
             ),
             Overdue => (ScanPace::OVERDUE, self.wake_overdue(at)),
+            Sticky => (ScanPace::STICKY, self.offer_sticky_tasks()),
         };
         let has_advanced = step.transpose().map(|step| -> Result<bool> {
             let step = step?;
@@ -122,6 +131,22 @@ impl<D: Driver> Replica<D> {
                 if self.awaits_checkpoint(at) { SHORT_OF_MEMORY_DELAY } else { Duration::ZERO };
             self.schedule_scan(scan, pace.delay(&has_advanced).max(least));
         }
+    }
+
+    /// Sticky queues do not read backlogs, so the shard repeats offers that a broker may have lost. A task that this
+    /// misses moves to its normal queue at its timeout.
+    fn offer_sticky_tasks(&mut self) -> Result<Option<ScanStep>> {
+        let Some(from) = self.leadership.sticky_scan.take() else { return Ok(None) };
+        let (offers, next) = self.shard.store.sticky_tasks(from)?;
+        self.leadership.sticky_scan = next;
+        let effects = offers.into_iter().map(Effect::Offer).collect();
+        Ok(Some(ScanStep::write(Outcome { effects, ..Outcome::default() })))
+    }
+
+    /// Makes sure that brokers learn of all tasks with a row.
+    pub(super) fn refresh_queues(&mut self, is_adopted: bool) {
+        self.act(Action::Refresh { is_adopted });
+        self.resume_scan(Sticky);
     }
 
     /// Reports changed sums to the node.

@@ -45,7 +45,7 @@ impl<D: Driver> Replica<D> {
             return;
         }
         if self.shard.wakes.resume_namespaces(&self.shard.store, at.now) {
-            self.act(Action::Refresh { is_adopted: false });
+            self.refresh_queues(false);
             self.offer_soft();
         }
         self.ration_wakes(at);

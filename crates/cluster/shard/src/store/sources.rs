@@ -194,6 +194,8 @@ impl BacklogReader<'_> {
 
 /// Tasks of a queue from which on a list reads the runs instead of the backlog.
 const TASKS_LISTED: usize = 1_024;
+/// Rows that one step of the search for sticky tasks reads.
+const STICKY_STEP: usize = 64;
 
 impl ShardStore {
     /// The broker's queue for a task of a workflow.
@@ -211,6 +213,23 @@ impl ShardStore {
     /// If rows cannot be read.
     pub fn backlog(&self, request: &BacklogRequest) -> Result<BacklogPage> {
         BacklogReader { shard: self.id, table: &self.table, routing: &self.routing }.read(request)
+    }
+
+    /// The next tasks of sticky queues from the key `from` on, and the key at which they continue. It reads only one
+    /// row of each normal queue.
+    pub(crate) fn sticky_tasks(&self, mut from: Vec<u8>) -> Result<(Vec<Offer>, Option<Vec<u8>>)> {
+        let reader = BacklogReader { shard: self.id, table: &self.table, routing: &self.routing };
+        let (mut offers, end) = (Vec::new(), keys::past(keys::BACKLOG));
+        for _ in 0..STICKY_STEP {
+            let Some((key, value)) = self.scan(&from, &end, 1)?.pop() else { return Ok((offers, None)) };
+            let prefix = keys::queue_prefix(&key).unwrap_or(&key);
+            let task = keys::parse_queue(&key).zip(keys::parse_backlog(prefix, &key));
+            let offer = task.and_then(|(queue, at)| reader.offer_of_row(&queue, at.run, at.sequence, &value));
+            let offer = offer.filter(|offer| offer.sticky);
+            from = keys::past(if offer.is_some() { &key } else { prefix });
+            offers.extend(offer);
+        }
+        Ok((offers, Some(from)))
     }
 
     /// The runs with a task that waits in a queue, whatever its kind and its version of workers. None if

@@ -62,6 +62,10 @@ impl Driver for SimBrokerDriver<'_> {
         self.owners.leaders(self.protocol, self.routes.leaders())
     }
 
+    fn is_alone(&self) -> bool {
+        self.setup.nodes == 1
+    }
+
     /// Memory is short in one of five seconds.
     fn is_short_of_memory(&self) -> bool {
         self.now.since(Time::ZERO).as_secs().is_multiple_of(5)

@@ -13,6 +13,8 @@ use crate::message::{NodeReply, PeerMessage, Question, QuestionId};
 const NOTICE_BYTES: usize = 17;
 /// The kind of messages whose size is not known. Workflows and idle nodes cause none.
 const OTHER: &str = "other";
+pub(super) const POLLS: &str = "polls";
+pub(super) const BACKLOG_READS: &str = "backlog reads";
 
 /// Messages between nodes, without the frames around them.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -95,10 +97,11 @@ fn describe(question: &Question) -> (&'static str, Option<usize>) {
         Question::Shard(shard, request @ ShardRequest::Start { .. }) => {
             ("starts of tasks", request_len(*shard, request))
         }
+        Question::Shard(shard, request @ ShardRequest::Backlog(_)) => (BACKLOG_READS, request_len(*shard, request)),
         Question::Shard(shard, request) => ("forwarded calls", request_len(*shard, request)),
         Question::Broker(question) => {
             let kind = match question {
-                BrokerQuestion::Poll { .. } => "polls",
+                BrokerQuestion::Poll { .. } | BrokerQuestion::PollSticky { .. } => POLLS,
                 BrokerQuestion::Offers { .. } => "offers",
                 _ => "between brokers",
             };

@@ -40,6 +40,7 @@ impl Simulation {
             request_id,
             queue: name,
             deployment_options,
+            is_sticky: poller.is_sticky,
             ..Default::default()
         };
         let wait = self.sched.rng.millis(5_000, 30_000);
