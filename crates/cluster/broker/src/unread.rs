@@ -131,8 +131,9 @@ impl UnreadBacklog {
         self.silent.insert(shard);
     }
 
-    /// Reads all of a shard again.
+    /// Reads all of a shard again, without waiting for a retry.
     pub(crate) fn restart_shard(&mut self, shard: ShardId) {
+        self.retry.remove(&shard);
         self.surveys.insert(shard, BacklogPosition::FIRST);
     }
 

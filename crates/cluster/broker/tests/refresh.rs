@@ -40,3 +40,11 @@ fn while_it_is_being_read_there_is_nothing_to_tick_for() {
     let again = queue.backlog(now + Duration::from_secs(1), SHARD, BacklogPage::default());
     assert!(reads_the_shard(&again));
 }
+
+#[test]
+fn a_new_leader_is_read_before_the_retry_is_due() {
+    let (mut queue, _) = polled();
+    let now = Time::from_millis(10);
+    assert_eq!(queue.backlog_failed(now, SHARD), []);
+    assert!(reads_the_shard(&queue.refresh(now, SHARD)));
+}

@@ -10,9 +10,9 @@ use crate::{call::attempt::is_unknown_outcome, routes::Routes};
 
 /// How long to search for a leader, after the last one was lost, before the caller gets an error.
 pub const SEARCH_MAX: Duration = Duration::from_secs(8);
-/// The same limit for reading a backlog. It is shorter, since a task queue waits for its first read
-/// and repeats it later.
-pub const BACKLOG_SEARCH_MAX: Duration = Duration::from_secs(1);
+/// The same limit for reading a backlog. It is enough for a few redirects, but not for an election: the task queue holds
+/// the tasks of all other shards meanwhile. The next leader makes the queue read again.
+pub const BACKLOG_SEARCH_MAX: Duration = Duration::from_millis(100);
 /// Shortest and longest delay before a retry.
 const PAUSES: Backoff = Backoff::from_millis(5, 100);
 
