@@ -337,33 +337,33 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     fn open_slot(&mut self, at: Moment<'_>, key: &PartitionKey, reads_shards: bool) {
-            let shards = at.driver.shards();
-            if shards.is_empty() {
-                // The node is starting. The first poll finds the tasks that are offered now. Do not open the
-                // queue yet: without shards it would never read a backlog.
-                return;
-            }
-            let config = at.driver.config(&key.queue);
-            let mut division = at.driver.plans().division(&key.queue);
-            if key.number >= division.partitions() {
-                division = Division::plain(key.number + 1);
-            }
-            let place = (key.number, division);
-            let unread = if reads_shards { &shards[..] } else { &[] };
-let slot = Slot {
-                partition: Partition::new(at.now, place, unread, config, self.rate_max),
-                tick: None,
-                is_leaving: false,
-                offered: 0,
-                given: 0,
-                has_metric: false,
-                is_sticky: false,
-reads_shards,
-                scale: Scale::default(),
-                used: at.now,
-            };
-            self.bytes += slot.memory_bytes();
-            self.slots.insert(Arc::new(key.clone()), slot);
+        let shards = at.driver.shards();
+        if shards.is_empty() {
+            // The node is starting. The first poll finds the tasks that are offered now. Do not open the
+            // queue yet: without shards it would never read a backlog.
+            return;
+        }
+        let config = at.driver.config(&key.queue);
+        let mut division = at.driver.plans().division(&key.queue);
+        if key.number >= division.partitions() {
+            division = Division::plain(key.number + 1);
+        }
+        let place = (key.number, division);
+        let unread = if reads_shards { &shards[..] } else { &[] };
+        let slot = Slot {
+            partition: Partition::new(at.now, place, unread, config, self.rate_max),
+            tick: None,
+            is_leaving: false,
+            offered: 0,
+            given: 0,
+            has_metric: false,
+            is_sticky: false,
+            reads_shards,
+            scale: Scale::default(),
+            used: at.now,
+        };
+        self.bytes += slot.memory_bytes();
+        self.slots.insert(Arc::new(key.clone()), slot);
     }
 
     /// Runs `f` on the queue of a partition. Opens the partition first if it is not here.

@@ -89,7 +89,7 @@ impl QueueHarness {
             answers: Vec::new(),
             stale: HashSet::new(),
             most_in_memory: 0,
-rows_read: 0,
+            rows_read: 0,
         }
     }
 
@@ -148,7 +148,7 @@ rows_read: 0,
                 }
                 QueueAction::Read(read) => {
                     let page = self.read(read.shard, &read.lanes, read.survey, read.lane_limit);
-self.rows_read += page.offers.len();
+                    self.rows_read += page.offers.len();
                     self.queue.backlog(self.now, read.shard, page)
                 }
                 QueueAction::StickyUnavailable(offer) => {

@@ -319,7 +319,7 @@ impl<C> Replica<C> {
                 LogEvent::Follows { leader } => self.set_leader(leader),
                 LogEvent::Behind { index, term, from } => self.begin_copy(index, term, from),
                 // The log reports this group's commits only after its own sync.
-LogEvent::Confirmed { .. } | LogEvent::DiskLag { .. } => {}
+                LogEvent::Confirmed { .. } | LogEvent::DiskLag { .. } => {}
                 LogEvent::Refused { reason, .. } => self.refused(at, &reason),
                 LogEvent::Lost => {
                     let reason = at.stalled.as_deref().unwrap_or("its leader changed");

@@ -217,7 +217,7 @@ impl RaftGroup {
             reported_term,
             reported_index: applied,
             is_ahead_of_disk: false,
-checkpointed: applied,
+            checkpointed: applied,
             scrub_mark: 0,
             reported_leader: 0,
             announced_shared: 0,

@@ -140,7 +140,12 @@ impl LogCall {
     pub(crate) fn needs_idle_disk(&self) -> bool {
         matches!(
             self,
-            Self::Register { .. } | Self::Remove { .. } | Self::Trace { .. } | Self::Compacted { .. } | Self::Scrub(_) | Self::Stop
+            Self::Register { .. }
+                | Self::Remove { .. }
+                | Self::Trace { .. }
+                | Self::Compacted { .. }
+                | Self::Scrub(_)
+                | Self::Stop
         )
     }
 }

@@ -32,7 +32,11 @@ use raft_engine::{
 };
 use slog::o;
 
-use self::{keeping::KeptEntries, sleep::Neighbour, write::{UnsyncedEntries, WriteContent}};
+use self::{
+    keeping::KeptEntries,
+    sleep::Neighbour,
+    write::{UnsyncedEntries, WriteContent},
+};
 use crate::{
     beat::Beat,
     error::{Error, Result},
@@ -162,6 +166,8 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     writing: Option<WriteContent>,
     /// Input that waits for a running or a failed write, in order.
     pub(crate) waiting: VecDeque<PendingInput>,
+    /// See [`RaftNode::take_rejected`].
+    rejected: Vec<(u64, Error)>,
     pub(crate) waiting_bytes: usize,
     pub(crate) waiting_bytes_max: usize,
     /// Latest leadership check per group that waits for the current write.
@@ -259,9 +265,10 @@ impl<F: FileSystem> RaftNode<F> {
             touched: BTreeSet::new(),
             fenced: BTreeSet::new(),
             unwritten: Vec::new(),
-unsynced: BTreeMap::new(),
-writing: None,
+            unsynced: BTreeMap::new(),
+            writing: None,
             waiting: VecDeque::new(),
+            rejected: Vec::new(),
             waiting_bytes: 0,
             waiting_bytes_max: WAITING_BYTES_MAX,
             reconfigured: BTreeSet::new(),
@@ -363,7 +370,8 @@ writing: None,
 
     /// True if input must wait for a running or a failed write.
     fn awaits_write(&self) -> bool {
-        let has_failed = self.stalled.is_some() && !(self.unsynced.is_empty() && self.waiting.is_empty());
+        let has_failed =
+            self.stalled.is_some() && !(self.unsynced.is_empty() && self.waiting.is_empty());
         self.writing.is_some() || !self.unwritten.is_empty() || has_failed
     }
 

@@ -12,7 +12,12 @@ use std::{
 use bytes::Bytes;
 use everspan_memory::{Account, Fill, Pool, budget};
 use raft_engine::env::FileSystem;
-use tokio::{runtime, sync::mpsc, task::{spawn_blocking, yield_now}, time::timeout};
+use tokio::{
+    runtime,
+    sync::mpsc,
+    task::{spawn_blocking, yield_now},
+    time::timeout,
+};
 use tracing::{debug, error, info, warn};
 
 use crate::{
@@ -74,7 +79,11 @@ impl Runner {
             memory: budget().account(Pool::Log),
         };
         let (sender, receiver) = std::sync::mpsc::channel();
-        let run = move || match runtime::Builder::new_current_thread().thread_name("log-writer").enable_all().build() {
+        let run = move || match runtime::Builder::new_current_thread()
+            .thread_name("log-writer")
+            .enable_all()
+            .build()
+        {
             Ok(runtime) => {
                 let _ = sender.send(Ok(runtime.handle().clone()));
                 // As a task, the driver resumes from a yield after the connections that have input.
@@ -176,7 +185,7 @@ impl<F: FileSystem + 'static> LogDriver<F> {
                 if measured_at.elapsed() >= MEASURE_EVERY {
                     measured_at = Instant::now();
                     self.measure();
-                    // A committed entry, or a message that had to wait, can stop a replica too.
+                    // A committed entry can stop a replica too.
                     self.report_broken();
                     metrics::set_asleep(self.node.asleep());
                 }
@@ -369,20 +378,27 @@ impl<F: FileSystem + 'static> LogDriver<F> {
                 }
                 PeerMessage::Fetching(group, node) => self.node.receive_fetching(group, node),
                 PeerMessage::Beat(node, beat) => self.node.receive_beat(node, &beat),
-                PeerMessage::Message(group, message) => match self.node.receive(group, message) {
-                    Ok(()) => {}
-                    Err(error @ Error::Corrupt(_)) => {
-                        if let Some(reason) = self.node.amnesia() {
-                            (self.on_amnesia)(reason);
-                        }
-                        self.report_broken();
-                        error!(group, %error, "a replica failed and stopped")
+                PeerMessage::Message(group, message) => {
+                    if let Err(error) = self.node.receive(group, message) {
+                        self.report_rejected(group, &error);
                     }
-                    Err(Error::Refused(_)) => self.report_broken(),
-                    // The group is not open yet, or the answer came late.
-                    Err(error) => debug!(group, %error, "a message from another node was dropped"),
-                },
+                }
             }
+        }
+    }
+
+    fn report_rejected(&mut self, group: u64, error: &Error) {
+        match error {
+            Error::Corrupt(_) => {
+                if let Some(reason) = self.node.amnesia() {
+                    (self.on_amnesia)(reason);
+                }
+                self.report_broken();
+                error!(group, %error, "a replica failed and stopped");
+            }
+            Error::Refused(_) => self.report_broken(),
+            // The group is not open yet, or the answer came late.
+            _ => debug!(group, %error, "a message from another node was dropped"),
         }
     }
 
@@ -398,7 +414,11 @@ impl<F: FileSystem + 'static> LogDriver<F> {
 
     fn refuse(&mut self, group: u64, seq: u64, reason: String) {
         debug!(group, seq, reason, "a proposal was rejected");
-        self.sinks.deliver(vec![(group, LogEvent::Refused { seq, reason })]);
+        // It must not overtake the events of the last write.
+        self.node.pending_events.push((group, LogEvent::Refused { seq, reason }));
+        if self.node.stalled().is_some() {
+            self.sinks.deliver(self.node.take_events());
+        }
     }
 
     /// Runs the next write on another thread, and serves the leaders meanwhile. Returns false if there was none.
@@ -424,10 +444,6 @@ impl<F: FileSystem + 'static> LogDriver<F> {
         };
         let failed = |error| WriteOutcome(Err(Error::Unsynced(format!("a write failed: {error}"))));
         self.node.finish_write(written.unwrap_or_else(failed));
-        // A message that had to wait can show this too.
-        if let Some(reason) = self.node.amnesia() {
-            (self.on_amnesia)(reason);
-        }
         true
     }
 
@@ -451,6 +467,9 @@ impl<F: FileSystem + 'static> LogDriver<F> {
 
     /// Sends the remaining messages, and publishes whether the log can be written.
     fn end_poll(&mut self) {
+        for (group, error) in self.node.take_rejected() {
+            self.report_rejected(group, &error);
+        }
         let Self { node, outbox, .. } = self;
         outbox.defer(node.take_messages());
         for (to, group, index) in node.take_shared_indexes() {

@@ -199,6 +199,17 @@ mod tests {
     }
 
     #[test]
+    fn a_first_message_during_a_write_gets_no_count_that_the_disk_lacks() {
+        let [mut one, mut two] = [1, 2].map(|id| Witness::open(id, None).unwrap());
+        let record = two.next_record();
+        send(&one, &mut two);
+        two.count_write();
+        send(&two, &mut one);
+        let mut restarted = Witness::open(2, Some(&record)).unwrap();
+        assert_eq!(send(&one, &mut restarted), Testimony::Consistent);
+    }
+
+    #[test]
     fn incarnations_do_not_answer_for_each_other() {
         let [mut one, mut old, mut new] =
             [1, 2, replica_id(2, 1)].map(|id| Witness::open(id, None).unwrap());

@@ -182,9 +182,9 @@ impl<D: Driver> Replica<D> {
             }
             Input::Give { slots, to } => self.order_giving(at, slots, to),
             Input::NodesChanged => {
-self.offer_soft();
-self.resume_scan(BackgroundScan::Sticky);
-}
+                self.offer_soft();
+                self.resume_scan(BackgroundScan::Sticky);
+            }
             Input::AuditGates => self.audit_gates(),
             Input::ConcurrencyChanged => self.on_concurrency_changed(at),
             Input::Delivered { to, term, taken } => self.delivered(at, to, term, taken),

@@ -48,7 +48,12 @@ mod workload;
 mod world;
 
 pub use check::checked_calls;
-pub use scale::{ScaleError, ScaleReport, idle_workers::{WorkerMessages, measure_idle_workers}, measure_scale, traffic::Traffic};
+pub use scale::{
+    ScaleError, ScaleReport,
+    idle_workers::{WorkerMessages, measure_idle_workers},
+    measure_scale,
+    traffic::Traffic,
+};
 pub use setup::{MUTATIONS, Mutation};
 pub use violation::{CHECKS, Check, Violation};
 pub use world::{Counts, Report, run};

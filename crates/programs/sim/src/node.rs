@@ -123,7 +123,10 @@ impl NodeProcess {
         event: NodeEvent,
     ) -> Result<bool, String> {
         match event {
-            NodeEvent::Dispatch(Addr::Log) | NodeEvent::LogTick | NodeEvent::LogRetry | NodeEvent::LogSync
+            NodeEvent::Dispatch(Addr::Log)
+            | NodeEvent::LogTick
+            | NodeEvent::LogRetry
+            | NodeEvent::LogSync
                 if cx.sched.now < self.log_hangs_until =>
             {
                 cx.after(self.log_hangs_until.since(cx.sched.now), event);

@@ -139,7 +139,7 @@ fn setup(nodes: u32) -> Setup {
         hiccup_every: 0,
         dispatch_delay_us: 50,
         log_delay_us: 1_000,
-slow_syncs: 0,
+        slow_syncs: 0,
         limits: Arc::default(),
         lag_bytes_max: 256 << 20,
         checkpoint_every: Duration::from_secs(5),
@@ -234,9 +234,9 @@ impl CountedCluster {
                 self.closed += u32::from(kind.name == echo::CLOSE.name);
             }
             SimEvent::PollAnswer(id, _) if id.poller >= idle_workers::FIRST_POLLER => {
- idle_workers::poll(&mut self.world, PollId { number: id.number + 1, ..*id });
- return Ok(true);
-}
+                idle_workers::poll(&mut self.world, PollId { number: id.number + 1, ..*id });
+                return Ok(true);
+            }
             SimEvent::PollAnswer(id, task) => {
                 task.iter().for_each(|task| echo::work(&mut self.world, task));
                 echo::poll(&mut self.world, PollId { number: id.number + 1, ..*id });

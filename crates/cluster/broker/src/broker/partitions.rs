@@ -34,8 +34,8 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     /// Makes a partition reread the backlogs of all its shards.
     pub(super) fn refresh_all_shards(&mut self, at: Moment<'_>, key: &PartitionKey) {
         if self.slots.get(key).is_none_or(|slot| !slot.reads_shards) {
- return;
- }
+            return;
+        }
         for shard in at.driver.shards() {
             if self.slots.get(key).is_some_and(|slot| slot.partition.has(shard)) {
                 self.with_known(at, key, |queue, now| queue.refresh(now, shard));

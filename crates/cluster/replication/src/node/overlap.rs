@@ -108,8 +108,10 @@ impl<F: FileSystem> RaftNode<F> {
             return;
         }
         let entries = (group.reported_index + 1..=log.committed).map_while(|n| log.store.at(n));
-        let entries: Vec<_> =
-            entries.take_while(|entry| entry.entry_type == EntryType::EntryNormal).cloned().collect();
+        let entries: Vec<_> = entries
+            .take_while(|entry| entry.entry_type == EntryType::EntryNormal)
+            .cloned()
+            .collect();
         if entries.is_empty() {
             return;
         }

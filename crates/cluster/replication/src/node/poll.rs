@@ -181,11 +181,17 @@ impl<F: FileSystem> RaftNode<F> {
                 PendingInput::Transfer { group, to } => self.transfer(group, to),
                 PendingInput::Beat { from, beat } => self.receive_beat(from, &beat),
                 PendingInput::Received { group, message } => {
-                    // The sender does not wait for an answer. A broken group stays broken.
-                    let _ = self.receive(group, *message);
+                    if let Err(error) = self.receive(group, *message) {
+                        self.rejected.push((group, error));
+                    }
                 }
             }
         }
+    }
+
+    /// The errors of [`RaftNode::receive`] for messages that had to wait for a write, by group.
+    pub fn take_rejected(&mut self) -> Vec<(u64, Error)> {
+        std::mem::take(&mut self.rejected)
     }
 
     /// Starts a new term in groups with a refused proposal, so that their shards restart from the committed

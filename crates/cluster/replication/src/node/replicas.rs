@@ -240,7 +240,9 @@ impl<F: FileSystem> RaftNode<F> {
     /// Transfers the leadership to the replica on another node, as soon as that has all entries. Until then
     /// the group refuses proposals.
     pub fn transfer(&mut self, group: u64, to: u64) {
-if self.writing.is_some() { return self.waiting.push_back(PendingInput::Transfer { group, to }); }
+        if self.writing.is_some() {
+            return self.waiting.push_back(PendingInput::Transfer { group, to });
+        }
         self.keep_awake(group);
         // raft-rs accepts no input between `ready` and `advance`.
         if !self.awaits_write()

@@ -253,7 +253,9 @@ impl<F: FileSystem> RaftNode<F> {
 
     /// Handles a beat from another node.
     pub fn receive_beat(&mut self, from: u64, beat: &Beat) {
-if self.writing.is_some() { return self.waiting.push_back(PendingInput::Beat { from, beat: beat.clone() }); }
+        if self.writing.is_some() {
+            return self.waiting.push_back(PendingInput::Beat { from, beat: beat.clone() });
+        }
         if self.awaits_write() {
             // The Raft clock pauses until the log can be written.
             return;

@@ -106,7 +106,12 @@ impl<F: FileSystem> RaftNode<F> {
             compactions: take(&mut self.compactions),
             reconfigured: take(&mut self.reconfigured),
         });
-        Ok(Some(LogWrite { engine: self.engine.clone(), doubt: self.doubt.clone(), batch, entries }))
+        Ok(Some(LogWrite {
+            engine: self.engine.clone(),
+            doubt: self.doubt.clone(),
+            batch,
+            entries,
+        }))
     }
 
     /// Returns the number of entries.

@@ -77,7 +77,8 @@ impl<D: Driver> Replica<D> {
         let bytes = run.memory_bytes();
         self.runs.resize(&run, number, bytes);
         metrics::add(&metrics::EXECUTION_ACTORS, 1);
-        let execution = Execution { run, number, term: Some(term), awaited: 0, timer: None, left: None, bytes };
+        let execution =
+            Execution { run, number, term: Some(term), awaited: 0, timer: None, left: None, bytes };
         self.act(Action::Load(Box::new(execution)));
         Some(handle)
     }

@@ -65,7 +65,13 @@ pub(super) struct Leadership<C> {
 
 impl<C> Leadership<C> {
     pub(super) fn new() -> Self {
-        Self { role: Role::Following, has_led: false, followed: 0, stalled_ticks: 0, sticky_scan: None }
+        Self {
+            role: Role::Following,
+            has_led: false,
+            followed: 0,
+            stalled_ticks: 0,
+            sticky_scan: None,
+        }
     }
 }
 

@@ -31,7 +31,11 @@ pub(super) fn reads_own_run(input: &RunInput) -> bool {
 impl<D: Driver> Replica<D> {
     /// The proposal that a read of a run must wait for. The rows decide, since resets, slot moves and earlier runs of
     /// the workflow ID change them too.
-    pub(super) fn proposal_before_read(&self, at: &ReplicaContext<'_, D>, execution: &Execution) -> u64 {
+    pub(super) fn proposal_before_read(
+        &self,
+        at: &ReplicaContext<'_, D>,
+        execution: &Execution,
+    ) -> u64 {
         if at.driver.has(ReplicaBug::ReadsOvertakeOwnRun) {
             return 0;
         }

@@ -7,11 +7,11 @@ use tracing::{error, warn};
 
 use crate::{
     outcome::{Effect, Outcome},
-    rows::keys,
     replica::{
         Replica,
         message::{Action, Answer, Driver, ReplicaContext, SelfMessage},
     },
+    rows::keys,
     scans::{
         BackgroundScan::{self, Counting, Gates, Orphans, Overdue, Parked, Sticky, Waits},
         ScanPace, ScanStep,

@@ -221,10 +221,13 @@ impl ShardStore {
         let reader = BacklogReader { shard: self.id, table: &self.table, routing: &self.routing };
         let (mut offers, end) = (Vec::new(), keys::past(keys::BACKLOG));
         for _ in 0..STICKY_STEP {
-            let Some((key, value)) = self.scan(&from, &end, 1)?.pop() else { return Ok((offers, None)) };
+            let Some((key, value)) = self.scan(&from, &end, 1)?.pop() else {
+                return Ok((offers, None));
+            };
             let prefix = keys::queue_prefix(&key).unwrap_or(&key);
             let task = keys::parse_queue(&key).zip(keys::parse_backlog(prefix, &key));
-            let offer = task.and_then(|(queue, at)| reader.offer_of_row(&queue, at.run, at.sequence, &value));
+            let offer = task
+                .and_then(|(queue, at)| reader.offer_of_row(&queue, at.run, at.sequence, &value));
             let offer = offer.filter(|offer| offer.sticky);
             from = keys::past(if offer.is_some() { &key } else { prefix });
             offers.extend(offer);

@@ -32,12 +32,8 @@ impl NodeProcess {
                         if cx.mutated(Mutation::TrustOldDisks) {
                             message.deprecated_priority = 0;
                         }
-                        // Other errors are harmless: the group is not open yet, or the answer is late.
-                        if let Err(error @ LogError::Corrupt(_)) = self.log.receive(group, message)
-                            && self.log.amnesia().is_none()
-                        {
-                            cx.record
-                                .fail(Check::NodeFailures, format!("a replica is broken: {error}"));
+                        if let Err(error) = self.log.receive(group, message) {
+                            self.check_rejected(cx, &error);
                         }
                     }
                 }
@@ -54,6 +50,13 @@ impl NodeProcess {
             }
         }
         self.log_retries || self.write_log(cx)
+    }
+
+    fn check_rejected(&self, cx: &mut NodeContext<'_>, error: &LogError) {
+        // Other errors are harmless: the group is not open yet, or the answer is late.
+        if matches!(error, LogError::Corrupt(_)) && self.log.amnesia().is_none() {
+            cx.record.fail(Check::NodeFailures, format!("a replica is broken: {error}"));
+        }
     }
 
     /// Carries out a replica's request to the log.
@@ -157,6 +160,9 @@ impl NodeProcess {
         mut outgoing: Vec<(u64, LogTalk)>,
         reported: Vec<(u64, LogEvent)>,
     ) -> bool {
+        for (_, error) in self.log.take_rejected() {
+            self.check_rejected(cx, &error);
+        }
         outgoing.append(&mut self.log.take_messages());
         let mut by_node: BTreeMap<u64, Vec<(u64, LogTalk)>> = BTreeMap::new();
         for (group, message) in outgoing {

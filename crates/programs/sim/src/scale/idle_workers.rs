@@ -31,7 +31,11 @@ pub struct WorkerMessages {
 ///
 /// # Errors
 /// If the simulation fails.
-pub fn measure_idle_workers(nodes: u32, workers: usize, restarts: u32) -> Result<WorkerMessages, ScaleError> {
+pub fn measure_idle_workers(
+    nodes: u32,
+    workers: usize,
+    restarts: u32,
+) -> Result<WorkerMessages, ScaleError> {
     let mut cluster = CountedCluster::started(nodes)?;
     let polls = || (0..workers).map(|n| PollId { poller: FIRST_POLLER + n, number: 0 });
     polls().for_each(|id| poll(&mut cluster.world, id));
@@ -42,11 +46,16 @@ pub fn measure_idle_workers(nodes: u32, workers: usize, restarts: u32) -> Result
         machine.power_off(cx.sched);
         restart += settle(&mut cluster)?;
         cluster.world.start_node(node);
-        polls().filter(|id| node_of(*id, nodes) == node).for_each(|id| poll(&mut cluster.world, id));
+        polls()
+            .filter(|id| node_of(*id, nodes) == node)
+            .for_each(|id| poll(&mut cluster.world, id));
         restart += settle(&mut cluster)?;
     }
     let workers = workers as f64;
-    Ok(WorkerMessages { arrival: arrival / workers, restart: restart / workers / f64::from(restarts) })
+    Ok(WorkerMessages {
+        arrival: arrival / workers,
+        restart: restart / workers / f64::from(restarts),
+    })
 }
 
 /// Tells the nodes which of them are up, and counts the messages that follow.
@@ -57,7 +66,8 @@ fn settle(cluster: &mut CountedCluster) -> Result<f64, ScaleError> {
         machine.up.iter_mut().for_each(|up| up.post.see(&mut cx, view.clone()));
     }
     cluster.run_for(SETTLE / 2)?;
-    let kinds = [POLLS, BACKLOG_READS].into_iter().filter_map(|kind| cluster.traffic.by_kind.get(kind));
+    let kinds =
+        [POLLS, BACKLOG_READS].into_iter().filter_map(|kind| cluster.traffic.by_kind.get(kind));
     Ok(kinds.map(|traffic| traffic.messages).sum())
 }
 
@@ -70,5 +80,8 @@ pub(super) fn poll(world: &mut Simulation, id: PollId) {
     let request_id = format!("{name}.{}", id.number);
     let poller = Poller { request_id, queue: name.clone(), is_sticky: true, ..Poller::default() };
     let queue = QueueKey { namespace: NAMESPACE, kind: TaskKind::Workflow, name };
-    world.transmit(node_of(id, world.setup.nodes), Packet::Poll { id, queue, poller, wait: POLL_WAIT });
+    world.transmit(
+        node_of(id, world.setup.nodes),
+        Packet::Poll { id, queue, poller, wait: POLL_WAIT },
+    );
 }

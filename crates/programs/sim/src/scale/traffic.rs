@@ -97,7 +97,9 @@ fn describe(question: &Question) -> (&'static str, Option<usize>) {
         Question::Shard(shard, request @ ShardRequest::Start { .. }) => {
             ("starts of tasks", request_len(*shard, request))
         }
-        Question::Shard(shard, request @ ShardRequest::Backlog(_)) => (BACKLOG_READS, request_len(*shard, request)),
+        Question::Shard(shard, request @ ShardRequest::Backlog(_)) => {
+            (BACKLOG_READS, request_len(*shard, request))
+        }
         Question::Shard(shard, request) => ("forwarded calls", request_len(*shard, request)),
         Question::Broker(question) => {
             let kind = match question {
