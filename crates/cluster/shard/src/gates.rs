@@ -52,7 +52,8 @@ use crate::{
 /// Most places that one change grants. A sweep grants the rest.
 const GRANTS_MAX: usize = 64;
 /// Sweeps and reviews wait while so many of their messages are undelivered. All namespaces share the lanes.
-const UNDELIVERED_MAX: usize = 512;
+/// Another namespace waits behind these at each hop.
+const UNDELIVERED_MAX: usize = 64;
 
 /// What the leader keeps in memory of its gates. It includes proposed changes.
 #[derive(Debug, Default)]

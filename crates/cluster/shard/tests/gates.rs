@@ -338,12 +338,12 @@ fn a_sweep_waits_for_the_delivery_of_its_grants() {
         commit(&mut gated.shard, step.outcome.unwrap().batch);
     }
     let letters = gated.rows(b'o');
-    assert_eq!(letters.len(), 512);
+    assert_eq!(letters.len(), 64);
     let mut delivered = Outcome::default();
     letters.into_iter().for_each(|(key, _)| delivered.batch.delete(key));
     gated.commit(delivered);
     while gated.step() {}
-    assert_eq!((gated.grants.len(), gated.rows(b'g')), (2_000 - 512, vec![]));
+    assert_eq!((gated.grants.len(), gated.rows(b'g')), (2_000 - 64, vec![]));
 }
 
 #[test]
