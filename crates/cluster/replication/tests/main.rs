@@ -5,6 +5,7 @@ mod divergence;
 mod golden;
 mod keeping;
 mod node;
+mod overlap;
 mod replicas;
 mod runner;
 mod scrub;
