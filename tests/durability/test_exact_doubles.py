@@ -41,6 +41,7 @@ def test_lists_and_filters_are_exact(tmp_path: pathlib.Path) -> None:
 @pytest.mark.parametrize("is_upgrade", [True, False])
 def test_another_release_closes_the_runs(tmp_path: pathlib.Path, is_upgrade: bool) -> None:
     server = harness.process(tmp_path, tmp_path / "data")
+    server.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"] = "14"
     starter, closer = (last_release(), None) if is_upgrade else (None, last_release())
     server.release = starter
     with server:

@@ -22,6 +22,7 @@
 //! | 12 | rows of histories may be compressed, [`COMPRESSED_HISTORIES`]; a node merges the lists of its shards, [`MERGED_LISTS`]; nodes report the sizes of their shards, [`SHARD_SIZES`]; shards report the runs with several obstacles, [`STUCK_OVERLAPS`]; idle nodes send heartbeats and usage to few others, [`RESTING_PEERS`]; shards hold their replies for a cut, and nodes ship their logs, [`CONTINUOUS_BACKUPS`]; a cluster may be frozen or a standby, [`CLUSTER_ROLES`] |
 //! | 13 | concurrency limits; archives, [`ARCHIVES`]; soft deletions of namespaces; principals |
 //! | 14 | owners of stores, [`STORE_OWNERS`]; [`STANDBY_CHECKS`]; grace periods and erasures, [`ERASURES`]; nodes return without their logs, [`INCARNATIONS`]; workers drop stale runs, [`CACHE_EVICTIONS`]; [`CROSS_NAMESPACE_COMMANDS`]; [`WORKER_COMMANDS`]; [`SCHEDULE_FILTERS`]; [`START_NOTES`]; [`RELAYS`]; [`NOTIFICATIONS`]; [`NAMESPACE_TURNS`]; [`FAILURE_RECORDS`]; [`PROVISIONAL_PERMITS`]; [`PERMIT_AUDITS`]; [`SLOW_NODES`]; runs check their waits, [`WAIT_CHECKS`]; the index of requests, [`REQUEST_INDEX`] |
+//! | 15 | [`RATE_LIMITS`]; [`DEBOUNCE`]; [`SORTED_LISTS`]; [`COMPLETED_RETENTION`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -29,7 +30,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{EnvelopeError, decode, encode};
 
 /// The newest protocol that this release speaks.
-pub const PROTOCOL: u8 = 14;
+pub const PROTOCOL: u8 = 15;
 /// The oldest protocol that it speaks, so that nodes can be upgraded from earlier releases one by one.
 pub const PROTOCOL_OLDEST: u8 = 2;
 /// First protocol in which a shard can start again empty: see `everspan_types::Renewal`.
@@ -179,6 +180,14 @@ pub const RELAYS: u8 = 14;
 pub const NOTIFICATIONS: u8 = 14;
 /// First protocol in which a slow node gives up its leaders and brokers, and drills have faults of links and disks.
 pub const SLOW_NODES: u8 = 14;
+/// First protocol in which a concurrency limit may have a rate, or apply to an activity type.
+pub const RATE_LIMITS: u8 = 15;
+/// First protocol in which a concurrency limit may keep only the newest queued run of a key.
+pub const DEBOUNCE: u8 = 15;
+/// First protocol in which a list may have `ORDER BY`.
+pub const SORTED_LISTS: u8 = 15;
+/// First protocol in which a namespace may have a separate retention for completed runs.
+pub const COMPLETED_RETENTION: u8 = 15;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 
