@@ -403,6 +403,22 @@ def test_a_daemon_outlives_hangups(tmp_path: pathlib.Path) -> None:
     own.stop()
 
 
+@pytest.mark.parametrize(("cores", "shards"), [(1, 4), (6, 12), (20, 32)])
+def test_a_new_server_gets_shards_for_its_cores_and_keeps_them(
+    tmp_path: pathlib.Path, cores: int, shards: int
+) -> None:
+    usual = harness.process(tmp_path, tmp_path / "data")
+    own = Daemon(address=usual.address, http=usual.http, data_dir=usual.data_dir, log=usual.log)
+    for count in (cores, 3):
+        own.environment = {
+            "EVERSPAN_GRPC_ADDRESS": own.address,
+            "EVERSPAN_HTTP_ADDRESS": own.http or "",
+            "EVERSPAN_THREADS_CORES": str(count),
+        }
+        with own:
+            assert json.loads((tmp_path / "data/everspan.json").read_text())["shards"] == shards
+
+
 class FewFiles(harness.Process):
     """A server that may open few files."""
 

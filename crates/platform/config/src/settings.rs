@@ -458,9 +458,9 @@ settings! {
 
     /// The shards, among which the server divides all executions.
     shards: Shards {
-        /// Number of shards at the first start; never change it. 0: the number of an existing directory, or 4 for a
-        /// new one. A cluster that starts with 0 splits until it has two shards for each core. With another number,
-        /// it splits only as cores are added.
+        /// Number of shards at the first start; never change it. 0: the number of an existing directory. A new single
+        /// server gets two for each core, from 4 to 32. A cluster starts with 4, and splits until it has two for each
+        /// core. With another number, it splits only as cores are added.
         count: u32 = 0, in 0..=16_384;
         /// Whether a cluster splits shards automatically, one at a time. A single node without a cluster never does.
         /// Set this and the next three the same on all nodes.

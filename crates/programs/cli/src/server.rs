@@ -10,7 +10,9 @@ use everspan_admin::{
 use everspan_client::{connect, output::println};
 use everspan_config::{AutoSetup, Config, IgnoredSetting, environment};
 use everspan_dev::{StartDevArgs, chaos::AckLogWriter};
-use everspan_node::{Daemon, DataDir, init_process, privacy, serve, with_stored_founding};
+use everspan_node::{
+    Daemon, DataDir, init_process, privacy, requested_shards, serve, with_stored_founding,
+};
 use everspan_objects::{ObjectStore, StoreOptions};
 use tracing::warn;
 
@@ -103,7 +105,7 @@ pub(crate) fn run(args: &ServerArgs) -> Result<(), CommandError> {
         drills::allow();
     }
     let config = with_stored_founding(config);
-    let data = DataDir::open(&config.node.data_dir, config.chosen_shards())?;
+    let data = DataDir::open(&config.node.data_dir, requested_shards(&config))?;
     // Only servers for tests inject faults.
     serve(&config, data, Some(Daemon { stop_at_eof: args.stop_at_eof }), None, |_, _| {
         if args.stop_at_eof {

@@ -51,6 +51,6 @@ pub use data_dir::DataDir;
 pub use disk_drill::damage_log;
 pub use founding::with_stored_founding;
 pub use memory::memory_budget;
-pub use node::{Node, machine_cores};
+pub use node::{Node, machine_cores, requested_shards};
 pub use recover::{RecoverError, recover};
 pub use serve::{Daemon, ServeError, init_process, serve};

@@ -31,8 +31,8 @@ use crate::{DataDir, crash_loop::StartCount};
 use everspan_admin::drills::DrillMember;
 use everspan_config::Config;
 use ports::ClientPorts;
-pub use threads::machine_cores;
 use threads::{NodeThreads, run_on};
+pub use threads::{machine_cores, requested_shards};
 
 /// How long a stopping node still answers other nodes.
 const ANSWERS_MAX: Duration = Duration::from_millis(500);

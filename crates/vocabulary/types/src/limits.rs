@@ -147,7 +147,7 @@ impl Default for Limits {
             visibility_page_max: 1_000,
             namespaces_max: 10_000,
             // The Temporal server's 2,400 would stop clients at a tenth of a node's capacity.
-            requests_per_second_max: 24_000,
+            requests_per_second_max: 100_000,
             visibility_requests_per_second_max: 10,
             // The Temporal server's 1,200 would refuse most of several thousand clients that wait for
             // results.

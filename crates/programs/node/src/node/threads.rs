@@ -6,13 +6,16 @@ use actix_rt::{Arbiter, ArbiterHandle};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::{Error, state};
-use everspan_config::Threads;
+use crate::{data_dir::stored_identity, memory::MemoryPlan};
+use everspan_config::{Config, SHARDS_DEFAULT, Threads};
 
 /// Tasks that a thread with calls and actors runs before it polls its sockets. Their output waits until then, and
 /// shares a packet.
 const TASKS_PER_POLL: u32 = 500;
 /// Most cores that get threads by default. One thread writes the log, and more would only wait for it.
 const CORES_MAX: usize = 32;
+/// Most shards that a single server gets by default. Every list reads all of them.
+const SHARDS_MAX: u32 = 32;
 /// Idle time after which a thread for blocking work ends, and frees its heap. Such threads take tasks in turn, so with
 /// a longer time a backup's few tasks keep them all.
 const BLOCKING_IDLE_MAX: Duration = Duration::from_secs(1);
@@ -47,6 +50,18 @@ impl ThreadCounts {
 /// The number of cores that this process may use. The processor limit of its cgroup counts.
 pub fn machine_cores() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
+}
+
+/// The number of shards to request for a server's data directory. A single server cannot split its shards later, so a
+/// new one gets two for each shard thread. A cluster's initial members must agree on a number, whatever their cores.
+#[must_use]
+pub fn requested_shards(config: &Config) -> Option<u32> {
+    let is_new_single =
+        !config.cluster.is_set() && stored_identity(&config.node.data_dir).is_none();
+    let memory = MemoryPlan::of(config, everspan_memory::machine::limit());
+    let threads = ThreadCounts::of(&config.threads, machine_cores().min(memory.cores_max));
+    let wanted = u32::try_from(2 * threads.shards).unwrap_or(SHARDS_MAX);
+    config.chosen_shards().or(is_new_single.then_some(wanted.clamp(SHARDS_DEFAULT, SHARDS_MAX)))
 }
 
 /// Running threads. Dropping them ends them, and all of their tasks.
