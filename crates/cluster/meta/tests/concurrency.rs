@@ -170,9 +170,9 @@ fn gates_by_key_come_before_whole_ones() {
     let names = |gates: Vec<everspan_types::concurrency::GateName>| -> Vec<String> {
         gates.iter().map(|gate| format!("{}/{}", gate.limit, gate.key)).collect()
     };
-    assert_eq!(names(limits.activity_gates("mail", "a")), ["3/a", "1/"]);
-    assert_eq!(names(limits.activity_gates("mail", "")), ["1/"]);
-    assert!(limits.activity_gates("Order", "a").is_empty());
+    assert_eq!(names(limits.activity_gates("mail", "Send", "a")), ["3/a", "1/"]);
+    assert_eq!(names(limits.activity_gates("mail", "Send", "")), ["1/"]);
+    assert!(limits.activity_gates("Order", "Send", "a").is_empty());
     let workflow = |workflow_type, fairness_key, json: &'static str| {
         let payload = Payload { data: json.into(), ..Payload::default() };
         let attribute = |name: &str| (name == "Customer").then_some(&payload);

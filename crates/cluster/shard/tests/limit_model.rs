@@ -129,8 +129,10 @@ impl Model {
         let mut all = ConcurrencyLimits { revision, ..ConcurrencyLimits::new(NAMESPACE) };
         for (number, &Limit { kind, is_by_key, places }) in (1..).zip(&self.limits) {
             let scope = match kind {
-                Some(ACTIVITY) => ConcurrencyScope::of(Some("q".into()), None, None, is_by_key),
-                _ => ConcurrencyScope::of(None, kind.map(String::from), None, is_by_key),
+                Some(ACTIVITY) => {
+                    ConcurrencyScope::of(Some("q".into()), None, None, None, is_by_key)
+                }
+                _ => ConcurrencyScope::of(None, None, kind.map(String::from), None, is_by_key),
             };
             let limit =
                 ConcurrencyLimit::new(number, scope.unwrap(), Places::AtMost(places as u32));

@@ -38,7 +38,7 @@ impl DeclaredLimit {
                 return Err(format!("{text:?} sets the same option twice, at {word:?}"));
             }
         }
-        let scope = ConcurrencyScope::of(queue, workflow_type, attribute, is_by_fairness_key)
+        let scope = ConcurrencyScope::of(queue, None, workflow_type, attribute, is_by_fairness_key)
             .map_err(|error| format!("{text:?}: {error}"))?;
         let places = places.and_then(|count| count.parse::<i32>().ok()?.try_into().ok());
         let places = places.ok_or_else(|| {

@@ -29,6 +29,6 @@ impl ConcurrencyScope {
     pub fn read(&self) -> Result<Scope> {
         let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
         let (queue, attribute) = (given(&self.task_queue), given(&self.by_attribute));
-        Scope::of(queue, given(&self.workflow_type), attribute, self.by_fairness_key)
+        Scope::of(queue, None, given(&self.workflow_type), attribute, self.by_fairness_key)
     }
 }

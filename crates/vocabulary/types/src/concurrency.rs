@@ -1,7 +1,9 @@
-//! Limits on how many activities or workflows run at a time, and the gates that each of them must pass.
+//! Limits on how many activities or workflows run at a time or start per period, and the gates that they must pass.
 //!
 //! The gates that an execution needs follow from the scopes of the limits alone, never from their places. So a key
 //! without a limit also passes its gate, which grants at once. A later limit on that key then counts what runs.
+
+mod rate;
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -10,6 +12,7 @@ use everspan_proto::common::Payload;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
+pub use self::rate::StartRate;
 use crate::error::{Error, Result};
 
 /// Longest key of a gate, in bytes. Stored: never changes.
@@ -32,6 +35,10 @@ pub enum ConcurrencyScope {
     WorkflowsByFairnessKey { workflow_type: Option<String> },
     /// The workflows of one type or of all, for each value of a search attribute.
     WorkflowsByAttribute { workflow_type: Option<String>, attribute: String },
+    /// All activities of a type, on any task queue.
+    ActivityType { activity_type: String },
+    /// The activities of a type on any task queue, for each fairness key.
+    ActivityTypeByFairnessKey { activity_type: String },
 }
 
 impl ConcurrencyScope {
@@ -41,15 +48,28 @@ impl ConcurrencyScope {
     /// `INVALID_ARGUMENT` if they name none.
     pub fn of(
         task_queue: Option<String>,
+        activity_type: Option<String>,
         workflow_type: Option<String>,
         attribute: Option<String>,
         is_by_fairness_key: bool,
     ) -> Result<Self> {
+        if attribute.is_some() && (task_queue.is_some() || activity_type.is_some()) {
+            return Err(Error::invalid(
+                "activities can be limited by fairness key, but not by search attribute",
+            ));
+        }
+        if let Some(activity_type) = activity_type {
+            return match (task_queue.or(workflow_type), is_by_fairness_key) {
+                (None, false) => Ok(Self::ActivityType { activity_type }),
+                (None, true) => Ok(Self::ActivityTypeByFairnessKey { activity_type }),
+                (Some(_), _) => Err(Error::invalid(
+                    "a limit on an activity type cannot also have a task queue or a workflow type",
+                )),
+            };
+        }
         match (task_queue, workflow_type, attribute, is_by_fairness_key) {
-            (Some(task_queue), None, None, false) => Ok(Self::Activities { task_queue }),
-            (Some(task_queue), None, None, true) => {
-                Ok(Self::ActivitiesByFairnessKey { task_queue })
-            }
+            (Some(task_queue), None, _, false) => Ok(Self::Activities { task_queue }),
+            (Some(task_queue), None, _, true) => Ok(Self::ActivitiesByFairnessKey { task_queue }),
             (None, Some(workflow_type), None, false) => Ok(Self::Workflows { workflow_type }),
             (None, workflow_type, None, true) => Ok(Self::WorkflowsByFairnessKey { workflow_type }),
             (None, workflow_type, Some(attribute), false) => {
@@ -58,25 +78,54 @@ impl ConcurrencyScope {
             (Some(_), Some(_), ..) => Err(Error::invalid(
                 "a limit counts the activities of a task queue or the workflows of a type, not both",
             )),
-            (Some(_), None, Some(_), _) => Err(Error::invalid(
-                "activities can be limited by fairness key, but not by search attribute",
-            )),
             (None, _, Some(_), true) => {
                 Err(Error::invalid("a limit is by fairness key or by search attribute, not both"))
             }
-            (None, None, None, false) => {
-                Err(Error::invalid("a limit needs a task queue, a workflow type or a key"))
-            }
+            (None, None, None, false) => Err(Error::invalid(
+                "a limit needs a task queue, an activity type, a workflow type or a key",
+            )),
         }
     }
 
     /// True if each key has a gate of its own. Otherwise there is one gate, whose key is empty.
     #[must_use]
     pub fn is_by_key(&self) -> bool {
-        !matches!(self, Self::Activities { .. } | Self::Workflows { .. })
+        !matches!(
+            self,
+            Self::Activities { .. } | Self::Workflows { .. } | Self::ActivityType { .. }
+        )
     }
 
-    /// The task queue, if the limit counts activities. Otherwise it counts workflows.
+    /// True if the limit counts activities. Otherwise it counts workflows.
+    #[must_use]
+    pub fn counts_activities(&self) -> bool {
+        self.task_queue().is_some() || self.activity_type().is_some()
+    }
+
+    /// The activity type, if the limit counts the activities of one.
+    #[must_use]
+    pub fn activity_type(&self) -> Option<&str> {
+        match self {
+            Self::ActivityType { activity_type }
+            | Self::ActivityTypeByFairnessKey { activity_type } => Some(activity_type),
+            _ => None,
+        }
+    }
+
+    /// Checks that a limit with this scope may keep only the newest run.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if it counts activities.
+    pub fn check_keeps_newest(&self) -> Result<()> {
+        if self.counts_activities() {
+            return Err(Error::invalid(
+                "only a limit on workflows can keep the newest run; activities are never replaced",
+            ));
+        }
+        Ok(())
+    }
+
+    /// The task queue, if the limit counts the activities of one.
     #[must_use]
     pub fn task_queue(&self) -> Option<&str> {
         match self {
@@ -94,8 +143,22 @@ impl ConcurrencyScope {
             Self::Workflows { workflow_type } => Some(workflow_type),
             Self::WorkflowsByFairnessKey { workflow_type }
             | Self::WorkflowsByAttribute { workflow_type, .. } => workflow_type.as_deref(),
-            Self::Activities { .. } | Self::ActivitiesByFairnessKey { .. } => None,
+            _ => None,
         }
+    }
+
+    /// The key of an activity's gate, if the limit counts it.
+    #[must_use]
+    pub fn activity_key(
+        &self,
+        task_queue: &str,
+        activity_type: &str,
+        fairness_key: &str,
+    ) -> Option<String> {
+        if self.task_queue() != Some(task_queue) && self.activity_type() != Some(activity_type) {
+            return None;
+        }
+        if self.is_by_key() { gate_key(fairness_key) } else { Some(String::new()) }
     }
 
     /// The key of a workflow's gate, if the limit counts it. `attribute` looks up its search attributes.
@@ -107,7 +170,7 @@ impl ConcurrencyScope {
         attribute: impl Fn(&str) -> Option<&'a Payload>,
     ) -> Option<String> {
         let is_other_type = self.workflow_type().is_some_and(|name| name != workflow_type);
-        if self.task_queue().is_some() || is_other_type {
+        if self.counts_activities() || is_other_type {
             return None;
         }
         match self.attribute() {
@@ -130,10 +193,11 @@ impl ConcurrencyScope {
 /// As in "activities of task queue mail, for each fairness key". Names are not escaped.
 impl fmt::Display for ConcurrencyScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.task_queue(), self.workflow_type()) {
-            (Some(queue), _) => write!(f, "activities of task queue {queue}")?,
-            (None, Some(name)) => write!(f, "workflows of type {name}")?,
-            (None, None) => f.write_str("workflows of all types")?,
+        match (self.task_queue(), self.activity_type(), self.workflow_type()) {
+            (Some(queue), ..) => write!(f, "activities of task queue {queue}")?,
+            (None, Some(name), _) => write!(f, "activities of type {name}")?,
+            (None, None, Some(name)) => write!(f, "workflows of type {name}")?,
+            (None, None, None) => f.write_str("workflows of all types")?,
         }
         match self.attribute() {
             Some(attribute) => write!(f, ", for each {attribute}"),
@@ -191,7 +255,9 @@ pub enum ConcurrencyState {
     Active,
 }
 
-/// A limit on how many activities or workflows run at a time.
+/// A limit on how many activities or workflows run at a time, or start per period.
+///
+/// Its encoding is that of release 0.5.0. The meta group stores the skipped fields next to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConcurrencyLimit {
     /// Counts from 1 within the namespace, and is never used again.
@@ -211,10 +277,16 @@ pub struct ConcurrencyLimit {
     pub identity: String,
     /// When a user last changed it.
     pub time: Time,
+    /// The rate of each gate, including those with an override.
+    #[serde(skip)]
+    pub rate: Option<StartRate>,
+    /// True if a new run replaces the runs of its key that have not begun. Only for limits on workflows.
+    #[serde(skip)]
+    pub keeps_newest: bool,
 }
 
 impl ConcurrencyLimit {
-    /// A new limit without overrides, reason or identity.
+    /// A new limit without a rate, overrides, reason or identity.
     #[must_use]
     pub fn new(number: u64, scope: ConcurrencyScope, places: Places) -> Self {
         Self {
@@ -227,6 +299,8 @@ impl ConcurrencyLimit {
             reason: String::new(),
             identity: String::new(),
             time: Time::ZERO,
+            rate: None,
+            keeps_newest: false,
         }
     }
 
@@ -242,7 +316,7 @@ impl ConcurrencyLimit {
         self.overrides.get(key).copied().unwrap_or(self.places)
     }
 
-    /// True if the gate with this key and this many holders may grant a place now.
+    /// True if the gate with this key and this many holders has a free permit. Ignores the rate.
     #[must_use]
     pub fn admits(&self, key: &str, holders: u64) -> bool {
         self.state == ConcurrencyState::Active && self.places_of(key).admits(holders)
@@ -333,12 +407,13 @@ impl ConcurrencyLimits {
     /// The gates that an attempt of an activity needs, in the order of acquisition. `task_queue` is the name that
     /// users know.
     #[must_use]
-    pub fn activity_gates(&self, task_queue: &str, fairness_key: &str) -> Vec<GateName> {
-        self.gates(|scope| match scope.task_queue() {
-            Some(queue) if queue == task_queue && scope.is_by_key() => gate_key(fairness_key),
-            Some(queue) if queue == task_queue => Some(String::new()),
-            _ => None,
-        })
+    pub fn activity_gates(
+        &self,
+        task_queue: &str,
+        activity_type: &str,
+        fairness_key: &str,
+    ) -> Vec<GateName> {
+        self.gates(|scope| scope.activity_key(task_queue, activity_type, fairness_key))
     }
 
     /// The gates that a workflow needs, in the order of acquisition. `attribute` looks up its search attributes.

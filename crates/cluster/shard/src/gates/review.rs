@@ -131,7 +131,7 @@ fn review_runs(
     let open = page.records.iter().take_while(|record| record.close_time.is_none());
     let (limits, mut due) = (gates.limits(namespace), Vec::new());
     let counts_workflows = matches!(&limits, KnownLimits::Some(all)
-        if all.limits.values().any(|limit| limit.scope.task_queue().is_none()));
+        if all.limits.values().any(|limit| !limit.scope.counts_activities()));
     for record in open.clone() {
         match store.load_any(record.run_id) {
             Ok(Some(run)) => {

@@ -23,7 +23,7 @@ pub fn add_tickets(ctx: Ctx<'_>, messages: &mut Vec<Message>) {
         start.and_then(|start| start.workflow_type.as_ref()).is_some_and(|own| {
             let mut scopes = all.limits.values().map(|limit| &limit.scope);
             scopes.any(|s| {
-                s.task_queue().is_none() && s.workflow_type().is_none_or(|name| name == own.name)
+                !s.counts_activities() && s.workflow_type().is_none_or(|name| name == own.name)
             })
         })
     };

@@ -394,5 +394,7 @@ pub(super) fn gates(state: &State, limits: &ConcurrencyLimits, owner: i64) -> Ve
         return limits.workflow_gates(&state.info.workflow_type, &key, |name| attributes.get(name));
     }
     let activity = state.activities.get(&owner);
-    activity.map(|a| limits.activity_gates(&a.task_queue, &key)).unwrap_or_default()
+    activity
+        .map(|a| limits.activity_gates(&a.task_queue, &a.activity_type, &key))
+        .unwrap_or_default()
 }

@@ -1,0 +1,125 @@
+//! The rate of a limit, and its text form such as `100/1m`.
+
+use std::{fmt, ops::RangeInclusive, str::FromStr, time::Duration};
+
+use everspan_base::duration;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Result};
+
+const STARTS: RangeInclusive<u32> = 1..=1_000_000;
+const DAY_MS: u64 = 86_400_000;
+const PERIODS_MS: RangeInclusive<u64> = 10..=31 * DAY_MS;
+/// The units of a period in milliseconds, longest first.
+const UNITS: [(&str, u64); 4] = [("d", DAY_MS), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)];
+
+/// At most `starts` starts in any interval of `period_ms`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct StartRate {
+    pub starts: u32,
+    pub period_ms: u64,
+}
+
+impl StartRate {
+    /// The length of the interval.
+    #[must_use]
+    pub fn period(self) -> Duration {
+        Duration::from_millis(self.period_ms)
+    }
+
+    /// Returns the rate if a limit may have it.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if the number of starts or the period is out of range.
+    pub fn checked(self) -> Result<Self> {
+        if !STARTS.contains(&self.starts) {
+            let hint = if self.starts == 0 { "; to block all starts, set 0 permits" } else { "" };
+            let max = STARTS.end();
+            return Err(Error::invalid(format!("a rate must allow 1 to {max} starts{hint}")));
+        }
+        if !PERIODS_MS.contains(&self.period_ms) {
+            return Err(Error::invalid("the period of a rate must be between 10ms and 31d"));
+        }
+        Ok(self)
+    }
+
+    /// As in "100 starts per 1m".
+    #[must_use]
+    pub fn in_words(self) -> String {
+        let noun = if self.starts == 1 { "start" } else { "starts" };
+        format!("{} {noun} per {}", self.starts, self.period_text())
+    }
+
+    fn period_text(self) -> String {
+        let whole = UNITS.into_iter().find(|(_, ms)| self.period_ms.is_multiple_of(*ms));
+        let (unit, ms) = whole.unwrap_or(("ms", 1));
+        format!("{}{unit}", self.period_ms / ms)
+    }
+}
+
+/// As in "100/1m", which parses to the same rate.
+impl fmt::Display for StartRate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.starts, self.period_text())
+    }
+}
+
+/// Parses `N/PERIOD`. A period of one unit may omit its number, as in `50/s`.
+impl FromStr for StartRate {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let malformed = || {
+            Error::invalid("a rate is a whole number of starts per period, such as 100/1m or 5/10s")
+        };
+        let (starts, period) = text.split_once('/').ok_or_else(malformed)?;
+        let starts: u64 = starts.trim().parse().map_err(|_| malformed())?;
+        let period = match UNITS.into_iter().find(|(unit, _)| *unit == period.trim()) {
+            Some((_, ms)) => Duration::from_millis(ms),
+            None => duration::parse(period).map_err(|_| malformed())?,
+        };
+        let starts = u32::try_from(starts).unwrap_or(u32::MAX);
+        let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+        let rate = Self { starts, period_ms }.checked()?;
+        if rate.period() != period {
+            return Err(Error::invalid("the period of a rate must be whole milliseconds"));
+        }
+        Ok(rate)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_prints_in_its_largest_whole_unit() {
+        for (typed, shown) in [
+            ("100/1m", "100/1m"),
+            ("50/s", "50/1s"),
+            (" 5 / 1m30s ", "5/90s"),
+            ("1/0.01s", "1/10ms"),
+            ("1000000/744h", "1000000/31d"),
+        ] {
+            let rate: StartRate = typed.parse().unwrap();
+            assert_eq!(rate.to_string(), shown);
+            assert_eq!(shown.parse::<StartRate>().unwrap(), rate);
+        }
+    }
+
+    #[test]
+    fn an_invalid_rate_says_what_is_wrong() {
+        for (texts, reason) in [
+            (["", "100", "100/", "/1s"], "such as 100/1m"),
+            (["1.5/1s", "-1/1s", "1/-1s", "1/60"], "such as 100/1m"),
+            (["0/1s", "1000001/1s", "4294967297/1s", "0/0"], "1 to 1000000 starts"),
+            (["1/0s", "1/9ms", "1/32d", "1/999999999999d"], "between 10ms and 31d"),
+        ] {
+            for text in texts {
+                let error = text.parse::<StartRate>().unwrap_err().to_string();
+                assert!(error.contains(reason), "{text}: {error}");
+            }
+        }
+        assert!("1/10.5ms".parse::<StartRate>().is_err());
+    }
+}
