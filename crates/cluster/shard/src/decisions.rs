@@ -6,6 +6,7 @@ mod bookmarks;
 pub(crate) mod calls;
 mod change;
 pub(crate) mod context;
+mod debounce;
 mod delete;
 mod eviction;
 mod history_poll;

@@ -3,6 +3,7 @@
 
 mod audit;
 mod change;
+mod debounce;
 mod declare;
 pub(crate) mod invariants;
 mod loans;
@@ -283,12 +284,14 @@ impl Gates {
         swept: Option<u64>,
         out: &mut Outcome,
     ) {
-        let GateResult { keys, old, new, batch, hurried, relay, granted } = result;
+        let GateResult { keys, old, new, batch, hurried, relay, granted, replacements } = result;
         out.batch.merge(batch);
         self.change_sums(keys.limit(), &mut out.batch, |sums| {
             sums.replace(&old, &new);
             sums.swept = swept;
         });
+        // These precede the grants, so that a replaced run does not begin.
+        replacements.iter().for_each(|message| mail.post(store, message, out));
         for waiter in granted {
             metrics::waited_for_place(now.since(waiter.since));
             let (owner, gate) = (&waiter.owner, keys.gate.clone());

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod debounce;
+
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use everspan_execution::{

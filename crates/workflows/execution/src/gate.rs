@@ -100,6 +100,18 @@ pub enum GateCall {
     Declare(Box<Declaration>),
     /// Do the first stop, and pass the rest on. Sent since the same protocol.
     Relay(Box<ReleaseRelay>),
+    /// The run replaces older candidates, and newer ones replace it. Sent since [`everspan_types::wire::DEBOUNCE`].
+    Announce(DebounceCandidate),
+    /// The run is no longer a candidate. The gate ignores a run that it does not have.
+    Withdraw(RunId),
+}
+
+/// A run that has not begun, under a limit that keeps only the newest run. A newer run compares as greater.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DebounceCandidate {
+    pub start_time: Time,
+    pub run_id: RunId,
+    pub workflow_id: String,
 }
 
 /// Releases places at several gates in the order of acquisition. It travels behind the messages of the waiter that gets

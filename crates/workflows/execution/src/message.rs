@@ -18,7 +18,7 @@ use everspan_types::{EnvelopeError, NamespaceId, RunId, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    gate::{GateCall, GateId, LenderSearch, PermitId, PlacePart, ReleaseRelay},
+    gate::{DebounceCandidate, GateCall, GateId, LenderSearch, PermitId, PlacePart, ReleaseRelay},
     proto_serde,
     state::{Parent, Root, versioning::InheritedVersion},
 };
@@ -303,6 +303,8 @@ pub enum Body {
     },
     /// Sent since [`everspan_types::wire::PROVISIONAL_PERMITS`], because only a declaration begins one.
     LenderSearch(LenderSearch),
+    /// A newer run replaces the receiver, unless the receiver has begun. Sent since [`everspan_types::wire::DEBOUNCE`].
+    Replace { gate: GateId, successor: DebounceCandidate },
 }
 
 /// The sender of a message that needs no event.
@@ -323,6 +325,8 @@ impl Message {
             GateCall::Request(request) => request.owner.permit.run_id,
             GateCall::Declare(declared) => declared.request.owner.permit.run_id,
             GateCall::Relay(relay) => relay.run_id,
+            GateCall::Announce(candidate) => candidate.run_id,
+            GateCall::Withdraw(run_id) => *run_id,
             GateCall::Claim { owner, .. } => owner.permit.run_id,
             GateCall::Release(permit) | GateCall::ReleasePart(PlacePart { permit, .. }) => {
                 permit.run_id
@@ -351,6 +355,18 @@ impl Message {
             run_id: Some(permit.run_id),
             sender: plain_sender(namespace, gate.address(), permit.run_id),
             body: Body::Grant { gate, number: permit.number },
+        }
+    }
+
+    /// Builds a gate's request to replace a run.
+    #[must_use]
+    pub fn replace(namespace: NamespaceId, gate: GateId, old: DebounceCandidate, successor: DebounceCandidate) -> Self {
+        Self {
+            namespace,
+            workflow_id: old.workflow_id,
+            run_id: Some(old.run_id),
+            sender: plain_sender(namespace, gate.address(), old.run_id),
+            body: Body::Replace { gate, successor },
         }
     }
 
@@ -439,6 +455,7 @@ impl Message {
             Body::Queued { .. } => "Queued",
             Body::Lineage { .. } => "Lineage",
             Body::Ticket { .. } => "Ticket",
+            Body::Replace { .. } => "Replace",
             Body::CheckPermit { .. } => "CheckPermit",
             Body::TraceLineage { .. } => "TraceLineage",
             Body::Relay(_) => "Relay",

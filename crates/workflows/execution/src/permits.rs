@@ -5,6 +5,7 @@
 //! place has no offer and no row in the backlog.
 
 mod audit;
+mod debounce;
 mod family;
 mod imported;
 mod lineage;
@@ -56,6 +57,7 @@ impl State {
     pub fn lacks_permits(&self, limits: &KnownLimits, now: Time) -> bool {
         self.all_owners()
             .any(|owner| PermitPlan::of(self, limits, owner, now, PermitCheck::All, None).is_some())
+            || *self.debounce_gates != self.needed_debounce_gates(limits)
     }
 
     /// False if the permits of a waiting task may be outdated, so that it must not start before a review.
@@ -129,6 +131,7 @@ impl Transaction<'_> {
 
     /// Requests, claims and releases places, so that the permits fit the state.
     pub(crate) fn settle_permits(&mut self) {
+        self.settle_debounce();
         if self.state.permits.is_empty() && !matches!(self.ctx.concurrency, KnownLimits::Some(_)) {
             return;
         }

@@ -63,7 +63,7 @@ use self::{
     update::UpdateRecord,
     versioning::Versioning,
 };
-use crate::proto_serde;
+use crate::{gate::GateId, proto_serde};
 
 /// A row of a run: its key within the run, and its new value, or none to delete it.
 pub type Row = (Vec<u8>, Option<Vec<u8>>);
@@ -111,6 +111,8 @@ pub struct State {
     /// The chains of the ancestors below the root, nearest first. A later limit needs them, and their runs may be gone
     /// by then. Imported runs have none, nor those from before [`everspan_types::wire::ANCESTRIES`].
     pub ancestry: TrackedValue<Vec<u64>>,
+    /// The gates at which a newer run may replace this one, sorted.
+    pub debounce_gates: TrackedValue<Vec<GateId>>,
     /// Set if the execution is a schedule.
     pub schedule: Option<Box<Schedule>>,
     /// Set if the execution is a standalone activity: one entry, or none.

@@ -146,7 +146,7 @@ const STATE: &[(Fates, &[&str])] = &[
     // See `tests/sdk/test_permits.py` there.
     ([Own; 4], &["permits"]),
     // See `tests/sdk/test_limit_promises.py` there.
-    ([Own; 4], &["ancestry"]),
+    ([Own; 4], &["ancestry", "debounce_gates"]),
     // Parts that workflows do not have, and counters of each run.
     (
         [Own; 4],
@@ -284,7 +284,7 @@ fn state(first: &State, last: &State, next: &State) -> Vec<Part> {
         info, activities, timers, signal_requests, attached_requests, buffered, children, external_signals,
         external_cancels, nexus, callbacks, deliveries, updates, schedule, standalone_activity,
         worker_sdk, activity_workers, nexus_contexts, standalone_operation, versioning, external_payloads, time_skipping, import,
-        registry, foreign, control_queues, streaks, permits, ancestry,
+        registry, foreign, control_queues, streaks, permits, ancestry, debounce_gates,
     }: first, last, next)
 }
 

@@ -125,6 +125,7 @@ impl Run {
                 }
                 Ok(out)
             }
+            Body::Replace { gate, successor } => self.replace_with(shard, now, gate, successor),
             Body::LenderSearch(step) => self.search_lenders(shard, now, message, step),
             Body::Queued { gate, number } if self.state.has_permit(gate, *number) => {
                 self.change_permits(shard, now, |tx| tx.take_queued_notice(gate, *number))

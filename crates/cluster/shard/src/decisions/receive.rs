@@ -220,6 +220,7 @@ impl Run {
             | Body::Relay(_)
             | Body::Lineage { .. }
             | Body::Ticket { .. }
+            | Body::Replace { .. }
             | Body::CheckPermit { .. }
             | Body::TraceLineage { .. }
             | Body::ReviewPermits => {}

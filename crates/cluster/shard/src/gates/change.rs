@@ -10,9 +10,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use everspan_execution::gate::{
-    GateCall, PermitId, PermitOwner, PlacePart, PlaceRequest, ReleaseRelay,
-};
+use everspan_execution::{gate::{GateCall, PermitId, PermitOwner, PlacePart, PlaceRequest, ReleaseRelay}, message::Message};
 use everspan_storage::{Batch, Table};
 use everspan_types::{Error, Result, Time, concurrency::Places};
 use serde::{Serialize, de::DeserializeOwned};
@@ -41,6 +39,7 @@ pub(super) struct GateChange<'a> {
     pub(super) head: GateHead,
     written: BTreeMap<Vec<u8>, Option<Bytes>>,
     pub(super) granted: Vec<GateMember>,
+    pub(super) replacements: Vec<Message>,
     /// A holder that may have a new route, since a ramp has changed while it waited.
     pub(super) redeclared: Option<PermitOwner>,
     relay: Option<Box<ReleaseRelay>>,
@@ -53,6 +52,8 @@ pub(super) struct GateResult {
     pub(super) new: GateHead,
     pub(super) batch: Batch,
     pub(super) hurried: Vec<PermitOwner>,
+    /// The messages to the runs that newer ones replace.
+    pub(super) replacements: Vec<Message>,
     /// To be sent behind the grants.
     pub(super) relay: Option<Box<ReleaseRelay>>,
     /// The new holders, as they waited.
@@ -81,6 +82,7 @@ impl<'a> GateChange<'a> {
             head,
             written,
             granted,
+            replacements: Vec::new(),
             redeclared: None,
             relay: None,
         })
@@ -94,7 +96,9 @@ impl<'a> GateChange<'a> {
             GateCall::Release(permit) => self.release(*permit),
             GateCall::ReleasePart(part) => self.release_part(*part),
             GateCall::Relay(relay) => self.take_relay(relay.clone()),
-        }
+            GateCall::Announce(_) | GateCall::Withdraw(_) => Ok(()),
+        }?;
+        self.debounce(call)
     }
 
     fn request(&mut self, request: &PlaceRequest) -> Result<()> {
@@ -259,6 +263,7 @@ impl<'a> GateChange<'a> {
 
     /// Removes at most `most` permits of a limit that is gone and has no waiters. Returns true if more are left.
     pub(super) fn forget_holders(&mut self, most: usize) -> Result<bool> {
+        self.forget_candidates()?;
         let mut start = self.keys.prefix(GateRow::Holder);
         let end = keys::past(&start);
         for _ in 0..most {
@@ -283,11 +288,11 @@ impl<'a> GateChange<'a> {
             self.written.insert(self.keys.prefix(GateRow::Head), head);
         }
         let ops = self.written.into_iter().map(|(key, value)| (key.into(), value)).collect();
-        let Self { keys, old, head, granted, mut relay, .. } = self;
+        let Self { keys, old, head, granted, mut relay, replacements, .. } = self;
         if let Some((relay, first)) = relay.as_mut().zip(granted.first()) {
             relay.recipient = Some(first.owner.workflow_id.clone());
         }
-        Ok(GateResult { keys, old, new: head, batch: Batch { ops }, hurried, relay, granted })
+        Ok(GateResult { keys, old, new: head, batch: Batch { ops }, hurried, relay, granted, replacements })
     }
 
     /// Grants a free place, or that of `lender`.

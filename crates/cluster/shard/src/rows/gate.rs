@@ -220,6 +220,7 @@ pub(crate) struct GateHead {
 /// The counts of a gate's [roster](super::roster).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RosterCounts {
+    /// The declared permits, plus one if the gate has debounce candidates.
     pub(crate) entries: u64,
     pub(crate) waiters: u64,
     /// Holders that have yielded.

@@ -36,6 +36,8 @@ pub(crate) enum RosterRow {
     Standby = 12,
     /// The holders that have borrowed their place and have several ancestors, for each ancestor.
     Debtor = 13,
+    /// The list of [`everspan_execution::gate::DebounceCandidate`], since protocol 15. Its key has no group.
+    Candidates = 20,
 }
 
 impl RosterRow {

@@ -185,3 +185,41 @@ fn golden_an_orphan_moves_with_its_slot_and_expires() {
     };
     assert_eq!(sent.body, Body::ToGate { gate: gate("a"), call: GateCall::Release(permit(1)) });
 }
+
+#[test]
+fn golden_debounce() {
+    use everspan_execution::{State, gate::DebounceCandidate};
+    let kind =
+        |name, version| RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name, version };
+    let run_id = permit(1).run_id;
+    let candidate = DebounceCandidate { start_time: NOW, run_id, workflow_id: "order".into() };
+    let (announce, withdraw) = (GateCall::Announce(candidate.clone()), GateCall::Withdraw(run_id));
+
+    let mut gated = Gated::with_places(1);
+    gated.call("a", &announce);
+    kind("gate-candidates", 1).check(&Rows::new(), &gated.rows(b'g'), |rows: &Rows| {
+        let mut read = Gated::with_places(1);
+        let ops = rows.iter().map(|(key, value)| (key.clone().into(), Some(value.clone().into())));
+        read.commit(Outcome { batch: Batch { ops: ops.collect() }, ..Outcome::default() });
+        read.shard.gates.load(&read.shard.store.table)?;
+        read.call("a", &withdraw);
+        Ok::<_, everspan_types::Error>(read.rows(b'g'))
+    });
+
+    let messages = vec![
+        Message::to_gate(NAMESPACE, "order", gate("a"), announce),
+        Message::to_gate(NAMESPACE, "order", gate("a"), withdraw),
+        Message::replace(NAMESPACE, gate("a"), candidate.clone(), candidate),
+    ];
+    let rows: Rows = messages.iter().map(|message| (Vec::new(), message.to_bytes())).collect();
+    kind("debounce-messages", 1).check(&messages, &rows, |rows| {
+        rows.iter().map(|(_, raw)| Message::from_bytes(raw)).collect::<Result<Vec<_>, _>>()
+    });
+
+    let mut state = State::default();
+    *state.debounce_gates = vec![gate("a")];
+    let rows: Rows = state.take_changed_rows().into_iter().map(|(k, v)| (k, v.unwrap())).collect();
+    kind("debounce-gates", 2).check(&state, &rows, |rows| {
+        State::from_rows(rows.iter().map(|(k, v)| (k.as_slice(), v.as_slice())))
+    });
+}

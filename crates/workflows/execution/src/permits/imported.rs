@@ -126,7 +126,7 @@ impl State {
     /// Releases the places of a deleted run, or of an imported run that will not begin. Returns the messages to the gates.
     #[must_use]
     pub fn release_all_places(&mut self) -> Vec<Message> {
-        let mut messages = Vec::new();
+        let mut messages = self.set_debounce_gates(Vec::new());
         for owner in self.permits.iter().map(|(owner, _)| *owner).collect::<Vec<_>>() {
             let own = self.permits.remove(&owner).unwrap_or_default();
             let info = &self.info;

@@ -62,6 +62,8 @@ const FOREIGN: u8 = 40;
 const CONTROL_QUEUE: u8 = 41;
 /// Since protocol 14: see [`everspan_types::wire::ANCESTRIES`]. No start has one before.
 const ANCESTRY: u8 = 42;
+/// Since protocol 15: see [`everspan_types::wire::DEBOUNCE`]. No such limit exists before.
+const DEBOUNCE_GATES: u8 = 43;
 /// Since protocol 14: see [`SPLIT_HEADS`].
 const DETAILS: u8 = 50;
 
@@ -143,6 +145,7 @@ impl State {
         }
         self.permits.take_changed(PERMITS, event, &mut rows);
         self.ancestry.take_changed(ANCESTRY, &mut rows);
+        self.debounce_gates.take_changed(DEBOUNCE_GATES, &mut rows);
         if protocol >= PRINCIPALS {
             self.nexus_contexts.take_changed(NEXUS_CONTEXT, |k| k.as_bytes().to_vec(), &mut rows);
             self.activity_workers.take_changed(ACTIVITY_WORKERS, &mut rows);
@@ -317,6 +320,7 @@ impl State {
                 STREAK => state.streaks.load(event()?, decode(VERSION, value)?),
                 PERMITS => state.permits.load(event()?, Permits::from_bytes(value)?),
                 ANCESTRY => state.ancestry.load(decode(VERSION, value)?),
+                DEBOUNCE_GATES => state.debounce_gates.load(decode(VERSION, value)?),
                 IMPORT => state.import.load(decode(VERSION, value)?),
                 CLEAN_CACHES => {}
                 _ => return Err(bad()),

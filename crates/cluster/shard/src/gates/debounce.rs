@@ -1,0 +1,99 @@
+//! A gate's side of a limit that keeps only the newest run of each key.
+//!
+//! One record lists the gate's candidates, oldest first. All gates use the same total order, so two runs never replace
+//! each other, in whatever order their messages arrive.
+//!
+//! A candidate replaces older ones only while it still needs the gate's permission to start. So a successor always
+//! begins after the runs that it replaces were created, even if clocks disagree. The list has a single entry, unless
+//! an older run is announced while a newer one holds a permit.
+
+use everspan_execution::{
+    gate::{DebounceCandidate, GateCall, PermitIntent},
+    message::Message,
+};
+use everspan_types::{Result, RunId};
+
+use super::{change::GateChange, invariants::recount};
+use crate::rows::{
+    gate::{GateMember, GateRow},
+    roster::RosterRow,
+};
+
+impl GateChange<'_> {
+    /// Updates the candidates after the gate has applied a call to its permits.
+    pub(super) fn debounce(&mut self, call: &GateCall) -> Result<()> {
+        use PermitIntent::{Requeue, Standby, Yield};
+        match call {
+            GateCall::Announce(new) => self.change_candidates(|all| {
+                if let Err(at) = all.binary_search(new) {
+                    all.insert(at, new.clone());
+                }
+            }),
+            GateCall::Withdraw(run_id) => {
+                self.change_candidates(|all| all.retain(|other| other.run_id != *run_id))
+            }
+            // The workflow needs the gate's permission again.
+            GateCall::Declare(declared)
+                if declared.chain.is_some()
+                    && matches!(declared.intent, Yield | Standby | Requeue) =>
+            {
+                self.change_candidates(|_| {})
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes the candidates of a limit that is gone.
+    pub(super) fn forget_candidates(&mut self) -> Result<()> {
+        self.change_candidates(Vec::clear)
+    }
+
+    fn change_candidates(
+        &mut self,
+        change: impl FnOnce(&mut Vec<DebounceCandidate>),
+    ) -> Result<()> {
+        let key = RosterRow::Candidates.prefix(&self.keys);
+        let old: Vec<DebounceCandidate> = self.read(&key)?.unwrap_or_default();
+        let mut new = old.clone();
+        change(&mut new);
+        self.replace_outdated(&mut new)?;
+        if new == old {
+            return Ok(());
+        }
+        if new.is_empty() {
+            self.erase(key);
+        } else {
+            self.write(key, &new);
+        }
+        // This keeps the gate's head, by which splits and sweeps find the record.
+        recount(&mut self.head.roster.entries, [!old.is_empty(), !new.is_empty()])
+    }
+
+    /// Replaces all candidates before the newest one that cannot have begun.
+    fn replace_outdated(&mut self, candidates: &mut Vec<DebounceCandidate>) -> Result<()> {
+        for at in (1..candidates.len()).rev() {
+            if self.may_have_begun(candidates[at].run_id)? {
+                continue;
+            }
+            let (keys, successor) = (&self.keys, candidates[at].clone());
+            for old in candidates.drain(..at) {
+                self.replacements.push(Message::replace(
+                    keys.namespace,
+                    keys.gate.clone(),
+                    old,
+                    successor.clone(),
+                ));
+            }
+            break;
+        }
+        Ok(())
+    }
+
+    /// True if the run holds a permit that it has not yielded.
+    fn may_have_begun(&self, run_id: RunId) -> Result<bool> {
+        let mut prefix = self.keys.prefix(GateRow::Holder);
+        prefix.extend(run_id.0.as_bytes());
+        let Some(holder) = self.first_under::<GateMember>(prefix)? else { return Ok(false) };
+        Ok(self.entry(holder.owner.permit)?.is_none_or(|entry| !entry.state.has_yielded()))
+    }
+}

@@ -1,0 +1,107 @@
+//! A limit that keeps the newest run, with messages that are late or repeated.
+
+use everspan_execution::gate::GateCall;
+
+use super::*;
+
+fn debounced() -> Family {
+    let KnownLimits::Some(mut all) = one_place(ConcurrencyState::Active) else { unreachable!() };
+    for limit in Arc::make_mut(&mut all).limits.values_mut() {
+        Arc::make_mut(limit).keeps_newest = true;
+    }
+    Family::new(KnownLimits::Some(all))
+}
+
+/// Starts a run, and returns its messages instead of delivering them.
+fn start_undelivered(family: &mut Family, id: &str, is_delayed: bool) -> Vec<Message> {
+    family.now = family.now + Duration::from_millis(1);
+    family.begin(api::StartWorkflowExecutionRequest {
+        workflow_id: id.into(),
+        workflow_type: Some(WorkflowType { name: LIMITED.into() }),
+        task_queue: queue("q"),
+        workflow_start_delay: seconds(if is_delayed { 60 } else { 0 }),
+        ..Default::default()
+    });
+    family.messages.drain(..).collect()
+}
+
+fn deliver(family: &mut Family, messages: &[Message]) {
+    family.messages.extend(messages.iter().cloned());
+    family.deliver();
+}
+
+fn open(family: &Family) -> Vec<&str> {
+    family.runs.iter().filter(|run| run.state().is_running()).map(Run::workflow_id).collect()
+}
+
+fn has_gate_rows(family: &Family) -> bool {
+    !family.shard.store.table.scan(b"g", b"h", usize::MAX, false).unwrap().is_empty()
+}
+
+#[test]
+fn the_newest_run_survives_any_order_and_repetition() {
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        let mut family = debounced();
+        let sent = ["a", "b", "c"].map(|id| start_undelivered(&mut family, id, true));
+        for _ in 0..2 {
+            order.into_iter().for_each(|at: usize| deliver(&mut family, &sent[at]));
+            assert_eq!(open(&family), ["c"], "{order:?}");
+        }
+        family.call("c", api::TerminateWorkflowExecutionRequest::default());
+        family.deliver();
+        assert!(!has_gate_rows(&family));
+    }
+}
+
+#[test]
+fn a_run_that_begins_before_the_request_arrives_is_not_replaced() {
+    let mut family = debounced();
+    family.start("a");
+    for message in start_undelivered(&mut family, "b", true) {
+        family.receive(message);
+    }
+    assert!(matches!(family.messages[0].body, Body::Replace { .. }));
+    family.take_task("a");
+    family.deliver();
+    assert_eq!(open(&family), ["a", "b"]);
+}
+
+#[test]
+fn a_late_run_is_replaced_only_once_its_successor_cannot_have_begun() {
+    let mut family = debounced();
+    let late = start_undelivered(&mut family, "a", true);
+    let newer = start_undelivered(&mut family, "b", false);
+    deliver(&mut family, &newer);
+    deliver(&mut family, &late);
+    assert_eq!(open(&family), ["a", "b"]);
+    // No worker comes, so the newer run yields its permit.
+    assert!(family.wake_next(Duration::from_secs(5)));
+    family.deliver();
+    assert_eq!(open(&family), ["b"]);
+}
+
+#[test]
+fn a_terminated_run_does_not_replace_a_late_one() {
+    let mut family = debounced();
+    let late = start_undelivered(&mut family, "a", true);
+    let newer = start_undelivered(&mut family, "b", true);
+    deliver(&mut family, &newer);
+    family.call("b", api::TerminateWorkflowExecutionRequest::default());
+    deliver(&mut family, &late);
+    assert_eq!(open(&family), ["a"]);
+}
+
+#[test]
+fn a_removed_limit_replaces_nothing_and_leaves_no_rows() {
+    let mut family = debounced();
+    let first = start_undelivered(&mut family, "a", true);
+    deliver(&mut family, &first);
+    let second = start_undelivered(&mut family, "b", true);
+    assert!(matches!(second[0].body, Body::ToGate { call: GateCall::Announce(_), .. }));
+    family.messages.extend(second);
+    let none =
+        ConcurrencyLimits { last_number: 1, revision: 2, ..ConcurrencyLimits::new(NAMESPACE) };
+    family.set_limits(KnownLimits::Some(Arc::new(none)));
+    assert_eq!(open(&family), ["a", "b"]);
+    assert!(!has_gate_rows(&family));
+}
