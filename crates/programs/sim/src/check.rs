@@ -4,6 +4,7 @@
 mod attempts;
 mod children;
 mod closing;
+mod debounce;
 mod events;
 mod lists;
 mod messages;
@@ -73,6 +74,7 @@ const RUN_AUDITS: &[(Check, RunAudit)] = &[
     (Check::Chains, |run, _, _| closing::after_cancel(run)),
     (Check::Signals, |run, _, _| closing::despite_signals(run)),
     (Check::Deletions, deletion),
+    (Check::Debounce, |run, _, histories| debounce::replacement(run, histories)),
     (Check::Resets, resets::check),
     (Check::AnswerOrder, messages::answers),
     (Check::Signals, messages::signals),

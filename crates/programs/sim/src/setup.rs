@@ -126,6 +126,8 @@ pub(crate) struct Setup {
     pub(crate) limits_only_workflows: bool,
     /// That limit is by fairness key.
     pub(crate) limits_by_key: bool,
+    /// Whether limits on workflows may keep only the newest run.
+    pub(crate) debounces: bool,
     /// True if the only limit is one on all activities, which never changes. Attempts last until they time out.
     pub(crate) limits_only_activities: bool,
 }
@@ -234,6 +236,7 @@ impl Setup {
             slow_syncs: if nodes > 1 && rng.chance(30) { 2 } else { 0 },
             limits_only_workflows: false,
             limits_by_key: false,
+            debounces: false,
             limits_only_activities: false,
             has_concurrency_limits: false,
         }

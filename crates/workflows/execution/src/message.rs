@@ -360,7 +360,12 @@ impl Message {
 
     /// Builds a gate's request to replace a run.
     #[must_use]
-    pub fn replace(namespace: NamespaceId, gate: GateId, old: DebounceCandidate, successor: DebounceCandidate) -> Self {
+    pub fn replace(
+        namespace: NamespaceId,
+        gate: GateId,
+        old: DebounceCandidate,
+        successor: DebounceCandidate,
+    ) -> Self {
         Self {
             namespace,
             workflow_id: old.workflow_id,

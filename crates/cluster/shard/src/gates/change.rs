@@ -10,7 +10,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use everspan_execution::{gate::{GateCall, PermitId, PermitOwner, PlacePart, PlaceRequest, ReleaseRelay}, message::Message};
+use everspan_execution::{
+    gate::{GateCall, PermitId, PermitOwner, PlacePart, PlaceRequest, ReleaseRelay},
+    message::Message,
+};
 use everspan_storage::{Batch, Table};
 use everspan_types::{Error, Result, Time, concurrency::Places};
 use serde::{Serialize, de::DeserializeOwned};
@@ -292,7 +295,16 @@ impl<'a> GateChange<'a> {
         if let Some((relay, first)) = relay.as_mut().zip(granted.first()) {
             relay.recipient = Some(first.owner.workflow_id.clone());
         }
-        Ok(GateResult { keys, old, new: head, batch: Batch { ops }, hurried, relay, granted, replacements })
+        Ok(GateResult {
+            keys,
+            old,
+            new: head,
+            batch: Batch { ops },
+            hurried,
+            relay,
+            granted,
+            replacements,
+        })
     }
 
     /// Grants a free place, or that of `lender`.

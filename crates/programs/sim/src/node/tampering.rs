@@ -19,6 +19,9 @@ impl NodeContext<'_> {
         for (_, letter) in &mut delivery.messages {
             let Letter::Message(message) = letter else { continue };
             let Body::ToGate { gate, call } = &mut message.body else { continue };
+            if let (Mutation::KeepOldest, GateCall::Announce(run)) = (bug, &mut *call) {
+                run.start_time = Time::from_nanos(u64::MAX / 4 - run.start_time.as_nanos());
+            }
             let GateCall::Declare(declared) = call else { continue };
             let request = &mut declared.request;
             match bug {

@@ -132,6 +132,8 @@ mutations! {
     IgnorePriorities: [WaiterOrder], |s| s.changing_keys();
     /// Gates serve their latest waiters first.
     ServeLatest: [WaiterOrder], |s| s.long_lines();
+    /// Gates keep the oldest run instead of the newest.
+    KeepOldest: [Debounce], |s| s.long_lines().with(|s| s.debounces = true);
     /// A running workflow whose key changes loses its place.
     ReleaseFormerKeys: [Concurrency], |s| s.changing_keys().with(|s| s.limits_by_key = true);
     /// Gates lose some releases.

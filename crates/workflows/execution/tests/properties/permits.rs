@@ -73,7 +73,9 @@ impl Gates {
                 GateCall::Release(permit) => {
                     assert!(self.members.remove(&(gate, permit)).is_some(), "released once");
                 }
-                GateCall::Announce(_) | GateCall::Withdraw(_) => panic!("no limit keeps the newest run"),
+                GateCall::Announce(_) | GateCall::Withdraw(_) => {
+                    panic!("no limit keeps the newest run")
+                }
                 GateCall::Relay(relay) => {
                     for (stop, number) in relay.stops {
                         let Some(number) = number else { continue };
