@@ -37,6 +37,36 @@ fn concurrency_changes(id: NamespaceId, now: Time) -> [Change; 4] {
 }
 
 #[test]
+fn golden_meta_rate_limit_questions() {
+    use everspan_types::concurrency::{ConcurrencyScope, Places, StartRate};
+
+    use crate::{ConcurrencyAction, ConcurrencyChange};
+    let question = |scope, rate, keeps_newest| {
+        let overrides = vec![("a".into(), None)];
+        let action = ConcurrencyAction::of(Some(Places::AtMost(3)), overrides, rate, keeps_newest);
+        let change = Box::new(ConcurrencyChange::new(Time::from_millis(9), scope, action));
+        MetaQuestion::Change(Change::ChangeConcurrency(NamespaceId(Uuid::from_u128(1)), change))
+    };
+    let rate = StartRate { starts: 100, period_ms: 60_000 };
+    let name = || "Send".to_owned();
+    MessageSamples::default()
+        .and([
+            question(
+                ConcurrencyScope::ActivityType { activity_type: name() },
+                Some(Some(rate)),
+                None,
+            ),
+            question(
+                ConcurrencyScope::ActivityTypeByFairnessKey { activity_type: name() },
+                Some(None),
+                None,
+            ),
+            question(ConcurrencyScope::Workflows { workflow_type: name() }, None, Some(true)),
+        ])
+        .check(env!("CARGO_MANIFEST_DIR"), "meta-rate-limit-questions");
+}
+
+#[test]
 fn golden_meta_questions() {
     let (uuid, now, name) = (Uuid::from_u128(1), Time::from_millis(9), || "billing".to_owned());
     let (id, shard) = (NamespaceId(uuid), ShardId(7));

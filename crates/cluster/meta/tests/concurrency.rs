@@ -15,7 +15,7 @@ use everspan_types::{
     Error, NamespaceId, Result, ShardId, Time,
     concurrency::{
         ConcurrencyLimits, ConcurrencyScope as Scope, ConcurrencyState, GATE_KEY_MAX, KnownLimits,
-        LimitStatus, Places, gate_key,
+        LimitStatus, Places, StartRate, gate_key,
     },
     golden::{RecordKind, Rows},
 };
@@ -23,6 +23,7 @@ use uuid::Uuid;
 
 const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(2));
 const NOW: Time = Time::from_millis(1_000);
+const RATE: StartRate = StartRate { starts: 100, period_ms: 60_000 };
 
 /// A state with a namespace, and its rows.
 #[derive(Default)]
@@ -153,11 +154,50 @@ fn golden_meta_concurrency_limits() {
     };
     stored.apply(|meta| meta.change_concurrency(NAMESPACE, &change)).unwrap();
     stored.activate(3);
+    check_golden(&stored, "meta-concurrency");
+}
+
+fn configuring(rate: Option<StartRate>, keeps_newest: bool) -> ConcurrencyAction {
+    ConcurrencyAction::of(None, Vec::new(), Some(rate), Some(keeps_newest))
+}
+
+#[test]
+fn golden_meta_rate_limits() {
+    let mut stored = Stored::new();
+    let whole = Scope::ActivityType { activity_type: "Send".into() };
+    stored.change(whole, configuring(Some(RATE), false)).unwrap();
+    stored.set(Scope::ActivityTypeByFairnessKey { activity_type: "Send".into() }, 3).unwrap();
+    stored.change(by_customer(), configuring(None, true)).unwrap();
+    check_golden(&stored, "meta-rate-limits");
+}
+
+#[test]
+fn a_rate_and_debounce_stay_until_they_are_removed() {
+    let mut stored = Stored::new();
+    stored.change(by_customer(), configuring(Some(RATE), true)).unwrap();
+    stored.set(by_customer(), 2).unwrap();
+    stored.change(by_customer(), overriding(["a".to_owned()], Places::Unlimited)).unwrap();
+    stored.apply(|meta| meta.renew(NOW, 4, ShardId(1), &[1, 2, 3], &[4])).unwrap();
+    stored.apply(|meta| Ok(meta.recount_concurrency(Some(NOW)))).unwrap();
+    let older = stored.rows();
+    let number = stored.limits().last_number;
+    stored.activate(number);
+    let restored = Meta::load(&rows_as_of_a_cut(older, stored.rows())).unwrap();
+    let limit = restored.snapshot().concurrency_limit(NAMESPACE, &by_customer()).unwrap();
+    assert_eq!((limit.rate, limit.keeps_newest), (Some(RATE), true));
+    assert_eq!(limit.state, ConcurrencyState::Counting);
+
+    stored.change(by_customer(), configuring(None, false)).unwrap();
+    let (_, row) = stored.rows.iter().find(|(key, _)| key.starts_with(b"zl")).unwrap();
+    assert_eq!(row[0], 1, "the row has the version of release 0.5.0 again");
+}
+
+fn check_golden(stored: &Stored, name: &str) {
     let own = stored.rows.iter().filter(|(key, _)| key.starts_with(b"z"));
     let rows: Rows = own.map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
     let sample = format!("{:?}", stored.meta.snapshot().concurrency);
-    let (manifest_dir, version) = (env!("CARGO_MANIFEST_DIR"), rows[0].1[0]);
-    RecordKind { manifest_dir, name: "meta-concurrency", version }.check(&sample, &rows, |rows| {
+    let (manifest_dir, version) = (env!("CARGO_MANIFEST_DIR"), rows.last().unwrap().1[0]);
+    RecordKind { manifest_dir, name, version }.check(&sample, &rows, |rows| {
         let rows: Vec<_> = rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
         Meta::load(&rows).map(|meta| format!("{:?}", meta.snapshot().concurrency))
     });

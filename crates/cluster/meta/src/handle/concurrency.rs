@@ -8,7 +8,7 @@ use everspan_types::{
     Error, NamespaceId, Result, Time,
     concurrency::{
         ConcurrencyLimit, ConcurrencyLimits, ConcurrencyLookup, ConcurrencyScope,
-        ConcurrencySource, ConcurrencyState, KnownLimits,
+        ConcurrencySource, ConcurrencyState, KnownLimits, RATES_UNSUPPORTED,
     },
     weight_thousandths, wire,
 };
@@ -18,7 +18,10 @@ use super::MetaHandle;
 use crate::{
     change::Change,
     queue_config::QueueName,
-    state::{Snapshot, concurrency::ConcurrencyChange},
+    state::{
+        Snapshot,
+        concurrency::{ConcurrencyAction, ConcurrencyChange},
+    },
 };
 
 struct LatestSnapshot(Arc<ArcSwap<Snapshot>>);
@@ -54,6 +57,12 @@ impl MetaHandle {
         Ok(())
     }
 
+    /// True if all nodes support limits that have a rate, keep the newest run or apply to an activity type.
+    #[must_use]
+    pub fn supports_rate_limits(&self) -> bool {
+        self.protocol() >= wire::RATE_LIMITS.max(wire::DEBOUNCE)
+    }
+
     /// Creates, changes or removes a concurrency limit. Requires that all nodes speak [`wire::CONCURRENCY_LIMITS`].
     ///
     /// # Errors
@@ -64,6 +73,11 @@ impl MetaHandle {
         change: ConcurrencyChange,
     ) -> Result<()> {
         self.check_concurrency_limits()?;
+        let needs_rate_limits = change.scope.activity_type().is_some()
+            || matches!(change.action, ConcurrencyAction::Configure { .. });
+        if needs_rate_limits && !self.supports_rate_limits() {
+            return Err(Error::Unimplemented(RATES_UNSUPPORTED.into()));
+        }
         self.change(Change::ChangeConcurrency(id, Box::new(change))).await
     }
 

@@ -1,4 +1,4 @@
-//! Limits on how many activities or workflows of a namespace run at a time.
+//! Limits on how many activities or workflows of a namespace run at a time, or start per period.
 //!
 //! Each limit has a row. Another row has the namespace's counters, and outlives the limits, so that no number is
 //! used twice.
@@ -13,7 +13,7 @@ use everspan_types::{
     Time,
     concurrency::{
         ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, ConcurrencyState, KnownLimits,
-        Places, gate_key,
+        Places, StartRate, gate_key,
     },
     decode, encode,
 };
@@ -28,7 +28,7 @@ pub const CONCURRENCY_LIMITS_MAX: usize = 100;
 pub const CONCURRENCY_OVERRIDES_MAX: usize = 2_000;
 /// Most places of a gate: the API's field has 31 bits.
 const PLACES_MAX: u32 = i32::MAX.unsigned_abs();
-/// Longest reason, identity, and name of a task queue or a workflow type, in bytes.
+/// Longest reason, identity, and name of a task queue or a type, in bytes.
 const TEXT_MAX: usize = 1_000;
 /// More numbers than a namespace can have used in the changes that a recovery of the meta group loses.
 const LOST_NUMBERS_MAX: u64 = 1_000;
@@ -36,6 +36,8 @@ const LOST_NUMBERS_MAX: u64 = 1_000;
 pub(crate) const COUNTERS: &[u8] = b"zc";
 /// Start of the keys of rows with a limit.
 pub(crate) const LIMIT: &[u8] = b"zl";
+/// Version of the row of a limit that needs protocol 15. Other limits are stored as release 0.5.0 stores them.
+const RATE_VERSION: u8 = 2;
 
 /// What a user does to the concurrency limit of a scope. Repeating it changes no limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +51,14 @@ pub enum ConcurrencyAction {
     },
     /// Removes the limit, if there is one.
     Remove,
+    /// Like `Set`, with the fields of protocol 15. Absent fields keep their values.
+    Configure {
+        places: Option<Places>,
+        overrides: Vec<(String, Option<Places>)>,
+        /// `Some(None)` removes the rate.
+        rate: Option<Option<StartRate>>,
+        keeps_newest: Option<bool>,
+    },
 }
 
 impl ConcurrencyAction {
@@ -56,6 +66,20 @@ impl ConcurrencyAction {
     #[must_use]
     pub fn set(places: Places) -> Self {
         Self::Set { places: Some(places), overrides: Vec::new() }
+    }
+
+    /// Sets the given fields, with the oldest action that has them all.
+    #[must_use]
+    pub fn of(
+        places: Option<Places>,
+        overrides: Vec<(String, Option<Places>)>,
+        rate: Option<Option<StartRate>>,
+        keeps_newest: Option<bool>,
+    ) -> Self {
+        match (rate, keeps_newest) {
+            (None, None) => Self::Set { places, overrides },
+            _ => Self::Configure { places, overrides, rate, keeps_newest },
+        }
     }
 }
 
@@ -79,21 +103,28 @@ impl ConcurrencyChange {
 
 /// The change of a concurrency limit that an update of a task queue's configuration has, if any.
 pub(super) fn change_of_queue(
+    snapshot: &Snapshot,
     time: Time,
     queue: &QueueName,
     r: &api::UpdateTaskQueueConfigRequest,
 ) -> Result<Option<ConcurrencyChange>> {
     let Some(update) = &r.update_queue_concurrency_limit else { return Ok(None) };
+    let scope = queue.concurrency_scope();
+    let old = scope.as_ref().and_then(|scope| snapshot.concurrency_limit(queue.namespace, scope));
     let action = match &update.concurrency_limit {
         Some(limit) => {
             let negative = |_| Error::invalid("ConcurrentTasks must be non-negative.");
             let places = u32::try_from(limit.concurrent_tasks).map_err(negative)?;
             ConcurrencyAction::set(Places::AtMost(places))
         }
+        // This API does not show the limit's rate, so it must not remove it.
+        None if old.is_some_and(|old| old.rate.is_some()) => {
+            ConcurrencyAction::set(Places::Unlimited)
+        }
         None => ConcurrencyAction::Remove,
     };
     let (reason, identity) = (update.reason.clone(), r.identity.clone());
-    match queue.concurrency_scope() {
+    match scope {
         Some(scope) => Ok(Some(ConcurrencyChange { scope, action, reason, identity, time })),
         None if action == ConcurrencyAction::Remove => Ok(None),
         None => Err(Error::invalid(
@@ -111,10 +142,27 @@ fn limit_row(namespace: NamespaceId, number: u64) -> Vec<u8> {
     [LIMIT, namespace.0.as_bytes(), &number.to_be_bytes()].concat()
 }
 
+fn encode_limit(namespace: NamespaceId, limit: &ConcurrencyLimit) -> Vec<u8> {
+    if limit.rate.is_some() || limit.keeps_newest || limit.scope.activity_type().is_some() {
+        encode(RATE_VERSION, &(namespace, limit, limit.rate, limit.keeps_newest))
+    } else {
+        encode(VERSION, &(namespace, limit))
+    }
+}
+
+fn decode_limit(value: &[u8]) -> Result<(NamespaceId, ConcurrencyLimit), EnvelopeError> {
+    if value.first() == Some(&VERSION) {
+        return decode(VERSION, value);
+    }
+    let (namespace, limit, rate, keeps_newest): (_, ConcurrencyLimit, _, _) =
+        decode(RATE_VERSION, value)?;
+    Ok((namespace, ConcurrencyLimit { rate, keeps_newest, ..limit }))
+}
+
 /// Sets the limits among a backup's `rows` to count again, unless they were active in `older`, which is from before
 /// the shards were cut. The shards in the backup may not have counted for them.
 pub(super) fn recount_newer(older: &[(Bytes, Bytes)], rows: &mut BTreeMap<Bytes, Bytes>) {
-    let read = |value: &[u8]| decode::<(NamespaceId, ConcurrencyLimit)>(VERSION, value).ok();
+    let read = |value: &[u8]| decode_limit(value).ok();
     let older: BTreeMap<&Bytes, &Bytes> =
         older.iter().filter(|(key, _)| key.starts_with(LIMIT)).map(|(k, v)| (k, v)).collect();
     for (key, value) in rows.iter_mut().filter(|(key, _)| key.starts_with(LIMIT)) {
@@ -123,7 +171,7 @@ pub(super) fn recount_newer(older: &[(Bytes, Bytes)], rows: &mut BTreeMap<Bytes,
             && let Some((namespace, limit)) = read(value)
         {
             let limit = ConcurrencyLimit { state: ConcurrencyState::Counting, ..limit };
-            *value = encode(VERSION, &(namespace, limit)).into();
+            *value = encode_limit(namespace, &limit).into();
         }
     }
 }
@@ -212,7 +260,7 @@ impl Meta {
     }
 
     pub(crate) fn load_concurrency_limit(&mut self, value: &[u8]) -> Result<(), EnvelopeError> {
-        let (namespace, limit): (NamespaceId, ConcurrencyLimit) = decode(VERSION, value)?;
+        let (namespace, limit) = decode_limit(value)?;
         self.update_concurrency(namespace, |all| {
             all.limits.insert(limit.number, Arc::new(limit));
         });
@@ -234,7 +282,7 @@ impl Meta {
             batch.put(counters_row(namespace), encode(VERSION, &counters));
             if let Some(limit) = limit {
                 let limit = ConcurrencyLimit { revision: all.revision, ..limit };
-                batch.put(limit_row(namespace, number), encode(VERSION, &(namespace, &limit)));
+                batch.put(limit_row(namespace, number), encode_limit(namespace, &limit));
                 all.limits.insert(number, Arc::new(limit));
             } else {
                 batch.delete(limit_row(namespace, number));
@@ -258,9 +306,15 @@ impl Meta {
         let namespace = namespace.filter(|_| self.snapshot.mode_of(id).rules().exists);
         let namespace = namespace.ok_or_else(|| Error::NamespaceNotFound(id.to_string()))?;
         let old = self.snapshot.concurrency_limit(id, &change.scope).cloned();
-        let ConcurrencyAction::Set { places, overrides } = &change.action else {
-            let removed = old.map(|old| self.put_concurrency_limit(id, old.number, None));
-            return Ok(removed.unwrap_or_default());
+        let (places, overrides, rate, keeps_newest) = match &change.action {
+            ConcurrencyAction::Set { places, overrides } => (*places, overrides, None, None),
+            ConcurrencyAction::Configure { places, overrides, rate, keeps_newest } => {
+                (*places, overrides, *rate, *keeps_newest)
+            }
+            ConcurrencyAction::Remove => {
+                let removed = old.map(|old| self.put_concurrency_limit(id, old.number, None));
+                return Ok(removed.unwrap_or_default());
+            }
         };
         check_length("the reason", &change.reason)?;
         check_length("the identity", &change.identity)?;
@@ -269,17 +323,28 @@ impl Meta {
             None => self.new_concurrency_limit(namespace, &change.scope)?,
         };
         new.places = places.map_or(Ok(new.places), checked)?;
+        if let Some(rate) = rate {
+            new.rate = rate.map(StartRate::checked).transpose()?;
+        }
+        new.keeps_newest = keeps_newest.unwrap_or(new.keeps_newest);
+        if new.keeps_newest {
+            new.scope.check_keeps_newest()?;
+        }
         check_int_keys(namespace, &new.scope, overrides)?;
         set_overrides(&mut new, overrides)?;
-        if !new.scope.is_by_key() && new.places == Places::Unlimited {
-            return Err(Error::invalid(format!(
-                "the limit on {} needs a number of permits; to disable the limit, remove it",
+        let has_effect = new.places != Places::Unlimited
+            || !new.overrides.is_empty()
+            || new.rate.is_some()
+            || new.keeps_newest;
+        if old.is_none() && places.is_none() && !has_effect {
+            return Err(Error::not_found(format!(
+                "there is no concurrency limit on {}",
                 new.scope
             )));
         }
-        if old.is_none() && places.is_none() && new.overrides.is_empty() {
-            return Err(Error::not_found(format!(
-                "there is no concurrency limit on {}",
+        if !new.scope.is_by_key() && !has_effect {
+            return Err(Error::invalid(format!(
+                "the limit on {} needs a number of permits or a rate; to disable the limit, remove it",
                 new.scope
             )));
         }
@@ -291,12 +356,17 @@ impl Meta {
             )));
         }
         // An override leaves the reason for the limit, unless it gives another.
-        if places.is_some() || !change.reason.is_empty() {
+        if places.is_some() || rate.is_some() || keeps_newest.is_some() || !change.reason.is_empty()
+        {
             new.reason.clone_from(&change.reason);
         }
         new.identity.clone_from(&change.identity);
-        if old.is_some_and(|old| *old == new) {
+        if old.as_deref() == Some(&new) {
             return Ok(Batch::default());
+        }
+        if new.keeps_newest && old.is_some_and(|old| !old.keeps_newest) {
+            // A new number makes the shards review their runs, so that those already queued can be replaced.
+            self.update_concurrency(id, |all| all.last_number += 1);
         }
         new.time = change.time;
         Ok(self.put_concurrency_limit(id, new.number, Some(new)))
@@ -421,9 +491,11 @@ fn check_length(what: &str, text: &str) -> Result<()> {
 }
 
 fn check_scope(namespace: &Namespace, scope: &ConcurrencyScope) -> Result<()> {
-    for (what, name) in
-        [("the task queue", scope.task_queue()), ("the workflow type", scope.workflow_type())]
-    {
+    for (what, name) in [
+        ("the task queue", scope.task_queue()),
+        ("the activity type", scope.activity_type()),
+        ("the workflow type", scope.workflow_type()),
+    ] {
         if name == Some("") {
             return Err(Error::invalid(format!("{what} of a concurrency limit is empty")));
         }

@@ -27,7 +27,9 @@ impl Snapshot {
         let scope = queue.concurrency_scope();
         let limit = scope.and_then(|scope| self.concurrency_limit(queue.namespace, &scope));
         let config = self.queue_configs.get(queue).map(|config| config.to_proto());
-        let Some(limit) = limit else { return config };
+        let Some(limit) = limit.filter(|limit| limit.places.count().is_some()) else {
+            return config;
+        };
         let queue_concurrency_limit = Some(queue_config::concurrency_to_proto(limit));
         Some(taskqueue::TaskQueueConfig { queue_concurrency_limit, ..config.unwrap_or_default() })
     }
@@ -53,7 +55,7 @@ impl Meta {
             )));
         }
         let new = configs.get(&queue).map(|c| (**c).clone()).unwrap_or_default().updated(now, r)?;
-        let mut batch = match concurrency::change_of_queue(now, &queue, r)? {
+        let mut batch = match concurrency::change_of_queue(&self.snapshot, now, &queue, r)? {
             Some(change) => self.change_concurrency(queue.namespace, &change)?,
             None => Batch::default(),
         };
