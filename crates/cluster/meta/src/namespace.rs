@@ -6,11 +6,9 @@ use everspan_proto::{
     replication::{ClusterReplicationConfig, NamespaceReplicationConfig},
     workflowservice as api,
 };
-use everspan_types::{Error, NamespaceId, Result, Time};
+use everspan_types::{retention::{COMPLETED_KEY, RETENTION_MIN, Retention}, Error, NamespaceId, Result, Time};
 use serde::{Deserialize, Serialize};
 
-/// Shortest retention. Measured on a Temporal server.
-const RETENTION_MIN: Duration = Duration::from_secs(3600);
 /// Retention of the namespaces that the server creates itself.
 pub(crate) const RETENTION_DEFAULT: Duration = Duration::from_secs(24 * 3600);
 /// Longest name, in bytes.
@@ -94,7 +92,7 @@ impl Namespace {
         if r.namespace.len() > NAME_MAX {
             return Err(Error::invalid("Namespace length exceeds limit."));
         }
-        Ok(Namespace {
+        let new = Namespace {
             id,
             name: r.namespace.clone(),
             description: r.description.clone(),
@@ -104,7 +102,21 @@ impl Namespace {
             state: NamespaceLifecycle::Registered,
             attributes: AttributeTypes::new(),
             kept_until: None,
-        })
+        };
+        new.with_checked_retention(Retention::default(), r.data.get(COMPLETED_KEY))
+    }
+
+    /// How long closed runs are kept, by their outcome.
+    pub(crate) fn retention_by_outcome(&self) -> Retention {
+        Retention::stored(self.retention, self.data.get(COMPLETED_KEY))
+    }
+
+    /// Checks the result of a request whose data had `entry` for completed runs. Keeps only an entry that applies.
+    fn with_checked_retention(mut self, old: Retention, entry: Option<&String>) -> Result<Self> {
+        if old.updated(Some(self.retention), entry)?.completed.is_none() {
+            self.data.remove(COMPLETED_KEY);
+        }
+        Ok(self)
     }
 
     /// The namespace after its deletion. It has another name, so that a new one can take the old name.
@@ -154,7 +166,8 @@ impl Namespace {
         {
             new.retention = retention(config.workflow_execution_retention_ttl.as_ref())?;
         }
-        Ok(new)
+        let entry = r.update_info.as_ref().and_then(|info| info.data.get(COMPLETED_KEY));
+        new.with_checked_retention(self.retention_by_outcome(), entry)
     }
 
     pub(crate) fn info(&self) -> NamespaceInfo {

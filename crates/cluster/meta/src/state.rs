@@ -39,7 +39,7 @@ use std::{
 };
 
 use everspan_storage::Batch;
-use everspan_types::{
+use everspan_types::{retention::Retention, 
     Error, NamespaceId, QueueRoute, Renewal, Result, ShardId, ShardPlacement, SlotMap, SlotMove,
     Time, concurrency::ConcurrencyLimits, encode, notification::Subscription,
 };
@@ -160,9 +160,9 @@ impl Snapshot {
     /// How long closed runs of a namespace are kept. None if they must not be deleted, because the namespace is
     /// unknown, deprecated, soft-deleted or deleted.
     #[must_use]
-    pub fn kept_for(&self, id: NamespaceId) -> Option<Duration> {
+    pub fn kept_for(&self, id: NamespaceId) -> Option<Retention> {
         let namespace = self.by_id.get(&id)?;
-        self.mode_of(id).rules().expires_runs.then_some(namespace.retention)
+        self.mode_of(id).rules().expires_runs.then(|| namespace.retention_by_outcome())
     }
 }
 

@@ -3,10 +3,10 @@
 pub(crate) mod plain;
 pub(crate) mod rules;
 
-use std::{fmt, time::Duration};
+use std::fmt;
 
 use everspan_proto::rules::WorkflowRule;
-use everspan_types::{NamespaceId, RunId, ShardId, Time, notification::NotifyOn};
+use everspan_types::{retention::Retention, NamespaceId, RunId, ShardId, Time, notification::NotifyOn};
 use everspan_visibility::Record;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -17,7 +17,7 @@ pub trait ClusterView: Send + Sync {
     fn protocol(&self) -> u8;
 
     /// How long the closed runs of a namespace are kept; none if forever.
-    fn retention(&self, namespace: NamespaceId) -> Option<Duration>;
+    fn retention(&self, namespace: NamespaceId) -> Option<Retention>;
 
     /// The state of a namespace's archive.
     fn archival(&self, namespace: NamespaceId) -> Archival;

@@ -17,7 +17,7 @@ use everspan_shard::{
     call::{Call, ShardCall},
     start_run,
 };
-use everspan_types::{NamespaceId, Result, RunId, Time};
+use everspan_types::{retention::Retention, NamespaceId, Result, RunId, Time};
 use everspan_visibility::Query;
 use uuid::Uuid;
 
@@ -199,7 +199,7 @@ fn with_changing_retention() -> (Shard, Arc<AtomicU64>) {
     let own = seconds.clone();
     let retention = Box::new(move |namespace| {
         let own = Duration::from_secs(own.load(Ordering::Relaxed));
-        Some(if namespace == NAMESPACE { own } else { MONTH })
+        Some(Retention::uniform(if namespace == NAMESPACE { own } else { MONTH }))
     });
     (leading(PlainView { retention, ..PlainView::default() }), seconds)
 }

@@ -1,9 +1,10 @@
 //! `everspan namespace`: creates, lists, describes and updates namespaces. Flags and JSON fields are those of
 //! `temporal operator namespace`.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use everspan_admin_api::GetClusterRequest;
 use everspan_api_json::output::message_to_json;
 use everspan_client::{
     connect::{Client, Connection, KeyUse, NodeArgs, pair, user_message},
@@ -14,7 +15,8 @@ use everspan_proto::{
     namespace::{NamespaceConfig, NamespaceInfo, UpdateNamespaceInfo},
     workflowservice::{self as api, workflow_service_client::WorkflowServiceClient},
 };
-use everspan_types::duration;
+use everspan_types::{duration, retention::{COMPLETED_KEY, COMPLETED_OFF, NEEDS_UPGRADE, Retention, parse_completed, period}, wire};
+use tonic::Code;
 
 use crate::{
     confirm::CommandTarget,
@@ -26,6 +28,8 @@ use crate::{
 
 /// The default of Temporal's CLI.
 const RETENTION_DEFAULT: Duration = Duration::from_secs(3 * 86_400);
+/// Longest wait for the protocol of a cluster.
+const PROTOCOL_WAIT_MAX: Duration = Duration::from_secs(10);
 
 type ApiClient = WorkflowServiceClient<Connection>;
 
@@ -54,7 +58,7 @@ enum NamespaceCommand {
     List,
     /// Show a namespace's settings
     Describe(NamespaceTarget),
-    /// Change the given settings of a namespace. Asks before shortening the retention period
+    /// Change the given settings of a namespace. Asks before shortening a retention period
     #[command(mut_arg("namespace", without_default))]
     #[command(mut_group("settings", |group: ArgGroup| group.required(true)))]
     Update {
@@ -91,6 +95,9 @@ struct SettingFlags {
     /// How long to keep closed runs, with a unit, such as 36h or 30d. A new namespace's default is 3d
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     retention: Option<Duration>,
+    /// A shorter retention for runs that completed or continued as new. `off` removes it
+    #[arg(long, value_name = "TIME", value_parser = completed_entry)]
+    retention_completed: Option<String>,
     /// What the namespace is for
     #[arg(long, value_name = "TEXT", value_parser = not_blank)]
     description: Option<String>,
@@ -120,12 +127,35 @@ enum ArchivalSwitch {
     Disabled,
 }
 
+fn completed_entry(text: &str) -> Result<String, String> {
+    parse_completed(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
+}
+
 impl SettingFlags {
+    /// Other servers and earlier releases would store the retention of completed runs without applying it.
+    async fn check_supported(&self, admin: &mut Client) -> Result<(), String> {
+        if self.info().data.get(COMPLETED_KEY).is_none_or(|text| text == COMPLETED_OFF) {
+            return Ok(());
+        }
+        let reply = admin.get_cluster(GetClusterRequest { allow_single_node: true });
+        match tokio::time::timeout(PROTOCOL_WAIT_MAX, reply).await {
+            Ok(Ok(reply)) if reply.get_ref().protocol < u32::from(wire::COMPLETED_RETENTION) => {
+                Err(NEEDS_UPGRADE.into())
+            }
+            Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                Err("this server does not support a retention for completed runs".into())
+            }
+            // A tenant may not read the cluster's state. An upgraded node checks the request itself.
+            _ => Ok(()),
+        }
+    }
+
     fn info(&self) -> UpdateNamespaceInfo {
+        let completed = self.retention_completed.clone().map(|text| (COMPLETED_KEY.to_owned(), text));
         UpdateNamespaceInfo {
             description: self.description.clone().unwrap_or_default(),
             owner_email: self.email.clone().unwrap_or_default(),
-            data: self.data.iter().cloned().collect(),
+            data: self.data.iter().cloned().chain(completed).collect(),
             ..Default::default()
         }
     }
@@ -183,6 +213,7 @@ async fn command(args: &ManageNamespacesArgs) -> Result<(), String> {
     let connection =
         args.node.connection(false, KeyUse::TlsOnly).await.map_err(|e| e.to_string())?;
     let client = &mut ApiClient::new(connection.clone()).max_decoding_message_size(usize::MAX);
+    let admin = &mut Client::new(connection);
     let (name, title) = match &args.command {
         NamespaceCommand::List => return list(client, args.output).await,
         NamespaceCommand::Describe(target) => {
@@ -190,16 +221,15 @@ async fn command(args: &ManageNamespacesArgs) -> Result<(), String> {
         }
         NamespaceCommand::Create { target, settings } => {
             let name = target.name_or_exit();
+settings.check_supported(admin).await?;
             client.register_namespace(settings.registration(&name)?).await.map_err(user_message)?;
             (name, "Created the namespace.\n")
         }
         NamespaceCommand::Update { target, settings, yes } => {
             let name = target.name_or_exit();
-            if let Some(new) = settings.retention
-                && let Some(action) = shortening(client, &name, new).await?
-            {
-                let cluster =
-                    CommandTarget::cluster(&mut Client::new(connection), &args.node).await;
+settings.check_supported(admin).await?;
+if let Some(action) = shortening(client, &name, settings).await? {
+let cluster = CommandTarget::cluster(admin, &args.node).await;
                 cluster.namespace(&name).confirm(&action, *yes)?;
             }
             client.update_namespace(settings.update(&name)?).await.map_err(user_message)?;
@@ -218,29 +248,45 @@ async fn describe(
     Ok(client.describe_namespace(request).await.map_err(user_message)?.into_inner())
 }
 
-/// What the user must confirm, if `new` is shorter than the current retention period.
+/// What the user must confirm, if the settings shorten a retention period.
 async fn shortening(
     client: &mut ApiClient,
     name: &str,
-    new: Duration,
+    settings: &SettingFlags,
 ) -> Result<Option<String>, String> {
-    let old = retention(&describe(client, name).await?.config.unwrap_or_default());
-    if new >= old {
+    let entry = settings.info().data.remove(COMPLETED_KEY);
+    if settings.retention.is_none() && entry.is_none() {
         return Ok(None);
     }
-    let oldest = SystemTime::now().checked_sub(new).unwrap_or(SystemTime::UNIX_EPOCH);
-    let query = format!("CloseTime < '{}'", prost_types::Timestamp::from(oldest));
-    let request = api::CountWorkflowExecutionsRequest { namespace: name.into(), query };
+    let old = Retention::described(&describe(client, name).await?);
+    let new = old.updated(settings.retention, entry.as_ref()).map_err(|error| error.to_string())?;
+    if !new.is_shorter_than(old) {
+        return Ok(None);
+    }
     // A shorter retention frees a full disk, so it must also work while a shard cannot count.
-    let runs = match client.count_workflow_executions(request).await {
-        Ok(reply) => counted(reply.into_inner().count.unsigned_abs(), "closed run"),
-        Err(_) => "an unknown number of closed runs".to_owned(),
+    let runs = match count_runs(client, name, &new.expired_filter(everspan_clock::now())).await {
+        Some(count) => counted(count, "closed run"),
+        None => "an unknown number of closed runs".to_owned(),
     };
     Ok(Some(format!(
         "Shorten the retention from {} to {}, and delete {runs}",
-        period(old),
-        period(new)
+        periods(old),
+        periods(new)
     )))
+}
+
+/// Counts the workflows, standalone activities and Nexus operations that match a filter. None if a count fails.
+async fn count_runs(client: &mut ApiClient, name: &str, filter: &str) -> Option<i64> {
+    let request = api::CountWorkflowExecutionsRequest { namespace: name.into(), query: filter.into() };
+    let workflows = client.count_workflow_executions(request).await.ok()?.into_inner().count;
+    let request = api::CountActivityExecutionsRequest { namespace: name.into(), query: filter.into() };
+    let activities = client.count_activity_executions(request).await.map(|r| r.into_inner().count);
+    let request = api::CountNexusOperationExecutionsRequest { namespace: name.into(), query: filter.into() };
+    let operations = client.count_nexus_operation_executions(request).await.map(|r| r.into_inner().count);
+    [activities, operations].into_iter().try_fold(workflows, |sum, count| match count {
+        Ok(count) => Some(sum + count),
+        Err(status) => (status.code() == Code::Unimplemented).then_some(sum),
+    })
 }
 
 async fn list(client: &mut ApiClient, output: OutputFlags) -> Result<(), String> {
@@ -257,8 +303,8 @@ async fn list(client: &mut ApiClient, output: OutputFlags) -> Result<(), String>
     let json = all.iter().map(to_json).collect::<Result<Vec<_>, _>>()?;
     let mut rows = vec![cells(["NAME", "STATE", "RETENTION", "DESCRIPTION"])];
     for found in all {
+        let kept = periods(Retention::described(&found));
         let info = found.namespace_info.unwrap_or_default();
-        let kept = period(retention(&found.config.unwrap_or_default()));
         rows.push(cells([&info.name, &state(&info), &kept, &info.description]));
     }
     output.show(&json, || table(&rows))
@@ -270,6 +316,7 @@ fn to_json(found: &api::DescribeNamespaceResponse) -> Result<serde_json::Value, 
 }
 
 fn details(found: api::DescribeNamespaceResponse) -> String {
+let retention = Retention::described(&found);
     let (info, config) =
         (found.namespace_info.unwrap_or_default(), found.config.unwrap_or_default());
     let archival = |state| if state == ArchivalState::Enabled { "enabled" } else { "disabled" };
@@ -279,7 +326,7 @@ fn details(found: api::DescribeNamespaceResponse) -> String {
         cells(["State", &state(&info)]),
         cells(["Description", &info.description]),
         cells(["Owner", &info.owner_email]),
-        cells(["Retention", &period(retention(&config))]),
+        cells(["Retention", &periods(retention)]),
         cells(["History archival", archival(config.history_archival_state())]),
         cells(["History URI", &config.history_archival_uri]),
         cells(["Visibility archival", archival(config.visibility_archival_state())]),
@@ -287,6 +334,7 @@ fn details(found: api::DescribeNamespaceResponse) -> String {
     ];
     rows.retain(|row| !row[1].is_empty());
     let mut data = Vec::from_iter(&info.data);
+    data.retain(|(key, _)| *key != COMPLETED_KEY);
     data.sort();
     rows.extend(data.into_iter().map(|(key, value)| cells(["Data", &format!("{key}={value}")])));
     table(&rows)
@@ -297,15 +345,8 @@ fn state(info: &NamespaceInfo) -> String {
     name.to_ascii_lowercase().replace('_', "-")
 }
 
-fn retention(config: &NamespaceConfig) -> Duration {
-    let period = config.workflow_execution_retention_ttl.unwrap_or_default();
-    Duration::try_from(period).unwrap_or_default()
-}
-
-/// A duration in the largest unit that divides it, as `--retention` accepts it.
-fn period(duration: Duration) -> String {
-    let (seconds, units) = (duration.as_secs(), [(86_400, 'd'), (3_600, 'h'), (60, 'm')]);
-    let unit = units.into_iter().find(|(size, _)| seconds.is_multiple_of(*size));
-    let (size, unit) = unit.unwrap_or((1, 's'));
-    format!("{}{unit}", seconds / size)
+/// For example `30d`, or `30d (completed: 1d)`.
+fn periods(retention: Retention) -> String {
+    let completed = retention.completed.map(|kept| format!(" (completed: {})", period(kept)));
+    period(retention.closed) + &completed.unwrap_or_default()
 }

@@ -14,7 +14,7 @@ This page is generated from the program's flags, which `everspan COMMAND --help`
 `server start-dev` also takes the flags of its parent commands.
 
 A duration has the units `ms`, `s`, `m`, `h` and `d`, as in `1h30m` or `1.5h`. A number without a unit is in seconds,
-except in `--expires-in` and `--retention`, which need a unit.
+except in `--expires-in`, `--retention` and `--retention-completed`, which need a unit.
 ";
 
 /// Sets of flags that are described once: a title, a command that has them, and its first and last flag of the set.

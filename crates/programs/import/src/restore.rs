@@ -33,7 +33,7 @@ use everspan_admin_api::ImportOrder;
 use everspan_client::connect::Access;
 use everspan_execution::import::{BACKUP_SOURCE, InTransit};
 use everspan_proto::{enums::TaskQueueType, workflowservice as api};
-use everspan_types::{NamespaceId, Time};
+use everspan_types::{retention::Retention, NamespaceId, Time};
 use parking_lot::Mutex;
 
 use self::{
@@ -83,8 +83,9 @@ struct Copying<'a> {
     /// Run IDs, as in the backup.
     erased: HashSet<String>,
     moment: Time,
-    /// Runs that closed before this time are past their retention.
-    retained_since: Time,
+    retention: Retention,
+    /// Runs that have expired by this time are not copied.
+    now: Time,
     /// True if an earlier command may have copied runs.
     is_resumed: bool,
     /// True if an earlier command has let runs begin. A missing run may then have run here already.
@@ -180,8 +181,6 @@ impl NamespaceRestore {
         if claim.kept_ids != kept_ids {
             return Err(Error::Invalid("another command has just begun this restore".into()));
         }
-        let retention = original.config.as_ref().and_then(|c| c.workflow_execution_retention_ttl);
-        let retention = retention.map_or(0, |ttl| ttl.seconds.unsigned_abs());
         let copying = Copying {
             from,
             to: self.target(),
@@ -189,9 +188,8 @@ impl NamespaceRestore {
             old_id,
             transit: Transit::of(transit, old_id),
             moment: order.moment,
-            retained_since: Time::from_nanos(
-                now.as_nanos().saturating_sub(retention.saturating_mul(1_000_000_000)),
-            ),
+retention: Retention::described(&original),
+now,
             is_resumed: earlier.is_some(),
             has_begun: claim.stage != RestoreStage::Copying,
             report: Mutex::new(NamespaceReport {

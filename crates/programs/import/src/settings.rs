@@ -6,10 +6,11 @@ use everspan_admin_api::ImportOrder;
 use everspan_proto::{
     enums::ArchivalState,
     enums::IndexedValueType,
-    namespace::NamespaceConfig,
+    namespace::{NamespaceConfig, UpdateNamespaceInfo},
     nexus_api::{EndpointSpec, endpoint_target::Variant},
     operatorservice as operator, workflowservice as api,
 };
+use everspan_types::retention::{COMPLETED_KEY, Retention, period};
 use tonic::Code;
 
 use crate::{
@@ -159,6 +160,8 @@ impl Migration {
                 );
                 report.differing_settings.push(line);
             }
+            let both = [&on_source, on_target].map(Retention::described);
+            self.compare_completed_retention(both, is_plan, copies_closed, &mut report).await?;
         } else {
             report.settings.push(self.make_namespace(is_plan).await?);
         }
@@ -166,6 +169,36 @@ impl Migration {
         self.make_concurrency_limits(is_plan, on_target.is_some(), &mut report.settings).await?;
         self.make_endpoints(is_plan, &mut report).await?;
         Ok(report)
+    }
+
+    /// Extends the retention of completed runs if it would delete copies. Otherwise only reports a difference.
+    async fn compare_completed_retention(
+        &self,
+        [source, target]: [Retention; 2],
+        is_plan: bool,
+        copies_closed: bool,
+        report: &mut Report,
+    ) -> Result<()> {
+        let (old, new) = (source.completed_entry(), target.completed_entry());
+        if copies_closed && target.completed.is_some_and(|kept| kept < source.shortest()) {
+            report.settings.push(format!(
+                "the retention of completed runs {old} instead of {new}, which would delete copied workflows"
+            ));
+            if !is_plan {
+                let data = [(COMPLETED_KEY.to_owned(), old)].into_iter().collect();
+                let request = api::UpdateNamespaceRequest {
+                    namespace: self.namespace.clone(),
+                    update_info: Some(UpdateNamespaceInfo { data, ..Default::default() }),
+                    ..Default::default()
+                };
+                self.to.update_namespace(request).await?;
+            }
+        } else if old != new {
+            report.differing_settings.push(format!(
+                "the retention of completed runs is {new} on the new server, and {old} on the old server"
+            ));
+        }
+        Ok(())
     }
 
     async fn copy_retention(&self, from: &api::DescribeNamespaceResponse) -> Result<()> {
@@ -183,6 +216,8 @@ impl Migration {
     async fn make_namespace(&self, is_plan: bool) -> Result<String> {
         let found = self.namespace_of(&self.from).await?.unwrap_or_default();
         let hours = retention_hours(&found);
+let completed = Retention::described(&found).completed;
+let completed = completed.map(|kept| format!(" ({} for completed runs)", period(kept))).unwrap_or_default();
         let (info, config) =
             (found.namespace_info.unwrap_or_default(), found.config.unwrap_or_default());
         let retention = config.workflow_execution_retention_ttl;
@@ -197,7 +232,7 @@ impl Migration {
             };
             self.to.register_namespace(request).await?;
         }
-        Ok(format!("namespace {} with a retention of {hours} h", self.namespace))
+        Ok(format!("namespace {} with a retention of {hours} h{completed}", self.namespace))
     }
 
     /// The line of a report for settings that the old server does not show.

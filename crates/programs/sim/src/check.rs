@@ -19,7 +19,7 @@ mod versions;
 use everspan_shard::call::Call;
 use everspan_types::{Error, rpc::RpcEffect};
 
-use crate::{
+use crate::{setup::expected_retention, 
     histories::{Commit, Histories, Run, TimeSpan},
     record::{
         Observations,
@@ -159,7 +159,8 @@ fn deletion(run: &Run, record: &Observations, histories: &Histories) -> CheckRes
     }
     ensure(!run.is_stored, "it is back after its deletion")?;
     let now = record.clock(run.deleted.at) + record.skew;
-    let has_expired = run.state.info.close_time.is_some_and(|at| at + histories.retention <= now);
+    let kept = expected_retention(histories.retention, run.state.info.status);
+    let has_expired = run.state.info.close_time.is_some_and(|at| at + kept <= now);
     let deletes = |call: &Call| matches!(call, Call::DeleteWorkflowExecution(_));
     let span = TimeSpan::between(run.deleted, run.deleted);
     ensure(has_expired || record.may_have_called(run, span, deletes), "nobody asked to delete it")

@@ -3,14 +3,14 @@
 mod journal;
 mod run;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use everspan_execution::{State, schedule::WORKFLOW_ID_PREFIX};
 use everspan_proto::{
     enums::{EventType, WorkflowExecutionStatus as Status},
     history::{HistoryEvent, history_event::Attributes},
 };
-use everspan_types::{RunId, Time};
+use everspan_types::{retention::Retention, RunId, Time};
 
 pub(crate) use self::{
     journal::{Commit, Journal, TimeSpan},
@@ -37,7 +37,7 @@ pub(crate) struct Histories {
     quiet: Vec<Commit>,
     /// Stored runs that no entry has created.
     pub(crate) invented: Vec<RunId>,
-    pub(crate) retention: Duration,
+    pub(crate) retention: Retention,
 }
 
 /// The name of the call or command that sent a signal.
@@ -213,7 +213,7 @@ impl Histories {
         let mut all = Self {
             quiet,
             invented: stored.into_keys().collect(),
-            retention: setup.retention,
+            retention: setup.retention_by_outcome(),
             ..Self::default()
         };
         for run in runs {

@@ -6,7 +6,8 @@ mod provocations;
 use std::{sync::Arc, time::Duration};
 
 use everspan_broker::PartitionLimits;
-use everspan_types::{Limits, NamespaceId};
+use everspan_proto::enums::WorkflowExecutionStatus as Status;
+use everspan_types::{retention::Retention, Limits, NamespaceId};
 use uuid::Uuid;
 
 pub use self::mutations::{MUTATIONS, Mutation};
@@ -24,6 +25,14 @@ pub(crate) const FAIRNESS_KEYS: [&str; 2] = ["even", "odd"];
 pub(crate) const SETTLED: Duration = Duration::from_secs(60);
 /// A retention that is longer than any seed.
 pub(crate) const FOREVER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// How long the checks expect a run with this status to stay. It does not call the rule that they check.
+pub(crate) fn expected_retention(retention: Retention, status: i32) -> Duration {
+    match (Status::try_from(status), retention.completed) {
+        (Ok(Status::Completed | Status::ContinuedAsNew), Some(completed)) => completed,
+        _ => retention.closed,
+    }
+}
 
 /// The parameters of one seed.
 #[derive(Debug)]
@@ -151,6 +160,13 @@ impl Setup {
     /// How many shards there are.
     pub(crate) fn all_shards(&self) -> u32 {
         self.shards + self.spare_shards
+    }
+
+    /// Half of the seeds with a short retention keep completed runs for less time. An upgrade forbids that.
+    pub(crate) fn retention_by_outcome(&self) -> Retention {
+        let is_split = self.retention < FOREVER && self.upgrade.is_none() && self.retention.as_millis().is_multiple_of(2);
+        let completed = (self.retention / 3).max(Duration::from_secs(5));
+        Retention { closed: self.retention, completed: is_split.then_some(completed) }
     }
 
     /// Draws the parameters. For a planted bug they are such that it can have an effect.

@@ -19,6 +19,7 @@ mod principal;
 mod priority;
 pub mod remedy;
 pub mod reset_guard;
+pub mod retention;
 pub mod retry_now;
 pub mod rpc;
 mod slots;

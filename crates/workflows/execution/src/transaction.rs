@@ -8,12 +8,12 @@ mod start_stamp;
 mod tasks;
 mod write;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use everspan_proto::enums::TimeoutType;
 use everspan_proto::{failure::Failure, history::HistoryEvent};
-use everspan_types::{
+use everspan_types::{retention::Retention, 
     CancelCommand, Error, Limits, Principal, Routing, TaskKind, Time, concurrency::KnownLimits,
 };
 
@@ -44,7 +44,7 @@ pub struct Ctx<'a> {
     pub now: Time,
     pub limits: &'a Limits,
     /// Retention of closed runs in the namespace; zero if unknown.
-    pub retention: Duration,
+    pub retention: Retention,
     /// Looks up Nexus endpoints.
     pub endpoints: &'a Endpoints,
     /// The worker version that gets the tasks of each queue.

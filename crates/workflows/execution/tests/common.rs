@@ -4,7 +4,7 @@
 
 pub(crate) mod life;
 
-use std::{sync::LazyLock, time::Duration};
+use std::sync::LazyLock;
 
 use everspan_execution::{
     Ctx, Start, State, Transition,
@@ -13,7 +13,7 @@ use everspan_execution::{
     state::versioning::InheritedVersion,
 };
 use everspan_proto::{taskqueue::TaskQueue, workflowservice as api};
-use everspan_types::{Limits, NamespaceId, Routing, RunId, TaskRef, TaskToken, Time};
+use everspan_types::{retention::Retention, Limits, NamespaceId, Routing, RunId, TaskRef, TaskToken, Time};
 
 pub(crate) const NOW: Time = Time::from_millis(1_700_000_000_000);
 
@@ -30,7 +30,7 @@ pub(crate) fn ctx(now: Time, limits: &Limits) -> Ctx<'_> {
     Ctx {
         now,
         limits,
-        retention: Duration::ZERO,
+        retention: Retention::default(),
         principal: None,
         indexes_priority: true,
         protocol: everspan_types::wire::PROTOCOL,

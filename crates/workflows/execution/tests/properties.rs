@@ -33,7 +33,7 @@ use everspan_proto::{
     taskqueue::{StickyExecutionAttributes, TaskQueue},
     workflowservice as api,
 };
-use everspan_types::{
+use everspan_types::{retention::Retention, 
     Limits, NamespaceId, Poller, Result, Routing, RunId, TaskKind, TaskRef, TaskToken, Time,
     concurrency::KnownLimits,
 };
@@ -48,7 +48,7 @@ fn ctx(now: Time, limits: &Limits) -> Ctx<'_> {
     Ctx {
         now,
         limits,
-        retention: Duration::ZERO,
+        retention: Retention::default(),
         principal: None,
         indexes_priority: true,
         protocol: everspan_types::wire::PROTOCOL,

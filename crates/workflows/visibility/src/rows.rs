@@ -116,6 +116,14 @@ pub fn closed_keys(prefix: &[u8], namespace: NamespaceId) -> Range<Vec<u8>> {
     start..key_start(prefix, namespace, RECORD + 1, 0)
 }
 
+/// Like [`closed_keys`], for the index rows of the runs that closed with one status.
+#[must_use]
+pub fn status_keys(prefix: &[u8], namespace: NamespaceId, status: i32) -> Range<Vec<u8>> {
+    let start = index(prefix, namespace, STATUS, &status.to_be_bytes());
+    let end = [&start[..], &[0xFF; SORT + 1]].concat();
+    start..end
+}
+
 /// The close time and the run in one of these keys. The time is rounded down to microseconds.
 #[must_use]
 pub fn closed_run(key: &[u8]) -> Option<(Time, RunId)> {

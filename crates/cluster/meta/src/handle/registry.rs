@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use everspan_proto::{taskqueue::TaskQueueConfig, workflowservice as api};
-use everspan_types::{Error, NamespaceId, Principal, Result, Time, wire};
+use everspan_types::{retention, Error, NamespaceId, Principal, Result, Time, wire};
 use uuid::Uuid;
 
 use super::MetaHandle;
@@ -50,6 +50,18 @@ impl MetaHandle {
             }
             other => other,
         }
+    }
+
+    /// Checks that all nodes support a request's value of [`retention::COMPLETED_KEY`], if it has one.
+    ///
+    /// # Errors
+    /// `UNIMPLEMENTED` until all nodes speak [`wire::COMPLETED_RETENTION`].
+    pub fn check_completed_retention(&self, entry: Option<&String>) -> Result<()> {
+        let is_set = entry.is_some_and(|text| text != retention::COMPLETED_OFF);
+        if is_set && self.protocol() < wire::COMPLETED_RETENTION {
+            return Err(Error::Unimplemented(retention::NEEDS_UPGRADE.into()));
+        }
+        Ok(())
     }
 
     /// Changes a namespace.

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use everspan_proto::rules::WorkflowRule;
-use everspan_types::{NamespaceId, RunId, ShardId, Time, notification::NotifyOn, wire::PROTOCOL};
+use everspan_types::{retention::Retention, NamespaceId, RunId, ShardId, Time, notification::NotifyOn, wire::PROTOCOL};
 use everspan_visibility::Record;
 use uuid::Uuid;
 
@@ -14,7 +14,7 @@ type ByNamespace<T> = Box<dyn Fn(NamespaceId) -> T + Send + Sync>;
 /// A primary cluster without rules and subscriptions. Each field answers the method of its name.
 pub struct PlainView {
     pub protocol: Box<dyn Fn() -> u8 + Send + Sync>,
-    pub retention: ByNamespace<Option<Duration>>,
+    pub retention: ByNamespace<Option<Retention>>,
     pub archival: ByNamespace<Archival>,
     pub is_suspended: ByNamespace<bool>,
     pub notifications_max: u64,
@@ -25,7 +25,7 @@ impl PlainView {
     /// The default view, with the same retention for every namespace.
     #[must_use]
     pub fn retaining(retention: Duration) -> Self {
-        Self { retention: Box::new(move |_| Some(retention)), ..Self::default() }
+        Self { retention: Box::new(move |_| Some(Retention::uniform(retention))), ..Self::default() }
     }
 
     /// The default view, with another protocol.
@@ -60,7 +60,7 @@ impl ClusterView for PlainView {
         (self.protocol)()
     }
 
-    fn retention(&self, namespace: NamespaceId) -> Option<Duration> {
+    fn retention(&self, namespace: NamespaceId) -> Option<Retention> {
         (self.retention)(namespace)
     }
 

@@ -108,7 +108,7 @@ pub(crate) fn check_no_deletion(
     if store
         .view
         .retention(request.namespace)
-        .is_some_and(|kept| kept <= now.since(since) + SKEW_MAX)
+        .is_some_and(|kept| kept.shortest() <= now.since(since) + SKEW_MAX)
     {
         return Err(unknown_outcome());
     }

@@ -21,7 +21,8 @@ const ARCHIVE_CHECK_DELAYS: (Duration, Duration) =
 impl Run {
     /// When a closed run will be deleted, by the current retention.
     pub(crate) fn expires_at(&self, shard: &Shard) -> Option<Time> {
-        Some(self.state.retained_since()? + shard.store.view.retention(self.state.info.namespace)?)
+        let (since, info) = (self.state.retained_since()?, &self.state.info);
+Some(since + shard.store.view.retention(info.namespace)?.of_status(info.status))
     }
 
     /// When a closed run must wake for its retention. `woken` is the time of a wake-up that it

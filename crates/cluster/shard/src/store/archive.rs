@@ -43,7 +43,7 @@ pub struct ArchiveStep {
     /// Send it once the rows are committed.
     pub answer: ArchiveAnswer,
     pub batch: Batch,
-    /// Runs whose retention is over, and that waited only for the archive.
+    /// Runs whose retention may be over. Each checks that by its outcome when it wakes.
     pub released: Vec<RunId>,
 }
 
@@ -211,7 +211,7 @@ impl ShardStore {
             }
             batch.delete(mark);
             batch.put(archive::receipt(*run_id), archive::generation(generation));
-            if retention.is_some_and(|retention| *closed + retention <= now) {
+            if retention.is_some_and(|retention| *closed + retention.shortest() <= now) {
                 released.push(*run_id);
             }
         }

@@ -3,13 +3,14 @@
 //! A closed run wakes at the end of the retention that its namespace had at the close. If the retention is
 //! shorter by now, that is too late. So the leader scans the oldest closed runs of each namespace in rounds,
 //! and wakes those that have expired. It stores nothing for that: any leader finds them, whichever release
-//! closed them.
+//! closed them. If completed runs have their own retention, it also scans the index of their statuses, so that it
+//! never reads past failed runs to find them.
 
-use std::{collections::BTreeMap, ops::Bound, time::Duration};
+use std::{collections::BTreeMap, ops::{Bound, Range}, time::Duration};
 
 use bytes::Bytes;
 use everspan_storage::Table;
-use everspan_types::{Error, NamespaceId, Result, RunId, Time};
+use everspan_types::{retention::{COMPLETED_STATUSES, Retention}, Error, NamespaceId, Result, RunId, Time};
 use everspan_visibility as visibility;
 
 use crate::{
@@ -20,7 +21,7 @@ use crate::{
 
 /// Rows read in one step, and about the most runs that it wakes.
 const STEP_ROWS: usize = 64;
-/// Records of a namespace that are read before the next one has its turn.
+/// Rows of a key range that are read in one turn of its namespace.
 const TURN_ROWS: usize = 16;
 
 /// The search for overdue runs, on a shard's leader.
@@ -42,8 +43,15 @@ pub(super) struct OverdueSearch {
 #[derive(Clone, Debug, Default)]
 struct ClosedRuns {
     /// The retention for which the rest holds.
-    retention: Option<Duration>,
-    /// The record of the last run that was woken. Older runs that are still here came by an import,
+    retention: Option<Retention>,
+    all: ExpiryCursor,
+    completed: [ExpiryCursor; COMPLETED_STATUSES.len()],
+}
+
+/// The position in a range of keys that are ordered by close time.
+#[derive(Clone, Debug, Default)]
+struct ExpiryCursor {
+    /// The key of the last run that was woken. Older runs that are still here came by an import,
     /// and their wake-ups are right now.
     passed: Option<Bytes>,
     /// No other run is overdue before this time.
@@ -52,11 +60,11 @@ struct ClosedRuns {
 
 impl OverdueSearch {
     /// Records that a closed run of a namespace got its wake-up by this retention.
-    pub(super) fn record(&mut self, namespace: NamespaceId, retention: Option<Duration>) {
+    pub(super) fn record(&mut self, namespace: NamespaceId, retention: Option<Retention>) {
         self.closed_runs(namespace, retention);
     }
 
-    fn closed_runs(&mut self, of: NamespaceId, retention: Option<Duration>) -> &mut ClosedRuns {
+    fn closed_runs(&mut self, of: NamespaceId, retention: Option<Retention>) -> &mut ClosedRuns {
         let known = self.namespaces.entry(of).or_default();
         if known.retention != retention {
             *known = ClosedRuns { retention, ..ClosedRuns::default() };
@@ -106,32 +114,61 @@ impl OverdueSearch {
         &mut self,
         table: &Table,
         namespace: NamespaceId,
-        retention: Option<Duration>,
+        retention: Option<Retention>,
         now: Time,
         runs: &mut Vec<RunId>,
     ) -> Result<usize> {
         let known = self.closed_runs(namespace, retention);
-        let Some(retention) = retention.filter(|_| known.due <= now) else { return Ok(0) };
-        let closed = visibility::closed_keys(keys::VISIBILITY, namespace);
-        let end = known.passed.as_deref().unwrap_or(&closed.end);
-        let oldest = table.scan(&closed.start, end, TURN_ROWS, true).map_err(unreadable)?;
-        if oldest.is_empty() && known.passed.is_none() {
-            self.namespaces.remove(&namespace);
-            return Ok(1);
+        let Some(retention) = retention else { return Ok(0) };
+        let (mut rows, mut has_more) = (0, false);
+        if known.all.due <= now {
+            let range = visibility::closed_keys(keys::VISIBILITY, namespace);
+            let read = known.all.advance(table, &range, retention.closed, now, runs)?;
+            if read == 0 && known.all.passed.is_none() {
+                self.namespaces.remove(&namespace);
+                return Ok(1);
+            }
+            rows += 1 + read;
+            has_more |= known.all.due <= now;
         }
-        known.due = if oldest.len() == TURN_ROWS { now } else { now + retention };
+        for (cursor, status) in known.completed.iter_mut().zip(COMPLETED_STATUSES) {
+            let Some(kept) = retention.completed.filter(|_| cursor.due <= now) else { continue };
+            let range = visibility::status_keys(keys::VISIBILITY, namespace, status as i32);
+            rows += 1 + cursor.advance(table, &range, kept, now, runs)?;
+            has_more |= cursor.due <= now;
+        }
+        self.has_more |= has_more;
+        Ok(rows)
+    }
+}
+
+impl ExpiryCursor {
+    /// Adds the next expired runs of a range to `runs`. Returns the number of rows that it read.
+    fn advance(
+        &mut self,
+        table: &Table,
+        range: &Range<Vec<u8>>,
+        retention: Duration,
+        now: Time,
+        runs: &mut Vec<RunId>,
+    ) -> Result<usize> {
+        let end = self.passed.as_deref().unwrap_or(&range.end);
+        let oldest = table.scan(&range.start, end, TURN_ROWS, true).map_err(unreadable)?;
+        self.due = if oldest.len() == TURN_ROWS { now } else { now + retention };
         for (key, _) in &oldest {
             let (closed, run) = visibility::closed_run(key)
                 .ok_or_else(|| Error::internal("a key of the visibility index is damaged"))?;
             if closed + retention > now {
                 // The close of a run with a clock of its own may be far ahead.
-                known.due = closed.min(now) + retention;
+                self.due = closed.min(now) + retention;
                 break;
             }
-            runs.push(run);
-            known.passed = Some(key.clone());
+            // A completed run is in two ranges.
+            if !runs.contains(&run) {
+                runs.push(run);
+            }
+            self.passed = Some(key.clone());
         }
-        self.has_more |= known.due <= now;
-        Ok(1 + oldest.len())
+        Ok(oldest.len())
     }
 }

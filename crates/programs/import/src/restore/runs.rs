@@ -61,7 +61,8 @@ impl Copying<'_> {
                     return self.remove_copy(&self.renaming.copy_of(&run)).await;
                 }
                 let close_time = info.close_time.as_ref().map(Time::from_proto);
-                if close_time.is_some_and(|time| time < self.retained_since) {
+                let kept = self.retention.of_status(info.status);
+if close_time.is_some_and(|time| time + kept < self.now) {
                     self.record(|report| report.expired_runs += u64::from(wants_latest));
                     return self.discard_unfinished(&self.renaming.copy_of(&run)).await.map(drop);
                 }

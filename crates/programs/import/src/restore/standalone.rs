@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use bytes::Bytes;
 use everspan_admin_api::{ExportStandaloneRequest, ExportedStandalone, ImportStep};
 use everspan_execution::{State, UNDO_LEASE_ID, standalone::StandaloneKind, state::pause::Pause};
-use everspan_proto::{common::WorkflowExecution, history::History, workflowservice as api};
+use everspan_proto::{common::WorkflowExecution, enums::{ActivityExecutionStatus, NexusOperationExecutionStatus}, history::History, workflowservice as api};
 use everspan_types::Time;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
@@ -45,6 +45,7 @@ struct ListedStandalone {
     run_id: String,
     scheduled: Option<Time>,
     closed: Option<Time>,
+    is_expired: bool,
     earlier: EarlierCopy,
 }
 
@@ -152,9 +153,11 @@ impl Copying<'_> {
         next_page_token: Bytes,
     ) -> Result<(Vec<ListedStandalone>, Bytes)> {
         let (namespace, query, page_size) = (self.from.namespace.into(), query.into(), PAGE);
-        let entry = |id, run_id, times: [Option<Timestamp>; 2]| {
+        let entry = |id, run_id, times: [Option<Timestamp>; 2], is_completed: bool| {
             let [scheduled, closed] = times.map(|time| time.as_ref().map(Time::from_proto));
-            ListedStandalone { kind, id, run_id, scheduled, closed, earlier: EarlierCopy::None }
+            let kept = if is_completed { self.retention.shortest() } else { self.retention.closed };
+let is_expired = closed.is_some_and(|time| time + kept < self.now);
+ListedStandalone { kind, id, run_id, scheduled, closed, is_expired, earlier: EarlierCopy::None }
         };
         Ok(match kind {
             StandaloneKind::Activity => {
@@ -167,7 +170,7 @@ impl Copying<'_> {
                 let page = self.from.remote.list_activity_executions(request).await?;
                 let all = page.executions.into_iter().filter(|a| a.activity_id != UNDO_LEASE_ID);
                 let all =
-                    all.map(|a| entry(a.activity_id, a.run_id, [a.schedule_time, a.close_time]));
+                    all.map(|a| { let is_completed = a.status() == ActivityExecutionStatus::Completed; entry(a.activity_id, a.run_id, [a.schedule_time, a.close_time], is_completed) });
                 (all.collect(), page.next_page_token)
             }
             StandaloneKind::Operation => {
@@ -181,7 +184,7 @@ impl Copying<'_> {
                 let all = page
                     .operations
                     .into_iter()
-                    .map(|o| entry(o.operation_id, o.run_id, [o.schedule_time, o.close_time]));
+                    .map(|o| { let is_completed = o.status() == NexusOperationExecutionStatus::Completed; entry(o.operation_id, o.run_id, [o.schedule_time, o.close_time], is_completed) });
                 (all.collect(), page.next_page_token)
             }
         })
@@ -198,7 +201,7 @@ impl Copying<'_> {
                 if erased.contains(&listed.run_id) {
                     self.remove_copy(&self.standalone_copy(listed)).await?;
                     self.record(|report| report.erased_runs += 1);
-                } else if listed.closed.is_some_and(|time| time < self.retained_since) {
+                } else if listed.is_expired {
                     self.record(|report| report.expired_runs += 1);
                 } else if listed.kind == StandaloneKind::Operation && listed.closed.is_none() {
                     leave_out(

@@ -2,17 +2,16 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::Duration,
 };
 
 use everspan_execution::State;
 use everspan_shard::{MessageProgress, Ownership, Shard, cut_of};
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, RunId, ShardId, Time};
+use everspan_types::{retention::Retention, Error, Result, RunId, ShardId, Time};
 use uuid::Uuid;
 
 use super::{Observations, compatibility, entries::empty_shard, lines::LineLedger};
-use crate::{setup::Setup, violation::Check};
+use crate::{setup::{Setup, expected_retention}, violation::Check};
 
 /// First bytes of the keys that a frozen shard may change: its own state, cuts, marks, a due sweep, and the sums and the
 /// indexes that it derives from its runs.
@@ -22,7 +21,7 @@ const BOOKKEEPING_ROWS: &[u8] = b"FWbmuUlLxXyY";
 #[derive(Debug, Default)]
 pub(crate) struct Mirrors {
     shards: BTreeMap<u32, Shard>,
-    /// Since when each closed workflow run is retained, by its node's clock.
+    /// When each closed workflow run expires, by its node's clock.
     retained: BTreeMap<RunId, Time>,
     /// The wake-up of each run, and the true time of its commit.
     wakes: BTreeMap<RunId, (Time, Time)>,
@@ -45,9 +44,9 @@ impl Mirrors {
         found.map(|(run, (at, _))| (*run, *at))
     }
 
-    /// The closed run that has been retained longest, and since when.
-    pub(crate) fn oldest_retained(&self) -> Option<(Time, RunId)> {
-        self.retained.iter().map(|(run, since)| (*since, *run)).min()
+    /// The closed run that expires first, and when.
+    pub(crate) fn first_expiry(&self) -> Option<(Time, RunId)> {
+        self.retained.iter().map(|(run, expiry)| (*expiry, *run)).min()
     }
 }
 
@@ -84,7 +83,7 @@ impl Observations {
             return;
         };
         self.now = now;
-        if let Err(error) = self.apply_entry(&mut shard, index, batch, setup.retention) {
+        if let Err(error) = self.apply_entry(&mut shard, index, batch, setup.retention_by_outcome()) {
             self.fail(Check::RowInvariants, format!("entry {index} of shard {id}: {error}"));
         }
         self.mirrors.shards.insert(id, shard);
@@ -95,7 +94,7 @@ impl Observations {
         shard: &mut Shard,
         index: u64,
         batch: Batch,
-        retention: Duration,
+        retention: Retention,
     ) -> Result<()> {
         let id = shard.id;
         let keys = || batch.ops.iter().map(|(key, _)| key);
@@ -135,20 +134,20 @@ impl Observations {
         let is_expiry = !(kinds.contains(&b'd') || was_giving && kinds.contains(&b'o'));
         for run in runs {
             match stored_run(shard, run)? {
-                Some(stored) => self.check_run(shard, stored.state())?,
-                None => self.remove_run(run, is_expiry.then_some(retention)),
+                Some(stored) => self.check_run(shard, stored.state(), retention)?,
+                None => self.remove_run(run, is_expiry),
             }
         }
         Ok(())
     }
 
-    fn check_run(&mut self, shard: &Shard, state: &State) -> Result<()> {
+    fn check_run(&mut self, shard: &Shard, state: &State, retention: Retention) -> Result<()> {
         let (info, run) = (&state.info, state.info.run_id);
         self.task_waits.record(self.now, run, Some(state));
         let known = self.mirrors.wakes.remove(&run).filter(|(at, _)| info.wake_at == Some(*at));
         self.mirrors.wakes.extend(info.wake_at.map(|at| (run, known.unwrap_or((at, self.now)))));
         if let Some(closed) = info.close_time.filter(|_| state.schedule.is_none()) {
-            self.mirrors.retained.insert(run, closed);
+            self.mirrors.retained.insert(run, closed + expected_retention(retention, info.status));
         }
         // The rows of a workflow ID move in several entries.
         if shard.store.ownership(info.namespace, &info.workflow_id) == Ownership::Owned {
@@ -161,16 +160,16 @@ impl Observations {
         Ok(())
     }
 
-    /// `retention` is set if only its end can have removed the run.
-    fn remove_run(&mut self, run: RunId, retention: Option<Duration>) {
+    /// `is_expiry` is true if only the end of its retention can have removed the run.
+    fn remove_run(&mut self, run: RunId, is_expiry: bool) {
         self.task_waits.record(self.now, run, None);
         self.mirrors.wakes.remove(&run);
-        if let (Some(closed), Some(retention)) = (self.mirrors.retained.remove(&run), retention)
-            && self.clock(self.now) + self.skew < closed + retention
+        if let Some(expiry) = self.mirrors.retained.remove(&run) && is_expiry
+            && self.clock(self.now) + self.skew < expiry
         {
             self.fail(
                 Check::Retention,
-                format!("run {run}, closed at {closed:?}, is gone too early"),
+                format!("run {run}, which expires at {expiry:?}, is gone too early"),
             );
         }
     }

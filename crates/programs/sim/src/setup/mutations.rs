@@ -207,6 +207,8 @@ mutations! {
     KeepTaskRows: [Leftovers, Restarts], |s| s.cluster().seconds(3);
     /// Closed runs are deleted after half of their retention.
     ExpireEarly: [Retention], |s| s.short_retention();
+    /// Runs that did not complete are deleted as early as completed ones.
+    ExpireAsCompleted: [Retention], |s| s.split_retention();
     /// Closed runs are never deleted.
     NeverExpire: [Retention], |s| s.short_retention().seconds(3);
     /// Nodes use the newest protocol before all of them speak it.

@@ -226,6 +226,12 @@ impl Setup {
         self
     }
 
+    /// Keeps completed runs for 5 seconds, and others for 15.
+    pub(super) fn split_retention(&mut self) -> &mut Self {
+        self.retention = Duration::from_secs(15);
+        self
+    }
+
     pub(super) fn old_nodes(&mut self) -> &mut Self {
         self.upgrade = Some(self.turmoil);
         self.cluster()

@@ -122,9 +122,9 @@ impl Simulation {
     /// True if no closed run is left whose retention ends within the seed.
     fn settle_retention(&mut self, settled_for: Duration) -> bool {
         let retention = self.setup.retention;
-        let oldest = self.record.mirrors.oldest_retained().filter(|_| retention < FOREVER);
-        let Some((closed, run)) = oldest else { return true };
-        if self.record.clock(self.sched.now).since(closed + retention).min(settled_for) > SETTLED {
+        let first = self.record.mirrors.first_expiry().filter(|_| retention < FOREVER);
+        let Some((expiry, run)) = first else { return true };
+        if self.record.clock(self.sched.now).since(expiry).min(settled_for) > SETTLED {
             self.record.fail(Check::Retention, format!("run {run} outlives its retention"));
         }
         false

@@ -2,14 +2,13 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    time::Duration,
 };
 
 use everspan_proto::{
     enums::{EventType, WorkflowTaskFailedCause},
     history::{HistoryEvent, WorkflowTaskFailedEventAttributes, history_event::Attributes},
 };
-use everspan_types::{Limits, RunId, Time};
+use everspan_types::{retention::Retention, Limits, RunId, Time};
 
 use crate::{
     message::{Body, Message},
@@ -47,7 +46,7 @@ impl State {
         let ctx = Ctx {
             now,
             limits,
-            retention: Duration::ZERO,
+            retention: Retention::default(),
             principal: None,
             indexes_priority: false,
             protocol: everspan_types::wire::PROTOCOL_OLDEST,

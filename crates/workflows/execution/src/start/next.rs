@@ -280,11 +280,16 @@ impl Transaction<'_> {
     /// now, so its own points get their expiry time.
     fn passed_on_reset_points(&mut self) -> ResetPoints {
         let now = self.wall_clock();
+        // A run that continues as new closes only after it has started the next one.
+        let kept = match self.state.is_running() {
+            true => self.ctx.retention.shortest(),
+            false => self.ctx.retention.of_status(self.state.info.status),
+        };
         let info = &mut self.state.info;
         let own = info.run_id.to_string();
-        if !self.ctx.retention.is_zero() {
+        if !kept.is_zero() {
             for point in info.reset_points.iter_mut().filter(|p| p.run_id == own) {
-                point.expire_time = Some(now + self.ctx.retention);
+                point.expire_time = Some(now + kept);
             }
         }
         let mut points = reset_points(self.state);

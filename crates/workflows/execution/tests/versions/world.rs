@@ -24,7 +24,7 @@ use everspan_proto::{
     },
     workflowservice as api,
 };
-use everspan_types::{
+use everspan_types::{retention::Retention, 
     Limits, Poller, QueueKey, QueueRoute, Result, Routing, TaskKind, Time, Version, VersionTarget,
 };
 
@@ -99,7 +99,7 @@ impl World {
         Ctx {
             now: self.now,
             limits,
-            retention: Duration::ZERO,
+            retention: Retention::default(),
             principal: None,
             indexes_priority: true,
             protocol: everspan_types::wire::PROTOCOL,

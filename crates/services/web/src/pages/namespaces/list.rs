@@ -6,7 +6,7 @@ use actix_web::web;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use everspan_admin_api::NamespaceLimits;
 use everspan_proto::{enums::NamespaceState, workflowservice as api};
-use everspan_types::rpc::Needs;
+use everspan_types::{retention::Retention, rpc::Needs};
 use maud::{Markup, html};
 
 use super::{LIST, limits_of, settings_of};
@@ -103,7 +103,7 @@ pub(super) struct KnownNamespace {
     pub(super) description: String,
     pub(super) is_deprecated: bool,
     pub(super) is_soft_deleted: bool,
-    pub(super) kept: std::time::Duration,
+    pub(super) kept: Retention,
     pub(super) limits: Option<NamespaceLimits>,
 }
 
@@ -112,14 +112,14 @@ impl KnownNamespace {
         found: api::DescribeNamespaceResponse,
         limits: Option<NamespaceLimits>,
     ) -> Option<Self> {
-        let info = found.namespace_info?;
-        let kept = found.config?.workflow_execution_retention_ttl?;
+let kept = Retention::described(&found);
+let info = found.namespace_info?;
         Some(Self {
             is_deprecated: info.state() == NamespaceState::Deprecated,
             is_soft_deleted: info.state() == NamespaceState::SoftDeleted,
             name: info.name,
             description: info.description,
-            kept: std::time::Duration::from_secs(u64::try_from(kept.seconds).unwrap_or(0)),
+            kept,
             limits,
         })
     }
@@ -150,6 +150,15 @@ impl KnownNamespace {
             }
             None => (Mark::Completed, Tone::Soft, &self.description),
         }
+    }
+}
+
+/// How long closed executions are kept, as a sentence without a period.
+pub(super) fn retention_text(kept: Retention) -> String {
+    let closed = time::exactly(kept.closed);
+    match kept.completed.map(time::exactly) {
+        Some(completed) => format!("Completed executions are kept for {completed}, and others for {closed}"),
+        None => format!("Executions are kept for {closed}"),
     }
 }
 
@@ -184,7 +193,10 @@ fn table(known: &[KnownNamespace]) -> Markup {
                         td.icon { (mark.silent()) }
                         td.lead { a href=(settings_of(&namespace.name, "")) { (text::id(&namespace.name)) } }
                         td class={ "sub " (tone.class()) } title=(state) { (state) }
-                        td."n soft" { (time::took(namespace.kept)) }
+                        td."n soft" title=(retention_text(namespace.kept)) {
+                            @if let Some(completed) = namespace.kept.completed { (time::took(completed)) " – " }
+                            (time::took(namespace.kept.closed))
+                        }
                         @if let Some(limits) = &namespace.limits {
                             td."n up" { (text::number(limits.open)) span.unit { " open" } }
                             td."n end" { (text::size(limits.stored_bytes)) }

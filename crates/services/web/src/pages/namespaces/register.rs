@@ -7,20 +7,22 @@ use everspan_proto::{
     namespace::{NamespaceConfig, UpdateNamespaceInfo},
     workflowservice as api,
 };
-use everspan_types::rpc::Needs;
+use everspan_types::{retention::{COMPLETED_KEY, RETENTION_MIN, Retention}, rpc::Needs};
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::{LIST, SETTINGS, settings_of};
+use super::{LIST, SETTINGS, list::retention_text, settings_of};
 use crate::{
     answer,
     extract::{Change, Segments},
+    fetch::lists,
     frame::Place,
+    listing::KINDS,
     pages::question::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
     pieces::{
         form::{Field, FieldErrors, FormFields},
-        time, typed,
+        text, time, typed,
     },
     problem,
     visit::Visit,
@@ -50,6 +52,8 @@ struct NamespaceWords {
     description: String,
     owner: String,
     kept: String,
+    /// Empty if completed executions have no retention of their own.
+    kept_completed: String,
 }
 
 impl NamespaceWords {
@@ -60,16 +64,21 @@ impl NamespaceWords {
             description: field("description"),
             owner: field("owner"),
             kept: field("kept"),
+kept_completed: field("kept_completed"),
         }
     }
 
-    fn kept(&self, wrong: &mut FieldErrors) -> Option<prost_types::Duration> {
-        let kept = typed::time(&self.kept).and_then(|kept| match kept {
-            short if short < Duration::from_secs(3600) => Err("The minimum is one hour".to_owned()),
-            kept => Ok(kept),
-        });
-        let seconds = i64::try_from(wrong.read("kept", kept)?.as_secs()).unwrap_or(i64::MAX);
-        Some(prost_types::Duration { seconds, nanos: 0 })
+    /// The retention in the form. It is valid only if `wrong` stays empty.
+    fn kept(&self, wrong: &mut FieldErrors) -> Retention {
+        let closed = wrong.read("kept", typed_retention(&self.kept));
+        let completed = match self.kept_completed.as_str() {
+            "" => None,
+            text => wrong.read("kept_completed", typed_retention(text)),
+        };
+        if closed.is_some() && completed > closed {
+            wrong.add("kept_completed", "It cannot be longer than the retention of closed executions");
+        }
+        Retention { closed: closed.unwrap_or_default(), completed }
     }
 
     fn fields(&self, wrong: &FieldErrors, has_name: bool) -> Markup {
@@ -82,8 +91,27 @@ impl NamespaceWords {
             (Field::new("owner", "Owner's email address").value(&self.owner).wrong(wrong.of("owner")))
             (Field::new("kept", "Retention period of closed executions")
                 .value(&self.kept).placeholder(KEPT).wrong(wrong.of("kept")).required())
+            (Field::new("kept_completed", "Shorter retention of completed executions")
+                .value(&self.kept_completed).placeholder("None").wrong(wrong.of("kept_completed")))
         }
     }
+}
+
+fn typed_retention(text: &str) -> Result<Duration, String> {
+    match typed::time(text)? {
+        short if short < RETENTION_MIN => Err("The minimum is one hour".to_owned()),
+        kept => Ok(kept),
+    }
+}
+
+fn api_period(kept: Retention) -> prost_types::Duration {
+    let seconds = i64::try_from(kept.closed.as_secs()).unwrap_or(i64::MAX);
+    prost_types::Duration { seconds, nanos: 0 }
+}
+
+/// The entry of the namespace's data, if the retention of completed executions changes.
+fn changed_entry(old: Retention, new: Retention) -> Option<(String, String)> {
+    (old.completed != new.completed).then(|| (COMPLETED_KEY.to_owned(), new.completed_entry()))
 }
 
 async fn show_create_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
@@ -132,7 +160,8 @@ async fn register(
         namespace: words.name.clone(),
         description: words.description.clone(),
         owner_email: words.owner.clone(),
-        workflow_execution_retention_period: kept,
+        workflow_execution_retention_period: Some(api_period(kept)),
+data: changed_entry(Retention::default(), kept).into_iter().collect(),
         ..Default::default()
     };
     match visit.call(&register).await {
@@ -142,24 +171,25 @@ async fn register(
 }
 
 /// What is written about a namespace now.
-async fn written(visit: &Visit, namespace: &str) -> Result<NamespaceWords, Status> {
+async fn written(visit: &Visit, namespace: &str) -> Result<(NamespaceWords, Retention), Status> {
     let namespace = namespace.to_owned();
     let found =
         visit.call(&api::DescribeNamespaceRequest { namespace, ..Default::default() }).await?;
+    let kept = Retention::described(&found);
     let info = found.namespace_info.unwrap_or_default();
-    let kept = found.config.and_then(|config| config.workflow_execution_retention_ttl);
-    let seconds = kept.and_then(|kept| u64::try_from(kept.seconds).ok()).unwrap_or(0);
-    Ok(NamespaceWords {
+    let words = NamespaceWords {
         name: info.name,
         description: info.description,
         owner: info.owner_email,
-        kept: time::exactly(Duration::from_secs(seconds)),
-    })
+        kept: time::exactly(kept.closed),
+        kept_completed: kept.completed.map(time::exactly).unwrap_or_default(),
+    };
+    Ok((words, kept))
 }
 
 async fn show_edit_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
     match written(&visit, &namespace).await {
-        Ok(words) => change_page(&visit, &words, &FieldErrors::default(), "").await,
+        Ok((words, _)) => change_page(&visit, &words, &FieldErrors::default(), "").await,
         Err(status) => answer::problem(&visit, &namespace, status).await,
     }
 }
@@ -179,8 +209,7 @@ async fn change_page(
         back: html! { p { a.link href=(settings) { (namespace) } } },
         title: &format!("Change {namespace}"),
         text: html! {
-            p { "If you shorten the retention period, older closed executions are deleted immediately. This cannot be \
-                undone." }
+            p { "A retention period also applies to executions that have already closed." }
         },
         refused,
         to: &settings_of(namespace, "change"),
@@ -192,11 +221,55 @@ async fn change_page(
     question.answer(visit, namespace, Place::Namespaces).await
 }
 
+/// The executions of all kinds that a retention would delete now.
+async fn count_expired(visit: &Visit, namespace: &str, kept: Retention) -> Result<u64, Status> {
+    let (filter, mut sum) = (kept.expired_filter(visit.now), 0);
+    for kind in KINDS {
+        sum += lists::count(visit, kind, namespace, &filter).await?.values().sum::<u64>();
+    }
+    Ok(sum)
+}
+
+/// Says how many executions a shorter retention deletes, and asks for confirmation.
+async fn shortening_page(visit: &Visit, words: &NamespaceWords, kept: Retention) -> HttpResponse {
+    let namespace = words.name.as_str();
+    if let Err(status) = visit.check(Needs::Admin, Some(namespace)) {
+        return answer::problem(visit, namespace, status).await;
+    }
+    // A shorter retention frees a full disk, so it must also work while a shard cannot count.
+    let expired = match count_expired(visit, namespace, kept).await {
+        Ok(count) => text::many(count, "closed execution"),
+        Err(_) => "an unknown number of closed executions".to_owned(),
+    };
+    let settings = settings_of(namespace, "");
+    let question = ChangeQuestion {
+        back: html! { p { a.link href=(settings) { (namespace) } } },
+        title: &format!("Shorten the retention of {namespace}?"),
+        text: html! {
+            p { (retention_text(kept)) " after this change." }
+            p { "It deletes " b { (expired) } " now. This cannot be undone." }
+        },
+        refused: "",
+        to: &settings_of(namespace, "change"),
+        fields: html! {
+            input type="hidden" name="description" value=(words.description);
+            input type="hidden" name="owner" value=(words.owner);
+            input type="hidden" name="kept" value=(words.kept);
+            input type="hidden" name="kept_completed" value=(words.kept_completed);
+            input type="hidden" name="sure" value="on";
+        },
+        leave: ("Cancel", &settings),
+        button: "Shorten",
+        weight: Weight::Danger,
+    };
+    question.answer(visit, namespace, Place::Namespaces).await
+}
+
 async fn change(
     Segments([namespace]): Segments<1>,
     Change { visit, sent }: Change,
 ) -> HttpResponse {
-    let before = match written(&visit, &namespace).await {
+    let (before, kept_before) = match written(&visit, &namespace).await {
         Ok(before) => before,
         Err(status) => return answer::problem(&visit, &namespace, status).await,
     };
@@ -216,15 +289,19 @@ async fn change(
     if !wrong.is_empty() {
         return change_page(&visit, &words, &wrong, "").await;
     }
+    if kept.is_shorter_than(kept_before) && !sent.is_on("sure") {
+        return shortening_page(&visit, &words, kept).await;
+    }
     let update = api::UpdateNamespaceRequest {
         namespace: namespace.clone(),
         update_info: Some(UpdateNamespaceInfo {
             description: words.description.clone(),
             owner_email: words.owner.clone(),
+            data: changed_entry(kept_before, kept).into_iter().collect(),
             ..Default::default()
         }),
         config: Some(NamespaceConfig {
-            workflow_execution_retention_ttl: kept,
+            workflow_execution_retention_ttl: Some(api_period(kept)),
             ..Default::default()
         }),
         ..Default::default()

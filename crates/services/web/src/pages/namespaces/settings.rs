@@ -5,11 +5,11 @@ use everspan_proto::{
     enums::NamespaceRestoreState, namespace::NamespaceInfo, operatorservice as operator,
     workflowservice as api,
 };
-use everspan_types::rpc::Needs;
+use everspan_types::{retention::COMPLETED_KEY, rpc::Needs};
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::{LIST, SETTINGS, limits::table, limits_of, list::KnownNamespace, settings_of};
+use super::{LIST, SETTINGS, limits::table, limits_of, list::{KnownNamespace, retention_text}, settings_of};
 use crate::{
     answer,
     extract::{Change, Segments},
@@ -144,11 +144,11 @@ fn restored(restore: &operator::DescribeNamespaceRestoreResponse, visit: &Visit)
 }
 
 fn about(info: &NamespaceInfo, known: &KnownNamespace, restored: Option<Markup>) -> Markup {
-    let mut data: Vec<_> = info.data.iter().collect();
+    let mut data: Vec<_> = info.data.iter().filter(|(key, _)| *key != COMPLETED_KEY).collect();
     data.sort_unstable();
     html! {
         dl #about {
-            dt { "Closed" } dd { "Executions are kept for " (time::exactly(known.kept)) }
+            dt { "Closed" } dd { (retention_text(known.kept)) }
             @if !info.description.is_empty() { dt { "For" } dd { (info.description) } }
             @if !info.owner_email.is_empty() { dt { "Owner" } dd { (info.owner_email) } }
             @if let Some(restored) = restored { dt { "Restored" } dd { (restored) } }
@@ -239,7 +239,11 @@ async fn question(
                 p {
                     "It accepts requests again, and its executions resume. Timers and timeouts that became due \
                      meanwhile fire immediately. Executions that closed more \
-                     than " (time::exactly(known.kept)) " ago are deleted: "
+                     than " (time::exactly(known.kept.closed)) " ago"
+                    @if let Some(completed) = known.kept.completed {
+                        ", or completed more than " (time::exactly(completed)) " ago,"
+                    }
+                    " are deleted: "
                     a href=(settings_of(namespace, "change")) { "keep them longer" } " first, if you need them."
                 }
             } @else {
