@@ -4,7 +4,8 @@
 
 const PREFIX: &str = "everspan-if-latest:";
 
-/// The request ID of a reset that the shard refuses unless `latest` is the ID of the latest run.
+/// The request ID of a reset that the shard refuses unless `latest` is the ID of the latest run. An empty ID
+/// expects that the latest run is deleted.
 #[must_use]
 pub fn request_id(latest: &str, unique: &str) -> String {
     format!("{PREFIX}{latest}:{unique}")

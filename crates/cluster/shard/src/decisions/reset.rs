@@ -67,10 +67,13 @@ impl Run {
         if !r.request_id.is_empty() && r.request_id == info.start_request_id {
             return Ok(Some(reply(info.run_id)));
         }
-        if reset_guard::expected_run(&r.request_id).is_some_and(|id| id != info.run_id.to_string())
-        {
-            let reason = "another run of the workflow has begun, so nothing was reset";
-            return Err(Error::FailedPrecondition(reason.into()));
+        if let Some(expected) = reset_guard::expected_run(&r.request_id) {
+            // A failed run may outlive the completed run that replaced it.
+            let latest = shard.store.current(info.namespace, &info.workflow_id)?.map(|_| info.run_id.to_string());
+            if expected != latest.unwrap_or_default() {
+                let reason = "another run of the workflow has begun, so nothing was reset";
+                return Err(Error::FailedPrecondition(reason.into()));
+            }
         }
         let from = r.workflow_task_finish_event_id;
         if from <= 1 || from >= base.info.next_event_id {

@@ -112,7 +112,7 @@ async fn before_reset(
     point: i64,
 ) -> Result<Vec<String>> {
     let latest = session.latest(&run.workflow_id).await?.unwrap_or_default();
-    if latest.execution.as_ref().is_some_and(|latest| latest != listed) {
+    if latest.execution.as_ref() != Some(listed) {
         return Ok(vec![REPLACED.to_owned()]);
     }
     let is_latest = latest.execution.as_ref() == Some(run);

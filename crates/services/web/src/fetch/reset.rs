@@ -23,6 +23,14 @@ pub(crate) async fn latest_run(
     Ok(watch::describe(visit, &latest).await?.workflow_execution_info.unwrap_or_default())
 }
 
+/// Like [`latest_run`], but with an empty run ID if the latest run is deleted.
+pub(crate) async fn latest_or_deleted(visit: &Visit, run: &RunName) -> Result<WorkflowExecutionInfo, Status> {
+    match latest_run(visit, run).await {
+        Err(status) if status.code() == Code::NotFound => Ok(WorkflowExecutionInfo::default()),
+        found => found,
+    }
+}
+
 /// The run ID in a description.
 pub(crate) fn run_id(info: &WorkflowExecutionInfo) -> &str {
     info.execution.as_ref().map_or("", |execution| &execution.run_id)

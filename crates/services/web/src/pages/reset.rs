@@ -89,12 +89,13 @@ async fn screen(
     let shared = reader::all_lanes(visit, run, info.history_length).await?;
     let children = reset::unfinished_children(&shared.get().lanes, &run.namespace);
     let (latest, last, children) = futures::try_join!(
-        fetch::reset::latest_run(visit, run),
+        fetch::reset::latest_or_deleted(visit, run),
         reader::latest(visit, run, 1),
         fetch::reset::running_children(visit, children),
     )?;
     let later = RunName { run: run_id(&latest).to_owned(), ..run.clone() };
-    let later_children = match later.run != run.run && state::is_open(latest.status()) {
+    let has_later = !later.run.is_empty() && later.run != run.run;
+    let later_children = match has_later && state::is_open(latest.status()) {
         true => watch::describe(visit, &later).await?.pending_children,
         false => Vec::new(),
     };
@@ -124,7 +125,9 @@ async fn screen(
     let of_children = base.later_children_warning(point, &later_children);
     preview.warnings.extend(sentences(run, of_children.into_iter().collect()));
     let cause = (!is_open).then(|| state::closed(&info, &last).line);
-    let form = ResetForm { run, base, plan, event, point, latest: run_id(&latest), cause, preview };
+    // A form without a run ID would also terminate a run that begins meanwhile.
+    let seen = if later.run.is_empty() { run.run.as_str() } else { run_id(&latest) };
+    let form = ResetForm { run, base, plan, event, point, latest: seen, cause, preview };
     Ok(form.screen(visit, refused))
 }
 
@@ -148,6 +151,9 @@ pub(super) fn sentences(run: &RunName, warnings: Vec<ResetWarning>) -> Vec<Sente
 }
 
 fn later_run_warning(run: &RunName, latest: &WorkflowExecutionInfo) -> Option<Sentence> {
+    if run_id(latest).is_empty() {
+        return Some(Sentence::new("This workflow had a later run, which is deleted. It may have completed."));
+    }
     let to = paths::run(&run.namespace, &run.id, run_id(latest), "");
     let line = Sentence::new("This workflow has ").link("a later run", to);
     let line = match latest.status() {
@@ -367,8 +373,8 @@ async fn reset_unless_changed(
     reason: &str,
 ) -> Result<Option<String>, Status> {
     visit.check(Needs::Write, Some(&run.namespace))?;
-    let latest = fetch::reset::latest_run(visit, run).await?;
-    if saw.is_empty() || saw == run_id(&latest) {
+    let latest = fetch::reset::latest_or_deleted(visit, run).await?;
+    if saw.is_empty() || run_id(&latest).is_empty() || saw == run_id(&latest) {
         return fetch::reset::reset(visit, run, (point, run_id(&latest)), reason).await.map(Some);
     }
     // The same form may have come before.

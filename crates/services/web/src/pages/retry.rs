@@ -309,7 +309,7 @@ async fn retry_one(
         return skipped("It was retried already.");
     }
     // A reset would terminate a later run.
-    if run_id(&fetch::reset::latest_run(visit, run).await?) != run.run {
+    if run_id(&fetch::reset::latest_or_deleted(visit, run).await?) != run.run {
         return skipped("Its workflow has a later run.");
     }
     fetch::reset::reset(visit, run, (point, &run.run), reason).await.map(RetryOutcome::Retried)
