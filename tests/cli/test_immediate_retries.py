@@ -121,16 +121,19 @@ def test_a_filter_spares_healthy_and_paused_work(api: Api, run: Commands) -> Non
 
 def test_the_suggested_command_works(node: Process, api: Api, run: Commands) -> None:
     name = "-Ann's $5 order"
+    assert run("stuck") == f"Nothing is stuck in the namespace {api.namespace}\n"
     failing_task(api, name)
-    listed = run("stuck", code=3)
+    listed = re.sub(r"\\\n +", "", run("stuck", code=3))
     for target in ("-w ID", "--query FILTER"):
-        assert f"everspan replay -n {api.namespace} {target} -- WORKER\n" in listed
-        assert f"everspan workflow retry --now -n {api.namespace} {target}\n" in listed
+        flags = f"-n {api.namespace} {target} --address {node.address}"
+        assert f"everspan replay {flags} -- WORKER\n" in listed
+        assert f"everspan workflow retry --now {flags}\n" in listed
     text = run("workflow", "describe", f"-w={name}")
     assert re.search(r"\nStuck\n  Cause +Workflow code of Any fails: no carrier", text), text
     assert "Test a fix  everspan replay" in text
     suggested = shlex.split(text.split("Once fixed  everspan")[1])
-    assert run_everspan(*suggested, "--address", node.address).returncode == 0
+    assert suggested[-2:] == ["--address", node.address]
+    assert run_everspan(*suggested).returncode == 0
     assert task_attempt(api, name) == LATE_ATTEMPT + 1
 
 

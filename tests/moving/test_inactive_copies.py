@@ -59,7 +59,7 @@ async def check_is_shown(client: Client, run_id: str) -> None:
             workflow_execution={"workflow_id": "order", "run_id": run_id},
         )
     )
-    assert command(client, "stuck") == "Nothing is stuck\n"
+    assert command(client, "stuck") == f"Nothing is stuck in the namespace {client.namespace}\n"
 
 
 async def await_marked(client: Client) -> None:

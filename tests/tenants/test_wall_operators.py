@@ -60,7 +60,8 @@ def test_admin_command(world: World, name: str) -> None:
 def test_a_tenant_asks_only_what_is_stuck_in_its_namespace(world: World) -> None:
     tenant = world.new_tenant()
     own = world.run("stuck", *world.node(tenant.key), "-n", tenant.name)
-    assert (own.returncode, own.stdout) == (0, "Nothing is stuck\n"), own.stderr
+    nothing = f"Nothing is stuck in the namespace {tenant.name}\n"
+    assert (own.returncode, own.stdout) == (0, nothing), own.stderr
     method = admin_methods(world.channel)["ListStuck"]
     for other in (world.a.name, "no-such-namespace"):
         assert tenant.by_grpc(method, {"namespace": other}).code == "PERMISSION_DENIED"

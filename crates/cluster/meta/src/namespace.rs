@@ -6,7 +6,10 @@ use everspan_proto::{
     replication::{ClusterReplicationConfig, NamespaceReplicationConfig},
     workflowservice as api,
 };
-use everspan_types::{retention::{COMPLETED_KEY, RETENTION_MIN, Retention}, Error, NamespaceId, Result, Time};
+use everspan_types::{
+    Error, NamespaceId, Result, Time,
+    retention::{COMPLETED_KEY, RETENTION_MIN, Retention},
+};
 use serde::{Deserialize, Serialize};
 
 /// Retention of the namespaces that the server creates itself.

@@ -39,9 +39,9 @@ use std::{
 };
 
 use everspan_storage::Batch;
-use everspan_types::{retention::Retention, 
+use everspan_types::{
     Error, NamespaceId, QueueRoute, Renewal, Result, ShardId, ShardPlacement, SlotMap, SlotMove,
-    Time, concurrency::ConcurrencyLimits, encode, notification::Subscription,
+    Time, concurrency::ConcurrencyLimits, encode, notification::Subscription, retention::Retention,
 };
 use uuid::Uuid;
 

@@ -6,7 +6,9 @@ pub(crate) mod rules;
 use std::fmt;
 
 use everspan_proto::rules::WorkflowRule;
-use everspan_types::{retention::Retention, NamespaceId, RunId, ShardId, Time, notification::NotifyOn};
+use everspan_types::{
+    NamespaceId, RunId, ShardId, Time, notification::NotifyOn, retention::Retention,
+};
 use everspan_visibility::Record;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;

@@ -17,7 +17,7 @@ use everspan_shard::{
     call::{Call, ShardCall},
     start_run,
 };
-use everspan_types::{retention::Retention, NamespaceId, Result, RunId, Time};
+use everspan_types::{NamespaceId, Result, RunId, Time, retention::Retention};
 use everspan_visibility::Query;
 use uuid::Uuid;
 

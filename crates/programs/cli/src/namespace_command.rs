@@ -15,7 +15,11 @@ use everspan_proto::{
     namespace::{NamespaceConfig, NamespaceInfo, UpdateNamespaceInfo},
     workflowservice::{self as api, workflow_service_client::WorkflowServiceClient},
 };
-use everspan_types::{duration, retention::{COMPLETED_KEY, COMPLETED_OFF, NEEDS_UPGRADE, Retention, parse_completed, period}, wire};
+use everspan_types::{
+    duration,
+    retention::{COMPLETED_KEY, COMPLETED_OFF, NEEDS_UPGRADE, Retention, parse_completed, period},
+    wire,
+};
 use tonic::Code;
 
 use crate::{
@@ -151,7 +155,8 @@ impl SettingFlags {
     }
 
     fn info(&self) -> UpdateNamespaceInfo {
-        let completed = self.retention_completed.clone().map(|text| (COMPLETED_KEY.to_owned(), text));
+        let completed =
+            self.retention_completed.clone().map(|text| (COMPLETED_KEY.to_owned(), text));
         UpdateNamespaceInfo {
             description: self.description.clone().unwrap_or_default(),
             owner_email: self.email.clone().unwrap_or_default(),
@@ -221,15 +226,15 @@ async fn command(args: &ManageNamespacesArgs) -> Result<(), String> {
         }
         NamespaceCommand::Create { target, settings } => {
             let name = target.name_or_exit();
-settings.check_supported(admin).await?;
+            settings.check_supported(admin).await?;
             client.register_namespace(settings.registration(&name)?).await.map_err(user_message)?;
             (name, "Created the namespace.\n")
         }
         NamespaceCommand::Update { target, settings, yes } => {
             let name = target.name_or_exit();
-settings.check_supported(admin).await?;
-if let Some(action) = shortening(client, &name, settings).await? {
-let cluster = CommandTarget::cluster(admin, &args.node).await;
+            settings.check_supported(admin).await?;
+            if let Some(action) = shortening(client, &name, settings).await? {
+                let cluster = CommandTarget::cluster(admin, &args.node).await;
                 cluster.namespace(&name).confirm(&action, *yes)?;
             }
             client.update_namespace(settings.update(&name)?).await.map_err(user_message)?;
@@ -277,12 +282,16 @@ async fn shortening(
 
 /// Counts the workflows, standalone activities and Nexus operations that match a filter. None if a count fails.
 async fn count_runs(client: &mut ApiClient, name: &str, filter: &str) -> Option<i64> {
-    let request = api::CountWorkflowExecutionsRequest { namespace: name.into(), query: filter.into() };
+    let request =
+        api::CountWorkflowExecutionsRequest { namespace: name.into(), query: filter.into() };
     let workflows = client.count_workflow_executions(request).await.ok()?.into_inner().count;
-    let request = api::CountActivityExecutionsRequest { namespace: name.into(), query: filter.into() };
+    let request =
+        api::CountActivityExecutionsRequest { namespace: name.into(), query: filter.into() };
     let activities = client.count_activity_executions(request).await.map(|r| r.into_inner().count);
-    let request = api::CountNexusOperationExecutionsRequest { namespace: name.into(), query: filter.into() };
-    let operations = client.count_nexus_operation_executions(request).await.map(|r| r.into_inner().count);
+    let request =
+        api::CountNexusOperationExecutionsRequest { namespace: name.into(), query: filter.into() };
+    let operations =
+        client.count_nexus_operation_executions(request).await.map(|r| r.into_inner().count);
     [activities, operations].into_iter().try_fold(workflows, |sum, count| match count {
         Ok(count) => Some(sum + count),
         Err(status) => (status.code() == Code::Unimplemented).then_some(sum),
@@ -316,7 +325,7 @@ fn to_json(found: &api::DescribeNamespaceResponse) -> Result<serde_json::Value, 
 }
 
 fn details(found: api::DescribeNamespaceResponse) -> String {
-let retention = Retention::described(&found);
+    let retention = Retention::described(&found);
     let (info, config) =
         (found.namespace_info.unwrap_or_default(), found.config.unwrap_or_default());
     let archival = |state| if state == ArchivalState::Enabled { "enabled" } else { "disabled" };

@@ -51,15 +51,25 @@ async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
     let request = ListStuckRequest { namespace: args.namespace.name(), ..Default::default() };
     let found = client.list_stuck(request).await.map_err(user_message)?.into_inner();
     args.output.show(&found, || {
-        listed(&found, args.filters, terminal::width())
-            + &advice(&found.groups, &args.namespace.name(), terminal::width())
+        listed(&found, &args.namespace.name(), args.filters, terminal::width())
+            + &advice(
+                &found.groups,
+                &args.namespace.name(),
+                &args.node.address_flag(),
+                terminal::width(),
+            )
     })?;
     let is_fine = found.groups.is_empty() && !found.is_cut;
     Ok(if is_fine { ExitCode::SUCCESS } else { ExitCode::from(STUCK) })
 }
 
 /// The causes, each in as many lines as it needs. Then what is not stuck itself.
-fn listed(found: &StuckExecutions, has_filters: bool, terminal_width: Option<usize>) -> String {
+fn listed(
+    found: &StuckExecutions,
+    namespace: &str,
+    has_filters: bool,
+    terminal_width: Option<usize>,
+) -> String {
     let width = terminal_width.unwrap_or(WIDTH_DEFAULT).max(WIDTH_MIN);
     let mut out = String::new();
     let mut add = |start: &str, text: &str| out += &wrapped(start, &escape(text), width);
@@ -69,7 +79,7 @@ fn listed(found: &StuckExecutions, has_filters: bool, terminal_width: Option<usi
     if !found.groups.is_empty() {
         add(&row("STUCK", "FOR"), "CAUSE");
     } else if !found.is_cut {
-        add("", "Nothing is stuck");
+        add("", &format!("Nothing is stuck in the namespace {namespace}"));
     }
     for group in &found.groups {
         let count =
@@ -123,17 +133,25 @@ pub(crate) fn remedies(
 }
 
 /// The suggested commands below the causes. Empty if none applies.
-fn advice(groups: &[StuckGroup], namespace: &str, terminal_width: Option<usize>) -> String {
+fn advice(
+    groups: &[StuckGroup],
+    namespace: &str,
+    address_flag: &str,
+    terminal_width: Option<usize>,
+) -> String {
     let width = terminal_width.unwrap_or(WIDTH_DEFAULT).max(WIDTH_MIN);
     let targets = [
         RemedyCommands::for_workflow(namespace, "ID"),
         RemedyCommands::for_filter(namespace, "FILTER"),
-    ];
+    ]
+    .map(|target| target.with_server_flags(address_flag));
     let (mut out, mut previous) = (String::new(), "");
     for (label, command) in remedies(groups, &targets) {
         let start =
             if label == previous { " ".repeat(label.len() + 2) } else { format!("{label}: ") };
-        out += &wrapped(&start, &escape(&command), width);
+        // With backslashes, a copy of several lines is still one command.
+        out += &wrapped(&start, &escape(&command), width - 2).trim_end().replace('\n', " \\\n");
+        out.push('\n');
         previous = label;
     }
     if out.is_empty() {
@@ -221,7 +239,7 @@ mod tests {
         let delays = vec![group("All 2 workers are busy", 1)];
         let found = StuckExecutions { groups, others: 4, delays, ..StuckExecutions::default() };
         assert_eq!(
-            listed(&found, false, Some(50)).lines().collect::<Vec<_>>(),
+            listed(&found, "shop", false, Some(50)).lines().collect::<Vec<_>>(),
             [
                 "STUCK  FOR         CAUSE",
                 r"212    1 h 11 min  pay fails: \u{1b}[2J the bank",
@@ -232,9 +250,12 @@ mod tests {
                 "Not stuck: All 2 workers are busy",
             ]
         );
-        assert_eq!(listed(&StuckExecutions::default(), true, None), "Nothing is stuck\n");
+        assert_eq!(
+            listed(&StuckExecutions::default(), "shop", true, None),
+            "Nothing is stuck in the namespace shop\n"
+        );
         let cut = StuckExecutions { is_cut: true, ..StuckExecutions::default() };
-        assert_eq!(listed(&cut, false, Some(100)), format!("{CUT}\n"));
+        assert_eq!(listed(&cut, "shop", false, Some(100)), format!("{CUT}\n"));
     }
 
     #[test]

@@ -33,7 +33,7 @@ use everspan_admin_api::ImportOrder;
 use everspan_client::connect::Access;
 use everspan_execution::import::{BACKUP_SOURCE, InTransit};
 use everspan_proto::{enums::TaskQueueType, workflowservice as api};
-use everspan_types::{retention::Retention, NamespaceId, Time};
+use everspan_types::{NamespaceId, Time, retention::Retention};
 use parking_lot::Mutex;
 
 use self::{
@@ -188,8 +188,8 @@ impl NamespaceRestore {
             old_id,
             transit: Transit::of(transit, old_id),
             moment: order.moment,
-retention: Retention::described(&original),
-now,
+            retention: Retention::described(&original),
+            now,
             is_resumed: earlier.is_some(),
             has_begun: claim.stage != RestoreStage::Copying,
             report: Mutex::new(NamespaceReport {

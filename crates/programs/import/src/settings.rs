@@ -216,8 +216,10 @@ impl Migration {
     async fn make_namespace(&self, is_plan: bool) -> Result<String> {
         let found = self.namespace_of(&self.from).await?.unwrap_or_default();
         let hours = retention_hours(&found);
-let completed = Retention::described(&found).completed;
-let completed = completed.map(|kept| format!(" ({} for completed runs)", period(kept))).unwrap_or_default();
+        let completed = Retention::described(&found).completed;
+        let completed = completed
+            .map(|kept| format!(" ({} for completed runs)", period(kept)))
+            .unwrap_or_default();
         let (info, config) =
             (found.namespace_info.unwrap_or_default(), found.config.unwrap_or_default());
         let retention = config.workflow_execution_retention_ttl;

@@ -5,7 +5,9 @@ use everspan_meta::{ChangeRule, ClusterMode, MetaHandle};
 use everspan_peers::Peers;
 use everspan_proto::rules::WorkflowRule;
 use everspan_shard::{Archival, ClusterView, FreezeOrder, ListRecord, Routes};
-use everspan_types::{retention::Retention, wire, NamespaceId, RunId, ShardId, Time, notification::NotifyOn};
+use everspan_types::{
+    NamespaceId, RunId, ShardId, Time, notification::NotifyOn, retention::Retention, wire,
+};
 use uuid::Uuid;
 
 use crate::{compression::CompressionPermit, suspensions::MetaCatchUp};
@@ -28,7 +30,9 @@ impl ClusterView for LiveClusterView {
     /// A retention applies again only some time after a restore.
     fn retention(&self, namespace: NamespaceId) -> Option<Retention> {
         let snapshot = self.meta.snapshot();
-        let kept = snapshot.kept_for(namespace).filter(|_| !snapshot.is_just_restored(namespace, now()))?;
+        let kept = snapshot
+            .kept_for(namespace)
+            .filter(|_| !snapshot.is_just_restored(namespace, now()))?;
         // A node of an earlier release stores the setting like any other data, but does not apply it.
         let completed = kept.completed.filter(|_| self.protocol() >= wire::COMPLETED_RETENTION);
         Some(Retention { completed, ..kept })

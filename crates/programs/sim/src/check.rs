@@ -19,12 +19,13 @@ mod versions;
 use everspan_shard::call::Call;
 use everspan_types::{Error, rpc::RpcEffect};
 
-use crate::{setup::expected_retention, 
+use crate::{
     histories::{Commit, Histories, Run, TimeSpan},
     record::{
         Observations,
         calls::{AcknowledgedCall, CheckResult, ensure},
     },
+    setup::expected_retention,
     violation::{Check, Violation},
     worker::calls::RESPONSES,
     workload::{CALLS, MEDDLING, schedules::SCHEDULING},

@@ -10,7 +10,7 @@ use everspan_proto::{
     enums::{EventType, WorkflowExecutionStatus as Status},
     history::{HistoryEvent, history_event::Attributes},
 };
-use everspan_types::{retention::Retention, RunId, Time};
+use everspan_types::{RunId, Time, retention::Retention};
 
 pub(crate) use self::{
     journal::{Commit, Journal, TimeSpan},

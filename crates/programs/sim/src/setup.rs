@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use everspan_broker::PartitionLimits;
 use everspan_proto::enums::WorkflowExecutionStatus as Status;
-use everspan_types::{retention::Retention, Limits, NamespaceId};
+use everspan_types::{Limits, NamespaceId, retention::Retention};
 use uuid::Uuid;
 
 pub use self::mutations::{MUTATIONS, Mutation};
@@ -164,7 +164,9 @@ impl Setup {
 
     /// Half of the seeds with a short retention keep completed runs for less time. An upgrade forbids that.
     pub(crate) fn retention_by_outcome(&self) -> Retention {
-        let is_split = self.retention < FOREVER && self.upgrade.is_none() && self.retention.as_millis().is_multiple_of(2);
+        let is_split = self.retention < FOREVER
+            && self.upgrade.is_none()
+            && self.retention.as_millis().is_multiple_of(2);
         let completed = (self.retention / 3).max(Duration::from_secs(5));
         Retention { closed: self.retention, completed: is_split.then_some(completed) }
     }

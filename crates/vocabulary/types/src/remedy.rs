@@ -10,32 +10,44 @@ impl RemedyCommands {
     /// Selects the latest run of a workflow ID.
     #[must_use]
     pub fn for_workflow(namespace: &str, workflow_id: &str) -> Self {
-        Self::new(namespace, flag("-w", workflow_id))
+        Self::new(namespace, &flag("-w", workflow_id))
     }
 
     /// Selects the runs that match a list filter.
     #[must_use]
     pub fn for_filter(namespace: &str, filter: &str) -> Self {
-        Self::new(namespace, flag("--query", filter))
+        Self::new(namespace, &flag("--query", filter))
     }
 
-    fn new(namespace: &str, target: String) -> Self {
-        match namespace {
-            "default" => Self { flags: target },
-            _ => Self { flags: format!("{} {target}", flag("-n", namespace)) },
-        }
+    fn new(namespace: &str, target: &str) -> Self {
+        Self { flags: format!("{} {target}", namespace_flag(namespace)) }
+    }
+
+    /// Appends flags that select the server. Each begins with a space.
+    #[must_use]
+    pub fn with_server_flags(self, flags: &str) -> Self {
+        Self { flags: self.flags + flags }
     }
 
     /// Tests a fix of the workflow code. The user replaces `WORKER`.
     #[must_use]
     pub fn replay(&self) -> String {
-        format!("everspan replay {} -- WORKER", self.flags)
+        format!("everspan replay{} -- WORKER", self.flags)
     }
 
     /// Retries after the fix is deployed.
     #[must_use]
     pub fn retry(&self) -> String {
-        format!("everspan workflow retry --now {}", self.flags)
+        format!("everspan workflow retry --now{}", self.flags)
+    }
+}
+
+/// What a suggested command must append to select a namespace. Empty for `default`.
+#[must_use]
+pub fn namespace_flag(namespace: &str) -> String {
+    match namespace {
+        "default" => String::new(),
+        _ => format!(" {}", flag("-n", namespace)),
     }
 }
 

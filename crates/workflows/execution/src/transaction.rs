@@ -13,8 +13,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use everspan_proto::enums::TimeoutType;
 use everspan_proto::{failure::Failure, history::HistoryEvent};
-use everspan_types::{retention::Retention, 
+use everspan_types::{
     CancelCommand, Error, Limits, Principal, Routing, TaskKind, Time, concurrency::KnownLimits,
+    retention::Retention,
 };
 
 pub use self::{

@@ -13,7 +13,9 @@ use everspan_execution::{
     state::versioning::InheritedVersion,
 };
 use everspan_proto::{taskqueue::TaskQueue, workflowservice as api};
-use everspan_types::{retention::Retention, Limits, NamespaceId, Routing, RunId, TaskRef, TaskToken, Time};
+use everspan_types::{
+    Limits, NamespaceId, Routing, RunId, TaskRef, TaskToken, Time, retention::Retention,
+};
 
 pub(crate) const NOW: Time = Time::from_millis(1_700_000_000_000);
 

@@ -33,9 +33,9 @@ use everspan_proto::{
     taskqueue::{StickyExecutionAttributes, TaskQueue},
     workflowservice as api,
 };
-use everspan_types::{retention::Retention, 
+use everspan_types::{
     Limits, NamespaceId, Poller, Result, Routing, RunId, TaskKind, TaskRef, TaskToken, Time,
-    concurrency::KnownLimits,
+    concurrency::KnownLimits, retention::Retention,
 };
 use permits::Gates;
 use proptest::prelude::*;

@@ -74,8 +74,8 @@ pub use page::{
 pub use parse::{QUERY_BYTES_MAX, Query};
 pub use record::Record;
 pub use rows::{
-    change, closed_keys, closed_run, extra_change, extra_rows, rows, run_in_id_key, status_keys, value_change,
-    value_rows,
+    change, closed_keys, closed_run, extra_change, extra_rows, rows, run_in_id_key, status_keys,
+    value_change, value_rows,
 };
 pub use rules::{RuleQuery, RuleSubject};
 pub use sums::{Sum, count_sums, is_record_key, record_key, records_after};

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use everspan_proto::{taskqueue::TaskQueueConfig, workflowservice as api};
-use everspan_types::{retention, Error, NamespaceId, Principal, Result, Time, wire};
+use everspan_types::{Error, NamespaceId, Principal, Result, Time, retention, wire};
 use uuid::Uuid;
 
 use super::MetaHandle;

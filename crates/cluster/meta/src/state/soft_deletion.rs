@@ -46,7 +46,8 @@ impl Snapshot {
     pub fn is_just_restored(&self, id: NamespaceId, now: Time) -> bool {
         let restore = self.soft_deletions.get(&id).and_then(|known| known.restore);
         restore.is_some_and(|restore| {
-            self.kept_for(id).is_some_and(|kept| now < restore.start_time + kept.closed.min(GRACE_MAX))
+            self.kept_for(id)
+                .is_some_and(|kept| now < restore.start_time + kept.closed.min(GRACE_MAX))
         })
     }
 }

@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use everspan_proto::rules::WorkflowRule;
-use everspan_types::{retention::Retention, NamespaceId, RunId, ShardId, Time, notification::NotifyOn, wire::PROTOCOL};
+use everspan_types::{
+    NamespaceId, RunId, ShardId, Time, notification::NotifyOn, retention::Retention, wire::PROTOCOL,
+};
 use everspan_visibility::Record;
 use uuid::Uuid;
 
@@ -25,7 +27,10 @@ impl PlainView {
     /// The default view, with the same retention for every namespace.
     #[must_use]
     pub fn retaining(retention: Duration) -> Self {
-        Self { retention: Box::new(move |_| Some(Retention::uniform(retention))), ..Self::default() }
+        Self {
+            retention: Box::new(move |_| Some(Retention::uniform(retention))),
+            ..Self::default()
+        }
     }
 
     /// The default view, with another protocol.

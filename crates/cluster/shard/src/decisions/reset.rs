@@ -69,7 +69,10 @@ impl Run {
         }
         if let Some(expected) = reset_guard::expected_run(&r.request_id) {
             // A failed run may outlive the completed run that replaced it.
-            let latest = shard.store.current(info.namespace, &info.workflow_id)?.map(|_| info.run_id.to_string());
+            let latest = shard
+                .store
+                .current(info.namespace, &info.workflow_id)?
+                .map(|_| info.run_id.to_string());
             if expected != latest.unwrap_or_default() {
                 let reason = "another run of the workflow has begun, so nothing was reset";
                 return Err(Error::FailedPrecondition(reason.into()));

@@ -6,11 +6,18 @@
 //! closed them. If completed runs have their own retention, it also scans the index of their statuses, so that it
 //! never reads past failed runs to find them.
 
-use std::{collections::BTreeMap, ops::{Bound, Range}, time::Duration};
+use std::{
+    collections::BTreeMap,
+    ops::{Bound, Range},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use everspan_storage::Table;
-use everspan_types::{retention::{COMPLETED_STATUSES, Retention}, Error, NamespaceId, Result, RunId, Time};
+use everspan_types::{
+    Error, NamespaceId, Result, RunId, Time,
+    retention::{COMPLETED_STATUSES, Retention},
+};
 use everspan_visibility as visibility;
 
 use crate::{

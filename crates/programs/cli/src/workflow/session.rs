@@ -80,6 +80,11 @@ impl<'f> Session<'f> {
         self.flags.namespace.name()
     }
 
+    /// What a suggested command must append to reach the same server.
+    pub(super) fn address_flag(&self) -> String {
+        self.flags.node.address_flag()
+    }
+
     /// Announces a change of one workflow. Scripts make many, so this costs no call.
     pub(super) fn announce(&self, action: &str) {
         CommandTarget::address(&self.flags.node).namespace(&self.namespace()).announce(action);

@@ -62,7 +62,7 @@ impl Copying<'_> {
                 }
                 let close_time = info.close_time.as_ref().map(Time::from_proto);
                 let kept = self.retention.of_status(info.status);
-if close_time.is_some_and(|time| time + kept < self.now) {
+                if close_time.is_some_and(|time| time + kept < self.now) {
                     self.record(|report| report.expired_runs += u64::from(wants_latest));
                     return self.discard_unfinished(&self.renaming.copy_of(&run)).await.map(drop);
                 }

@@ -5,7 +5,12 @@ use std::cell::RefCell;
 use bytes::Bytes;
 use everspan_admin_api::{ExportStandaloneRequest, ExportedStandalone, ImportStep};
 use everspan_execution::{State, UNDO_LEASE_ID, standalone::StandaloneKind, state::pause::Pause};
-use everspan_proto::{common::WorkflowExecution, enums::{ActivityExecutionStatus, NexusOperationExecutionStatus}, history::History, workflowservice as api};
+use everspan_proto::{
+    common::WorkflowExecution,
+    enums::{ActivityExecutionStatus, NexusOperationExecutionStatus},
+    history::History,
+    workflowservice as api,
+};
 use everspan_types::Time;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
@@ -156,8 +161,16 @@ impl Copying<'_> {
         let entry = |id, run_id, times: [Option<Timestamp>; 2], is_completed: bool| {
             let [scheduled, closed] = times.map(|time| time.as_ref().map(Time::from_proto));
             let kept = if is_completed { self.retention.shortest() } else { self.retention.closed };
-let is_expired = closed.is_some_and(|time| time + kept < self.now);
-ListedStandalone { kind, id, run_id, scheduled, closed, is_expired, earlier: EarlierCopy::None }
+            let is_expired = closed.is_some_and(|time| time + kept < self.now);
+            ListedStandalone {
+                kind,
+                id,
+                run_id,
+                scheduled,
+                closed,
+                is_expired,
+                earlier: EarlierCopy::None,
+            }
         };
         Ok(match kind {
             StandaloneKind::Activity => {
@@ -169,8 +182,10 @@ ListedStandalone { kind, id, run_id, scheduled, closed, is_expired, earlier: Ear
                 };
                 let page = self.from.remote.list_activity_executions(request).await?;
                 let all = page.executions.into_iter().filter(|a| a.activity_id != UNDO_LEASE_ID);
-                let all =
-                    all.map(|a| { let is_completed = a.status() == ActivityExecutionStatus::Completed; entry(a.activity_id, a.run_id, [a.schedule_time, a.close_time], is_completed) });
+                let all = all.map(|a| {
+                    let is_completed = a.status() == ActivityExecutionStatus::Completed;
+                    entry(a.activity_id, a.run_id, [a.schedule_time, a.close_time], is_completed)
+                });
                 (all.collect(), page.next_page_token)
             }
             StandaloneKind::Operation => {
@@ -181,10 +196,10 @@ ListedStandalone { kind, id, run_id, scheduled, closed, is_expired, earlier: Ear
                     query,
                 };
                 let page = self.from.remote.list_nexus_operation_executions(request).await?;
-                let all = page
-                    .operations
-                    .into_iter()
-                    .map(|o| { let is_completed = o.status() == NexusOperationExecutionStatus::Completed; entry(o.operation_id, o.run_id, [o.schedule_time, o.close_time], is_completed) });
+                let all = page.operations.into_iter().map(|o| {
+                    let is_completed = o.status() == NexusOperationExecutionStatus::Completed;
+                    entry(o.operation_id, o.run_id, [o.schedule_time, o.close_time], is_completed)
+                });
                 (all.collect(), page.next_page_token)
             }
         })

@@ -10,7 +10,7 @@ use everspan_peers::Nodes;
 use everspan_replication::{GroupStatus, Members, RowsAt, Trace};
 use everspan_shard::{PlainView, Shard, message::Input};
 use everspan_storage::{Table, remove_rows};
-use everspan_types::{retention::Retention, ShardId, ShardPlacement, Time, founding};
+use everspan_types::{ShardId, ShardPlacement, Time, founding, retention::Retention};
 
 use super::{Machine, NodeContext, NodeProcess, OpenError, meta::META, shard::ShardShell};
 use crate::{
@@ -83,18 +83,18 @@ impl NodeProcess {
         let founders = founding(&cx.setup.nodes(), ShardId(id));
         self.log.add_replica(group, rows, &founders)?;
         self.log.allow_holding(group);
-let wanted = cx.setup.retention_by_outcome();
-let retention = match cx.setup.mutation {
-Some(Mutation::ExpireEarly) => Retention::uniform(wanted.closed / 2),
-Some(Mutation::ExpireAsCompleted) => Retention::uniform(wanted.shortest()),
-Some(Mutation::NeverExpire) => Retention::uniform(FOREVER),
-_ => wanted,
-};
+        let wanted = cx.setup.retention_by_outcome();
+        let retention = match cx.setup.mutation {
+            Some(Mutation::ExpireEarly) => Retention::uniform(wanted.closed / 2),
+            Some(Mutation::ExpireAsCompleted) => Retention::uniform(wanted.shortest()),
+            Some(Mutation::NeverExpire) => Retention::uniform(FOREVER),
+            _ => wanted,
+        };
         let shard = Shard::new(ShardId(id), table, cx.setup.limits.clone(), self.post.map.clone())
             .with_view(PlainView {
                 protocol: Box::new(self.post.shown.protocol(cx.setup)),
                 retention: Box::new(move |_| Some(retention)),
-..PlainView::default()
+                ..PlainView::default()
             })
             .with_endpoints(endpoints())
             .with_concurrency(self.concurrency.clone())

@@ -1,17 +1,18 @@
 //! A copy of each shard that applies every committed entry, and has no faults. Each entry is checked on it.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use everspan_execution::State;
 use everspan_shard::{MessageProgress, Ownership, Shard, cut_of};
 use everspan_storage::Batch;
-use everspan_types::{retention::Retention, Error, Result, RunId, ShardId, Time};
+use everspan_types::{Error, Result, RunId, ShardId, Time, retention::Retention};
 use uuid::Uuid;
 
 use super::{Observations, compatibility, entries::empty_shard, lines::LineLedger};
-use crate::{setup::{Setup, expected_retention}, violation::Check};
+use crate::{
+    setup::{Setup, expected_retention},
+    violation::Check,
+};
 
 /// First bytes of the keys that a frozen shard may change: its own state, cuts, marks, a due sweep, and the sums and the
 /// indexes that it derives from its runs.
@@ -83,7 +84,8 @@ impl Observations {
             return;
         };
         self.now = now;
-        if let Err(error) = self.apply_entry(&mut shard, index, batch, setup.retention_by_outcome()) {
+        if let Err(error) = self.apply_entry(&mut shard, index, batch, setup.retention_by_outcome())
+        {
             self.fail(Check::RowInvariants, format!("entry {index} of shard {id}: {error}"));
         }
         self.mirrors.shards.insert(id, shard);
@@ -164,7 +166,8 @@ impl Observations {
     fn remove_run(&mut self, run: RunId, is_expiry: bool) {
         self.task_waits.record(self.now, run, None);
         self.mirrors.wakes.remove(&run);
-        if let Some(expiry) = self.mirrors.retained.remove(&run) && is_expiry
+        if let Some(expiry) = self.mirrors.retained.remove(&run)
+            && is_expiry
             && self.clock(self.now) + self.skew < expiry
         {
             self.fail(

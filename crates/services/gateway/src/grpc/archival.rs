@@ -9,7 +9,7 @@ use everspan_proto::{
     common::WorkflowExecution, namespace::NamespaceConfig, workflowservice as api,
 };
 use everspan_shard::RunName;
-use everspan_types::{retention::COMPLETED_KEY, Error, NamespaceId, Result, RunId};
+use everspan_types::{Error, NamespaceId, Result, RunId, retention::COMPLETED_KEY};
 use uuid::Uuid;
 
 use super::{CallContext, Frontend};
@@ -157,7 +157,7 @@ impl Frontend {
             (r.visibility_archival_state, &r.visibility_archival_uri),
         )?;
         let (meta, max) = (&self.inner.meta, self.limits().namespaces_max);
- meta.check_completed_retention(r.data.get(COMPLETED_KEY))?;
+        meta.check_completed_retention(r.data.get(COMPLETED_KEY))?;
         let Some(archival) = self.new_archive(archival).await? else {
             return meta.register(&r, max).await;
         };

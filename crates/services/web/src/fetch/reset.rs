@@ -24,7 +24,10 @@ pub(crate) async fn latest_run(
 }
 
 /// Like [`latest_run`], but with an empty run ID if the latest run is deleted.
-pub(crate) async fn latest_or_deleted(visit: &Visit, run: &RunName) -> Result<WorkflowExecutionInfo, Status> {
+pub(crate) async fn latest_or_deleted(
+    visit: &Visit,
+    run: &RunName,
+) -> Result<WorkflowExecutionInfo, Status> {
     match latest_run(visit, run).await {
         Err(status) if status.code() == Code::NotFound => Ok(WorkflowExecutionInfo::default()),
         found => found,

@@ -152,7 +152,9 @@ pub(super) fn sentences(run: &RunName, warnings: Vec<ResetWarning>) -> Vec<Sente
 
 fn later_run_warning(run: &RunName, latest: &WorkflowExecutionInfo) -> Option<Sentence> {
     if run_id(latest).is_empty() {
-        return Some(Sentence::new("This workflow had a later run, which is deleted. It may have completed."));
+        return Some(Sentence::new(
+            "This workflow had a later run, which is deleted. It may have completed.",
+        ));
     }
     let to = paths::run(&run.namespace, &run.id, run_id(latest), "");
     let line = Sentence::new("This workflow has ").link("a later run", to);

@@ -1,14 +1,12 @@
 //! What a backup has for runs besides their histories, and the events that it becomes.
 
-use std::{
-    collections::{HashMap, HashSet},
-};
+use std::collections::{HashMap, HashSet};
 
 use everspan_proto::{
     enums::{EventType, WorkflowTaskFailedCause},
     history::{HistoryEvent, WorkflowTaskFailedEventAttributes, history_event::Attributes},
 };
-use everspan_types::{retention::Retention, Limits, RunId, Time};
+use everspan_types::{Limits, RunId, Time, retention::Retention};
 
 use crate::{
     message::{Body, Message},

@@ -24,8 +24,9 @@ use everspan_proto::{
     },
     workflowservice as api,
 };
-use everspan_types::{retention::Retention, 
+use everspan_types::{
     Limits, Poller, QueueKey, QueueRoute, Result, Routing, TaskKind, Time, Version, VersionTarget,
+    retention::Retention,
 };
 
 use super::common::{NOW, first_run, token};

@@ -54,7 +54,8 @@ impl RunCauses {
 
     pub(super) fn print(&self, session: &Session<'_>, workflow_id: &str) -> Result<()> {
         let StuckExecutions { groups, delays, .. } = &self.found;
-        let commands = RemedyCommands::for_workflow(&session.namespace(), workflow_id);
+        let commands = RemedyCommands::for_workflow(&session.namespace(), workflow_id)
+            .with_server_flags(&session.address_flag());
         for (title, groups) in [("Stuck", groups), ("Delayed", delays)] {
             let causes = groups.iter().map(|group| {
                 let age = rough(Duration::from_secs(group.seconds));

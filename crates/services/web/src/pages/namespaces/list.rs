@@ -112,8 +112,8 @@ impl KnownNamespace {
         found: api::DescribeNamespaceResponse,
         limits: Option<NamespaceLimits>,
     ) -> Option<Self> {
-let kept = Retention::described(&found);
-let info = found.namespace_info?;
+        let kept = Retention::described(&found);
+        let info = found.namespace_info?;
         Some(Self {
             is_deprecated: info.state() == NamespaceState::Deprecated,
             is_soft_deleted: info.state() == NamespaceState::SoftDeleted,
@@ -157,7 +157,9 @@ let info = found.namespace_info?;
 pub(super) fn retention_text(kept: Retention) -> String {
     let closed = time::exactly(kept.closed);
     match kept.completed.map(time::exactly) {
-        Some(completed) => format!("Completed executions are kept for {completed}, and others for {closed}"),
+        Some(completed) => {
+            format!("Completed executions are kept for {completed}, and others for {closed}")
+        }
         None => format!("Executions are kept for {closed}"),
     }
 }

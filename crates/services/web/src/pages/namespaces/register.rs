@@ -7,7 +7,10 @@ use everspan_proto::{
     namespace::{NamespaceConfig, UpdateNamespaceInfo},
     workflowservice as api,
 };
-use everspan_types::{retention::{COMPLETED_KEY, RETENTION_MIN, Retention}, rpc::Needs};
+use everspan_types::{
+    retention::{COMPLETED_KEY, RETENTION_MIN, Retention},
+    rpc::Needs,
+};
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -64,7 +67,7 @@ impl NamespaceWords {
             description: field("description"),
             owner: field("owner"),
             kept: field("kept"),
-kept_completed: field("kept_completed"),
+            kept_completed: field("kept_completed"),
         }
     }
 
@@ -76,7 +79,10 @@ kept_completed: field("kept_completed"),
             text => wrong.read("kept_completed", typed_retention(text)),
         };
         if closed.is_some() && completed > closed {
-            wrong.add("kept_completed", "It cannot be longer than the retention of closed executions");
+            wrong.add(
+                "kept_completed",
+                "It cannot be longer than the retention of closed executions",
+            );
         }
         Retention { closed: closed.unwrap_or_default(), completed }
     }
@@ -161,7 +167,7 @@ async fn register(
         description: words.description.clone(),
         owner_email: words.owner.clone(),
         workflow_execution_retention_period: Some(api_period(kept)),
-data: changed_entry(Retention::default(), kept).into_iter().collect(),
+        data: changed_entry(Retention::default(), kept).into_iter().collect(),
         ..Default::default()
     };
     match visit.call(&register).await {

@@ -9,7 +9,13 @@ use everspan_types::{retention::COMPLETED_KEY, rpc::Needs};
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::{LIST, SETTINGS, limits::table, limits_of, list::{KnownNamespace, retention_text}, settings_of};
+use super::{
+    LIST, SETTINGS,
+    limits::table,
+    limits_of,
+    list::{KnownNamespace, retention_text},
+    settings_of,
+};
 use crate::{
     answer,
     extract::{Change, Segments},
