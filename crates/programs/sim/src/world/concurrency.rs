@@ -36,8 +36,22 @@ impl Simulation {
     }
 
     fn change_limit(&mut self, node: u64, scope: ConcurrencyScope, action: ConcurrencyAction) {
+        let action = self.with_debounce(&scope, action);
         let change = ConcurrencyChange::new(self.sched.now, scope, action);
         self.request_change(node, None, Change::ChangeConcurrency(NAMESPACE, Box::new(change)));
+    }
+
+    /// Also turns debounce on or off when a limit on workflows is set, in the seeds that have it.
+    fn with_debounce(&mut self, scope: &ConcurrencyScope, action: ConcurrencyAction) -> ConcurrencyAction {
+        if !self.setup.debounces || self.setup.upgrade.is_some() || scope.counts_activities() {
+            return action;
+        }
+        let (places, overrides, rate) = match action {
+            ConcurrencyAction::Set { places, overrides } => (places, overrides, None),
+            ConcurrencyAction::Configure { places, overrides, rate, .. } => (places, overrides, rate),
+            ConcurrencyAction::Remove => return ConcurrencyAction::Remove,
+        };
+        ConcurrencyAction::of(places, overrides, rate, Some(self.sched.rng.chance(80)))
     }
 
     /// Creates, changes or removes a limit.
