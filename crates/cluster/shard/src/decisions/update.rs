@@ -303,7 +303,9 @@ impl Run {
                 continue;
             }
             let is_aborted = matches!(change.map(|u| &u.what), Some(UpdateEvent::Aborted(_)));
-            let again = if t.closed && is_aborted { self.again(&waiter) } else { None };
+            // Restarting a replaced workflow would replace its own successor.
+            let may_restart = t.closed && is_aborted && !t.is_replacement();
+            let again = if may_restart { self.again(&waiter) } else { None };
             let effect = match again {
                 Some(request) => Effect::Route(waiter.call, Box::new(request)),
                 None => Effect::Reply(waiter.call, self.update_reply(&waiter, reached)),

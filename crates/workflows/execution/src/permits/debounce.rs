@@ -4,7 +4,7 @@
 //! includes its start delay, in which it has no permit. Like permits, these gates are derived from the state in every
 //! change. A gate only asks a candidate to end: the run decides, because it may have begun in the meantime.
 
-use everspan_proto::workflowservice::TerminateWorkflowExecutionRequest;
+use everspan_proto::{history::history_event::Attributes, workflowservice::TerminateWorkflowExecutionRequest};
 use everspan_types::{
     Result,
     concurrency::{GateName, KnownLimits, LimitStatus},
@@ -15,7 +15,7 @@ use crate::{
     gate::{DebounceCandidate, GateCall, GateId},
     message::Message,
     state::{State, permits::WORKFLOW},
-    transaction::Transaction,
+    transaction::{Transaction, Transition},
 };
 
 /// The identity that terminates a replaced run. Terminations by the server's own identity count as failures.
@@ -80,6 +80,15 @@ impl State {
         }
         *self.debounce_gates = new;
         messages
+    }
+}
+
+impl Transition {
+    /// True if this change is a [`Transaction::replace_with`] that terminated the run.
+    #[must_use]
+    pub fn is_replacement(&self) -> bool {
+        matches!(self.events.last().and_then(|event| event.attributes.as_ref()),
+            Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a)) if a.identity == IDENTITY)
     }
 }
 
