@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 import requests
+from debounced import Debounced
 from identity import Proxy
 from standardwebhooks import Webhook, WebhookVerificationError
 from temporalio.client import Client, WorkflowFailureError
@@ -87,6 +88,23 @@ async def test_closes_arrive_signed(node: Process, shop: str, tmp_path: pathlib.
         Webhook(some.secret).verify(every.requests[0].body, every.requests[0].headers)
     [last] = until(lambda: notify(node.address, "deliveries", "vip", "-n", shop))
     assert (last["id"], last["outcome"]) == (some.requests[0].headers["webhook-id"], "HTTP 200 OK")
+
+
+async def test_a_replaced_run_is_no_failure(node: Process, shop: str) -> None:
+    app = Debounced(node, await Client.connect(node.address, namespace=shop))
+    await app.limit()
+    with Receiver() as receiver:
+        subscribe(node.address, receiver, "-n", shop, "--on", "failed,timed-out,completed")
+        older, newer = await app.delay("older"), await app.delay("newer")
+        assert await app.successor(older) == "newer"
+        async with app.worker():
+            await app.finish(newer)
+        becomes(lambda: receiver.workflows("completed"), ["newer"])
+        becomes(lambda: waiting(node.address, "-n", shop), 0)
+    assert not any(older.result_run_id in one.body for one in receiver.requests)
+    closed = rf'everspan_closed_workflows_total{{namespace="{shop}",status="(\w+)"'
+    becomes(lambda: sorted(re.findall(closed, node.metrics())), ["Completed", "Terminated"])
+    assert not re.search(f"everspan_workflow_failures_total.*{shop}", node.metrics())
 
 
 async def test_slack_gets_a_cause_once(node: Process, shop: str) -> None:

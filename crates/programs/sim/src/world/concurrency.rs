@@ -42,13 +42,19 @@ impl Simulation {
     }
 
     /// Also turns debounce on or off when a limit on workflows is set, in the seeds that have it.
-    fn with_debounce(&mut self, scope: &ConcurrencyScope, action: ConcurrencyAction) -> ConcurrencyAction {
+    fn with_debounce(
+        &mut self,
+        scope: &ConcurrencyScope,
+        action: ConcurrencyAction,
+    ) -> ConcurrencyAction {
         if !self.setup.debounces || self.setup.upgrade.is_some() || scope.counts_activities() {
             return action;
         }
         let (places, overrides, rate) = match action {
             ConcurrencyAction::Set { places, overrides } => (places, overrides, None),
-            ConcurrencyAction::Configure { places, overrides, rate, .. } => (places, overrides, rate),
+            ConcurrencyAction::Configure { places, overrides, rate, .. } => {
+                (places, overrides, rate)
+            }
             ConcurrencyAction::Remove => return ConcurrencyAction::Remove,
         };
         ConcurrencyAction::of(places, overrides, rate, Some(self.sched.rng.chance(80)))

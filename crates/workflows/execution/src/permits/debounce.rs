@@ -4,7 +4,9 @@
 //! includes its start delay, in which it has no permit. Like permits, these gates are derived from the state in every
 //! change. A gate only asks a candidate to end: the run decides, because it may have begun in the meantime.
 
-use everspan_proto::{history::history_event::Attributes, workflowservice::TerminateWorkflowExecutionRequest};
+use everspan_proto::{
+    history::history_event::Attributes, workflowservice::TerminateWorkflowExecutionRequest,
+};
 use everspan_types::{
     Result,
     concurrency::{GateName, KnownLimits, LimitStatus},
