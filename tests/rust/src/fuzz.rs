@@ -304,6 +304,14 @@ impl everspan_visibility::Rows for Listed {
         let found = self.0.range::<[u8], _>(range).take(limit);
         Ok(found.map(|(k, v)| (k.clone(), v.clone())).collect())
     }
+    fn scan_back(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        Ok(self.scan(start, end, usize::MAX)?.into_iter().rev().take(limit).collect())
+    }
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         Ok(self.0.get(key).cloned())
     }
@@ -323,7 +331,7 @@ fn attribute_type(name: &str) -> Option<AttributeType> {
 }
 
 fn read_list(listed: &Listed, token: Option<&PageToken>, text: &str) {
-    let query = match Query::parse(text, &attribute_type) {
+    let query = match Query::parse_list(text, &attribute_type, record().start_time) {
         Ok(query) => query,
         Err(error) => return invalid(&error),
     };

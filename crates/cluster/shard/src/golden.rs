@@ -520,6 +520,15 @@ fn golden_shard_questions() {
                 request_id: "r".into(),
             },
         }])
+        .and({
+            let sorted = || query().with_order(everspan_types::filter::ListOrder::CloseAscending);
+            let (shards, after, limit) = (vec![shard], None, 100);
+            [
+                ShardQuestion::List { shard, namespace, query: sorted(), after, limit },
+                ShardQuestion::MergedList { shards, namespace, query: sorted(), after, limit },
+            ]
+            .map(ShardQuestion::with_list_order)
+        })
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 

@@ -240,7 +240,7 @@ const DIFFERENT: &[(&str, &str)] = &[
         "a worker counts as active until five minutes after its last poll",
     ),
     ("system.enabledeployments", REPLACED),
-    ("system.visibilitydisableorderbyclause", "lists do not support ORDER BY"),
+    ("system.visibilitydisableorderbyclause", "lists can always sort by StartTime or CloseTime"),
 ];
 const REPLACED: &str = "worker deployments replace this form of versioning";
 

@@ -10,7 +10,7 @@ use everspan_types::Result;
 use crate::{
     Record,
     groups::{Counts, limit_groups},
-    index::{CHUNK, Cursor, Search, SearchPosition, Stream, following, walk},
+    index::{CHUNK, Cursor, ScanPosition, Search, Stream, following, walk},
     plan::{NEVER, OPEN, Window},
     rows::{self, DURATION, DerivedIndexes, HIDDEN, STATUS},
 };
@@ -46,7 +46,7 @@ pub struct CountCursor {
     /// The number of the first index that is not counted completely.
     index: usize,
     /// How far that index is counted.
-    position: SearchPosition,
+    position: ScanPosition,
     /// The indexes that the count began with.
     derived: DerivedIndexes,
 }
@@ -92,7 +92,7 @@ pub fn count_part(
         let mut next = match number.cmp(&from.index) {
             Ordering::Less => continue,
             Ordering::Equal => from.position.next(),
-            Ordering::Greater => SearchPosition::default().next(),
+            Ordering::Greater => ScanPosition::default().next(),
         };
         while let Some(from) = next
             && let Some(sort) = stream.seek(&from)?

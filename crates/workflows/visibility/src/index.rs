@@ -13,11 +13,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     AttributeType, Query, Record, numbers,
+    order::ScanOrder,
     plan::{IndexSet, NEVER, OPEN, Plan, Span, Window},
     rows::{
-        self, DURATION, DerivedIndexes, HIDDEN, NUMBER, PARENT_WORKFLOW_ID, SORT, STATUS, Sort,
-        TASK_QUEUE,
+        self, DURATION, DerivedIndexes, FIRST_CLOSED, HIDDEN, NUMBER, PARENT_WORKFLOW_ID, SORT,
+        STATUS, Sort, TASK_QUEUE,
     },
+    starts,
 };
 
 /// Most rows read at a time from one stream.
@@ -35,7 +37,7 @@ const PREFIX_ROWS_MAX: usize = 16_384;
 /// The same for a range of numbers. It is lower, since many ranges match most runs.
 const RANGE_ROWS_MAX: usize = 1_024;
 /// Steps in the index that take as long as reading one record.
-const STEPS_PER_READ: usize = 8;
+pub(crate) const STEPS_PER_READ: usize = 8;
 /// Steps in the index that take as long as reading the state of a run.
 const STEPS_PER_RUN: usize = 24;
 /// Conditions that are checked in the time of a step in the index.
@@ -47,7 +49,7 @@ const TEXT_SLOWDOWN: usize = 3;
 
 impl Query {
     /// True if a search costs little more in many short parts than in a few long ones. Each part reads all rows of
-    /// a prefix again, and all tasks of a queue.
+    /// a prefix again, all tasks of a queue, and all classes of durations.
     #[must_use]
     pub fn resumes_cheaply(&self) -> bool {
         let is_cheap = |set: &IndexSet| match set {
@@ -56,7 +58,9 @@ impl Query {
             IndexSet::Range(..) => true,
             IndexSet::Prefixes(_) | IndexSet::Starts => false,
         };
-        !self.names_queues() && self.plan(DerivedIndexes::ALL).sets.iter().all(is_cheap)
+        !self.names_queues()
+            && !self.order.is_by_start()
+            && self.plan(DerivedIndexes::ALL).sets.iter().all(is_cheap)
     }
 
     /// The number of conditions on a Text.
@@ -72,6 +76,11 @@ pub trait Rows {
     /// # Errors
     /// If the rows are unreadable.
     fn scan(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>>;
+    /// Like [`Self::scan`], from the last row backward.
+    ///
+    /// # Errors
+    /// If the rows are unreadable.
+    fn scan_back(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>>;
     /// The value under `key`.
     ///
     /// # Errors
@@ -86,28 +95,28 @@ pub trait Rows {
     }
 }
 
-/// The position of a run in the order of lists. It means the same on every shard.
+/// The position of a run in the order of its list. It means the same on every shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Cursor(pub(crate) Sort);
 
-/// Where a search continues later.
+/// Where a scan continues later.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct SearchPosition {
-    /// The last position of the list that the search has passed.
-    pub after: Option<Cursor>,
+pub(crate) struct ScanPosition {
+    /// The last position that the scan has passed.
+    pub(crate) after: Option<Cursor>,
     /// True if too many rows have a prefix of the query.
     has_long_prefix: bool,
     /// True if too many rows are in each range of the query.
     has_wide_ranges: bool,
 }
 
-impl From<Option<Cursor>> for SearchPosition {
+impl From<Option<Cursor>> for ScanPosition {
     fn from(after: Option<Cursor>) -> Self {
         Self { after, ..Self::default() }
     }
 }
 
-impl SearchPosition {
+impl ScanPosition {
     /// The first position that is left; none at the end of all lists.
     pub(crate) fn next(&self) -> Option<Sort> {
         self.after.map_or(Some([0; SORT]), |Cursor(sort)| following(sort))
@@ -193,13 +202,14 @@ pub(crate) fn preceding(mut sort: Sort) -> Option<Sort> {
     None
 }
 
-/// Rows whose keys have the same start, in the order of lists.
+/// Rows whose keys have the same start, by their positions in a [`ScanOrder`].
 pub(crate) struct Stream<'a> {
     rows: &'a dyn Rows,
     /// The start of the keys, before SORT.
     base: Vec<u8>,
-    /// Key ranges still to be read: start and exclusive end.
-    ranges: VecDeque<(Vec<u8>, Vec<u8>)>,
+    order: ScanOrder,
+    /// The first and last position of each range that is left. A range has only open runs, or only closed ones.
+    ranges: VecDeque<(Sort, Sort)>,
     read: VecDeque<(Sort, Bytes)>,
     /// Rows in the next read.
     chunk: usize,
@@ -214,22 +224,35 @@ pub(crate) struct Stream<'a> {
 
 impl<'a> Stream<'a> {
     fn new(rows: &'a dyn Rows, base: Vec<u8>, window: Window, chunk: usize) -> Self {
-        let within = |part: [u8; 16], more: &[u8]| [&base, &part[..], more].concat();
-        // Greater than every key with this start.
-        let last = [0xFF; SORT];
-        let mut ranges = VecDeque::new();
-        if let Some((from, to)) = inverted(window.open) {
-            let open = |time: u64| (u128::from(time)).to_be_bytes();
-            ranges.push_back((within(open(from), &[]), within(open(to), &last)));
-        }
-        if let Some((from, to)) = inverted(window.closed) {
-            let closed =
-                |time: u64, rest: u64| (u128::from(time) << 64 | u128::from(rest)).to_be_bytes();
-            // Zero marks open runs.
-            let from = closed(from.max(1), 0);
-            ranges.push_back((within(from, &[]), within(closed(to, u64::MAX), &last)));
-        }
+        let position = |close: u64, start: u64, rest: u8| {
+            let mut sort = [rest; SORT];
+            sort[..8].copy_from_slice(&close.to_be_bytes());
+            sort[8..16].copy_from_slice(&start.to_be_bytes());
+            sort
+        };
+        let open =
+            inverted(window.open).map(|(from, to)| (position(0, from, 0), position(0, to, 0xFF)));
+        let closed = inverted(window.closed).map(|(from, to)| {
+            (position(from, 0, 0).max(FIRST_CLOSED), position(to, u64::MAX, 0xFF))
+        });
+        let ranges = open.into_iter().chain(closed).filter(|(first, last)| first <= last).collect();
         Self { ranges, chunk, ..Self::of(rows, base, VecDeque::new()) }
+    }
+
+    /// Gives a new stream another order than the stored one.
+    fn in_order(mut self, order: ScanOrder) -> Self {
+        if order == self.order {
+            return self;
+        }
+        for range in &mut self.ranges {
+            *range = converted(order, *range);
+        }
+        for (sort, _) in &mut self.read {
+            *sort = order.convert(*sort);
+        }
+        self.ranges.make_contiguous().sort_unstable();
+        self.read.make_contiguous().sort_unstable_by_key(|(position, _)| *position);
+        Self { order, ..self }
     }
 
     /// A stream of rows that are already in memory.
@@ -238,6 +261,7 @@ impl<'a> Stream<'a> {
         Self {
             rows,
             base,
+            order: ScanOrder::default(),
             ranges,
             read,
             chunk: 0,
@@ -279,24 +303,25 @@ impl<'a> Stream<'a> {
                 self.chunk = (self.chunk / 4).max(CHUNK_MIN);
             }
         }
-        let start = [&self.base, &from[..]].concat();
-        while let Some((first, end)) = self.ranges.front_mut() {
-            if *first < start {
-                first.clone_from(&start);
-            }
-            if first >= end {
-                self.ranges.pop_front();
+        while let Some((first, last)) = self.ranges.pop_front() {
+            let first = first.max(*from);
+            if first > last {
                 continue;
             }
+            let (low, high) = converted(self.order, (first, last));
+            let start = [&self.base[..], &low[..]].concat();
+            let end = [&self.base[..], &high[..], &[0][..]].concat();
             let limit = self.chunk.min(self.chunk_max).min(self.fit);
-            let found = self.rows.scan(first, end, limit)?;
+            let found = match self.order.is_reversed {
+                true => self.rows.scan_back(&start, &end, limit)?,
+                false => self.rows.scan(&start, &end, limit)?,
+            };
             (self.taken, self.sought) = (0, 0);
-            match found.last() {
-                Some((last, _)) if found.len() >= limit => {
-                    *first = [last.as_ref(), &[0]].concat();
-                    self.taken = found.len();
-                }
-                _ => drop(self.ranges.pop_front()),
+            if let Some((key, _)) = found.last().filter(|_| found.len() >= limit)
+                && let Some(next) = following(self.position_in(key)?)
+            {
+                self.ranges.push_front((next, last));
+                self.taken = found.len();
             }
             if found.is_empty() {
                 continue;
@@ -304,12 +329,34 @@ impl<'a> Stream<'a> {
             let bytes: usize = found.iter().map(|(_, value)| value.len()).sum();
             self.fit = (found.len() * CHUNK_BYTES / bytes.max(1)).max(1);
             for (key, value) in found {
-                self.read.push_back((sort_in(&key, self.base.len())?, value));
+                let position = self.position_in(&key)?;
+                self.read.push_back((position, value));
             }
             return Ok(true);
         }
         Ok(false)
     }
+
+    fn position_in(&self, key: &[u8]) -> Result<Sort> {
+        Ok(self.order.convert(sort_in(key, self.base.len())?))
+    }
+}
+
+/// Converts both ends of a range, and returns the lower one first.
+fn converted(order: ScanOrder, (first, last): (Sort, Sort)) -> (Sort, Sort) {
+    let (first, last) = (order.convert(first), order.convert(last));
+    (first.min(last), first.max(last))
+}
+
+/// True if the run at a position, and all later ones in its stream of [`IndexSet::Starts`], started outside a span.
+fn has_passed(order: ScanOrder, position: Sort, started: Span) -> bool {
+    let sort = order.convert(position);
+    let start = rows::start_in(&sort);
+    let (earliest, latest) = rows::close_in(&sort).map_or((start, start), |close| {
+        let class = starts::class_of(close.saturating_sub(start));
+        (close - starts::longest(class), close - starts::shortest(class))
+    });
+    if order.is_reversed { earliest > started.1 } else { latest < started.0 }
 }
 
 fn sort_in(key: &[u8], from: usize) -> Result<Sort> {
@@ -361,17 +408,20 @@ fn sorted<'a>(
     Ok(Some(Stream::of(rows, Vec::new(), read.into())))
 }
 
-/// The rows of several streams, in the order of lists.
+/// The rows of several streams, in their order.
 struct Merged<'a> {
     streams: Vec<Stream<'a>>,
     /// The first row of each stream that has one left.
     heads: BinaryHeap<Reverse<(Sort, usize)>>,
     is_begun: bool,
+    /// The start times that still matter, for [`IndexSet::Starts`].
+    started: Option<Span>,
 }
 
 impl<'a> Merged<'a> {
-    fn new(streams: Vec<Stream<'a>>) -> Self {
-        Self { streams, heads: BinaryHeap::new(), is_begun: false }
+    fn new(streams: Vec<Stream<'a>>, order: ScanOrder) -> Self {
+        let streams = streams.into_iter().map(|stream| stream.in_order(order)).collect();
+        Self { streams, heads: BinaryHeap::new(), is_begun: false, started: None }
     }
 
     /// The position of the first row at `from` or later.
@@ -383,6 +433,11 @@ impl<'a> Merged<'a> {
         }
         while let Some(mut head) = self.heads.peek_mut() {
             let Reverse((sort, i)) = *head;
+            let order = self.streams[i].order;
+            if self.started.is_some_and(|started| has_passed(order, sort, started)) {
+                PeekMut::pop(head);
+                continue;
+            }
             if sort >= *from {
                 return Ok(Some(sort));
             }
@@ -401,7 +456,7 @@ impl<'a> Merged<'a> {
 }
 
 /// The next position that all sets have.
-enum Meeting {
+pub(crate) enum Meeting {
     At(Sort),
     /// None before this position, and the search has scanned enough rows.
     NotBefore(Sort),
@@ -434,9 +489,10 @@ fn sets_of<'a>(
     search: Search<'a>,
     plan: &Plan,
     wanted: usize,
-    position: &mut SearchPosition,
+    position: &mut ScanPosition,
 ) -> Result<Vec<Merged<'a>>> {
     let chunk = |streams: usize| (wanted.min(CHUNK) / streams.max(1)).max(CHUNK_MIN);
+    let order = ScanOrder::of(search.query.order);
     let mut sets = Vec::with_capacity(plan.sets.len());
     let mut has_narrow_range = false;
     for set in &plan.sets {
@@ -446,7 +502,7 @@ fn sets_of<'a>(
                 let streams = values
                     .iter()
                     .map(|(tag, value)| search.stream(*tag, value, plan.window, chunk));
-                sets.push(Merged::new(streams.collect()));
+                sets.push(Merged::new(streams.collect(), order));
             }
             IndexSet::Prefixes(_) if position.has_long_prefix => {}
             IndexSet::Prefixes(prefixes) => {
@@ -456,7 +512,7 @@ fn sets_of<'a>(
                     sorted(search.rows, &base, &base, PREFIX_ROWS_MAX)
                 });
                 match streams.collect::<Result<Option<_>>>()? {
-                    Some(streams) => sets.push(Merged::new(streams)),
+                    Some(streams) => sets.push(Merged::new(streams, order)),
                     None => position.has_long_prefix = true,
                 }
             }
@@ -467,18 +523,21 @@ fn sets_of<'a>(
                     rows::index_from(search.prefix_of(NUMBER), search.namespace, NUMBER, &value)
                 });
                 if let Some(stream) = sorted(search.rows, &first, &last, RANGE_ROWS_MAX)? {
-                    sets.push(Merged::new(vec![stream]));
+                    sets.push(Merged::new(vec![stream], order));
                     has_narrow_range = true;
                 }
             }
             IndexSet::Starts => {
                 let durations = search.durations(plan)?;
-                let (chunk, open) =
-                    (chunk(durations.len()), Window { closed: NEVER, ..plan.window });
+                // In a list by start time, most classes end at their first row.
+                let chunk =
+                    if search.query.order.is_by_start() { 1 } else { chunk(durations.len()) };
+                let open = Window { closed: NEVER, ..plan.window };
                 let open =
                     OPEN.map(|status| search.stream(STATUS, &status.to_be_bytes(), open, chunk));
                 let closed = |(class, window)| search.stream(DURATION, &[class], window, chunk);
-                sets.push(Merged::new(durations.into_iter().map(closed).chain(open).collect()));
+                let streams = durations.into_iter().map(closed).chain(open).collect();
+                sets.push(Merged { started: Some(plan.started), ..Merged::new(streams, order) });
             }
         }
     }
@@ -486,12 +545,94 @@ fn sets_of<'a>(
     Ok(sets)
 }
 
-/// Returns the steps that reading one record costs with this query. So a part of a search takes about the same time
-/// with any filter.
-fn steps_per_record(query: &Query) -> impl Fn(&Record) -> usize {
-    let (texts, fixed) = (query.texts(), STEPS_PER_READ + query.tests().len() / TESTS_PER_STEP);
-    move |record| {
-        if texts == 0 { fixed } else { fixed + texts * record.size() / TEXT_BYTES_PER_STEP }
+/// The rows that a plan selects, in the scan order of the query.
+pub(crate) struct IndexScan<'a> {
+    sets: Vec<Merged<'a>>,
+    pub(crate) order: ScanOrder,
+    /// True if the rows are the records themselves.
+    has_records: bool,
+    names_division: bool,
+    started: Span,
+}
+
+impl<'a> IndexScan<'a> {
+    /// Opens the streams for a part of a search that reads about `reads` records.
+    pub(crate) fn open(
+        search: Search<'a>,
+        plan: &Plan,
+        wanted: usize,
+        reads: usize,
+        position: &mut ScanPosition,
+    ) -> Result<Self> {
+        let Search { rows, prefix, namespace, query, .. } = search;
+        let order = ScanOrder::of(query.order);
+        let mut sets = sets_of(search, plan, wanted, position)?;
+        let has_records = sets.is_empty();
+        if has_records {
+            let chunk = wanted.min(CHUNK_FIRST);
+            // A short part reads no more records than it can check.
+            let slowdown = if query.texts() == 0 { 1 } else { TEXT_SLOWDOWN };
+            let chunk_max = (reads / slowdown).max(CHUNK_MIN);
+            let records = Stream::new(rows, rows::primary(prefix, namespace), plan.window, chunk);
+            sets.push(Merged::new(vec![Stream { chunk_max, ..records }], order));
+        }
+        let (names_division, started) = (query.names_division, plan.started);
+        Ok(Self { sets, order, has_records, names_division, started })
+    }
+
+    /// Moves to the first row at `from` or later.
+    pub(crate) fn seek(&mut self, from: Sort, steps: &mut usize) -> Result<Meeting> {
+        meet(&mut self.sets, from, steps)
+    }
+
+    /// False if the current row, which has this SORT, shows that its run does not match.
+    pub(crate) fn may_match(&self, sort: &Sort) -> bool {
+        (self.has_records || self.names_division || self.sets[0].value() != HIDDEN)
+            && self.started.contains(rows::start_in(sort))
+    }
+
+    /// The cost of a row whose record is not checked.
+    pub(crate) fn steps_per_row(&self) -> usize {
+        if self.has_records { STEPS_PER_READ } else { 1 }
+    }
+
+    /// Allows the scan to skip runs that started outside a span.
+    pub(crate) fn limit_starts(&mut self, span: Span) {
+        for started in self.sets.iter_mut().filter_map(|set| set.started.as_mut()) {
+            *started = span;
+        }
+    }
+}
+
+/// Checks records against the filter of a search.
+pub(crate) struct RecordFilter<'a> {
+    search: Search<'a>,
+    names_queues: bool,
+    texts: usize,
+    fixed_steps: usize,
+}
+
+impl<'a> RecordFilter<'a> {
+    pub(crate) fn new(search: Search<'a>) -> Self {
+        let query = search.query;
+        let fixed_steps = STEPS_PER_READ + query.tests().len() / TESTS_PER_STEP;
+        Self { search, names_queues: query.names_queues(), texts: query.texts(), fixed_steps }
+    }
+
+    pub(crate) fn matches(&self, record: &Record) -> Result<bool> {
+        let Search { rows, query, .. } = self.search;
+        Ok(match (self.names_queues, record.close_time) {
+            (false, _) => query.matches(record),
+            (true, None) => query.matches_waiting(record, &rows.waiting_queues(record.run_id)?),
+            (true, Some(_)) => query.matches_waiting(record, &[]),
+        })
+    }
+
+    /// The cost of reading and checking a record. So a part of a search takes about the same time with any filter.
+    pub(crate) fn steps(&self, record: &Record) -> usize {
+        let text_bytes = if self.texts == 0 { 0 } else { self.texts * record.size() };
+        let run = if self.names_queues && record.close_time.is_none() { STEPS_PER_RUN } else { 0 };
+        self.fixed_steps + text_bytes / TEXT_BYTES_PER_STEP + run
     }
 }
 
@@ -499,72 +640,51 @@ fn steps_per_record(query: &Query) -> impl Fn(&Record) -> usize {
 /// records. In the second case, returns where to continue.
 pub(crate) fn walk(
     search: Search<'_>,
-    (mut position, reads): (SearchPosition, usize),
+    (mut position, reads): (ScanPosition, usize),
     wanted: usize,
     mut visit: impl FnMut(Record) -> bool,
-) -> Result<Option<SearchPosition>> {
-    let Search { rows, prefix, namespace, query, .. } = search;
-    let (plan, names_queues, read_steps) =
-        (search.plan(), query.names_queues(), steps_per_record(query));
-    let primary = rows::primary(prefix, namespace);
-    let mut sets = sets_of(search, &plan, wanted, &mut position)?;
-    let has_records = sets.is_empty();
-    if has_records {
-        let chunk = wanted.min(CHUNK_FIRST);
-        // A short part reads no more records than it can check.
-        let slowdown = if query.texts() == 0 { 1 } else { TEXT_SLOWDOWN };
-        let chunk_max = (reads / slowdown).max(CHUNK_MIN);
-        let records = Stream::new(rows, primary.clone(), plan.window, chunk);
-        sets.push(Merged::new(vec![Stream { chunk_max, ..records }]));
-    }
+) -> Result<Option<ScanPosition>> {
+    let (plan, filter) = (search.plan(), RecordFilter::new(search));
+    let primary = rows::primary(search.prefix, search.namespace);
+    let mut scan = IndexScan::open(search, &plan, wanted, reads, &mut position)?;
     let mut steps = reads.saturating_mul(STEPS_PER_READ);
     let Some(mut from) = position.next() else { return Ok(None) };
     loop {
-        let sort = match meet(&mut sets, from, &mut steps)? {
-            Meeting::At(sort) => sort,
-            Meeting::NotBefore(sort) => {
-                position.after = preceding(sort).map(Cursor);
+        let at = match scan.seek(from, &mut steps)? {
+            Meeting::At(at) => at,
+            Meeting::NotBefore(at) => {
+                position.after = preceding(at).map(Cursor);
                 return Ok(Some(position));
             }
             Meeting::End => return Ok(None),
         };
-        let value = sets[0].value();
-        let is_shown = has_records || query.names_division || value != HIDDEN;
-        if is_shown && plan.started.contains(rows::start_in(&sort)) {
-            let raw = if has_records {
-                value
+        let sort = scan.order.convert(at);
+        if scan.may_match(&sort) {
+            let raw = if scan.has_records {
+                scan.sets[0].value()
             } else {
-                let record = rows.get(&[&primary, &sort[..]].concat())?;
+                let record = search.rows.get(&[&primary, &sort[..]].concat())?;
                 // Release 0.5 misreads some Doubles, and so fails to delete the rows that later releases write.
                 if record.is_none() && plan.reads_numbers() {
-                    let Some(next) = following(sort) else { return Ok(None) };
+                    let Some(next) = following(at) else { return Ok(None) };
                     from = next;
                     continue;
                 }
                 record.ok_or_else(|| Error::internal("visibility index: an entry has no record"))?
             };
             let record = Record::from_bytes(&raw)?;
-            let mut queues = Vec::new();
-            if names_queues && record.close_time.is_none() {
-                queues = rows.waiting_queues(record.run_id)?;
-                steps = steps.saturating_sub(STEPS_PER_RUN);
-            }
-            let is_match = match names_queues {
-                true => query.matches_waiting(&record, &queues),
-                false => query.matches(&record),
-            };
-            steps = steps.saturating_sub(read_steps(&record));
-            if is_match && !visit(record) {
+            steps = steps.saturating_sub(filter.steps(&record));
+            if filter.matches(&record)? && !visit(record) {
                 return Ok(None);
             }
         } else {
-            steps = steps.saturating_sub(if has_records { STEPS_PER_READ } else { 1 });
+            steps = steps.saturating_sub(scan.steps_per_row());
         }
         if steps == 0 {
-            position.after = Some(Cursor(sort));
+            position.after = Some(Cursor(at));
             return Ok(Some(position));
         }
-        let Some(next) = following(sort) else { return Ok(None) };
+        let Some(next) = following(at) else { return Ok(None) };
         from = next;
     }
 }

@@ -27,10 +27,11 @@
 //! SORT is the default order of lists: first open runs, latest start first, then closed runs, latest close
 //! first. Each index has this order within a value, so a page is read in order and never sorted. A page token
 //! holds a position in this order. So a run that does not change is listed exactly once, even if other runs
-//! start or close between two pages.
+//! start or close between two pages. `ORDER BY` reads the same rows: see `order` and `by_start`.
 
 mod ast;
 mod attribute;
+mod by_start;
 mod conditions;
 mod count;
 mod division;
@@ -43,6 +44,7 @@ mod lex;
 mod merge;
 mod now;
 mod numbers;
+mod order;
 mod page;
 mod parse;
 mod plan;
@@ -64,12 +66,12 @@ pub use attribute::{
 pub use count::{CountCursor, count, count_part, count_response, merge_counts};
 pub use division::Division;
 pub use groups::{CountGroup, Counts, GROUPS_MAX};
-pub use index::{Cursor, Rows, Search, SearchPosition};
+pub use index::{Cursor, Rows, Search};
 pub use legacy::{closed_query, open_query};
 pub use merge::{ListMerge, SourceRequest};
 pub use page::{
-    ListPage, PageToken, lagging_pages, list, list_part, merge_pages, page_of, page_until,
-    source_page,
+    ListPage, PageToken, SearchPosition, lagging_pages, list, list_part, merge_pages, page_of,
+    page_until, source_page,
 };
 pub use parse::{QUERY_BYTES_MAX, Query};
 pub use record::Record;

@@ -5,10 +5,11 @@
 
 use std::collections::HashSet;
 
+use everspan_types::filter::ListOrder;
+
 use crate::{
-    Cursor, ListPage, Record,
+    Cursor, ListPage, Record, order,
     page::{PAGE_BYTES, lagging_pages, merge_pages},
-    rows,
 };
 
 /// How many times more records a source sends in its next round.
@@ -37,6 +38,7 @@ struct SourceState {
 #[derive(Debug)]
 pub struct ListMerge {
     limit: usize,
+    order: ListOrder,
     /// All that each source has sent.
     pages: Vec<ListPage>,
     states: Vec<SourceState>,
@@ -45,10 +47,10 @@ pub struct ListMerge {
 impl ListMerge {
     /// Begins a page of at most `limit` records.
     #[must_use]
-    pub fn new(sources: usize, limit: usize) -> Self {
+    pub fn new(sources: usize, limit: usize, order: ListOrder) -> Self {
         let (pages, states) =
             (vec![ListPage::default(); sources], vec![SourceState::default(); sources]);
-        Self { limit: limit.max(1), pages, states }
+        Self { limit: limit.max(1), order, pages, states }
     }
 
     /// A request for each source. `shards` has the number of shards of each.
@@ -85,7 +87,7 @@ impl ListMerge {
     pub fn next_requests(&self) -> Vec<SourceRequest> {
         let records = self.pages.iter().flat_map(|page| &page.records);
         let mut known: Vec<(Cursor, &Record)> =
-            records.map(|r| (Cursor(rows::sort(r)), r)).collect();
+            records.map(|r| (Cursor(order::position(self.order, r)), r)).collect();
         known.sort_unstable_by_key(|(position, _)| *position);
         let mut bytes = 0;
         let last = known.iter().zip(1..).find(|((_, record), count)| {
@@ -118,12 +120,12 @@ impl ListMerge {
             after: self.pages[source].next,
             limit: self.states[source].limit,
         };
-        lagging_pages(&self.pages).into_iter().map(request).collect()
+        lagging_pages(&self.pages, self.order).into_iter().map(request).collect()
     }
 
     /// The page. It has every record up to its end, whichever requests were sent.
     #[must_use]
     pub fn into_page(self) -> ListPage {
-        merge_pages(self.pages, self.limit)
+        merge_pages(self.pages, self.limit, self.order)
     }
 }

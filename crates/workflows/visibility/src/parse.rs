@@ -2,7 +2,7 @@
 //! same filters as the Temporal server, with the same messages.
 
 use everspan_proto::enums::WorkflowExecutionStatus;
-use everspan_types::{Error, Result, Time, failure};
+use everspan_types::{Error, Result, Time, failure, filter::ListOrder};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -42,11 +42,14 @@ pub struct Query {
     /// None if the filter has no `NOW()`. Only the node that parsed it needs this.
     #[serde(skip)]
     times: Option<ResolvedTimes>,
+    /// Requests between nodes carry it separately, so that the encoding stays that of earlier releases.
+    #[serde(skip)]
+    pub(crate) order: ListOrder,
 }
 
 impl Query {
     /// Parses a filter. An empty filter matches every run. `custom` returns the types of custom search
-    /// attributes. Without a time, it refuses `NOW()`.
+    /// attributes. It refuses `NOW()` and `ORDER BY`.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` with the reason and the position.
@@ -66,7 +69,23 @@ impl Query {
         Query::read(text, FilterReader::new(custom, Some(now)))
     }
 
-    /// Like [`Self::parse_at`], for a count. It may group by any keyword: see [`Self::groups_by_keyword`].
+    /// Like [`Self::parse_at`], for a list. It may have `ORDER BY`.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` with the reason and the position.
+    pub fn parse_list(
+        text: &str,
+        custom: &dyn Fn(&str) -> Option<AttributeType>,
+        now: Time,
+    ) -> Result<Query> {
+        Query::read(
+            text,
+            FilterReader { usage: QueryUsage::List, ..FilterReader::new(custom, Some(now)) },
+        )
+    }
+
+    /// Like [`Self::parse_at`], for a count. It may group by any keyword: see [`Self::groups_by_keyword`]. It accepts
+    /// the `ORDER BY` of a list, which does not change a total.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` with the reason and the position.
@@ -75,7 +94,10 @@ impl Query {
         custom: &dyn Fn(&str) -> Option<AttributeType>,
         now: Time,
     ) -> Result<Query> {
-        Query::read(text, FilterReader { is_count: true, ..FilterReader::new(custom, Some(now)) })
+        Query::read(
+            text,
+            FilterReader { usage: QueryUsage::Count, ..FilterReader::new(custom, Some(now)) },
+        )
     }
 
     fn read(text: &str, mut reader: FilterReader<'_>) -> Result<Query> {
@@ -86,9 +108,22 @@ impl Query {
         }
         let statement = syntax::parse(text).map_err(malformed)?;
         let (filter, grouping) = reader.statement(&statement).map_err(invalid)?;
+        let order = reader.order(&statement).map_err(invalid)?;
         let names_division = reader.names_division;
         let times = reader.times.filter(|times| !times.is_empty());
-        Ok(Query { filter, grouping, names_division, checksum: checksum(text), times })
+        Ok(Query { filter, grouping, names_division, checksum: checksum(text), times, order })
+    }
+
+    /// The order of the list.
+    #[must_use]
+    pub fn order(&self) -> ListOrder {
+        self.order
+    }
+
+    /// The same filter with another order.
+    #[must_use]
+    pub fn with_order(self, order: ListOrder) -> Query {
+        Query { order, ..self }
     }
 
     /// The time of `NOW()`, if the filter has it. All pages of a list must use the same.
@@ -108,7 +143,14 @@ impl Query {
     #[must_use]
     pub fn everything() -> Query {
         let (filter, grouping) = (None, Grouping::None);
-        Query { filter, grouping, names_division: true, checksum: checksum("*"), times: None }
+        Query {
+            filter,
+            grouping,
+            names_division: true,
+            checksum: checksum("*"),
+            times: None,
+            order: ListOrder::Default,
+        }
     }
 
     /// Matches the runs of a workflow ID, also in a namespace division.
@@ -122,7 +164,14 @@ impl Query {
     pub(crate) fn all_of(tests: Vec<Test>) -> Query {
         let filter = Some(Expr::And(tests.into_iter().map(Expr::Test).collect()));
         let checksum = checksum(&format!("{filter:?}"));
-        Query { filter, grouping: Grouping::None, names_division: false, checksum, times: None }
+        Query {
+            filter,
+            grouping: Grouping::None,
+            names_division: false,
+            checksum,
+            times: None,
+            order: ListOrder::Default,
+        }
     }
 
     /// True if the record matches.
@@ -190,9 +239,17 @@ struct NamedField {
     kind: AttributeType,
 }
 
+/// What a query is for. That determines which clauses it may have.
+#[derive(Clone, Copy, PartialEq)]
+enum QueryUsage {
+    Filter,
+    List,
+    Count,
+}
+
 struct FilterReader<'a> {
     custom: &'a dyn Fn(&str) -> Option<AttributeType>,
-    is_count: bool,
+    usage: QueryUsage,
     /// None if the filter may not have `NOW()`.
     times: Option<ResolvedTimes>,
     names_division: bool,
@@ -210,7 +267,12 @@ fn unsupported<T>(what: impl std::fmt::Display) -> ReadResult<T> {
 
 impl<'a> FilterReader<'a> {
     fn new(custom: &'a dyn Fn(&str) -> Option<AttributeType>, now: Option<Time>) -> Self {
-        Self { custom, is_count: false, times: now.map(ResolvedTimes::new), names_division: false }
+        Self {
+            custom,
+            usage: QueryUsage::Filter,
+            times: now.map(ResolvedTimes::new),
+            names_division: false,
+        }
     }
 
     fn statement(&mut self, s: &syntax::Statement) -> ReadResult<(Option<Expr>, Grouping)> {
@@ -227,7 +289,11 @@ impl<'a> FilterReader<'a> {
                 match &named.field {
                     Field::Status => Grouping::Status,
                     Field::Attribute(name, _) if name == DIVISION => Grouping::Division,
-                    field if self.is_count && is_keyword && field.name() != WAITS_IN_QUEUE => {
+                    field
+                        if self.usage == QueryUsage::Count
+                            && is_keyword
+                            && field.name() != WAITS_IN_QUEUE =>
+                    {
                         Grouping::Keyword { field: field.clone(), prefix: String::new() }
                     }
                     _ => {
@@ -240,15 +306,39 @@ impl<'a> FilterReader<'a> {
             }
             _ => return unsupported("'GROUP BY' clause supports only a single field"),
         };
-        for order in &s.order_by {
-            if self.name(order)?.kind == AttributeType::Text {
-                return unsupported("unable to sort by search attribute type Text");
-            }
-        }
-        if !s.order_by.is_empty() {
-            return unsupported("'ORDER BY' clause");
-        }
         Ok((filter, grouping))
+    }
+
+    fn order(&mut self, s: &syntax::Statement) -> ReadResult<ListOrder> {
+        const COLUMNS: &str =
+            "lists sort by either StartTime or CloseTime. For other orders, use `everspan sql`";
+        let refuse = |why: &str| unsupported(format!("'ORDER BY' clause; {why}"));
+        let mut columns = Vec::new();
+        for (column, is_descending) in &s.order_by {
+            let named = self.name(column)?;
+            if named.kind == AttributeType::Text {
+                return unsupported(format!(
+                    "unable to sort by search attribute type Text; {COLUMNS}"
+                ));
+            }
+            columns.push((named.field, *is_descending));
+        }
+        let order = match &columns[..] {
+            [] => return Ok(ListOrder::Default),
+            _ if self.usage == QueryUsage::Filter => {
+                return refuse(
+                    "lists of executions have it, but not the archive, schedules or other filters. \
+                     `everspan sql` sorts archived workflows",
+                );
+            }
+            _ if !s.group_by.is_empty() => return refuse("to sort groups, use `everspan sql`"),
+            [(Field::StartTime, false)] => ListOrder::StartAscending,
+            [(Field::StartTime, true)] => ListOrder::StartDescending,
+            [(Field::CloseTime, false)] => ListOrder::CloseAscending,
+            [(Field::CloseTime, true)] => ListOrder::CloseDescending,
+            _ => return refuse(COLUMNS),
+        };
+        Ok(if self.usage == QueryUsage::List { order } else { ListOrder::Default })
     }
 
     /// Converts a condition or its negation. NOT moves down to the comparisons. Then SQL's third truth value

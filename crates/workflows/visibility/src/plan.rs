@@ -18,7 +18,7 @@ use crate::{
         self, DerivedIndexes, KEYWORD, NUMBER, PARENT_RUN_ID, PARENT_WORKFLOW_ID, ROOT_RUN_ID,
         ROOT_WORKFLOW_ID, RUN_ID, STATUS, TASK_QUEUE, WORKFLOW_ID, WORKFLOW_TYPE,
     },
-    starts::shortest,
+    starts::{longest, shortest},
     waiting,
 };
 
@@ -47,7 +47,7 @@ pub(crate) enum IndexSet {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Span(pub(crate) i64, pub(crate) i64);
 
-const ALWAYS: Span = Span(i64::MIN, i64::MAX);
+pub(crate) const ALWAYS: Span = Span(i64::MIN, i64::MAX);
 
 impl Span {
     fn and(self, other: Span) -> Span {
@@ -107,12 +107,21 @@ impl Plan {
         })
     }
 
+    /// Limits the plan to runs that started in a span. `uses_classes` selects the index of start times.
+    pub(crate) fn started_in(mut self, span: Span, uses_classes: bool) -> Plan {
+        self.started = self.started.and(span);
+        self.window.open = self.window.open.and(span);
+        self.window.closed = self.window.closed.and(Span(span.0, i64::MAX));
+        self.sets.retain(|set| *set != IndexSet::Starts);
+        if uses_classes && !self.window.closed.is_empty() {
+            self.sets.push(IndexSet::Starts);
+        }
+        self
+    }
+
     /// The part of the window that has the matches among the runs of a class of durations.
     pub(crate) fn window_of_class(&self, class: u8) -> Window {
-        let latest = match class.checked_add(1) {
-            Some(next) => self.started.1.saturating_add(shortest(next) - 1),
-            None => i64::MAX,
-        };
+        let latest = self.started.1.saturating_add(longest(class));
         let closed = Span(self.started.0.saturating_add(shortest(class)), latest);
         Window { open: NEVER, closed: closed.and(self.window.closed) }
     }

@@ -15,6 +15,13 @@ pub(crate) const SORT: usize = 32;
 /// A position in the order of lists.
 pub(crate) type Sort = [u8; SORT];
 
+/// Precedes all closed runs. A time in microseconds has seven bytes, so the first byte of SORT is 0 or 0xFF.
+pub(crate) const FIRST_CLOSED: Sort = {
+    let mut first = [0; SORT];
+    first[0] = 0xFF;
+    first
+};
+
 /// Follows the namespace in the key of a record. It sorts after the same byte of index rows.
 pub(crate) const RECORD: u8 = b'p';
 
@@ -102,6 +109,16 @@ fn micros_in(sort: &Sort, offset: usize) -> i64 {
 /// When the run at a position started, in microseconds.
 pub(crate) fn start_in(sort: &Sort) -> i64 {
     micros_in(sort, 8)
+}
+
+/// When it closed, in microseconds. None if it is open.
+pub(crate) fn close_in(sort: &Sort) -> Option<i64> {
+    (*sort >= FIRST_CLOSED).then(|| micros_in(sort, 0))
+}
+
+/// The bytes of its run ID.
+pub(crate) fn run_in(sort: &Sort) -> &[u8] {
+    &sort[16..]
 }
 
 /// An instant in microseconds.

@@ -23,6 +23,11 @@ pub(crate) fn shortest(class: u8) -> i64 {
     ((1 << FINE_BITS) + fine) << (bits - FINE_BITS)
 }
 
+/// The longest duration of a class.
+pub(crate) fn longest(class: u8) -> i64 {
+    class.checked_add(1).map_or(i64::MAX, |next| shortest(next) - 1)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -14,7 +14,8 @@ const NESTING_MAX: usize = 200;
 pub(crate) struct Statement {
     pub(crate) filter: Option<Ast>,
     pub(crate) group_by: Vec<Ast>,
-    pub(crate) order_by: Vec<Ast>,
+    /// Each column, and true if it is descending.
+    pub(crate) order_by: Vec<(Ast, bool)>,
     pub(crate) has_limit: bool,
 }
 
@@ -28,7 +29,14 @@ pub(crate) fn parse(text: &str) -> Result<Statement, String> {
     let offset = SELECT + if has_filter { WHERE } else { 0 };
     let mut lexer = Lexer::new(text, offset);
     let token = lexer.next();
-    Parser { lexer, token, nesting: 0 }.statement(has_filter)
+    let mut parser = Parser { lexer, token, nesting: 0 };
+    parser.statement(has_filter).map_err(|error| {
+        // Commands put a user's filter in parentheses to add their own conditions.
+        match parser.take("order") && parser.take("by") {
+            true => format!("{error}: ORDER BY works only in lists, at the end of the filter"),
+            false => error,
+        }
+    })
 }
 
 struct Parser<'a> {
@@ -54,10 +62,8 @@ impl Parser<'_> {
         if self.take("order") {
             self.expect("by")?;
             loop {
-                s.order_by.push(self.expression(OR)?);
-                if !self.take("asc") {
-                    self.take("desc");
-                }
+                let column = self.expression(OR)?;
+                s.order_by.push((column, !self.take("asc") && self.take("desc")));
                 if !self.take_symbol(",") {
                     break;
                 }

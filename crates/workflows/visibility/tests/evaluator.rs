@@ -356,7 +356,7 @@ proptest! {
         let mut last = None;
         for between in rest {
             let page = |t: &Table| list_in_parts(t, &query, after, size);
-            let page = merge_pages(cluster.shards.iter().map(page).collect(), size);
+            let page = merge_pages(cluster.shards.iter().map(page).collect(), size, query.order());
             let mut wanted = expected(&cluster.runs, &filter);
             wanted.retain(|r| last.as_ref().is_none_or(|last| place(r) > *last));
             let has_more = wanted.len() > size;
@@ -392,7 +392,7 @@ fn list_in_parts(table: &Table, query: &Query, after: Option<Cursor>, limit: usi
     while let Some(next) = list_part(search(table, query), (from, 3), limit, &mut found).unwrap() {
         from = next;
     }
-    let page = page_of(found, limit);
+    let page = page_of(found, limit, query.order());
     assert_eq!(page, list(search(table, query), after.as_ref(), limit).unwrap());
     page
 }
@@ -429,7 +429,7 @@ fn a_run_that_closes_between_two_parts_hides_no_other() {
     let next = part(&cluster, SearchPosition::default(), 1).unwrap();
     cluster.apply(vec![(number(9), Some(closed(9, 99)))]);
     assert_eq!(part(&cluster, next, usize::MAX), None);
-    let page = page_of(found, 2);
+    let page = page_of(found, 2, query.order());
     let ids: Vec<_> = page.records.iter().map(|r| r.run_id.0.as_u128()).collect();
     assert_eq!(ids, [9, 3]);
     assert!(page.next.is_some(), "two are left");
@@ -446,7 +446,7 @@ fn large_records_come_on_more_pages() {
     let (mut after, mut found, mut pages) = (None, Vec::new(), 0);
     loop {
         let page = |t: &Table| list(search(t, &query), after.as_ref(), 1_000).unwrap();
-        let page = merge_pages(cluster.shards.iter().map(page).collect(), 1_000);
+        let page = merge_pages(cluster.shards.iter().map(page).collect(), 1_000, query.order());
         assert!((1..=3).contains(&page.records.len()), "{}", page.records.len());
         found.extend(page.records.into_iter().map(|r| r.run_id.0.as_u128()));
         pages += 1;

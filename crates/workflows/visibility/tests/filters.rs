@@ -37,7 +37,8 @@ fn answers_are_the_real_servers() {
             .replace("\\t", "\t")
             .replace('\u{1}', "\\");
         let got = answer(&text);
-        if got != expected.trim_start() {
+        // Refusals of ORDER BY go on to say what works instead.
+        if got.split("; lists ").next() != Some(expected.trim_start()) {
             wrong.push(format!("{query}\n  wanted {}\n  got    {got}", expected.trim_start()));
         }
     }

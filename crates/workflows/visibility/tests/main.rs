@@ -11,5 +11,6 @@ mod merge;
 mod now;
 mod planner;
 mod reads;
+mod sorted;
 mod sums;
 mod table;

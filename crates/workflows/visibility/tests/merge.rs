@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use everspan_types::{RunId, Time};
+use everspan_types::{RunId, Time, filter::ListOrder};
 use everspan_visibility::{
     Cursor, ListMerge, ListPage, Query, Record, SourceRequest, list, list_part, page_until,
     source_page,
@@ -49,8 +49,8 @@ fn shard_page(table: &Table, kind: ShardKind, query: &Query, request: SourceRequ
     };
     let mut found = Vec::new();
     match list_part(search(table, query), (after.into(), reads), limit, &mut found).unwrap() {
-        Some(position) => page_until(found, limit, &position),
-        None => source_page(found, limit),
+        Some(position) => page_until(found, limit, query.order(), &position),
+        None => source_page(found, limit, query.order()),
     }
 }
 
@@ -61,7 +61,7 @@ fn merged(
     is_for_client: bool,
     mut send: impl FnMut(SourceRequest) -> ListPage,
 ) -> (ListPage, usize) {
-    let mut merge = ListMerge::new(shards.len(), limit);
+    let mut merge = ListMerge::new(shards.len(), limit, ListOrder::Default);
     let (mut requests, mut rounds) = (merge.first_requests(after, shards), 0);
     while !requests.is_empty() {
         rounds += 1;

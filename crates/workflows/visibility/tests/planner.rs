@@ -19,7 +19,7 @@ use proptest::{
 use table::{EXTRA, NAMESPACE, PREFIX, Table, VALUES, search};
 use uuid::Uuid;
 
-fn custom(name: &str) -> Option<AttributeType> {
+pub(crate) fn custom(name: &str) -> Option<AttributeType> {
     AttributeType::from_name(name.strip_prefix("My")?)
 }
 
@@ -109,7 +109,7 @@ fn record() -> impl Strategy<Value = Record> {
         )
 }
 
-fn records(max: usize) -> impl Strategy<Value = Vec<Record>> {
+pub(crate) fn records(max: usize) -> impl Strategy<Value = Vec<Record>> {
     prop::collection::vec(record(), 0..max).prop_map(|mut all| {
         let mut seen = BTreeSet::new();
         all.retain(|r| seen.insert(r.run_id));
@@ -176,7 +176,7 @@ fn test() -> impl Strategy<Value = String> {
     ]
 }
 
-fn filter() -> impl Strategy<Value = String> {
+pub(crate) fn filter() -> impl Strategy<Value = String> {
     let some = test().prop_recursive(3, 12, 3, |inner| {
         prop_oneof![
             (inner.clone(), inner.clone()).prop_map(|(a, b)| format!("{a} AND {b}")),
@@ -189,11 +189,11 @@ fn filter() -> impl Strategy<Value = String> {
 }
 
 /// Microseconds of any order of magnitude.
-fn micros() -> impl Strategy<Value = u64> {
+pub(crate) fn micros() -> impl Strategy<Value = u64> {
     (any::<u64>(), 12u32..64).prop_map(|(bits, shift)| bits >> shift)
 }
 
-fn config(cases: u32) -> Config {
+pub(crate) fn config(cases: u32) -> Config {
     Config { cases, failure_persistence: None, rng_seed: RngSeed::Fixed(11), ..Config::default() }
 }
 
@@ -267,7 +267,7 @@ proptest! {
             let page = |t: &Table| {
                 list(search(t, &query), after.as_ref(), limit).unwrap()
             };
-            let merged = merge_pages(tables.iter().map(page).collect(), limit);
+            let merged = merge_pages(tables.iter().map(page).collect(), limit, query.order());
             prop_assert!(merged.records.len() == limit || merged.next.is_none());
             all.extend(merged.records);
             let Some(next) = merged.next else { break };
@@ -293,17 +293,17 @@ proptest! {
         let request = |shard: usize, after: Option<_>| {
             let (search, mut found) = (search(&tables[shard], &query), Vec::new());
             match list_part(search, (after.into(), reads[shard]), limit, &mut found).unwrap() {
-                Some(position) => page_until(found, limit, &position),
-                None => page_of(found, limit),
+                Some(position) => page_until(found, limit, query.order(), &position),
+                None => page_of(found, limit, query.order()),
             }
         };
         let (mut all, mut after) = (Vec::new(), None);
         loop {
             let mut pages: Vec<_> = (0..tables.len()).map(|shard| request(shard, after)).collect();
-            while let Some(shard) = lagging_pages(&pages).pop() {
+            while let Some(shard) = lagging_pages(&pages, query.order()).pop() {
                 pages[shard] = request(shard, pages[shard].next);
             }
-            let page = merge_pages(pages, limit);
+            let page = merge_pages(pages, limit, query.order());
             prop_assert!(!page.records.is_empty() || page.next.is_none(), "{}", filter);
             all.extend(page.records);
             after = page.next;

@@ -181,7 +181,7 @@ fn a_costly_filter_looks_at_fewer_records_in_a_part() {
     let parts = |filter: &str| {
         let (query, mut from) = (parse(filter), None.into());
         let mut part = || {
-            list_part(search(&table, &query), (from, 500), 10, &mut Vec::new())
+            list_part(search(&table, &query), (std::mem::take(&mut from), 500), 10, &mut Vec::new())
                 .unwrap()
                 .map(|next| from = next)
         };
@@ -283,7 +283,7 @@ fn tokens_and_pages_of_others() {
         let message = "unable to deserialize page token";
         assert_eq!(PageToken::from_bytes(raw), Err(Error::invalid(message)));
     }
-    assert_eq!(merge_pages(vec![], 3), ListPage::default());
+    assert_eq!(merge_pages(vec![], 3, parse("").order()), ListPage::default());
 }
 
 #[test]

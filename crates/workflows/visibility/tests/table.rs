@@ -31,6 +31,13 @@ impl Rows for Table {
         self.reads.set(self.reads.get() + found.len());
         Ok(found)
     }
+    fn scan_back(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
+        let range = (Bound::Included(start), Bound::Excluded(end));
+        let found = self.rows.range::<[u8], _>(range).rev().take(limit);
+        let found: Vec<_> = found.map(|(k, v)| (k.clone(), v.clone())).collect();
+        self.reads.set(self.reads.get() + found.len());
+        Ok(found)
+    }
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.reads.set(self.reads.get() + 1);
         Ok(self.rows.get(key).cloned())

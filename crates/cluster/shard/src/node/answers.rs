@@ -110,6 +110,12 @@ impl Shards {
                 let page = self.list_local(&shards, namespace, query.into(), after, limit);
                 wire::to_bytes(&Box::pin(page).await)
             }
+            ShardQuestion::SortedMergedList { shards, list } => {
+                let call = list.call();
+                let page =
+                    self.list_local(&shards, call.namespace, call.query, call.after, call.limit);
+                wire::to_bytes(&Box::pin(page).await)
+            }
             ShardQuestion::SurveyLogs { kept } => {
                 wire::to_bytes(&Ok::<_, Error>(self.survey_local(kept).await))
             }

@@ -83,7 +83,7 @@ impl<'a> PageSearch<'a> {
         sources: Vec<ListSource>,
         limit: usize,
     ) -> Self {
-        let merge = ListMerge::new(sources.len(), limit);
+        let merge = ListMerge::new(sources.len(), limit, query.order());
         Self { shards, namespace, query, sources, slots: Vec::new(), merge }
     }
 
@@ -147,14 +147,17 @@ impl<'a> PageSearch<'a> {
         let reply = match self.sources[source] {
             ListSource::Local(shard) => self.shards.request_local(shard, local).await,
             ListSource::Shard(shard) => {
-                let question =
-                    || ShardQuestion::List { shard, namespace, query: query(), after, limit };
+                let question = || {
+                    ShardQuestion::List { shard, namespace, query: query(), after, limit }
+                        .with_list_order()
+                };
                 self.shards.read(shard, ANSWER_MAX, local, question).await
             }
             ListSource::Node(node, ref shards) => {
                 let (first, shards) = (shards[0], shards.clone());
                 let question =
-                    ShardQuestion::MergedList { shards, namespace, query: query(), after, limit };
+                    ShardQuestion::MergedList { shards, namespace, query: query(), after, limit }
+                        .with_list_order();
                 let reply = self.shards.routes().request(node, first, &question, ANSWER_MAX).await;
                 return reply.map_err(|_| ListFailure::Node);
             }

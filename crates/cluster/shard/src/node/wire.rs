@@ -8,7 +8,7 @@ use everspan_broker::BacklogRequest;
 use everspan_execution::import::ImportedRun;
 use everspan_types::{
     ControlledPoller, Error, NamespaceId, Offer, Poller, Principal, QueueKey, Result, Sdk, ShardId,
-    Time, notification::NotificationCall, wire,
+    Time, filter::ListOrder, notification::NotificationCall, wire,
 };
 use everspan_visibility as visibility;
 use serde::{Deserialize, Serialize};
@@ -287,9 +287,53 @@ pub(crate) enum ShardQuestion {
         shard: ShardId,
         query: RequestQuery,
     },
+    /// Like `List`, with `ORDER BY`. Since [`wire::SORTED_LISTS`], like the next one.
+    SortedList {
+        shard: ShardId,
+        list: SentSortedList,
+    },
+    /// Like `MergedList`, with `ORDER BY`.
+    SortedMergedList {
+        shards: Vec<ShardId>,
+        list: SentSortedList,
+    },
+}
+
+/// A [`ListCall`] with `ORDER BY` in its wire format. The encoding of a query has no order.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SentSortedList {
+    namespace: NamespaceId,
+    order: ListOrder,
+    query: visibility::Query,
+    after: Option<visibility::Cursor>,
+    limit: u64,
+}
+
+impl SentSortedList {
+    pub(crate) fn call(self) -> ListCall {
+        let Self { namespace, order, query, after, limit } = self;
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+        ListCall { namespace, query: Arc::new(query.with_order(order)), after, limit, part: None }
+    }
 }
 
 impl ShardQuestion {
+    /// Converts a `List` or `MergedList` to its sorted form if its query has `ORDER BY`.
+    pub(crate) fn with_list_order(self) -> Self {
+        let is_sorted = |query: &visibility::Query| query.order() != ListOrder::Default;
+        match self {
+            Self::List { shard, namespace, query, after, limit } if is_sorted(&query) => {
+                let list = SentSortedList { namespace, order: query.order(), query, after, limit };
+                Self::SortedList { shard, list }
+            }
+            Self::MergedList { shards, namespace, query, after, limit } if is_sorted(&query) => {
+                let list = SentSortedList { namespace, order: query.order(), query, after, limit };
+                Self::SortedMergedList { shards, list }
+            }
+            other => other,
+        }
+    }
+
     /// Sends one attempt of a call.
     pub(crate) fn call(
         shard: ShardId,
@@ -366,6 +410,7 @@ impl ShardQuestion {
                 let query = Arc::new(query);
                 (shard, ShardRequest::List(ListCall { namespace, query, after, limit, part: None }))
             }
+            ShardQuestion::SortedList { shard, list } => (shard, ShardRequest::List(list.call())),
             ShardQuestion::Count { shard, namespace, query } => {
                 let query = Arc::new(query);
                 (shard, ShardRequest::Count(CountCall { namespace, query, part: None }))
@@ -423,6 +468,7 @@ impl ShardQuestion {
             | ShardQuestion::Sizes
             | ShardQuestion::UsageChanged { .. }
             | ShardQuestion::MergedList { .. }
+            | ShardQuestion::SortedMergedList { .. }
             | ShardQuestion::SurveyLogs { .. }
             | ShardQuestion::Hold { .. }
             | ShardQuestion::LogRows { .. }

@@ -52,14 +52,17 @@ impl<D: Driver> Replica<D> {
             self.shard.store.list_part(list.namespace, &list.query, from, list.limit, &mut found)
         });
         match next {
-            Ok(Some(next)) if at.counted.saturating_sub(began) < SEARCH_MAX => {
+            Ok(Some(next))
+                if at.counted.saturating_sub(began) < SEARCH_MAX || !next.may_end_page() =>
+            {
                 list.part = Some(ListPart { found, next, began, slots, term });
                 self.act(Action::SendToSelf(SelfMessage::List(list, caller)));
             }
             Ok(next) => {
+                let order = list.query.order();
                 let page = match next {
-                    Some(next) => visibility::page_until(found, list.limit, &next),
-                    None => visibility::source_page(found, list.limit),
+                    Some(next) => visibility::page_until(found, list.limit, order, &next),
+                    None => visibility::source_page(found, list.limit, order),
                 };
                 self.answer_after_pending(at, caller, Answer::Listed((slots, page)));
             }

@@ -4,7 +4,10 @@ use bytes::Bytes;
 use everspan_types::{NamespaceId, Result, RunId};
 use everspan_visibility::{self as visibility, Record};
 
-use crate::{rows::keys, store::ShardStore};
+use crate::{
+    rows::{keys, unreadable},
+    store::ShardStore,
+};
 
 impl ShardStore {
     /// A page of the list index.
@@ -110,6 +113,9 @@ pub(super) struct Rows<'a>(pub(super) &'a ShardStore);
 impl visibility::Rows for Rows<'_> {
     fn scan(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
         self.0.scan(start, end, limit)
+    }
+    fn scan_back(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
+        self.0.table.scan(start, end, limit, true).map_err(unreadable)
     }
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.0.get(key)

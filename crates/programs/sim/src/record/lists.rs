@@ -1,7 +1,7 @@
 //! The filters with which clients list runs, and the lists that they got.
 
 use everspan_proto::enums::WorkflowExecutionStatus as Status;
-use everspan_types::Time;
+use everspan_types::{Time, filter::ListOrder};
 use everspan_visibility::{Query, Record};
 
 use super::Observations;
@@ -17,7 +17,7 @@ pub(crate) struct RunFilter {
 
 impl RunFilter {
     pub(crate) fn query(&self) -> Option<Query> {
-        Query::parse(self.text, &|_| None).ok()
+        Query::parse_list(self.text, &|_| None, Time::ZERO).ok()
     }
 }
 
@@ -32,6 +32,16 @@ pub(crate) const FILTERS: &[RunFilter] = &[
         text: "WorkflowId STARTS_WITH 'child' OR ExecutionStatus != 'Terminated'",
         matches: |id, status| id.starts_with("child") || status != Status::Terminated as i32,
     },
+    RunFilter { text: "ORDER BY StartTime", matches: |_, _| true },
+    RunFilter { text: "ORDER BY CloseTime", matches: |_, _| true },
+    RunFilter {
+        text: "ExecutionStatus != 'Terminated' ORDER BY StartTime DESC",
+        matches: |_, status| status != Status::Terminated as i32,
+    },
+    RunFilter {
+        text: "WorkflowId STARTS_WITH 'workflow' ORDER BY CloseTime DESC",
+        matches: |id, _| id.starts_with("workflow"),
+    },
 ];
 
 /// A list that a node returned.
@@ -42,6 +52,9 @@ pub(crate) struct RunList {
     pub(crate) span: TimeSpan,
     /// ID and status of each run.
     pub(crate) runs: Vec<(String, i32)>,
+    pub(crate) order: ListOrder,
+    /// Start and close time of each run.
+    pub(crate) times: Vec<(Time, Option<Time>)>,
 }
 
 impl Observations {
@@ -55,8 +68,15 @@ impl Observations {
     ) {
         sched.log(|| format!("{} runs are listed", runs.len()));
         let span = TimeSpan { from: requested_at, until: sched.now };
+        let times = runs.iter().map(|run| (run.start_time, run.close_time)).collect();
         let runs = runs.iter().map(|run| (run.run_id.to_string(), run.status)).collect();
         let filter = FILTERS.iter().find(|filter| filter.query().as_ref() == Some(query));
-        self.lists.extend(filter.map(|filter| RunList { filter, span, runs }));
+        self.lists.extend(filter.map(|filter| RunList {
+            filter,
+            span,
+            runs,
+            order: query.order(),
+            times,
+        }));
     }
 }

@@ -73,7 +73,7 @@ impl Frontend {
     ) -> Result<(Vec<WorkflowExecutionInfo>, Bytes)> {
         let namespace = self.namespace(namespace)?;
         let types = attribute_types(division, &namespace);
-        let query = Query::parse_at(filter, &types, list_time(cx, token))?.within(division);
+        let query = Query::parse_list(filter, &types, list_time(cx, token))?.within(division);
         self.page(cx, &namespace, query, size, token).await
     }
 

@@ -6,7 +6,11 @@ use bytes::Bytes;
 use everspan_clock::now;
 use everspan_meta::Namespace;
 use everspan_proto::{workflow::WorkflowExecutionInfo, workflowservice as api};
-use everspan_types::{Error, Result, Time, failure, wire::GROUPED_COUNTS};
+use everspan_types::{
+    Error, Result, Time, failure,
+    filter::ListOrder,
+    wire::{GROUPED_COUNTS, SORTED_LISTS},
+};
 use everspan_visibility::{
     AttributeType, PageToken, Query, Record, closed_query, count_response, open_query,
 };
@@ -52,6 +56,11 @@ pub(super) fn list_time(cx: &CallContext, token: &[u8]) -> Time {
     PageToken::from_bytes(token).ok().and_then(|token| token.now).unwrap_or(cx.now)
 }
 
+/// Parses the query of a list of workflows.
+fn parse_list(namespace: &Namespace, text: &str, now: Time) -> Result<Query> {
+    Query::parse_list(text, &|name| custom_type(namespace, name), now)
+}
+
 impl Frontend {
     /// Parses a filter for a namespace's runs.
     pub(crate) fn parse(&self, namespace: &Namespace, text: &str) -> Result<Query> {
@@ -83,7 +92,8 @@ impl Frontend {
     /// Lists a page of runs. Also returns the next page token, which is empty at the end.
     ///
     /// # Errors
-    /// `DEADLINE_EXCEEDED` if the search reaches neither a match nor the end of the list in time.
+    /// `DEADLINE_EXCEEDED` if the search reaches neither a match nor the end of the list in time. `UNIMPLEMENTED` for
+    /// `ORDER BY` while some nodes cannot sort.
     pub(crate) async fn page(
         &self,
         cx: &CallContext,
@@ -92,6 +102,10 @@ impl Frontend {
         size: i32,
         token: &[u8],
     ) -> Result<(Vec<WorkflowExecutionInfo>, Bytes)> {
+        if query.order() != ListOrder::Default && !self.peers().may_send(SORTED_LISTS) {
+            let why = "lists do not support ORDER BY until all nodes run release 0.6 or later";
+            return Err(Error::Unimplemented(why.into()));
+        }
         let max = self.limits().visibility_page_max;
         let size = usize::try_from(size).ok().filter(|n| *n > 0).unwrap_or(max).min(max);
         let (checksum, now) = (query.checksum(), query.now());
@@ -124,7 +138,7 @@ impl Frontend {
         r: api::ListWorkflowExecutionsRequest,
     ) -> Result<api::ListWorkflowExecutionsResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        let query = self.parse_at(&namespace, &r.query, list_time(&cx, &r.next_page_token))?;
+        let query = parse_list(&namespace, &r.query, list_time(&cx, &r.next_page_token))?;
         let (executions, next_page_token) =
             self.page(&cx, &namespace, query, r.page_size, &r.next_page_token).await?;
         Ok(api::ListWorkflowExecutionsResponse { executions, next_page_token })
@@ -136,7 +150,7 @@ impl Frontend {
         r: api::ScanWorkflowExecutionsRequest,
     ) -> Result<api::ScanWorkflowExecutionsResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        let query = self.parse_at(&namespace, &r.query, list_time(&cx, &r.next_page_token))?;
+        let query = parse_list(&namespace, &r.query, list_time(&cx, &r.next_page_token))?;
         let (executions, next_page_token) =
             self.page(&cx, &namespace, query, r.page_size, &r.next_page_token).await?;
         Ok(api::ScanWorkflowExecutionsResponse { executions, next_page_token })

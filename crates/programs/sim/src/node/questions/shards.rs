@@ -120,7 +120,7 @@ impl Mailboxes {
         };
         if Slots::are_all(answers.iter().map(|(slots, _)| *slots)) {
             let pages = answers.into_iter().map(|(_, page)| page).collect();
-            let mut list = merge_pages(pages, usize::MAX);
+            let mut list = merge_pages(pages, usize::MAX, query.order());
             api_bugs::on_list(cx.setup.mutation, &mut list.records);
             // A long search ends early.
             if list.next.is_none() {

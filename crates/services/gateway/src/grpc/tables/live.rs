@@ -9,7 +9,7 @@ use everspan_proto::{
     common::WorkflowExecution, workflowservice::DescribeWorkflowExecutionRequest,
 };
 use everspan_rpcs::CallerIdentity;
-use everspan_types::{Error, Result, RunId};
+use everspan_types::{Error, Result, RunId, filter::ListOrder};
 use everspan_visibility::{Cursor, ListPage, Record, page_of};
 use futures::future::try_join_all;
 use tokio::time::Instant;
@@ -38,7 +38,7 @@ impl PageReader<'_> {
             true => self.add_workflows(&records),
             false => self.add_steps(&records).await?,
         };
-        Ok(page_of(records, done).next.or(next))
+        Ok(page_of(records, done, ListOrder::Default).next.or(next))
     }
 
     /// The page is empty if the search ran out of time.

@@ -49,7 +49,7 @@ mod tests {
         let (now, run_id) = (Time::from_millis(1_797_938_009_377), RunId(Uuid::from_u128(7)));
         let record = Record { run_id, start_time: now, close_time: Some(now), ..Record::default() };
         let positions = [
-            TablePosition::Live(page_of(vec![record.clone(); 2], 1).next),
+            TablePosition::Live(page_of(vec![record.clone(); 2], 1, Default::default()).next),
             TablePosition::Archive(None),
             TablePosition::Archive(RunKey::of(&record)),
         ];
