@@ -80,7 +80,9 @@ pub(crate) struct Search {
 /// True if a text is a filter, not a name.
 fn is_filter(text: &str) -> bool {
     let upper = text.to_ascii_uppercase();
-    text.contains(SIGNS) || WORDS.iter().any(|word| upper.contains(word))
+    text.contains(SIGNS)
+        || upper.starts_with("ORDER BY ")
+        || WORDS.iter().any(|word| upper.contains(word))
 }
 
 impl Search {

@@ -9,6 +9,7 @@ use clap::Args;
 use everspan_client::terminal::Overflow;
 use everspan_history::Standstill;
 use everspan_proto::{workflow::WorkflowExecutionInfo, workflowservice as api};
+use everspan_types::filter::ListOrder;
 
 use super::{
     error::Result,
@@ -24,7 +25,8 @@ const OPEN_RUNS_MAX: usize = 1_000_000;
 
 #[derive(Debug, Args)]
 pub(super) struct ListFlags {
-    /// A filter, such as "ExecutionStatus = 'Running' AND WorkflowType = 'Order'"
+    /// A filter, such as "ExecutionStatus = 'Running' AND WorkflowType = 'Order'". It may end in ORDER BY StartTime
+    /// or ORDER BY CloseTime, with ASC or DESC
     #[arg(long, short = 'q', value_name = "FILTER")]
     query: Option<String>,
     /// Maximum number of workflows to show; 0 is all
@@ -64,7 +66,10 @@ impl ListedOpenRuns {
 pub(super) async fn list(session: &Session<'_>, flags: &ListFlags) -> Result<()> {
     let out = &session.out;
     let columns = [Overflow::Keep, Overflow::CutMiddle, Overflow::CutEnd, Overflow::Keep];
-    let mut table = out.table(&["STATUS", "WORKFLOW ID", "TYPE", "STARTED"], &columns);
+    let order = flags.query.as_deref().and_then(ListOrder::split);
+    let is_by_close = order.is_some_and(|(_, order)| order.is_by_close());
+    let time = if is_by_close { "CLOSED" } else { "STARTED" };
+    let mut table = out.table(&["STATUS", "WORKFLOW ID", "TYPE", time], &columns);
     let mut json = out.json_list();
     let limit = if flags.limit == 0 { usize::MAX } else { flags.limit };
     let (mut token, mut shown) = (Bytes::new(), 0);
@@ -83,7 +88,7 @@ pub(super) async fn list(session: &Session<'_>, flags: &ListFlags) -> Result<()>
                         .map_or_else(|| text::status(info.status()), |mode| mode.name().into()),
                     info.execution.unwrap_or_default().workflow_id,
                     info.r#type.unwrap_or_default().name,
-                    out.time(info.start_time),
+                    out.time(if is_by_close { info.close_time } else { info.start_time }),
                 ]
             };
             table.print(executions.into_iter().map(row).collect())?;

@@ -1,11 +1,12 @@
 //! The list of a namespace's executions, and of those that match a filter.
 
 mod draw;
+mod sort;
 
 use std::time::Duration;
 
 use actix_web::{FromRequest, HttpRequest, HttpResponse, web};
-use everspan_types::stuck::StuckListing;
+use everspan_types::{filter::ListOrder, stuck::StuckListing};
 use futures::future;
 use tonic::Code;
 
@@ -58,6 +59,8 @@ struct ListParameters {
     started: String,
     /// "hidden" to leave out child workflows.
     children: String,
+    /// The name of an order: see [`sort`].
+    sort: String,
     /// Another kind, chosen in the filter's form.
     kind: String,
     /// What the filter is called.
@@ -75,13 +78,17 @@ async fn show(
     request: HttpRequest,
     Segments([namespace]): Segments<1>,
     kind: ExecutionKind,
-    params: ListParameters,
+    mut params: ListParameters,
 ) -> actix_web::Result<HttpResponse> {
+    // Counts, tabs and batch operations need the filter without its order.
+    if let Some((filter, order)) = ListOrder::split(&params.query) {
+        (params.query, params.sort) = (filter.to_owned(), sort::name(order).to_owned());
+    }
     let other = KINDS.into_iter().find(|other| other.segment() == params.kind && *other != kind);
     if let Some(other) = other {
         let address = Address::within(&namespace, &[other.segment()]);
         let address = address.with("query", &params.query).with("started", &params.started);
-        return Ok(answer::redirect(&address.get()));
+        return Ok(answer::redirect(&address.with("sort", &params.sort).get()));
     }
     // Not an argument, because the redirect above needs no credentials.
     let visit = Visit::extract(&request).await?;
@@ -182,7 +189,7 @@ impl View for Executions {
 
 impl Executions {
     async fn list(&self, visit: &Visit, typed: &str) -> Result<ListedPage, tonic::Status> {
-        let filter = self.search.whole(typed, visit.now);
+        let filter = self.order().append_to(&self.search.whole(typed, visit.now));
         let size = if visit.live.is_some() { ROWS + ROWS_MORE } else { ROWS };
         lists::page(visit, self.kind, (&self.namespace, &filter), size, &self.params.after).await
     }
@@ -259,7 +266,17 @@ impl Executions {
 
     /// The address with what the reader looks for, but another state.
     fn with_state(&self, state: &str) -> String {
-        let address = self.address().with("query", &self.search.text);
+        self.first_page(state, self.order())
+    }
+
+    fn order(&self) -> ListOrder {
+        sort::read(&self.params.sort)
+    }
+
+    /// The address of the same search with this state and order.
+    fn first_page(&self, state: &str, order: ListOrder) -> String {
+        let address =
+            self.address().with("query", &self.search.text).with("sort", sort::name(order));
         let address = address.with("started", &self.search.started).with("state", state);
         address.with("children", &self.params.children).with("title", &self.params.title).get()
     }

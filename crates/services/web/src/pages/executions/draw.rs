@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use everspan_types::{Time, stuck::StuckListing};
+use everspan_types::{Time, filter::ListOrder, stuck::StuckListing};
 use maud::{Markup, html};
 
-use super::{BACK_MAX, Executions, FAILED, Found, KnownRow, ROWS};
+use super::{BACK_MAX, Executions, FAILED, Found, KnownRow, ROWS, sort};
 use crate::{
     counts::StatusCounts,
     filter::{PLACEHOLDER, STARTED, STATES, StateChoice},
@@ -69,14 +69,14 @@ impl Executions {
             @if rows.is_empty() {
                 (self.nothing(counts, found.has_archive))
             } @else {
-                table."list runs" {
+                table."list runs sortable" {
                     thead {
                         tr {
                             th.icon { span.hide { "State" } }
                             th { "ID" }
                             th.type { "Type" }
                             th.what { "Current state" }
-                            th."when n" { "Started" }
+                            (sort::headers(self.order(), |order| self.first_page(&self.params.state, order)))
                             th."took n" { "Duration" }
                         }
                     }
@@ -172,6 +172,9 @@ impl Executions {
                     @if !self.params.state.is_empty() {
                         input type="hidden" name="state" value=(self.params.state);
                     }
+                    @if self.order() != ListOrder::Default {
+                        input type="hidden" name="sort" value=(self.params.sort);
+                    }
                     noscript { button.button { "Show" } }
                 }
                 details."menu views" data-views {
@@ -225,6 +228,12 @@ impl Executions {
         let KnownRow { listed, state } = row;
         let over = if is_open(listed.status) { "" } else { " soft" };
         let took = listed.took.unwrap_or_else(|| now.since(listed.started));
+        let closed = listed.took.map(|took| time::moment(listed.started + took, now));
+        // A narrow screen shows only the time that the list is sorted by.
+        let (start_class, close_class) = match self.order().is_by_close() {
+            true => ("n soft", "n up soft"),
+            false => ("n up soft", "n soft"),
+        };
         let id = format!("r-{}", listed.run);
         let html = html! {
             tr id=(id) {
@@ -240,7 +249,8 @@ impl Executions {
                     } @else { (listed.name) }
                 }
                 td class={ "sub " (state.tone.class()) } title=(state.line.text()) { (state.line) }
-                td."n up soft" { (time::moment(listed.started, now)) }
+                td class=(start_class) { (time::moment(listed.started, now)) }
+                td class=(close_class) { @if let Some(closed) = closed { (closed) } }
                 td class={ "n end" (over) } { (time::took(took)) }
             }
         };
@@ -264,22 +274,25 @@ impl Executions {
                 self.address().with("query", &found.typed).with("state", &self.params.state);
             let address = address.with("started", &started).with("title", &self.params.title);
             let address = address.with("children", &self.params.children);
+            let address = address.with("sort", &self.params.sort);
             let skipped = if skipped == 0 { String::new() } else { skipped.to_string() };
             address.with("after", after).with("back", back).with("skipped", &skipped).get()
         };
         let back: Vec<&str> = self.params.back.split(',').collect();
-        let newer = (!self.params.after.is_empty()).then(|| {
+        let previous = (!self.params.after.is_empty()).then(|| {
             let (last, rest) = back.split_last().unwrap_or((&"", &[]));
             let skipped =
                 if last.is_empty() { 0 } else { self.params.skipped.saturating_sub(ROWS as u64) };
             page(last, &rest.join(","), skipped)
         });
-        let older = (!found.next.is_empty()).then(|| {
+        let next = (!found.next.is_empty()).then(|| {
             let mut back = if self.params.after.is_empty() { Vec::new() } else { back.clone() };
             back.push(&self.params.after);
             let forgotten = back.len().saturating_sub(BACK_MAX);
             page(&found.next, &back[forgotten..].join(","), last)
         });
+        let labels =
+            if self.order().is_ascending() { ["Older", "Newer"] } else { ["Newer", "Older"] };
         let button = |label: &str, to: Option<String>| match to {
             Some(to) => html! { a."button less" href=(to) { (label) } },
             None => html! { a."button less" aria-disabled="true" { (label) } },
@@ -292,7 +305,7 @@ impl Executions {
                         @if let Some(all) = all { " of " (text::number(all)) }
                     }
                 }
-                (button("Newer", newer)) (button("Older", older))
+                (button(labels[0], previous)) (button(labels[1], next))
             }
         }
     }
