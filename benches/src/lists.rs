@@ -189,7 +189,14 @@ impl Lists {
             ("by close time", format!("CloseTime BETWEEN {from} AND {to}")),
         ];
         for (what, query) in all {
-            self.ask(&server, &client, what, &query).await?;
+            self.ask(&server, &client, what, &query, &[false, true]).await?;
+        }
+        for order in ["StartTime DESC", "StartTime ASC", "CloseTime DESC", "CloseTime ASC"] {
+            for (what, filter) in [("all", ""), ("keyword", keyword.as_str())] {
+                let (what, query) =
+                    (format!("{what} {order}"), format!("{filter} ORDER BY {order}"));
+                self.ask(&server, &client, &what, &query, &[false]).await?;
+            }
         }
         beside_a_count(&client).await?;
         page::print(&server, self.calls)?;
@@ -198,9 +205,16 @@ impl Lists {
         Ok(())
     }
 
-    /// Lists the first page of a query and counts its results, and prints how long both took.
-    async fn ask(&self, server: &Server, client: &Client, what: &str, query: &str) -> Result {
-        for counts in [false, true] {
+    /// For each of `are_counts`, counts a query or lists its first page, and prints how long that took.
+    async fn ask(
+        &self,
+        server: &Server,
+        client: &Client,
+        what: &str,
+        query: &str,
+        are_counts: &[bool],
+    ) -> Result {
+        for &counts in are_counts {
             let (mut client, mut times) = (client.clone(), Latencies::default());
             let (before, mut found) = (server.usage()?, 0);
             for _ in 0..self.calls {
