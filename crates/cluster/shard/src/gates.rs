@@ -10,11 +10,13 @@ mod loans;
 mod marks;
 pub(crate) mod moves;
 mod orphans;
+pub(crate) mod rates;
 pub(crate) mod reports;
 mod review;
 mod roster;
 mod standby;
 mod sweep;
+mod timers;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -35,6 +37,7 @@ use self::{
     invariants::refuse,
     review::RunReview,
     sweep::GateSweep,
+timers::GateTimers,
 };
 use crate::{
     alarm::InvariantAlarm,
@@ -43,7 +46,7 @@ use crate::{
     outcome::{Effect, Outcome},
     rows::{
         ReadRows,
-        gate::{self, GateHead, GateKeys, LimitId, LimitMarks, LimitSums},
+        gate::{self, GateHead, GateKeys, GateRow, LimitId, LimitMarks, LimitSums},
         keys,
     },
     scans::ScanStep,
@@ -66,6 +69,7 @@ pub struct Gates {
     sweeps: BTreeMap<LimitId, GateSweep>,
     reviews: BTreeMap<NamespaceId, RunReview>,
     audit: Option<GateAudit>,
+timers: GateTimers,
     /// Where the search for expired orphans goes on. None if the shard has no orphans.
     next_orphan: Option<Bytes>,
     /// The sequences of the messages of sweeps and reviews that may be undelivered, by receiver.
@@ -130,7 +134,12 @@ impl Gates {
     pub fn load(&mut self, table: &Table) -> Result<()> {
         let mut gates = Self::default().with_concurrency(self.concurrency.clone());
         for (key, raw) in table.rows_under(gate::SUMS, usize::MAX)? {
-            gates.set_sums(gate::parse_limit(&key)?, gate::decode(&raw)?);
+            let id = gate::parse_limit(&key)?;
+gates.set_sums(id, gate::decode(&raw)?);
+let timers = GateRow::Timer.of_limit(id);
+if !matches!(table.next_key(&timers, &keys::past(&timers)), Ok(None)) {
+gates.timers.add(id, Time::ZERO);
+}
         }
         for (key, raw) in table.rows_under(gate::MARKS, usize::MAX)? {
             gates.marks.insert(marks::namespace_of(&key)?, gate::decode(&raw)?);
@@ -226,11 +235,12 @@ impl Gates {
         let keys = GateKeys::new(namespace, gate.clone());
         let (id, limit) = (keys.limit(), self.gate_limit(keys.limit()));
         let decide = || -> Result<_> {
-            let mut change = GateChange::open(&store.table, keys, limit.places(&gate.key), now)?;
+            let mut change = GateChange::under(&store.table, keys, &limit, now)?;
             self.check_sums(id, [&change.head])?;
             change
                 .apply(self.with_queue_weight(namespace, &limit, call).as_ref().unwrap_or(call))?;
-            let has_more = change.grant_free_places(GRANTS_MAX)?;
+            // Under a rate, the timer grants the rest.
+let has_more = change.grant_free_places(GRANTS_MAX)? && change.rate.is_none();
             let queued = match call {
                 GateCall::Declare(declared)
                     if declared.wants_notice
@@ -284,7 +294,7 @@ impl Gates {
         swept: Option<u64>,
         out: &mut Outcome,
     ) {
-        let GateResult { keys, old, new, batch, hurried, relay, granted, replacements } = result;
+        let GateResult { keys, has_rate, old, new, batch, hurried, relay, granted, replacements } = result;
         out.batch.merge(batch);
         self.change_sums(keys.limit(), &mut out.batch, |sums| {
             sums.replace(&old, &new);
@@ -292,14 +302,17 @@ impl Gates {
         });
         // These precede the grants, so that a replaced run does not begin.
         replacements.iter().for_each(|message| mail.post(store, message, out));
+if let Some(at) = new.window.wake_at {
+self.timers.add(keys.limit(), at);
+}
         for waiter in granted {
             metrics::waited_for_place(now.since(waiter.since));
             let (owner, gate) = (&waiter.owner, keys.gate.clone());
-            mail.post(
-                store,
-                &Message::grant(keys.namespace, &owner.workflow_id, gate, owner.permit),
-                out,
-            );
+let mut grant = Message::grant(keys.namespace, &owner.workflow_id, gate, owner.permit);
+if has_rate {
+grant.body = Body::RatedGrant { gate: keys.gate.clone(), number: owner.permit.number };
+}
+mail.post(store, &grant, out);
         }
         for PermitOwner { workflow_id, permit, .. } in hurried {
             let grant = Message::grant(keys.namespace, &workflow_id, keys.gate.clone(), permit);

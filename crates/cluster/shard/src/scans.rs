@@ -5,6 +5,7 @@
 //! |---|---|
 //! | usage, then derived rows | at [`ScanPace::COUNTING`] |
 //! | sweeps and reviews of gates | at [`ScanPace::GATES`] |
+//! | due timers of gates | at [`ScanPace::RATES`]; the shard's wake-up begins each round |
 //! | the audit of gates, then the sweep of waits | at [`ScanPace::WAITS`] |
 //! | messages that are set aside | at [`ScanPace::PARKED`] |
 //! | tasks of sticky queues | at [`ScanPace::STICKY`] |
@@ -24,6 +25,8 @@ pub enum BackgroundScan {
     Counting,
     /// See [`crate::Gates::step`].
     Gates,
+/// See [`crate::Gates::fire_timers`].
+Rates,
     /// Has the open runs check their waits.
     Waits,
     /// Delivers the messages that are set aside.
@@ -52,6 +55,8 @@ impl ScanPace {
     pub(crate) const COUNTING: Self = Self::from_millis(20, 10_000, 10_000);
     /// It waits for messages and slots.
     pub(crate) const GATES: Self = Self::from_millis(1, 20, 1_000);
+/// It never waits, and delays an unreadable limit by itself.
+pub(crate) const RATES: Self = Self::from_millis(1, 1, 1);
     /// It waits for slots.
     pub(crate) const WAITS: Self = Self::from_millis(20, 200, 10_000);
     /// It never waits, and ends at an unreadable row.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod rates;
 mod rosters;
 
 use std::sync::Arc;
@@ -51,6 +52,7 @@ struct Gated {
     limits: Arc<NodeLimits>,
     /// Numbers of the permits that got grants, in order.
     grants: Vec<u64>,
+now: Time,
 }
 
 fn permit(number: u64) -> PermitId {
@@ -85,7 +87,7 @@ impl Gated {
             .with_concurrency(ConcurrencyLookup::new(limits.clone()));
         shard.load_slots().unwrap();
         shard.load_sums();
-        Self { shard, limits, grants: Vec::new() }
+        Self { shard, limits, grants: Vec::new(), now: NOW }
     }
 
     fn with_places(places: u32) -> Self {
@@ -116,7 +118,7 @@ impl Gated {
         let step = self
             .shard
             .gates
-            .step(&self.shard.store, &mut self.shard.mail, &mut self.shard.alarm, NOW, true)
+            .step(&self.shard.store, &mut self.shard.mail, &mut self.shard.alarm, self.now, true)
             .unwrap();
         step.map(|step| self.commit(step.outcome.unwrap())).is_some()
     }
@@ -126,7 +128,7 @@ impl Gated {
         outcome.batch.ops.retain(|(key, raw)| {
             let letter =
                 raw.as_ref().filter(|_| key.starts_with(b"o")).map(|raw| Letter::from_bytes(raw));
-            let Some(Ok(Letter::Message(Message { body: Body::Grant { number, .. }, .. }))) =
+            let Some(Ok(Letter::Message(Message { body: Body::Grant { number, .. } | Body::RatedGrant { number, .. }, .. }))) =
                 letter
             else {
                 return true;
@@ -145,8 +147,7 @@ impl Gated {
                 &self.shard.store,
                 &mut self.shard.mail,
                 &mut self.shard.alarm,
-                NOW,
-                NAMESPACE,
+self.now, NAMESPACE,
                 &gate(key),
                 call,
             )

@@ -104,6 +104,9 @@ pub enum GateCall {
     Announce(DebounceCandidate),
     /// The run is no longer a candidate. The gate ignores a run that it does not have.
     Withdraw(RunId),
+    /// A worker has started the work. The gate ignores a permit without a reserved start. Sent since
+    /// [`everspan_types::wire::RATE_LIMITS`].
+    Started(PermitId),
 }
 
 /// A run that has not begun, under a limit that keeps only the newest run. A newer run compares as greater.

@@ -305,6 +305,9 @@ pub enum Body {
     LenderSearch(LenderSearch),
     /// A newer run replaces the receiver, unless the receiver has begun. Sent since [`everspan_types::wire::DEBOUNCE`].
     Replace { gate: GateId, successor: DebounceCandidate },
+    /// A [`Body::Grant`] that also reserves a start of the limit's rate, so the gate expects [`GateCall::Started`]. Sent
+    /// since [`everspan_types::wire::RATE_LIMITS`].
+    RatedGrant { gate: GateId, number: u64 },
 }
 
 /// The sender of a message that needs no event.
@@ -328,7 +331,7 @@ impl Message {
             GateCall::Announce(candidate) => candidate.run_id,
             GateCall::Withdraw(run_id) => *run_id,
             GateCall::Claim { owner, .. } => owner.permit.run_id,
-            GateCall::Release(permit) | GateCall::ReleasePart(PlacePart { permit, .. }) => {
+            GateCall::Release(permit) | GateCall::Started(permit) | GateCall::ReleasePart(PlacePart { permit, .. }) => {
                 permit.run_id
             }
         };
@@ -450,6 +453,7 @@ impl Message {
             Body::WatchScheduled { .. } => "WatchScheduled",
             Body::ToGate { .. } => "ToGate",
             Body::Grant { .. } => "Grant",
+Body::RatedGrant { .. } => "RatedGrant",
             Body::CheckWaits { .. } => "CheckWaits",
             Body::CheckChild { .. } => "CheckChild",
             Body::CheckOperation { .. } => "CheckOperation",
@@ -598,7 +602,7 @@ impl Message {
                 let chains = [question.lenders.as_slice(), &question.remembered].concat();
                 Some(self.answer(Body::LenderSearch(LenderSearch::Answer(chains))))
             }
-            Body::Grant { ref gate, number }
+            Body::Grant { ref gate, number } | Body::RatedGrant { ref gate, number }
             | Body::CheckPermit { ref gate, number, is_after_loss: true } => {
                 let release = GateCall::Release(PermitId { run_id: self.run_id?, number });
                 Some(Self::to_gate(self.namespace, &self.workflow_id, gate.clone(), release))

@@ -14,6 +14,7 @@ mod order;
 mod orphans;
 mod plan;
 mod provisional;
+mod rates;
 mod relay;
 mod search;
 

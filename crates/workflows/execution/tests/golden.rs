@@ -469,6 +469,17 @@ fn golden_declared_permit_rows() {
     });
 }
 
+#[test]
+fn golden_reserved_permit_row() {
+    let mut sample = State::default();
+    sample.permits.insert(0, Permits { reserved: [1, 3].into(), ..Permits::default() });
+    let rows: Rows = sample.take_changed_rows().into_iter().map(|(k, v)| (k, v.unwrap())).collect();
+    let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "reserved-permit-row");
+    RecordKind { manifest_dir, name, version: 4 }.check(&sample, &rows, |rows| {
+        State::from_rows(rows.iter().map(|(k, v)| (k.as_slice(), v.as_slice())))
+    });
+}
+
 /// A parent's message about the places that its child runs within.
 #[test]
 fn golden_shared_places() {

@@ -111,7 +111,10 @@ impl Run {
             Body::Grant { gate, number } if self.state.has_permit(gate, *number) => {
                 self.change_permits(shard, now, |tx| tx.take_grant(gate, *number))
             }
-            Body::Grant { .. } => Ok(receive_without_run(shard, message)),
+            Body::RatedGrant { gate, number } if self.state.has_permit(gate, *number) => {
+self.change_permits(shard, now, |tx| tx.take_rated_grant(gate, *number))
+}
+Body::Grant { .. } | Body::RatedGrant { .. } => Ok(receive_without_run(shard, message)),
             Body::CheckPermit { gate, number, .. } if !self.state.has_permit(gate, *number) => {
                 Ok(receive_without_run(shard, message))
             }

@@ -211,7 +211,7 @@ impl Run {
             | Body::Missing { .. }
             | Body::WatchScheduled { .. }
             | Body::ToGate { .. }
-            | Body::Grant { .. }
+            | Body::Grant { .. } | Body::RatedGrant { .. }
             | Body::SharePlaces { .. }
             | Body::PassPlace { .. }
             | Body::Queued { .. }

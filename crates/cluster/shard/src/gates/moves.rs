@@ -9,19 +9,20 @@ use everspan_types::{NamespaceId, Result, Slots};
 use super::{Gates, marks::namespace_of};
 use crate::rows::{
     ReadRows,
-    gate::{self, GateHead, GateRow, LimitId, LimitMarks, LimitSums},
+    gate::{self, GateHead, GateKeys, GateRow, LimitId, LimitMarks, LimitSums},
 };
 
 /// Rows read at a time.
 const PAGE: usize = 64;
 /// Heads go last: a limit's sums, by which its other rows are found, end with its last head.
-const ORDER: [GateRow; 7] = [
+const ORDER: [GateRow; 8] = [
     GateRow::Holder,
     GateRow::Waiter,
     GateRow::Position,
     GateRow::Turns,
     GateRow::Released,
     GateRow::Roster,
+GateRow::Rate,
     GateRow::Head,
 ];
 
@@ -29,6 +30,8 @@ const ORDER: [GateRow; 7] = [
 #[derive(Debug, Default)]
 pub(crate) struct MovingGates {
     heads: BTreeMap<LimitId, Vec<GateHead>>,
+/// The keys of their timers, which the sender deletes.
+timers: Vec<Vec<u8>>,
     /// Those of the sender.
     marks: BTreeMap<NamespaceId, LimitMarks>,
 }
@@ -38,11 +41,15 @@ impl MovingGates {
         let mut moving = Self::default();
         for (key, raw) in rows.ops.iter().filter_map(|(key, raw)| Some((key, raw.as_ref()?))) {
             if gate::is_head(key) {
+let head = GateHead::from_bytes(raw)?;
+if let Some(at) = head.window.wake_at {
+moving.timers.push(GateKeys::of_head(key)?.timer(at));
+}
                 moving
                     .heads
                     .entry(gate::parse_limit(key)?)
                     .or_default()
-                    .push(GateHead::from_bytes(raw)?);
+                    .push(head);
             } else if key.starts_with(gate::MARKS) {
                 moving.marks.insert(namespace_of(key)?, gate::decode(raw)?);
             }
@@ -96,6 +103,9 @@ impl Gates {
         batch: &mut Batch,
     ) {
         self.count_moved(moving, batch, |sums, head| sums.replace(head, &GateHead::default()));
+for key in &moving.timers {
+batch.delete(key.clone());
+}
         for (namespace, marks) in &self.marks {
             rows.put(gate::marks_key(*namespace), gate::encode(marks));
         }

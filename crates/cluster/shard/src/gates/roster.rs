@@ -2,6 +2,9 @@
 //!
 //! A permit that has yielded still counts against the places for its own cohort, whose other waiters would only yield
 //! too. Such a cohort is blocked, and the gate passes over its waiters without reading them.
+//!
+//! Under a rate, one yielded permit blocks its cohort. It has canceled its reservation, and later waiters must not use up
+//! the starts before it asks again.
 
 use std::collections::HashMap;
 
@@ -25,10 +28,13 @@ use crate::rows::{
 const RESUMING_CROWD: usize = 4;
 
 impl GateChange<'_> {
-    /// True if a permit waits after a yield, and [`RESUMING_CROWD`] such permits are next.
+    /// True if a permit waits after a yield, and [`RESUMING_CROWD`] such permits are next or the rate is used up.
     pub(super) fn resumes_in_crowd(&self, permit: PermitId) -> Result<bool> {
         let state = |permit| self.entry(permit).map(|entry| entry.map(|e| e.state));
         let Some(EntryState::Resuming(own)) = state(permit)? else { return Ok(false) };
+if !self.rate_admits() {
+return Ok(true);
+}
         let mut start = RosterRow::Eligible.group(&self.keys, 0);
         start.push(own.priority);
         let end = keys::past(&start);
@@ -114,7 +120,7 @@ impl GateChange<'_> {
             new.ancestors.clone_from(&entry.ancestors);
         }
         new.is_blocked =
-            new.first.is_some() && new.yielded > 0 && !self.places.admits(new.admitted);
+            new.first.is_some() && new.yielded > 0 && (self.rate.is_some() || !self.places.admits(new.admitted));
         if new == old {
             return Ok(());
         }
@@ -151,7 +157,7 @@ impl GateChange<'_> {
         let end =
             RosterRow::Blocked.group(&self.keys, self.places.count().map_or(u64::MAX, u64::from));
         for _ in 0..most {
-            if self.head.roster.blocked_cohorts == 0 {
+            if self.head.roster.blocked_cohorts == 0 || self.rate.is_some() {
                 return Ok(false);
             }
             let Some((_, raw)) = self.first(start.clone(), &end)? else { return Ok(false) };

@@ -1,5 +1,7 @@
 //! Passes over the gates of a limit that has changed, and grants the places that are free now. The gates of a removed
 //! limit grant all and lose their rows. A new leader starts an unfinished sweep again.
+//!
+//! A sweep also sets the timers of gates whose rate has changed, or that have arrived from another shard.
 
 use bytes::Bytes;
 use everspan_storage::{Batch, Table};
@@ -62,7 +64,9 @@ impl Gates {
         let begin = || GateSweep { revision: limit.revision(), next: heads.clone() };
         let sweep = self.sweeps.get(&id).cloned().unwrap_or_else(begin);
         let has_waiters = self.sums.get(&id).is_some_and(|sums| sums.waiters > 0);
-        let (rows, mut next) = if has_waiters || is_removed {
+let starts = GateRow::Rate.of_limit(id);
+let is_needed = has_waiters || is_removed || table.next_key(&starts, &keys::past(&starts))?.is_some();
+let (rows, mut next) = if is_needed {
             let part = table.rows_part(&sweep.next, &keys::past(&heads), HEADS_AT_ONCE)?;
             (part.rows, part.next)
         } else {
@@ -74,7 +78,7 @@ impl Gates {
             let places = limit.places(&keys.gate.key);
             let may_lend = head.roster.due_loans > 0 || head.roster.blocked_cohorts > 0;
             let is_due =
-                is_removed || (!head.lines.is_empty() && (head.has_room(places) || may_lend));
+                is_removed || head.window.starts > 0 || (!head.lines.is_empty() && (head.has_room(places) || may_lend));
             // A gate between two shards may lack rows. It is swept once it has arrived.
             if !is_due || !slots.has(keys.slot) {
                 continue;
@@ -83,7 +87,7 @@ impl Gates {
                 next = Some(key);
                 break;
             }
-            let mut change = GateChange::open(table, keys, places, now)?;
+            let mut change = GateChange::under(table, keys, &limit, now)?;
             let has_more = change.grant_free_places(left)?
                 || (is_removed && change.forget_holders(GRANTS_MAX)?);
             let result = change.finish()?;

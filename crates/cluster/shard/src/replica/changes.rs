@@ -97,8 +97,8 @@ impl<D: Driver> Replica<D> {
         if delta != 0 {
             metrics::add(&metrics::OPEN_EXECUTIONS, delta);
         }
-        if self.shard.wakes.next_wake() < self.armed {
-            self.armed = self.shard.wakes.next_wake();
+        if self.next_wake() < self.armed {
+            self.armed = self.next_wake();
             self.act(Action::SendToSelf(SelfMessage::Rearm));
         }
         for run in runs {

@@ -13,7 +13,7 @@ use crate::{
     },
     rows::keys,
     scans::{
-        BackgroundScan::{self, Counting, Gates, Orphans, Overdue, Parked, Sticky, Waits},
+        BackgroundScan::{self, Counting, Gates, Orphans, Overdue, Parked, Rates, Sticky, Waits},
         ScanPace, ScanStep,
     },
     shard::Shard,
@@ -31,6 +31,7 @@ impl<D: Driver> Replica<D> {
             Counting if self.shard.has_counted_all() => {}
             Counting => self.schedule_scan(scan, ScanPace::COUNTING.next),
             Gates => self.schedule_scan(scan, ScanPace::GATES.next),
+Rates => self.schedule_scan(scan, ScanPace::RATES.next),
             Waits if self.shard.wait_checks.sweep.is_none() && !self.shard.gates.needs_audit() => {}
             Waits => self.schedule_scan(scan, ScanPace::WAITS.next),
             Parked if self.shard.mail.parked.is_empty() => {}
@@ -57,7 +58,7 @@ impl<D: Driver> Replica<D> {
     /// Does the next step, and schedules the one after it.
     pub(super) fn step_scan(&mut self, at: &ReplicaContext<'_, D>, scan: BackgroundScan) {
         self.scheduled_scans.retain(|other| *other != scan);
-        let sends_messages = matches!(scan, Gates | Waits | Parked | Orphans | Overdue | Sticky);
+        let sends_messages = matches!(scan, Gates | Rates | Waits | Parked | Orphans | Overdue | Sticky);
         if !self.is_active_leader() || (sends_messages && self.shard.mode.is_halted()) {
             // The next leader, or the thaw, continues.
             return;
@@ -92,6 +93,7 @@ impl<D: Driver> Replica<D> {
                     &mut self.shard.gates,
                 ),
             ),
+Rates => (ScanPace::RATES, self.shard.gates.fire_timers(&self.shard.store, &mut self.shard.mail, &mut self.shard.alarm, at.now)),
             Parked => (ScanPace::PARKED, self.retry_parked(at)),
             Orphans => (
                 ScanPace::ORPHANS,
@@ -111,7 +113,7 @@ impl<D: Driver> Replica<D> {
             (Counting, Some(Err(error))) => {
                 warn!(shard = %self.shard.id, %error, "executions cannot be counted for their namespaces now");
             }
-            (Gates | Orphans, Some(Err(error))) => {
+            (Gates | Rates | Orphans, Some(Err(error))) => {
                 warn!(shard = %self.shard.id, %error, "a change of concurrency limits cannot be applied now");
                 at.driver.suspect(error);
             }
@@ -130,7 +132,10 @@ impl<D: Driver> Replica<D> {
             let least =
                 if self.awaits_checkpoint(at) { SHORT_OF_MEMORY_DELAY } else { Duration::ZERO };
             self.schedule_scan(scan, pace.delay(&has_advanced).max(least));
-        }
+        } else if scan == Rates {
+self.resume_scan(Gates);
+self.rearm(at);
+}
     }
 
     /// Sticky queues do not read backlogs, so the shard repeats offers that a broker may have lost. A task that this

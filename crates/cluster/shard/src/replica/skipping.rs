@@ -26,9 +26,9 @@ impl<D: Driver> Replica<D> {
         self.callers.waiting.get(&call).is_some_and(|caller| !driver.is_gone(caller))
     }
 
-    /// When the next run is due, without those left out.
+    /// When the next run or gate is due, without the runs left out.
     pub(crate) fn next_due(&self, is_left_out: impl Fn(&RunId) -> bool) -> Result<Option<Time>> {
-        let mut due = Time::MAX;
+        let mut due = self.shard.gates.next_wake();
         for (range, first) in WakeRange::all(&self.shard.store.table)? {
             let mut unread = Some(first);
             while let Some(start) = unread.filter(|(at, _)| *at < due) {

@@ -1,8 +1,8 @@
-//! Wakes runs and schedules at their deadlines.
+//! Wakes runs, schedules and gates at their deadlines.
 
 use std::time::Duration;
 
-use everspan_types::{Result, RunId};
+use everspan_types::{Result, RunId, Time};
 use tracing::error;
 
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
         ration::RationedWork,
     },
     run::Run,
-    scans::{BackgroundScan::Overdue, ScanStep},
+    scans::{BackgroundScan::{Overdue, Rates}, ScanStep},
     slots::Ownership,
 };
 
@@ -44,6 +44,9 @@ impl<D: Driver> Replica<D> {
         if !self.wakes_runs() {
             return;
         }
+if self.shard.gates.next_wake() <= at.now {
+self.resume_scan(Rates);
+}
         if self.shard.wakes.resume_namespaces(&self.shard.store, at.now) {
             self.refresh_queues(false);
             self.offer_soft();
@@ -152,9 +155,15 @@ impl<D: Driver> Replica<D> {
         Some(loaded)
     }
 
+/// The first wake-up of a run or a gate. A scan of the gates' timers sets the timer when it ends.
+pub(super) fn next_wake(&self) -> Time {
+let of_runs = self.shard.wakes.next_wake();
+if self.scheduled_scans.contains(&Rates) { of_runs } else { of_runs.min(self.shard.gates.next_wake()) }
+}
+
     /// Sets the timer for the first wake-up.
     pub(super) fn rearm(&mut self, at: &ReplicaContext<'_, D>) {
-        self.armed = self.shard.wakes.next_wake();
+        self.armed = self.next_wake();
         // Only a leader wakes runs. It sets the timer when it starts leading.
         let wait = self.wakes_runs().then(|| self.armed.since(at.now));
         self.act(Action::WakeAfter(wait));

@@ -11,18 +11,23 @@
 //! | 6 | gate, permit | the sum of the released parts of a holder's place |
 //! | 7 | gate, and see [`super::roster`] | cohorts and loans, since protocol 14 |
 //! | 8 | slot of the run, run, scheduled event | [`everspan_execution::OrphanedAttempt`], since protocol 14 |
+//! | 9 | gate, 0, permit | the time at which a holder reserved a start, since protocol 15 like the next two |
+//! | 9 | gate, 1, sequence | the time of a recent start |
+//! | 10 | namespace, limit, time, the gate's key | a timer: the gate's key. It does not move with its slot. |
 //!
 //! A gate is its namespace, limit, slot, and its key after the key's length. So a limit's rows of one kind are a
-//! range, and so are those of some slots within it. A gate without holders and waiters has no rows.
+//! range, and so are those of some slots within it. A gate without holders, waiters and recent starts has no rows.
 
 use everspan_execution::gate::{GateId, PermitId, PermitOwner};
-use everspan_types::{Error, NamespaceId, Result, RunId, Time, concurrency::Places, slot};
+use everspan_types::{EnvelopeError, Error, NamespaceId, Result, RunId, Time, concurrency::Places, slot};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
 const VERSION: u8 = 1;
 /// Version of a head with [`RosterCounts`].
 const HEAD_WITH_ROSTER: u8 = 2;
+/// Version of a head with a [`RateWindow`].
+const HEAD_WITH_RATE: u8 = 3;
 
 /// First byte of the keys of gates.
 const GATES: u8 = b'g';
@@ -48,6 +53,8 @@ pub(crate) enum GateRow {
     Turns = 5,
     Released = 6,
     Roster = 7,
+    Rate = 9,
+    Timer = 10,
 }
 
 impl GateRow {
@@ -73,6 +80,17 @@ fn limit_key(kind: u8, (namespace, limit): LimitId) -> Vec<u8> {
 
 pub(crate) fn sums_key(limit: LimitId) -> Vec<u8> {
     limit_key(0, limit)
+}
+
+/// The first possible key of a limit's timers at this time.
+pub(crate) fn timers_from(limit: LimitId, at: Time) -> Vec<u8> {
+    [&GateRow::Timer.of_limit(limit)[..], &at.as_nanos().to_be_bytes()].concat()
+}
+
+/// The time in the key of a timer.
+pub(crate) fn parse_timer(key: &[u8]) -> Result<Time> {
+    let nanos = key.get(LIMIT_END..).and_then(|rest| rest.first_chunk()).ok_or_else(damaged_key)?;
+    Ok(Time::from_nanos(u64::from_be_bytes(*nanos)))
 }
 
 pub(crate) fn marks_key(namespace: NamespaceId) -> Vec<u8> {
@@ -170,6 +188,21 @@ impl GateKeys {
         key
     }
 
+pub(crate) fn reservation(&self, permit: PermitId) -> Vec<u8> {
+let mut key = self.prefix(GateRow::Rate);
+key.push(0);
+add_permit(&mut key, permit);
+key
+}
+
+pub(crate) fn start(&self, sequence: u64) -> Vec<u8> {
+[&self.prefix(GateRow::Rate)[..], &[1], &sequence.to_be_bytes()].concat()
+}
+
+pub(crate) fn timer(&self, at: Time) -> Vec<u8> {
+[&timers_from(self.limit(), at)[..], self.gate.key.as_bytes()].concat()
+}
+
     pub(crate) fn turns(&self, priority: u8, fairness_key: &str) -> Vec<u8> {
         [&self.prefix(GateRow::Turns)[..], &[priority], fairness_key.as_bytes()].concat()
     }
@@ -215,6 +248,21 @@ pub(crate) struct GateHead {
     pub(crate) lines: Vec<WaiterLine>,
     #[serde(skip)]
     pub(crate) roster: RosterCounts,
+#[serde(skip)]
+pub(crate) window: RateWindow,
+}
+
+/// What counts against a gate's rate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RateWindow {
+/// Holders that may start at any moment, or whose report of the start is on its way.
+pub(crate) reserved: u64,
+/// The sequence of the oldest stored start.
+pub(crate) first: u64,
+/// The number of stored starts.
+pub(crate) starts: u64,
+/// The time of the gate's timer.
+pub(crate) wake_at: Option<Time>,
 }
 
 /// The counts of a gate's [roster](super::roster).
@@ -231,6 +279,9 @@ pub(crate) struct RosterCounts {
 
 impl GateHead {
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
+if self.window != RateWindow::default() {
+return everspan_types::encode(HEAD_WITH_RATE, &(self, self.roster, self.window));
+}
         if self.roster == RosterCounts::default() {
             return encode(self);
         }
@@ -241,8 +292,12 @@ impl GateHead {
         if raw.first() == Some(&VERSION) {
             return decode(raw);
         }
-        let (head, roster): (Self, _) = everspan_types::decode(HEAD_WITH_ROSTER, raw)
-            .map_err(|e| Error::internal(format!("a concurrency limit's header record: {e}")))?;
+let damaged = |e: EnvelopeError| Error::internal(format!("a concurrency limit's header record: {e}"));
+if raw.first() == Some(&HEAD_WITH_RATE) {
+let (head, roster, window): (Self, _, _) = everspan_types::decode(HEAD_WITH_RATE, raw).map_err(damaged)?;
+return Ok(Self { roster, window, ..head });
+}
+let (head, roster): (Self, _) = everspan_types::decode(HEAD_WITH_ROSTER, raw).map_err(damaged)?;
         Ok(Self { roster, ..head })
     }
 
@@ -261,7 +316,7 @@ impl GateHead {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.holders == 0 && self.lines.is_empty() && self.roster.entries == 0
+        self.holders == 0 && self.lines.is_empty() && self.roster.entries == 0 && self.window.starts == 0
     }
 }
 

@@ -1,6 +1,6 @@
 //! A run's side of an audit, which makes gates and runs agree again.
 
-use everspan_types::wire::PERMIT_AUDITS;
+use everspan_types::{concurrency::KnownLimits, wire::PERMIT_AUDITS};
 
 use crate::{
     gate::{GateCall, GateId, PermitId},
@@ -23,7 +23,13 @@ impl Transaction<'_> {
     pub fn check_permit(&mut self, gate: &GateId, number: u64, is_after_loss: bool) {
         // The gate's node may have learned first that all nodes speak it.
         self.ctx.protocol = self.ctx.protocol.max(PERMIT_AUDITS);
+        let has_rate = matches!(self.ctx.concurrency, KnownLimits::Some(all)
+            if all.limits.get(&gate.limit).is_some_and(|limit| limit.rate.is_some()));
         if let Some(own) = self.state.permits.get_mut(&Permit::owner(number)) {
+if is_after_loss && has_rate {
+// The report of the start may be lost.
+own.reserved.insert(gate.limit);
+}
             own.standing.cohort = None;
         }
         if is_after_loss {

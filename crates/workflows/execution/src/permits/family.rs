@@ -108,8 +108,9 @@ impl State {
         messages.collect()
     }
 
+    /// The permits that the workflow can pass on. A reserved start belongs to this run, so it passes none until then.
     fn held_permits(&self) -> impl Iterator<Item = &Permit> {
-        let own = self.permits.get(&WORKFLOW).into_iter();
+        let own = self.permits.get(&WORKFLOW).filter(|own| own.reserved.is_empty()).into_iter();
         own.flat_map(|own| &own.permits).filter(|permit| permit.is_held())
     }
 }
@@ -117,7 +118,7 @@ impl State {
 impl Transaction<'_> {
     /// Drops the workflow's places without a release, because its successor has them. The run closes in this change.
     pub fn forget_passed_places(&mut self) {
-        if let Some(own) = self.state.permits.get_mut(&WORKFLOW) {
+        if let Some(own) = self.state.permits.get_mut(&WORKFLOW) && own.reserved.is_empty() {
             own.permits.retain(|permit| !permit.is_held());
         }
     }

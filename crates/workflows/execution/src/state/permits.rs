@@ -29,6 +29,8 @@ const OWNER_BITS: u32 = 32;
 const PLAIN: u8 = 2;
 /// Version of a row with one.
 const DECLARED: u8 = 3;
+/// Version of a row with [`Permits::reserved`].
+const RESERVED: u8 = 4;
 
 /// A run's record that it has requested or holds a place.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +72,9 @@ pub struct Permits {
     pub is_reset: bool,
     #[serde(skip)]
     pub standing: PermitStanding,
+    /// The numbers of the limits whose gates have reserved a start, and must be told when it happens.
+    #[serde(skip)]
+    pub reserved: BTreeSet<u64>,
 }
 
 /// What [`Permits`] has since [`everspan_types::wire::PROVISIONAL_PERMITS`]. Times are by the node's clock.
@@ -184,7 +189,9 @@ impl Permits {
     }
 
     pub(super) fn to_bytes(&self) -> Vec<u8> {
-        if self.is_declared() {
+if !self.reserved.is_empty() {
+encode(RESERVED, &(self, &self.standing, &self.reserved))
+} else         if self.is_declared() {
             encode(DECLARED, &(self, &self.standing))
         } else {
             encode(PLAIN, self)
@@ -195,6 +202,10 @@ impl Permits {
         if raw.first() == Some(&PLAIN) {
             return decode(PLAIN, raw);
         }
+if raw.first() == Some(&RESERVED) {
+let (plain, standing, reserved): (Self, _, _) = decode(RESERVED, raw)?;
+return Ok(Self { standing, reserved, ..plain });
+}
         let (plain, standing): (Self, _) = decode(DECLARED, raw)?;
         Ok(Self { standing, ..plain })
     }

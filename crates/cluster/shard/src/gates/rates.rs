@@ -1,0 +1,197 @@
+//! Enforces the rate of a gate with a sliding window.
+//!
+//! A grant reserves one of the rate's starts. When the run reports the start, the gate stores its own current time, and
+//! counts the start for one period from then. The real start lies between the grant and the report, so no period has
+//! too many, however late workers and messages are. A permit that is yielded or released first cancels its reservation.
+
+use std::time::Duration;
+
+use everspan_execution::gate::{GateId, PermitId};
+use everspan_storage::Table;
+use everspan_types::{
+    Result, Time,
+    concurrency::{GateName, StartRate},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    GRANTS_MAX, GateLimit, Gates,
+    change::GateChange,
+    invariants::{broken, count_down},
+};
+use crate::{
+    rows::gate::{GateKeys, RateWindow},
+    store::ShardStore,
+};
+
+/// A question about the rate of one gate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RateQuery {
+    pub gate: GateName,
+    /// The position in the queue, from 1, whose start time is wanted.
+    pub position: Option<u64>,
+}
+
+/// The use of a gate's rate. It has times only while a permit is available and the rate is used up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RateReport {
+    /// The starts in the last period.
+    pub recent_starts: u64,
+    /// True if a waiter could get or borrow a permit.
+    pub has_free_permit: bool,
+    /// When the rate allows the next start.
+    pub next_start: Option<Time>,
+    /// When it allows that of the requested position, if the queue keeps its order and workers are ready.
+    pub start: Option<Time>,
+}
+
+impl<'a> GateChange<'a> {
+    /// Opens a gate under its limit, and deletes a bounded number of expired starts. The timer deletes the rest.
+    pub(super) fn under(table: &'a Table, keys: GateKeys, limit: &GateLimit, now: Time) -> Result<Self> {
+        let places = limit.places(&keys.gate.key);
+        let mut change = Self::open(table, keys, places, now)?;
+        change.rate = match limit {
+            GateLimit::Exists(limit) | GateLimit::Held(limit) => limit.rate,
+            GateLimit::Removed => None,
+            GateLimit::Unknown => return Ok(change),
+        };
+        let period = change.rate.map_or(Duration::ZERO, StartRate::period);
+        change.period = Some(period);
+        for _ in 0..GRANTS_MAX {
+            if change.head.window.starts == 0 || change.start_time(0)? + period > now {
+                break;
+            }
+            change.erase(change.keys.start(change.head.window.first));
+            let window = &mut change.head.window;
+            window.starts -= 1;
+            window.first = if window.starts == 0 { 0 } else { window.first + 1 };
+        }
+        Ok(change)
+    }
+
+    /// True if the rate allows another grant.
+    pub(super) fn rate_admits(&self) -> bool {
+        let RateWindow { reserved, starts, .. } = self.head.window;
+        self.rate.is_none_or(|rate| reserved + starts < u64::from(rate.starts))
+    }
+
+    pub(super) fn reserve_start(&mut self, permit: PermitId) {
+        if self.rate.is_some() {
+            let now = self.now;
+            self.write(self.keys.reservation(permit), &now);
+            self.head.window.reserved += 1;
+        }
+    }
+
+    /// Returns false if the permit has no reservation.
+    pub(super) fn end_reservation(&mut self, permit: PermitId) -> Result<bool> {
+        if self.head.window.reserved == 0 || self.read::<Time>(&self.keys.reservation(permit))?.is_none() {
+            return Ok(false);
+        }
+        self.erase(self.keys.reservation(permit));
+        count_down(&mut self.head.window.reserved)?;
+        Ok(true)
+    }
+
+    pub(super) fn record_start(&mut self, permit: PermitId) -> Result<()> {
+        if self.end_reservation(permit)? {
+            let (window, now) = (self.head.window, self.now);
+            self.write(self.keys.start(window.first + window.starts), &now);
+            self.head.window.starts += 1;
+        }
+        Ok(())
+    }
+
+    /// Sets the timer for the next grant, or else for deleting the starts. A gate whose limit is unknown is swept later.
+    pub(super) fn set_timer(&mut self) -> Result<()> {
+let (old, period) = (self.head.window, self.period.unwrap_or_default());
+if self.period.is_none() && old.starts > 0 {
+return Ok(());
+}
+        let wake_at = if self.has_more_grants && self.rate.is_some() {
+            Some(self.now)
+        } else if old.starts == 0 {
+            None
+        } else {
+            let is_awaited = !self.head.lines.is_empty() && !self.rate_admits();
+            let due = self.start_time(if is_awaited { 0 } else { old.starts - 1 })? + period;
+            // Keeping an earlier timer saves two writes for each start.
+            Some(old.wake_at.filter(|at| self.now < *at && *at < due).unwrap_or(due.max(self.now)))
+        };
+        self.head.window.wake_at = wake_at;
+        if let Some(at) = old.wake_at.filter(|at| Some(*at) != wake_at) {
+            self.erase(self.keys.timer(at));
+        }
+        // A gate arrives from another shard without its timer.
+        if let Some(key) = wake_at.map(|at| self.keys.timer(at))
+            && (wake_at != old.wake_at || self.read::<String>(&key)?.is_none())
+        {
+            let name = self.keys.gate.key.clone();
+            self.write(key, &name);
+        }
+        Ok(())
+    }
+
+    /// The time of a stored start. The oldest has index 0.
+    fn start_time(&self, index: u64) -> Result<Time> {
+        let time = self.read(&self.keys.start(self.head.window.first + index))?;
+        time.ok_or_else(|| broken("each start that a gate counts has its row"))
+    }
+
+    /// The earliest start of the waiter at `position`. Each start follows the one `rate.starts` before it by a period.
+    fn estimate_start(&self, rate: StartRate, position: u64) -> Result<Time> {
+        let (window, allowed) = (self.head.window, u64::from(rate.starts.max(1)));
+        let ahead = position.saturating_sub(1);
+        let first_round = match (window.starts + window.reserved + ahead % allowed).checked_sub(allowed) {
+            None => self.now,
+            Some(index) if index < window.starts => self.start_time(index)? + rate.period(),
+            Some(_) => self.now + rate.period(),
+        };
+        Ok(first_round.max(self.now) + Duration::from_millis(rate.period_ms.saturating_mul(ahead / allowed)))
+    }
+
+    /// The stored starts that have not expired.
+    fn recent_starts(&self, rate: StartRate) -> Result<u64> {
+        let (mut low, mut high) = (0, self.head.window.starts);
+        while low < high {
+            let middle = u64::midpoint(low, high);
+            if self.start_time(middle)? + rate.period() > self.now {
+                high = middle;
+            } else {
+                low = middle + 1;
+            }
+        }
+        Ok(self.head.window.starts - low)
+    }
+}
+
+impl Gates {
+    /// The use of a gate's rate. None if the shard does not own the gate's slot.
+    ///
+    /// # Errors
+    /// If rows cannot be read.
+    pub fn rate_report(&self, store: &ShardStore, now: Time, query: &RateQuery) -> Result<Option<RateReport>> {
+        let GateName { namespace, limit, key } = query.gate.clone();
+        let keys = GateKeys::new(namespace, GateId { limit, key });
+        if !store.slot_record().slots.has(keys.slot) {
+            return Ok(None);
+        }
+        let GateLimit::Exists(limit) = self.gate_limit(keys.limit()) else {
+            return Ok(Some(RateReport::default()));
+        };
+        let places = limit.places_of(&keys.gate.key);
+        let mut gate = GateChange::open(&store.table, keys, places, now)?;
+        let has_free_permit = places.admits(0) && (gate.head.has_room(places) || gate.head.roster.due_loans > 0);
+        let mut report = RateReport { has_free_permit, ..RateReport::default() };
+        let Some(rate) = limit.rate else { return Ok(Some(report)) };
+        gate.rate = Some(rate);
+        report.recent_starts = gate.recent_starts(rate)?;
+        let next = gate.estimate_start(rate, 1)?;
+        // Expired starts hold back waiters until the timer has fired.
+        if has_free_permit && (next > now || !(gate.rate_admits() || gate.head.lines.is_empty())) {
+            report.next_start = Some(next);
+            report.start = query.position.map(|at| gate.estimate_start(rate, at)).transpose()?;
+        }
+        Ok(Some(report))
+    }
+}

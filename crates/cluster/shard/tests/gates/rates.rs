@@ -1,0 +1,157 @@
+//! The rates of gates.
+
+use std::time::Duration;
+
+use everspan_execution::gate::PermitIntent::{Hold, Wait, Yield};
+use everspan_shard::RateQuery;
+
+use super::{rosters::declared, *};
+
+fn after(seconds: u64) -> Time {
+    NOW + Duration::from_secs(seconds)
+}
+
+impl Gated {
+    fn with_rate(rate: &str) -> Self {
+        let mut gated = Self::new(1, &ShardMap::founded(1));
+        gated.set_rate(1, rate);
+        gated
+    }
+
+    fn set_rate(&mut self, revision: u64, rate: &str) {
+        self.learn(revision, Some(1_000));
+        Arc::make_mut(self.limits.0.lock().limits.get_mut(&1).unwrap()).rate = Some(rate.parse().unwrap());
+        while self.step() {}
+    }
+
+    fn start(&mut self, key: &str, number: u64) {
+        self.call(key, &GateCall::Started(permit(number)));
+    }
+
+    fn advance_to(&mut self, seconds: u64) {
+        self.now = after(seconds);
+        while self.shard.gates.next_wake() <= self.now {
+            let shard = &mut self.shard;
+            let step = shard.gates.fire_timers(&shard.store, &mut shard.mail, &mut shard.alarm, self.now);
+            if let Some(outcome) = step.unwrap().unwrap().outcome {
+                self.commit(outcome);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_period_begins_at_the_start_and_not_at_the_grant() {
+    let mut gated = Gated::with_rate("2/10s");
+    (1..=5).for_each(|number| gated.request("a", request(number)));
+    gated.advance_to(60);
+    gated.start("a", 1);
+    gated.advance_to(63);
+    gated.start("a", 2);
+    gated.release("a", 2);
+    let estimates = [1, 2, 3].map(|position| {
+        let gate = GateName { namespace: NAMESPACE, limit: 1, key: "a".into() };
+        let query = RateQuery { gate, position: Some(position) };
+        let report = gated.shard.gates.rate_report(&gated.shard.store, gated.now, &query);
+        report.unwrap().unwrap().start.unwrap()
+    });
+    assert_eq!(estimates, [70, 73, 80].map(after));
+    for (seconds, grants) in [(69, 2), (70, 3), (72, 3), (73, 4), (200, 4)] {
+        gated.advance_to(seconds);
+        assert_eq!(gated.grants.len(), grants, "after {seconds} s");
+    }
+    gated.release("a", 3);
+    assert_eq!(gated.grants, [1, 2, 3, 4, 5], "a permit that never started uses no start");
+}
+
+#[test]
+fn a_yielded_start_goes_only_to_other_cohorts() {
+    let mut gated = Gated::with_rate("1/10s");
+    for (number, cohort) in [(1, 1), (2, 1), (3, 2)] {
+        gated.call("a", &declared(number, cohort, &[], Wait));
+    }
+    gated.call("a", &declared(1, 1, &[], Yield));
+    gated.start("a", 3);
+    gated.call("a", &declared(1, 1, &[], Wait));
+    assert_eq!(gated.grants, [1, 3]);
+    gated.advance_to(10);
+    assert_eq!(gated.grants, [1, 3, 1]);
+}
+
+#[test]
+fn a_borrower_waits_its_turn() {
+    let mut gated = Gated::with_rate("1/10s");
+    gated.call("a", &declared(1, 1, &[], Hold));
+    (2..=3).for_each(|number| gated.call("a", &declared(number, 1, &[], Wait)));
+    gated.call("a", &declared(4, 2, &[1], Wait));
+    for (number, seconds) in [(2, 10), (3, 20)] {
+        gated.start("a", number);
+        gated.advance_to(seconds);
+    }
+    assert_eq!(gated.grants, [2, 3, 4]);
+    assert_eq!(gated.sums(), (1, 3, 0), "it shares its parent's permit");
+}
+
+#[test]
+fn a_changed_rate_applies_to_the_stored_starts() {
+    let mut gated = Gated::with_rate("1/1h");
+    (1..=200).for_each(|number| gated.request("a", request(number)));
+    gated.start("a", 1);
+    gated.set_rate(2, "100/10s");
+    assert_eq!(gated.grants.len(), 100);
+    (2..=100).for_each(|number| gated.start("a", number));
+    gated.advance_to(10);
+    assert_eq!(gated.grants, (1..=200).collect::<Vec<u64>>());
+    (101..=190).for_each(|number| gated.start("a", number));
+    gated.set(3, None);
+    assert_eq!(gated.rows(b'g'), vec![]);
+}
+
+#[test]
+fn starts_move_with_their_slots_and_idle_keys_leave_nothing() {
+    let (mut one, mut two) = (Gated::with_rate("1/10s"), Gated::new(2, &ShardMap::founded(1)));
+    for number in 0..200u64 {
+        let key = number.to_string();
+        one.request(&key, request(number));
+        one.start(&key, number);
+        one.release(&key, number);
+    }
+    one.give(&mut two, Slots::ALL);
+    two.set_rate(1, "1/10s");
+    two.request("7", request(500));
+    two.advance_to(9);
+    assert_eq!(two.sums(), (200, 0, 1));
+    two.advance_to(10);
+    assert_eq!(two.grants, [500]);
+    two.release("7", 500);
+    for gated in [one, two] {
+        assert_eq!((gated.rows(b'g'), gated.shard.gates.next_wake()), (vec![], Time::MAX));
+    }
+}
+
+#[test]
+fn golden_rates() {
+    let kind = |name| RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name, version: 1 };
+    let mut gated = Gated::with_rate("2/10s");
+    (1..=5).for_each(|number| gated.request("a", request(number)));
+    gated.start("a", 1);
+    kind("gate-rates").check(&vec![3, 4], &gated.rows(b'g'), |rows: &Rows| {
+        let mut read = Gated::with_rate("2/10s");
+        let ops = rows.iter().map(|(key, value)| (key.clone().into(), Some(value.clone().into())));
+        read.commit(Outcome { batch: Batch { ops: ops.collect() }, ..Outcome::default() });
+        read.shard.gates.load(&read.shard.store.table)?;
+        read.advance_to(10);
+        read.release("a", 2);
+        Ok::<_, everspan_types::Error>(read.grants)
+    });
+
+    let body = Body::RatedGrant { gate: gate("a"), number: 1 };
+    let messages = vec![
+        Message { body, ..Message::grant(NAMESPACE, "order", gate("a"), permit(1)) },
+        Message::to_gate(NAMESPACE, "order", gate("a"), GateCall::Started(permit(1))),
+    ];
+    let rows: Rows = messages.iter().map(|message| (Vec::new(), message.to_bytes())).collect();
+    kind("rate-messages").check(&messages, &rows, |rows| {
+        rows.iter().map(|(_, raw)| Message::from_bytes(raw)).collect::<Result<Vec<_>, _>>()
+    });
+}
