@@ -218,7 +218,7 @@ fn activity(d: &mut CommandDraft<'_>) -> Option<Command> {
         Attributes::ScheduleActivityTaskCommandAttributes(
             commandpb::ScheduleActivityTaskCommandAttributes {
                 activity_id: d.name.clone(),
-                activity_type: Some(ActivityType { name: "simulated".into() }),
+                activity_type: Some(ActivityType { name: crate::setup::ACTIVITY_TYPE.into() }),
                 task_queue: queue(QUEUE),
                 input: payload::text(&d.name),
                 schedule_to_close_timeout: close,

@@ -12,6 +12,7 @@ mod lines;
 pub(crate) mod lists;
 mod mirrors;
 pub(crate) mod places;
+mod rates;
 pub(crate) mod tasks;
 
 use std::{

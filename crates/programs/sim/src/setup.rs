@@ -23,6 +23,8 @@ pub(crate) const WORKFLOW_TYPE: &str = "simulated";
 pub(crate) const FAIRNESS_KEYS: [&str; 2] = ["even", "odd"];
 /// Time after the faults in which everything finishes that needs no caller.
 pub(crate) const SETTLED: Duration = Duration::from_secs(60);
+/// The type of the activities that workflows schedule.
+pub(crate) const ACTIVITY_TYPE: &str = "simulated";
 /// A retention that is longer than any seed.
 pub(crate) const FOREVER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
@@ -131,6 +133,8 @@ pub(crate) struct Setup {
     pub(crate) backup_pauses: u32,
     /// Whether an operator sets and changes concurrency limits.
     pub(crate) has_concurrency_limits: bool,
+/// Whether each of those limits has a rate.
+pub(crate) has_rates: bool,
     /// True if the only limit is one on all workflows, which never changes. Workflows of clients only run children.
     pub(crate) limits_only_workflows: bool,
     /// That limit is by fairness key.
@@ -256,7 +260,7 @@ impl Setup {
             limits_by_key: false,
             debounces: false,
             limits_only_activities: false,
-            has_concurrency_limits: false,
+            has_concurrency_limits: false, has_rates: false,
         }
     }
 }

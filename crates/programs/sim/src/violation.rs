@@ -87,6 +87,8 @@ checks! {
     // Concurrency limits.
     /// Nothing starts beyond a concurrency limit.
     Concurrency,
+    /// No period has more starts than the rate of a limit allows.
+    Rates,
     /// Only a start by a client or a schedule that has not begun is replaced, and only by a newer one.
     Debounce,
     /// Gates have exactly the permits of the runs.

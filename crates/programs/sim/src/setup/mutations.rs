@@ -138,6 +138,8 @@ mutations! {
     ReleaseFormerKeys: [Concurrency], |s| s.changing_keys().with(|s| s.limits_by_key = true);
     /// Gates lose some releases.
     IgnoreReleases: [Permits], |s| s.concurrency();
+    /// A gate cancels a reserved start instead of counting it.
+    ForgetRatedStarts: [Rates], |s| s.long_lines().with(|s| s.has_rates = true);
 
     // Queues.
     /// Brokers are not notified that a shard has a new leader.

@@ -10,15 +10,15 @@ use everspan_execution::{
 use everspan_meta::{Change, ConcurrencyAction, ConcurrencyChange};
 use everspan_shard::{BusiestQuery, GateQuery, Shard};
 use everspan_types::{
-    Result, RunId, Slots,
+    Result, RunId, Slots, Time,
     concurrency::{
-        ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, ConcurrencyState, GateName, Places,
+        ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, ConcurrencyState, GateName, Places, StartRate,
     },
 };
 
 use super::Simulation;
 use crate::{
-    setup::{FAIRNESS_KEYS, NAMESPACE, QUEUE, WORKFLOW_TYPE},
+    setup::{ACTIVITY_TYPE, FAIRNESS_KEYS, NAMESPACE, QUEUE, WORKFLOW_TYPE},
     violation::Check,
 };
 
@@ -26,6 +26,8 @@ use crate::{
 const NOTICED_AFTER: Duration = Duration::from_secs(10);
 /// More gates, holders and waiters than a seed has.
 const ALL_ROWS: u32 = 1_000;
+/// The rate of every limit in a seed with rates. The check relies on a limit having it from its creation.
+const RATE: StartRate = StartRate { starts: 3, period_ms: 2_000 };
 
 /// A permit: its limit and key, its ID, and whether it holds its place.
 type PermitFact = (u64, String, PermitId, bool);
@@ -36,6 +38,13 @@ impl Simulation {
     }
 
     fn change_limit(&mut self, node: u64, scope: ConcurrencyScope, action: ConcurrencyAction) {
+let action = match action {
+ConcurrencyAction::Set { places, overrides } if self.setup.has_rates => {
+let places = if self.sched.rng.chance(50) || self.setup.limits_only_workflows { Some(Places::Unlimited) } else { places };
+ConcurrencyAction::Configure { places, overrides, rate: Some(Some(RATE)), keeps_newest: None }
+}
+other => other,
+};
         let action = self.with_debounce(&scope, action);
         let change = ConcurrencyChange::new(self.sched.now, scope, action);
         self.request_change(node, None, Change::ChangeConcurrency(NAMESPACE, Box::new(change)));
@@ -62,7 +71,7 @@ impl Simulation {
 
     /// Creates, changes or removes a limit.
     pub(crate) fn limits_change(&mut self, node: u64) {
-        if !self.setup.has_concurrency_limits {
+        if !self.setup.has_concurrency_limits || (self.setup.has_rates && !self.is_upgraded()) {
             return;
         }
         if !self.decided().by_id.contains_key(&NAMESPACE) {
@@ -85,7 +94,10 @@ impl Simulation {
         }
         let rng = &mut self.sched.rng;
         let (task_queue, workflow_type) = (QUEUE.to_owned(), WORKFLOW_TYPE.to_owned());
+let activity_type = ACTIVITY_TYPE.to_owned();
         let scope = match rng.below(8) {
+0 if self.setup.has_rates => ConcurrencyScope::ActivityType { activity_type },
+2 if self.setup.has_rates => ConcurrencyScope::ActivityTypeByFairnessKey { activity_type },
             0..=1 => ConcurrencyScope::Activities { task_queue },
             2..=3 => ConcurrencyScope::ActivitiesByFairnessKey { task_queue },
             4..=5 => ConcurrencyScope::Workflows { workflow_type },
@@ -132,7 +144,7 @@ impl Simulation {
     /// The limit under which the workload has made a circle, such as a holder whose Nexus operation needs its place.
     /// No change or message may be on its way. Fails the seed if a workflow waits although no limit holds it back.
     fn limit_with_circle(&mut self, open: &[(u32, RunId)]) -> Option<ConcurrencyScope> {
-        let limits = self.concurrency_limits().filter(|_| self.limits_are_noticed())?;
+        let limits = self.concurrency_limits().filter(|_| self.limits_are_noticed() && self.rates_are_idle())?;
         let (mut waiters, mut is_circle) = (Vec::new(), true);
         for (shard, run) in open.iter().copied() {
             let state = self.state_of(shard, run)?;
@@ -158,6 +170,14 @@ impl Simulation {
         }
         scope.filter(|_| is_circle)
     }
+
+/// True if no gate waits for a start to expire. A gate has no timer while its slot moves.
+fn rates_are_idle(&self) -> bool {
+!self.setup.has_rates || self.leaders().is_some_and(|all| {
+all.iter().all(|s| s.replica.shard.gates.next_wake() == Time::MAX)
+&& Slots::are_all(all.iter().map(|s| s.replica.shard.store.slot_record().slots))
+})
+}
 
     /// True if all limits are active, and all gates follow them.
     fn limits_are_noticed(&self) -> bool {
