@@ -37,7 +37,7 @@ use self::{
     invariants::refuse,
     review::RunReview,
     sweep::GateSweep,
-timers::GateTimers,
+    timers::GateTimers,
 };
 use crate::{
     alarm::InvariantAlarm,
@@ -69,7 +69,7 @@ pub struct Gates {
     sweeps: BTreeMap<LimitId, GateSweep>,
     reviews: BTreeMap<NamespaceId, RunReview>,
     audit: Option<GateAudit>,
-timers: GateTimers,
+    timers: GateTimers,
     /// Where the search for expired orphans goes on. None if the shard has no orphans.
     next_orphan: Option<Bytes>,
     /// The sequences of the messages of sweeps and reviews that may be undelivered, by receiver.
@@ -135,11 +135,11 @@ impl Gates {
         let mut gates = Self::default().with_concurrency(self.concurrency.clone());
         for (key, raw) in table.rows_under(gate::SUMS, usize::MAX)? {
             let id = gate::parse_limit(&key)?;
-gates.set_sums(id, gate::decode(&raw)?);
-let timers = GateRow::Timer.of_limit(id);
-if !matches!(table.next_key(&timers, &keys::past(&timers)), Ok(None)) {
-gates.timers.add(id, Time::ZERO);
-}
+            gates.set_sums(id, gate::decode(&raw)?);
+            let timers = GateRow::Timer.of_limit(id);
+            if !matches!(table.next_key(&timers, &keys::past(&timers)), Ok(None)) {
+                gates.timers.add(id, Time::ZERO);
+            }
         }
         for (key, raw) in table.rows_under(gate::MARKS, usize::MAX)? {
             gates.marks.insert(marks::namespace_of(&key)?, gate::decode(&raw)?);
@@ -240,7 +240,7 @@ gates.timers.add(id, Time::ZERO);
             change
                 .apply(self.with_queue_weight(namespace, &limit, call).as_ref().unwrap_or(call))?;
             // Under a rate, the timer grants the rest.
-let has_more = change.grant_free_places(GRANTS_MAX)? && change.rate.is_none();
+            let has_more = change.grant_free_places(GRANTS_MAX)? && change.rate.is_none();
             let queued = match call {
                 GateCall::Declare(declared)
                     if declared.wants_notice
@@ -294,7 +294,8 @@ let has_more = change.grant_free_places(GRANTS_MAX)? && change.rate.is_none();
         swept: Option<u64>,
         out: &mut Outcome,
     ) {
-        let GateResult { keys, has_rate, old, new, batch, hurried, relay, granted, replacements } = result;
+        let GateResult { keys, has_rate, old, new, batch, hurried, relay, granted, replacements } =
+            result;
         out.batch.merge(batch);
         self.change_sums(keys.limit(), &mut out.batch, |sums| {
             sums.replace(&old, &new);
@@ -302,17 +303,18 @@ let has_more = change.grant_free_places(GRANTS_MAX)? && change.rate.is_none();
         });
         // These precede the grants, so that a replaced run does not begin.
         replacements.iter().for_each(|message| mail.post(store, message, out));
-if let Some(at) = new.window.wake_at {
-self.timers.add(keys.limit(), at);
-}
+        if let Some(at) = new.window.wake_at {
+            self.timers.add(keys.limit(), at);
+        }
         for waiter in granted {
             metrics::waited_for_place(now.since(waiter.since));
             let (owner, gate) = (&waiter.owner, keys.gate.clone());
-let mut grant = Message::grant(keys.namespace, &owner.workflow_id, gate, owner.permit);
-if has_rate {
-grant.body = Body::RatedGrant { gate: keys.gate.clone(), number: owner.permit.number };
-}
-mail.post(store, &grant, out);
+            let mut grant = Message::grant(keys.namespace, &owner.workflow_id, gate, owner.permit);
+            if has_rate {
+                grant.body =
+                    Body::RatedGrant { gate: keys.gate.clone(), number: owner.permit.number };
+            }
+            mail.post(store, &grant, out);
         }
         for PermitOwner { workflow_id, permit, .. } in hurried {
             let grant = Message::grant(keys.namespace, &workflow_id, keys.gate.clone(), permit);

@@ -529,8 +529,17 @@ fn golden_shard_questions() {
             ]
             .map(ShardQuestion::with_list_order)
         })
-.and([ShardQuestion::GateRate { shard, query: crate::RateQuery {
-gate: everspan_types::concurrency::GateName { namespace, limit: 4, key: "a".into() }, position: Some(2) } }])
+        .and([ShardQuestion::GateRate {
+            shard,
+            query: crate::RateQuery {
+                gate: everspan_types::concurrency::GateName {
+                    namespace,
+                    limit: 4,
+                    key: "a".into(),
+                },
+                position: Some(2),
+            },
+        }])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 
@@ -704,6 +713,11 @@ fn golden_shard_answers() {
         .and([Ok::<_, Error>((Slots::ALL, 4u64))])
         .and(archive::answers().map(Ok::<_, Error>))
         .and([Ok::<_, Error>(StuckFacts { errors, ..StuckFacts::default() }.into_sent())])
-.and([Ok::<_, Error>(Some(crate::RateReport { recent_starts: 3, has_free_permit: true, next_start: Some(since), start: None }))])
+        .and([Ok::<_, Error>(Some(crate::RateReport {
+            recent_starts: 3,
+            has_free_permit: true,
+            next_start: Some(since),
+            start: None,
+        }))])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-answers");
 }

@@ -96,7 +96,7 @@ pub use decisions::{
 pub use everspan_visibility::Record as ListRecord;
 pub use gates::{
     Gates,
-rates::{RateQuery, RateReport},
+    rates::{RateQuery, RateReport},
     reports::{BusiestGates, BusiestQuery, GateLoad, GateQuery, GateReport},
 };
 pub use mail::{

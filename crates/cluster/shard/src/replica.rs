@@ -260,9 +260,11 @@ impl<D: Driver> Replica<D> {
             ShardRequest::Gate(query) => {
                 return self.report_gates(at, caller, |s| s.gate_report(&query).map(Answer::Gate));
             }
-ShardRequest::GateRate(query) => {
-return self.report_gates(at, caller, |s| s.gates.rate_report(&s.store, at.now, &query).map(Answer::GateRate));
-}
+            ShardRequest::GateRate(query) => {
+                return self.report_gates(at, caller, |s| {
+                    s.gates.rate_report(&s.store, at.now, &query).map(Answer::GateRate)
+                });
+            }
             ShardRequest::BusiestGates(query) => {
                 return self.report_gates(at, caller, |s| {
                     Ok(Answer::BusiestGates((

@@ -25,8 +25,8 @@ pub enum BackgroundScan {
     Counting,
     /// See [`crate::Gates::step`].
     Gates,
-/// See [`crate::Gates::fire_timers`].
-Rates,
+    /// See [`crate::Gates::fire_timers`].
+    Rates,
     /// Has the open runs check their waits.
     Waits,
     /// Delivers the messages that are set aside.
@@ -55,8 +55,8 @@ impl ScanPace {
     pub(crate) const COUNTING: Self = Self::from_millis(20, 10_000, 10_000);
     /// It waits for messages and slots.
     pub(crate) const GATES: Self = Self::from_millis(1, 20, 1_000);
-/// It never waits, and delays an unreadable limit by itself.
-pub(crate) const RATES: Self = Self::from_millis(1, 1, 1);
+    /// It never waits, and delays an unreadable limit by itself.
+    pub(crate) const RATES: Self = Self::from_millis(1, 1, 1);
     /// It waits for slots.
     pub(crate) const WAITS: Self = Self::from_millis(20, 200, 10_000);
     /// It never waits, and ends at an unreadable row.

@@ -52,7 +52,7 @@ struct Gated {
     limits: Arc<NodeLimits>,
     /// Numbers of the permits that got grants, in order.
     grants: Vec<u64>,
-now: Time,
+    now: Time,
 }
 
 fn permit(number: u64) -> PermitId {
@@ -128,8 +128,10 @@ impl Gated {
         outcome.batch.ops.retain(|(key, raw)| {
             let letter =
                 raw.as_ref().filter(|_| key.starts_with(b"o")).map(|raw| Letter::from_bytes(raw));
-            let Some(Ok(Letter::Message(Message { body: Body::Grant { number, .. } | Body::RatedGrant { number, .. }, .. }))) =
-                letter
+            let Some(Ok(Letter::Message(Message {
+                body: Body::Grant { number, .. } | Body::RatedGrant { number, .. },
+                ..
+            }))) = letter
             else {
                 return true;
             };
@@ -147,7 +149,8 @@ impl Gated {
                 &self.shard.store,
                 &mut self.shard.mail,
                 &mut self.shard.alarm,
-self.now, NAMESPACE,
+                self.now,
+                NAMESPACE,
                 &gate(key),
                 call,
             )

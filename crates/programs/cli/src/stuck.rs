@@ -31,6 +31,9 @@ pub(crate) struct StuckArgs {
     pub(crate) node: NodeArgs,
     #[command(flatten)]
     pub(crate) namespace: NamespaceFlag,
+    /// Check only the latest run of this workflow
+    #[arg(long, short = 'w', value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) workflow_id: Option<String>,
     /// Also print the filter that lists the executions of each cause
     #[arg(long)]
     pub(crate) filters: bool,
@@ -48,8 +51,13 @@ pub(crate) fn run(args: &StuckArgs) -> Result<ExitCode, String> {
 
 async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
     let mut client = args.node.connect(false).await.map_err(|e| e.to_string())?;
-    let request = ListStuckRequest { namespace: args.namespace.name(), ..Default::default() };
+    let workflow_id = args.workflow_id.clone().unwrap_or_default();
+    let request =
+        ListStuckRequest { namespace: args.namespace.name(), workflow_id, ..Default::default() };
     let found = client.list_stuck(request).await.map_err(user_message)?.into_inner();
+    if args.workflow_id.is_some() && found.workflow_id.is_empty() {
+        return Err("the node runs release 0.5.0 or earlier; omit --workflow-id".into());
+    }
     args.output.show(&found, || {
         listed(&found, &args.namespace.name(), args.filters, terminal::width())
             + &advice(
@@ -78,6 +86,8 @@ fn listed(
     let row = |count: &str, age: &str| format!("{count:<count_width$} {age:<11} ");
     if !found.groups.is_empty() {
         add(&row("STUCK", "FOR"), "CAUSE");
+    } else if !found.is_cut && !found.workflow_id.is_empty() {
+        add("", &format!("Workflow {} is not stuck", found.workflow_id));
     } else if !found.is_cut {
         add("", &format!("Nothing is stuck in the namespace {namespace}"));
     }

@@ -133,8 +133,8 @@ pub(crate) struct Setup {
     pub(crate) backup_pauses: u32,
     /// Whether an operator sets and changes concurrency limits.
     pub(crate) has_concurrency_limits: bool,
-/// Whether each of those limits has a rate.
-pub(crate) has_rates: bool,
+    /// Whether each of those limits has a rate.
+    pub(crate) has_rates: bool,
     /// True if the only limit is one on all workflows, which never changes. Workflows of clients only run children.
     pub(crate) limits_only_workflows: bool,
     /// That limit is by fairness key.
@@ -260,7 +260,8 @@ impl Setup {
             limits_by_key: false,
             debounces: false,
             limits_only_activities: false,
-            has_concurrency_limits: false, has_rates: false,
+            has_concurrency_limits: false,
+            has_rates: false,
         }
     }
 }

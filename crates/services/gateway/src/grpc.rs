@@ -39,6 +39,7 @@ mod soft_deletion;
 mod standalone;
 mod stuck;
 mod stuck_lines;
+mod stuck_waiters;
 mod system;
 mod tables;
 mod task_queues;

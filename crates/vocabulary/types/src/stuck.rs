@@ -34,6 +34,8 @@ pub enum StuckCause {
     LineStalled,
     /// Workflows of the type that the subject names refuse updates, since too many of theirs do not complete.
     UpdatesBlocked,
+    /// The concurrency limit that the subject names has used up its rate. The executions are not stuck.
+    RateLimited,
 }
 
 impl StuckCause {
@@ -52,13 +54,14 @@ impl StuckCause {
             Self::PlacesHeld => "places_held",
             Self::LineStalled => "line_stalled",
             Self::UpdatesBlocked => "updates_blocked",
+            Self::RateLimited => "rate_limited",
         }
     }
 
     /// True if somebody has to act.
     #[must_use]
     pub fn is_stuck(self) -> bool {
-        !matches!(self, Self::WorkersBusy | Self::PlacesHeld)
+        !matches!(self, Self::WorkersBusy | Self::PlacesHeld | Self::RateLimited)
     }
 }
 
@@ -82,7 +85,7 @@ pub struct StuckGroup {
     pub kind: Option<TaskKind>,
     /// The missing version of workers, or [`UNVERSIONED`]. Empty if versions play no part.
     pub version: String,
-    /// When the first attempt of a worker that is gone times out.
+    /// When the first attempt of a worker that is gone times out, or when a rate allows the first of them to start.
     pub deadline: Option<Time>,
     /// Number of busy workers.
     pub workers: u64,
@@ -196,6 +199,13 @@ impl StuckGroup {
                 "Updates of ".to_owned(),
                 " are blocked by earlier ones that do not complete".to_owned(),
             ),
+            StuckCause::RateLimited => {
+                let which = if self.count > 1 { "the next starts" } else { "it starts" };
+                let wait = self.deadline.map(|at| rough(at.since(now).max(Duration::from_secs(1))));
+                let start =
+                    wait.map(|wait| format!("; {which} in about {wait}")).unwrap_or_default();
+                ("Waiting for the rate of limit ".to_owned(), format!(" ({}){start}", self.detail))
+            }
             StuckCause::NoLeader => ("Shard ".to_owned(), " has no leader".to_owned()),
             StuckCause::WorkersBusy => {
                 let (workers, are) = match self.workers {

@@ -331,9 +331,9 @@ impl Message {
             GateCall::Announce(candidate) => candidate.run_id,
             GateCall::Withdraw(run_id) => *run_id,
             GateCall::Claim { owner, .. } => owner.permit.run_id,
-            GateCall::Release(permit) | GateCall::Started(permit) | GateCall::ReleasePart(PlacePart { permit, .. }) => {
-                permit.run_id
-            }
+            GateCall::Release(permit)
+            | GateCall::Started(permit)
+            | GateCall::ReleasePart(PlacePart { permit, .. }) => permit.run_id,
         };
         Self {
             namespace,
@@ -453,7 +453,7 @@ impl Message {
             Body::WatchScheduled { .. } => "WatchScheduled",
             Body::ToGate { .. } => "ToGate",
             Body::Grant { .. } => "Grant",
-Body::RatedGrant { .. } => "RatedGrant",
+            Body::RatedGrant { .. } => "RatedGrant",
             Body::CheckWaits { .. } => "CheckWaits",
             Body::CheckChild { .. } => "CheckChild",
             Body::CheckOperation { .. } => "CheckOperation",
@@ -602,7 +602,8 @@ Body::RatedGrant { .. } => "RatedGrant",
                 let chains = [question.lenders.as_slice(), &question.remembered].concat();
                 Some(self.answer(Body::LenderSearch(LenderSearch::Answer(chains))))
             }
-            Body::Grant { ref gate, number } | Body::RatedGrant { ref gate, number }
+            Body::Grant { ref gate, number }
+            | Body::RatedGrant { ref gate, number }
             | Body::CheckPermit { ref gate, number, is_after_loss: true } => {
                 let release = GateCall::Release(PermitId { run_id: self.run_id?, number });
                 Some(Self::to_gate(self.namespace, &self.workflow_id, gate.clone(), release))

@@ -112,9 +112,9 @@ impl Run {
                 self.change_permits(shard, now, |tx| tx.take_grant(gate, *number))
             }
             Body::RatedGrant { gate, number } if self.state.has_permit(gate, *number) => {
-self.change_permits(shard, now, |tx| tx.take_rated_grant(gate, *number))
-}
-Body::Grant { .. } | Body::RatedGrant { .. } => Ok(receive_without_run(shard, message)),
+                self.change_permits(shard, now, |tx| tx.take_rated_grant(gate, *number))
+            }
+            Body::Grant { .. } | Body::RatedGrant { .. } => Ok(receive_without_run(shard, message)),
             Body::CheckPermit { gate, number, .. } if !self.state.has_permit(gate, *number) => {
                 Ok(receive_without_run(shard, message))
             }

@@ -211,7 +211,8 @@ impl Run {
             | Body::Missing { .. }
             | Body::WatchScheduled { .. }
             | Body::ToGate { .. }
-            | Body::Grant { .. } | Body::RatedGrant { .. }
+            | Body::Grant { .. }
+            | Body::RatedGrant { .. }
             | Body::SharePlaces { .. }
             | Body::PassPlace { .. }
             | Body::Queued { .. }

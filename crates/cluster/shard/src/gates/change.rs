@@ -15,7 +15,10 @@ use everspan_execution::{
     message::Message,
 };
 use everspan_storage::{Batch, Table};
-use everspan_types::{Error, Result, Time, concurrency::{Places, StartRate}};
+use everspan_types::{
+    Error, Result, Time,
+    concurrency::{Places, StartRate},
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::invariants::{broken, check_head, count_down};
@@ -37,13 +40,13 @@ pub(super) struct GateChange<'a> {
     table: &'a Table,
     pub(super) keys: GateKeys,
     pub(super) places: Places,
-pub(super) rate: Option<StartRate>,
-/// How long a start counts: zero without a rate, and none while the limit is unknown.
-pub(super) period: Option<Duration>,
-/// True if the change stopped at its maximum number of grants.
-pub(super) has_more_grants: bool,
-pub(super) now: Time,
-old: GateHead,
+    pub(super) rate: Option<StartRate>,
+    /// How long a start counts: zero without a rate, and none while the limit is unknown.
+    pub(super) period: Option<Duration>,
+    /// True if the change stopped at its maximum number of grants.
+    pub(super) has_more_grants: bool,
+    pub(super) now: Time,
+    old: GateHead,
     pub(super) head: GateHead,
     written: BTreeMap<Vec<u8>, Option<Bytes>>,
     pub(super) granted: Vec<GateMember>,
@@ -58,8 +61,8 @@ pub(super) struct GateResult {
     pub(super) keys: GateKeys,
     pub(super) old: GateHead,
     pub(super) new: GateHead,
-/// True if the new holders must report their starts.
-pub(super) has_rate: bool,
+    /// True if the new holders must report their starts.
+    pub(super) has_rate: bool,
     pub(super) batch: Batch,
     pub(super) hurried: Vec<PermitOwner>,
     /// The messages to the runs that newer ones replace.
@@ -87,7 +90,9 @@ impl<'a> GateChange<'a> {
             table,
             keys,
             places,
-rate: None, period: None, has_more_grants: false,
+            rate: None,
+            period: None,
+            has_more_grants: false,
             now,
             old: head.clone(),
             head,
@@ -104,7 +109,7 @@ rate: None, period: None, has_more_grants: false,
             GateCall::Request(request) => self.request(request),
             GateCall::Declare(declaration) => self.declare(declaration),
             GateCall::Claim { owner, replaces } => self.claim(owner, *replaces),
-GateCall::Started(permit) => self.record_start(*permit),
+            GateCall::Started(permit) => self.record_start(*permit),
             GateCall::Release(permit) => self.release(*permit),
             GateCall::ReleasePart(part) => self.release_part(*part),
             GateCall::Relay(relay) => self.take_relay(relay.clone()),
@@ -236,9 +241,9 @@ GateCall::Started(permit) => self.record_start(*permit),
             return Ok(true);
         }
         while self.places.admits(0) && self.rate_admits() {
-let Some((position, lender)) = self.next_grant()? else { break };
-if self.granted.len() >= most {
-self.has_more_grants = true;
+            let Some((position, lender)) = self.next_grant()? else { break };
+            if self.granted.len() >= most {
+                self.has_more_grants = true;
                 return Ok(true);
             }
             let line =
@@ -250,21 +255,24 @@ self.has_more_grants = true;
             let waiter = self.waiter_at(&earliest)?;
             self.remove_waiter(&waiter)?;
             self.grant(waiter.member, lender)?;
-if self.rate.is_some() && lender.is_none() && let Some(entry) = self.entry(earliest.permit)? {
-self.join_relatives(earliest.permit, &entry)?;
-}
+            if self.rate.is_some()
+                && lender.is_none()
+                && let Some(entry) = self.entry(earliest.permit)?
+            {
+                self.join_relatives(earliest.permit, &entry)?;
+            }
         }
         Ok(false)
     }
 
-/// The next waiter to serve, and its lender. Loans come first, except that borrowers wait their turn for a rate.
-fn next_grant(&mut self) -> Result<Option<(LinePosition, Option<PermitId>)>> {
-let loan = self.next_loan()?.map(|(position, lender)| (position, Some(lender)));
-if loan.is_some() && self.rate.is_none() {
-return Ok(loan);
-}
-Ok(self.next_waiter()?.map(|position| (position, None)).or(loan))
-}
+    /// The next waiter to serve, and its lender. Loans come first, except that borrowers wait their turn for a rate.
+    fn next_grant(&mut self) -> Result<Option<(LinePosition, Option<PermitId>)>> {
+        let loan = self.next_loan()?.map(|(position, lender)| (position, Some(lender)));
+        if loan.is_some() && self.rate.is_none() {
+            return Ok(loan);
+        }
+        Ok(self.next_waiter()?.map(|position| (position, None)).or(loan))
+    }
 
     /// The waiter whose turn it is, if there is room.
     fn next_waiter(&mut self) -> Result<Option<LinePosition>> {
@@ -300,9 +308,9 @@ Ok(self.next_waiter()?.map(|position| (position, None)).or(loan))
     }
 
     pub(super) fn finish(mut self) -> Result<GateResult> {
-self.set_timer()?;
+        self.set_timer()?;
         check_head(&self.head)?;
-let has_rate = self.rate.is_some();
+        let has_rate = self.rate.is_some();
         let hurried = self.holders_to_hurry()?;
         if self.head != self.old {
             let head = (!self.head.is_empty()).then(|| self.head.to_bytes().into());
@@ -316,7 +324,8 @@ let has_rate = self.rate.is_some();
         Ok(GateResult {
             keys,
             old,
-            new: head, has_rate,
+            new: head,
+            has_rate,
             batch: Batch { ops },
             hurried,
             relay,
@@ -329,7 +338,7 @@ let has_rate = self.rate.is_some();
     pub(super) fn grant(&mut self, waiter: GateMember, lender: Option<PermitId>) -> Result<()> {
         let permit = waiter.owner.permit;
         self.write_holder(waiter.owner.clone(), waiter.priority);
-self.reserve_start(permit);
+        self.reserve_start(permit);
         self.granted.push(waiter);
         self.set_state(permit, EntryState::Holding(LoanLinks::default()))?;
         match lender {
@@ -353,7 +362,7 @@ self.reserve_start(permit);
     }
 
     pub(super) fn erase_holder(&mut self, permit: PermitId) -> Result<()> {
-self.end_reservation(permit)?;
+        self.end_reservation(permit)?;
         let released = self.keys.of_permit(GateRow::Released, permit);
         if self.get(&released)?.is_some() {
             self.erase(released);

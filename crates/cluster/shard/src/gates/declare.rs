@@ -30,9 +30,9 @@ impl GateChange<'_> {
                 Waiting(self.add_waiter(&at_front()))
             }
             (Yield | Standby, Some(Holding(links))) if links == LoanLinks::default() => {
-self.end_reservation(permit)?;
-Idle
-}
+                self.end_reservation(permit)?;
+                Idle
+            }
             (Yield | Standby, Some(Holding(_))) => {
                 self.release(permit)?;
                 Away
@@ -69,7 +69,8 @@ Idle
             return self.link(Some(permit), Some(heir));
         }
         if self.head.lines.is_empty()
-            && self.head.has_room(self.places) && self.rate_admits()
+            && self.head.has_room(self.places)
+            && self.rate_admits()
             && self.head.roster.entries <= self.head.holders
             && self.head.roster.idle == 0
             && declared.ancestors.is_empty()

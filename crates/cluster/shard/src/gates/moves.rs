@@ -22,7 +22,7 @@ const ORDER: [GateRow; 8] = [
     GateRow::Turns,
     GateRow::Released,
     GateRow::Roster,
-GateRow::Rate,
+    GateRow::Rate,
     GateRow::Head,
 ];
 
@@ -30,8 +30,8 @@ GateRow::Rate,
 #[derive(Debug, Default)]
 pub(crate) struct MovingGates {
     heads: BTreeMap<LimitId, Vec<GateHead>>,
-/// The keys of their timers, which the sender deletes.
-timers: Vec<Vec<u8>>,
+    /// The keys of their timers, which the sender deletes.
+    timers: Vec<Vec<u8>>,
     /// Those of the sender.
     marks: BTreeMap<NamespaceId, LimitMarks>,
 }
@@ -41,15 +41,11 @@ impl MovingGates {
         let mut moving = Self::default();
         for (key, raw) in rows.ops.iter().filter_map(|(key, raw)| Some((key, raw.as_ref()?))) {
             if gate::is_head(key) {
-let head = GateHead::from_bytes(raw)?;
-if let Some(at) = head.window.wake_at {
-moving.timers.push(GateKeys::of_head(key)?.timer(at));
-}
-                moving
-                    .heads
-                    .entry(gate::parse_limit(key)?)
-                    .or_default()
-                    .push(head);
+                let head = GateHead::from_bytes(raw)?;
+                if let Some(at) = head.window.wake_at {
+                    moving.timers.push(GateKeys::of_head(key)?.timer(at));
+                }
+                moving.heads.entry(gate::parse_limit(key)?).or_default().push(head);
             } else if key.starts_with(gate::MARKS) {
                 moving.marks.insert(namespace_of(key)?, gate::decode(raw)?);
             }
@@ -103,9 +99,9 @@ impl Gates {
         batch: &mut Batch,
     ) {
         self.count_moved(moving, batch, |sums, head| sums.replace(head, &GateHead::default()));
-for key in &moving.timers {
-batch.delete(key.clone());
-}
+        for key in &moving.timers {
+            batch.delete(key.clone());
+        }
         for (namespace, marks) in &self.marks {
             rows.put(gate::marks_key(*namespace), gate::encode(marks));
         }

@@ -51,8 +51,12 @@ impl Gates {
 
     /// True if a gate's message is about a permit that an orphan has. It must not get a release in reply.
     pub(crate) fn is_for_orphan(&self, store: &ShardStore, message: &Message) -> bool {
-        let (Body::Grant { gate, number } | Body::RatedGrant { gate, number } | Body::CheckPermit { gate, number, .. }, Some(run)) =
-            (&message.body, message.run_id.filter(|_| self.may_have_orphans()))
+        let (
+            Body::Grant { gate, number }
+            | Body::RatedGrant { gate, number }
+            | Body::CheckPermit { gate, number, .. },
+            Some(run),
+        ) = (&message.body, message.run_id.filter(|_| self.may_have_orphans()))
         else {
             return false;
         };

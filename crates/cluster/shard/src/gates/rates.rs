@@ -47,7 +47,12 @@ pub struct RateReport {
 
 impl<'a> GateChange<'a> {
     /// Opens a gate under its limit, and deletes a bounded number of expired starts. The timer deletes the rest.
-    pub(super) fn under(table: &'a Table, keys: GateKeys, limit: &GateLimit, now: Time) -> Result<Self> {
+    pub(super) fn under(
+        table: &'a Table,
+        keys: GateKeys,
+        limit: &GateLimit,
+        now: Time,
+    ) -> Result<Self> {
         let places = limit.places(&keys.gate.key);
         let mut change = Self::open(table, keys, places, now)?;
         change.rate = match limit {
@@ -85,7 +90,9 @@ impl<'a> GateChange<'a> {
 
     /// Returns false if the permit has no reservation.
     pub(super) fn end_reservation(&mut self, permit: PermitId) -> Result<bool> {
-        if self.head.window.reserved == 0 || self.read::<Time>(&self.keys.reservation(permit))?.is_none() {
+        if self.head.window.reserved == 0
+            || self.read::<Time>(&self.keys.reservation(permit))?.is_none()
+        {
             return Ok(false);
         }
         self.erase(self.keys.reservation(permit));
@@ -104,10 +111,10 @@ impl<'a> GateChange<'a> {
 
     /// Sets the timer for the next grant, or else for deleting the starts. A gate whose limit is unknown is swept later.
     pub(super) fn set_timer(&mut self) -> Result<()> {
-let (old, period) = (self.head.window, self.period.unwrap_or_default());
-if self.period.is_none() && old.starts > 0 {
-return Ok(());
-}
+        let (old, period) = (self.head.window, self.period.unwrap_or_default());
+        if self.period.is_none() && old.starts > 0 {
+            return Ok(());
+        }
         let wake_at = if self.has_more_grants && self.rate.is_some() {
             Some(self.now)
         } else if old.starts == 0 {
@@ -142,12 +149,14 @@ return Ok(());
     fn estimate_start(&self, rate: StartRate, position: u64) -> Result<Time> {
         let (window, allowed) = (self.head.window, u64::from(rate.starts.max(1)));
         let ahead = position.saturating_sub(1);
-        let first_round = match (window.starts + window.reserved + ahead % allowed).checked_sub(allowed) {
-            None => self.now,
-            Some(index) if index < window.starts => self.start_time(index)? + rate.period(),
-            Some(_) => self.now + rate.period(),
-        };
-        Ok(first_round.max(self.now) + Duration::from_millis(rate.period_ms.saturating_mul(ahead / allowed)))
+        let first_round =
+            match (window.starts + window.reserved + ahead % allowed).checked_sub(allowed) {
+                None => self.now,
+                Some(index) if index < window.starts => self.start_time(index)? + rate.period(),
+                Some(_) => self.now + rate.period(),
+            };
+        Ok(first_round.max(self.now)
+            + Duration::from_millis(rate.period_ms.saturating_mul(ahead / allowed)))
     }
 
     /// The stored starts that have not expired.
@@ -170,7 +179,12 @@ impl Gates {
     ///
     /// # Errors
     /// If rows cannot be read.
-    pub fn rate_report(&self, store: &ShardStore, now: Time, query: &RateQuery) -> Result<Option<RateReport>> {
+    pub fn rate_report(
+        &self,
+        store: &ShardStore,
+        now: Time,
+        query: &RateQuery,
+    ) -> Result<Option<RateReport>> {
         let GateName { namespace, limit, key } = query.gate.clone();
         let keys = GateKeys::new(namespace, GateId { limit, key });
         if !store.slot_record().slots.has(keys.slot) {
@@ -181,7 +195,8 @@ impl Gates {
         };
         let places = limit.places_of(&keys.gate.key);
         let mut gate = GateChange::open(&store.table, keys, places, now)?;
-        let has_free_permit = places.admits(0) && (gate.head.has_room(places) || gate.head.roster.due_loans > 0);
+        let has_free_permit =
+            places.admits(0) && (gate.head.has_room(places) || gate.head.roster.due_loans > 0);
         let mut report = RateReport { has_free_permit, ..RateReport::default() };
         let Some(rate) = limit.rate else { return Ok(Some(report)) };
         gate.rate = Some(rate);

@@ -32,9 +32,9 @@ impl GateChange<'_> {
     pub(super) fn resumes_in_crowd(&self, permit: PermitId) -> Result<bool> {
         let state = |permit| self.entry(permit).map(|entry| entry.map(|e| e.state));
         let Some(EntryState::Resuming(own)) = state(permit)? else { return Ok(false) };
-if !self.rate_admits() {
-return Ok(true);
-}
+        if !self.rate_admits() {
+            return Ok(true);
+        }
         let mut start = RosterRow::Eligible.group(&self.keys, 0);
         start.push(own.priority);
         let end = keys::past(&start);
@@ -119,8 +119,9 @@ return Ok(true);
         if let Some(entry) = both[1] {
             new.ancestors.clone_from(&entry.ancestors);
         }
-        new.is_blocked =
-            new.first.is_some() && new.yielded > 0 && (self.rate.is_some() || !self.places.admits(new.admitted));
+        new.is_blocked = new.first.is_some()
+            && new.yielded > 0
+            && (self.rate.is_some() || !self.places.admits(new.admitted));
         if new == old {
             return Ok(());
         }

@@ -64,9 +64,10 @@ impl Gates {
         let begin = || GateSweep { revision: limit.revision(), next: heads.clone() };
         let sweep = self.sweeps.get(&id).cloned().unwrap_or_else(begin);
         let has_waiters = self.sums.get(&id).is_some_and(|sums| sums.waiters > 0);
-let starts = GateRow::Rate.of_limit(id);
-let is_needed = has_waiters || is_removed || table.next_key(&starts, &keys::past(&starts))?.is_some();
-let (rows, mut next) = if is_needed {
+        let starts = GateRow::Rate.of_limit(id);
+        let is_needed =
+            has_waiters || is_removed || table.next_key(&starts, &keys::past(&starts))?.is_some();
+        let (rows, mut next) = if is_needed {
             let part = table.rows_part(&sweep.next, &keys::past(&heads), HEADS_AT_ONCE)?;
             (part.rows, part.next)
         } else {
@@ -77,8 +78,9 @@ let (rows, mut next) = if is_needed {
             let (keys, head) = (GateKeys::of_head(&key)?, GateHead::from_bytes(&raw)?);
             let places = limit.places(&keys.gate.key);
             let may_lend = head.roster.due_loans > 0 || head.roster.blocked_cohorts > 0;
-            let is_due =
-                is_removed || head.window.starts > 0 || (!head.lines.is_empty() && (head.has_room(places) || may_lend));
+            let is_due = is_removed
+                || head.window.starts > 0
+                || (!head.lines.is_empty() && (head.has_room(places) || may_lend));
             // A gate between two shards may lack rows. It is swept once it has arrived.
             if !is_due || !slots.has(keys.slot) {
                 continue;

@@ -119,10 +119,19 @@ impl Gates {
         Ok(Some(if outcome.batch.is_empty() { ScanStep::READ } else { ScanStep::write(outcome) }))
     }
 
-    fn plan_timers(&self, store: &ShardStore, now: Time, id: LimitId, limit: &GateLimit, first: Time) -> Result<TimerPlan> {
+    fn plan_timers(
+        &self,
+        store: &ShardStore,
+        now: Time,
+        id: LimitId,
+        limit: &GateLimit,
+        first: Time,
+    ) -> Result<TimerPlan> {
         let (start, end) = (gate::timers_from(id, first), keys::past(&GateRow::Timer.of_limit(id)));
         let (mut plan, mut left) = (TimerPlan::default(), GRANTS_MAX);
-        for (index, (key, raw)) in store.table.rows(&start, &end, GRANTS_MAX + 1)?.into_iter().enumerate() {
+        for (index, (key, raw)) in
+            store.table.rows(&start, &end, GRANTS_MAX + 1)?.into_iter().enumerate()
+        {
             let at = gate::parse_timer(&key)?;
             if at > now || left == 0 || index == GRANTS_MAX {
                 plan.next = Some(at);
@@ -132,7 +141,9 @@ impl Gates {
             // A gate between two shards may lack rows. The sweep after its arrival sets its timer.
             let is_owned = store.slot_record().slots.has(keys.slot);
             let change = is_owned.then(|| GateChange::under(&store.table, keys, limit, now));
-            let Some(mut change) = change.transpose()?.filter(|gate| gate.head.window.wake_at == Some(at)) else {
+            let Some(mut change) =
+                change.transpose()?.filter(|gate| gate.head.window.wake_at == Some(at))
+            else {
                 plan.stale.delete(key);
                 continue;
             };

@@ -1,12 +1,19 @@
 //! Sends questions about the gates of concurrency limits to the shards that have them.
 
 use everspan_execution::gate::GateId;
-use everspan_types::{Error, NamespaceId, Result, ShardId, concurrency::GateName, wire::{CONCURRENCY_LIMITS, RATE_LIMITS}};
+use everspan_types::{
+    Error, NamespaceId, Result, ShardId,
+    concurrency::GateName,
+    wire::{CONCURRENCY_LIMITS, RATE_LIMITS},
+};
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    gates::{rates::{RateQuery, RateReport}, reports::{BusiestGates, BusiestQuery, GateQuery, GateReport}},
+    gates::{
+        rates::{RateQuery, RateReport},
+        reports::{BusiestGates, BusiestQuery, GateQuery, GateReport},
+    },
     node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
     replica::message::{Input, ShardRequest},
     routes::slot_search::SLOTS_MOVE,
@@ -29,27 +36,36 @@ impl Shards {
                 question,
             )
         };
-self.ask_gate(&query.gate, send).await
-}
+        self.ask_gate(&query.gate, send).await
+    }
 
-/// The use of a gate's rate.
-///
-/// # Errors
-/// Those of [`Self::gate`].
-pub async fn gate_rate(&self, query: RateQuery) -> Result<RateReport> {
-self.check_protocol(RATE_LIMITS, "does not support rate limits")?;
-let send = |shard| {
-let query = &query;
-let question = move || ShardQuestion::GateRate { shard, query: query.clone() };
-self.read::<Option<RateReport>>(shard, ANSWER_MAX, ShardRequest::GateRate(query.clone()), question)
-};
-self.ask_gate(&query.gate, send).await
-}
+    /// The use of a gate's rate.
+    ///
+    /// # Errors
+    /// Those of [`Self::gate`].
+    pub async fn gate_rate(&self, query: RateQuery) -> Result<RateReport> {
+        self.check_protocol(RATE_LIMITS, "does not support rate limits")?;
+        let send = |shard| {
+            let query = &query;
+            let question = move || ShardQuestion::GateRate { shard, query: query.clone() };
+            self.read::<Option<RateReport>>(
+                shard,
+                ANSWER_MAX,
+                ShardRequest::GateRate(query.clone()),
+                question,
+            )
+        };
+        self.ask_gate(&query.gate, send).await
+    }
 
-/// Sends a question to the shard that owns a gate. Other shards answer with none.
-async fn ask_gate<T, F: Future<Output = Result<Option<T>>>>(&self, gate: &GateName, send: impl Fn(ShardId) -> F) -> Result<T> {
-let address = GateId { limit: gate.limit, key: gate.key.clone() }.address();
-let until = Instant::now() + ANSWER_MAX;
+    /// Sends a question to the shard that owns a gate. Other shards answer with none.
+    async fn ask_gate<T, F: Future<Output = Result<Option<T>>>>(
+        &self,
+        gate: &GateName,
+        send: impl Fn(ShardId) -> F,
+    ) -> Result<T> {
+        let address = GateId { limit: gate.limit, key: gate.key.clone() }.address();
+        let until = Instant::now() + ANSWER_MAX;
         if let Some(report) = send(self.of(gate.namespace, &address)).await? {
             return Ok(report);
         }

@@ -21,7 +21,10 @@ use crate::{
         import::{ImportCall, ScheduleImportCall},
     },
     cluster_view::FreezeOrder,
-    gates::{rates::RateQuery, reports::{BusiestQuery, GateQuery}},
+    gates::{
+        rates::RateQuery,
+        reports::{BusiestQuery, GateQuery},
+    },
     mail::outbox::Delivery,
     replica::{
         message::{Answer, ShardRequest},
@@ -297,8 +300,11 @@ pub(crate) enum ShardQuestion {
         shards: Vec<ShardId>,
         list: SentSortedList,
     },
-/// An `Option<RateReport>`. Since [`wire::RATE_LIMITS`].
-GateRate { shard: ShardId, query: RateQuery },
+    /// An `Option<RateReport>`. Since [`wire::RATE_LIMITS`].
+    GateRate {
+        shard: ShardId,
+        query: RateQuery,
+    },
 }
 
 /// A [`ListCall`] with `ORDER BY` in its wire format. The encoding of a query has no order.
@@ -440,7 +446,7 @@ impl ShardQuestion {
                 (shard, ShardRequest::Backlogs(namespace))
             }
             ShardQuestion::Gate { shard, query } => (shard, ShardRequest::Gate(query)),
-ShardQuestion::GateRate { shard, query } => (shard, ShardRequest::GateRate(query)),
+            ShardQuestion::GateRate { shard, query } => (shard, ShardRequest::GateRate(query)),
             ShardQuestion::BusiestGates { shard, query } => {
                 (shard, ShardRequest::BusiestGates(query))
             }
@@ -505,7 +511,7 @@ pub(crate) fn answer_bytes(answer: Result<Answer>) -> Bytes {
         Ok(Answer::Obstacles(found)) => bytes(found),
         Ok(Answer::Backlogs(backlogs)) => bytes(backlogs),
         Ok(Answer::Gate(report)) => bytes(report),
-Ok(Answer::GateRate(report)) => bytes(report),
+        Ok(Answer::GateRate(report)) => bytes(report),
         Ok(Answer::BusiestGates(gates)) => bytes(gates),
         Ok(Answer::CountedLimits(counted)) => bytes(counted),
         Ok(Answer::Rows(page)) => bytes(page),

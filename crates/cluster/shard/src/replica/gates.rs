@@ -36,7 +36,10 @@ impl<D: Driver> Replica<D> {
         call: &GateCall,
     ) -> Result<Outcome> {
         let is_ignored = match call {
-            GateCall::Request(_) | GateCall::Started(_) | GateCall::Announce(_) | GateCall::Withdraw(_) => false,
+            GateCall::Request(_)
+            | GateCall::Started(_)
+            | GateCall::Announce(_)
+            | GateCall::Withdraw(_) => false,
             GateCall::Declare(declared) => {
                 declared.intent == PermitIntent::Hold && at.driver.has(ReplicaBug::IgnoreClaims)
             }

@@ -31,7 +31,7 @@ impl<D: Driver> Replica<D> {
             Counting if self.shard.has_counted_all() => {}
             Counting => self.schedule_scan(scan, ScanPace::COUNTING.next),
             Gates => self.schedule_scan(scan, ScanPace::GATES.next),
-Rates => self.schedule_scan(scan, ScanPace::RATES.next),
+            Rates => self.schedule_scan(scan, ScanPace::RATES.next),
             Waits if self.shard.wait_checks.sweep.is_none() && !self.shard.gates.needs_audit() => {}
             Waits => self.schedule_scan(scan, ScanPace::WAITS.next),
             Parked if self.shard.mail.parked.is_empty() => {}
@@ -58,7 +58,8 @@ Rates => self.schedule_scan(scan, ScanPace::RATES.next),
     /// Does the next step, and schedules the one after it.
     pub(super) fn step_scan(&mut self, at: &ReplicaContext<'_, D>, scan: BackgroundScan) {
         self.scheduled_scans.retain(|other| *other != scan);
-        let sends_messages = matches!(scan, Gates | Rates | Waits | Parked | Orphans | Overdue | Sticky);
+        let sends_messages =
+            matches!(scan, Gates | Rates | Waits | Parked | Orphans | Overdue | Sticky);
         if !self.is_active_leader() || (sends_messages && self.shard.mode.is_halted()) {
             // The next leader, or the thaw, continues.
             return;
@@ -93,7 +94,15 @@ Rates => self.schedule_scan(scan, ScanPace::RATES.next),
                     &mut self.shard.gates,
                 ),
             ),
-Rates => (ScanPace::RATES, self.shard.gates.fire_timers(&self.shard.store, &mut self.shard.mail, &mut self.shard.alarm, at.now)),
+            Rates => (
+                ScanPace::RATES,
+                self.shard.gates.fire_timers(
+                    &self.shard.store,
+                    &mut self.shard.mail,
+                    &mut self.shard.alarm,
+                    at.now,
+                ),
+            ),
             Parked => (ScanPace::PARKED, self.retry_parked(at)),
             Orphans => (
                 ScanPace::ORPHANS,
@@ -133,9 +142,9 @@ Rates => (ScanPace::RATES, self.shard.gates.fire_timers(&self.shard.store, &mut 
                 if self.awaits_checkpoint(at) { SHORT_OF_MEMORY_DELAY } else { Duration::ZERO };
             self.schedule_scan(scan, pace.delay(&has_advanced).max(least));
         } else if scan == Rates {
-self.resume_scan(Gates);
-self.rearm(at);
-}
+            self.resume_scan(Gates);
+            self.rearm(at);
+        }
     }
 
     /// Sticky queues do not read backlogs, so the shard repeats offers that a broker may have lost. A task that this

@@ -12,7 +12,10 @@ use crate::{
         ration::RationedWork,
     },
     run::Run,
-    scans::{BackgroundScan::{Overdue, Rates}, ScanStep},
+    scans::{
+        BackgroundScan::{Overdue, Rates},
+        ScanStep,
+    },
     slots::Ownership,
 };
 
@@ -44,9 +47,9 @@ impl<D: Driver> Replica<D> {
         if !self.wakes_runs() {
             return;
         }
-if self.shard.gates.next_wake() <= at.now {
-self.resume_scan(Rates);
-}
+        if self.shard.gates.next_wake() <= at.now {
+            self.resume_scan(Rates);
+        }
         if self.shard.wakes.resume_namespaces(&self.shard.store, at.now) {
             self.refresh_queues(false);
             self.offer_soft();
@@ -155,11 +158,15 @@ self.resume_scan(Rates);
         Some(loaded)
     }
 
-/// The first wake-up of a run or a gate. A scan of the gates' timers sets the timer when it ends.
-pub(super) fn next_wake(&self) -> Time {
-let of_runs = self.shard.wakes.next_wake();
-if self.scheduled_scans.contains(&Rates) { of_runs } else { of_runs.min(self.shard.gates.next_wake()) }
-}
+    /// The first wake-up of a run or a gate. A scan of the gates' timers sets the timer when it ends.
+    pub(super) fn next_wake(&self) -> Time {
+        let of_runs = self.shard.wakes.next_wake();
+        if self.scheduled_scans.contains(&Rates) {
+            of_runs
+        } else {
+            of_runs.min(self.shard.gates.next_wake())
+        }
+    }
 
     /// Sets the timer for the first wake-up.
     pub(super) fn rearm(&mut self, at: &ReplicaContext<'_, D>) {

@@ -19,7 +19,9 @@
 //! range, and so are those of some slots within it. A gate without holders, waiters and recent starts has no rows.
 
 use everspan_execution::gate::{GateId, PermitId, PermitOwner};
-use everspan_types::{EnvelopeError, Error, NamespaceId, Result, RunId, Time, concurrency::Places, slot};
+use everspan_types::{
+    EnvelopeError, Error, NamespaceId, Result, RunId, Time, concurrency::Places, slot,
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
@@ -188,20 +190,20 @@ impl GateKeys {
         key
     }
 
-pub(crate) fn reservation(&self, permit: PermitId) -> Vec<u8> {
-let mut key = self.prefix(GateRow::Rate);
-key.push(0);
-add_permit(&mut key, permit);
-key
-}
+    pub(crate) fn reservation(&self, permit: PermitId) -> Vec<u8> {
+        let mut key = self.prefix(GateRow::Rate);
+        key.push(0);
+        add_permit(&mut key, permit);
+        key
+    }
 
-pub(crate) fn start(&self, sequence: u64) -> Vec<u8> {
-[&self.prefix(GateRow::Rate)[..], &[1], &sequence.to_be_bytes()].concat()
-}
+    pub(crate) fn start(&self, sequence: u64) -> Vec<u8> {
+        [&self.prefix(GateRow::Rate)[..], &[1], &sequence.to_be_bytes()].concat()
+    }
 
-pub(crate) fn timer(&self, at: Time) -> Vec<u8> {
-[&timers_from(self.limit(), at)[..], self.gate.key.as_bytes()].concat()
-}
+    pub(crate) fn timer(&self, at: Time) -> Vec<u8> {
+        [&timers_from(self.limit(), at)[..], self.gate.key.as_bytes()].concat()
+    }
 
     pub(crate) fn turns(&self, priority: u8, fairness_key: &str) -> Vec<u8> {
         [&self.prefix(GateRow::Turns)[..], &[priority], fairness_key.as_bytes()].concat()
@@ -248,21 +250,21 @@ pub(crate) struct GateHead {
     pub(crate) lines: Vec<WaiterLine>,
     #[serde(skip)]
     pub(crate) roster: RosterCounts,
-#[serde(skip)]
-pub(crate) window: RateWindow,
+    #[serde(skip)]
+    pub(crate) window: RateWindow,
 }
 
 /// What counts against a gate's rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RateWindow {
-/// Holders that may start at any moment, or whose report of the start is on its way.
-pub(crate) reserved: u64,
-/// The sequence of the oldest stored start.
-pub(crate) first: u64,
-/// The number of stored starts.
-pub(crate) starts: u64,
-/// The time of the gate's timer.
-pub(crate) wake_at: Option<Time>,
+    /// Holders that may start at any moment, or whose report of the start is on its way.
+    pub(crate) reserved: u64,
+    /// The sequence of the oldest stored start.
+    pub(crate) first: u64,
+    /// The number of stored starts.
+    pub(crate) starts: u64,
+    /// The time of the gate's timer.
+    pub(crate) wake_at: Option<Time>,
 }
 
 /// The counts of a gate's [roster](super::roster).
@@ -279,9 +281,9 @@ pub(crate) struct RosterCounts {
 
 impl GateHead {
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-if self.window != RateWindow::default() {
-return everspan_types::encode(HEAD_WITH_RATE, &(self, self.roster, self.window));
-}
+        if self.window != RateWindow::default() {
+            return everspan_types::encode(HEAD_WITH_RATE, &(self, self.roster, self.window));
+        }
         if self.roster == RosterCounts::default() {
             return encode(self);
         }
@@ -292,12 +294,15 @@ return everspan_types::encode(HEAD_WITH_RATE, &(self, self.roster, self.window))
         if raw.first() == Some(&VERSION) {
             return decode(raw);
         }
-let damaged = |e: EnvelopeError| Error::internal(format!("a concurrency limit's header record: {e}"));
-if raw.first() == Some(&HEAD_WITH_RATE) {
-let (head, roster, window): (Self, _, _) = everspan_types::decode(HEAD_WITH_RATE, raw).map_err(damaged)?;
-return Ok(Self { roster, window, ..head });
-}
-let (head, roster): (Self, _) = everspan_types::decode(HEAD_WITH_ROSTER, raw).map_err(damaged)?;
+        let damaged =
+            |e: EnvelopeError| Error::internal(format!("a concurrency limit's header record: {e}"));
+        if raw.first() == Some(&HEAD_WITH_RATE) {
+            let (head, roster, window): (Self, _, _) =
+                everspan_types::decode(HEAD_WITH_RATE, raw).map_err(damaged)?;
+            return Ok(Self { roster, window, ..head });
+        }
+        let (head, roster): (Self, _) =
+            everspan_types::decode(HEAD_WITH_ROSTER, raw).map_err(damaged)?;
         Ok(Self { roster, ..head })
     }
 
@@ -316,7 +321,10 @@ let (head, roster): (Self, _) = everspan_types::decode(HEAD_WITH_ROSTER, raw).ma
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.holders == 0 && self.lines.is_empty() && self.roster.entries == 0 && self.window.starts == 0
+        self.holders == 0
+            && self.lines.is_empty()
+            && self.roster.entries == 0
+            && self.window.starts == 0
     }
 }
 

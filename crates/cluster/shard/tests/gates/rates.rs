@@ -20,7 +20,8 @@ impl Gated {
 
     fn set_rate(&mut self, revision: u64, rate: &str) {
         self.learn(revision, Some(1_000));
-        Arc::make_mut(self.limits.0.lock().limits.get_mut(&1).unwrap()).rate = Some(rate.parse().unwrap());
+        Arc::make_mut(self.limits.0.lock().limits.get_mut(&1).unwrap()).rate =
+            Some(rate.parse().unwrap());
         while self.step() {}
     }
 
@@ -32,7 +33,8 @@ impl Gated {
         self.now = after(seconds);
         while self.shard.gates.next_wake() <= self.now {
             let shard = &mut self.shard;
-            let step = shard.gates.fire_timers(&shard.store, &mut shard.mail, &mut shard.alarm, self.now);
+            let step =
+                shard.gates.fire_timers(&shard.store, &mut shard.mail, &mut shard.alarm, self.now);
             if let Some(outcome) = step.unwrap().unwrap().outcome {
                 self.commit(outcome);
             }

@@ -3,7 +3,12 @@
 use super::*;
 
 /// A workflow's declaration. Its chain is its number.
-pub(super) fn declared(number: u64, cohort: u64, ancestors: &[u64], intent: PermitIntent) -> GateCall {
+pub(super) fn declared(
+    number: u64,
+    cohort: u64,
+    ancestors: &[u64],
+    intent: PermitIntent,
+) -> GateCall {
     let (request, chain, ancestors) = (request(number), Some(number), ancestors.to_vec());
     GateCall::Declare(Box::new(Declaration {
         request,

@@ -3,7 +3,6 @@
 mod causes;
 
 use clap::Args;
-use everspan_admin_api::StuckGroup;
 use everspan_client::terminal::Overflow;
 use everspan_history::Standstill;
 use everspan_proto::{
@@ -13,7 +12,6 @@ use everspan_proto::{
     workflow::{PendingActivityInfo, ResetPointInfo, WorkflowExecutionInfo},
     workflowservice::DescribeWorkflowExecutionResponse,
 };
-use everspan_types::stuck::StuckCause;
 
 use self::causes::RunCauses;
 use super::{
@@ -55,7 +53,7 @@ pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Re
     };
     let waiters = Waiters::take(&mut info);
     let causes = match close.is_none() && Standstill::of(&info).is_none() {
-        true => RunCauses::find(session, &run, &waiters).await,
+        true => RunCauses::find(session, &run).await,
         false => RunCauses::default(),
     };
     if out.is_json() || flags.raw {
@@ -92,18 +90,6 @@ impl Waiters {
         let texts: Vec<String> =
             payload.and_then(|p| serde_json::from_slice(&p.data).ok()).unwrap_or_default();
         Self(texts.iter().filter_map(|text| serde_json::from_str(text).ok()).collect())
-    }
-
-    /// True if the group is about a concurrency limit and key for which the run waits.
-    fn are_in(&self, group: &StuckGroup) -> bool {
-        let (limit, key) = group.subject.split_once('/').unwrap_or((&group.subject, ""));
-        [StuckCause::Deadlock, StuckCause::LineStalled]
-            .iter()
-            .any(|cause| group.cause == cause.name())
-            && self.0.iter().any(|waiter| {
-                waiter["limit"].as_u64() == limit.parse::<u64>().ok()
-                    && waiter["key"].as_str().unwrap_or_default() == key
-            })
     }
 
     /// The place for which an activity waits, or else the workflow. Empty if it waits for none.

@@ -242,9 +242,9 @@ impl ShardShell {
                     let faults =
                         cx.record.places.record_commit(cx.sched.now, self.id, *index, &batch);
                     faults.into_iter().for_each(|fault| cx.record.fail(Check::Concurrency, fault));
-for fault in cx.record.places.rates.check(cx.setup.skew) {
-cx.record.fail(Check::Rates, fault);
-}
+                    for fault in cx.record.places.rates.check(cx.setup.skew) {
+                        cx.record.fail(Check::Rates, fault);
+                    }
                 }
             }
             for event in events.iter().filter(|_| cx.setup.has_backup()) {

@@ -22,9 +22,11 @@ impl NodeContext<'_> {
             if let (Mutation::KeepOldest, GateCall::Announce(run)) = (bug, &mut *call) {
                 run.start_time = Time::from_nanos(u64::MAX / 4 - run.start_time.as_nanos());
             }
-if let GateCall::Started(permit) = *call && bug == Mutation::ForgetRatedStarts {
-*call = GateCall::Release(permit);
-}
+            if let GateCall::Started(permit) = *call
+                && bug == Mutation::ForgetRatedStarts
+            {
+                *call = GateCall::Release(permit);
+            }
             let GateCall::Declare(declared) = call else { continue };
             let request = &mut declared.request;
             match bug {

@@ -11,7 +11,7 @@ use everspan_types::{Priority, RunId, Time};
 pub(super) struct StartedAttempt {
     pub(super) run: RunId,
     pub(super) task_queue: String,
-pub(super) activity_type: String,
+    pub(super) activity_type: String,
     /// Its key at its start.
     pub(super) fairness_key: String,
     /// When an entry first had its activity.
@@ -63,7 +63,8 @@ impl AttemptLedger {
             let old = before.iter().find(|old| (old.scheduled_event_id, old.start) == (*id, start));
             started.extend(first_timeout(activity).map(|at| StartedAttempt {
                 run,
-                task_queue: activity.task_queue.clone(), activity_type: activity.activity_type.clone(),
+                task_queue: activity.task_queue.clone(),
+                activity_type: activity.activity_type.clone(),
                 fairness_key: old.map_or(priority.fairness_key, |old| old.fairness_key.clone()),
                 start,
                 seen,

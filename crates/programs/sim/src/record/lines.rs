@@ -54,7 +54,9 @@ impl LineLedger {
             let Letter::Message(message) = letter else { continue };
             match message.body {
                 Body::ToGate { gate, call } => self.record_call(gate, &call),
-                Body::Grant { gate, .. } | Body::RatedGrant { gate, .. } => drop(granting.insert(gate)),
+                Body::Grant { gate, .. } | Body::RatedGrant { gate, .. } => {
+                    granting.insert(gate);
+                }
                 _ => {}
             }
         }

@@ -32,9 +32,9 @@ const UPGRADE_LAG: Duration = Duration::from_secs(5);
 struct LimitedWork {
     /// None for a workflow.
     task_queue: Option<String>,
-activity_type: Option<String>,
-/// When a worker took it, by its node's clock. None for a later run of a chain, which may keep an earlier permit.
-rated_start: Option<Time>,
+    activity_type: Option<String>,
+    /// When a worker took it, by its node's clock. None for a later run of a chain, which may keep an earlier permit.
+    rated_start: Option<Time>,
     keys: KeyHistory,
     /// The first run of a workflow's chain. None for an activity.
     chain: Option<RunId>,
@@ -79,9 +79,9 @@ pub(crate) struct PlaceLedger {
     /// The closed runs whose attempts hold places, with their shards.
     pub(crate) lingering: BTreeSet<(u32, RunId)>,
     pub(crate) attempts: AttemptLedger,
-pub(crate) rates: RateLedger,
-/// The runs whose first task has started. A retry of that task is no new start.
-begun: BTreeSet<RunId>,
+    pub(crate) rates: RateLedger,
+    /// The runs whose first task has started. A retry of that task is no new start.
+    begun: BTreeSet<RunId>,
     shown: BTreeMap<u64, Arc<ConcurrencyLimits>>,
     /// What nodes showed earlier, and until when.
     replaced: Vec<(Time, Arc<ConcurrencyLimits>)>,
@@ -114,11 +114,11 @@ impl PlaceLedger {
 
     /// The key of the gate at which a limit counts this work, if it does.
     fn key<'a>(&self, work: &'a LimitedWork, limit: &ConcurrencyLimit) -> Option<&'a str> {
-let is_in_scope = match limit.scope.activity_type() {
-Some(name) => work.activity_type.as_deref() == Some(name),
-None => limit.scope.task_queue() == work.task_queue.as_deref(),
-};
-if !is_in_scope {
+        let is_in_scope = match limit.scope.activity_type() {
+            Some(name) => work.activity_type.as_deref() == Some(name),
+            None => limit.scope.task_queue() == work.task_queue.as_deref(),
+        };
+        if !is_in_scope {
             return None;
         }
         if !limit.scope.is_by_key() {
@@ -171,25 +171,29 @@ if !is_in_scope {
         self.rows.retain(|_, rows| !rows.is_empty());
         let started: Vec<_> =
             changed.into_iter().flat_map(|run| self.follow(now, shard, run)).collect();
-started.iter().for_each(|(run, id, work)| self.record_rated_start(*run, id.0, work));
+        started.iter().for_each(|(run, id, work)| self.record_rated_start(*run, id.0, work));
         started.iter().flat_map(|(run, id, work)| self.check_start(*run, *id, work)).collect()
     }
 
-/// Counts a start under the rates of the limits that were active before its work existed.
-fn record_rated_start(&mut self, run: RunId, event: i64, work: &LimitedWork) {
-let is_new = event != 0 || self.begun.insert(run);
-let Some(time) = work.rated_start.filter(|_| is_new) else { return };
-let all = self.replaced.iter().map(|(_, limits)| limits).chain(self.shown.values());
-let Some(latest) = all.max_by_key(|limits| limits.revision).cloned() else { return };
-for limit in latest.limits.values() {
-if let Some(rate) = limit.rate
-&& self.activated.get(&limit.number).is_some_and(|(at, _)| *at < work.seen)
-&& let Some(key) = self.key(work, limit)
-{
-self.rates.record(GateId { limit: limit.number, key: key.to_owned() }, rate, (time, run, event));
-}
-}
-}
+    /// Counts a start under the rates of the limits that were active before its work existed.
+    fn record_rated_start(&mut self, run: RunId, event: i64, work: &LimitedWork) {
+        let is_new = event != 0 || self.begun.insert(run);
+        let Some(time) = work.rated_start.filter(|_| is_new) else { return };
+        let all = self.replaced.iter().map(|(_, limits)| limits).chain(self.shown.values());
+        let Some(latest) = all.max_by_key(|limits| limits.revision).cloned() else { return };
+        for limit in latest.limits.values() {
+            if let Some(rate) = limit.rate
+                && self.activated.get(&limit.number).is_some_and(|(at, _)| *at < work.seen)
+                && let Some(key) = self.key(work, limit)
+            {
+                self.rates.record(
+                    GateId { limit: limit.number, key: key.to_owned() },
+                    rate,
+                    (time, run, event),
+                );
+            }
+        }
+    }
 
     /// Updates the work of a run, and returns what has started.
     fn follow(&mut self, now: Time, shard: u32, run: RunId) -> Vec<(RunId, WorkId, LimitedWork)> {
@@ -298,7 +302,8 @@ self.rates.record(GateId { limit: limit.number, key: key.to_owned() }, rate, (ti
         };
         let counted = self.attempts.unfinished().filter(|attempt| {
             attempt.seen > self.upgraded.max(*activated)
-                && (limit.scope.task_queue() == Some(attempt.task_queue.as_str()) || limit.scope.activity_type() == Some(attempt.activity_type.as_str()))
+                && (limit.scope.task_queue() == Some(attempt.task_queue.as_str())
+                    || limit.scope.activity_type() == Some(attempt.activity_type.as_str()))
                 && (key.is_empty() || key == attempt.fairness_key)
                 && !is_open(attempt.run)
         });
@@ -377,8 +382,8 @@ fn work_of(state: &State, seen: Time) -> Vec<(WorkId, LimitedWork)> {
     let activities = state.activities.iter().map(|(id, activity)| {
         let work = LimitedWork {
             task_queue: Some(activity.task_queue.clone()),
-activity_type: Some(activity.activity_type.clone()),
-rated_start: activity.started.as_ref().map(|started| state.wall_clock(started.time)),
+            activity_type: Some(activity.activity_type.clone()),
+            rated_start: activity.started.as_ref().map(|started| state.wall_clock(started.time)),
             keys: KeyHistory::of(state, *id),
             seen,
             is_running: activity.started.is_some(),
@@ -392,11 +397,13 @@ rated_start: activity.started.as_ref().map(|started| state.wall_clock(started.ti
     // No entry has the start of a speculative task, only its completion.
     let (has_run, is_reset) =
         (info.previous_started_event_id > 0, info.original_start_time.is_some());
-let first_task = state.started_workflow_task().filter(|_| info.first_run_id == info.run_id && !has_run && !is_reset);
+    let first_task = state
+        .started_workflow_task()
+        .filter(|_| info.first_run_id == info.run_id && !has_run && !is_reset);
     let workflow = (info.workflow_type == WORKFLOW_TYPE).then(|| LimitedWork {
         task_queue: None,
-activity_type: None,
-rated_start: first_task.and_then(|task| task.started_time).map(|at| state.wall_clock(at)),
+        activity_type: None,
+        rated_start: first_task.and_then(|task| task.started_time).map(|at| state.wall_clock(at)),
         keys: KeyHistory::of(state, 0),
         seen,
         is_running: state.started_workflow_task().is_some() || (has_run && !is_reset),

@@ -32,8 +32,12 @@ impl RateLedger {
             // The clocks of both runs may differ from those of the gate's leaders.
             let period = rate.period().saturating_sub(skew * 2);
             let mut pairs = all.iter().zip(all.iter().skip(rate.starts as usize));
-            if let Some((first, last)) = pairs.find(|(first, last)| last.0.since(first.0) < period) {
-                faults.push(format!("gate {} exceeds {rate} from {first:?} to {last:?}", gate.address()));
+            if let Some((first, last)) = pairs.find(|(first, last)| last.0.since(first.0) < period)
+            {
+                faults.push(format!(
+                    "gate {} exceeds {rate} from {first:?} to {last:?}",
+                    gate.address()
+                ));
             }
         }
         faults

@@ -12,7 +12,8 @@ use everspan_shard::{BusiestQuery, GateQuery, Shard};
 use everspan_types::{
     Result, RunId, Slots, Time,
     concurrency::{
-        ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, ConcurrencyState, GateName, Places, StartRate,
+        ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, ConcurrencyState, GateName, Places,
+        StartRate,
     },
 };
 
@@ -38,13 +39,22 @@ impl Simulation {
     }
 
     fn change_limit(&mut self, node: u64, scope: ConcurrencyScope, action: ConcurrencyAction) {
-let action = match action {
-ConcurrencyAction::Set { places, overrides } if self.setup.has_rates => {
-let places = if self.sched.rng.chance(50) || self.setup.limits_only_workflows { Some(Places::Unlimited) } else { places };
-ConcurrencyAction::Configure { places, overrides, rate: Some(Some(RATE)), keeps_newest: None }
-}
-other => other,
-};
+        let action = match action {
+            ConcurrencyAction::Set { places, overrides } if self.setup.has_rates => {
+                let places = if self.sched.rng.chance(50) || self.setup.limits_only_workflows {
+                    Some(Places::Unlimited)
+                } else {
+                    places
+                };
+                ConcurrencyAction::Configure {
+                    places,
+                    overrides,
+                    rate: Some(Some(RATE)),
+                    keeps_newest: None,
+                }
+            }
+            other => other,
+        };
         let action = self.with_debounce(&scope, action);
         let change = ConcurrencyChange::new(self.sched.now, scope, action);
         self.request_change(node, None, Change::ChangeConcurrency(NAMESPACE, Box::new(change)));
@@ -94,10 +104,12 @@ other => other,
         }
         let rng = &mut self.sched.rng;
         let (task_queue, workflow_type) = (QUEUE.to_owned(), WORKFLOW_TYPE.to_owned());
-let activity_type = ACTIVITY_TYPE.to_owned();
+        let activity_type = ACTIVITY_TYPE.to_owned();
         let scope = match rng.below(8) {
-0 if self.setup.has_rates => ConcurrencyScope::ActivityType { activity_type },
-2 if self.setup.has_rates => ConcurrencyScope::ActivityTypeByFairnessKey { activity_type },
+            0 if self.setup.has_rates => ConcurrencyScope::ActivityType { activity_type },
+            2 if self.setup.has_rates => {
+                ConcurrencyScope::ActivityTypeByFairnessKey { activity_type }
+            }
             0..=1 => ConcurrencyScope::Activities { task_queue },
             2..=3 => ConcurrencyScope::ActivitiesByFairnessKey { task_queue },
             4..=5 => ConcurrencyScope::Workflows { workflow_type },
@@ -144,7 +156,9 @@ let activity_type = ACTIVITY_TYPE.to_owned();
     /// The limit under which the workload has made a circle, such as a holder whose Nexus operation needs its place.
     /// No change or message may be on its way. Fails the seed if a workflow waits although no limit holds it back.
     fn limit_with_circle(&mut self, open: &[(u32, RunId)]) -> Option<ConcurrencyScope> {
-        let limits = self.concurrency_limits().filter(|_| self.limits_are_noticed() && self.rates_are_idle())?;
+        let limits = self
+            .concurrency_limits()
+            .filter(|_| self.limits_are_noticed() && self.rates_are_idle())?;
         let (mut waiters, mut is_circle) = (Vec::new(), true);
         for (shard, run) in open.iter().copied() {
             let state = self.state_of(shard, run)?;
@@ -171,13 +185,14 @@ let activity_type = ACTIVITY_TYPE.to_owned();
         scope.filter(|_| is_circle)
     }
 
-/// True if no gate waits for a start to expire. A gate has no timer while its slot moves.
-fn rates_are_idle(&self) -> bool {
-!self.setup.has_rates || self.leaders().is_some_and(|all| {
-all.iter().all(|s| s.replica.shard.gates.next_wake() == Time::MAX)
-&& Slots::are_all(all.iter().map(|s| s.replica.shard.store.slot_record().slots))
-})
-}
+    /// True if no gate waits for a start to expire. A gate has no timer while its slot moves.
+    fn rates_are_idle(&self) -> bool {
+        !self.setup.has_rates
+            || self.leaders().is_some_and(|all| {
+                all.iter().all(|s| s.replica.shard.gates.next_wake() == Time::MAX)
+                    && Slots::are_all(all.iter().map(|s| s.replica.shard.store.slot_record().slots))
+            })
+    }
 
     /// True if all limits are active, and all gates follow them.
     fn limits_are_noticed(&self) -> bool {

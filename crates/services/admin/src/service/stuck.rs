@@ -25,18 +25,22 @@ pub(super) async fn list(
         return of_namespace(frontend, namespace).await;
     }
     let run = (workflow_id.as_str(), run_id.as_str());
-    let verdicts = match frontend.is_suspended(namespace) {
-        true => Vec::new(),
-        false => frontend.run_verdicts(namespace, RpcSubject::Workflow, run).await?,
+    let (verdicts, lines) = match frontend.is_suspended(namespace) {
+        true => (Vec::new(), everspan_rpcs::LineVerdicts::default()),
+        false => (
+            frontend.run_verdicts(namespace, RpcSubject::Workflow, run).await?,
+            frontend.run_line_verdicts(namespace, run).await?,
+        ),
     };
     // Many activities can have the same cause.
     let (now, mut seen) = (everspan_clock::now(), HashSet::new());
-    let causes = verdicts.into_iter().map(|verdict| verdict.group);
+    let causes = verdicts.into_iter().map(|verdict| verdict.group).chain(lines.groups);
     let (groups, delays): (Vec<_>, Vec<_>) = causes
         .filter(|group| seen.insert(group.sentence(now)))
         .partition(|group| group.cause.is_stuck());
     let total = u64::from(!groups.is_empty());
-    let listing = StuckListing { groups, total, delays, ..StuckListing::default() };
+    let listing =
+        StuckListing { groups, total, delays, is_cut: lines.is_partial, ..StuckListing::default() };
     Ok(StuckExecutions { workflow_id: workflow_id.clone(), ..message(listing, now) })
 }
 

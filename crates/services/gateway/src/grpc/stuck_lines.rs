@@ -8,8 +8,8 @@ use std::{
 use everspan_clock::now;
 use everspan_execution::{RunDependency, gate::GateId};
 use everspan_rpcs::LineVerdicts;
-use everspan_shard::{GateQuery, ObstaclesCall};
-use everspan_types::{NamespaceId, Result, concurrency::GateName};
+use everspan_shard::{GateQuery, ObstaclesCall, RateQuery};
+use everspan_types::{NamespaceId, Result, RunId, concurrency::GateName, stuck::StuckGroup};
 use futures::future::join_all;
 
 use super::Frontend;
@@ -23,6 +23,12 @@ const MEMBERS_MAX: u32 = 200;
 const RUNS_MAX: usize = 1_000;
 const RUNS_AT_ONCE: usize = 32;
 
+/// Why the queue of a gate is not moving.
+pub(super) enum LineState {
+    Standing(StandingLine),
+    RateLimited(StuckGroup),
+}
+
 impl Frontend {
     /// Like [`Self::judge_lines`], by name. The lines of a soft-deleted namespace stand on purpose.
     pub(crate) async fn line_verdicts(&self, namespace: &str) -> LineVerdicts {
@@ -35,7 +41,14 @@ impl Frontend {
 
     /// The verdicts on the lines of a namespace's concurrency limits. What a shard does not answer counts as moving.
     pub(super) async fn judge_lines(&self, namespace: NamespaceId) -> LineVerdicts {
-        let (standing, mut is_partial) = self.standing_lines(namespace).await;
+        let (states, mut is_partial) = self.standing_lines(namespace).await;
+        let (mut standing, mut delays) = (Vec::new(), Vec::new());
+        for state in states {
+            match state {
+                LineState::Standing(line) => standing.push(line),
+                LineState::RateLimited(delay) => delays.push(delay),
+            }
+        }
         let mut next: Vec<String> =
             standing.iter().rev().flat_map(StandingLine::workflows).cloned().collect();
         let (mut seen, mut waits) = (BTreeSet::new(), BTreeMap::new());
@@ -55,12 +68,13 @@ impl Frontend {
                 waits.insert(id, dependency);
             }
         }
-        let groups = lines::judge(&standing, waits, now(), self.limits().line_stall_max);
+        let mut groups = lines::judge(&standing, waits, now(), self.limits().line_stall_max);
+        groups.extend(delays);
         LineVerdicts { groups, is_partial }
     }
 
     /// The lines that stand, and whether an error hides others.
-    async fn standing_lines(&self, namespace: NamespaceId) -> (Vec<StandingLine>, bool) {
+    async fn standing_lines(&self, namespace: NamespaceId) -> (Vec<LineState>, bool) {
         let snapshot = self.meta().snapshot();
         let limits: Vec<_> = snapshot.concurrency_limits_of(namespace).cloned().collect();
         // An import stops loans too, so each family would look like a deadlock.
@@ -84,27 +98,52 @@ impl Frontend {
                 let loads = busiest.gates.into_iter().filter(|load| load.waiter_count > 0);
                 // A line without places stands on purpose.
                 let loads = loads.filter(|load| rule.places_of(&load.key).admits(0));
-                gates.extend(
-                    loads.map(|load| (Reverse(load.waiter_count), GateId { limit, key: load.key })),
-                );
+                gates.extend(loads.map(|load| {
+                    // Queues that wait only for their rate must not crowd out stalled ones.
+                    let is_paced = rule.rate.is_some() && rule.admits(&load.key, load.holder_count);
+                    (is_paced, Reverse(load.waiter_count), GateId { limit, key: load.key })
+                }));
             }
         }
         gates.sort_unstable();
         gates.truncate(LINES_MAX as usize);
-        let reads = gates.into_iter().map(|(_, gate)| self.standing_line(namespace, gate));
+        let reads = gates.into_iter().map(|(.., gate)| self.line_state(namespace, gate, None));
         let lines = join_all(reads).await;
         is_partial |= lines.iter().any(Result::is_err);
         (lines.into_iter().flatten().flatten().collect(), is_partial)
     }
 
-    async fn standing_line(
+    /// None if the queue is moving. A delay is that of the waiter `position_of`, if there is one.
+    pub(super) async fn line_state(
         &self,
         namespace: NamespaceId,
         id: GateId,
-    ) -> Result<Option<StandingLine>> {
+        position_of: Option<(RunId, Option<String>)>,
+    ) -> Result<Option<LineState>> {
+        let snapshot = self.meta().snapshot();
+        let rate = snapshot
+            .concurrency_limits_of(namespace)
+            .find(|limit| limit.number == id.limit)
+            .and_then(|limit| limit.rate);
         let gate = GateName { namespace, limit: id.limit, key: id.key.clone() };
-        let report =
-            self.shards().gate(GateQuery { gate, rows: MEMBERS_MAX, position_of: None }).await?;
-        Ok(StandingLine::of(id, report, MEMBERS_MAX, now(), self.limits().unpolled_task_wait_max))
+        let is_for_waiter = position_of.is_some();
+        let report = self
+            .shards()
+            .gate(GateQuery { gate: gate.clone(), rows: MEMBERS_MAX, position_of })
+            .await?;
+        if let Some(rate) = rate {
+            // A waiter too far back to be found counts as the last.
+            let position = is_for_waiter.then(|| report.position.unwrap_or(report.waiter_count));
+            let found = self.shards().gate_rate(RateQuery { gate, position }).await?;
+            // The holders are not what it waits for, however long they run.
+            if found.has_free_permit {
+                let start = found.start.or(found.next_start);
+                return Ok(start
+                    .and_then(|at| lines::rate_delay(&id, &report, rate, at))
+                    .map(LineState::RateLimited));
+            }
+        }
+        let wait = self.limits().unpolled_task_wait_max;
+        Ok(StandingLine::of(id, report, MEMBERS_MAX, now(), wait).map(LineState::Standing))
     }
 }

@@ -12,6 +12,7 @@ use everspan_execution::{RunDependency, gate::GateId, standalone::StandaloneKind
 use everspan_shard::GateReport;
 use everspan_types::{
     Time,
+    concurrency::StartRate,
     filter::quoted,
     stuck::{StuckCause, StuckGroup},
 };
@@ -110,7 +111,7 @@ pub(crate) fn judge(
         waits.retain(|id, _| !free.contains(id));
     };
     let verdict = |line: &StandingLine| {
-        let (GateId { limit, key }, named) = (&line.gate, line.holders.len().min(NAMED_MAX));
+        let named = line.holders.len().min(NAMED_MAX);
         let others = if named < line.holders.len() { " and others" } else { "" };
         StuckGroup {
             cause: if deadlocked.contains(&line.gate) {
@@ -120,17 +121,39 @@ pub(crate) fn judge(
             } else {
                 StuckCause::PlacesHeld
             },
-            subject: if key.is_empty() { limit.to_string() } else { line.gate.address() },
             detail: line.holders[..named].join(", ") + others,
             count: line.waiters,
             since: line.since,
-            filter: of_running(&format!(
-                "{} = {}",
-                permits::ATTRIBUTE,
-                quoted(&line.gate.address())
-            )),
-            ..StuckGroup::default()
+            ..group_of(&line.gate)
         }
     };
     lines.iter().map(verdict).collect()
+}
+
+/// The delay of a gate's waiters from the report's position on. The first of them can start at `start`.
+pub(crate) fn rate_delay(
+    gate: &GateId,
+    report: &GateReport,
+    rate: StartRate,
+    start: Time,
+) -> Option<StuckGroup> {
+    let ahead = report.position.map_or(0, |position| position as usize - 1);
+    Some(StuckGroup {
+        cause: StuckCause::RateLimited,
+        detail: rate.in_words(),
+        count: report.waiter_count,
+        since: report.waiters.get(ahead).or(report.waiters.last())?.since,
+        deadline: Some(start),
+        ..group_of(gate)
+    })
+}
+
+/// The subject of the verdicts on a gate.
+pub(crate) fn subject(gate: &GateId) -> String {
+    if gate.key.is_empty() { gate.limit.to_string() } else { gate.address() }
+}
+
+fn group_of(gate: &GateId) -> StuckGroup {
+    let filter = of_running(&format!("{} = {}", permits::ATTRIBUTE, quoted(&gate.address())));
+    StuckGroup { subject: subject(gate), filter, ..StuckGroup::default() }
 }

@@ -196,6 +196,7 @@ fn judged(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
         | StuckCause::NoLeader
         | StuckCause::Deadlock
         | StuckCause::LineStalled
+        | StuckCause::RateLimited
         | StuckCause::PlacesHeld => return None,
         StuckCause::CodeFails => {
             // The history may end with an earlier failure than the verdict has.

@@ -26,10 +26,10 @@ impl Transaction<'_> {
         let has_rate = matches!(self.ctx.concurrency, KnownLimits::Some(all)
             if all.limits.get(&gate.limit).is_some_and(|limit| limit.rate.is_some()));
         if let Some(own) = self.state.permits.get_mut(&Permit::owner(number)) {
-if is_after_loss && has_rate {
-// The report of the start may be lost.
-own.reserved.insert(gate.limit);
-}
+            if is_after_loss && has_rate {
+                // The report of the start may be lost.
+                own.reserved.insert(gate.limit);
+            }
             own.standing.cohort = None;
         }
         if is_after_loss {

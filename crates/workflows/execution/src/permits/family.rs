@@ -118,7 +118,9 @@ impl State {
 impl Transaction<'_> {
     /// Drops the workflow's places without a release, because its successor has them. The run closes in this change.
     pub fn forget_passed_places(&mut self) {
-        if let Some(own) = self.state.permits.get_mut(&WORKFLOW) && own.reserved.is_empty() {
+        if let Some(own) = self.state.permits.get_mut(&WORKFLOW)
+            && own.reserved.is_empty()
+        {
             own.permits.retain(|permit| !permit.is_held());
         }
     }

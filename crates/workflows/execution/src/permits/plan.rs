@@ -72,7 +72,8 @@ impl<'a> PermitPlan<'a> {
                 let is_plain = |own: &Permits| {
                     !own.is_reset
                         && own.waiting().is_none()
-                        && own.lost.is_empty() && own.reserved.is_empty()
+                        && own.lost.is_empty()
+                        && own.reserved.is_empty()
                         && own.standing.phase == PermitPhase::Steady
                         && (own.standing.cohort.is_some() || !declares)
                 };
@@ -159,7 +160,7 @@ impl<'a> PermitPlan<'a> {
             }
             Stage::Running { attempt } => {
                 (self.next.attempt, self.next.is_reset) = (attempt, false);
-self.report_start();
+                self.report_start();
                 let yielded = self.next.standing.yielded.clone();
                 self.release(|permit| !permit.is_held() || yielded.contains(permit));
                 self.next.standing.phase = PermitPhase::Steady;
@@ -173,7 +174,7 @@ self.report_start();
             }
         }
         self.record_admission(was_offered);
-self.drop_canceled_reservations();
+        self.drop_canceled_reservations();
         if self.next.standing.cohort != declared {
             self.declare_again();
         }

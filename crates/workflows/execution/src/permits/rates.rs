@@ -30,6 +30,8 @@ impl PermitPlan<'_> {
     /// A gate cancels a reservation when its permit is yielded, returned or released.
     pub(super) fn drop_canceled_reservations(&mut self) {
         let permits = &self.next.permits;
-        self.next.reserved.retain(|limit| permits.iter().any(|p| p.is_held() && p.gate.limit == *limit));
+        self.next
+            .reserved
+            .retain(|limit| permits.iter().any(|p| p.is_held() && p.gate.limit == *limit));
     }
 }

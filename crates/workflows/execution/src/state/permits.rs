@@ -189,9 +189,9 @@ impl Permits {
     }
 
     pub(super) fn to_bytes(&self) -> Vec<u8> {
-if !self.reserved.is_empty() {
-encode(RESERVED, &(self, &self.standing, &self.reserved))
-} else         if self.is_declared() {
+        if !self.reserved.is_empty() {
+            encode(RESERVED, &(self, &self.standing, &self.reserved))
+        } else if self.is_declared() {
             encode(DECLARED, &(self, &self.standing))
         } else {
             encode(PLAIN, self)
@@ -202,10 +202,10 @@ encode(RESERVED, &(self, &self.standing, &self.reserved))
         if raw.first() == Some(&PLAIN) {
             return decode(PLAIN, raw);
         }
-if raw.first() == Some(&RESERVED) {
-let (plain, standing, reserved): (Self, _, _) = decode(RESERVED, raw)?;
-return Ok(Self { standing, reserved, ..plain });
-}
+        if raw.first() == Some(&RESERVED) {
+            let (plain, standing, reserved): (Self, _, _) = decode(RESERVED, raw)?;
+            return Ok(Self { standing, reserved, ..plain });
+        }
         let (plain, standing): (Self, _) = decode(DECLARED, raw)?;
         Ok(Self { standing, ..plain })
     }

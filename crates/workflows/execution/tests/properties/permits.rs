@@ -70,7 +70,7 @@ impl Gates {
                     }
                     assert_eq!(self.members.insert((gate, owner.permit), true), None);
                 }
-GateCall::Started(_) => panic!("no limit has a rate"),
+                GateCall::Started(_) => panic!("no limit has a rate"),
                 GateCall::Release(permit) => {
                     assert!(self.members.remove(&(gate, permit)).is_some(), "released once");
                 }

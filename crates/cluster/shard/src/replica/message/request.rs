@@ -20,7 +20,10 @@ use crate::{
         import::{ImportCall, ImportProgress, ScheduleImportCall, StandaloneRows},
     },
     cluster_view::FreezeOrder,
-    gates::{rates::{RateQuery, RateReport}, reports::{BusiestGates, BusiestQuery, GateQuery, GateReport}},
+    gates::{
+        rates::{RateQuery, RateReport},
+        reports::{BusiestGates, BusiestQuery, GateQuery, GateReport},
+    },
     mail::outbox::{Delivery, Receipt},
     replica::request_types::{CountCall, HeldAt, HoldStep, ListCall, RowSum},
     shard::{
@@ -76,8 +79,8 @@ pub enum ShardRequest {
     Backlogs(Option<NamespaceId>),
     /// The holders and waiters of a gate: [`Answer::Gate`].
     Gate(GateQuery),
-/// The use of a gate's rate: [`Answer::GateRate`].
-GateRate(RateQuery),
+    /// The use of a gate's rate: [`Answer::GateRate`].
+    GateRate(RateQuery),
     /// The sums and the busiest gates of a concurrency limit: [`Answer::BusiestGates`].
     BusiestGates(BusiestQuery),
     /// How far the shard has counted its runs for a namespace's concurrency limits: [`Answer::CountedLimits`].
@@ -169,8 +172,8 @@ pub enum Answer {
     Backlogs(BacklogSurvey),
     /// A gate, if the shard owns its slot.
     Gate(Option<GateReport>),
-/// None if the shard does not own the gate's slot.
-GateRate(Option<RateReport>),
+    /// None if the shard does not own the gate's slot.
+    GateRate(Option<RateReport>),
     /// The gates of a limit, and the shard's slots.
     BusiestGates((Slots, BusiestGates)),
     /// The number of the last limit for which the runs are counted, and the shard's slots.

@@ -7,7 +7,6 @@ use everspan_proto::common::WorkflowExecution;
 use everspan_types::{remedy::RemedyCommands, stuck::rough};
 use tonic::Code;
 
-use super::Waiters;
 use crate::{
     stuck,
     workflow::{
@@ -29,12 +28,8 @@ pub(super) struct RunCauses {
 }
 
 impl RunCauses {
-    pub(super) async fn find(
-        session: &Session<'_>,
-        run: &WorkflowExecution,
-        waiters: &Waiters,
-    ) -> Self {
-        match session::within(WAIT_MAX, "the check", check(session, run, waiters)).await {
+    pub(super) async fn find(session: &Session<'_>, run: &WorkflowExecution) -> Self {
+        match session::within(WAIT_MAX, "the check", check(session, run)).await {
             Ok(found) => Self { found, error: String::new() },
             // A Temporal server has no such check.
             Err(WorkflowError::Call(status)) if status.code() == Code::Unimplemented => {
@@ -74,20 +69,11 @@ impl RunCauses {
     }
 }
 
-async fn check(
-    session: &Session<'_>,
-    run: &WorkflowExecution,
-    waiters: &Waiters,
-) -> Result<StuckExecutions> {
-    let mut found = list(session, run.clone()).await?;
+async fn check(session: &Session<'_>, run: &WorkflowExecution) -> Result<StuckExecutions> {
+    let found = list(session, run.clone()).await?;
     if found.workflow_id.is_empty() {
         let why = "the node runs release 0.5.0 or earlier; use `everspan stuck`";
         return Err(WorkflowError::Outcome(why.into()));
-    }
-    // Only the check of the whole namespace covers concurrency limits.
-    if !waiters.0.is_empty() {
-        let all = list(session, WorkflowExecution::default()).await?;
-        found.groups.extend(all.groups.into_iter().filter(|group| waiters.are_in(group)));
     }
     Ok(found)
 }

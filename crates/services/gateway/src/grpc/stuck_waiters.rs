@@ -1,0 +1,105 @@
+//! Explains why one workflow, or its activities, wait at concurrency limits.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use everspan_clock::now;
+use everspan_execution::{gate::GateId, state::permits::WAITERS};
+use everspan_proto::{
+    common::WorkflowExecution, workflowservice::DescribeWorkflowExecutionRequest,
+};
+use everspan_rpcs::LineVerdicts;
+use everspan_shard::call::{Request, ShardCall};
+use everspan_types::{NamespaceId, Result, RunId, stuck::StuckGroup};
+use futures::future::join_all;
+use serde::Deserialize;
+
+use super::{Frontend, stuck_lines::LineState};
+use crate::stuck::lines;
+
+/// Longest wait for the description of the run.
+const DESCRIBE_WAIT: Duration = Duration::from_secs(8);
+
+/// An element of [`WAITERS`].
+#[derive(Deserialize)]
+struct DescribedWaiter {
+    limit: u64,
+    key: String,
+    activity: Option<String>,
+}
+
+/// The run and the activity ID of a workflow's first waiter at each gate.
+type FirstWaiters = BTreeMap<GateId, (RunId, Option<String>)>;
+
+impl Frontend {
+    /// The rates for which a workflow waits, and the stalled or deadlocked queues that it is in. `run` is its ID and its
+    /// run ID, which is empty for the latest run.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` if there is no such namespace or run, and `UNAVAILABLE` if its shard has no leader.
+    pub async fn run_line_verdicts(
+        &self,
+        namespace: &str,
+        run: (&str, &str),
+    ) -> Result<LineVerdicts> {
+        let id = self.meta().snapshot().namespace(namespace)?.id;
+        let waiters = self.first_waiters(id, namespace, run).await?;
+        let subjects: Vec<String> = waiters.keys().map(lines::subject).collect();
+        let reads =
+            waiters.into_iter().map(|(gate, waiter)| self.line_state(id, gate, Some(waiter)));
+        let (mut found, mut is_standing) = (LineVerdicts::default(), false);
+        for state in join_all(reads).await {
+            match state {
+                Ok(Some(LineState::RateLimited(delay))) => {
+                    found.groups.push(StuckGroup { count: 1, ..delay })
+                }
+                Ok(Some(LineState::Standing(_))) => is_standing = true,
+                Ok(None) => {}
+                Err(_) => found.is_partial = true,
+            }
+        }
+        if is_standing {
+            // A deadlock can involve any queue of the namespace.
+            let all = self.judge_lines(id).await;
+            let is_own =
+                |line: &StuckGroup| line.cause.is_stuck() && subjects.contains(&line.subject);
+            found.groups.extend(all.groups.into_iter().filter(is_own));
+            found.is_partial |= all.is_partial;
+        }
+        Ok(found)
+    }
+
+    async fn first_waiters(
+        &self,
+        namespace: NamespaceId,
+        name: &str,
+        (workflow_id, run_id): (&str, &str),
+    ) -> Result<FirstWaiters> {
+        let execution = Some(WorkflowExecution {
+            workflow_id: workflow_id.to_owned(),
+            run_id: run_id.to_owned(),
+        });
+        let request = Request {
+            namespace,
+            workflow_id: workflow_id.to_owned(),
+            call: DescribeWorkflowExecutionRequest { namespace: name.to_owned(), execution }
+                .into_call(),
+            deadline: now() + DESCRIBE_WAIT,
+            attempt: None,
+            principal: None,
+        };
+        let described =
+            DescribeWorkflowExecutionRequest::from_reply(self.shards().call(request).await?)?;
+        let info = described.workflow_execution_info.unwrap_or_default();
+        let run_id = RunId(info.execution.unwrap_or_default().run_id.parse().unwrap_or_default());
+        let payload = info.search_attributes.and_then(|mut all| all.indexed_fields.remove(WAITERS));
+        let texts: Vec<String> =
+            payload.and_then(|p| serde_json::from_slice(&p.data).ok()).unwrap_or_default();
+        let mut first = FirstWaiters::new();
+        for text in texts {
+            if let Ok(DescribedWaiter { limit, key, activity }) = serde_json::from_str(&text) {
+                first.entry(GateId { limit, key }).or_insert((run_id, activity));
+            }
+        }
+        Ok(first)
+    }
+}
