@@ -10,7 +10,7 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 37] = [
+const SHOWN: [&str; 38] = [
     "AddedSubscription",
     "ApiKey",
     "ArchiveContents",
@@ -42,6 +42,7 @@ const SHOWN: [&str; 37] = [
     "Shard",
     "SlotMove",
     "StandbyStatus",
+    "StartRate",
     "StuckExecutions",
     "StuckGroup",
     "StuckSchedule",

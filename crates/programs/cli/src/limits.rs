@@ -55,7 +55,7 @@ pub(crate) enum LimitsCommand {
         #[command(flatten)]
         namespace: NamespaceFlag,
     },
-    /// Limit how many activities or workflows run at a time
+    /// Limit how many activities or workflows run at a time or start per period, or debounce workflows
     Concurrency(Box<concurrency::ConcurrencyArgs>),
 }
 

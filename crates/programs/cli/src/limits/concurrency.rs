@@ -1,8 +1,8 @@
-//! `everspan limits concurrency`: limits on how many activities or workflows run at a time.
+//! `everspan limits concurrency`: limits on how many activities or workflows run at a time, or start per period.
 
 use std::{str::FromStr, time::Duration};
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use everspan_admin_api::{
     ConcurrencyLimit, ConcurrencyLimitDescription, ConcurrencyOverride, ConcurrencyScope,
     DescribeConcurrencyLimitRequest, Gate, GateMember, ListConcurrencyLimitsRequest,
@@ -13,9 +13,9 @@ use everspan_client::{
     output::{cells, table},
     terminal::escape,
 };
-use everspan_types::{concurrency::Places, stuck::rough};
+use everspan_types::{concurrency::{Places, RATES_UNSUPPORTED, StartRate}, stuck::rough};
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Response, Status};
 
 use crate::namespace::NamespaceFlag;
 use crate::output::OutputFlags;
@@ -40,14 +40,12 @@ pub(crate) struct ConcurrencyArgs {
 enum ConcurrencyCommand {
     /// List the limits, with their numbers of running and queued executions
     List,
-    /// Create or change a limit. Returns when the limit is in force
+    /// Create or change a limit. Omitted settings keep their values. Returns when the limit is in force
     Set {
         #[command(flatten)]
         limit: LimitName,
-        /// Maximum concurrent executions, per key if the limit has keys. 0 blocks all new ones. With "unlimited",
-        /// a key has no maximum unless you set one with `everspan limits concurrency override`
-        #[arg(long = "permits", visible_alias = "places", value_name = "N")]
-        places: PlacesFlag,
+        #[command(flatten)]
+        settings: LimitSettingFlags,
         /// Reason to record with the limit
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
@@ -66,7 +64,7 @@ enum ConcurrencyCommand {
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
-    /// Remove a limit and its overrides, which releases the work in its queue
+    /// Remove a limit with its rate and overrides, which releases the work in its queue
     Remove {
         #[command(flatten)]
         limit: LimitName,
@@ -85,6 +83,69 @@ enum ConcurrencyCommand {
     },
 }
 
+impl ConcurrencyCommand {
+    /// True if the request has fields that a node before release 0.6.0 would ignore.
+    fn needs_rates(&self) -> bool {
+        match self {
+            Self::List => false,
+            Self::Set { settings, .. } if settings.rate.is_some() || settings.keep.is_some() => true,
+            Self::Set { limit, .. } | Self::Override { limit, .. } | Self::Remove { limit } | Self::Show { limit, .. } => limit.activity_type.is_some(),
+        }
+    }
+}
+
+/// What `set` changes.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+struct LimitSettingFlags {
+    /// Maximum concurrent executions, per key if the limit has keys. 0 blocks all new ones. With "unlimited",
+    /// a key has no maximum unless you set one with `everspan limits concurrency override`
+    #[arg(long = "permits", visible_alias = "places", value_name = "N")]
+    places: Option<PlacesFlag>,
+    /// Maximum starts per period, such as 100/1m, per key if the limit has keys. "unlimited" removes the rate
+    #[arg(long, value_name = "N/PERIOD")]
+    rate: Option<RateFlag>,
+    /// With "newest", a new workflow run replaces the runs of its key that have not begun. A new limit keeps all
+    #[arg(long, value_enum, value_name = "RUNS")]
+    keep: Option<KeepFlag>,
+}
+
+impl LimitSettingFlags {
+    /// Prints the risks of these settings for a limit on workflows of all types.
+    fn warn_of_all_types(&self) {
+        if self.places.is_some() {
+            eprintln!(
+                "Warning: this limit counts parents and children with the same key together. Parents that need two \
+                 children at once can deadlock. With --workflow-type, a limit counts only the parents"
+            );
+        }
+        if self.keep == Some(KeepFlag::Newest) {
+            eprintln!(
+                "Warning: without --workflow-type, a new run also replaces runs of other types with the same key"
+            );
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum KeepFlag {
+    Newest,
+    All,
+}
+
+/// A rate. None removes it.
+#[derive(Clone, Copy, Debug)]
+struct RateFlag(Option<StartRate>);
+
+impl FromStr for RateFlag {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let rate = (text != "unlimited").then(|| text.parse::<StartRate>()).transpose();
+        rate.map(Self).map_err(|error| format!("{error}. To remove a rate, use \"unlimited\""))
+    }
+}
+
 /// Names a limit by its scope, or by its number.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
@@ -92,6 +153,10 @@ struct LimitName {
     /// The limit counts the activities of this task queue
     #[arg(long, value_name = "NAME", conflicts_with_all = ["workflow_type", "by_attribute"])]
     task_queue: Option<String>,
+    /// The limit counts the activities of this type, on all task queues
+    #[arg(long, value_name = "NAME")]
+    #[arg(conflicts_with_all = ["task_queue", "workflow_type", "by_attribute", "limit"])]
+    activity_type: Option<String>,
     /// The limit counts the workflows of this type
     #[arg(long, value_name = "NAME")]
     workflow_type: Option<String>,
@@ -112,12 +177,13 @@ impl LimitName {
     /// The scope and the number for a request.
     fn fields(&self) -> Result<(Option<ConcurrencyScope>, u64), String> {
         // An unset variable in a script must not widen the limit to all workflows.
-        let names = [&self.task_queue, &self.workflow_type, &self.by_attribute];
+        let names = [&self.task_queue, &self.activity_type, &self.workflow_type, &self.by_attribute];
         if names.iter().any(|name| name.as_deref() == Some("")) {
-            return Err("the name of a task queue, workflow type or attribute is empty".into());
+            return Err("the name of a task queue, type or attribute is empty".into());
         }
         let scope = ConcurrencyScope {
             task_queue: self.task_queue.clone().unwrap_or_default(),
+activity_type: self.activity_type.clone().unwrap_or_default(),
             workflow_type: self.workflow_type.clone().unwrap_or_default(),
             by_fairness_key: self.by_fairness_key,
             by_attribute: self.by_attribute.clone().unwrap_or_default(),
@@ -164,6 +230,13 @@ pub(super) async fn run(
     output: OutputFlags,
 ) -> Result<(), String> {
     let namespace = args.namespace.name();
+    if args.command.needs_rates() {
+        let request = ListConcurrencyLimitsRequest { namespace: namespace.clone(), include_usage: false };
+        let found = retried(async || client.list_concurrency_limits(request.clone()).await).await;
+        if !found.map_err(user_message)?.supports_rates {
+            return Err(RATES_UNSUPPORTED.into());
+        }
+    }
     let change = |limit: &LimitName, reason: &Option<String>| {
         let (scope, number) = limit.fields()?;
         let (namespace, reason) = (namespace.clone(), reason.clone().unwrap_or_default());
@@ -210,10 +283,14 @@ pub(super) async fn run(
             let found = found.into_inner();
             return output.show(&found, || described(&found));
         }
-        ConcurrencyCommand::Set { limit, places: PlacesFlag(places), reason } => {
-            let (places, unlimited) = (places.count(), *places == Places::Unlimited);
-            SetConcurrencyLimitRequest { places, unlimited, ..change(limit, reason)? }
-        }
+        ConcurrencyCommand::Set { limit, settings, reason } => SetConcurrencyLimitRequest {
+            places: settings.places.and_then(|PlacesFlag(places)| places.count()),
+            unlimited: matches!(settings.places, Some(PlacesFlag(Places::Unlimited))),
+            rate: settings.rate.and_then(|RateFlag(rate)| rate).map(Into::into),
+            remove_rate: matches!(settings.rate, Some(RateFlag(None))),
+            keep_newest: settings.keep.map(|keep| keep == KeepFlag::Newest),
+            ..change(limit, reason)?
+        },
         ConcurrencyCommand::Override { limit, key, places: OverrideFlag(None), reason } => {
             SetConcurrencyLimitRequest { remove_overrides: key.clone(), ..change(limit, reason)? }
         }
@@ -224,16 +301,14 @@ pub(super) async fn run(
             SetConcurrencyLimitRequest { overrides, ..change(limit, reason)? }
         }
     };
-    let mut limit = set(&mut client, request).await.map_err(user_message)?;
+    let limit = retried(async || client.set_concurrency_limit(request.clone()).await).await;
+let mut limit = limit.map_err(user_message)?;
     let has_all_types =
-        |scope: &ConcurrencyScope| scope.task_queue.is_empty() && scope.workflow_type.is_empty();
-    if matches!(args.command, ConcurrencyCommand::Set { .. })
+        |scope: &ConcurrencyScope| !scope.counts_activities() && scope.workflow_type.is_empty();
+    if let ConcurrencyCommand::Set { settings, .. } = &args.command
         && limit.scope.as_ref().is_some_and(has_all_types)
     {
-        eprintln!(
-            "Warning: this limit counts parents and children with the same key together. Parents that need two \
-             children at once can deadlock. With --workflow-type, a limit counts only the parents"
-        );
+        settings.warn_of_all_types();
     }
     let (number, until) = (limit.number, Instant::now() + COUNTING_MAX);
     if limit.is_counting {
@@ -257,14 +332,11 @@ pub(super) async fn run(
     output.show(&limit, || summary(&limit) + &overrides(&limit))
 }
 
-/// Sends a change. Repeating it changes no limit.
-async fn set(
-    client: &mut Client,
-    request: SetConcurrencyLimitRequest,
-) -> Result<ConcurrencyLimit, Status> {
+/// Makes an idempotent call, and repeats it if its connection breaks.
+async fn retried<T>(mut call: impl AsyncFnMut() -> Result<Response<T>, Status>) -> Result<T, Status> {
     let mut retries = 0;
     loop {
-        match client.set_concurrency_limit(request.clone()).await {
+        match call().await {
             Err(status) if retries < RETRIES_MAX && connection_failure(&status).is_some() => {
                 retries += 1;
                 tokio::time::sleep(RETRY_PAUSE * retries).await;
@@ -298,20 +370,43 @@ fn listed(namespace: &str, limits: &[ConcurrencyLimit]) -> String {
             if limit.is_counting { "counting" } else { "in force" },
         ])
     }));
+    if limits.iter().any(|limit| limit.rate.is_some()) {
+        add_column(&mut rows, "RATE", limits.iter().map(ConcurrencyLimit::rate_text));
+    }
+    if limits.iter().any(|limit| limit.keep_newest) {
+        let keep = limits.iter().map(|limit| if limit.keep_newest { "newest" } else { "all" });
+        add_column(&mut rows, "KEEP", keep.map(str::to_owned));
+    }
     let is_partial = limits.iter().any(|limit| limit.usage.is_none());
     table(&rows) + if is_partial { "?: a shard did not respond\n" } else { "" }
 }
 
+/// Appends a column that only some tables need.
+fn add_column(rows: &mut [Vec<String>], head: &str, values: impl Iterator<Item = String>) {
+    for (row, cell) in rows.iter_mut().zip(std::iter::once(head.to_owned()).chain(values)) {
+        row.push(cell);
+    }
+}
+
 /// What a limit is, and who set it.
 fn summary(limit: &ConcurrencyLimit) -> String {
-    let amount =
-        limit.places.map_or("any number of".to_owned(), |count| format!("at most {count}"));
+    let amount = match limit.places {
+        Some(count) => format!("at most {count} "),
+        None if limit.rate.is_some() || limit.keep_newest => String::new(),
+        None => "any number of ".to_owned(),
+    };
     let scope = match (limit.places, limit.description.split_once(' ')) {
         (Some(1), Some(("workflows", rest))) => format!("workflow {rest}"),
         (Some(1), Some(("activities", rest))) => format!("activity {rest}"),
         _ => limit.description.clone(),
     };
-    let mut text = format!("Limit {}: {amount} {}\n", limit.number, escape(&scope));
+    let mut text = format!("Limit {}: {amount}{}\n", limit.number, escape(&scope));
+    if let Some(rate) = limit.start_rate() {
+        text += &format!("Rate: at most {}\n", rate.in_words());
+    }
+    if limit.keep_newest {
+        text += "Keep: newest. A new run replaces earlier runs that have not begun\n";
+    }
     if !limit.reason.is_empty() {
         text += &format!("Reason: {}\n", escape(&limit.reason));
     }
@@ -347,6 +442,12 @@ fn described(found: &ConcurrencyLimitDescription) -> String {
             let [holders, waiters] = [gate.holder_count, gate.waiter_count].map(|n| n.to_string());
             cells([&gate.key, &places(gate.places), &holders, &waiters])
         }));
+        if limit.rate.is_some() {
+let recent = found.busiest.iter().map(|gate| gate.recent_starts().to_string());
+add_column(&mut rows, "RECENT STARTS", recent);
+            let next = |gate: &Gate| gate.next_start().unwrap_or_else(|| "-".to_owned());
+            add_column(&mut rows, "NEXT START", found.busiest.iter().map(next));
+        }
         text += &format!("\n{}{}", table(&rows), rest(usage.key_count, found.busiest.len()));
     }
     if found.is_cut_off {
@@ -360,8 +461,11 @@ fn gate_text(gate: &Gate) -> String {
         "" => "Permits".to_owned(),
         key => format!("Permits of {}", escape(key)),
     };
+    let next = gate.next_start().map(|when| format!(", next start {when}")).unwrap_or_default();
+    let rate = gate.recent_starts.map(|count| format!("Starts in the last period: {count}{next}\n"));
+    let rate = rate.unwrap_or_default();
     format!(
-        "{start}: {}, running: {}, queued: {}\n{}{}",
+        "{start}: {}, running: {}, queued: {}\n{rate}{}{}",
         places(gate.places),
         gate.holder_count,
         gate.waiter_count,

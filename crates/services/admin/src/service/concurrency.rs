@@ -6,14 +6,14 @@ use everspan_admin_api as admin;
 use everspan_execution::standalone::{StandaloneKind, id_of};
 use everspan_gateway::TenantCall;
 use everspan_meta::{ConcurrencyAction, ConcurrencyChange, Namespace, Snapshot};
-use everspan_shard::{BusiestGates, GateMember, GateQuery};
+use everspan_shard::{BusiestGates, GateMember, GateQuery, RateQuery};
 use everspan_types::{
     Error, NamespaceId, Result, RunId, Time,
     concurrency::{
-        ConcurrencyLimit, ConcurrencyScope, ConcurrencyState, GateName, Places, gate_key,
+        ConcurrencyLimit, ConcurrencyScope, ConcurrencyState, GateName, Places, StartRate, gate_key,
     },
 };
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
@@ -25,6 +25,8 @@ const COUNTING_WAIT: Duration = Duration::from_secs(10);
 const USAGE_WAIT: Duration = Duration::from_secs(5);
 /// Limits whose sums a list requests at once.
 const USAGES_AT_ONCE: usize = 8;
+/// Keys whose rates a description requests at once.
+const RATES_AT_ONCE: usize = 16;
 const ROWS_DEFAULT: u32 = 20;
 const ROWS_MAX: u32 = 1_000;
 
@@ -97,7 +99,8 @@ pub(super) async fn list(
         for (limit, is_configured) in limits.iter_mut().zip(configured) {
             limit.is_configured = is_configured;
         }
-        Ok(admin::ConcurrencyLimitList { limits })
+let supports_rates = service.placement.meta.supports_rate_limits();
+Ok(admin::ConcurrencyLimitList { limits, supports_rates })
     };
     let call = call!(request, "ListConcurrencyLimits", is_change: false);
     service.frontend.serve_tenant(call, serve).await.map(Response::new)
@@ -160,10 +163,12 @@ async fn describe_keys(
         waiter_count: load.waiter_count,
         ..admin::Gate::default()
     });
+    let busiest: Vec<_> = busiest.map(|gate| with_rate(service, namespace, limit, gate)).collect();
+    let busiest: Vec<admin::Gate> = stream::iter(busiest).buffered(RATES_AT_ONCE).try_collect().await?;
     Ok(admin::ConcurrencyLimitDescription {
         limit: Some(message(limit, Some(usage(&found)))),
         gate: None,
-        busiest: busiest.collect(),
+        busiest,
         is_cut_off: found.is_cut_off,
     })
 }
@@ -173,7 +178,7 @@ async fn describe_gate(
     limit: &ConcurrencyLimit,
     query: GateQuery,
 ) -> Result<admin::ConcurrencyLimitDescription> {
-    let key = query.gate.key.clone();
+    let (namespace, key) = (query.gate.namespace, query.gate.key.clone());
     let report = service.placement.shards.gate(query).await?;
     let now = everspan_clock::now();
     let members = |all: &[GateMember]| all.iter().map(|one| member(one, now)).collect();
@@ -187,11 +192,31 @@ async fn describe_gate(
         holders: members(&report.holders),
         waiters: members(&report.waiters),
         position: report.position,
+..admin::Gate::default()
     };
     Ok(admin::ConcurrencyLimitDescription {
         limit: Some(shown),
-        gate: Some(gate),
+        gate: Some(with_rate(service, namespace, limit, gate).await?),
         ..Default::default()
+    })
+}
+
+/// Adds the recent and upcoming starts to a gate, if its limit has a rate.
+async fn with_rate(service: &AdminService, namespace: NamespaceId, limit: &ConcurrencyLimit, gate: admin::Gate) -> Result<admin::Gate> {
+    if limit.rate.is_none() {
+        return Ok(gate);
+    }
+    let name = GateName { namespace, limit: limit.number, key: gate.key.clone() };
+    let query = RateQuery { gate: name, position: gate.position };
+    let report = service.placement.shards.gate_rate(query).await?;
+    let now = everspan_clock::now();
+    let seconds_until = |time: Time| time.as_nanos().saturating_sub(now.as_nanos()).div_ceil(1_000_000_000);
+    Ok(admin::Gate {
+        next_start_time: report.next_start.map(|time| time.to_proto().to_string()),
+        next_start_seconds: report.next_start.map(seconds_until),
+        start_seconds: gate.position.and(report.start).map(seconds_until),
+        recent_starts: Some(report.recent_starts),
+        ..gate
     })
 }
 
@@ -247,16 +272,20 @@ fn action(r: &admin::SetConcurrencyLimitRequest) -> Result<ConcurrencyAction> {
     let set = r.overrides.iter().map(|own| (own.key.clone(), Some(Places::from(own.places))));
     let removed = r.remove_overrides.iter().map(|key| (key.clone(), None));
     let mut overrides: Vec<_> = set.chain(removed).collect();
-    if places.is_none() && overrides.is_empty() {
+    if r.rate.is_some() && r.remove_rate {
+        return Err(Error::invalid("the request cannot set both `rate` and `remove_rate`"));
+    }
+    let rate = (r.rate.is_some() || r.remove_rate).then(|| r.rate.map(StartRate::from));
+    if places.is_none() && overrides.is_empty() && rate.is_none() && r.keep_newest.is_none() {
         return Err(Error::invalid(
-            "the request sets neither `places` (the number of permits) nor `overrides`",
+            "the request sets none of `places` (the number of permits), `overrides`, `rate` and `keep_newest`",
         ));
     }
     overrides.sort();
     if let Some(pair) = overrides.windows(2).find(|pair| pair[0].0 == pair[1].0) {
         return Err(Error::invalid(format!("the request has the key {:.300} twice", pair[0].0)));
     }
-    Ok(ConcurrencyAction::Set { places, overrides })
+    Ok(ConcurrencyAction::of(places, overrides, rate, r.keep_newest))
 }
 
 fn usage(sums: &BusiestGates) -> admin::ConcurrencyUsage {
@@ -287,6 +316,8 @@ fn message(
         update_time: limit.time.to_proto().to_string(),
         usage,
         is_configured: false,
+rate: limit.rate.map(admin::StartRate::from),
+keep_newest: limit.keeps_newest,
     }
 }
 
