@@ -183,10 +183,16 @@ async def test_the_limits_of_the_old_server_come_along(move: Move) -> None:
     old, new = Limits(move.pair.old.http, move.namespace), limits_of(move, BY_KEY)
     old.set(1, **BY_CUSTOMER)
     old.set(5, **BY_KEY)
+    rate = {"starts": 5, "periodMs": "1000"}
+    old.call("SetConcurrencyLimit", scope={"activity_type": "send"}, rate=rate)
+    old.call("SetConcurrencyLimit", scope={"workflow_type": "Sync"}, keep_newest=True)
 
     await move.run()
 
-    assert [one["places"] for one in new.all()] == [1, 1]
+    *plain, paced, debounced = new.all()
+    assert [one["places"] for one in plain] == [1, 1]
+    assert (paced["scope"], paced["rate"]) == ({"activityType": "send"}, rate)
+    assert debounced["keepNewest"]
     await check_workflows(new)
 
 

@@ -325,6 +325,9 @@ async def test_concurrency_limits_come_back_with_their_lines(site: Restorer) -> 
     original.set(1, workflow_type="any")
     original.set(5, task_queue="nobody")
     original.override("gold", 2, by_fairness_key=True)
+    original.call("SetConcurrencyLimit", scope={"workflow_type": "Sync"}, keep_newest=True)
+    per_second = {"starts": 5, "period_ms": 1000}
+    original.call("SetConcurrencyLimit", scope={"activity_type": "send"}, rate=per_second)
     rate = api.UpdateTaskQueueConfigRequest(namespace="limited", task_queue="nobody")
     rate.task_queue_type = enums.v1.TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY
     rate.update_queue_rate_limit.rate_limit.requests_per_second = 7
@@ -335,7 +338,8 @@ async def test_concurrency_limits_come_back_with_their_lines(site: Restorer) -> 
     await site.restore(await site.backup(), "limited")
 
     def rules(limits: Limits) -> list[Any]:
-        return [[one.get(f) for f in ("scope", "places", "overrides")] for one in limits.all()]
+        fields = ("scope", "places", "overrides", "rate", "keepNewest")
+        return [[one.get(field) for field in fields] for one in limits.all()]
 
     assert rules(restored) == rules(original)
     restored.await_gate(1, 2, workflow_type="any")

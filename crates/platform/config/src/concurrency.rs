@@ -2,13 +2,16 @@
 
 use std::fmt;
 
-use everspan_types::concurrency::ConcurrencyScope;
+use everspan_types::{Error, concurrency::{ConcurrencyScope, StartRate}};
 
 /// A concurrency limit to create in the namespaces that are created at the start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeclaredLimit {
     pub scope: ConcurrencyScope,
-    pub places: u32,
+    /// None if unlimited.
+    pub places: Option<u32>,
+pub rate: Option<StartRate>,
+pub keeps_newest: bool,
 }
 
 impl DeclaredLimit {
@@ -16,13 +19,17 @@ impl DeclaredLimit {
     /// `task-queue=mail by-fairness-key permits=3`. `places` is an alias of `permits`.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let (mut queue, mut workflow_type, mut attribute, mut places) = (None, None, None, None);
+let (mut activity_type, mut rate, mut keep) = (None, None, None);
         let mut is_by_fairness_key = false;
         for word in text.split_whitespace() {
             let (field, value) = match word.split_once('=').filter(|(_, value)| !value.is_empty()) {
                 Some(("task-queue", name)) => (&mut queue, name),
-                Some(("workflow-type", name)) => (&mut workflow_type, name),
+Some(("activity-type", name)) => (&mut activity_type, name),
+Some(("workflow-type", name)) => (&mut workflow_type, name),
                 Some(("by-attribute", name)) => (&mut attribute, name),
                 Some(("permits" | "places", count)) => (&mut places, count),
+Some(("rate", value)) => (&mut rate, value),
+Some(("keep", value @ ("newest" | "all"))) => (&mut keep, value),
                 None if word == "by-fairness-key" => {
                     is_by_fairness_key = true;
                     continue;
@@ -30,7 +37,8 @@ impl DeclaredLimit {
                 _ => {
                     return Err(format!(
                         "{word:?} is not valid in a concurrency limit: expected task-queue=NAME, \
-                         workflow-type=NAME, by-fairness-key, by-attribute=NAME or permits=N"
+                         activity-type=NAME, workflow-type=NAME, by-fairness-key, by-attribute=NAME, permits=N, \
+                         rate=N/PERIOD, keep=newest or keep=all"
                     ));
                 }
             };
@@ -38,15 +46,25 @@ impl DeclaredLimit {
                 return Err(format!("{text:?} sets the same option twice, at {word:?}"));
             }
         }
-        let scope = ConcurrencyScope::of(queue, None, workflow_type, attribute, is_by_fairness_key)
-            .map_err(|error| format!("{text:?}: {error}"))?;
-        let places = places.and_then(|count| count.parse::<i32>().ok()?.try_into().ok());
-        let places = places.ok_or_else(|| {
-            format!(
-                "{text:?} needs permits=N, where N is the maximum number of concurrent executions"
-            )
-        })?;
-        Ok(Self { scope, places })
+        let invalid = |error: Error| format!("{text:?}: {error}");
+        let scope = ConcurrencyScope::of(queue, activity_type, workflow_type, attribute, is_by_fairness_key).map_err(invalid)?;
+        let rate = rate.filter(|rate| rate != "unlimited").map(|rate| rate.parse::<StartRate>());
+        let rate = rate.transpose().map_err(invalid)?;
+        let keeps_newest = keep.as_deref() == Some("newest");
+        if keeps_newest {
+            scope.check_keeps_newest().map_err(invalid)?;
+        }
+        let places = match places.as_deref() {
+            None | Some("unlimited") if rate.is_some() || keeps_newest => None,
+            None => return Err(format!("{text:?} needs permits=N, rate=N/PERIOD or keep=newest")),
+            Some(count) => {
+                let count = count.parse::<i32>().ok().and_then(|count| u32::try_from(count).ok());
+                Some(count.ok_or_else(|| {
+                    format!("{text:?} needs permits=N, where N is the maximum number of concurrent executions")
+                })?)
+            }
+        };
+        Ok(Self { scope, places, rate, keeps_newest })
     }
 }
 
@@ -55,6 +73,7 @@ impl fmt::Display for DeclaredLimit {
         let scope = &self.scope;
         for (word, name) in [
             ("task-queue", scope.task_queue()),
+("activity-type", scope.activity_type()),
             ("workflow-type", scope.workflow_type()),
             ("by-attribute", scope.attribute()),
         ] {
@@ -63,6 +82,11 @@ impl fmt::Display for DeclaredLimit {
         if scope.is_by_key() && scope.attribute().is_none() {
             f.write_str("by-fairness-key ")?;
         }
-        write!(f, "places={}", self.places)
+        let settings = [
+            self.places.map(|places| format!("places={places}")),
+            self.rate.map(|rate| format!("rate={rate}")),
+            self.keeps_newest.then(|| "keep=newest".to_owned()),
+        ];
+        f.write_str(&settings.into_iter().flatten().collect::<Vec<_>>().join(" "))
     }
 }

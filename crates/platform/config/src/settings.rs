@@ -550,7 +550,7 @@ settings! {
     /// Concurrency limits that the node creates in the namespaces above when it starts, unless they exist.
     concurrency_limits: ConcurrencyLimitSettings {
         /// Each has the flags of `everspan limits concurrency set` without dashes, such as
-        /// "task-queue=mail by-fairness-key permits=3" or "workflow-type=Order by-attribute=Customer permits=1".
+        /// "task-queue=mail by-fairness-key permits=3" or "workflow-type=Order by-attribute=Customer rate=100/1m".
         create: Vec<crate::concurrency::DeclaredLimit> = Vec::new();
     }
 

@@ -3,8 +3,9 @@
 use everspan_admin_api::{
     ConcurrencyLimit, ListConcurrencyLimitsRequest, SetConcurrencyLimitRequest,
 };
+use everspan_types::concurrency::RATES_UNSUPPORTED;
 
-use crate::{error::Result, migration::Migration, remote::Remote};
+use crate::{error::{Error, Result}, migration::Migration, remote::Remote};
 
 impl Migration {
     /// Creates the limits whose scopes the namespace lacks here, and adds a line for each to `made`.
@@ -18,6 +19,9 @@ impl Migration {
         if has_namespace && !missing.is_empty() {
             let own = self.concurrency_limits(&self.to).await?;
             missing.retain(|limit| own.iter().all(|other| other.scope != limit.scope));
+        }
+        if has_namespace || !is_plan {
+            check_supported(&self.to, &self.namespace, &missing).await?;
         }
         for limit in missing {
             made.push(format!("concurrency limit {} of the old server", limit.number));
@@ -41,6 +45,22 @@ impl Migration {
     }
 }
 
+/// Fails if a server cannot have these limits. A node before release 0.6.0 would ignore the fields that it lacks.
+pub(crate) async fn check_supported(remote: &Remote, namespace: &str, limits: &[ConcurrencyLimit]) -> Result<()> {
+    let needs_rates = |limit: &ConcurrencyLimit| {
+        let has_type = limit.scope.as_ref().is_some_and(|scope| !scope.activity_type.is_empty());
+        has_type || limit.rate.is_some() || limit.keep_newest
+    };
+    if !limits.iter().any(needs_rates) {
+        return Ok(());
+    }
+    let request = ListConcurrencyLimitsRequest { namespace: namespace.into(), include_usage: false };
+    if remote.list_concurrency_limits(request).await?.supports_rates {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!("cannot copy the concurrency limits: {RATES_UNSUPPORTED}")))
+}
+
 /// The request that gives a namespace the same limit.
 pub(crate) fn copy_of(limit: ConcurrencyLimit, namespace: &str) -> SetConcurrencyLimitRequest {
     SetConcurrencyLimitRequest {
@@ -49,6 +69,8 @@ pub(crate) fn copy_of(limit: ConcurrencyLimit, namespace: &str) -> SetConcurrenc
         places: limit.places,
         unlimited: limit.places.is_none(),
         overrides: limit.overrides,
+rate: limit.rate,
+keep_newest: limit.keep_newest.then_some(true),
         reason: limit.reason,
         identity: limit.identity,
         ..Default::default()

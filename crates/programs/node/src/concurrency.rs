@@ -58,7 +58,7 @@ pub(crate) async fn create_declared(
     config: &Config,
     names: Vec<String>,
 ) -> Result<()> {
-    let limits = config.concurrency_limits.create.clone();
+    let mut limits = config.concurrency_limits.create.clone();
     match meta.retry_until_answered(async || create(meta, &names, &limits).await).await {
         Err(Error::Unimplemented(reason)) => {
             info!(
@@ -71,6 +71,8 @@ pub(crate) async fn create_declared(
     let meta = meta.clone();
     tokio::spawn(async move {
         loop {
+            // A limit that a user removes during the upgrade must stay removed.
+            limits.retain(|limit| is_missing(&meta, &names, &limit.scope));
             tokio::time::sleep(RETRY_AFTER).await;
             match create(&meta, &names, &limits).await {
                 Ok(()) => break,
@@ -86,17 +88,24 @@ pub(crate) async fn create_declared(
     Ok(())
 }
 
+/// True if one of these namespaces has no limit with this scope.
+fn is_missing(meta: &MetaHandle, namespaces: &[String], scope: &ConcurrencyScope) -> bool {
+    let snapshot = meta.snapshot();
+    let mut found = namespaces.iter().filter_map(|name| snapshot.namespace(name).ok());
+    found.any(|namespace| snapshot.concurrency_limit(namespace.id, scope).is_none())
+}
+
 async fn create(meta: &MetaHandle, namespaces: &[String], limits: &[DeclaredLimit]) -> Result<()> {
     // A standby has the limits of its primary.
     if !meta.snapshot().mode().takes_changes() {
         return Ok(());
     }
-    let mut first_error = None;
+    let (mut first_error, mut unsupported) = (None, None);
     for name in namespaces {
         let Ok(namespace) = meta.snapshot().namespace(name) else { continue };
-        for DeclaredLimit { scope, places } in limits {
+        for DeclaredLimit { scope, places, rate, keeps_newest } in limits {
             if meta.snapshot().concurrency_limit(namespace.id, scope).is_none() {
-                let action = ConcurrencyAction::set(Places::AtMost(*places));
+                let action = ConcurrencyAction::of(Some(Places::from(*places)), Vec::new(), rate.map(Some), keeps_newest.then_some(true));
                 let mut change =
                     ConcurrencyChange::new(everspan_clock::now(), scope.clone(), action);
                 change.identity = "configuration".into();
@@ -105,12 +114,13 @@ async fn create(meta: &MetaHandle, namespaces: &[String], limits: &[DeclaredLimi
                     Err(error @ (Error::InvalidArgument(_) | Error::FailedPrecondition(_))) => {
                         first_error.get_or_insert(error);
                     }
+Err(error @ Error::Unimplemented(_)) => unsupported = Some(error),
                     done => done?,
                 }
             }
         }
     }
-    first_error.map_or(Ok(()), Err)
+    unsupported.or(first_error).map_or(Ok(()), Err)
 }
 
 /// After `everspan recover`, gates and runs may disagree. This has all limits count again. Call it before the shards

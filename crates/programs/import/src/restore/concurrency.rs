@@ -5,7 +5,7 @@ use everspan_admin_api::{
 };
 
 use super::{Copying, IDENTITY, ReportItem};
-use crate::{concurrency::copy_of, error::Result};
+use crate::{concurrency::{check_supported, copy_of}, error::Result};
 
 const UNFINISHED: &str = "it gets its places when the restore from a backup ends";
 
@@ -28,7 +28,9 @@ impl Copying<'_> {
     }
 
     pub(super) async fn copy_limits_without_places(&self) -> Result<()> {
-        for limit in self.original_limits().await? {
+        let limits = self.original_limits().await?;
+        check_supported(self.to.remote, self.to.namespace, &limits).await?;
+        for limit in limits {
             self.to.remote.set_concurrency_limit(self.without_places(limit.scope)).await?;
         }
         Ok(())
