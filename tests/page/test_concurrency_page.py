@@ -24,6 +24,7 @@ from tabs import field, press
 
 LIMITS = "/ui/default/concurrency"
 WORKFLOWS = "/ui/default/workflows"
+KEEP = "Workflows that have not begun"
 
 
 @pytest.fixture(scope="module")
@@ -43,7 +44,7 @@ def test_a_limit_on_workflows(shown: Process, shop: Shop, tab: Page) -> None:
     field(tab, "Permits").fill("two")
     press(tab, "Create")
     expect(tab.get_by_role("alert")).to_contain_text(["type is required", "neither a whole"])
-    field(tab, "Task queue or workflow type").fill("Order")
+    field(tab, "Task queue or type").fill("Order")
     field(tab, "Count permits for").select_option("fairness")
     field(tab, "Permits").fill("2")
     press(tab, "Create")
@@ -187,3 +188,56 @@ def test_a_form_keeps_places_that_changed_meanwhile(shown: Process, tab: Page) -
     limits.remove(task_queue="stopped")
     gone = requests.get(f"http://{shown.http}{LIMITS}/{number}", timeout=30).text
     assert f"There is no concurrency limit {number}." in gone and "retention" not in gone
+
+
+def test_a_rate_on_an_activity_type(shown: Process, shop: Shop, tab: Page) -> None:
+    tab.goto(f"{LIMITS}/new")
+    field(tab, "Applies to").select_option("activity-type")
+    press(tab, "Create")
+    expect(tab.get_by_role("alert")).to_contain_text(["activity type is", "permits or a rate is"])
+    field(tab, "Task queue or type").fill("check_fraud")
+    field(tab, "Count permits for").select_option("fairness")
+    field(tab, "Rate").fill("often")
+    press(tab, "Create")
+    expect(tab.get_by_role("alert")).to_contain_text(["such as 100/1m"])
+    field(tab, "Rate").fill("1/1d")
+    field(tab, KEEP).select_option("newest")
+    press(tab, "Create")
+    expect(tab.locator("main")).to_contain_text("Only a limit on workflows")
+    field(tab, KEEP).select_option("all")
+    press(tab, "Create")
+    expect(tab.locator("#head")).to_contain_text("At most 1 start per 1d for each key")
+
+    for name, usage in ("prompt", "1 start in the last period"), ("delayed", "period, next in 2"):
+        shop.start(name, priority=Priority(fairness_key="acme"))
+        expect(tab.locator("#keys")).to_contain_text(usage, timeout=30_000)
+    tab.goto(f"{WORKFLOWS}/delayed")
+    line = "check_fraud waits for the rate limit of acme (1 start per 1d), starts in about 2"
+    expect(tab.locator("#work")).to_contain_text(line, timeout=30_000)
+    expect(tab.locator("main")).not_to_contain_text("Stuck")
+    tab.locator("#work").get_by_role("link", name="acme").click()
+    expect(tab.locator("#head")).to_contain_text("1 start in the last period, next in 2")
+    Limits(shown.http).remove(activity_type="check_fraud", by_fairness_key=True)
+
+
+def test_a_form_changes_the_rate_and_debounce_only_if_edited(shown: Process, tab: Page) -> None:
+    limits, scope = Limits(shown.http), {"workflow_type": "Sync"}
+    form = f"{LIMITS}/{limits.set(1, **scope)}/change"
+    tab.goto(form)
+    rate = {"starts": 5, "period_ms": 1000}
+    limits.call("SetConcurrencyLimit", scope=scope, rate=rate, keep_newest=True)
+    field(tab, "Permits").fill("2")
+    press(tab, "Save")
+    head = tab.locator("#head")
+    expect(head).to_contain_text("At most 2 at a time and 5 starts per 1s. Keeps the newest run")
+    for old, new, keep, rule in [
+        ("5/1s", "9/m", "all", "At most 2 at a time and 9 starts per 1m. Set"),
+        ("9/1m", "", "newest", "At most 2 at a time. Keeps the newest run"),
+    ]:
+        tab.goto(form)
+        expect(field(tab, "Rate")).to_have_value(old)
+        field(tab, "Rate").fill(new)
+        field(tab, KEEP).select_option(keep)
+        press(tab, "Save")
+        expect(head).to_contain_text(rule)
+    limits.remove(**scope)

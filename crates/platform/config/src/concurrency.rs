@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use everspan_types::{Error, concurrency::{ConcurrencyScope, StartRate}};
+use everspan_types::{
+    Error,
+    concurrency::{ConcurrencyScope, StartRate},
+};
 
 /// A concurrency limit to create in the namespaces that are created at the start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -10,8 +13,8 @@ pub struct DeclaredLimit {
     pub scope: ConcurrencyScope,
     /// None if unlimited.
     pub places: Option<u32>,
-pub rate: Option<StartRate>,
-pub keeps_newest: bool,
+    pub rate: Option<StartRate>,
+    pub keeps_newest: bool,
 }
 
 impl DeclaredLimit {
@@ -19,17 +22,17 @@ impl DeclaredLimit {
     /// `task-queue=mail by-fairness-key permits=3`. `places` is an alias of `permits`.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let (mut queue, mut workflow_type, mut attribute, mut places) = (None, None, None, None);
-let (mut activity_type, mut rate, mut keep) = (None, None, None);
+        let (mut activity_type, mut rate, mut keep) = (None, None, None);
         let mut is_by_fairness_key = false;
         for word in text.split_whitespace() {
             let (field, value) = match word.split_once('=').filter(|(_, value)| !value.is_empty()) {
                 Some(("task-queue", name)) => (&mut queue, name),
-Some(("activity-type", name)) => (&mut activity_type, name),
-Some(("workflow-type", name)) => (&mut workflow_type, name),
+                Some(("activity-type", name)) => (&mut activity_type, name),
+                Some(("workflow-type", name)) => (&mut workflow_type, name),
                 Some(("by-attribute", name)) => (&mut attribute, name),
                 Some(("permits" | "places", count)) => (&mut places, count),
-Some(("rate", value)) => (&mut rate, value),
-Some(("keep", value @ ("newest" | "all"))) => (&mut keep, value),
+                Some(("rate", value)) => (&mut rate, value),
+                Some(("keep", value @ ("newest" | "all"))) => (&mut keep, value),
                 None if word == "by-fairness-key" => {
                     is_by_fairness_key = true;
                     continue;
@@ -47,7 +50,14 @@ Some(("keep", value @ ("newest" | "all"))) => (&mut keep, value),
             }
         }
         let invalid = |error: Error| format!("{text:?}: {error}");
-        let scope = ConcurrencyScope::of(queue, activity_type, workflow_type, attribute, is_by_fairness_key).map_err(invalid)?;
+        let scope = ConcurrencyScope::of(
+            queue,
+            activity_type,
+            workflow_type,
+            attribute,
+            is_by_fairness_key,
+        )
+        .map_err(invalid)?;
         let rate = rate.filter(|rate| rate != "unlimited").map(|rate| rate.parse::<StartRate>());
         let rate = rate.transpose().map_err(invalid)?;
         let keeps_newest = keep.as_deref() == Some("newest");
@@ -73,7 +83,7 @@ impl fmt::Display for DeclaredLimit {
         let scope = &self.scope;
         for (word, name) in [
             ("task-queue", scope.task_queue()),
-("activity-type", scope.activity_type()),
+            ("activity-type", scope.activity_type()),
             ("workflow-type", scope.workflow_type()),
             ("by-attribute", scope.attribute()),
         ] {

@@ -5,7 +5,11 @@ use everspan_admin_api::{
 };
 use everspan_types::concurrency::RATES_UNSUPPORTED;
 
-use crate::{error::{Error, Result}, migration::Migration, remote::Remote};
+use crate::{
+    error::{Error, Result},
+    migration::Migration,
+    remote::Remote,
+};
 
 impl Migration {
     /// Creates the limits whose scopes the namespace lacks here, and adds a line for each to `made`.
@@ -46,7 +50,11 @@ impl Migration {
 }
 
 /// Fails if a server cannot have these limits. A node before release 0.6.0 would ignore the fields that it lacks.
-pub(crate) async fn check_supported(remote: &Remote, namespace: &str, limits: &[ConcurrencyLimit]) -> Result<()> {
+pub(crate) async fn check_supported(
+    remote: &Remote,
+    namespace: &str,
+    limits: &[ConcurrencyLimit],
+) -> Result<()> {
     let needs_rates = |limit: &ConcurrencyLimit| {
         let has_type = limit.scope.as_ref().is_some_and(|scope| !scope.activity_type.is_empty());
         has_type || limit.rate.is_some() || limit.keep_newest
@@ -54,7 +62,8 @@ pub(crate) async fn check_supported(remote: &Remote, namespace: &str, limits: &[
     if !limits.iter().any(needs_rates) {
         return Ok(());
     }
-    let request = ListConcurrencyLimitsRequest { namespace: namespace.into(), include_usage: false };
+    let request =
+        ListConcurrencyLimitsRequest { namespace: namespace.into(), include_usage: false };
     if remote.list_concurrency_limits(request).await?.supports_rates {
         return Ok(());
     }
@@ -69,8 +78,8 @@ pub(crate) fn copy_of(limit: ConcurrencyLimit, namespace: &str) -> SetConcurrenc
         places: limit.places,
         unlimited: limit.places.is_none(),
         overrides: limit.overrides,
-rate: limit.rate,
-keep_newest: limit.keep_newest.then_some(true),
+        rate: limit.rate,
+        keep_newest: limit.keep_newest.then_some(true),
         reason: limit.reason,
         identity: limit.identity,
         ..Default::default()

@@ -105,7 +105,12 @@ async fn create(meta: &MetaHandle, namespaces: &[String], limits: &[DeclaredLimi
         let Ok(namespace) = meta.snapshot().namespace(name) else { continue };
         for DeclaredLimit { scope, places, rate, keeps_newest } in limits {
             if meta.snapshot().concurrency_limit(namespace.id, scope).is_none() {
-                let action = ConcurrencyAction::of(Some(Places::from(*places)), Vec::new(), rate.map(Some), keeps_newest.then_some(true));
+                let action = ConcurrencyAction::of(
+                    Some(Places::from(*places)),
+                    Vec::new(),
+                    rate.map(Some),
+                    keeps_newest.then_some(true),
+                );
                 let mut change =
                     ConcurrencyChange::new(everspan_clock::now(), scope.clone(), action);
                 change.identity = "configuration".into();
@@ -114,7 +119,7 @@ async fn create(meta: &MetaHandle, namespaces: &[String], limits: &[DeclaredLimi
                     Err(error @ (Error::InvalidArgument(_) | Error::FailedPrecondition(_))) => {
                         first_error.get_or_insert(error);
                     }
-Err(error @ Error::Unimplemented(_)) => unsupported = Some(error),
+                    Err(error @ Error::Unimplemented(_)) => unsupported = Some(error),
                     done => done?,
                 }
             }

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use everspan_types::{Result, stuck::rough, concurrency::{ConcurrencyScope as Scope, StartRate as Rate}};
+use everspan_types::{
+    Result,
+    concurrency::{ConcurrencyScope as Scope, StartRate as Rate},
+    stuck::rough,
+};
 
 use crate::v1::{ConcurrencyLimit, ConcurrencyScope, Gate, StartRate};
 
@@ -44,7 +48,7 @@ impl From<&Scope> for ConcurrencyScope {
     fn from(scope: &Scope) -> Self {
         Self {
             task_queue: scope.task_queue().unwrap_or_default().to_owned(),
-activity_type: scope.activity_type().unwrap_or_default().to_owned(),
+            activity_type: scope.activity_type().unwrap_or_default().to_owned(),
             workflow_type: scope.workflow_type().unwrap_or_default().to_owned(),
             by_fairness_key: scope.is_by_key() && scope.attribute().is_none(),
             by_attribute: scope.attribute().unwrap_or_default().to_owned(),
@@ -72,6 +76,12 @@ impl ConcurrencyScope {
     pub fn read(&self) -> Result<Scope> {
         let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
         let (queue, attribute) = (given(&self.task_queue), given(&self.by_attribute));
-        Scope::of(queue, given(&self.activity_type), given(&self.workflow_type), attribute, self.by_fairness_key)
+        Scope::of(
+            queue,
+            given(&self.activity_type),
+            given(&self.workflow_type),
+            attribute,
+            self.by_fairness_key,
+        )
     }
 }

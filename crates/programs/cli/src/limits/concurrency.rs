@@ -13,7 +13,10 @@ use everspan_client::{
     output::{cells, table},
     terminal::escape,
 };
-use everspan_types::{concurrency::{Places, RATES_UNSUPPORTED, StartRate}, stuck::rough};
+use everspan_types::{
+    concurrency::{Places, RATES_UNSUPPORTED, StartRate},
+    stuck::rough,
+};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
@@ -88,8 +91,13 @@ impl ConcurrencyCommand {
     fn needs_rates(&self) -> bool {
         match self {
             Self::List => false,
-            Self::Set { settings, .. } if settings.rate.is_some() || settings.keep.is_some() => true,
-            Self::Set { limit, .. } | Self::Override { limit, .. } | Self::Remove { limit } | Self::Show { limit, .. } => limit.activity_type.is_some(),
+            Self::Set { settings, .. } if settings.rate.is_some() || settings.keep.is_some() => {
+                true
+            }
+            Self::Set { limit, .. }
+            | Self::Override { limit, .. }
+            | Self::Remove { limit }
+            | Self::Show { limit, .. } => limit.activity_type.is_some(),
         }
     }
 }
@@ -177,13 +185,14 @@ impl LimitName {
     /// The scope and the number for a request.
     fn fields(&self) -> Result<(Option<ConcurrencyScope>, u64), String> {
         // An unset variable in a script must not widen the limit to all workflows.
-        let names = [&self.task_queue, &self.activity_type, &self.workflow_type, &self.by_attribute];
+        let names =
+            [&self.task_queue, &self.activity_type, &self.workflow_type, &self.by_attribute];
         if names.iter().any(|name| name.as_deref() == Some("")) {
             return Err("the name of a task queue, type or attribute is empty".into());
         }
         let scope = ConcurrencyScope {
             task_queue: self.task_queue.clone().unwrap_or_default(),
-activity_type: self.activity_type.clone().unwrap_or_default(),
+            activity_type: self.activity_type.clone().unwrap_or_default(),
             workflow_type: self.workflow_type.clone().unwrap_or_default(),
             by_fairness_key: self.by_fairness_key,
             by_attribute: self.by_attribute.clone().unwrap_or_default(),
@@ -231,7 +240,8 @@ pub(super) async fn run(
 ) -> Result<(), String> {
     let namespace = args.namespace.name();
     if args.command.needs_rates() {
-        let request = ListConcurrencyLimitsRequest { namespace: namespace.clone(), include_usage: false };
+        let request =
+            ListConcurrencyLimitsRequest { namespace: namespace.clone(), include_usage: false };
         let found = retried(async || client.list_concurrency_limits(request.clone()).await).await;
         if !found.map_err(user_message)?.supports_rates {
             return Err(RATES_UNSUPPORTED.into());
@@ -302,7 +312,7 @@ pub(super) async fn run(
         }
     };
     let limit = retried(async || client.set_concurrency_limit(request.clone()).await).await;
-let mut limit = limit.map_err(user_message)?;
+    let mut limit = limit.map_err(user_message)?;
     let has_all_types =
         |scope: &ConcurrencyScope| !scope.counts_activities() && scope.workflow_type.is_empty();
     if let ConcurrencyCommand::Set { settings, .. } = &args.command
@@ -333,7 +343,9 @@ let mut limit = limit.map_err(user_message)?;
 }
 
 /// Makes an idempotent call, and repeats it if its connection breaks.
-async fn retried<T>(mut call: impl AsyncFnMut() -> Result<Response<T>, Status>) -> Result<T, Status> {
+async fn retried<T>(
+    mut call: impl AsyncFnMut() -> Result<Response<T>, Status>,
+) -> Result<T, Status> {
     let mut retries = 0;
     loop {
         match call().await {
@@ -443,8 +455,8 @@ fn described(found: &ConcurrencyLimitDescription) -> String {
             cells([&gate.key, &places(gate.places), &holders, &waiters])
         }));
         if limit.rate.is_some() {
-let recent = found.busiest.iter().map(|gate| gate.recent_starts().to_string());
-add_column(&mut rows, "RECENT STARTS", recent);
+            let recent = found.busiest.iter().map(|gate| gate.recent_starts().to_string());
+            add_column(&mut rows, "RECENT STARTS", recent);
             let next = |gate: &Gate| gate.next_start().unwrap_or_else(|| "-".to_owned());
             add_column(&mut rows, "NEXT START", found.busiest.iter().map(next));
         }
@@ -462,7 +474,8 @@ fn gate_text(gate: &Gate) -> String {
         key => format!("Permits of {}", escape(key)),
     };
     let next = gate.next_start().map(|when| format!(", next start {when}")).unwrap_or_default();
-    let rate = gate.recent_starts.map(|count| format!("Starts in the last period: {count}{next}\n"));
+    let rate =
+        gate.recent_starts.map(|count| format!("Starts in the last period: {count}{next}\n"));
     let rate = rate.unwrap_or_default();
     format!(
         "{start}: {}, running: {}, queued: {}\n{rate}{}{}",

@@ -5,7 +5,10 @@ use everspan_admin_api::{
 };
 
 use super::{Copying, IDENTITY, ReportItem};
-use crate::{concurrency::{check_supported, copy_of}, error::Result};
+use crate::{
+    concurrency::{check_supported, copy_of},
+    error::Result,
+};
 
 const UNFINISHED: &str = "it gets its places when the restore from a backup ends";
 

@@ -99,8 +99,8 @@ pub(super) async fn list(
         for (limit, is_configured) in limits.iter_mut().zip(configured) {
             limit.is_configured = is_configured;
         }
-let supports_rates = service.placement.meta.supports_rate_limits();
-Ok(admin::ConcurrencyLimitList { limits, supports_rates })
+        let supports_rates = service.placement.meta.supports_rate_limits();
+        Ok(admin::ConcurrencyLimitList { limits, supports_rates })
     };
     let call = call!(request, "ListConcurrencyLimits", is_change: false);
     service.frontend.serve_tenant(call, serve).await.map(Response::new)
@@ -164,7 +164,8 @@ async fn describe_keys(
         ..admin::Gate::default()
     });
     let busiest: Vec<_> = busiest.map(|gate| with_rate(service, namespace, limit, gate)).collect();
-    let busiest: Vec<admin::Gate> = stream::iter(busiest).buffered(RATES_AT_ONCE).try_collect().await?;
+    let busiest: Vec<admin::Gate> =
+        stream::iter(busiest).buffered(RATES_AT_ONCE).try_collect().await?;
     Ok(admin::ConcurrencyLimitDescription {
         limit: Some(message(limit, Some(usage(&found)))),
         gate: None,
@@ -192,7 +193,7 @@ async fn describe_gate(
         holders: members(&report.holders),
         waiters: members(&report.waiters),
         position: report.position,
-..admin::Gate::default()
+        ..admin::Gate::default()
     };
     Ok(admin::ConcurrencyLimitDescription {
         limit: Some(shown),
@@ -202,7 +203,12 @@ async fn describe_gate(
 }
 
 /// Adds the recent and upcoming starts to a gate, if its limit has a rate.
-async fn with_rate(service: &AdminService, namespace: NamespaceId, limit: &ConcurrencyLimit, gate: admin::Gate) -> Result<admin::Gate> {
+async fn with_rate(
+    service: &AdminService,
+    namespace: NamespaceId,
+    limit: &ConcurrencyLimit,
+    gate: admin::Gate,
+) -> Result<admin::Gate> {
     if limit.rate.is_none() {
         return Ok(gate);
     }
@@ -210,7 +216,8 @@ async fn with_rate(service: &AdminService, namespace: NamespaceId, limit: &Concu
     let query = RateQuery { gate: name, position: gate.position };
     let report = service.placement.shards.gate_rate(query).await?;
     let now = everspan_clock::now();
-    let seconds_until = |time: Time| time.as_nanos().saturating_sub(now.as_nanos()).div_ceil(1_000_000_000);
+    let seconds_until =
+        |time: Time| time.as_nanos().saturating_sub(now.as_nanos()).div_ceil(1_000_000_000);
     Ok(admin::Gate {
         next_start_time: report.next_start.map(|time| time.to_proto().to_string()),
         next_start_seconds: report.next_start.map(seconds_until),
@@ -316,8 +323,8 @@ fn message(
         update_time: limit.time.to_proto().to_string(),
         usage,
         is_configured: false,
-rate: limit.rate.map(admin::StartRate::from),
-keep_newest: limit.keeps_newest,
+        rate: limit.rate.map(admin::StartRate::from),
+        keep_newest: limit.keeps_newest,
     }
 }
 

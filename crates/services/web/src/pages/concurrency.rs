@@ -1,10 +1,11 @@
-//! Concurrency limits: how many activities or workflows may run at a time.
+//! Concurrency limits: how many activities or workflows may run at a time, or start per period.
 
 mod forms;
 mod limit;
 
 use actix_web::web;
 use everspan_admin_api::{ConcurrencyLimit, ConcurrencyScope, ListConcurrencyLimitsRequest};
+use everspan_types::concurrency::StartRate;
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -78,18 +79,26 @@ fn amount(places: Option<u32>) -> String {
 /// "At most 3 for each key, with 2 overrides".
 pub(super) fn rule(limit: &ConcurrencyLimit) -> Sentence {
     let is_by_key = limit.scope.as_ref().is_some_and(ConcurrencyScope::is_by_key);
-    let line = match limit.places {
-        Some(0) => Sentence::new("None may start"),
-        Some(places) => {
+    let each = if is_by_key { " for each key" } else { "" };
+    let line = match (limit.places, limit.start_rate().map(StartRate::in_words)) {
+        (Some(0), None) => Sentence::new("None may start"),
+        (Some(0), Some(rate)) => Sentence::new(format!("None may start (rate: {rate})")),
+        (Some(places), None) => {
             let of = if is_by_key { " per key" } else { " at a time" };
             Sentence::new("At most ").strong(text::number(places)).plain(of)
         }
-        None => Sentence::new("Unlimited"),
+        (Some(places), Some(rate)) => {
+            let line = Sentence::new("At most ").strong(text::number(places));
+            line.plain(" at a time and ").strong(rate).plain(each)
+        }
+        (None, Some(rate)) => Sentence::new("At most ").strong(rate).plain(each),
+        (None, None) => Sentence::new("Unlimited"),
     };
     let line = match limit.overrides.len() {
         0 => line,
         count => line.plain(format!(", with {}", text::many(count, "override"))),
     };
+    let line = if limit.keep_newest { line.plain(". Keeps the newest run") } else { line };
     if limit.is_counting { line.plain(". Running work is still being counted") } else { line }
 }
 
@@ -143,13 +152,13 @@ impl LimitList {
                     div.note {
                         p { b { "No limit yet" } }
                         p.soft { "A limit caps how many activities or workflows run at a time, such as three per \
-                            customer" }
+                            customer, or how many start per period" }
                     }
                 } @else {
                     table.list {
                         thead {
                             tr {
-                                th.icon { span.hide { "State" } } th { "Applies to" } th.what { "Permits" }
+                                th.icon { span.hide { "State" } } th { "Applies to" } th.what { "Limit" }
                                 th."number n" { "Running" } th."number n" { "Queued" }
                             }
                         }

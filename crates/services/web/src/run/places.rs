@@ -1,8 +1,10 @@
 //! Why an execution waits for a place of a concurrency limit, and who holds the places.
 
+use std::time::Duration;
+
 use everspan_admin_api::{ConcurrencyLimit, ConcurrencyLimitDescription, Gate, GateMember};
 use everspan_proto::{common::SearchAttributes, workflow::PendingActivityInfo};
-use everspan_types::stuck::{StuckCause, StuckGroup};
+use everspan_types::stuck::{StuckCause, StuckGroup, rough};
 use serde::Deserialize;
 
 use crate::{
@@ -102,6 +104,7 @@ pub(crate) fn execution<'m>(namespace: &str, member: &'m GateMember) -> (&'m str
 /// What has the places of a gate: its key, or else the limit's queue or type.
 fn owner(limit: &ConcurrencyLimit, key: &str) -> String {
     match limit.scope.as_ref().filter(|_| key.is_empty()) {
+        Some(scope) if !scope.activity_type.is_empty() => format!("type {}", scope.activity_type),
         Some(scope) if scope.task_queue.is_empty() => format!("type {}", scope.workflow_type),
         Some(scope) => format!("queue {}", scope.task_queue),
         None => key.to_owned(),
@@ -140,6 +143,17 @@ impl PlaceWait {
             let owner = if self.key.is_empty() { &limit } else { &self.key };
             return line.plain("a permit of ").link(owner, to);
         };
+        // A child may wait for the rate with a borrowed permit, and then only the next start shows that.
+        let has_free_permit = gate.next_start_seconds.is_some()
+            || gate.places.is_none_or(|places| gate.holder_count < u64::from(places));
+        if let Some(rate) = limit.start_rate().filter(|_| has_free_permit && !limit.is_counting) {
+            let next = match gate.start_seconds.map(Duration::from_secs) {
+                Some(wait) => Some(format!(", starts in about {}", rough(wait))),
+                None => gate.next_start().map(|when| format!(", next start {when}")),
+            };
+            let line = line.plain("the rate limit of ").link(owner(limit, &self.key), to);
+            return line.plain(format!(" ({}){}", rate.in_words(), next.unwrap_or_default()));
+        }
         let line = match gate.places {
             None | Some(0) => line.plain("a permit of "),
             Some(1) => line.plain("the only permit of "),

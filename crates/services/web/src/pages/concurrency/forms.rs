@@ -6,8 +6,8 @@ use everspan_admin_api::{
     ConcurrencyLimit, ConcurrencyOverride, ConcurrencyScope, RemoveConcurrencyLimitRequest,
     SetConcurrencyLimitRequest,
 };
-use everspan_types::rpc::Needs;
-use maud::html;
+use everspan_types::{concurrency::StartRate, rpc::Needs};
+use maud::{Markup, html};
 use tonic::Status;
 
 use super::{LIST, TITLE, all, number_in, rule};
@@ -29,13 +29,40 @@ use crate::{
 const COLLECTION: Collection =
     Collection { segment: LIST, title: TITLE, place: Place::Concurrency };
 const UNLIMITED: &str = "unlimited";
-const KINDS: [(&str, &str); 2] =
-    [("activities", "Activities of a task queue"), ("workflows", "Workflows of a type")];
+const KINDS: [(&str, &str); 3] = [
+    ("activities", "Activities of a task queue"),
+    ("activity-type", "Activities of a type"),
+    ("workflows", "Workflows of a type"),
+];
 const KEYS: [(&str, &str); 3] = [
     ("", "All of them together"),
     ("fairness", "Each fairness key"),
     ("attribute", "Each value of a search attribute"),
 ];
+const NEWEST: &str = "newest";
+const KEEPS: [(&str, &str); 2] = [("all", "Keep all"), (NEWEST, "Keep only the newest (debounce)")];
+
+/// Parses a rate. None stands for unlimited.
+fn read_rate(text: &str) -> Result<Option<StartRate>, String> {
+    if text.is_empty() || text.eq_ignore_ascii_case(UNLIMITED) {
+        return Ok(None);
+    }
+    text.parse::<StartRate>().map(Some).map_err(|error| text::capital(&error.to_string()))
+}
+
+fn rate_field(label: &str, value: &str, wrong: &FieldErrors) -> Markup {
+    html! {
+        (Field::new("rate", label).value(value).wrong(wrong.of("rate")).placeholder(UNLIMITED))
+        p."hint soft small" { "Starts per period, such as " code { "100/1m" } " or " code { "5/10s" } "." }
+    }
+}
+
+fn keep_field(chosen: &str) -> Markup {
+    html! {
+        (form::choice("keep", "Workflows that have not begun", &KEEPS, chosen))
+        p."hint soft small" { "With debounce, a new run terminates the earlier runs of its key that have not begun." }
+    }
+}
 
 /// Places as a reader types them. None stands for unlimited.
 fn read_places(text: &str) -> Result<Option<u32>, String> {
@@ -113,16 +140,19 @@ impl EntryForm for CreateLimit {
         Ok(FormContent {
             title: "Create a limit".into(),
             text: html! { p { "Running executions count towards the limit, and continue. New ones are queued until a \
-            permit is free." } },
+            permit is free and the rate allows a start." } },
             to: Address::within(namespace, &[LIST, "new"]).get(),
             fields: html! {
                 (form::choice("kind", "Applies to", &KINDS, sent.get("kind")))
-                (field("name", "Task queue or workflow type"))
-                p."hint soft small" { "Without a type, a limit by key counts all workflows." }
+                (field("name", "Task queue or type"))
+                p."hint soft small" { "Without a workflow type, a limit by key counts all workflows." }
                 (form::choice("key", "Count permits for", &KEYS, sent.get("key")))
                 (field("attribute", "Search attribute").placeholder("Only for a limit per search attribute value, such \
                     as CustomerId"))
-                (field("places", "Permits").placeholder("3").required())
+                (field("places", "Permits").placeholder(UNLIMITED))
+                p."hint soft small" { "How many may run at a time." }
+                (rate_field("Rate", sent.word("rate"), wrong))
+                (keep_field(sent.get("keep")))
                 (field("reason", "Reason"))
             },
             button: "Create",
@@ -134,24 +164,31 @@ impl EntryForm for CreateLimit {
         let FormRequest { visit, namespace, sent, .. } = request;
         visit.check(Needs::Write, Some(namespace))?;
         let mut wrong = FieldErrors::default();
-        let places = wrong.read_or_default("places", read_places(sent.word("places")));
+        let keeps_newest = sent.get("keep") == NEWEST;
+        let rate = read_rate(sent.word("rate"));
+        let places = match sent.word("places") {
+            "" if keeps_newest || rate != Ok(None) => Ok(None),
+            "" => Err("A number of permits or a rate is required".to_owned()),
+            typed => read_places(typed),
+        };
+        let places = wrong.read_or_default("places", places);
+        let rate = wrong.read_or_default("rate", rate);
         let (name, key) = (sent.word("name").to_owned(), sent.get("key"));
         let mut scope = ConcurrencyScope {
             by_fairness_key: key == "fairness",
             by_attribute: sent.word("attribute").to_owned(),
             ..ConcurrencyScope::default()
         };
-        let is_workflows = sent.get("kind") == "workflows";
-        if name.is_empty() && (!is_workflows || key.is_empty()) {
-            wrong.add(
-                "name",
-                if is_workflows {
-                    "A workflow type is required"
-                } else {
-                    "A task queue is required"
-                },
-            );
+        let kind = sent.get("kind");
+        let (field, missing) = match kind {
+            "workflows" => (&mut scope.workflow_type, "A workflow type is required"),
+            "activity-type" => (&mut scope.activity_type, "An activity type is required"),
+            _ => (&mut scope.task_queue, "A task queue is required"),
+        };
+        if name.is_empty() && (kind != "workflows" || key.is_empty()) {
+            wrong.add("name", missing);
         }
+        *field = name;
         match (key == "attribute", scope.by_attribute.is_empty()) {
             (true, true) => wrong.add("attribute", "A search attribute is required"),
             (false, false) => {
@@ -162,14 +199,20 @@ impl EntryForm for CreateLimit {
         if !wrong.is_empty() {
             return Ok(FormOutcome::Invalid(wrong));
         }
-        *if is_workflows { &mut scope.workflow_type } else { &mut scope.task_queue } = name;
         let (scope, unlimited) = (Some(scope), places.is_none());
         if let Some(old) = all(visit, namespace, false).await?.iter().find(|old| old.scope == scope)
         {
             let why = format!("There is a limit on {} already: change that one", old.description);
             return Ok(FormOutcome::Refused(why));
         }
-        let change = SetConcurrencyLimitRequest { scope, places, unlimited, ..Default::default() };
+        let change = SetConcurrencyLimitRequest {
+            scope,
+            places,
+            unlimited,
+            rate: rate.map(Into::into),
+            keep_newest: keeps_newest.then_some(true),
+            ..Default::default()
+        };
         Ok(save(request, change).await)
     }
 }
@@ -192,9 +235,17 @@ impl EntryForm for ChangeLimit {
         let places_before = value("places_before", typed_places(limit.places));
         let (overrides, before) =
             (value("overrides", lines.join("\n")), value("before", lines.join("\n")));
+        let (rate, rate_before) =
+            (value("rate", limit.rate_text()), value("rate_before", limit.rate_text()));
+        let keep = if limit.keep_newest { NEWEST } else { "all" };
+        let (keep, keep_before) =
+            (value("keep", keep.to_owned()), value("keep_before", keep.to_owned()));
+        let counts_activities =
+            limit.scope.as_ref().is_some_and(ConcurrencyScope::counts_activities);
         let reason = value("reason", limit.reason.clone());
         let is_by_key = limit.scope.as_ref().is_some_and(ConcurrencyScope::is_by_key);
-        let label = if is_by_key { "Permits per key" } else { "Permits" };
+        let (label, rate_label) =
+            if is_by_key { ("Permits per key", "Rate per key") } else { ("Permits", "Rate") };
         Ok(FormContent {
             title: "Change the limit".into(),
             text: html! { p { "It counts " (limit.description)
@@ -213,6 +264,12 @@ impl EntryForm for ChangeLimit {
                         }
                     }
                 }
+                (rate_field(rate_label, &rate, wrong))
+                input type="hidden" name="rate_before" value=(rate_before);
+                @if !counts_activities {
+                    (keep_field(&keep))
+                    input type="hidden" name="keep_before" value=(keep_before);
+                }
                 (Field::new("reason", "Reason").value(&reason))
             },
             button: "Save",
@@ -225,10 +282,13 @@ impl EntryForm for ChangeLimit {
         let mut wrong = FieldErrors::default();
         let places = wrong.read_or_default("places", read_places(sent.word("places")));
         let after = wrong.read_or_default("overrides", read_overrides(sent.get("overrides")));
+        let rate = wrong.read_or_default("rate", read_rate(sent.word("rate")));
         if !wrong.is_empty() {
             return Ok(FormOutcome::Invalid(wrong));
         }
-        // Only the reader's edits are sent, so that places and overrides which others set meanwhile stay.
+        // Only the reader's edits are sent, so that concurrent changes of other settings stay.
+        let is_rate_edited = read_rate(sent.word("rate_before")) != Ok(rate);
+        let keep = sent.get("keep");
         let is_edited = read_places(sent.word("places_before")) != Ok(places);
         let places = if is_edited { places } else { named(request, false).await?.places };
         let before = read_overrides(sent.get("before")).unwrap_or_default();
@@ -239,6 +299,9 @@ impl EntryForm for ChangeLimit {
             number: number_in(id)?,
             places,
             unlimited: places.is_none(),
+            rate: rate.filter(|_| is_rate_edited).map(Into::into),
+            remove_rate: is_rate_edited && rate.is_none(),
+            keep_newest: (keep != sent.get("keep_before")).then_some(keep == NEWEST),
             overrides: edited.collect(),
             remove_overrides: before
                 .keys()

@@ -75,6 +75,12 @@ impl View for LimitPage {
     }
 }
 
+/// "3 starts in the last period, next in 20 s".
+fn rate_usage(gate: &Gate) -> String {
+    let next = gate.next_start().map(|when| format!(", next {when}")).unwrap_or_default();
+    format!("{} in the last period{next}", text::many(gate.recent_starts(), "start"))
+}
+
 impl LimitPage {
     fn address(&self, more: &[&str]) -> Address {
         Address::within(&self.namespace, &[&[LIST, self.number.as_str()], more].concat())
@@ -102,6 +108,8 @@ impl LimitPage {
                         @if let Some(gate) = gate.filter(|_| !self.key.is_empty()) {
                             "Permits: " (amount(gate.places))
                             @if !limit.overrides.is_empty() { ", by its override" }
+                            @if let Some(rate) = limit.start_rate() { ". At most " (rate.in_words()) }
+                            @if limit.keep_newest { ". Keeps the newest run" }
                         } @else {
                             (rule(limit))
                             @if let Some(changed) = changed { ". Set " (time::moment(changed, visit.now)) }
@@ -109,6 +117,7 @@ impl LimitPage {
                             @if !limit.reason.is_empty() { ": " (limit.reason) }
                         }
                     }
+                    @if let Some(gate) = gate.filter(|_| limit.rate.is_some()) { p { (rate_usage(gate)) } }
                 }
                 @if visit.may_write(&self.namespace) {
                     a.button href=(self.address(&["change"]).get()) { "Change the limit" }
@@ -122,7 +131,7 @@ impl LimitPage {
     fn waiting_lists(&self, limit: &ConcurrencyLimit, value: &str) -> Markup {
         let filter = format!("{WAITS_FOR} = {} AND ExecutionStatus = 'Running'", quoted(value));
         let list = |kind| Address::within(&self.namespace, &[kind]).with("query", &filter).get();
-        let has_activities = limit.scope.as_ref().is_some_and(|scope| !scope.task_queue.is_empty());
+        let has_activities = limit.scope.as_ref().is_some_and(|scope| scope.counts_activities());
         html! {
             p.small {
                 a.link href=(list("workflows")) { "List the queued workflows" }
@@ -133,6 +142,7 @@ impl LimitPage {
 
     fn keys(&self, limit: &ConcurrencyLimit, found: &ConcurrencyLimitDescription) -> Markup {
         let usage = limit.usage.unwrap_or_default();
+        let has_rate = limit.rate.is_some();
         html! {
             section #keys {
                 header {
@@ -145,7 +155,9 @@ impl LimitPage {
                     table.list {
                         thead {
                             tr {
-                                th.icon { span.hide { "State" } } th { "Key" } th."number n" { "Permits" }
+                                th.icon { span.hide { "State" } } th { "Key" }
+                                @if has_rate { th.what { "Rate" } }
+                                th."number n" { "Permits" }
                                 th."number n" { "Running" } th."number n" { "Queued" }
                             }
                         }
@@ -154,6 +166,7 @@ impl LimitPage {
                                 tr {
                                     td.icon { (mark(gate.holder_count).silent()) }
                                     (self.key_cell(&gate.key))
+                                    @if has_rate { td."sub soft" { (rate_usage(gate)) } }
                                     td.n { (amount(gate.places)) }
                                     (counts(Some((gate.holder_count, gate.waiter_count))))
                                 }
