@@ -92,6 +92,28 @@ def test_python(server: Server, python: str, example: str) -> None:
     check(example, run_python(python, f"{example}.py", TEMPORAL_ADDRESS=server.address))
 
 
+def run_with_its_limit(server: Process, python: str, program: str) -> str:
+    """Runs an example after the command in its docstring."""
+    lines = (EXAMPLES / "python" / program).read_text().splitlines()
+    (words,) = (line.split() for line in lines if line.startswith("everspan limits"))
+    harness.run_everspan(*words[1:], "--address", server.address, check=True)
+    return run_python(python, program, TEMPORAL_ADDRESS=server.address)
+
+
+@pytest.mark.everspan
+def test_newsletter(durable_server: Process, python: str) -> None:
+    """Six emails at two a second take at least two seconds."""
+    said = run_with_its_limit(durable_server, python, "newsletter.py")
+    assert float(said.split("Sent 6 emails in ")[1].split()[0]) >= 2, said
+
+
+@pytest.mark.everspan
+def test_debounce(durable_server: Process, python: str) -> None:
+    """Only the last of five starts runs."""
+    said = run_with_its_limit(durable_server, python, "debounce.py")
+    assert said.count("Replaced by a newer run") == 4 and "sync-5: synced edit 5" in said, said
+
+
 def test_agent(server: Server, python: str) -> None:
     """The OpenAI Agents SDK, with a model that is a mock."""
     said = run_python(python, "agent.py", TEMPORAL_ADDRESS=server.address, OPENAI_API_KEY="")
