@@ -137,6 +137,15 @@ def test_the_suggested_command_works(node: Process, api: Api, run: Commands) -> 
     assert task_attempt(api, name) == LATE_ATTEMPT + 1
 
 
+def test_the_suggested_command_shows_the_limit(api: Api, run: Commands) -> None:
+    run("limits", "concurrency", "set", "--workflow-type", "Any", "--permits", "0")
+    api.start("queued")
+    describe = ("workflow", "describe", "-w", "queued")
+    found = until(lambda: re.search("`everspan (.*)` lists", run(*describe)), "the suggestion")
+    shown = run_everspan(*shlex.split(found[1]))
+    assert (shown.returncode, "Any" in shown.stdout) == (0, True), shown
+
+
 def test_describe_names_only_the_causes_of_its_run(api: Api, run: Commands) -> None:
     api.start("idle", workflow_task_timeout={"seconds": 120})
     api.respond(api.poll("Workflow", "idle"))

@@ -12,6 +12,7 @@ use everspan_proto::{
     workflow::{PendingActivityInfo, ResetPointInfo, WorkflowExecutionInfo},
     workflowservice::DescribeWorkflowExecutionResponse,
 };
+use everspan_types::remedy::namespace_flag;
 
 use self::causes::RunCauses;
 use super::{
@@ -51,7 +52,7 @@ pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Re
     } else {
         Some(history::close_event(session, &run).await?)
     };
-    let waiters = Waiters::take(&mut info);
+    let waiters = Waiters::take(session, &mut info);
     let causes = match close.is_none() && Standstill::of(&info).is_none() {
         true => RunCauses::find(session, &run).await,
         false => RunCauses::default(),
@@ -78,32 +79,36 @@ pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Re
 }
 
 /// What of a run waits for a place of a concurrency limit.
-struct Waiters(Vec<serde_json::Value>);
+struct Waiters {
+    all: Vec<serde_json::Value>,
+    /// The flags with which a suggested command reaches the run's namespace.
+    flags: String,
+}
 
 impl Waiters {
     /// Removes the server's attributes about waiters from a description.
-    fn take(info: &mut WorkflowExecutionInfo) -> Self {
+    fn take(session: &Session<'_>, info: &mut WorkflowExecutionInfo) -> Self {
         let payload = info.search_attributes.as_mut().and_then(|all| {
             all.indexed_fields.remove("EverspanWaitsFor");
             all.indexed_fields.remove("EverspanWaiters")
         });
         let texts: Vec<String> =
             payload.and_then(|p| serde_json::from_slice(&p.data).ok()).unwrap_or_default();
-        Self(texts.iter().filter_map(|text| serde_json::from_str(text).ok()).collect())
+        let all = texts.iter().filter_map(|text| serde_json::from_str(text).ok()).collect();
+Self { all, flags: namespace_flag(&session.namespace()) + &session.address_flag() }
     }
 
     /// The place for which an activity waits, or else the workflow. Empty if it waits for none.
     fn place_of(&self, activity_id: Option<&str>) -> String {
-        let found = self.0.iter().find(|waiter| waiter["activity"].as_str() == activity_id);
+        let found = self.all.iter().find(|waiter| waiter["activity"].as_str() == activity_id);
         let Some(waiter) = found else { return String::new() };
         let of = match waiter["key"].as_str().unwrap_or_default() {
             "" => String::new(),
             key => format!(" of {key:?}"),
         };
-        format!(
-            "a permit{of} under concurrency limit {}\n`everspan limits concurrency show` lists what holds the permits",
-            waiter["limit"]
-        )
+        let limit = &waiter["limit"];
+        let command = format!("everspan limits concurrency show --limit {limit}{}", self.flags);
+        format!("a permit{of} under concurrency limit {limit}\n`{command}` lists what holds the permits")
     }
 }
 
