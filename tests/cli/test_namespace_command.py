@@ -11,9 +11,15 @@ import pytest
 import requests
 
 from command import Cli
+from nodes import cluster
 from support.harness import Process, process, run_everspan
+from support.newer_api import Api
+from support.polling import until
+from support.tools import last_release
 
 pytestmark = pytest.mark.everspan
+
+COMPLETED = "everspan.retention.completed"
 
 
 @pytest.fixture(scope="module")
@@ -74,6 +80,58 @@ def test_a_shorter_retention_needs_confirmation(node: Process, name: str) -> Non
     assert " 90m\n" in run(node, "update", name, "--retention=1.5h", "--yes")
 
 
+def test_completed_runs_get_their_own_retention(node: Process, name: str) -> None:
+    assert " 3d (completed: 1d)\n" in run(node, "create", name, "--retention-completed=24h")
+    assert " 3d (completed: 1d)" in run(node, "list")
+    assert " 9d (completed: 1d)\n" in run(node, "update", name, "--retention=9d")
+    assert " 9d (completed: 2d)\n" in run(node, "update", name, "--retention-completed=2d")
+    for flag in ("--retention-completed=1d", f"--data={COMPLETED}=1d"):
+        assert "delete 0 closed runs" in run(node, "update", name, flag, code=1)
+    assert " 9d\n" in run(node, "update", name, "--retention-completed=off")
+    assert not stored(node, name).get("data")
+
+
+def test_a_bad_retention_changes_nothing(node: Process, name: str) -> None:
+    run(node, "create", name, "--retention-completed=2d")
+    api, before = Api(node.address, name), stored(node, name)
+    for value in ("", "soon", "30", "0", "-1d", "59m", "4d", "9" * 30 + "d"):
+        info = {"description": "changed", "data": {COMPLETED: value}}
+        refusal = api.refusal("UpdateNamespace", update_info=info)
+        assert refusal.startswith("INVALID_ARGUMENT: the retention of completed runs")
+    config = {"workflow_execution_retention_ttl": {"seconds": 86_400}}
+    assert "(2d) cannot be longer" in api.refusal("UpdateNamespace", config=config)
+    assert stored(node, name) == before
+
+
+def test_temporal_keeps_the_retention_of_completed_runs(
+    node: Process, name: str, temporal: pathlib.Path, tmp_path: pathlib.Path
+) -> None:
+    run(node, "create", name)
+    for flag in (f"--data={COMPLETED}=1d", "--retention=240h", "--data=a=b"):
+        Cli(temporal, node.address, tmp_path).run(
+            "operator", "namespace", "update", "-n", name, flag
+        )
+    assert " 10d (completed: 1d)\n" in run(node, "describe", name)
+
+
+def test_a_released_node_prevents_a_retention_of_completed_runs(tmp_path: pathlib.Path) -> None:
+    mixed = cluster(tmp_path)
+    old, new, _ = mixed.nodes
+    old.release = last_release()
+    update, reason = ("update", "default", "--retention-completed=1h", "-y"), "upgrade all nodes"
+    with mixed:
+        for node in (old, new):
+            assert reason in run(node, *update, code=1)
+        api, data = Api(new.address), {COMPLETED: "1h"}
+        assert reason in api.refusal("UpdateNamespace", update_info={"data": data})
+        assert reason in api.refusal("RegisterNamespace", namespace="other", data=data)
+        assert not stored(new, "default").get("data")
+        old.release = None
+        old.restart()
+        words = ("namespace", *update, "--address", new.address)
+        until(lambda: "(completed: 1h)" in run_everspan(*words).stdout, "the end of the upgrade")
+
+
 def test_json_matches_temporal(
     node: Process, temporal: pathlib.Path, tmp_path: pathlib.Path
 ) -> None:
@@ -110,6 +168,9 @@ def test_descriptions_cannot_control_the_terminal(node: Process, name: str) -> N
         ("create a -n b", 2, "cannot be used with"),
         ("create a --retention 30", 2, "--retention"),
         ("create a --retention 1m", 1, "retention"),
+        ("create a --retention-completed 30", 2, "at least 1h"),
+        ("create a --retention-completed 4d", 1, "cannot be longer"),
+        ("update default --retention-completed 4d", 1, "cannot be longer"),
         ("create a --data b", 2, "KEY=VALUE"),
         ("update --retention 9d", 2, "--namespace"),
         ("update default", 2, "--retention"),

@@ -114,6 +114,17 @@ def test_debounce(durable_server: Process, python: str) -> None:
     assert said.count("Replaced by a newer run") == 4 and "sync-5: synced edit 5" in said, said
 
 
+@pytest.mark.everspan
+def test_retention(server: Server, python: str) -> None:
+    """The SDK alone sets the retention of completed runs."""
+    said = run_python(python, "retention.py", TEMPORAL_ADDRESS=server.address)
+    assert "completed runs for 1d, and others for 30d" in said
+    described = harness.run_everspan(
+        "namespace", "describe", "receipts", "--address", server.address
+    )
+    assert "30d (completed: 1d)" in described.stdout
+
+
 def test_agent(server: Server, python: str) -> None:
     """The OpenAI Agents SDK, with a model that is a mock."""
     said = run_python(python, "agent.py", TEMPORAL_ADDRESS=server.address, OPENAI_API_KEY="")

@@ -155,3 +155,24 @@ async def test_another_retention_here_is_named_or_raised(pair: Pair, name: str) 
         assert "720 h instead of 24 h" in report["settings"][0] and not report["differing_settings"]
         config = Api(pair.new.address, name).call("DescribeNamespace").config
         assert config.workflow_execution_retention_ttl.seconds == days * 86_400
+
+
+async def test_the_retention_of_completed_runs_is_named_or_raised(pair: Pair, name: str) -> None:
+    data = {"everspan.retention.completed": "1h"}
+    for server, own in (pair.old, {}), (pair.new, data):
+        await register_namespace(await Client.connect(server.address), name, data=own)
+        await connect(server.address, name)
+    [line] = pair.run("--namespace", name)["differing_settings"]
+    assert "completed runs is 1h on the new server, and off" in line
+    for flags, kept in (["--plan"], data), ([], {}):
+        report = pair.run("--namespace", name, "--closed", *flags)
+        assert "off instead of 1h" in report["settings"][0]
+        assert Api(pair.new.address, name).call("DescribeNamespace").namespace_info.data == kept
+
+
+async def test_a_new_namespace_gets_the_retention_of_completed_runs(pair: Pair, name: str) -> None:
+    data = {"everspan.retention.completed": "1h"}
+    await register_namespace(await Client.connect(pair.old.address), name, data=data)
+    await connect(pair.old.address, name)
+    assert "(1h for completed runs)" in pair.run("--namespace", name)["settings"][0]
+    assert Api(pair.new.address, name).call("DescribeNamespace").namespace_info.data == data

@@ -95,7 +95,7 @@ impl Waiters {
         let texts: Vec<String> =
             payload.and_then(|p| serde_json::from_slice(&p.data).ok()).unwrap_or_default();
         let all = texts.iter().filter_map(|text| serde_json::from_str(text).ok()).collect();
-Self { all, flags: namespace_flag(&session.namespace()) + &session.address_flag() }
+        Self { all, flags: namespace_flag(&session.namespace()) + &session.address_flag() }
     }
 
     /// The place for which an activity waits, or else the workflow. Empty if it waits for none.
@@ -108,7 +108,9 @@ Self { all, flags: namespace_flag(&session.namespace()) + &session.address_flag(
         };
         let limit = &waiter["limit"];
         let command = format!("everspan limits concurrency show --limit {limit}{}", self.flags);
-        format!("a permit{of} under concurrency limit {limit}\n`{command}` lists what holds the permits")
+        format!(
+            "a permit{of} under concurrency limit {limit}\n`{command}` lists what holds the permits"
+        )
     }
 }
 
