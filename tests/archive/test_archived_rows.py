@@ -100,6 +100,8 @@ def test_a_malformed_filter_is_refused_beside_a_condition(site: ArchiveSite) -> 
     assert site.rows(shop, "--query", "WorkflowId = 'a)'", statement) == [("a)",)]
     done = site.sql(shop, "--query", "WorkflowId = 'a') OR (WorkflowId = 'b'", statement)
     assert done.returncode == 1 and "invalid query" in done.stderr, done.stderr
+    done = site.sql(shop, "--query", "WorkflowId = 'b' ORDER BY StartTime", statement)
+    assert done.returncode == 1 and "ORDER BY" in done.stderr, done.stderr
 
 
 def test_a_uri_cannot_lead_through_a_file(site: ArchiveSite) -> None:

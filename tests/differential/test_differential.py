@@ -36,7 +36,7 @@ DIFFERENT = {
     "SDK can pass on",
     "eager_activities": "an eager activity has its workflow's priority, as one from the queue has",
     "heirs_continuing_overridden_upgraded": "an override goes on wherever its version has workers",
-    "list_groups_and_older_lists": "counts group by any keyword",
+    "list_groups_and_older_lists": "counts group by any keyword, and lists have ORDER BY",
     "newer_reset": "options that leave the retry policy alone leave the wait and the last failure",
     "options_started": "a worker is told the timeouts as they are, and ends its attempt by them",
     "options_waiting": "likewise; and the whole activity ends by the timeout as it was changed",

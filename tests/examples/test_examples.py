@@ -125,6 +125,14 @@ def test_retention(server: Server, python: str) -> None:
     assert "30d (completed: 1d)" in described.stdout
 
 
+@pytest.mark.everspan
+def test_oldest(server: Server, python: str) -> None:
+    """Sorted lists."""
+    said = run_python(python, "oldest.py", TEMPORAL_ADDRESS=server.address)
+    assert "Waiting longest: ticket-1\nWaiting longest: ticket-2\n" in said
+    assert "Closed last: ticket-1" in said
+
+
 def test_agent(server: Server, python: str) -> None:
     """The OpenAI Agents SDK, with a model that is a mock."""
     said = run_python(python, "agent.py", TEMPORAL_ADDRESS=server.address, OPENAI_API_KEY="")

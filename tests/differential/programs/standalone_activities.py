@@ -379,7 +379,7 @@ def compare_lists(t: Tape, kind: str, status: str, queries: tuple[str, ...], fie
     for query in queries:
         t.call(lists, request(lists, query), shown=shown)
     t.call(counts, request(counts, f"{own} GROUP BY ExecutionStatus"), shown=groups)
-    for query in ("Nowhere = 1", field, f"{own} ORDER BY StartTime"):
+    for query in ("Nowhere = 1", field):
         t.call(lists, request(lists, query), fails=True, shown=shown)
 
 
