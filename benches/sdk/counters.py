@@ -1,11 +1,14 @@
-"""What Linux counts for a process and for its disk."""
+"""What Linux counts for processes and for their disk."""
 
 import os
 import time
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 SECTOR_BYTES = 512
+# Positions in /proc/PID/stat, after the name.
+PARENT, REAPED_TICKS = 1, slice(13, 15)
 
 
 @dataclass(frozen=True)
@@ -39,10 +42,52 @@ def device_bytes(directory: Path) -> int:
     return int(stat.read_text().split()[6]) * SECTOR_BYTES if stat.exists() else 0
 
 
-def cost(pid: int, directory: Path) -> Cost:
-    """The totals of a process. It may have ended, if nobody has reaped it yet."""
-    written = device_bytes(directory)
+def stat_fields(pid: int) -> list[bytes]:
+    return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+
+
+def with_descendants(pids: list[int]) -> set[int]:
+    parents = {}
+    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+        with suppress(FileNotFoundError, ProcessLookupError):
+            parents[pid] = int(stat_fields(pid)[PARENT])
+    found = set(pids)
+    while children := {pid for pid, parent in parents.items() if parent in found} - found:
+        found |= children
+    return found
+
+
+def processor_ms(pid: int) -> float:
+    """Includes the children that it has reaped."""
+    reaped = sum(map(int, stat_fields(pid)[REAPED_TICKS])) / os.sysconf("SC_CLK_TCK")
     # The ID that clock_getcpuclockid(3) returns. /proc has only whole ticks.
-    seconds = time.clock_gettime((~pid << 3) | 2)
+    return (time.clock_gettime((~pid << 3) | 2) + reaped) * 1000
+
+
+def dirtied_bytes(pid: int) -> int:
+    """Includes the children that it has reaped."""
     io = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())
-    return Cost(seconds * 1000, written, int(io["write_bytes"]))
+    return int(io["write_bytes"])
+
+
+def usage(pids: list[int]) -> Cost:
+    """The totals of processes and their descendants, such as PostgreSQL's, without the device.
+
+    The processes may have ended, if nobody has reaped them yet.
+    """
+    # A child that ends meanwhile would be counted twice, or not at all.
+    while True:
+        family = with_descendants(pids)
+        try:
+            total = Cost(sum(map(processor_ms, family)), 0, sum(map(dirtied_bytes, family)))
+            if family <= with_descendants(pids):
+                return total
+        except OSError:
+            if family <= with_descendants(pids):
+                raise
+
+
+def cost(pids: list[int], directory: Path) -> Cost:
+    """`usage`, and the writes to the directory's device."""
+    written = device_bytes(directory)
+    return replace(usage(pids), written_bytes=written)

@@ -14,6 +14,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Protocol, TypeVar
 
+import go_driver
+from processes import Processes
 from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
@@ -24,12 +26,15 @@ from steps import Reader, Steps
 T = TypeVar("T")
 # Runs one workflow of so many steps with results of this length, and returns its result.
 Execute = Callable[[int, int], Awaitable[int]]
+# Runs a worker of one of Temporal's SDKs, whose results are parts of a text.
+Sdk = Callable[[Path], AbstractAsyncContextManager[Execute]]
 
 HERE = Path(__file__).resolve().parent
 # The benchmark has a network of its own, so all ports are free.
 HOST = "127.0.0.1"
 GRPC_PORT, HTTP_PORT, METRICS_PORT = 7233, 7243, 7244
 INGRESS_PORT, ADMIN_PORT, HANDLER_PORT = 8080, 9070, 9180
+ADDRESS = f"{HOST}:{GRPC_PORT}"
 LISTEN = ["--ip", HOST, "--port", str(GRPC_PORT), "--http-port", str(HTTP_PORT)]
 START_SECONDS_MAX = 60
 
@@ -37,10 +42,10 @@ START_SECONDS_MAX = 60
 class Server(Protocol):
     name: str
 
-    def command(self, data: Path) -> list[str]:
+    async def start(self, processes: Processes) -> None:
         """Starts the server itself, without a launcher in between."""
 
-    def worker(self, text: Path) -> AbstractAsyncContextManager[Execute]:
+    def worker(self, sdk: Sdk, text: Path) -> AbstractAsyncContextManager[Execute]:
         """Waits for the server, and runs a worker whose results are parts of the text."""
 
     def stored_bytes(self, data: Path) -> int:
@@ -69,12 +74,32 @@ def sqlite_bytes(file: Path) -> int:
     return (pages - free) * size
 
 
+async def connect(address: str) -> Client:
+    """Waits until the server has its namespace."""
+    client = await when_ready(lambda: Client.connect(address))
+    namespace = DescribeNamespaceRequest(namespace="default")
+    await when_ready(lambda: client.workflow_service.describe_namespace(namespace))
+    return client
+
+
+@asynccontextmanager
+async def go_worker(text: Path) -> AsyncIterator[Execute]:
+    """A worker and a client with the SDK's default settings."""
+    await connect(ADDRESS)
+    async with go_driver.running("work", f"-text={text}", ADDRESS) as workers:
+
+        async def execute(steps: int, length: int) -> int:
+            # The driver fails a workflow with any other result.
+            await go_driver.Load(steps, length).complete(workers)
+            return steps * length
+
+        yield execute
+
+
 @asynccontextmanager
 async def python_worker(text: Path) -> AsyncIterator[Execute]:
     """A worker and a client with the SDK's default settings."""
-    client = await when_ready(lambda: Client.connect(f"{HOST}:{GRPC_PORT}"))
-    namespace = DescribeNamespaceRequest(namespace="default")
-    await when_ready(lambda: client.workflow_service.describe_namespace(namespace))
+    client = await connect(ADDRESS)
 
     async def execute(steps: int, length: int) -> int:
         result: int = await client.execute_workflow(
@@ -92,11 +117,12 @@ class Everspan:
     binary: str
     name: str = "Everspan"
 
-    def command(self, data: Path) -> list[str]:
-        return [self.binary, "dev", *LISTEN, "--data-dir", str(data), "--log-level", "warn"]
+    async def start(self, processes: Processes) -> None:
+        options = ["--data-dir", str(processes.data), "--log-level", "warn"]
+        processes.spawn([self.binary, "dev", *LISTEN, *options])
 
-    def worker(self, text: Path) -> AbstractAsyncContextManager[Execute]:
-        return python_worker(text)
+    def worker(self, sdk: Sdk, text: Path) -> AbstractAsyncContextManager[Execute]:
+        return sdk(text)
 
     def stored_bytes(self, data: Path) -> int:
         return sqlite_bytes(data / "store" / "rows.db")
@@ -107,13 +133,13 @@ class Temporal:
     binary: str
     name: str = "Temporal"
 
-    def command(self, data: Path) -> list[str]:
+    async def start(self, processes: Processes) -> None:
         options = ["--headless", "--metrics-port", str(METRICS_PORT), "--log-level", "error"]
-        database = ["--db-filename", str(data / "temporal.db")]
-        return [self.binary, "server", "start-dev", *LISTEN, *options, *database]
+        database = ["--db-filename", str(processes.data / "temporal.db")]
+        processes.spawn([self.binary, "server", "start-dev", *LISTEN, *options, *database])
 
-    def worker(self, text: Path) -> AbstractAsyncContextManager[Execute]:
-        return python_worker(text)
+    def worker(self, sdk: Sdk, text: Path) -> AbstractAsyncContextManager[Execute]:
+        return sdk(text)
 
     def stored_bytes(self, data: Path) -> int:
         return sqlite_bytes(data / "temporal.db")
@@ -147,13 +173,15 @@ class Restate:
             install = ["npm", "install", "--no-audit", "--no-fund", "--silent"]
             subprocess.run(install, cwd=self.packages, check=True)
 
-    def command(self, data: Path) -> list[str]:
+    async def start(self, processes: Processes) -> None:
         binary = next(self.packages.glob("node_modules/@restatedev/*/bin/restate-server"))
         settings = ["RESTATE_DISABLE_TELEMETRY=true", "DO_NOT_TRACK=1", "RESTATE_LOG_FILTER=warn"]
-        return ["env", *settings, str(binary), "--base-dir", str(data), "--bind-ip", HOST]
+        options = ["--base-dir", str(processes.data), "--bind-ip", HOST]
+        processes.spawn(["env", *settings, str(binary), *options])
 
     @asynccontextmanager
-    async def worker(self, text: Path) -> AsyncIterator[Execute]:
+    async def worker(self, sdk: Sdk, text: Path) -> AsyncIterator[Execute]:
+        """Always uses Restate's own SDK."""
         admin, ingress = (
             HTTPConnection(HOST, port, timeout=START_SECONDS_MAX)
             for port in (ADMIN_PORT, INGRESS_PORT)

@@ -1,0 +1,109 @@
+"""The parts of `benches/sdk` on which its figures rest."""
+
+from __future__ import annotations
+
+import importlib
+import json
+import math
+import pathlib
+import socket
+import subprocess
+import sys
+import time
+from types import ModuleType
+from typing import Any
+
+import pytest
+from temporalio.client import Client
+
+from support import harness
+from support.builds import RUN_TIMEOUT, build_go
+from support.polling import PATIENCE
+
+pytestmark = pytest.mark.everspan
+
+SOURCE = harness.ROOT / "benches" / "sdk"
+PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+
+
+@pytest.fixture(scope="module")
+def driver() -> pathlib.Path:
+    return build_go(SOURCE / "go", "benches-sdk-go")
+
+
+def module(name: str) -> ModuleType:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(SOURCE)
+        return importlib.import_module(name)
+
+
+async def test_the_driver_reports_each_workflow(
+    driver: pathlib.Path, durable_server: harness.Process, tmp_path: pathlib.Path
+) -> None:
+    (tmp_path / "text").write_text("0123456789")
+    load = {"count": 3, "interval_ms": 50, "timeout_ms": PATIENCE * 1000, "steps": 2, "length": 5}
+    loads = [load, load | {"length": 6}, load | {"timeout_ms": 0.001}]
+    command = [driver, "work", "-text", tmp_path / "text", durable_server.address]
+    lines = "\n".join(map(json.dumps, loads))
+    output = subprocess.check_output(command, input=lines, text=True, timeout=RUN_TIMEOUT)
+    _, right, wrong, late = map(json.loads, output.splitlines())
+    assert [(one["planned_ms"], one["error"]) for one in right] == [(0, ""), (50, ""), (100, "")]
+    assert all(one["ended_ms"] > one["planned_ms"] for one in right)
+    assert [one["error"] for one in wrong] == ["the results have 10 bytes instead of 12"] * 3
+    assert ["deadline" in one["error"] for one in late] == [True] * 3
+    client = await Client.connect(durable_server.address)
+    assert [one.status.name async for one in client.list_workflows()] == ["COMPLETED"] * 6
+
+
+def test_the_relay_delays_both_directions(driver: pathlib.Path) -> None:
+    port, target = harness.free_port(), harness.free_port()
+    command = [driver, "relay", "-delay=50ms", f"127.0.0.1:{port}=127.0.0.1:{target}"]
+    with (
+        socket.create_server(("127.0.0.1", target)) as listener,
+        subprocess.Popen(command, **PIPES) as relay,
+    ):
+        assert json.loads(relay.stdout.readline()) == "ready"
+        with socket.create_connection(("127.0.0.1", port)) as near, listener.accept()[0] as far:
+            for sender, receiver in ((near, far), (far, near)):
+                began = time.monotonic()
+                sender.sendall(b"x")
+                assert receiver.recv(1) == b"x"
+                assert time.monotonic() - began >= 0.05
+        traffic = json.loads(relay.communicate("{}")[0])
+    assert traffic["chunks"] == 2
+    assert traffic["held_ms"] >= 100
+
+
+def one_round(service_ms: float, failures: int = 0) -> Any:
+    """100 workflows in one second, on a server that runs one at a time."""
+    figures = module("figures")
+    outcomes = [
+        figures.Outcome(n * 10, n * max(10, service_ms) + service_ms, "lost" * (n < failures))
+        for n in range(100)
+    ]
+    return figures.Rounds(figures.Load(1, 5, count=100, interval_ms=10), outcomes, {})
+
+
+def test_a_backlog_counts_as_latency_and_is_reported() -> None:
+    quick, slow = one_round(5), one_round(20)
+    assert (quick.latency_ms(99), (quick + quick).rate(), quick.problems()) == (5, 100, [])
+    assert (slow.latency_ms(50), slow.latency_ms(99)) == (510, 1000)
+    assert slow.problems() == ["reached only 50.0 of 100 workflows per second"]
+
+
+def test_failures_do_not_improve_the_latency() -> None:
+    failing = one_round(5, failures=2)
+    assert (failing.latency_ms(50), failing.latency_ms(99)) == (5, math.inf)
+    assert failing.problems() == ["2 of 100 workflows failed: lost"]
+
+
+def test_cpu_time_includes_running_and_ended_children() -> None:
+    """PostgreSQL does its work in such processes."""
+    burn = "import time\nwhile time.process_time() < 0.2: pass\nprint(flush=True)\ninput()"
+    script = '"$0" -c "$1"; "$0" -c "$1"; true'
+    with subprocess.Popen(["sh", "-c", script, sys.executable, burn], **PIPES) as parent:
+        print(file=parent.stdin, flush=True)
+        assert parent.stdout.read(2) == "\n\n"
+        # The ended child's time is rounded down to ticks.
+        assert module("counters").usage([parent.pid]).processor_ms >= 370
+        parent.communicate("\n")
