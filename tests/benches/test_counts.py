@@ -38,14 +38,17 @@ class Cost(NamedTuple):
 # Lower them when the server gets cheaper.
 LIMITS = {1: Cost(4, 5_850, 2_530), 10: Cost(22, 21_150, 3_470)}
 WORKFLOWS = 7
-QUEUE = TaskQueue(name="counts")
-STICKY = TaskQueue(name="sticky", kind="TASK_QUEUE_KIND_STICKY", normal_name=QUEUE.name)
 TIMEOUT = {"seconds": 120}
 PAYLOADS = {"payloads": [{"metadata": {"encoding": b"json/plain"}, "data": b'"hello"'}]}
 WORKER = {"namespace": "default", "identity": "worker"}
 
 
-def run_workflow(stub: WorkflowServiceStub, activities: int) -> None:
+def run_workflow(stub: WorkflowServiceStub, activities: int, suffix: str = "") -> None:
+    queue = TaskQueue(name=f"counts{suffix}")
+    sticky = TaskQueue(
+        name=f"sticky{suffix}", kind="TASK_QUEUE_KIND_STICKY", normal_name=queue.name
+    )
+
     def complete(
         poll: grpc.Future, kind: str, **attributes: object
     ) -> api.RespondWorkflowTaskCompletedResponse:
@@ -56,15 +59,15 @@ def run_workflow(stub: WorkflowServiceStub, activities: int) -> None:
         request = api.RespondWorkflowTaskCompletedRequest(
             task_token=poll.result().task_token,
             commands=[command],
-            sticky_attributes={"worker_task_queue": STICKY, "schedule_to_start_timeout": TIMEOUT},
+            sticky_attributes={"worker_task_queue": sticky, "schedule_to_start_timeout": TIMEOUT},
             **WORKER,
         )
         return stub.RespondWorkflowTaskCompleted(request)
 
-    poll = waiting_poll(stub, QUEUE)
+    poll = waiting_poll(stub, queue)
     stub.StartWorkflowExecution(
         start_request(
-            str(uuid.uuid4()), "Steps", QUEUE.name, input=PAYLOADS, workflow_task_timeout=TIMEOUT
+            str(uuid.uuid4()), "Steps", queue.name, input=PAYLOADS, workflow_task_timeout=TIMEOUT
         )
     )
     for number in range(activities):
@@ -73,12 +76,12 @@ def run_workflow(stub: WorkflowServiceStub, activities: int) -> None:
             "schedule_activity_task",
             activity_id=str(number),
             activity_type={"name": "read"},
-            task_queue=QUEUE,
+            task_queue=queue,
             input=PAYLOADS,
             start_to_close_timeout=TIMEOUT,
             request_eager_execution=True,
         ).activity_tasks
-        poll = waiting_poll(stub, STICKY)
+        poll = waiting_poll(stub, sticky)
         stub.RespondActivityTaskCompleted(
             api.RespondActivityTaskCompletedRequest(
                 task_token=task.task_token, result=PAYLOADS, **WORKER
