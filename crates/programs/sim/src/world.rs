@@ -161,7 +161,7 @@ fn simulate(seed: u64, mutation: Option<Mutation>, keeps_lines: bool) -> Report 
     let mut setup = Setup::draw(&mut rng, mutation);
     setup.has_concurrency_limits |= mutation.is_none() && seed % 4 == 3;
     setup.has_rates |= mutation.is_none() && seed % 12 == 7;
-    setup.debounces |= mutation.is_none() && seed % 12 == 7;
+    setup.debounces |= mutation.is_none() && seed % 8 == 7;
     if mutation.is_none() && seed % 16 == 6 {
         setup.any_lone_fault();
     }

@@ -218,6 +218,7 @@ impl Simulation {
             self.change_limit(node, limit.scope.clone(), action);
         }
         self.limits_are_noticed()
+            && self.rates_are_idle()
             && self.record.places.lingering.is_empty()
             && self.orphans().is_some_and(|all| all.is_empty())
     }
