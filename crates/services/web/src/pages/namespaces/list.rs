@@ -185,7 +185,7 @@ fn table(known: &[KnownNamespace]) -> Markup {
                 tr {
                     th.icon { span.hide { "State" } }
                     th.id-2 { "Name" } th { "State or description" }
-                    th."number n" { "Retention" } th."number n" { "Open" } th."number n" { "History" }
+                    th."id-2 n" { "Retention" } th."number n" { "Open" } th."number n" { "History" }
                 }
             }
             tbody {
