@@ -102,7 +102,10 @@ impl<'a> GateChange<'a> {
 
     pub(super) fn record_start(&mut self, permit: PermitId) -> Result<()> {
         if self.end_reservation(permit)? {
-            let (window, now) = (self.head.window, self.now);
+            let window = self.head.window;
+            // The starts stay sorted even if the clock goes back.
+            let last = window.starts.checked_sub(1).map(|at| self.start_time(at)).transpose()?;
+            let now = self.now.max(last.unwrap_or(Time::ZERO));
             self.write(self.keys.start(window.first + window.starts), &now);
             self.head.window.starts += 1;
         }

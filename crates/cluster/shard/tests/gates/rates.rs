@@ -81,6 +81,17 @@ fn a_yielded_start_goes_only_to_other_cohorts() {
 }
 
 #[test]
+fn a_start_does_not_expire_before_an_earlier_one() {
+    let mut gated = Gated::with_rate("2/10s");
+    for (number, seconds) in [(1, 5), (2, 0)] {
+        gated.advance_to(seconds);
+        gated.request("a", request(number));
+        gated.start("a", number);
+    }
+    assert_eq!(gated.shard.gates.next_wake(), after(15));
+}
+
+#[test]
 fn a_borrower_waits_its_turn() {
     let mut gated = Gated::with_rate("1/10s");
     gated.call("a", &declared(1, 1, &[], Hold));

@@ -292,10 +292,10 @@ impl<'a> PermitPlan<'a> {
                 route.target(&state.info.workflow_id, self.owner == WORKFLOW && state.ramps());
             traits.extend(encode(0, &(ramp.percentage.to_bits(), *target == ramp.target)));
         }
-if self.owner != WORKFLOW && state.versioning.transition.is_some() {
-// No worker gets the activity until its run has changed versions, so it must not block other runs.
-traits.extend(state.info.run_id.0.as_bytes());
-}
+        if self.owner != WORKFLOW && state.versioning.transition.is_some() {
+            // No worker gets the activity until its run has changed versions, so it must not block other runs.
+            traits.extend(state.info.run_id.0.as_bytes());
+        }
         let route = fingerprint(&traits) & ROUTE_MASK;
         traits.extend(encode(0, &(gates, key, fairness_key, &self.next.standing.ancestors)));
         route | (fingerprint(&traits) & !ROUTE_MASK)

@@ -150,10 +150,10 @@ impl Transaction<'_> {
         let value = change(self);
         let after = waiting_tasks(self.state);
         self.tasks.extend(moves(&before, &after));
-if !self.state.permits.is_empty() && before != after {
-// Their cohorts depend on their routes.
-self.review_permits();
-}
+        if !self.state.permits.is_empty() && before != after {
+            // Their cohorts depend on their routes.
+            self.review_permits();
+        }
         value
     }
 
