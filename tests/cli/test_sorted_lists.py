@@ -92,7 +92,6 @@ async def test_no_order_is_ignored(own: harness.Process, name: str) -> None:
     for call in (
         service.start_batch_operation(batch),
         service.list_schedules(api.ListSchedulesRequest(namespace="default", query=query)),
-        service.list_workers(api.ListWorkersRequest(namespace="default", query=query)),
     ):
         with raises_status(INVALID, match="not supported: 'ORDER BY' clause"):
             await call

@@ -5,12 +5,11 @@
 //! name, matches no worker.
 
 use everspan_proto::worker::WorkerHeartbeat;
-use everspan_types::{Error, Result, Time};
+use everspan_types::{Result, Time};
 
 use crate::{
     ast::Ast,
     conditions::{self, ConditionValue},
-    syntax,
 };
 
 /// A parsed filter of workers.
@@ -29,18 +28,6 @@ impl WorkerQuery {
             return Ok(WorkerQuery { filter: None });
         }
         Ok(WorkerQuery { filter: Some(conditions::parse(text)?) })
-    }
-
-    /// Like [`Self::parse`], for a list.
-    ///
-    /// # Errors
-    /// `INVALID_ARGUMENT` if it is malformed, or has `ORDER BY`.
-    pub fn parse_list(text: &str) -> Result<WorkerQuery> {
-        let query = Self::parse(text)?;
-        if syntax::parse(text).is_ok_and(|statement| !statement.order_by.is_empty()) {
-            return Err(Error::invalid("operation is not supported: 'ORDER BY' clause"));
-        }
-        Ok(query)
     }
 
     /// True if the worker matches.

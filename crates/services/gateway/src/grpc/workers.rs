@@ -118,7 +118,7 @@ impl Frontend {
         r: api::ListWorkersRequest,
     ) -> Result<api::ListWorkersResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        let query = WorkerQuery::parse_list(&r.query)?;
+        let query = WorkerQuery::parse(&r.query)?;
         let size = usize::try_from(r.page_size).unwrap_or(0);
         let page = (size, &r.next_page_token[..]);
         let (workers, token) = self.workers().list(
