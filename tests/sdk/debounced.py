@@ -35,7 +35,7 @@ class Debounced:
     async def run(self, *words: object) -> None:
         """Runs a command in the namespace."""
         target = ["--address", self.server.address, "-n", self.client.namespace]
-        done = await asyncio.to_thread(run_everspan, *words, *target)
+        done = await asyncio.to_thread(run_everspan, *words, *target, input="")
         assert done.returncode == 0, done.stderr
 
     async def limit(self, flags: str = "--permits 1 --keep newest") -> None:

@@ -234,8 +234,10 @@ async def test_the_limit_is_created_changed_and_removed(node: Process) -> None:
     queued = [await app.start(f"queued-{n}") for n in range(2)]
     await app.has_queued(0, 2)
     delayed = await app.delay("delayed")
+    with pytest.raises(AssertionError, match=r"\(queued: 2\)"):
+        await app.limit("--keep newest")
     assert (await second.describe()).close_time is None
-    await app.limit("--keep newest")
+    await app.limit("--keep newest --yes")
     await asyncio.gather(*map(app.successor, [second, *queued]))
 
     await asyncio.to_thread(app.limits.remove, **SCOPE)

@@ -9,7 +9,7 @@ use everspan_admin_api::{
     RemoveConcurrencyLimitRequest, SetConcurrencyLimitRequest,
 };
 use everspan_client::{
-    connect::{Client, connection_failure, user_message},
+    connect::{Client, NodeArgs, connection_failure, user_message},
     output::{cells, table},
     terminal::escape,
 };
@@ -20,6 +20,7 @@ use everspan_types::{
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
+use crate::confirm::CommandTarget;
 use crate::namespace::NamespaceFlag;
 use crate::output::OutputFlags;
 
@@ -52,6 +53,9 @@ enum ConcurrencyCommand {
         /// Reason to record with the limit
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
+        /// Do not ask before `--keep newest` terminates runs that are already queued
+        #[arg(long, short = 'y')]
+        yes: bool,
     },
     /// Set a different number of permits for specific keys
     Override {
@@ -232,10 +236,34 @@ impl FromStr for OverrideFlag {
     }
 }
 
+/// The action to confirm, if the change enables debounce on a limit that has queued runs.
+async fn replacement_of_queued(
+    client: &mut Client,
+    change: &SetConcurrencyLimitRequest,
+) -> Result<Option<String>, String> {
+    if change.keep_newest != Some(true) {
+        return Ok(None);
+    }
+    let request =
+        ListConcurrencyLimitsRequest { namespace: change.namespace.clone(), include_usage: true };
+    let found = retried(async || client.list_concurrency_limits(request.clone()).await).await;
+    let limit = found.map_err(user_message)?.limits.into_iter().find(|limit| {
+        (limit.number == change.number || limit.scope == change.scope)
+            && !limit.keep_newest
+            && limit.scope.as_ref().is_some_and(|scope| !scope.counts_activities())
+    });
+    let queued = match limit.map(|limit| limit.usage.map(|usage| usage.waiter_count)) {
+        None | Some(Some(0)) => return Ok(None),
+        Some(count) => count.map_or_else(|| "unknown".to_owned(), |count| count.to_string()),
+    };
+    Ok(Some(format!("Terminate all but the newest queued run of each key (queued: {queued})")))
+}
+
 /// Runs the command.
 pub(super) async fn run(
     mut client: Client,
     args: &ConcurrencyArgs,
+    node: &NodeArgs,
     output: OutputFlags,
 ) -> Result<(), String> {
     let namespace = args.namespace.name();
@@ -293,7 +321,7 @@ pub(super) async fn run(
             let found = found.into_inner();
             return output.show(&found, || described(&found));
         }
-        ConcurrencyCommand::Set { limit, settings, reason } => SetConcurrencyLimitRequest {
+        ConcurrencyCommand::Set { limit, settings, reason, .. } => SetConcurrencyLimitRequest {
             places: settings.places.and_then(|PlacesFlag(places)| places.count()),
             unlimited: matches!(settings.places, Some(PlacesFlag(Places::Unlimited))),
             rate: settings.rate.and_then(|RateFlag(rate)| rate).map(Into::into),
@@ -311,6 +339,11 @@ pub(super) async fn run(
             SetConcurrencyLimitRequest { overrides, ..change(limit, reason)? }
         }
     };
+    if let ConcurrencyCommand::Set { yes, .. } = &args.command
+        && let Some(action) = replacement_of_queued(&mut client, &request).await?
+    {
+        CommandTarget::address(node).namespace(&request.namespace).confirm(&action, *yes)?;
+    }
     let limit = retried(async || client.set_concurrency_limit(request.clone()).await).await;
     let mut limit = limit.map_err(user_message)?;
     let has_all_types =
