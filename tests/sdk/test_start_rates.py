@@ -14,7 +14,7 @@ from rated import CALLS, QUEUE, WORKFLOWS, Rated, assert_within_rate, begin_time
 from temporalio.client import Client
 
 from permit_holders import ATTEMPTS, HOUR, attempt, begins, has_begun, order
-from support.harness import Process, process
+from support.harness import Process, process, run_everspan
 from support.polling import eventually
 from support.rpcs import register_namespace
 
@@ -156,3 +156,18 @@ async def test_a_waiter_is_not_stuck_and_waits_through_a_crash(tmp_path: pathlib
             assert not await has_begun(second)
             await app.command("limits", "concurrency", "remove", "--limit", "1")
             await begins(third)
+
+
+async def test_a_run_behind_others_is_stuck_without_a_worker(tmp_path: pathlib.Path) -> None:
+    node = process(tmp_path, tmp_path / "data")
+    node.environment = {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "1"}
+    with node:
+        app = Rated(node, await Client.connect(node.address))
+        await app.limit("1/1h", *WORKFLOWS)
+        for name in ("first", "second", "third"):
+            await app.start(name)
+
+        def report() -> str:
+            return run_everspan("stuck", "-w", "third", "--address", node.address).stdout
+
+        await eventually(lambda: "No worker" in report(), report)

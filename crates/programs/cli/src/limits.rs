@@ -99,7 +99,9 @@ async fn command(args: &LimitsArgs) -> Result<(), String> {
         .map_err(|e| e.to_string())?
         .max_decoding_message_size(usize::MAX);
     let request = match &args.command {
-        LimitsCommand::Concurrency(own) => return concurrency::run(client, own, &args.node, args.output).await,
+        LimitsCommand::Concurrency(own) => {
+            return concurrency::run(client, own, &args.node, args.output).await;
+        }
         LimitsCommand::List { namespace } => {
             let namespace = namespace.name_or_all().unwrap_or_default();
             let found = client.list_namespace_limits(ListNamespaceLimitsRequest {

@@ -109,7 +109,7 @@ impl Waiters {
         let limit = &waiter["limit"];
         let command = format!("everspan limits concurrency show --limit {limit}{}", self.flags);
         format!(
-            "a permit{of} under concurrency limit {limit}\n`{command}` lists what holds the permits"
+            "a permit{of} under concurrency limit {limit}\n`{command}` shows its permits, rate and queue"
         )
     }
 }

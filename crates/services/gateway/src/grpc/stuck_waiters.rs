@@ -9,7 +9,10 @@ use everspan_proto::{
 };
 use everspan_rpcs::LineVerdicts;
 use everspan_shard::call::{Request, ShardCall};
-use everspan_types::{NamespaceId, Result, RunId, stuck::StuckGroup};
+use everspan_types::{
+    NamespaceId, Result, RunId, TaskKind,
+    stuck::{StuckCause, StuckGroup},
+};
 use futures::future::join_all;
 use serde::Deserialize;
 
@@ -30,9 +33,12 @@ struct DescribedWaiter {
 /// The run and the activity ID of a workflow's first waiter at each gate.
 type FirstWaiters = BTreeMap<GateId, (RunId, Option<String>)>;
 
+/// The task queues on which a workflow's waiters will run.
+type WaiterQueues = Vec<(TaskKind, String)>;
+
 impl Frontend {
-    /// The rates for which a workflow waits, and the stalled or deadlocked queues that it is in. `run` is its ID and its
-    /// run ID, which is empty for the latest run.
+    /// The rates for which a workflow waits, the stalled or deadlocked queues that it is in, and the workers that its
+    /// queued work lacks. `run` is its ID and its run ID, which is empty for the latest run.
     ///
     /// # Errors
     /// `NOT_FOUND` if there is no such namespace or run, and `UNAVAILABLE` if its shard has no leader.
@@ -42,18 +48,19 @@ impl Frontend {
         run: (&str, &str),
     ) -> Result<LineVerdicts> {
         let id = self.meta().snapshot().namespace(namespace)?.id;
-        let waiters = self.first_waiters(id, namespace, run).await?;
+        let (waiters, queues) = self.first_waiters(id, namespace, run).await?;
         let subjects: Vec<String> = waiters.keys().map(lines::subject).collect();
         let reads =
             waiters.into_iter().map(|(gate, waiter)| self.line_state(id, gate, Some(waiter)));
-        let (mut found, mut is_standing) = (LineVerdicts::default(), false);
+        let (mut found, mut is_standing, mut is_unexplained) =
+            (LineVerdicts::default(), false, false);
         for state in join_all(reads).await {
             match state {
                 Ok(Some(LineState::RateLimited(delay))) => {
                     found.groups.push(StuckGroup { count: 1, ..delay })
                 }
                 Ok(Some(LineState::Standing(_))) => is_standing = true,
-                Ok(None) => {}
+                Ok(None) => is_unexplained = true,
                 Err(_) => found.is_partial = true,
             }
         }
@@ -65,6 +72,18 @@ impl Frontend {
             found.groups.extend(all.groups.into_iter().filter(is_own));
             found.is_partial |= all.is_partial;
         }
+        if is_unexplained {
+            // Without a worker, only the first waiter reaches the task queue. The others wait behind it.
+            let lacks_worker = |group: &StuckGroup| {
+                group.cause == StuckCause::NoWorker
+                    && group.version.is_empty()
+                    && queues.iter().any(|(kind, name)| {
+                        *name == group.subject && group.kind.is_none_or(|own| own == *kind)
+                    })
+            };
+            let groups = self.stuck(namespace).await?.groups.into_iter().filter(lacks_worker);
+            found.groups.extend(groups.map(|group| StuckGroup { count: 1, ..group }));
+        }
         Ok(found)
     }
 
@@ -73,7 +92,7 @@ impl Frontend {
         namespace: NamespaceId,
         name: &str,
         (workflow_id, run_id): (&str, &str),
-    ) -> Result<FirstWaiters> {
+    ) -> Result<(FirstWaiters, WaiterQueues)> {
         let execution = Some(WorkflowExecution {
             workflow_id: workflow_id.to_owned(),
             run_id: run_id.to_owned(),
@@ -100,6 +119,15 @@ impl Frontend {
                 first.entry(GateId { limit, key }).or_insert((run_id, activity));
             }
         }
-        Ok(first)
+        let queue_of = |(_, activity): &(RunId, Option<String>)| {
+            let Some(id) = activity else {
+                return Some((TaskKind::Workflow, info.task_queue.clone()));
+            };
+            let pending = described.pending_activities.iter().find(|a| a.activity_id == *id)?;
+            let queue = pending.activity_options.as_ref()?.task_queue.as_ref()?;
+            Some((TaskKind::Activity, queue.name.clone()))
+        };
+        let queues = first.values().filter_map(queue_of).collect();
+        Ok((first, queues))
     }
 }

@@ -151,7 +151,9 @@ impl PlaceWait {
                 Some(wait) => Some(format!(", starts in about {}", rough(wait))),
                 None => gate.next_start().map(|when| format!(", next start {when}")),
             };
-            let line = line.plain("the rate limit of ").link(owner(limit, &self.key), to);
+            let what = if next.is_some() { "" } else { "a worker to start earlier work, under " };
+            let line =
+                line.plain(format!("{what}the rate limit of ")).link(owner(limit, &self.key), to);
             return line.plain(format!(" ({}){}", rate.in_words(), next.unwrap_or_default()));
         }
         let line = match gate.places {

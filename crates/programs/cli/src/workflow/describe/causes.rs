@@ -54,7 +54,8 @@ impl RunCauses {
         for (title, groups) in [("Stuck", groups), ("Delayed", delays)] {
             let causes = groups.iter().map(|group| {
                 let age = rough(Duration::from_secs(group.seconds));
-                ("Cause", format!("{} (for {age})", group.message))
+                let waited = if group.cause == "rate_limited" { "queued for" } else { "for" };
+                ("Cause", format!("{} ({waited} {age})", group.message))
             });
             let remedies = stuck::remedies(groups, std::slice::from_ref(&commands));
             let fields: Vec<_> = causes.chain(remedies).collect();
