@@ -12,8 +12,22 @@ import pytest
 import requests
 from rated import CALLS, QUEUE, WORKFLOWS, Rated, assert_within_rate, begin_time
 from temporalio.client import Client
+from temporalio.common import VersioningBehavior, WorkerDeploymentVersion
+from temporalio.worker import WorkerDeploymentConfig
 
-from permit_holders import ATTEMPTS, HOUR, attempt, begins, has_begun, order
+from deployments import Child, Shop, versioning
+from helpers import working
+from permit_holders import (
+    ATTEMPTS,
+    HOUR,
+    Holder,
+    activity_options,
+    attempt,
+    begins,
+    has_begun,
+    hold,
+    order,
+)
 from support.harness import Process, process, run_everspan
 from support.polling import eventually
 from support.rpcs import register_namespace
@@ -119,6 +133,36 @@ async def test_work_under_two_rates_keeps_both(app: Rated) -> None:
         await asyncio.gather(*(call.result() for call in calls))
     assert_within_rate(app.attempts, 4, 0.7)
     assert_within_rate(app.attempts, 2, 0.25)
+
+
+async def test_a_run_that_cannot_change_versions_blocks_no_others(node: Process) -> None:
+    app = Rated(node, await Client.connect(node.address))
+    shop, scope = Shop(app.client, QUEUE), ("--activity-type", "hold")
+    await app.limit("1/1h", *scope, "--permits", "0")
+    version = WorkerDeploymentVersion(QUEUE, "1")
+    config = WorkerDeploymentConfig(version, True, VersioningBehavior.AUTO_UPGRADE)
+    async with working(app.client, QUEUE, [Holder], [hold], deployment_config=config):
+        await eventually(lambda: shop.has("1", QUEUE))
+        await shop.current("1")
+        await order(broken := await app.start("broken"), "activities", ["blocked"], "a", {})
+        await app.has_usage(waiterCount=1)
+
+    async def is_changing() -> bool:
+        return (await versioning(broken)).HasField("version_transition")
+
+    # This version lacks the workflow type.
+    config = WorkerDeploymentConfig(WorkerDeploymentVersion(QUEUE, "2"), True)
+    async with working(app.client, QUEUE, [Child], [hold], deployment_config=config):
+        await eventually(lambda: shop.has("2", QUEUE))
+        await shop.current("2")
+        await order(broken, "complete")
+        await eventually(is_changing)
+        name = uuid.uuid4().hex
+        await app.client.start_activity(
+            hold, id=name, task_queue=QUEUE, **activity_options("a", {})
+        )
+        await app.limit("1/1h", *scope, "--permits", "unlimited")
+        await attempt(name)
 
 
 async def test_a_waiter_is_not_stuck_and_waits_through_a_crash(tmp_path: pathlib.Path) -> None:
