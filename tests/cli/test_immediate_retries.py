@@ -141,7 +141,7 @@ def test_the_suggested_command_shows_the_limit(api: Api, run: Commands) -> None:
     run("limits", "concurrency", "set", "--workflow-type", "Any", "--permits", "0")
     api.start("queued")
     describe = ("workflow", "describe", "-w", "queued")
-    found = until(lambda: re.search("`everspan (.*)` lists", run(*describe)), "the suggestion")
+    found = until(lambda: re.search("`everspan (.*)` shows", run(*describe)), "the suggestion")
     shown = run_everspan(*shlex.split(found[1]))
     assert (shown.returncode, "Any" in shown.stdout) == (0, True), shown
 
