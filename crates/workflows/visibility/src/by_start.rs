@@ -14,13 +14,11 @@ use everspan_types::{Result, filter::ListOrder};
 
 use crate::{
     Record,
-    index::{
-        Cursor, IndexScan, Meeting, RecordFilter, STEPS_PER_READ, ScanPosition, Search, following,
-        preceding,
-    },
-    order::{position_of, start_at},
+    intersection::Meeting,
+    order::{following, position_of, preceding, start_at},
     plan::{ALWAYS, Span, Window},
     rows::{self, FIRST_CLOSED, RUN_ID, SORT, Sort},
+    scan::{Cursor, IndexScan, RecordFilter, STEPS_PER_READ, ScanPosition, Search},
 };
 
 /// Most candidates in a batch. Each takes 64 bytes.

@@ -10,9 +10,11 @@ use everspan_types::Result;
 use crate::{
     Record,
     groups::{Counts, limit_groups},
-    index::{CHUNK, Cursor, ScanPosition, Search, Stream, following, walk},
+    order::following,
     plan::{NEVER, OPEN, Window},
     rows::{self, DURATION, DerivedIndexes, HIDDEN, STATUS},
+    scan::{Cursor, ScanPosition, Search, walk},
+    stream::{CHUNK, Stream},
 };
 
 /// Index rows that can be counted in the time of reading one record.

@@ -20,7 +20,7 @@
 //! x NAMESPACE i ATTR VALUE SORT ─▶ (nothing)     the extra index: parents, roots, and start times of closed runs
 //! y NAMESPACE i ATTR VALUE SORT ─▶ (nothing)     the value index: task queues, and custom numbers and times
 //!
-//! text ─ lex ─ syntax ─ parse ─▶ Query ─ plan ─▶ rows to read ─ index ─▶ page, count
+//! text ─ lex ─ syntax ─ parse ─▶ Query ─ plan ─▶ rows to read ─ scan ──▶ page, count
 //!                                  └──── eval (does a record match?) ────┘
 //! ```
 //!
@@ -37,7 +37,7 @@ mod count;
 mod division;
 mod eval;
 mod groups;
-mod index;
+mod intersection;
 mod keyword;
 mod legacy;
 mod lex;
@@ -51,7 +51,9 @@ mod plan;
 mod record;
 mod rows;
 mod rules;
+mod scan;
 mod starts;
+mod stream;
 mod sums;
 mod syntax;
 mod time;
@@ -66,7 +68,6 @@ pub use attribute::{
 pub use count::{CountCursor, count, count_part, count_response, merge_counts};
 pub use division::Division;
 pub use groups::{CountGroup, Counts, GROUPS_MAX};
-pub use index::{Cursor, Rows, Search};
 pub use legacy::{closed_query, open_query};
 pub use merge::{ListMerge, SourceRequest};
 pub use page::{
@@ -80,6 +81,8 @@ pub use rows::{
     value_change, value_rows,
 };
 pub use rules::{RuleQuery, RuleSubject};
+pub use scan::{Cursor, Search};
+pub use stream::Rows;
 pub use sums::{Sum, count_sums, is_record_key, record_key, records_after};
 pub use value::{Value, attributes, is_several_keywords, is_valid, keeps_type};
 pub use workers::WorkerQuery;

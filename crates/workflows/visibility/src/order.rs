@@ -53,3 +53,27 @@ pub(crate) fn start_at(order: ListOrder, position: &Sort) -> i64 {
     let bits = u64::from_be_bytes(std::array::from_fn(|i| position[i]));
     i64::try_from(if order.is_ascending() { bits } else { !bits }).unwrap_or(i64::MAX)
 }
+
+/// The position right after another one.
+pub(crate) fn following(mut sort: Sort) -> Option<Sort> {
+    for byte in sort.iter_mut().rev() {
+        let (next, wraps) = byte.overflowing_add(1);
+        *byte = next;
+        if !wraps {
+            return Some(sort);
+        }
+    }
+    None
+}
+
+/// The position right before another one.
+pub(crate) fn preceding(mut sort: Sort) -> Option<Sort> {
+    for byte in sort.iter_mut().rev() {
+        let (next, wraps) = byte.overflowing_sub(1);
+        *byte = next;
+        if !wraps {
+            return Some(sort);
+        }
+    }
+    None
+}

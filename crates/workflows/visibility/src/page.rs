@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Record,
     by_start::StartSearch,
-    index::{Cursor, ScanPosition, Search, preceding, walk},
-    order::position,
+    order::{position, preceding},
+    scan::{Cursor, ScanPosition, Search, walk},
 };
 
 /// Approximate size of a page's records, in bytes. By default, clients accept messages of up to 4 MB.

@@ -1,37 +1,27 @@
-//! Scans index rows in list order. A scan covers one value, the union of several values, or the intersection of
-//! several conditions. Only the rows of a prefix or a range need sorting.
+//! Scans the rows that a plan selects in list order, and checks their records against the filter.
 
-use std::{
-    cmp::Reverse,
-    collections::{BinaryHeap, VecDeque, binary_heap::PeekMut},
-    fmt, mem,
-};
+use std::fmt;
 
-use bytes::Bytes;
-use everspan_types::{Error, NamespaceId, Result, RunId};
+use everspan_types::{Error, NamespaceId, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AttributeType, Query, Record, numbers,
-    order::ScanOrder,
+    AttributeType, Query, Record,
+    intersection::{Meeting, Merged, meet},
+    numbers,
+    order::{ScanOrder, following, preceding},
     plan::{IndexSet, NEVER, OPEN, Plan, Span, Window},
     rows::{
-        self, DURATION, DerivedIndexes, FIRST_CLOSED, HIDDEN, NUMBER, PARENT_WORKFLOW_ID, SORT,
-        STATUS, Sort, TASK_QUEUE,
+        self, DURATION, DerivedIndexes, HIDDEN, NUMBER, PARENT_WORKFLOW_ID, SORT, STATUS, Sort,
+        TASK_QUEUE,
     },
-    starts,
+    stream::{CHUNK, CHUNK_MIN, Rows, Stream, sorted},
 };
 
-/// Most rows read at a time from one stream.
-pub(crate) const CHUNK: usize = 256;
-/// Fewest rows read at a time from one stream.
-const CHUNK_MIN: usize = 8;
 /// Most streams that a short part of a search opens.
 const STREAMS_CHEAP_MAX: usize = 8;
 /// Records in the first read. There are few, because each may have a memo of megabytes.
 const CHUNK_FIRST: usize = 32;
-/// Approximate size of the rows in one read, in bytes.
-const CHUNK_BYTES: usize = 1 << 20;
 /// Most index rows that are sorted in memory. If values with a prefix have more, the query does not use them.
 const PREFIX_ROWS_MAX: usize = 16_384;
 /// The same for a range of numbers. It is lower, since many ranges match most runs.
@@ -66,32 +56,6 @@ impl Query {
     /// The number of conditions on a Text.
     fn texts(&self) -> usize {
         self.tests().iter().filter(|test| test.field.kind() == AttributeType::Text).count()
-    }
-}
-
-/// Ordered rows, as a shard has them.
-pub trait Rows {
-    /// Rows with `start <= key < end` in order, at most `limit`. Returns fewer only at the end of the range.
-    ///
-    /// # Errors
-    /// If the rows are unreadable.
-    fn scan(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>>;
-    /// Like [`Self::scan`], from the last row backward.
-    ///
-    /// # Errors
-    /// If the rows are unreadable.
-    fn scan_back(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>>;
-    /// The value under `key`.
-    ///
-    /// # Errors
-    /// If the row is unreadable.
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>>;
-    /// The task queues in which tasks of an open run wait for a worker.
-    ///
-    /// # Errors
-    /// If the run is unreadable.
-    fn waiting_queues(&self, _: RunId) -> Result<Vec<String>> {
-        Ok(Vec::new())
     }
 }
 
@@ -178,201 +142,6 @@ impl fmt::Debug for Search<'_> {
     }
 }
 
-/// The position right after another one.
-pub(crate) fn following(mut sort: Sort) -> Option<Sort> {
-    for byte in sort.iter_mut().rev() {
-        let (next, wraps) = byte.overflowing_add(1);
-        *byte = next;
-        if !wraps {
-            return Some(sort);
-        }
-    }
-    None
-}
-
-/// The position right before another one.
-pub(crate) fn preceding(mut sort: Sort) -> Option<Sort> {
-    for byte in sort.iter_mut().rev() {
-        let (next, wraps) = byte.overflowing_sub(1);
-        *byte = next;
-        if !wraps {
-            return Some(sort);
-        }
-    }
-    None
-}
-
-/// Rows whose keys have the same start, by their positions in a [`ScanOrder`].
-pub(crate) struct Stream<'a> {
-    rows: &'a dyn Rows,
-    /// The start of the keys, before SORT.
-    base: Vec<u8>,
-    order: ScanOrder,
-    /// The first and last position of each range that is left. A range has only open runs, or only closed ones.
-    ranges: VecDeque<(Sort, Sort)>,
-    read: VecDeque<(Sort, Bytes)>,
-    /// Rows in the next read.
-    chunk: usize,
-    /// Most rows in any read.
-    chunk_max: usize,
-    /// Most rows in the next read, by their size.
-    fit: usize,
-    /// Rows of the last read, unless it reached the end of a range, and how often a position was sought since.
-    taken: usize,
-    sought: usize,
-}
-
-impl<'a> Stream<'a> {
-    fn new(rows: &'a dyn Rows, base: Vec<u8>, window: Window, chunk: usize) -> Self {
-        let position = |close: u64, start: u64, rest: u8| {
-            let mut sort = [rest; SORT];
-            sort[..8].copy_from_slice(&close.to_be_bytes());
-            sort[8..16].copy_from_slice(&start.to_be_bytes());
-            sort
-        };
-        let open =
-            inverted(window.open).map(|(from, to)| (position(0, from, 0), position(0, to, 0xFF)));
-        let closed = inverted(window.closed).map(|(from, to)| {
-            (position(from, 0, 0).max(FIRST_CLOSED), position(to, u64::MAX, 0xFF))
-        });
-        let ranges = open.into_iter().chain(closed).filter(|(first, last)| first <= last).collect();
-        Self { ranges, chunk, ..Self::of(rows, base, VecDeque::new()) }
-    }
-
-    /// Gives a new stream another order than the stored one.
-    fn in_order(mut self, order: ScanOrder) -> Self {
-        if order == self.order {
-            return self;
-        }
-        for range in &mut self.ranges {
-            *range = converted(order, *range);
-        }
-        for (sort, _) in &mut self.read {
-            *sort = order.convert(*sort);
-        }
-        self.ranges.make_contiguous().sort_unstable();
-        self.read.make_contiguous().sort_unstable_by_key(|(position, _)| *position);
-        Self { order, ..self }
-    }
-
-    /// A stream of rows that are already in memory.
-    fn of(rows: &'a dyn Rows, base: Vec<u8>, read: VecDeque<(Sort, Bytes)>) -> Self {
-        let ranges = VecDeque::new();
-        Self {
-            rows,
-            base,
-            order: ScanOrder::default(),
-            ranges,
-            read,
-            chunk: 0,
-            chunk_max: usize::MAX,
-            fit: usize::MAX,
-            taken: 0,
-            sought: 0,
-        }
-    }
-
-    /// The position of the first row at `from` or later. The row stays the first.
-    pub(crate) fn seek(&mut self, from: &Sort) -> Result<Option<Sort>> {
-        self.sought += 1;
-        loop {
-            while let Some((sort, _)) = self.read.front() {
-                if sort >= from {
-                    return Ok(Some(*sort));
-                }
-                self.read.pop_front();
-            }
-            if !self.read_on(from)? {
-                return Ok(None);
-            }
-        }
-    }
-
-    /// The value of the first row.
-    pub(crate) fn value(&self) -> Bytes {
-        self.read.front().map(|(_, value)| value.clone()).unwrap_or_default()
-    }
-
-    /// Reads the next rows from a position on. Returns false at the end.
-    fn read_on(&mut self, from: &Sort) -> Result<bool> {
-        if self.taken > 0 {
-            // The first rows are often enough. If they are not, many more are needed, unless most are skipped.
-            if self.sought * 4 >= self.taken {
-                self.chunk = (self.chunk * 4).min(CHUNK.max(self.chunk));
-            } else if self.sought * 16 < self.taken {
-                self.chunk = (self.chunk / 4).max(CHUNK_MIN);
-            }
-        }
-        while let Some((first, last)) = self.ranges.pop_front() {
-            let first = first.max(*from);
-            if first > last {
-                continue;
-            }
-            let (low, high) = converted(self.order, (first, last));
-            let start = [&self.base[..], &low[..]].concat();
-            let end = [&self.base[..], &high[..], &[0][..]].concat();
-            let limit = self.chunk.min(self.chunk_max).min(self.fit);
-            let found = match self.order.is_reversed {
-                true => self.rows.scan_back(&start, &end, limit)?,
-                false => self.rows.scan(&start, &end, limit)?,
-            };
-            (self.taken, self.sought) = (0, 0);
-            if let Some((key, _)) = found.last().filter(|_| found.len() >= limit)
-                && let Some(next) = following(self.position_in(key)?)
-            {
-                self.ranges.push_front((next, last));
-                self.taken = found.len();
-            }
-            if found.is_empty() {
-                continue;
-            }
-            let bytes: usize = found.iter().map(|(_, value)| value.len()).sum();
-            self.fit = (found.len() * CHUNK_BYTES / bytes.max(1)).max(1);
-            for (key, value) in found {
-                let position = self.position_in(&key)?;
-                self.read.push_back((position, value));
-            }
-            return Ok(true);
-        }
-        Ok(false)
-    }
-
-    fn position_in(&self, key: &[u8]) -> Result<Sort> {
-        Ok(self.order.convert(sort_in(key, self.base.len())?))
-    }
-}
-
-/// Converts both ends of a range, and returns the lower one first.
-fn converted(order: ScanOrder, (first, last): (Sort, Sort)) -> (Sort, Sort) {
-    let (first, last) = (order.convert(first), order.convert(last));
-    (first.min(last), first.max(last))
-}
-
-/// True if the run at a position, and all later ones in its stream of [`IndexSet::Starts`], started outside a span.
-fn has_passed(order: ScanOrder, position: Sort, started: Span) -> bool {
-    let sort = order.convert(position);
-    let start = rows::start_in(&sort);
-    let (earliest, latest) = rows::close_in(&sort).map_or((start, start), |close| {
-        let class = starts::class_of(close.saturating_sub(start));
-        (close - starts::longest(class), close - starts::shortest(class))
-    });
-    if order.is_reversed { earliest > started.1 } else { latest < started.0 }
-}
-
-fn sort_in(key: &[u8], from: usize) -> Result<Sort> {
-    let sort = key.get(from..).and_then(|sort| sort.try_into().ok());
-    sort.ok_or_else(|| Error::internal("visibility index: a key has the wrong length"))
-}
-
-/// The part of the order of lists for a span of times, latest first.
-fn inverted(span: Span) -> Option<(u64, u64)> {
-    if span.is_empty() {
-        return None;
-    }
-    let invert = |micros: i64| !u64::try_from(micros).unwrap_or(0);
-    Some((invert(span.1), invert(span.0)))
-}
-
 /// The classes of durations in which a namespace has runs, ascending.
 fn duration_classes(rows: &dyn Rows, prefix: &[u8], namespace: NamespaceId) -> Result<Vec<u8>> {
     let start = rows::index_from(prefix, namespace, DURATION, &[]);
@@ -386,102 +155,6 @@ fn duration_classes(rows: &dyn Rows, prefix: &[u8], namespace: NamespaceId) -> R
         next = class.checked_add(1);
     }
     Ok(classes)
-}
-
-/// Index rows from one key prefix to another, both included, in the order of lists. None if there are more than `most`.
-fn sorted<'a>(
-    rows: &'a dyn Rows,
-    first: &[u8],
-    last: &[u8],
-    most: usize,
-) -> Result<Option<Stream<'a>>> {
-    let end = [last, &[0xFF]].concat();
-    let found = if first <= last { rows.scan(first, &end, most + 1)? } else { Vec::new() };
-    if found.len() > most {
-        return Ok(None);
-    }
-    let mut read = Vec::with_capacity(found.len());
-    for (key, value) in found {
-        read.push((sort_in(&key, key.len().saturating_sub(SORT))?, value));
-    }
-    read.sort_unstable_by_key(|(sort, _)| *sort);
-    Ok(Some(Stream::of(rows, Vec::new(), read.into())))
-}
-
-/// The rows of several streams, in their order.
-struct Merged<'a> {
-    streams: Vec<Stream<'a>>,
-    /// The first row of each stream that has one left.
-    heads: BinaryHeap<Reverse<(Sort, usize)>>,
-    is_begun: bool,
-    /// The start times that still matter, for [`IndexSet::Starts`].
-    started: Option<Span>,
-}
-
-impl<'a> Merged<'a> {
-    fn new(streams: Vec<Stream<'a>>, order: ScanOrder) -> Self {
-        let streams = streams.into_iter().map(|stream| stream.in_order(order)).collect();
-        Self { streams, heads: BinaryHeap::new(), is_begun: false, started: None }
-    }
-
-    /// The position of the first row at `from` or later.
-    fn seek(&mut self, from: &Sort) -> Result<Option<Sort>> {
-        if !mem::replace(&mut self.is_begun, true) {
-            for (i, stream) in self.streams.iter_mut().enumerate() {
-                self.heads.extend(stream.seek(from)?.map(|sort| Reverse((sort, i))));
-            }
-        }
-        while let Some(mut head) = self.heads.peek_mut() {
-            let Reverse((sort, i)) = *head;
-            let order = self.streams[i].order;
-            if self.started.is_some_and(|started| has_passed(order, sort, started)) {
-                PeekMut::pop(head);
-                continue;
-            }
-            if sort >= *from {
-                return Ok(Some(sort));
-            }
-            match self.streams[i].seek(from)? {
-                Some(next) => *head = Reverse((next, i)),
-                None => drop(PeekMut::pop(head)),
-            }
-        }
-        Ok(None)
-    }
-
-    /// The value of the first row.
-    fn value(&self) -> Bytes {
-        self.heads.peek().map(|Reverse((_, i))| self.streams[*i].value()).unwrap_or_default()
-    }
-}
-
-/// The next position that all sets have.
-pub(crate) enum Meeting {
-    At(Sort),
-    /// None before this position, and the search has scanned enough rows.
-    NotBefore(Sort),
-    End,
-}
-
-/// Finds the next position that all sets have, from `from` on. The set that is behind skips to the position of the
-/// others, so the cost depends on the rarest condition.
-fn meet(sets: &mut [Merged<'_>], mut from: Sort, steps: &mut usize) -> Result<Meeting> {
-    let (count, mut agreed) = (sets.len(), 0);
-    for i in (0..count).cycle() {
-        let Some(sort) = sets[i].seek(&from)? else { return Ok(Meeting::End) };
-        if sort > from {
-            (from, agreed) = (sort, 0);
-        }
-        agreed += 1;
-        if agreed == count {
-            return Ok(Meeting::At(from));
-        }
-        *steps = steps.saturating_sub(1);
-        if *steps == 0 {
-            return Ok(Meeting::NotBefore(from));
-        }
-    }
-    Ok(Meeting::End)
 }
 
 /// The index rows of each condition that has some. Empty if the records themselves have to be read.
@@ -537,7 +210,9 @@ fn sets_of<'a>(
                     OPEN.map(|status| search.stream(STATUS, &status.to_be_bytes(), open, chunk));
                 let closed = |(class, window)| search.stream(DURATION, &[class], window, chunk);
                 let streams = durations.into_iter().map(closed).chain(open).collect();
-                sets.push(Merged { started: Some(plan.started), ..Merged::new(streams, order) });
+                let mut merged = Merged::new(streams, order);
+                merged.started = Some(plan.started);
+                sets.push(merged);
             }
         }
     }
@@ -574,7 +249,7 @@ impl<'a> IndexScan<'a> {
             let slowdown = if query.texts() == 0 { 1 } else { TEXT_SLOWDOWN };
             let chunk_max = (reads / slowdown).max(CHUNK_MIN);
             let records = Stream::new(rows, rows::primary(prefix, namespace), plan.window, chunk);
-            sets.push(Merged::new(vec![Stream { chunk_max, ..records }], order));
+            sets.push(Merged::new(vec![records.with_chunk_max(chunk_max)], order));
         }
         let (names_division, started) = (query.names_division, plan.started);
         Ok(Self { sets, order, has_records, names_division, started })
