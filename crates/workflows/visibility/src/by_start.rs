@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use everspan_types::{Result, filter::ListOrder};
 
 use crate::{
@@ -28,6 +29,11 @@ const GROWTH: usize = 8;
 /// Records that a scan reads, beyond twice its batch, before it opens a stream for each class of durations. A selective
 /// filter, or a page of the latest runs, usually ends sooner.
 const PLAIN_READS: usize = 16;
+/// Largest record that is kept from the scan for its check, in bytes. A larger one is read again.
+const KEPT_BYTES_MAX: usize = 4 << 10;
+
+/// The encoded records of candidates, by position. They are valid only within one part, since rows change between parts.
+type KeptRecords = BTreeMap<Sort, Bytes>;
 
 /// The state of a search between its parts.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -84,9 +90,10 @@ impl StartSearch {
     ) -> Result<Option<Self>> {
         let filter = RecordFilter::new(search);
         let mut steps = reads.max(1).saturating_mul(STEPS_PER_READ);
+        let mut kept = KeptRecords::new();
         while steps > 0 {
             let BatchPhase::Check { is_last } = self.phase else {
-                steps -= self.scan_part(search, steps)?;
+                steps -= self.scan_part(search, steps, &mut kept)?;
                 continue;
             };
             let Some((position, sort)) = self.candidates.pop_first() else {
@@ -98,7 +105,11 @@ impl StartSearch {
             };
             self.after = Some(Cursor(position));
             let mut cost = STEPS_PER_READ;
-            if let Some(record) = current_record(search, sort)? {
+            let record = match kept.remove(&position) {
+                Some(raw) => Some(Record::from_bytes(&raw)?),
+                None => current_record(search, sort)?,
+            };
+            if let Some(record) = record {
                 cost = filter.steps(&record);
                 if filter.matches(&record)? && !visit(record) {
                     return Ok(None);
@@ -111,15 +122,18 @@ impl StartSearch {
     }
 
     /// Continues the scan for at most `most` steps. Returns how many it took.
-    fn scan_part(&mut self, search: Search<'_>, most: usize) -> Result<usize> {
+    fn scan_part(&mut self, search: Search<'_>, most: usize, kept: &mut KeptRecords) -> Result<usize> {
         let is_plain = self.plain_steps > 0;
         let budget = if is_plain { most.min(self.plain_steps) } else { most };
         let uses_classes = !is_plain && search.indexes().has_extra;
         let plan = search.plan().started_in(self.span(search.query.order), uses_classes);
+        // One row after a full batch usually ends the scan of open runs, and then that of closed ones.
+        let wanted = self.size + 1;
         let reads = budget / STEPS_PER_READ;
-        let rows = IndexScan::open(search, &plan, self.size, reads, &mut self.scan)?;
+        let reads = if is_plain { reads.min(wanted) } else { reads };
+        let rows = IndexScan::open(search, &plan, wanted, reads, &mut self.scan)?;
         let mut steps = budget;
-        match self.collect(search.query.order, rows, &mut steps)? {
+        match self.collect(search.query.order, rows, &mut steps, kept)? {
             Some(next) => self.scan.after = preceding(next).map(Cursor),
             None => self.phase = BatchPhase::Check { is_last: self.candidates.len() < self.size },
         }
@@ -135,6 +149,7 @@ impl StartSearch {
         order: ListOrder,
         mut scan: IndexScan<'_>,
         steps: &mut usize,
+        kept: &mut KeptRecords,
     ) -> Result<Option<Sort>> {
         let mut next = self.scan.next();
         while let Some(from) = next.filter(|_| *steps > 0) {
@@ -148,8 +163,13 @@ impl StartSearch {
             let position = position_of(order, sort);
             if scan.may_match(&sort) && Some(Cursor(position)) > self.after {
                 self.candidates.insert(position, sort);
-                if self.candidates.len() > self.size {
-                    self.candidates.pop_last();
+                if let Some(raw) = scan.record().filter(|raw| raw.len() <= KEPT_BYTES_MAX) {
+                    kept.insert(position, raw);
+                }
+                if self.candidates.len() > self.size
+                    && let Some((last, _)) = self.candidates.pop_last()
+                {
+                    kept.remove(&last);
                 }
             }
             let span = self.span(order);

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use bytes::Bytes;
 use everspan_types::{Error, NamespaceId, Result};
 use serde::{Deserialize, Serialize};
 
@@ -266,6 +267,11 @@ impl<'a> IndexScan<'a> {
             && self.started.contains(rows::start_in(sort))
     }
 
+    /// The encoded record of the current row. None if it is an index row.
+    pub(crate) fn record(&self) -> Option<Bytes> {
+        self.has_records.then(|| self.sets[0].value())
+    }
+
     /// The cost of a row whose record is not checked.
     pub(crate) fn steps_per_row(&self) -> usize {
         if self.has_records { STEPS_PER_READ } else { 1 }
@@ -335,8 +341,8 @@ pub(crate) fn walk(
         };
         let sort = scan.order.convert(at);
         if scan.may_match(&sort) {
-            let raw = if scan.has_records {
-                scan.sets[0].value()
+            let raw = if let Some(raw) = scan.record() {
+                raw
             } else {
                 let record = search.rows.get(&[&primary, &sort[..]].concat())?;
                 // Release 0.5 misreads some Doubles, and so fails to delete the rows that later releases write.

@@ -189,3 +189,14 @@ fn a_sorted_page_reads_few_rows() {
         }
     }
 }
+
+#[test]
+fn a_page_of_the_latest_starts_reads_no_record_twice() {
+    let nth = |n: usize| run(n, n as u64 * 1_000, n.is_multiple_of(2).then_some(100));
+    let records: Vec<_> = (1..1_000).map(nth).collect();
+    let (query, table) = (parse("", "StartTime DESC"), Table::of(&records));
+    let page = list(search(&table, &query), None, 20).unwrap();
+    assert_eq!(ids(&page.records), &sorted(&records, "", "StartTime DESC")[..20]);
+    // Of open runs and of closed ones: the page, the first of the next page, and one that ends the scan.
+    assert_eq!(table.reads.get(), 2 * 22);
+}
