@@ -31,6 +31,9 @@ const NUMBER: &str = "Number";
 /// The starts are reported in this many parts, to show whether their cost rises.
 const PARTS: u64 = 4;
 const LISTS: usize = 20;
+/// Page sizes of lists with a filter, and without one.
+const FILTERED_PAGE: i32 = 10;
+const FIRST_PAGE: i32 = 100;
 const NEIGHBOUR_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Options of `crowd`.
@@ -70,11 +73,30 @@ impl Crowd {
         self.fill(&server, &connection, due).await?;
         let by_keyword = format!("{CUSTOMER} = '{}'", customer(0));
         for query in [by_keyword, format!("{NUMBER} = 0"), "TaskQueue = 'orders'".into()] {
-            println!("list by {query}: {:.1} ms", median_list_ms(&connection, &query).await?);
+            let ms = median_list_ms(&connection, &query, FILTERED_PAGE).await?;
+            println!("list by {query}: {ms:.1} ms");
         }
+        self.measure_first_pages(&connection).await?;
         sleep_until(due.into()).await;
         self.measure_neighbour(&connection, due).await?;
         println!("the server at most {:.0} MiB", mib(server.peak_memory()?));
+        self.measure_first_pages(&connection).await
+    }
+
+    async fn measure_first_pages(&self, connection: &Connection) -> Result {
+        for query in [
+            "",
+            "ORDER BY StartTime DESC",
+            "ORDER BY StartTime ASC",
+            "ORDER BY CloseTime DESC",
+            "ORDER BY CloseTime ASC",
+        ] {
+            let open = count_open(connection).await?;
+            let closed = self.n.saturating_sub(open);
+            let ms = median_list_ms(connection, query, FIRST_PAGE).await?;
+            let order = if query.is_empty() { "unsorted" } else { query };
+            println!("first page of {open} open and {closed} closed, {order}: {ms:.1} ms");
+        }
         Ok(())
     }
 
@@ -110,11 +132,7 @@ impl Crowd {
         let (mut delays, mut open) = (Latencies::default(), self.n);
         while open > 0 && due.elapsed().as_secs() < self.seconds {
             delays.add(neighbour_delay(connection).await?);
-            let request = api::CountWorkflowExecutionsRequest {
-                namespace: NAMESPACE.into(),
-                query: "ExecutionStatus = 'Running'".into(),
-            };
-            open = connection.call(request).await?.count.try_into()?;
+            open = count_open(connection).await?;
         }
         let delays = delays.sorted();
         println!(
@@ -160,13 +178,21 @@ async fn start_numbered(connection: &Connection, number: u64, due: Instant) -> R
     Ok(())
 }
 
-async fn median_list_ms(connection: &Connection, query: &str) -> Result<f64> {
+async fn count_open(connection: &Connection) -> Result<u64> {
+    let request = api::CountWorkflowExecutionsRequest {
+        namespace: NAMESPACE.into(),
+        query: "ExecutionStatus = 'Running'".into(),
+    };
+    Ok(connection.call(request).await?.count.try_into()?)
+}
+
+async fn median_list_ms(connection: &Connection, query: &str, page_size: i32) -> Result<f64> {
     let mut times = Latencies::default();
     for _ in 0..LISTS {
         let request = api::ListWorkflowExecutionsRequest {
             namespace: NAMESPACE.into(),
             query: query.into(),
-            page_size: 10,
+            page_size,
             ..Default::default()
         };
         let began = Instant::now();

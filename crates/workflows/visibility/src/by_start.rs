@@ -122,7 +122,12 @@ impl StartSearch {
     }
 
     /// Continues the scan for at most `most` steps. Returns how many it took.
-    fn scan_part(&mut self, search: Search<'_>, most: usize, kept: &mut KeptRecords) -> Result<usize> {
+    fn scan_part(
+        &mut self,
+        search: Search<'_>,
+        most: usize,
+        kept: &mut KeptRecords,
+    ) -> Result<usize> {
         let is_plain = self.plain_steps > 0;
         let budget = if is_plain { most.min(self.plain_steps) } else { most };
         let uses_classes = !is_plain && search.indexes().has_extra;
