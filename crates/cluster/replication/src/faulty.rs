@@ -9,11 +9,11 @@ use std::{
     io::{Error, ErrorKind, Read, Result, Seek, SeekFrom, Write},
     ops::Range,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, mpsc},
 };
 
 use everspan_base::splitmix;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 
 /// Bytes that a disk writes atomically.
@@ -38,6 +38,8 @@ struct DiskState {
     fail_writes: Option<i32>,
     fail_syncs: Option<i32>,
     skip_sync: bool,
+    /// A write that contains these bytes waits for the channel.
+    blocked: Option<(&'static [u8], mpsc::Receiver<()>)>,
 }
 
 #[derive(Debug, Default)]
@@ -163,6 +165,14 @@ impl FaultyFs {
         self.state.lock().skip_sync = skip;
     }
 
+    /// Blocks the next write that contains `bytes`, until the result is dropped.
+    #[must_use]
+    pub fn block_write_of(&self, bytes: &'static [u8]) -> mpsc::Sender<()> {
+        let (block, released) = mpsc::channel();
+        self.state.lock().blocked = Some((bytes, released));
+        block
+    }
+
     /// Names and sizes of all files.
     #[must_use]
     pub fn files(&self) -> Vec<(PathBuf, usize)> {
@@ -281,6 +291,10 @@ impl Read for Cursor {
 impl Write for Cursor {
     fn write(&mut self, buf: &[u8]) -> Result<usize> {
         let mut state = self.handle.state.lock();
+        let contains = |bytes: &[u8]| buf.windows(bytes.len()).any(|part| part == bytes);
+        if let Some((_, released)) = state.blocked.take_if(|(bytes, _)| contains(bytes)) {
+            let _ = MutexGuard::unlocked(&mut state, || released.recv());
+        }
         let stopped = state.step(self.handle.life);
         if state.life != self.handle.life {
             return stopped.map(|()| 0);

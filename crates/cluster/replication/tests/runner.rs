@@ -175,7 +175,7 @@ fn start_node(disk: &Disk, node_id: u64) -> (Runner, UnboundedReceiver<Bytes>) {
 }
 
 #[test]
-fn a_task_on_the_logs_thread_sends_entries_before_the_leader_writes_them() {
+fn a_task_on_the_logs_thread_sends_entries_while_the_leaders_write_is_blocked() {
     const DATA: &[u8] = b"on its way";
     let has_data = |bytes: &[u8]| bytes.windows(DATA.len()).any(|part| part == DATA);
     let is_written = move |fs: &FaultyFs| {
@@ -203,9 +203,11 @@ fn a_task_on_the_logs_thread_sends_entries_before_the_leader_writes_them() {
     // So that it leaves the election to the other one.
     Group::found(&follower, &[1, 2]).handle.set_damaged(1, true);
     let (term, _) = group.lead();
+    let block = disks[0].fs.block_write_of(DATA);
     group.handle.propose_in(1, term, 1, Bytes::from_static(DATA));
+    assert_eq!(was_written.recv_timeout(WAIT_MAX), Ok(false));
+    drop(block);
     assert_eq!(committed(&group.next()), Some(1));
-    assert_eq!(was_written.try_recv(), Ok(false));
     assert!(is_written(&disks[0].fs));
     leader.stop();
     follower.stop();
