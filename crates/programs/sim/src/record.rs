@@ -169,7 +169,9 @@ pub(crate) struct Observations {
     pub(crate) mirrors: Mirrors,
     /// Nodes that still run the previous release.
     pub(crate) old_nodes: BTreeSet<u64>,
-    /// No node used the previous protocol later, by any clock.
+    /// The protocol of those nodes.
+    pub(crate) old_protocol: u8,
+    /// No node used protocol 13 later, by any clock.
     pub(crate) old_protocol_until: Option<Time>,
     /// The latest term in which each shard had a leader.
     pub(crate) terms: BTreeMap<u32, u64>,
@@ -245,7 +247,7 @@ impl Observations {
         at + ahead.map_or(Duration::ZERO, |(_, ahead)| *ahead)
     }
 
-    /// True if a node may have had the previous protocol when its clock showed this time.
+    /// True if a node may have had protocol 13 when its clock showed this time.
     pub(crate) fn is_before_upgrade(&self, node_time: Time) -> bool {
         self.old_protocol_until.is_some_and(|until| node_time <= until)
     }

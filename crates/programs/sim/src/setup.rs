@@ -27,6 +27,10 @@ pub(crate) const SETTLED: Duration = Duration::from_secs(60);
 pub(crate) const ACTIVITY_TYPE: &str = "simulated";
 /// A retention that is longer than any seed.
 pub(crate) const FOREVER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+/// The protocol of the previous release.
+pub(crate) const RELEASED_PROTOCOL: u8 = 14;
+/// The oldest protocol that a simulated upgrade starts from.
+pub(crate) const OLDEST_PROTOCOL: u8 = 13;
 
 /// How long the checks expect a run with this status to stay. It does not call the rule that they check.
 pub(crate) fn expected_retention(retention: Retention, status: i32) -> Duration {
@@ -64,8 +68,10 @@ pub(crate) struct Setup {
     pub(crate) replace_after: Duration,
     /// How long closed runs are kept.
     pub(crate) retention: Duration,
-    /// If the nodes begin with the previous protocol: the time until the last one is upgraded.
+    /// If the nodes begin with an earlier protocol: the time until the last one is upgraded.
     pub(crate) upgrade: Option<Duration>,
+    /// The protocol that the upgrade starts from.
+    pub(crate) old_protocol: u8,
     /// Whether slots move between shards.
     pub(crate) moves_slots: bool,
     pub(crate) limits: Arc<Limits>,
@@ -244,6 +250,7 @@ impl Setup {
             drives: nodes > 1 && rng.chance(50),
             retention: if rng.chance(15) { rng.millis(5_000, 60_000) } else { FOREVER },
             upgrade: rng.chance(20).then(|| rng.millis(5_000, 40_000)),
+            old_protocol: OLDEST_PROTOCOL,
             has_zones: rng.chance(30),
             replace_after: rng.millis(1_000, 20_000),
             versions: if rng.chance(15) { 1 + rng.below(2) } else { 0 },

@@ -17,7 +17,7 @@ impl NodeContext<'_> {
         let (from, now) = (self.at.node, self.sched.now);
         if let PeerMessage::Question(_, question) = &wire
             && self.record.old_nodes.contains(&to)
-            && let Some(name) = new_question(question)
+            && let Some(name) = new_question(question, self.record.old_protocol)
         {
             self.record
                 .fail(Check::Compatibility, format!("node {to} gets the new question {name}"));

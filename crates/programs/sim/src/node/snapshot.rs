@@ -12,10 +12,7 @@ use everspan_types::{
 use parking_lot::RwLock;
 
 use super::{NodeContext, NodeProcess};
-use crate::{
-    record::compatibility::RELEASED_PROTOCOL,
-    setup::{Mutation, Setup},
-};
+use crate::setup::{Mutation, Setup};
 
 /// The meta group's state, as a node shows it, with its last log entry. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -36,7 +33,7 @@ impl SharedSnapshot {
     /// Looks up the protocol that all nodes speak, as far as the node knows.
     pub(crate) fn protocol(&self, setup: &Setup) -> impl Fn() -> u8 + Send + Sync + use<> {
         let begins_old = setup.upgrade.is_some() && setup.mutation != Some(Mutation::SpeakEarly);
-        let (this, first) = (self.clone(), if begins_old { RELEASED_PROTOCOL } else { PROTOCOL });
+        let (this, first) = (self.clone(), if begins_old { setup.old_protocol } else { PROTOCOL });
         move || this.0.read().1.protocol.max(first)
     }
 

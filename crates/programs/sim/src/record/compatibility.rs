@@ -1,4 +1,4 @@
-//! What a node of the previous release can read. After a release, add what its protocol added.
+//! What a node of an earlier release can read. After a release, add what its protocol added.
 
 use std::fmt::Debug;
 
@@ -8,40 +8,64 @@ use everspan_storage::Batch;
 
 use crate::message::Question;
 
-/// The protocol of the previous release.
-pub(crate) const RELEASED_PROTOCOL: u8 = 13;
+/// The names of an enum's variants, by the first simulated protocol that has them.
+type VariantNames = [(u8, &'static str); 2];
 
 /// First bytes of the keys of a shard.
 const SHARD_ROWS: &[u8] = b"crhtqvlLxXoOiMmgGnuUsdaAebfF";
-const MESSAGES: &str = "StartChild ChildStarted ChildNotStarted ChildClosed Signal SignalAnswer \
-    Cancel CancelAnswer Terminate StartScheduled EndScheduled Complete CompleteAnswer \
-    StartVersionedChild StartChildAhead WatchScheduled Grant ReviewPermits SharePlaces PassPlace";
-const GATE_CALLS: &str = "Request Claim Release ReleasePart";
-const SHARD_REQUESTS: &str = "Call Start StickyUnavailable Backlog CountBacklog Import \
-    ImportSchedule IsRunIdTaken Deliver List Count Stuck Obstacles Backlogs Gate BusiestGates \
-    CountedLimits Rows Mark Sum Slots Changes Cut Fill Freeze Follow Hold HandOver Archive";
-const BROKER_QUESTIONS: &str = "Poll Offers Refresh Describe ShutDown Abandon Plan ToPartition \
-    Rerouted PollBy PollSticky Polled PlanWith PollAs";
+const SHARD_ROWS_14: &[u8] = b"kTyYIDNwWp";
+const MESSAGES: VariantNames = [
+    (
+        13,
+        "StartChild ChildStarted ChildNotStarted ChildClosed Signal SignalAnswer \
+         Cancel CancelAnswer Terminate StartScheduled EndScheduled Complete CompleteAnswer \
+         StartVersionedChild StartChildAhead WatchScheduled Grant ReviewPermits SharePlaces PassPlace",
+    ),
+    (
+        14,
+        "CheckWaits CheckChild CheckOperation Missing Queued Lineage Ticket CheckPermit \
+         TraceLineage Relay Hurry StartDescendant LenderSearch",
+    ),
+];
+const GATE_CALLS: VariantNames = [(13, "Request Claim Release ReleasePart"), (14, "Declare Relay")];
+const SHARD_REQUESTS: VariantNames = [
+    (
+        13,
+        "Call Start StickyUnavailable Backlog CountBacklog Import \
+         ImportSchedule IsRunIdTaken Deliver List Count Stuck Obstacles Backlogs Gate BusiestGates \
+         CountedLimits Rows Mark Sum Slots Changes Cut Fill Freeze Follow Hold HandOver Archive",
+    ),
+    (14, "Dependency FindRequest Repair Notifications"),
+];
+const BROKER_QUESTIONS: VariantNames = [
+    (
+        13,
+        "Poll Offers Refresh Describe ShutDown Abandon Plan ToPartition \
+         Rerouted PollBy PollSticky Polled PlanWith PollAs",
+    ),
+    (14, "PollControlled"),
+];
 
-/// The name of a value's variant, unless it is one of `released`.
-fn new_variant(value: &dyn Debug, released: &str) -> Option<String> {
+/// The name of a value's variant, unless `protocol` has it.
+fn new_variant(value: &dyn Debug, released: VariantNames, protocol: u8) -> Option<String> {
     let name: String =
         format!("{value:?}").chars().take_while(char::is_ascii_alphanumeric).collect();
-    released.split(' ').all(|known| known != name).then_some(name)
+    let lists = released.into_iter().filter(|(since, _)| *since <= protocol);
+    lists.flat_map(|(_, names)| names.split(' ')).all(|known| known != name).then_some(name)
 }
 
 /// The name of a question that the release does not know.
-pub(crate) fn new_question(question: &Question) -> Option<String> {
+pub(crate) fn new_question(question: &Question, protocol: u8) -> Option<String> {
     match question {
-        Question::Shard(_, request) => new_variant(request, SHARD_REQUESTS),
-        Question::Broker(question) => new_variant(question, BROKER_QUESTIONS),
+        Question::Shard(_, request) => new_variant(request, SHARD_REQUESTS, protocol),
+        Question::Broker(question) => new_variant(question, BROKER_QUESTIONS, protocol),
         // Only the simulated operator requests changes.
         Question::Meta(_) => None,
     }
 }
 
 /// Describes a row whose kind, version or message the release does not know.
-pub(super) fn new_row(batch: &Batch) -> Option<String> {
+pub(super) fn new_row(batch: &Batch, protocol: u8) -> Option<String> {
     batch.ops.iter().find_map(|(key, row)| {
         let row = row.as_ref()?;
         let is_known = match (key.first()?, row.first()) {
@@ -50,19 +74,31 @@ pub(super) fn new_row(batch: &Batch) -> Option<String> {
             }
             (b'h', form) => matches!(form, Some(0x0a | 2)),
             (b'g', version) => version == Some(&1) && *key.get(1)? <= 6,
-            (b'o', Some(1)) => return new_message(&Letter::from_bytes(row).ok()?),
+            (b'o', Some(1)) => return new_message(&Letter::from_bytes(row).ok()?, protocol),
             (b'c' | b'q' | b'o', version) => version == Some(&1),
             (kind, _) => SHARD_ROWS.contains(kind),
         };
+        let is_known = is_known || (protocol >= 14 && is_row_of_14(key, row));
         (!is_known).then(|| format!("the new row {}", key.escape_ascii()))
     })
 }
 
-fn new_message(letter: &Letter) -> Option<String> {
+/// True for the kinds and versions of rows that protocol 14 added.
+fn is_row_of_14(key: &[u8], row: &[u8]) -> bool {
+    match (key, row) {
+        ([b'r', ..], [1, ..]) => key.get(17) == Some(&32),
+        ([b'r', ..], [2, ..]) => matches!(key.get(17), Some(40..=42)),
+        ([b'r', ..], [3, ..]) => matches!(key.get(17), Some(0 | 24 | 50)),
+        ([b'h', ..], [3, ..]) | ([b'g', 1, ..], [2, ..]) | ([b'g', 7 | 8, ..], [1, ..]) => true,
+        _ => key.first().is_some_and(|kind| SHARD_ROWS_14.contains(kind)),
+    }
+}
+
+fn new_message(letter: &Letter, protocol: u8) -> Option<String> {
     let (Letter::Message(message) | Letter::Forwarded(_, message)) = letter else { return None };
     let name = match &message.body {
-        Body::ToGate { call, .. } => new_variant(call, GATE_CALLS),
-        body => new_variant(body, MESSAGES),
+        Body::ToGate { call, .. } => new_variant(call, GATE_CALLS, protocol),
+        body => new_variant(body, MESSAGES, protocol),
     };
     Some(format!("the new message {}", name?))
 }

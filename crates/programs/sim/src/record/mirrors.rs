@@ -103,7 +103,7 @@ impl Observations {
         let kinds: BTreeSet<u8> = keys().filter_map(|key| key.first().copied()).collect();
         let runs: BTreeSet<RunId> = keys().filter_map(|key| run_of(key)).collect();
         if !self.old_nodes.is_empty()
-            && let Some(row) = compatibility::new_row(&batch)
+            && let Some(row) = compatibility::new_row(&batch, self.old_protocol)
         {
             self.fail(Check::Compatibility, format!("entry {index} of shard {id} has {row}"));
         }

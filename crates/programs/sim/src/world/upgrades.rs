@@ -6,7 +6,7 @@ use everspan_meta::Change;
 use everspan_types::wire::PROTOCOL;
 
 use super::Simulation;
-use crate::sched::BEGIN;
+use crate::{sched::BEGIN, setup::OLDEST_PROTOCOL};
 
 /// Covers the time until the next look, and clocks that are ahead.
 const MARGIN: Duration = Duration::from_secs(5);
@@ -15,7 +15,8 @@ impl Simulation {
     /// Restarts the next old node when its time has come. Once none is left, the meta group records the protocol.
     pub(super) fn upgrade(&mut self) {
         let Some(duration) = self.setup.upgrade else { return };
-        if !self.is_upgraded() {
+        // The checks make no exceptions for later protocols.
+        if self.setup.old_protocol == OLDEST_PROTOCOL && !self.is_upgraded() {
             self.record.old_protocol_until = Some(self.record.clock(self.sched.now) + MARGIN);
         }
         if let Some(&node) = self.record.old_nodes.first() {
