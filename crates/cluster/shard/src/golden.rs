@@ -540,6 +540,10 @@ fn golden_shard_questions() {
                 position: Some(2),
             },
         }])
+        .and([ShardQuestion::Import {
+            shard,
+            call: ImportCall { run: import_steps()[0].run.clone(), step: ImportStep::KeepReplaced },
+        }])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use everspan_admin_api::{ImportDescription, ImportOrder, ImportStage, ImportStep};
 use everspan_proto::common::WorkflowExecution;
-use everspan_types::Time;
+use everspan_types::{Time, retention::Retention};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::{Instant, sleep};
@@ -24,7 +24,7 @@ use crate::{
     migration::{Migration, Selection},
     report::{MovedFamily, Purpose, Report},
     schedules::HeldSchedules,
-    source::{IDENTITY, is_open},
+    source::{IDENTITY, is_open, is_replaced},
     steps::{SourceStatus, TargetStatus},
     target::target_status,
     verify::Verification,
@@ -253,12 +253,14 @@ impl Migration {
         progress: &impl Fn(&Report),
     ) -> Result<()> {
         let query = lists::closed(query);
+        let retention =
+            Retention::described(&self.namespace_of(&self.to).await?.unwrap_or_default());
         let mut token = Bytes::new();
         loop {
             let (runs, next) = lists::page(&self.from, &self.namespace, &query, token).await?;
             // One after the other, so that the latest run of a workflow ID arrives first.
             for run in runs.into_iter().filter_map(|info| info.execution) {
-                match self.copy_closed_run(&run).await {
+                match self.copy_closed_run(&run, retention).await {
                     Err(error) if error.is_of_all() => return Err(error),
                     Err(error) => {
                         report.lock().refuse(&run.workflow_id, &run.run_id, error.to_string());
@@ -274,7 +276,7 @@ impl Migration {
         }
     }
 
-    async fn copy_closed_run(&self, run: &WorkflowExecution) -> Result<bool> {
+    async fn copy_closed_run(&self, run: &WorkflowExecution, retention: Retention) -> Result<bool> {
         let on_target = self.target().order(run, ImportOrder::Look).await?;
         if on_target.is_here
             && !matches!(on_target.stage(), ImportStage::Arriving | ImportStage::Ready)
@@ -291,6 +293,7 @@ impl Migration {
         if on_target.stage() == ImportStage::Ready && (is_child || !on_target.is_closed) {
             return Ok(false);
         }
+        let latest = found(self.source().describe(&run.workflow_id, "").await)?;
         let copied = self.copy_history(&member, on_target).await?;
         if let Err(error) = self.check_known(&copied.unknown_fields) {
             self.target().order(run, ImportOrder::Discard).await?;
@@ -302,7 +305,7 @@ impl Migration {
             let step = ImportDescription { description, parent_run_id: String::new() };
             self.target().import(run, ImportStep::Description(step)).await?;
         }
-        self.target().order(run, ImportOrder::Keep).await?;
+        self.target().keep_closed(run, is_replaced(run, latest.as_ref(), retention)).await?;
         Ok(true)
     }
 }

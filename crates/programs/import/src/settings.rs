@@ -119,7 +119,7 @@ impl Migration {
         found(self.from.reset_workflow_execution(request).await).map(drop)
     }
 
-    async fn namespace_of(
+    pub(crate) async fn namespace_of(
         &self,
         remote: &Remote,
     ) -> Result<Option<api::DescribeNamespaceResponse>> {

@@ -8,6 +8,7 @@ use everspan_proto::{
     workflow::{PendingChildExecutionInfo, WorkflowExecutionInfo},
     workflowservice as api,
 };
+use everspan_types::retention::Retention;
 
 use crate::{
     destination::Destination,
@@ -152,6 +153,19 @@ pub(crate) fn execution(workflow_id: &str, run_id: &str) -> WorkflowExecution {
 
 pub(crate) fn is_open(status: Status) -> bool {
     matches!(status, Status::Running | Status::Paused)
+}
+
+/// True if the copy of a closed run must not become the latest of its workflow ID: the source's `latest` run is
+/// deleted, or may expire first. Otherwise a bulk retry of the copy could repeat work that the later run completed.
+pub(crate) fn is_replaced(
+    run: &WorkflowExecution,
+    latest: Option<&api::DescribeWorkflowExecutionResponse>,
+    retention: Retention,
+) -> bool {
+    latest.and_then(|latest| latest.workflow_execution_info.as_ref()).is_none_or(|latest| {
+        latest.execution.as_ref() != Some(run)
+            && retention.of_status(latest.status) < retention.closed
+    })
 }
 
 impl Source<'_> {

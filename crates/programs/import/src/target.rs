@@ -28,14 +28,28 @@ impl Target<'_> {
         execution: &WorkflowExecution,
         step: ImportStep,
     ) -> Result<ImportedRun> {
-        let request = ImportRunRequest {
+        self.remote.import_run(self.request(execution, step)).await
+    }
+
+    /// Ends the import of a closed run. See [`crate::source::is_replaced`].
+    pub(crate) async fn keep_closed(
+        &self,
+        execution: &WorkflowExecution,
+        is_replaced: bool,
+    ) -> Result<()> {
+        let keep = self.request(execution, ImportStep::Order(ImportOrder::Keep.into()));
+        self.remote.import_run(ImportRunRequest { is_replaced, ..keep }).await.map(drop)
+    }
+
+    fn request(&self, execution: &WorkflowExecution, step: ImportStep) -> ImportRunRequest {
+        ImportRunRequest {
             namespace: self.namespace.to_owned(),
             workflow_id: execution.workflow_id.clone(),
             run_id: execution.run_id.clone(),
             source: self.source.to_owned(),
             step: Some(step),
-        };
-        self.remote.import_run(request).await
+            is_replaced: false,
+        }
     }
 
     pub(crate) async fn order(

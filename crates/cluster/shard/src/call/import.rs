@@ -45,6 +45,9 @@ pub enum ImportStep {
     ExportStandalone,
     /// Creates a standalone execution, unless the run exists. Since the same protocol.
     Standalone(StandaloneRows),
+    /// Like `Keep`, but the run does not become the latest of its workflow ID, even if there is none. Since
+    /// [`everspan_types::wire::COMPLETED_RETENTION`].
+    KeepReplaced,
 }
 
 /// All that a shard stores of a standalone execution.

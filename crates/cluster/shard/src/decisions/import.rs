@@ -124,10 +124,10 @@ impl Run {
     ) -> Result<()> {
         let info = &self.state.info;
         let current = shard.store.current(info.namespace, &info.workflow_id)?;
+        let was_latest = current.as_ref().is_some_and(|current| current.run_id == info.run_id);
         let is_latest = match current {
-            Some(current) => {
-                current.run_id == info.run_id || self.succeeds(shard, &current, step)?
-            }
+            _ if *step == ImportStep::KeepReplaced => false,
+            Some(current) => was_latest || self.succeeds(shard, &current, step)?,
             None => !matches!(step, ImportStep::Events { .. }),
         };
         match step {
@@ -150,8 +150,11 @@ impl Run {
                 self.state.complete_import(&description, *parent_run_id)?;
                 self.claim_imported_places(shard, &keys, out);
             }
-            ImportStep::Keep => {
+            ImportStep::Keep | ImportStep::KeepReplaced => {
                 self.state.keep_import(now)?;
+                if was_latest && !is_latest {
+                    out.batch.delete(keys::current(self.state.info.namespace, self.workflow_id()));
+                }
                 // Otherwise a check of its waits does that, once all nodes know the attribute.
                 if shard.store.checks_waits() {
                     self.state.index_mode();

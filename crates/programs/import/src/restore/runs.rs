@@ -18,7 +18,7 @@ use crate::{
     error::{Error, Result, found},
     histories::HistoryReader,
     obstacles,
-    source::{Member, execution},
+    source::{Member, execution, is_replaced},
     steps::SourceStatus,
     task_queues::{self, UsedQueues},
 };
@@ -34,6 +34,10 @@ async fn twice(copy: impl AsyncFn() -> Result<()>) -> Result<()> {
         Err(error) if error.is_definite() && !error.is_of_all() => copy().await,
         done => done,
     }
+}
+
+fn describes(description: &DescribeWorkflowExecutionResponse, run: &WorkflowExecution) -> bool {
+    description.workflow_execution_info.as_ref().and_then(|i| i.execution.as_ref()) == Some(run)
 }
 
 impl Copying<'_> {
@@ -54,7 +58,7 @@ impl Copying<'_> {
             self.leave_out_if_failed(&run, copied)
         };
         selected.for_each(self.from, OPEN, &open).await?;
-        // The first run that arrives becomes the latest of its workflow ID.
+        // The first run that arrives becomes the latest of its workflow ID, unless it counts as replaced.
         for wants_latest in [true, false] {
             let closed = async |run: WorkflowExecution, info: WorkflowExecutionInfo| {
                 if self.erased.contains(&run.run_id) {
@@ -66,12 +70,12 @@ impl Copying<'_> {
                     self.record(|report| report.expired_runs += u64::from(wants_latest));
                     return self.discard_unfinished(&self.renaming.copy_of(&run)).await.map(drop);
                 }
-                let latest = self.description_if_latest(&run).await?;
-                if latest.is_some() != wants_latest {
+                let latest = found(self.from.describe(&run.workflow_id, "").await)?;
+                if latest.as_ref().is_some_and(|latest| describes(latest, &run)) != wants_latest {
                     has_earlier.set(true);
                     return Ok(());
                 }
-                let copied = twice(async || self.copy_closed(&run, latest.clone()).await).await;
+                let copied = twice(async || self.copy_closed(&run, latest.as_ref()).await).await;
                 self.leave_out_if_failed(&run, copied)
             };
             if is_complete.get() && (wants_latest || has_earlier.get()) {
@@ -125,28 +129,18 @@ impl Copying<'_> {
         Ok(None)
     }
 
-    async fn description_if_latest(
-        &self,
-        run: &WorkflowExecution,
-    ) -> Result<Option<DescribeWorkflowExecutionResponse>> {
-        let latest = found(self.from.describe(&run.workflow_id, "").await)?;
-        Ok(latest.filter(|latest| {
-            latest.workflow_execution_info.as_ref().and_then(|i| i.execution.as_ref()) == Some(run)
-        }))
-    }
-
     /// The copy of a run, and whether it still needs events.
     async fn find_copy(&self, copy: &WorkflowExecution) -> Result<(ImportedRun, bool)> {
         let on_target = self.to.order(copy, ImportOrder::Look).await?;
         Ok((on_target, !on_target.is_here || on_target.stage() == ImportStage::Arriving))
     }
 
-    /// Only a run's description has its number of transitions, and the ID of the request that started it. The caller
-    /// passes it if it has it.
+    /// Only a run's description has its number of transitions, and the ID of the request that started it. `latest`
+    /// describes the latest run of its workflow ID.
     async fn copy_closed(
         &self,
         run: &WorkflowExecution,
-        description: Option<DescribeWorkflowExecutionResponse>,
+        latest: Option<&DescribeWorkflowExecutionResponse>,
     ) -> Result<()> {
         let copy = self.renaming.copy_of(run);
         let (on_target, is_incomplete) = self.find_copy(&copy).await?;
@@ -156,14 +150,14 @@ impl Copying<'_> {
                 self.to.order(&copy, ImportOrder::Discard).await?;
             }
             copied?;
-            let description = match description {
-                Some(description) => description,
+            let description = match latest.filter(|latest| describes(latest, run)) {
+                Some(description) => description.clone(),
                 None => self.from.describe(&run.workflow_id, &run.run_id).await?,
             };
             let description = description.encode_to_vec().into();
             let step = ImportDescription { description, parent_run_id: String::new() };
             self.to.import(&copy, ImportStep::Description(step)).await?;
-            self.to.order(&copy, ImportOrder::Keep).await?;
+            self.to.keep_closed(&copy, is_replaced(run, latest, self.retention)).await?;
         }
         self.record(|report| report.closed_runs += 1);
         Ok(())

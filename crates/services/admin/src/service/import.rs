@@ -141,7 +141,8 @@ pub(super) async fn step(service: &AdminService, request: ImportRunRequest) -> R
         ));
     }
     placement.meta.snapshot().refusal().map_or(Ok(()), Err)?;
-    let ImportRunRequest { namespace, workflow_id, run_id: run, source, step } = request;
+    let ImportRunRequest { namespace, workflow_id, run_id: run, source, step, is_replaced } =
+        request;
     if workflow_id.is_empty() {
         return Err(Error::invalid("the request has no workflow ID"));
     }
@@ -154,7 +155,15 @@ pub(super) async fn step(service: &AdminService, request: ImportRunRequest) -> R
         run_id: run_id(&run)?,
         source,
     };
-    let call = ImportCall { run, step: requested(step)? };
+    let step = match requested(step)? {
+        ImportStep::Keep
+            if is_replaced && placement.peers.protocol() >= wire::COMPLETED_RETENTION =>
+        {
+            ImportStep::KeepReplaced
+        }
+        step => step,
+    };
+    let call = ImportCall { run, step };
     if matches!(call.step, ImportStep::Standalone(_)) {
         check_copies_standalones(service)?;
     }

@@ -199,6 +199,22 @@ fn closed_runs_and_copies_leave_the_workflow_id_free() {
 }
 
 #[test]
+fn a_replaced_run_does_not_become_the_latest() {
+    let mut importing = Importing::new();
+    for (run, last_step, latest) in [
+        (7, ImportStep::KeepReplaced, None),
+        (8, ImportStep::Keep, Some(8)),
+        (9, ImportStep::KeepReplaced, Some(8)),
+    ] {
+        importing.begin(run, part(1, &events(true), true)).unwrap();
+        let complete = ImportStep::Complete { description: Bytes::new(), parent_run_id: None };
+        importing.step(complete).unwrap();
+        assert_eq!(importing.step(last_step).unwrap().stage, None);
+        assert_eq!(importing.latest(), latest);
+    }
+}
+
+#[test]
 fn an_event_that_does_not_fit_is_named() {
     let mut importing = Importing::new();
     let mut wrong = events(true);
