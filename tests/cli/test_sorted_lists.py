@@ -46,6 +46,9 @@ async def test_lists_sort_with_any_filter(own: harness.Process, name: str) -> No
                 listed = client.list_workflows(query, page_size=size)
                 assert [run.id async for run in listed] == wanted, query
             assert (await client.count_workflows(query)).count == len(wanted)
+            # Temporal's web UI counts a list like this.
+            counted = await client.count_workflows(f"{query} GROUP BY ExecutionStatus")
+            assert sum(group.count for group in counted.groups) == len(wanted)
 
 
 async def test_a_token_keeps_its_order_while_runs_close(own: harness.Process, name: str) -> None:

@@ -323,15 +323,18 @@ impl<'a> FilterReader<'a> {
             }
             columns.push((named.field, *is_descending));
         }
+        let counts_a_list = s.groups_last && self.usage == QueryUsage::Count;
         let order = match &columns[..] {
             [] => return Ok(ListOrder::Default),
             _ if self.usage == QueryUsage::Filter => {
                 return refuse(
-                    "lists of executions have it, but not the archive, schedules or other filters. \
+                    "only lists and counts of live executions accept it. \
                      `everspan sql` sorts archived workflows",
                 );
             }
-            _ if !s.group_by.is_empty() => return refuse("to sort groups, use `everspan sql`"),
+            _ if !s.group_by.is_empty() && !counts_a_list => {
+                return refuse("to sort groups, use `everspan sql`");
+            }
             [(Field::StartTime, false)] => ListOrder::StartAscending,
             [(Field::StartTime, true)] => ListOrder::StartDescending,
             [(Field::CloseTime, false)] => ListOrder::CloseAscending,

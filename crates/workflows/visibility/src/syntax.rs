@@ -16,6 +16,8 @@ pub(crate) struct Statement {
     pub(crate) group_by: Vec<Ast>,
     /// Each column, and true if it is descending.
     pub(crate) order_by: Vec<(Ast, bool)>,
+    /// True if GROUP BY follows ORDER BY. Temporal's web UI appends it to the query of a list.
+    pub(crate) groups_last: bool,
     pub(crate) has_limit: bool,
 }
 
@@ -67,6 +69,11 @@ impl Parser<'_> {
                 if !self.take_symbol(",") {
                     break;
                 }
+            }
+            if s.group_by.is_empty() && self.take("group") {
+                self.expect("by")?;
+                s.group_by = self.expressions()?;
+                s.groups_last = true;
             }
         }
         if self.take("limit") {
