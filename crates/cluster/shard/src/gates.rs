@@ -18,7 +18,7 @@ mod standby;
 mod sweep;
 mod timers;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_execution::{
@@ -27,7 +27,7 @@ use everspan_execution::{
 };
 use everspan_storage::{Batch, Table};
 use everspan_types::{
-    Error, NamespaceId, Result, ShardId, Time,
+    Error, NamespaceId, Result, Time,
     concurrency::{ConcurrencyLimit, ConcurrencyLookup, KnownLimits, LimitStatus, Places},
 };
 
@@ -55,9 +55,11 @@ use crate::{
 
 /// Most places that one change grants. A sweep grants the rest.
 const GRANTS_MAX: usize = 64;
-/// Sweeps and reviews wait while so many of their messages are undelivered. All namespaces share the lanes.
-/// Another namespace waits behind these at each hop.
-const UNDELIVERED_MAX: usize = 64;
+/// Messages after which sweeps and reviews wait for the outbox. A shard handles incoming messages one at a time, and most
+/// of these load a run, so another namespace's message waits for the bursts of all shards at each hop.
+const BURST: usize = 16;
+/// Longest wait between two bursts. A shard without a leader must not stop the grants for the others.
+const BURST_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// What the leader keeps in memory of its gates. It includes proposed changes.
 #[derive(Debug, Default)]
@@ -72,8 +74,11 @@ pub struct Gates {
     timers: GateTimers,
     /// Where the search for expired orphans goes on. None if the shard has no orphans.
     next_orphan: Option<Bytes>,
-    /// The sequences of the messages of sweeps and reviews that may be undelivered, by receiver.
-    posted: BTreeMap<ShardId, Vec<u64>>,
+    /// The messages that sweeps and reviews have posted in the current burst.
+    posted: usize,
+    /// The next burst waits for all messages up to this sequence, until this time. They include the requests that the
+    /// previous burst caused, which would otherwise pile up in front of a slow shard.
+    burst_end: Option<(u64, Time)>,
     /// Sweeps take turns, and so do reviews.
     steps: usize,
     /// Steps since the last one that advanced.
@@ -201,23 +206,6 @@ impl Gates {
         Some(call)
     }
 
-    /// True if sweeps and reviews must wait for the delivery of their messages.
-    fn has_many_undelivered(&mut self, table: &Table) -> Result<bool> {
-        let is_many =
-            |gates: &Gates| gates.posted.values().map(Vec::len).sum::<usize>() >= UNDELIVERED_MAX;
-        if !is_many(self) {
-            return Ok(false);
-        }
-        for to in self.posted.keys().copied().collect::<Vec<_>>() {
-            let lane = keys::outbox(to);
-            let first = table.rows_under(&lane, 1)?.pop();
-            let first = first.and_then(|(key, _)| keys::parse_outbox(&key));
-            let is_undelivered = |sequence: &u64| first.is_some_and(|(_, n)| n <= *sequence);
-            self.posted.entry(to).or_default().retain(is_undelivered);
-        }
-        Ok(is_many(self))
-    }
-
     /// Handles a run's message to a gate, and grants the places that are free then.
     ///
     /// # Errors
@@ -234,13 +222,23 @@ impl Gates {
     ) -> Result<Outcome> {
         let keys = GateKeys::new(namespace, gate.clone());
         let (id, limit) = (keys.limit(), self.gate_limit(keys.limit()));
+        let swept = self.sums.get(&id).map_or(limit.revision(), |sums| sums.swept);
+        // An earlier leader may have swept for a revision that this one has not seen yet.
+        let swept = swept.filter(|swept| limit.revision() == Some(*swept));
+        // The permits that a changed limit frees are left to its sweep, which is paced. Each grant causes more messages
+        // to gates, so granting them here would empty all queues into the outbox at once.
+        let most = match (&limit, swept) {
+            (GateLimit::Removed, _) => 0,
+            (_, None) => 1,
+            (_, Some(_)) => GRANTS_MAX,
+        };
         let decide = || -> Result<_> {
             let mut change = GateChange::under(&store.table, keys, &limit, now)?;
             self.check_sums(id, [&change.head])?;
             change
                 .apply(self.with_queue_weight(namespace, &limit, call).as_ref().unwrap_or(call))?;
             // Under a rate, the timer grants the rest.
-            let has_more = change.grant_free_places(GRANTS_MAX)? && change.rate.is_none();
+            let has_more = change.grant_free_places(most)? && change.rate.is_none();
             let queued = match call {
                 GateCall::Declare(declared)
                     if declared.wants_notice
@@ -264,9 +262,6 @@ impl Gates {
             decide().map_err(|error| refuse(alarm, &format!("gate {}", gate.address()), error))?;
 
         let mut out = Outcome::default();
-        let swept = self.sums.get(&id).map_or(limit.revision(), |sums| sums.swept);
-        // An earlier leader may have swept for a revision that this one has not seen yet.
-        let swept = swept.filter(|swept| limit.revision() == Some(*swept));
         self.record_gate_result(store, mail, now, result, swept, &mut out);
         if let Some(owner) = queued {
             let grant = Message::grant(namespace, &owner.workflow_id, gate.clone(), owner.permit);
@@ -349,9 +344,13 @@ impl Gates {
         let count = sweeps.len() + reviews.len();
         self.has_work = count > 0;
         if count == 0 {
+            (self.posted, self.burst_end) = (0, None);
             return Ok(None);
         }
-        if self.has_many_undelivered(&store.table)? {
+        if let Some((end, until)) = self.burst_end
+ && now < until
+            && store.has_letters_up_to(end)?
+        {
             return Ok(Some(ScanStep { outcome: Some(outcome), has_advanced: false }));
         }
         self.steps = self.steps.wrapping_add(1);
@@ -361,10 +360,11 @@ impl Gates {
             (None, Some(limits)) => review::step(self, store, mail, now, limits, is_alone)?,
             (None, None) => return Err(Error::internal("no concurrency limit has pending work")),
         };
-        for effect in step.outcome.iter().flat_map(|outcome| &outcome.effects) {
-            if let Effect::Deliver(to, sequence) = effect {
-                self.posted.entry(*to).or_default().push(*sequence);
-            }
+        let effects = step.outcome.iter().flat_map(|outcome| &outcome.effects);
+        self.posted += effects.filter(|effect| matches!(effect, Effect::Deliver(..))).count();
+        self.burst_end = None;
+        if self.posted >= BURST {
+            (self.posted, self.burst_end) = (0, Some((mail.sent(), now + BURST_WAIT_MAX)));
         }
         // One that waits must not slow the others.
         self.idle_steps = if step.has_advanced { 0 } else { self.idle_steps + 1 };

@@ -54,7 +54,7 @@ impl ScanPace {
     /// It waits until all nodes know its rows.
     pub(crate) const COUNTING: Self = Self::from_millis(20, 10_000, 10_000);
     /// It waits for messages and slots.
-    pub(crate) const GATES: Self = Self::from_millis(1, 20, 1_000);
+    pub(crate) const GATES: Self = Self::from_millis(1, 5, 1_000);
     /// It never waits, and delays an unreadable limit by itself.
     pub(crate) const RATES: Self = Self::from_millis(1, 1, 1);
     /// It waits for slots.

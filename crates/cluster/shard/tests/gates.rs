@@ -328,26 +328,58 @@ fn a_changed_limit_reaches_every_gate_in_bounded_steps() {
 }
 
 #[test]
-fn a_sweep_waits_for_the_delivery_of_its_grants() {
+fn a_sweep_waits_for_its_grants_and_for_the_messages_that_they_cause() {
+    /// The number of undelivered messages once the sweep has gone as far as it can.
+    fn sweep(gated: &mut Gated) -> usize {
+        for _ in 0..100 {
+            let shard = &mut gated.shard;
+            let step = shard.gates.step(&shard.store, &mut shard.mail, &mut shard.alarm, gated.now, true);
+            commit(shard, step.unwrap().unwrap().outcome.unwrap().batch);
+        }
+        gated.rows(b'o').len()
+    }
+    fn deliver(gated: &mut Gated, letters: Rows) {
+        let mut delivered = Outcome::default();
+        letters.into_iter().for_each(|(key, _)| delivered.batch.delete(key));
+        gated.commit(delivered);
+    }
+
     let mut gated = Gated::with_places(0);
     (0..2_000).for_each(|number| gated.request("a", request(number)));
     gated.learn(2, None);
-    for _ in 0..100 {
-        let step = gated
-            .shard
-            .gates
-            .step(&gated.shard.store, &mut gated.shard.mail, &mut gated.shard.alarm, NOW, true)
-            .unwrap()
-            .unwrap();
-        commit(&mut gated.shard, step.outcome.unwrap().batch);
-    }
+    assert_eq!(sweep(&mut gated), 16);
+
+    // A run reacts with a message to shard 2, which is slow.
+    let grants = gated.rows(b'o');
+    let (mut key, letter) = grants.last().unwrap().clone();
+    let shard_byte = key.len() - size_of::<u64>() - 1;
+    key[shard_byte] = 2;
+    let mut reaction = Batch::default();
+    reaction.put(key, letter);
+    commit(&mut gated.shard, reaction);
+    deliver(&mut gated, grants);
+    assert_eq!(sweep(&mut gated), 1);
+    gated.now = NOW + std::time::Duration::from_secs(1);
+    assert_eq!(sweep(&mut gated), 1 + 16, "one shard cannot stop the sweep");
+
     let letters = gated.rows(b'o');
-    assert_eq!(letters.len(), 64);
-    let mut delivered = Outcome::default();
-    letters.into_iter().for_each(|(key, _)| delivered.batch.delete(key));
-    gated.commit(delivered);
+    deliver(&mut gated, letters);
     while gated.step() {}
-    assert_eq!((gated.grants.len(), gated.rows(b'g')), (2_000 - 64, vec![]));
+    assert_eq!((gated.grants.len(), gated.rows(b'g')), (2_000 - 32, vec![]));
+}
+
+#[test]
+fn releases_do_not_flood_the_outbox_after_a_limit_is_raised_or_removed() {
+    for (places, grants) in [(Some(100), 20), (None, 0)] {
+        let mut gated = Gated::with_places(1);
+        (0..400u64).for_each(|number| gated.request(&(number % 20).to_string(), request(number)));
+        gated.grants.clear();
+        gated.learn(2, places);
+        (0..20u64).for_each(|number| gated.release(&number.to_string(), number));
+        assert_eq!(gated.grants.len(), grants, "messages ahead of those of another namespace");
+        while gated.step() {}
+        assert_eq!(gated.grants.len(), 380);
+    }
 }
 
 #[test]

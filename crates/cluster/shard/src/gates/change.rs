@@ -237,7 +237,7 @@ impl<'a> GateChange<'a> {
 
     /// Grants at most `most` places. Returns true if more are free and wanted.
     pub(super) fn grant_free_places(&mut self, most: usize) -> Result<bool> {
-        if self.unblock_cohorts(most)? {
+        if self.unblock_cohorts(super::GRANTS_MAX)? {
             return Ok(true);
         }
         while self.places.admits(0) && self.rate_admits() {

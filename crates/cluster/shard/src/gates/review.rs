@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Runs read in one step. Calls wait meanwhile.
-const RUNS_AT_ONCE: usize = 64;
+const RUNS_AT_ONCE: usize = super::BURST;
 
 /// A review in progress.
 #[derive(Clone, Copy, Debug)]

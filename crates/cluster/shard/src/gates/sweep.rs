@@ -8,7 +8,7 @@ use everspan_storage::{Batch, Table};
 use everspan_types::{Result, Slots, Time};
 
 use super::{
-    GRANTS_MAX, GateLimit, Gates,
+    BURST, GRANTS_MAX, GateLimit, Gates,
     change::{GateChange, GateResult},
 };
 use crate::rows::{
@@ -73,7 +73,7 @@ impl Gates {
         } else {
             (Vec::new(), None)
         };
-        let (mut results, mut left) = (Vec::new(), GRANTS_MAX);
+        let (mut results, mut left) = (Vec::new(), BURST);
         for (key, raw) in rows {
             let (keys, head) = (GateKeys::of_head(&key)?, GateHead::from_bytes(&raw)?);
             let places = limit.places(&keys.gate.key);
