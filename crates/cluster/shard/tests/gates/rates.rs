@@ -142,6 +142,33 @@ fn starts_move_with_their_slots_and_idle_keys_leave_nothing() {
     }
 }
 
+/// Set `IDLE_KEYS` to try another number of keys.
+#[test]
+fn idle_keys_cost_no_rows_timers_or_memory() {
+    fn use_key(gated: &mut Gated, number: u64) {
+        let key = number.to_string();
+        gated.request(&key, request(number));
+        gated.start(&key, number);
+        gated.release(&key, number);
+    }
+    let rows = |gated: &Gated| (0..u8::MAX).map(|kind| gated.rows(kind).len()).sum::<usize>();
+    let memory = |gated: &Gated| format!("{:?}", gated.shard.gates).len();
+    let keys: u64 = std::env::var("IDLE_KEYS").map_or(1_000, |keys| keys.parse().unwrap());
+
+    let mut gated = Gated::with_rate("1/10s");
+    use_key(&mut gated, 0);
+    let memory_for_one = memory(&gated);
+    gated.advance_to(10);
+    let idle = (rows(&gated), memory(&gated));
+
+    (1..=keys).for_each(|number| use_key(&mut gated, number));
+    assert_eq!(gated.sums(), (keys, 0, 0));
+    assert!(memory(&gated) < memory_for_one + 20, "only the digits of a count grow");
+    gated.advance_to(20);
+    assert_eq!((rows(&gated), memory(&gated)), idle);
+    assert_eq!((gated.rows(b'g'), gated.shard.gates.next_wake()), (vec![], Time::MAX));
+}
+
 #[test]
 fn golden_rates() {
     let kind = |name| RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name, version: 1 };
