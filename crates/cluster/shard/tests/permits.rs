@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod debounce;
+mod rates;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 

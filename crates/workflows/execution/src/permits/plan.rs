@@ -152,7 +152,7 @@ impl<'a> PermitPlan<'a> {
                 if is_change {
                     self.expire_phase();
                 }
-                self.request_next(needed);
+                self.request_next(needed, limits);
                 self.record_admission(was_offered);
                 if self.declares {
                     self.enter_phase(limits);
@@ -187,7 +187,7 @@ impl<'a> PermitPlan<'a> {
     }
 
     /// Requests the first place that is missing. A permit that has yielded is missing once nothing else is awaited.
-    fn request_next(&mut self, mut needed: Vec<GateId>) {
+    fn request_next(&mut self, mut needed: Vec<GateId>, limits: Option<&ConcurrencyLimits>) {
         let request = self.pending_request();
         let is_outdated = |r: &PendingRequest| r.priority != request.priority;
         self.release(|p| needed.contains(&p.gate) && p.request.as_ref().is_some_and(is_outdated));
@@ -207,6 +207,7 @@ impl<'a> PermitPlan<'a> {
         if self.next.waiting().is_some_and(|permit| permit.gate == *gate) {
             return;
         }
+        let patience = yielded_at(gate).and_then(|_| self.rate_patience(gate, limits?));
         let number = if let Some(at) = yielded_at(gate) {
             self.next.standing.yielded.remove(at).number
         } else {
@@ -221,7 +222,10 @@ impl<'a> PermitPlan<'a> {
             self.next.standing.phase,
             PermitPhase::Confirming { .. } | PermitPhase::Hurried
         ) {
-            self.next.standing.phase = PermitPhase::Steady;
+            self.next.standing.phase = match patience {
+                Some(patience) => PermitPhase::Queued { until: self.now + patience },
+                None => PermitPhase::Steady,
+            };
         }
         self.add(Permit { gate: gate.clone(), number, request: Some(request) });
     }

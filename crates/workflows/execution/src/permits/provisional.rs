@@ -41,6 +41,8 @@ const HURRIED_PATIENCE: Duration = Duration::from_millis(20);
 const EARLIER_PATIENCE: Duration = Duration::from_millis(200);
 /// How long it keeps its places if one is of a later gate. Of two that wait for each other, the other one yields first.
 const LATER_PATIENCE: Duration = Duration::from_secs(1);
+/// The longest period of a rate for which a waiter keeps any kind of earlier permit.
+const RATE_PATIENCE_MAX: Duration = Duration::from_secs(60);
 /// How long a worker waits for the places that its task has yielded.
 const CONFIRMATION_WAIT: Duration = Duration::from_millis(500);
 
@@ -170,6 +172,29 @@ impl PermitPlan<'_> {
                 until: now + WORKER_PATIENCE * (1 << own.standing.misses.min(DOUBLINGS_MAX)),
             }
         };
+    }
+
+    /// How long to keep the earlier permits while asking `gate` again for a start that was yielded. None if the usual
+    /// time applies.
+    ///
+    /// Two exhausted rates rarely have a free start at the same moment, so one must wait for the other. The waiter is at
+    /// the front of the queue, so one period is enough. Per-key gates come first, so it never keeps a shared start for a
+    /// key's rate. A much slower rate must not stop the other work of an earlier gate.
+    pub(super) fn rate_patience(
+        &self,
+        gate: &GateId,
+        limits: &ConcurrencyLimits,
+    ) -> Option<Duration> {
+        let period_of = |gate: &GateId| Some(limits.limits.get(&gate.limit)?.rate?.period());
+        let period = period_of(gate)?;
+        let can_wait = |held: &GateId| {
+            let is_only_a_slower_rate =
+                held.places(limits) == Some(Places::Unlimited) && period_of(held) >= Some(period);
+            held.rank() < gate.rank() && (period <= RATE_PATIENCE_MAX || is_only_a_slower_rate)
+        };
+        let held = &self.next.permits;
+        (!held.is_empty() && held.iter().all(|permit| can_wait(&permit.gate)))
+            .then_some(period + LATER_PATIENCE)
     }
 
     pub(super) fn yield_intent(&self) -> PermitIntent {
