@@ -215,3 +215,33 @@ async def test_a_run_behind_others_is_stuck_without_a_worker(tmp_path: pathlib.P
             return run_everspan("stuck", "-w", "third", "--address", node.address).stdout
 
         await eventually(lambda: "No worker" in report(), report)
+
+
+async def test_waiters_raise_no_gauge_of_an_alert(tmp_path: pathlib.Path) -> None:
+    node = process(tmp_path, tmp_path / "data")
+    node.environment = {
+        "EVERSPAN_LIMITS_LINE_STALL_MS_MAX": "0",
+        "EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "1",
+    }
+
+    def gauges() -> dict[str, int]:
+        """The backlog by task queue and the stuck executions by cause, without zeros."""
+        text = requests.get(f"http://{node.http}/metrics", timeout=30).text
+        series = r'^everspan_(?:task_backlog|stuck_executions)\{.*(?:queue|cause)="(.*?)".* (\d+)$'
+        found = re.findall(series, text, re.MULTILINE)
+        return {label: int(value) for label, value in found if value != "0"}
+
+    with node:
+        app = Rated(node, await Client.connect(node.address))
+        for scope in (WORKFLOWS, CALLS):
+            await app.limit("1/1h", *scope)
+        async with app.worker():
+            await order(first := await app.start("first"), "complete")
+            await first.result()
+            await (await app.start_call("first")).result()
+        for name in ("second", "third"):
+            await app.start(name)
+            await app.start_call(name)
+        # This one is stuck. Gauges that count it were measured after the others were queued.
+        await app.client.start_workflow("Unlimited", id="stuck", task_queue="unpolled")
+        await eventually(lambda: gauges() == {"unpolled": 1, "no_worker": 1}, gauges, every=0.2)

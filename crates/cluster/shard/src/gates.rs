@@ -348,7 +348,7 @@ impl Gates {
             return Ok(None);
         }
         if let Some((end, until)) = self.burst_end
- && now < until
+            && now < until
             && store.has_letters_up_to(end)?
         {
             return Ok(Some(ScanStep { outcome: Some(outcome), has_advanced: false }));

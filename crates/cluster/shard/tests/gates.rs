@@ -333,7 +333,8 @@ fn a_sweep_waits_for_its_grants_and_for_the_messages_that_they_cause() {
     fn sweep(gated: &mut Gated) -> usize {
         for _ in 0..100 {
             let shard = &mut gated.shard;
-            let step = shard.gates.step(&shard.store, &mut shard.mail, &mut shard.alarm, gated.now, true);
+            let step =
+                shard.gates.step(&shard.store, &mut shard.mail, &mut shard.alarm, gated.now, true);
             commit(shard, step.unwrap().unwrap().outcome.unwrap().batch);
         }
         gated.rows(b'o').len()

@@ -58,8 +58,12 @@ impl TwoRates {
         let family = &mut self.family;
         while family.now.since(NOW).as_secs() < seconds {
             let shard = &mut family.shard;
-            let step =
-                shard.gates.fire_timers(&shard.store, &mut shard.mail, &mut shard.alarm, family.now);
+            let step = shard.gates.fire_timers(
+                &shard.store,
+                &mut shard.mail,
+                &mut shard.alarm,
+                family.now,
+            );
             if let Some(outcome) = step.unwrap().and_then(|step| step.outcome) {
                 family.commit(outcome);
             }
