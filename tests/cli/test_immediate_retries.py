@@ -133,6 +133,10 @@ def test_the_suggested_command_works(node: Process, api: Api, run: Commands) -> 
     assert "Test a fix  everspan replay" in text
     suggested = shlex.split(text.split("Once fixed  everspan")[1])
     assert suggested[-2:] == ["--address", node.address]
+    one = run("stuck", f"-w={name}", code=3)
+    assert shlex.split(one.split("Once fixed: everspan")[1]) == suggested
+    assert "--filters prints" in listed
+    assert "--filters prints" not in run("stuck", "--filters", code=3)
     assert run_everspan(*suggested).returncode == 0
     assert task_attempt(api, name) == LATE_ATTEMPT + 1
 

@@ -60,12 +60,7 @@ async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
     }
     args.output.show(&found, || {
         listed(&found, &args.namespace.name(), args.filters, terminal::width())
-            + &advice(
-                &found.groups,
-                &args.namespace.name(),
-                &args.node.address_flag(),
-                terminal::width(),
-            )
+            + &advice(&found.groups, args, terminal::width())
     })?;
     let is_fine = found.groups.is_empty() && !found.is_cut;
     Ok(if is_fine { ExitCode::SUCCESS } else { ExitCode::from(STUCK) })
@@ -143,31 +138,35 @@ pub(crate) fn remedies(
 }
 
 /// The suggested commands below the causes. Empty if none applies.
-fn advice(
-    groups: &[StuckGroup],
-    namespace: &str,
-    address_flag: &str,
-    terminal_width: Option<usize>,
-) -> String {
+fn advice(groups: &[StuckGroup], args: &StuckArgs, terminal_width: Option<usize>) -> String {
+    let (namespace, address_flag) = (args.namespace.name(), args.node.address_flag());
     let width = terminal_width.unwrap_or(WIDTH_DEFAULT).max(WIDTH_MIN);
-    let targets = [
-        RemedyCommands::for_workflow(namespace, "ID"),
-        RemedyCommands::for_filter(namespace, "FILTER"),
-    ]
-    .map(|target| target.with_server_flags(address_flag));
+    let (targets, command_width) = match &args.workflow_id {
+        // A line break could fall within the ID.
+        Some(id) => (vec![RemedyCommands::for_workflow(&namespace, id)], usize::MAX),
+        None => {
+            let one = RemedyCommands::for_workflow(&namespace, "ID");
+            (vec![one, RemedyCommands::for_filter(&namespace, "FILTER")], width - 2)
+        }
+    };
+    let targets: Vec<_> =
+        targets.into_iter().map(|target| target.with_server_flags(&address_flag)).collect();
     let (mut out, mut previous) = (String::new(), "");
     for (label, command) in remedies(groups, &targets) {
         let start =
             if label == previous { " ".repeat(label.len() + 2) } else { format!("{label}: ") };
         // With backslashes, a copy of several lines is still one command.
-        out += &wrapped(&start, &escape(&command), width - 2).trim_end().replace('\n', " \\\n");
+        out += &wrapped(&start, &escape(&command), command_width).trim_end().replace('\n', " \\\n");
         out.push('\n');
         previous = label;
     }
     if out.is_empty() {
         return out;
     }
-    format!("\n{out}{}", wrapped("", "--filters prints the FILTER of each cause", width))
+    if args.workflow_id.is_none() && !args.filters {
+        out += &wrapped("", "--filters prints the FILTER of each cause", width);
+    }
+    format!("\n{out}")
 }
 
 fn about(count: u64, is_estimate: bool) -> String {
