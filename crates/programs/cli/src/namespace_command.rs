@@ -274,7 +274,7 @@ async fn shortening(
         None => "an unknown number of closed runs".to_owned(),
     };
     Ok(Some(format!(
-        "Shorten the retention from {} to {}, and delete {runs}",
+        "Change the retention from {} to {}, and delete {runs}",
         periods(old),
         periods(new)
     )))
