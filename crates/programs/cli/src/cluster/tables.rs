@@ -155,19 +155,8 @@ fn state<'a>(cluster: &Cluster, node: &'a Node) -> &'a str {
 
 pub(super) fn nodes(cluster: &Cluster) -> String {
     let mut rows = vec![cells([
-        "NODE",
-        "ADDRESS",
-        "ZONE",
-        "STATE",
-        "RESPONDS",
-        "REPLICAS",
-        "LEADS",
-        "META",
-        "RELEASE",
-        "DISK",
-        "CPU",
-        "CORES",
-        "COPYSET",
+        "NODE", "ADDRESS", "ZONE", "STATE", "RESPONDS", "REPLICAS", "LEADS", "META", "RELEASE",
+        "DISK", "CPU", "CORES", "COPYSET",
     ])];
     rows.extend(cluster.nodes.iter().map(|n| {
         cells([

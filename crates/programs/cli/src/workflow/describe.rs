@@ -188,7 +188,10 @@ fn print_workflow(
         ("Fairness key", priority.fairness_key),
         ("Fairness weight", unless_zero(priority.fairness_weight.to_string())),
         ("Started", out.time(info.start_time)),
-        ("First task due", out.time(info.execution_time.filter(|time| Some(*time) != info.start_time))),
+        (
+            "First task due",
+            out.time(info.execution_time.filter(|time| Some(*time) != info.start_time)),
+        ),
         ("Times out", out.time(deadline.filter(|_| is_open))),
         ("Closed", out.time(info.close_time)),
         ("Reset to run", extended.reset_run_id),
