@@ -28,6 +28,8 @@ STEPS = 3
 WORKFLOWS = 8
 # The server ends a poll shortly before its deadline.
 POLL_SECONDS = 3
+# An election can lose a task. After so many seconds, the measurement begins again.
+TASK_WAIT = 10
 
 
 @pytest.fixture(scope="module")
@@ -74,7 +76,7 @@ def test_a_step_costs_two_or_three_commits(three: Cluster, stub: WorkflowService
 
     def commits_per_step(worker: str) -> float:
         before = sum(proposed(node)[0] for node in three.nodes)
-        run_workflow(stub, STEPS, suffix=worker)
+        run_workflow(stub, STEPS, suffix=worker, task_wait=TASK_WAIT)
         # The workflow's start and its last task together cost as much as a step.
         return (sum(proposed(node)[0] for node in three.nodes) - before) / (STEPS + 1)
 

@@ -43,7 +43,9 @@ PAYLOADS = {"payloads": [{"metadata": {"encoding": b"json/plain"}, "data": b'"he
 WORKER = {"namespace": "default", "identity": "worker"}
 
 
-def run_workflow(stub: WorkflowServiceStub, activities: int, suffix: str = "") -> None:
+def run_workflow(
+    stub: WorkflowServiceStub, activities: int, suffix: str = "", task_wait: float | None = None
+) -> None:
     queue = TaskQueue(name=f"counts{suffix}")
     sticky = TaskQueue(
         name=f"sticky{suffix}", kind="TASK_QUEUE_KIND_STICKY", normal_name=queue.name
@@ -57,7 +59,7 @@ def run_workflow(stub: WorkflowServiceStub, activities: int, suffix: str = "") -
             f"{kind}_command_attributes": attributes,
         }
         request = api.RespondWorkflowTaskCompletedRequest(
-            task_token=poll.result().task_token,
+            task_token=poll.result(task_wait).task_token,
             commands=[command],
             sticky_attributes={"worker_task_queue": sticky, "schedule_to_start_timeout": TIMEOUT},
             **WORKER,

@@ -10,6 +10,7 @@ import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+import grpc
 import pytest
 from failing_runs import (
     LATE_ATTEMPT,
@@ -23,7 +24,7 @@ from failing_runs import (
 from nodes import cluster
 from support.harness import Process, process, run_everspan
 from support.newer_api import Api
-from support.polling import until
+from support.polling import PATIENCE, retried, until
 from support.tools import last_release
 
 pytestmark = pytest.mark.everspan
@@ -180,7 +181,12 @@ def test_a_released_node_never_reports_a_retry(tmp_path: pathlib.Path) -> None:
             names[waits] = name
             return len(names) == 2
 
-        until(has_both_outcomes, "a run on an old leader, and one on a new leader")
+        # An election can interrupt a call or lose a task. The next attempt has a new run.
+        until(
+            lambda: retried(has_both_outcomes, grpc.RpcError),
+            "a run on an old leader, and one on a new leader",
+            timeout=3 * PATIENCE,
+        )
         through_old = Commands(old.address, "default")
         assert "after 0.5.0" in through_old(*RETRY, "-w", names[True], code=1)
         assert "runs release 0.5.0" in through_old("workflow", "describe", "-w", names[True])

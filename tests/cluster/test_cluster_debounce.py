@@ -11,6 +11,7 @@ from temporalio.client import Client, WorkflowHandle
 
 from cluster_commands import works
 from nodes import cluster as make
+from support.polling import retried_async
 
 pytestmark = pytest.mark.everspan
 
@@ -22,7 +23,8 @@ async def test_only_the_newest_runs_after_a_kill_and_a_split(tmp_path: pathlib.P
         victim = cluster.leader_of_most()
         survivor = cluster.others(victim)[0]
         app = Debounced(survivor, await Client.connect(survivor.address))
-        await app.limit()
+        # An election can interrupt the command, which is idempotent.
+        await retried_async(app.limit, AssertionError)
         rounds: list[list[WorkflowHandle]] = []
 
         async def start_round() -> None:

@@ -75,7 +75,8 @@ class Debounced:
         """Waits until the limit stores something for this many keys."""
 
         def is_reached() -> bool:
-            return int(self.limits.all()[0]["usage"].get("keyCount", 0)) == count
+            usage = self.limits.all()[0].get("usage")
+            return usage is not None and int(usage.get("keyCount", 0)) == count
 
         await eventually(lambda: asyncio.to_thread(is_reached), self.limits.all)
 

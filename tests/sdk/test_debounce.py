@@ -96,7 +96,7 @@ async def test_concurrent_starts_leave_the_running_run_and_the_newest(app: Debou
 
 async def test_a_run_whose_first_task_failed_has_begun(app: Debounced) -> None:
     service, namespace = app.client.workflow_service, app.client.namespace
-    failed = await app.start("failed")
+    failed = await app.start("failed", task_timeout=timedelta(minutes=2))
     poll = api.PollWorkflowTaskQueueRequest(namespace=namespace, task_queue=TaskQueue(name=QUEUE))
     task = await service.poll_workflow_task_queue(poll)
     # The buffered signal makes the next task a first attempt again.

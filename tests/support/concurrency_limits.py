@@ -7,7 +7,7 @@ from typing import Any
 
 import requests
 
-from support.polling import until
+from support.polling import retried, until
 
 TIMEOUT = 30
 
@@ -59,7 +59,13 @@ class Limits:
         self.call("RemoveConcurrencyLimit", scope=scope)
 
     def all(self) -> list[dict[str, Any]]:
-        return self.call("ListConcurrencyLimits", include_usage=True).get("limits", [])
+        """Each has its `usage`, unless a shard was too slow."""
+        listed = retried(
+            lambda: self.call("ListConcurrencyLimits", include_usage=True),
+            Refused,
+            lambda error: error.status == 503,
+        )
+        return listed.get("limits", [])
 
     def gate(self, key: str = "", **scope: Any) -> dict[str, Any]:
         """`holders`, `waiters`, `holderCount` and `waiterCount` of a key."""
