@@ -6,7 +6,7 @@ import contextlib
 import json
 import pathlib
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import duckdb
@@ -17,7 +17,7 @@ from archive_site import ArchiveSite, ids
 from archives import ON, Namespace, objects_in, settings
 from support import harness, stores
 from support.polling import PATIENCE, becomes
-from support.tools import release_0_4
+from support.tools import last_release, release_0_4
 from surface import admin_methods, request_of
 
 
@@ -355,13 +355,16 @@ def test_retention_waits_while_the_store_has_lost_runs(site: ArchiveSite) -> Non
     assert shop.archived() == ids(runs)
 
 
-def test_an_archive_that_the_released_build_wrote(site: ArchiveSite) -> None:
+@pytest.mark.parametrize(("old", "spoken"), [(last_release, 14), (release_0_4, 13)])
+def test_an_archive_that_the_released_build_wrote(
+    site: ArchiveSite, old: Callable[[], pathlib.Path], spoken: int
+) -> None:
     """That build also reads what this one writes until the cluster's protocol rises."""
-    shop = site.start(str(release_0_4())).register()
+    shop = site.start(str(old())).register()
     runs, histories = site.old_runs(shop, 3)
-    for release, protocol in [(None, "13"), (site.node.release, "13"), (None, "14")]:
+    for release, protocol in [(None, spoken), (old(), spoken), (None, spoken + 1)]:
         site.node.release = release
-        site.node.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"] = protocol
+        site.node.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"] = str(protocol)
         site.node.restart()
         assert [shop.history(run) for run in runs] == histories
         runs.append(shop.echo())
