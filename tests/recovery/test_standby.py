@@ -40,9 +40,11 @@ from sites import (
     is_primary,
     listed,
     newest,
+    primary_with_standbys,
     switch_over_to_stopped,
 )
 from support import stores
+from support.concurrency_limits import Limits
 from support.polling import eventually, until
 from support.rpcs import register_namespace
 
@@ -300,6 +302,49 @@ async def test_a_living_primary_is_fenced_too(sites: Sites) -> None:
     assert kept is not None
     assert acknowledged <= lost | kept
     assert not lost & kept
+
+
+async def test_a_promotion_keeps_rates_debounce_and_retention(sites: Sites) -> None:
+    east, west = await primary_with_standbys(sites, "west")
+    primary, standby = (Limits(site.members[0].http) for site in (east, west))
+    east.does("namespace", "update", "default", "--retention-completed=2h", "--yes")
+    for flags in (
+        "--activity-type send --rate 5/1s --permits 3",
+        "--workflow-type Doubler --rate 1/1h --keep newest",
+    ):
+        east.does("limits", "concurrency", "set", *flags.split())
+    until(lambda: not any(limit.get("isCounting") for limit in primary.all()), primary.all)
+    client = await Client.connect(east.address)
+    async with worker(client):
+        await client.execute_workflow(Doubler.run, 1, id="done", task_queue=QUEUE)
+    await client.start_workflow(Doubler.run, 2, id="queued", task_queue=QUEUE)
+    primary.await_gate(0, 1, workflow_type="Doubler")
+    limits = primary.call("ListConcurrencyLimits")["limits"]
+    await begin(east, "last")
+    await await_listed(west, {"first", "done", "queued", "last"})
+    east.kill()
+
+    def has_settings() -> bool:
+        has_retention = "(completed: 2h)" in west.command("namespace", "describe", "default").stdout
+        return has_retention and standby.call("ListConcurrencyLimits").get("limits") == limits
+
+    until(has_settings, standby.all)
+    west.does("cluster", "promote", "--accept-loss")
+    assert has_settings()
+    # The new run replaces the queued one, and the primary's start still uses up the rate.
+    client = await Client.connect(west.address)
+    await client.start_workflow(Doubler.run, 3, id="newest", task_queue=QUEUE)
+
+    async def is_replaced() -> bool:
+        queued = await client.get_workflow_handle("queued").describe()
+        return queued.status == WorkflowExecutionStatus.TERMINATED
+
+    def only_the_newest_waits() -> bool:
+        gate = standby.gate(workflow_type="Doubler")
+        return not gate["holders"] and [run["workflowId"] for run in gate["waiters"]] == ["newest"]
+
+    await eventually(is_replaced)
+    until(only_the_newest_waits, lambda: standby.gate(workflow_type="Doubler"))
 
 
 async def test_a_store_that_cannot_fence(sites: Sites, rclone_bucket: stores.Bucket) -> None:
