@@ -20,7 +20,7 @@ from temporalio.service import RPCError
 from archive_site import ArchiveSite
 from archives import HOUR, ON, Namespace
 from helpers import working
-from support.harness import run_everspan
+from support.harness import process, run_everspan
 from support.polling import becomes, until
 
 pytestmark = pytest.mark.everspan
@@ -226,3 +226,36 @@ async def test_restores_keep_the_setting(site: ArchiveSite) -> None:
     assert json.loads(done.stdout)["expired_runs"] == 2
     assert stored(Namespace(shop.addresses, "copy")) == (["failed"], ["failed"])
     assert "30d (completed: 1h)" in site.run("namespace", "describe", "-n", "copy")
+
+
+async def assert_only_broken_is_retried(address: str, namespace: str) -> None:
+    retry = ("workflow", "retry", "--query", "ExecutionStatus = 'Failed'", "--yes")
+    done = run_everspan(*retry, "--address", address, "--namespace", namespace)
+    assert done.returncode == 0, done
+    assert stored(Namespace([address], namespace)) == (["broken"] * 3 + ["fixed"], [])
+    client = await Client.connect(address, namespace=namespace)
+    with pytest.raises(RPCError, match="not found"):
+        await client.get_workflow_handle("fixed").describe()
+
+
+async def test_the_copy_of_a_replaced_run_is_not_retried(site: ArchiveSite) -> None:
+    site.clock.jump(-site.clock.ahead - 2 * HOUR)
+    shop = create(site, "--retention-completed=1h")
+    await close(site, "failed", "completed", workflow_id="fixed")
+    await close(site, "failed", "failed", workflow_id="broken")
+    site.run("cluster", "backup", "--to", site.directory / "before-expiry")
+    site.clock.jump(2 * HOUR)
+    becomes(shop.live, 3)
+    site.run("cluster", "backup", "--to", site.directory / "after-expiry")
+
+    with process(site.directory) as target:
+        to = ("--address", target.address, "--namespace", "shop")
+        done = run_everspan("import", "--closed", "--from", site.node.address, *to)
+        assert done.returncode == 0, done
+        await assert_only_broken_is_retried(target.address, "shop")
+        for name in "before-expiry", "after-expiry":
+            done = run_everspan(
+                "cluster", "restore", "--from", site.directory / name, "--as", name, *to
+            )
+            assert done.returncode == 0, done
+            await assert_only_broken_is_retried(target.address, name)
