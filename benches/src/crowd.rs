@@ -14,7 +14,8 @@ use everspan_proto::{
     workflowservice as api,
 };
 use futures::{StreamExt, TryStreamExt, stream};
-use tokio::time::sleep_until;
+use tokio::time::{sleep, sleep_until};
+use tonic::Code;
 use uuid::Uuid;
 
 use crate::{
@@ -35,6 +36,7 @@ const LISTS: usize = 20;
 const FILTERED_PAGE: i32 = 10;
 const FIRST_PAGE: i32 = 100;
 const NEIGHBOUR_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Options of `crowd`.
 #[derive(Clone, Debug, Args)]
@@ -114,10 +116,12 @@ impl Crowd {
                 }
                 start_numbered(connection, number, due).await
             };
-            stream::iter(numbers).map(Ok).try_for_each_concurrent(self.c, start).await?;
+            let starts = stream::iter(numbers).map(start).buffer_unordered(self.c);
+            let retries =
+                starts.try_fold(0, |sum, retries| async move { Ok(sum + retries) }).await?;
             let after = server.usage()?;
             println!(
-                "{open} open: {:.0} starts/s, {:.2} ms CPU and {:.1} kB written each; RSS {:.0} MiB, disk {:.0} MiB",
+                "{open} open: {:.0} starts/s with {retries} retries, {:.2} ms CPU and {:.1} kB written each; RSS {:.0} MiB, disk {:.0} MiB",
                 count / began.elapsed().as_secs_f64(),
                 (after.cpu_s - before.cpu_s) * 1000.0 / count,
                 (server.bytes_written()? - written) as f64 / 1000.0 / count,
@@ -161,7 +165,8 @@ fn start_request(namespace: &str, timeout: Duration) -> Result<api::StartWorkflo
     })
 }
 
-async fn start_numbered(connection: &Connection, number: u64, due: Instant) -> Result {
+/// Like an SDK, retries while the server is overloaded. Returns the number of retries.
+async fn start_numbered(connection: &Connection, number: u64, due: Instant) -> Result<u64> {
     let timeout = due.checked_duration_since(Instant::now());
     let timeout = timeout.ok_or("the deadline came before the last start: raise --due-after")?;
     let payload = |json: String| Payload {
@@ -174,8 +179,15 @@ async fn start_numbered(connection: &Connection, number: u64, due: Instant) -> R
     request.search_attributes = Some(SearchAttributes {
         indexed_fields: values.into_iter().map(|(n, json)| (n.into(), payload(json))).collect(),
     });
-    connection.call(request).await?;
-    Ok(())
+    let mut retries = 0;
+    while let Err(status) = connection.call(request.clone()).await {
+        if status.code() != Code::ResourceExhausted || Instant::now() >= due {
+            return Err(status.into());
+        }
+        retries += 1;
+        sleep(RETRY_DELAY).await;
+    }
+    Ok(retries)
 }
 
 async fn count_open(connection: &Connection) -> Result<u64> {
