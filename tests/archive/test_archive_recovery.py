@@ -16,6 +16,7 @@ import pytest
 from archive_site import ArchiveSite, ids
 from archives import ON, Namespace, objects_in, settings
 from support import harness, stores
+from support.log_files import complete_lines
 from support.polling import PATIENCE, becomes
 from support.tools import last_release, release_0_4
 from surface import admin_methods, request_of
@@ -120,7 +121,7 @@ def test_an_erasure_is_immediate_and_audited(site: ArchiveSite) -> None:
     assert "Erase 1 run " in site.run(*erase, "-w", last.workflow_id, "-r", last.run_id, code=1)
     assert "Erased 2 runs" in site.run(*erase, "-w", last.workflow_id, "-y")
     assert (site.stored(), shop.archived(), shop.live()) == (ids(kept), ids(kept), 1)
-    filters = {json.loads(line).get("filter") for line in audit.read_text().splitlines()}
+    filters = {json.loads(line).get("filter") for line in complete_lines(audit)}
     assert {query, "WorkflowId = 'ann-deleted'"} <= filters
 
     plain = Namespace([site.node.address]).register(None)

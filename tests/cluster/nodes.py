@@ -12,6 +12,7 @@ from typing import Any, Protocol
 import requests
 
 from support import harness
+from support.log_files import complete_lines
 from support.polling import until
 
 PATIENCE = 60.0
@@ -89,7 +90,7 @@ class Node(harness.Process):
 
     def messages(self) -> list[str]:
         """What it logged."""
-        lines = self.log.read_text(errors="replace").splitlines()
+        lines = complete_lines(self.log)
         events = [json.loads(line) for line in lines if line.startswith("{")]
         return [str(event.get("message", "")) for event in events]
 

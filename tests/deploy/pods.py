@@ -19,6 +19,7 @@ from typing import Any
 import requests
 
 from support import harness
+from support.log_files import complete_lines
 
 Manifests = dict[str, Any]
 Secrets = dict[str, dict[str, str]]
@@ -66,7 +67,7 @@ class Pod(harness.Process):
 
     def complaints(self) -> list[str]:
         """The warnings and errors in its log."""
-        events = [json.loads(line) for line in self.log.read_text().splitlines()]
+        events = [json.loads(line) for line in complete_lines(self.log)]
         return [str(event) for event in events if event["level"] in ("WARN", "ERROR")]
 
 

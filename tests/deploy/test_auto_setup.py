@@ -19,6 +19,7 @@ from temporalio.service import RPCError
 
 from support import harness
 from support.certificates import Authority
+from support.log_files import complete_lines
 from support.newer_api import Api
 from support.polling import until
 
@@ -131,7 +132,7 @@ async def test_the_variables_of_auto_setup_apply_or_are_named(tmp_path: pathlib.
             await client.start_workflow("Any", id="x" * 256, task_queue="nobody")
     assert not own.is_healthy()
     assert SECRET not in own.log.read_text()
-    lines = [json.loads(line) for line in own.log.read_text().splitlines()]
+    lines = [json.loads(line) for line in complete_lines(own.log)]
     assert {line["name"]: line["level"] for line in lines if "Temporal" in line["message"]} == {
         "DB": "WARN",
         "POSTGRES_PWD": "WARN",
@@ -246,7 +247,7 @@ def test_no_call_and_no_form_deletes_a_protected_namespace(tmp_path: pathlib.Pat
 
 
 def warnings(own: Container) -> list[dict[str, str]]:
-    lines = map(json.loads, own.log.read_text().splitlines())
+    lines = map(json.loads, complete_lines(own.log))
     return [line for line in lines if line["level"] == "WARN"]
 
 

@@ -17,6 +17,7 @@ from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from support.builds import build_npm
 from support.harness import Process, admin_key_setting, free_port, is_open, process
+from support.log_files import complete_lines
 from support.polling import until
 
 HERE = Path(__file__).parent
@@ -103,7 +104,7 @@ def test_somebody_signs_in_and_out(
     tab.get_by_label("Workflow ID", exact=True).fill("order-1")
     tab.get_by_role("button", name="Start").click()
     expect(tab.get_by_role("heading", name="order-1")).to_be_visible()
-    audit = Path(guarded.environment["EVERSPAN_AUDIT_FILE"]).read_text().splitlines()
+    audit = complete_lines(Path(guarded.environment["EVERSPAN_AUDIT_FILE"]))
     [started] = [line for line in map(json.loads, audit) if line["execution"] == "order-1"]
     assert (started["caller"], started["by"]) == ("ada", "jwt")
 

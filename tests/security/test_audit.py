@@ -15,6 +15,7 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 
 from support.harness import process
+from support.log_files import complete_lines
 from support.polling import until
 
 pytestmark = pytest.mark.everspan
@@ -39,7 +40,7 @@ async def test_it_says_who_did_what_and_no_more(tmp_path: pathlib.Path) -> None:
         return await Client.connect(server.address, api_key=token, tls=False)
 
     def lines() -> list[dict[str, Any]]:
-        return [json.loads(line) for line in (tmp_path / "audit.log").read_text().splitlines()]
+        return [json.loads(line) for line in complete_lines(tmp_path / "audit.log")]
 
     try:
         writer, reader = await client("default:write"), await client("default:read")

@@ -27,6 +27,7 @@ from temporalio.service import RPCError
 from temporalio.worker import Worker
 
 from helpers import working
+from support.log_files import complete_lines
 from support.polling import until
 from support.rpcs import create_worker_endpoint
 
@@ -78,7 +79,7 @@ def customers(client: Client, queue: str) -> Worker:
 
 def lines(guarded: Guarded, rpc: str) -> list[dict[str, Any]]:
     """Lines of the audit log about an RPC."""
-    all_lines = map(json.loads, guarded.audit.read_text().splitlines())
+    all_lines = map(json.loads, complete_lines(guarded.audit))
     return [line for line in all_lines if line["rpc"] == rpc]
 
 
