@@ -38,7 +38,8 @@ fn answers_are_the_real_servers() {
             .replace('\u{1}', "\\");
         let got = answer(&text);
         // Refusals of ORDER BY go on to say what works instead.
-        if got.split("; only lists ").next() != Some(expected.trim_start()) {
+        let advice = got.find("; ").filter(|_| got.contains("`everspan sql`"));
+        if &got[..advice.unwrap_or(got.len())] != expected.trim_start() {
             wrong.push(format!("{query}\n  wanted {}\n  got    {got}", expected.trim_start()));
         }
     }
