@@ -161,10 +161,14 @@ fn idle_keys_cost_no_rows_timers_or_memory() {
     gated.advance_to(10);
     let idle = (rows(&gated), memory(&gated));
 
-    (1..=keys).for_each(|number| use_key(&mut gated, number));
+    // The starts are spread over most of a period. A scan of timers passes over the deleted ones of the same instant.
+    for number in 1..=keys {
+        gated.now = after(10) + Duration::from_millis(9_000 * number / keys);
+        use_key(&mut gated, number);
+    }
     assert_eq!(gated.sums(), (keys, 0, 0));
     assert!(memory(&gated) < memory_for_one + 20, "only the digits of a count grow");
-    gated.advance_to(20);
+    gated.advance_to(29);
     assert_eq!((rows(&gated), memory(&gated)), idle);
     assert_eq!((gated.rows(b'g'), gated.shard.gates.next_wake()), (vec![], Time::MAX));
 }
