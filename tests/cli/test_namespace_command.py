@@ -121,7 +121,8 @@ def test_a_released_node_prevents_a_retention_of_completed_runs(tmp_path: pathli
     update, reason = ("update", "default", "--retention-completed=1h", "-y"), "upgrade all nodes"
     with mixed:
         for node in (old, new):
-            assert reason in run(node, *update, code=1)
+            refusal = run(node, *update, code=1)
+            assert reason in refusal and "cluster.protocol_max" in refusal
         api, data = Api(new.address), {COMPLETED: "1h"}
         assert reason in api.refusal("UpdateNamespace", update_info={"data": data})
         assert reason in api.refusal("RegisterNamespace", namespace="other", data=data)

@@ -144,7 +144,7 @@ impl SettingFlags {
         let reply = admin.get_cluster(GetClusterRequest { allow_single_node: true });
         match tokio::time::timeout(PROTOCOL_WAIT_MAX, reply).await {
             Ok(Ok(reply)) if reply.get_ref().protocol < u32::from(wire::COMPLETED_RETENTION) => {
-                Err(NEEDS_UPGRADE.into())
+                Err(format!("{NEEDS_UPGRADE}, and remove cluster.protocol_max if it is set"))
             }
             Ok(Err(status)) if status.code() == Code::Unimplemented => {
                 Err("this server does not support a retention for completed runs".into())
