@@ -253,6 +253,7 @@ tests:
       - {series: 'everspan_health{job="full", instance="a", cause="starts_rejected", node=""}', values: 2x20}
       - {series: 'everspan_health{job="filling", instance="a", cause="disk_low", node="1"}', values: 1x20}
       - {series: 'everspan_health{job="well", instance="a", cause="", node=""}', values: 0x20}
+      - {series: 'everspan_health_warnings{job="well", instance="a", cause="api_key", node=""}', values: 1x20}
       - {series: 'up{job="gone", instance="a"}', values: 1 0x20}
       - {series: 'everspan_shard_actors{job="gone", instance="a"}', values: 8 stale}
     promql_expr_test:
@@ -265,3 +266,4 @@ tests:
           - {labels: '{alertname="EverspanUnavailable", job="gone"}', value: 1}
           - {labels: '{alertname="EverspanNodeDown", job="gone"}', value: 1}
           - {labels: '{alertname="EverspanNodeNeedsAttention", job="filling"}', value: 1}
+          - {labels: '{alertname="EverspanHealthWarning", job="well"}', value: 1}

@@ -50,6 +50,14 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of {{ $labels.job }} needs attention: {{ $labels.cause }}"
 
+      - alert: EverspanHealthWarning
+        expr: max by (job, node, cause) (everspan_health_warnings) > 0
+        # Settings differ during a rolling restart.
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The health report of {{ $labels.job }} has a warning: {{ $labels.cause }}"
+
       - alert: EverspanNodeDown
         # A job is ours if it had one of our metrics in the last day.
         expr: up == 0 and on (job) count by (job) (last_over_time(everspan_shard_actors[1d]))

@@ -18,7 +18,7 @@ from archives import ON, Namespace, objects_in, settings
 from support import harness, stores
 from support.log_files import complete_lines
 from support.polling import PATIENCE, becomes
-from support.tools import last_release, release_0_4
+from support.tools import last_release, release_0_4, release_0_5
 from surface import admin_methods, request_of
 
 
@@ -356,7 +356,9 @@ def test_retention_waits_while_the_store_has_lost_runs(site: ArchiveSite) -> Non
     assert shop.archived() == ids(runs)
 
 
-@pytest.mark.parametrize(("old", "spoken"), [(last_release, 14), (release_0_4, 13)])
+@pytest.mark.parametrize(
+    ("old", "spoken"), [(last_release, 15), (release_0_5, 14), (release_0_4, 13)]
+)
 def test_an_archive_that_the_released_build_wrote(
     site: ArchiveSite, old: Callable[[], pathlib.Path], spoken: int
 ) -> None:

@@ -25,7 +25,7 @@ from nodes import cluster
 from support.harness import Process, process, run_everspan
 from support.newer_api import Api
 from support.polling import PATIENCE, retried, until
-from support.tools import last_release
+from support.tools import release_0_5
 
 pytestmark = pytest.mark.everspan
 
@@ -167,7 +167,7 @@ def test_a_released_node_never_reports_a_retry(tmp_path: pathlib.Path) -> None:
     """Release 0.5.0 can be the node that is called, or the leader of the run's shard."""
     mixed = cluster(tmp_path)
     old, new, _ = mixed.nodes
-    old.release = last_release()
+    old.release = release_0_5()
     with mixed:
         api, names = Api(new.address), {}
 

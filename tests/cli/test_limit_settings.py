@@ -19,7 +19,7 @@ from temporalio.common import Priority
 from support.concurrency_limits import Limits, Refused
 from support.harness import Process, process, run_everspan
 from support.polling import until
-from support.tools import last_release
+from support.tools import release_0_5
 
 pytestmark = pytest.mark.everspan
 
@@ -231,7 +231,7 @@ def test_declared_limits_wait_for_the_upgrade_and_survive_a_backup(tmp_path: pat
 
 def test_limits_of_the_released_build_open_whole(tmp_path: pathlib.Path) -> None:
     own = process(tmp_path, tmp_path / "data", ["--search-attribute=Customer=Keyword"])
-    own.release = last_release()
+    own.release = release_0_5()
     with own:
         for scope in "--task-queue q", "--workflow-type W":
             limits(own, f"set {scope} --permits 2 --reason why")
@@ -257,5 +257,5 @@ def test_limits_of_the_released_build_open_whole(tmp_path: pathlib.Path) -> None
 
         limits(own, "set --workflow-type W --rate 100/1m --keep newest")
         words = f"limits concurrency set --workflow-type W --places 4 --address {own.address}"
-        subprocess.run([last_release(), *words.split()], check=True, timeout=60)
+        subprocess.run([release_0_5(), *words.split()], check=True, timeout=60)
         assert settings(as_json(own, "show --workflow-type W")["limit"]) == (4, PER_MINUTE, True)

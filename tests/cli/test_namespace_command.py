@@ -15,7 +15,7 @@ from nodes import cluster
 from support.harness import Process, process, run_everspan
 from support.newer_api import Api
 from support.polling import until
-from support.tools import last_release
+from support.tools import release_0_5
 
 pytestmark = pytest.mark.everspan
 
@@ -117,7 +117,7 @@ def test_temporal_keeps_the_retention_of_completed_runs(
 def test_a_released_node_prevents_a_retention_of_completed_runs(tmp_path: pathlib.Path) -> None:
     mixed = cluster(tmp_path)
     old, new, _ = mixed.nodes
-    old.release = last_release()
+    old.release = release_0_5()
     update, reason = ("update", "default", "--retention-completed=1h", "-y"), "upgrade all nodes"
     with mixed:
         for node in (old, new):

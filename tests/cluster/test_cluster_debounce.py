@@ -11,7 +11,6 @@ from temporalio.client import Client, WorkflowHandle
 
 from cluster_commands import works
 from nodes import cluster as make
-from support.polling import retried_async
 
 pytestmark = pytest.mark.everspan
 
@@ -23,8 +22,7 @@ async def test_only_the_newest_runs_after_a_kill_and_a_split(tmp_path: pathlib.P
         victim = cluster.leader_of_most()
         survivor = cluster.others(victim)[0]
         app = Debounced(survivor, await Client.connect(survivor.address))
-        # An election can interrupt the command, which is idempotent.
-        await retried_async(app.limit, AssertionError)
+        await app.limit()
         rounds: list[list[WorkflowHandle]] = []
 
         async def start_round() -> None:

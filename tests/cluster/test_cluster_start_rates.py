@@ -12,16 +12,11 @@ from temporalio.client import Client
 from cluster_commands import works
 from nodes import cluster as make
 from permit_holders import begins, has_begun
-from support.polling import eventually, retried_async
+from support.polling import eventually
 
 pytestmark = pytest.mark.everspan
 
 KEYS = [f"key-{n}" for n in range(12)]
-
-
-async def set_rate(app: Rated, rate: str, *flags: str) -> None:
-    """An election can interrupt the command, which is idempotent."""
-    await retried_async(lambda: app.limit(rate, *flags), AssertionError)
 
 
 async def test_rates_hold_through_a_failover_a_split_and_a_merge(tmp_path: pathlib.Path) -> None:
@@ -29,8 +24,8 @@ async def test_rates_hold_through_a_failover_a_split_and_a_merge(tmp_path: pathl
         victim = cluster.leader_of_most()
         survivor = cluster.others(victim)[0]
         app = Rated(survivor, await Client.connect(survivor.address))
-        await set_rate(app, "1/1h", *WORKFLOWS)
-        await set_rate(app, "2/400ms", *CALLS)
+        await app.limit("1/1h", *WORKFLOWS)
+        await app.limit("2/400ms", *CALLS)
 
         async def calls_continue() -> None:
             count = len(app.attempts)
@@ -50,7 +45,7 @@ async def test_rates_hold_through_a_failover_a_split_and_a_merge(tmp_path: pathl
                 await asyncio.to_thread(works, survivor.address, command)
                 await calls_continue()
             assert not any([await has_begun(handle) for handle in queued])
-            await set_rate(app, "1/10ms", *WORKFLOWS)
+            await app.limit("1/10ms", *WORKFLOWS)
             for handle in queued:
                 await begins(handle)
         assert_within_rate(app.attempts, 2, 0.4)
@@ -63,7 +58,7 @@ async def test_new_and_sleeping_leaders_fire_the_timers(tmp_path: pathlib.Path) 
         victim = cluster.leader_of_most()
         survivor = cluster.others(victim)[0]
         app = Rated(survivor, await Client.connect(survivor.address))
-        await set_rate(app, "1/15s", *WORKFLOWS)
+        await app.limit("1/15s", *WORKFLOWS)
         async with app.worker():
             firsts = [await begin_time(await app.start(f"first-{key}", key)) for key in KEYS]
             queued = [await app.start(f"second-{key}", key) for key in KEYS]

@@ -201,7 +201,7 @@ async def test_each_node_copies_rows_from_the_others(mixed: Cluster) -> None:
         ids += await let_go(mixed.others(node))
         await asyncio.to_thread(mixed.start)
         await asyncio.to_thread(mixed.await_settled, dict.fromkeys([1, 2, 3], mixed.shards))
-        assert times(node, "copied the rows" if node.release else "copied the data") > 0
+        assert times(node, "copied the data") > 0
         client = await Client.connect(node.address)
         assert {found.id async for found in client.list_workflows()} == set(ids)
 

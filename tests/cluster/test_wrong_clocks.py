@@ -86,3 +86,16 @@ def test_a_node_boots_a_month_ahead_while_another_is_late(site: Site, is_correct
     until(one.is_ready, one.tail)
     cluster.await_leaders()
     assert timed_out(one) == 0
+
+
+def test_a_wrong_clock_does_not_lead_during_a_restart(site: Site) -> None:
+    cluster, clocks = site
+    one, two, three = cluster.nodes
+    three.stop()
+    clocks[2].jump(45)
+    three.start()
+    becomes(cluster.causes, {("clock", 3)})
+    two.stop()
+    becomes(cluster.causes, {("clock", 1), ("node_down", 2), ("clock", 3)})
+    becomes(lambda: one.metric("everspan_shard_actors"), cluster.shards)
+    assert "node 3 has a clock that differs" in cluster.command("status").stdout

@@ -295,6 +295,11 @@ def health(site: IdleCluster, name: str) -> None:
     becomes(lambda: series(site.nodes, name, "cause", "node"), down or [("", "", 0)])
 
 
+def health_warnings(site: IdleCluster, name: str) -> None:
+    """The nodes have the same settings and clocks, and certificates that last."""
+    becomes(lambda: series(site.nodes, name, "cause", "node"), [])
+
+
 def node_slow(site: IdleCluster, name: str) -> None:
     """No node is slow, for any of the three causes."""
     assert series(site.nodes, name) == [(0,)] * 3 * len(site.nodes)
@@ -427,6 +432,7 @@ CASES: dict[str, Callable[[IdleCluster, str], None]] = {
     "everspan_cluster_role": cluster_role,
     "everspan_cut_off": cut_off,
     "everspan_health": health,
+    "everspan_health_warnings": health_warnings,
     "everspan_log_memory_bytes": log_memory_bytes,
     "everspan_log_stalled": log_stalled,
     "everspan_memory_budget_bytes": memory_budget_bytes,

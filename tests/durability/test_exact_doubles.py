@@ -8,7 +8,7 @@ import pytest
 
 from support import harness
 from support.newer_api import Api
-from support.tools import last_release
+from support.tools import release_0_5
 
 pytestmark = pytest.mark.everspan
 
@@ -42,7 +42,7 @@ def test_lists_and_filters_are_exact(tmp_path: pathlib.Path) -> None:
 def test_another_release_closes_the_runs(tmp_path: pathlib.Path, is_upgrade: bool) -> None:
     server = harness.process(tmp_path, tmp_path / "data")
     server.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"] = "14"
-    starter, closer = (last_release(), None) if is_upgrade else (None, last_release())
+    starter, closer = (release_0_5(), None) if is_upgrade else (None, release_0_5())
     server.release = starter
     with server:
         start_all(Api(server.address))

@@ -35,7 +35,12 @@ class Authority:
         )
 
     def issue(
-        self, subject: str, days: int = 2, names: Sequence[str] = ("localhost",)
+        self,
+        subject: str,
+        days: int = 2,
+        names: Sequence[str] = ("localhost",),
+        address: str = "127.0.0.1",
+        usage: str = "serverAuth, clientAuth",
     ) -> tuple[pathlib.Path, pathlib.Path]:
         """A certificate and its key, for servers on this machine and for clients. The subject is a
         common name, or all of one as in `/O=Acme/CN=worker`."""
@@ -46,8 +51,8 @@ class Authority:
         subject = subject if subject.startswith("/") else f"/CN={subject}"
         openssl("req", *CURVE, "-subj", subject, "-keyout", key, "-out", request)
         extensions.write_text(
-            f"subjectAltName = IP:127.0.0.1, {', '.join(f'DNS:{name}' for name in names)}\n"
-            "extendedKeyUsage = serverAuth, clientAuth\n"
+            f"subjectAltName = IP:{address}, {', '.join(f'DNS:{name}' for name in names)}\n"
+            f"extendedKeyUsage = {usage}\n"
         )
         openssl(
             *("x509", "-req", "-in", request, "-CA", self.certificate, "-CAkey", self._key),

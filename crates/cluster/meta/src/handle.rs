@@ -5,6 +5,7 @@ mod archive;
 mod claim;
 mod cluster;
 mod concurrency;
+mod elections;
 mod incarnations;
 mod limits;
 mod registry;
@@ -349,7 +350,7 @@ impl MetaHandle {
 
     /// Like [`Self::change`], but waits only for this node. Returns the index of the change.
     async fn change_here(&self, change: Change) -> Result<u64> {
-        let index = self.decide(change).await?;
+        let index = self.decide_through_elections(change).await?;
         let mut status = self.status.clone();
         let seen = status.wait_for(|now| now.applied >= index);
         // A node that lags far behind sees the change later.

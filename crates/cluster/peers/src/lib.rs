@@ -61,7 +61,8 @@ pub use handler::{RawAnswer, Service};
 pub use health::{DelaySample, HealthMonitor, PeerHealth};
 pub use links::{LineRuntimes, PeerOptions, Peers, presence::Presence};
 pub use messages::{
-    Health, MemoryUsage, NodeProblem, NodeProblems, NodeUsage, SlowCause, StopStage, Topic,
+    Health, MemoryUsage, NodeProblem, NodeProblems, NodeSetup, NodeUsage, SlowCause, StopStage,
+    Topic,
 };
 pub use nodes::{FixedNodes, Nodes, PlantedBug};
 pub use questions::PeerRequestError;

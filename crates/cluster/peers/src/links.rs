@@ -126,6 +126,9 @@ struct PeersInner {
     other_caller: Mutex<Option<(String, std::time::Instant)>>,
     is_old: bool,
     usage: Mutex<Option<NodeUsage>>,
+    setup: Mutex<Option<crate::messages::NodeSetup>>,
+    /// See [`Peers::isolate`].
+    is_isolated: AtomicBool,
     stop: Mutex<StopStage>,
     speaks: u8,
     /// See [`Peers::protocol`].
@@ -255,6 +258,8 @@ impl Peers {
             other_caller: Mutex::default(),
             is_old: false,
             usage: Mutex::default(),
+            setup: Mutex::default(),
+            is_isolated: AtomicBool::new(false),
             stop: Mutex::default(),
             speaks,
             protocol: AtomicU8::new(speaks),
@@ -309,6 +314,8 @@ impl Peers {
             other_caller: Mutex::default(),
             is_old,
             usage: Mutex::default(),
+            setup: Mutex::default(),
+            is_isolated: AtomicBool::new(false),
             stop: Mutex::default(),
             speaks,
             protocol: AtomicU8::new(PROTOCOL_OLDEST),
@@ -423,7 +430,9 @@ impl Peers {
         }
     }
 
-    pub(crate) fn tls(&self) -> Option<&Tls> {
+    /// The certificate for connections between nodes.
+    #[must_use]
+    pub fn tls(&self) -> Option<&Tls> {
         self.inner.tls.as_ref()
     }
 
@@ -547,7 +556,7 @@ impl Peers {
     /// Sends a batch of log messages to another node. Never waits: a batch that cannot be sent is dropped.
     pub fn send(&self, to: u64, batch: Bytes) {
         let links = self.inner.links.read();
-        let Some(link) = links.get(&to) else { return };
+        let Some(link) = links.get(&to).filter(|_| !self.is_isolated()) else { return };
         let size = batch.len();
         let queued = link.queued.fetch_add(size, Ordering::Relaxed);
         // A batch above the limit is sent if it is alone. Otherwise, Raft would resend it forever.

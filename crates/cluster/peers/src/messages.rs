@@ -179,6 +179,23 @@ pub(crate) struct Hello {
     /// The bits of [`NodeProblems`]. Earlier releases ignore it.
     #[prost(uint32, tag = "35")]
     pub(crate) problems: u32,
+    /// In an answer. Earlier releases ignore it.
+    #[prost(message, optional, tag = "36")]
+    pub(crate) setup: Option<NodeSetup>,
+}
+
+/// What a node reports about its settings and certificates.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct NodeSetup {
+    /// Checksums of the settings that all nodes must share. A later release may append more.
+    #[prost(uint32, repeated, tag = "1")]
+    pub settings: Vec<u32>,
+    /// Why certificates need attention soon, each as the rest of a sentence about the node.
+    #[prost(string, repeated, tag = "2")]
+    pub certificate_warnings: Vec<String>,
+    /// The same for certificates in use that others reject now.
+    #[prost(string, repeated, tag = "3")]
+    pub certificate_failures: Vec<String>,
 }
 
 /// A problem that a node finds with itself. The numbers are bits in heartbeats.
@@ -198,6 +215,8 @@ pub enum NodeProblem {
     DiskLow = 5,
     /// Its free disk space is less than the reserve.
     DiskFull = 6,
+    /// One of its shard threads makes no progress.
+    Stalled = 7,
 }
 
 /// A set of [`NodeProblem`]s.

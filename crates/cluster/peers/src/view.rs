@@ -136,6 +136,8 @@ pub struct PeerStatus {
     pub process: Option<u64>,
     /// False if another process answers it under this node's number. Missing if none does, and in earlier releases.
     pub reaches_this_process: Option<bool>,
+    /// Missing like the usage.
+    pub setup: Option<crate::messages::NodeSetup>,
 }
 
 /// The last known state of another node.

@@ -6,6 +6,7 @@
 mod copy_memory;
 mod execution;
 mod host;
+pub(crate) mod progress;
 mod scans;
 mod shard;
 mod skipping;

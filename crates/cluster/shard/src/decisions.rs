@@ -9,7 +9,7 @@ pub(crate) mod context;
 mod debounce;
 mod delete;
 mod eviction;
-mod history_poll;
+pub(crate) mod history_poll;
 pub(crate) mod import;
 mod invariants;
 mod multi_operation;

@@ -70,6 +70,7 @@ mod usage;
 mod wait_checks;
 mod wakes;
 
+pub use actors::progress::ThreadProgress;
 pub use alarm::InvariantAlarm;
 pub use backup::{
     audit::{AuditFindings, BackupAudit},

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use everspan_execution::message::Message;
 use everspan_storage::{Batch, ScanPart};
-use everspan_types::{Error, Result, ShardId, Time};
+use everspan_types::{Error, Result, ShardId, Time, panics::FatalSection};
 
 use self::parked::{PARKING, ParkedMessages};
 use crate::{
@@ -53,6 +53,7 @@ pub struct Mail {
 impl Mail {
     /// Posts a message. It is a row of this change, and is sent once that is committed.
     pub(crate) fn post(&mut self, store: &ShardStore, message: &Message, out: &mut Outcome) {
+        let _fatal = FatalSection::changing();
         let to =
             self.lane_for(&store.table, &store.map, message.namespace, &message.workflow_id, out);
         self.send_letter(to, &Letter::Message(message.clone()), out);

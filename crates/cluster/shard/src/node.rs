@@ -13,6 +13,7 @@ mod gates;
 mod import;
 mod lists;
 mod load;
+mod long_polls;
 pub(crate) mod members;
 mod notifications;
 pub(crate) mod opening;

@@ -27,6 +27,7 @@ mod loaded_runs;
 pub(crate) mod memory;
 pub mod message;
 mod notifications;
+mod panicked_runs;
 pub(crate) mod pipeline;
 mod ration;
 mod refusals;
@@ -36,6 +37,7 @@ mod run_reads;
 mod scans;
 mod skipping;
 mod slot_transfer;
+mod supervision;
 pub(crate) mod verify;
 mod wakes;
 
@@ -108,6 +110,7 @@ pub struct Replica<D: Driver> {
     options: ReplicaOptions,
     leadership: Leadership<D::Caller>,
     runs: LoadedRuns,
+    panicked: panicked_runs::PanickedRuns,
     last_execution: u64,
     callers: Callers<D::Caller>,
     pipeline: Pipeline<PendingRead<D::Caller>>,
@@ -144,6 +147,7 @@ impl<D: Driver> Replica<D> {
             options,
             leadership: Leadership::new(),
             runs: LoadedRuns::default(),
+            panicked: panicked_runs::PanickedRuns::default(),
             last_execution: 0,
             callers: Callers::new(),
             pipeline: Pipeline::default(),
@@ -250,10 +254,9 @@ impl<D: Driver> Replica<D> {
                 .readable(at)
                 .and_then(|()| self.shard.store.dependency(&call))
                 .map(Answer::Dependency),
-            ShardRequest::Obstacles(call) => self
-                .readable(at)
-                .and_then(|()| self.shard.store.obstacles(&call))
-                .map(Answer::Obstacles),
+            ShardRequest::Obstacles(call) => {
+                self.readable(at).and_then(|()| self.obstacles(&call)).map(Answer::Obstacles)
+            }
             ShardRequest::Backlogs(namespace) => {
                 return self.list_backlogs(at, namespace, at.now, caller);
             }
@@ -416,6 +419,7 @@ impl<D: Driver> Replica<D> {
         let is_stalled = self.term().is_some() && at.stalled.is_some();
         !is_stalled
             && self.runs.is_empty()
+            && self.panicked.is_empty()
             && self.shard.store.table.memory_bytes() == 0
             && self.is_settled()
             && self.feeds.is_empty()
@@ -437,6 +441,7 @@ impl<D: Driver> Replica<D> {
         self.forget_answered_reads();
         self.write_rewind(at);
         self.tick += 1;
+        self.panicked.expire(at.now);
         self.feeds.forget_idle(at.counted);
         let (tick, idle_ticks) = (self.tick, self.options.idle_ticks);
         for (run, loaded) in self.runs.iter() {

@@ -117,7 +117,7 @@ impl Wakes {
     }
 
     /// Adds a wake-up that no lane reads from its row.
-    fn remember(&mut self, wake: Wake) {
+    pub(crate) fn remember(&mut self, wake: Wake) {
         self.lanes.entry(WakeSource::Memory).or_default().near.insert(wake);
         self.wake_by(wake.0);
     }

@@ -61,6 +61,8 @@ pub struct Clock {
     /// The last result, and the counting clock at that moment.
     last: Option<(Time, Duration)>,
     is_back: bool,
+    /// See [`follow_leaps`].
+    follows_leaps: bool,
     /// Since when the wall clock is a day or more ahead, while the jump does not count yet.
     leapt: Option<Duration>,
     /// The wall clock when a majority last agreed with it; `None` without a cluster.
@@ -86,7 +88,7 @@ impl Clock {
             return (wall, None);
         };
         let passed = counted.saturating_sub(at);
-        if wall.since(last + passed) >= LEAP_MIN {
+        if wall.since(last + passed) >= LEAP_MIN && !self.follows_leaps {
             let since = *self.leapt.get_or_insert(counted);
             if counted.saturating_sub(since) < LEAP_WAIT {
                 let now = last + passed;
@@ -135,6 +137,12 @@ pub fn machine_time() -> Time {
 #[must_use]
 pub fn machine_offset() -> ClockOffset {
     ClockOffset::new(machine_time(), counted())
+}
+
+/// Follows even a jump of days at once, for development servers. When a laptop wakes, its virtual machines see such a
+/// jump. A workflow that started before the node followed it would time out a minute later.
+pub fn follow_leaps() {
+    CLOCK.lock().follows_leaps = true;
 }
 
 /// Calls [`Clock::confirm`] on this node's clock.

@@ -32,20 +32,23 @@ impl ClockOffset {
         Duration::from_millis(self.0.abs_diff(other.0))
     }
 
+    /// A clock with which most agree; this one, if it qualifies.
+    #[must_use]
+    pub fn majority(self, others: &[Self], tolerance: Duration) -> Option<Self> {
+        let all = || std::iter::once(self).chain(others.iter().copied());
+        all().find(|clock| {
+            all().filter(|other| other.distance(*clock) <= tolerance).count() * 2 > others.len() + 1
+        })
+    }
+
     /// Compares this clock with those of the other nodes that answer.
     #[must_use]
     pub fn compare(self, others: &[Self], tolerance: Duration) -> ClockVerdict {
         if others.is_empty() {
             return ClockVerdict::Unchecked;
         }
-        let has_majority = |clock: &Self| {
-            let all = others.iter().chain([&self]);
-            all.filter(|other| other.distance(*clock) <= tolerance).count() * 2 > others.len() + 1
-        };
-        if has_majority(&self) {
-            return ClockVerdict::Agreed;
-        }
-        match others.iter().find(|other| has_majority(other)) {
+        match self.majority(others, tolerance) {
+            Some(right) if right == self => ClockVerdict::Agreed,
             Some(right) => {
                 ClockVerdict::Wrong { ahead_seconds: self.0.saturating_sub(right.0) / 1_000 }
             }

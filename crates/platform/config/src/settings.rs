@@ -376,6 +376,8 @@ settings! {
         /// `everspan cluster restore`. `everspan cluster promote` unfreezes it. A cluster that has been used ignores
         /// this.
         start_frozen: bool = false;
+        /// Warn in the health report if this data once had a continuous backup, and `backup.to` is not set.
+        warn_if_ended: bool = true;
         /// File with the bucket's credentials, as lines such as "AWS_ACCESS_KEY_ID=…". The node reloads it without a
         /// restart. Without this setting, the node reads the same AWS_*, GOOGLE_* or AZURE_* variables from its
         /// environment.

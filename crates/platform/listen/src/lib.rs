@@ -30,6 +30,6 @@ pub use connection_limit::{Permit, Permits, raise_open_files};
 pub use handshakes::Handshakes;
 pub use stream::Stream;
 pub use tls::{
-    ClientTls, ClientTlsFiles, HANDSHAKE_MAX, Tls, TlsError, TlsFailure, TlsFailureKind, TlsFiles,
-    TlsSide, probe,
+    AuthorityExpiry, CertificateReport, ClientTls, ClientTlsFiles, HANDSHAKE_MAX, Tls, TlsError,
+    TlsFailure, TlsFailureKind, TlsFiles, TlsSide, probe,
 };

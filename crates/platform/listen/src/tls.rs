@@ -7,6 +7,7 @@ mod files;
 mod probe;
 mod trust;
 mod validity;
+mod warnings;
 
 use std::{
     fmt, io,
@@ -14,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use tokio::{
     io::AsyncBufReadExt,
     net::TcpStream,
@@ -42,10 +43,11 @@ use crate::metrics;
 pub use client::{ClientTls, ClientTlsFiles};
 pub use failure::{TlsFailure, TlsFailureKind};
 pub use files::TlsFiles;
-use files::{FileWatch, TlsCredentials};
+use files::{FileWatch, TlsCredentials, TlsFileContents};
 pub use probe::probe;
 use trust::{ClientVerifier, ServerVerifier};
 use validity::{ValidityState, ValidityWatch};
+pub use warnings::{AuthorityExpiry, CertificateReport};
 
 /// Longest time for a handshake.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
@@ -93,6 +95,10 @@ pub struct Tls {
     loaded: Arc<ArcSwap<TlsCredentials>>,
     grpc: Arc<ServerConfig>,
     is_optional: bool,
+    /// The name by which other nodes reach this one.
+    host: Option<ServerName<'static>>,
+    /// Why the files' present contents are not in use.
+    rejected: Arc<ArcSwapOption<String>>,
 }
 
 impl fmt::Debug for Tls {
@@ -115,7 +121,48 @@ impl Tls {
         let mut grpc = server_config(CurrentCredentials { loaded: loaded.clone(), http: None })?;
         grpc.alpn_protocols = vec![HTTP2.to_vec()];
         grpc.max_fragment_size = side.record_bytes_max();
-        Ok(Self { files: Arc::new(files), side, loaded, grpc: Arc::new(grpc), is_optional: false })
+        Ok(Self {
+            files: Arc::new(files),
+            side,
+            loaded,
+            grpc: Arc::new(grpc),
+            is_optional: false,
+            host: None,
+            rejected: Arc::default(),
+        })
+    }
+
+    /// Sets the `HOST:PORT` for which other nodes must accept a renewed certificate.
+    #[must_use]
+    pub fn reached_at(self, address: &str) -> Self {
+        let host =
+            address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        Self { host: ServerName::try_from(host.to_owned()).ok(), ..self }
+    }
+
+    /// Adds what is wrong with the certificate, its CAs or its renewal.
+    pub fn add_to(&self, report: &mut CertificateReport) {
+        let (loaded, path) = (self.loaded.load(), &self.files.certificate);
+        if let Some(validity) = loaded.validity {
+            report.add_own(path, validity);
+        }
+        if let Some(path) = &self.files.authority {
+            report.add_authorities(&AuthorityExpiry::new(path, &loaded.authorities));
+        }
+        if let Some(reason) = self.rejected.load().as_deref() {
+            report.warnings.push(format!("cannot use the new certificate {}, and keeps the previous one until it restarts: {reason}", path.display()));
+        }
+    }
+
+    /// A checksum of the trusted CAs, in any order.
+    #[must_use]
+    pub fn authorities_checksum(&self) -> u32 {
+        self.loaded
+            .load()
+            .authorities
+            .iter()
+            .map(|one| everspan_base::checksum(&one.as_ref()))
+            .fold(0, u32::wrapping_add)
     }
 
     /// Sets [`Self::is_optional`].
@@ -158,25 +205,39 @@ impl Tls {
     pub async fn follow(self) {
         let mut watch = FileWatch::new(self.files.read());
         let mut validity = ValidityWatch::default();
+        // A rejected certificate is checked again, because it may not be valid yet.
+        let mut pending = None;
         loop {
             self.report_validity(&mut validity);
             sleep(RELOAD_INTERVAL).await;
             let files = self.files.clone();
             // A slow disk would block.
             let Ok(found) = tokio::task::spawn_blocking(move || files.read()).await else { return };
-            let Some(changed) = watch.observe(found) else { continue };
+            pending = watch.observe(found).or(pending);
+            let Some(changed) = pending.clone() else { continue };
             let certificate = self.files.certificate.display();
-            match changed.and_then(|contents| TlsCredentials::new(&self.files, &contents)) {
+            match changed.and_then(|contents| self.check_renewal(&contents)) {
                 Ok(loaded) => {
                     self.loaded.store(Arc::new(loaded));
+                    self.rejected.store(None);
+                    pending = None;
                     info!(%certificate, "new connections get the new certificate");
                 }
-                Err(reason) => warn!(
-                    %certificate,
-                    reason,
-                    "the new certificate cannot be used: the node continues with the previous one"
-                ),
+                Err(reason) if self.rejected.load().as_deref() == Some(&reason) => {}
+                Err(reason) => {
+                    warn!(%certificate, reason, "the new certificate cannot be used: the node continues with the previous one");
+                    self.rejected.store(Some(Arc::new(reason)));
+                }
             }
+        }
+    }
+
+    /// The previous certificate is only worth keeping if it passes the same check.
+    fn check_renewal(&self, contents: &TlsFileContents) -> Result<TlsCredentials, String> {
+        let (new, host) = (TlsCredentials::new(&self.files, contents)?, self.host.as_ref());
+        match warnings::rejection(&new, host) {
+            Some(reason) if warnings::rejection(&self.loaded.load(), host).is_none() => Err(reason),
+            _ => Ok(new),
         }
     }
 

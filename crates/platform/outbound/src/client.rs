@@ -9,11 +9,10 @@ use std::{
     time::Duration,
 };
 
-use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use everspan_listen::{ClientTls, Stream};
 use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri,
+    HeaderMap, HeaderName, Method, Request, Response, Uri,
     header::{
         AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
     },
@@ -24,12 +23,11 @@ use hyper_util::{
     client::legacy::Client as Pool,
     rt::{TokioExecutor, TokioIo, TokioTimer},
 };
-use percent_encoding::percent_decode_str;
 use tokio::{net::TcpStream, time::timeout};
 use tower::Service;
 use url::{Host, Url};
 
-use crate::{HttpTarget, Policy, PolicyError, proxy::Proxies};
+use crate::{HttpTarget, Policy, PolicyError, login::basic_auth, proxy::Proxies};
 
 /// Longest time for one address of a target to accept a connection. Then the client tries the next one.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
@@ -127,7 +125,8 @@ impl HttpClient {
         for field in &OWN_FIELDS {
             header.remove(field);
         }
-        if let Some(user) = credentials(url).filter(|_| !header.contains_key(AUTHORIZATION)) {
+        let login = basic_auth(url.username(), url.password().unwrap_or_default());
+        if let Some(user) = login.filter(|_| !header.contains_key(AUTHORIZATION)) {
             header.insert(AUTHORIZATION, user);
         }
         // The user and password go into the header, and the fragment is only for the caller.
@@ -158,20 +157,6 @@ pub(crate) fn pool<B: Body<Data: Send> + Send>(connector: Connector) -> Pool<Con
         .pool_idle_timeout(IDLE_MAX)
         .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
         .build(connector)
-}
-
-/// The user and password in a URL, as a header value.
-fn credentials(url: &Url) -> Option<HeaderValue> {
-    if url.username().is_empty() && url.password().is_none() {
-        return None;
-    }
-    let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
-    let (user, password) = (decode(url.username()), decode(url.password().unwrap_or_default()));
-    let mut value =
-        HeaderValue::try_from(format!("Basic {}", STANDARD.encode(format!("{user}:{password}"))))
-            .ok()?;
-    value.set_sensitive(true);
-    Some(value)
 }
 
 /// The error of a connection.

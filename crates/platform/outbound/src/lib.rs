@@ -9,6 +9,8 @@
 
 mod client;
 mod document;
+mod login;
+mod no_proxy;
 mod policy;
 mod proxy;
 mod ranges;
@@ -16,6 +18,7 @@ mod retry;
 mod rule;
 mod service_client;
 mod target;
+mod upload_pace;
 
 pub use client::{Error, HttpClient};
 pub use document::{DocumentError, get_document, post_form};

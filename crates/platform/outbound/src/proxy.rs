@@ -1,35 +1,67 @@
 //! The proxies from the environment variables.
 
-use std::{fmt, io, net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, sync::Arc};
 
-use http::Uri;
-use hyper_util::{
-    client::{legacy::connect::proxy::Tunnel, proxy::matcher::Matcher},
-    rt::TokioIo,
-};
+use http::{HeaderValue, Uri};
+use hyper_util::{client::legacy::connect::proxy::Tunnel, rt::TokioIo};
 use tokio::net::TcpStream;
 use tower::{Service, ServiceExt, service_fn};
-use url::Host;
+use url::{Host, Url};
 
-use crate::HttpTarget;
+use crate::{HttpTarget, login::basic_auth, no_proxy::exempts};
 
 /// The name of the machine itself.
 const LOCALHOST: &str = "localhost";
 
-/// `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`, with curl's rules. They count for HTTPS only, and not for the machine
-/// itself.
-#[derive(Clone)]
-pub(crate) struct Proxies(Arc<Matcher>);
+/// A proxy's address, and its login.
+#[derive(Clone, Debug)]
+struct Proxy {
+    /// Without credentials, so messages may show it.
+    address: Uri,
+    login: Option<HeaderValue>,
+}
 
-impl fmt::Debug for Proxies {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+impl Proxy {
+    /// The login ends at the last `@`, since user names are often email addresses.
+    fn parse(text: &str) -> Option<Self> {
+        let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
+        let (login, address) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let address = Url::parse(&format!("http://{address}"))
+            .ok()
+            .filter(|_| scheme.eq_ignore_ascii_case("http"))?;
+        let (user, password) = login.split_once(':').unwrap_or((login, ""));
+        Some(Self {
+            address: address.origin().ascii_serialization().parse().ok()?,
+            login: basic_auth(user, password),
+        })
     }
+}
+
+/// `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`. They count for HTTPS only, and not for the machine itself.
+#[derive(Clone, Debug)]
+pub(crate) struct Proxies {
+    /// The error is the name of a variable that cannot be used.
+    proxy: Option<Result<Proxy, &'static str>>,
+    exempt: Arc<str>,
 }
 
 impl Proxies {
     pub(crate) fn of_environment() -> Self {
-        Self(Arc::new(Matcher::from_env()))
+        Self::of(|name| std::env::var(name).ok())
+    }
+
+    /// An empty variable counts as unset.
+    fn of(variable: impl Fn(&str) -> Option<String>) -> Self {
+        let first = |names: &[&'static str]| {
+            names.iter().find_map(|name| {
+                Some((*name, variable(name).filter(|text| !text.trim().is_empty())?))
+            })
+        };
+        let proxy = first(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]);
+        Self {
+            proxy: proxy.map(|(name, text)| Proxy::parse(text.trim()).ok_or(name)),
+            exempt: first(&["NO_PROXY", "no_proxy"]).unwrap_or_default().1.into(),
+        }
     }
 
     /// Connects to a target through its proxy. `None` if it has none. Without `resolved`, the proxy resolves the name.
@@ -44,24 +76,28 @@ impl Proxies {
             Host::Ipv6(address) => address.is_loopback(),
         };
         let address: Uri = target.to_string().parse().ok().filter(|_| !is_own)?;
-        let proxy = self.0.intercept(&address).filter(|_| target.is_secure)?;
+        let proxy =
+            self.proxy.clone().filter(|_| target.is_secure && !exempts(&self.exempt, target))?;
         let address = match resolved {
             Some(resolved) => format!("https://{resolved}").parse().ok()?,
             None => address,
         };
-        let place = proxy.uri().clone();
-        if place.scheme_str() != Some("http") {
-            let what = format!("the proxy {place} is not supported: only http:// is");
-            return Some(Err(io::Error::other(what)));
-        }
+        let Proxy { address: place, login } = match proxy {
+            Ok(proxy) => proxy,
+            Err(name) => {
+                return Some(Err(io::Error::other(format!(
+                    "{name} must have the form http://HOST:PORT"
+                ))));
+            }
+        };
         let dial = service_fn(|proxy: Uri| async move {
             let host = proxy.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
             let stream = TcpStream::connect((host, proxy.port_u16().unwrap_or(80))).await?;
             io::Result::Ok(TokioIo::new(stream))
         });
         let mut tunnel = Tunnel::new(place.clone(), dial);
-        if let Some(user) = proxy.basic_auth() {
-            tunnel = tunnel.with_auth(user.clone());
+        if let Some(user) = login {
+            tunnel = tunnel.with_auth(user);
         }
         let opened = match tunnel.ready().await {
             Ok(tunnel) => tunnel.call(address).await,
@@ -97,8 +133,11 @@ mod tests {
             stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
             String::from_utf8_lossy(&request[..length]).into_owned()
         });
-        let matcher = Matcher::builder().all(format!("http://me:secret@{address}")).no("b.test");
-        let proxies = Proxies(Arc::new(matcher.build()));
+        let proxies = Proxies::of(|name| match name {
+            "https_proxy" => Some(format!("http://me@corp:a/b%23c@{address}")),
+            "no_proxy" => Some("b.test".into()),
+            _ => Some(String::new()),
+        });
         for url in ["http://a.test", "https://b.test", "https://localhost", "https://127.0.0.1:8"] {
             assert!(proxies.connect(&target(url), None).await.is_none(), "{url}");
         }
@@ -126,6 +165,9 @@ mod tests {
     async fn only_other_machines_are_reached_through_a_proxy() {
         let received = proxy_request(None).await;
         assert!(received.starts_with("CONNECT a.test:443 HTTP/1.1\r\n"), "{received}");
-        assert!(received.contains("Proxy-Authorization: Basic bWU6c2VjcmV0\r\n"), "{received}");
+        assert!(
+            received.contains("Proxy-Authorization: Basic bWVAY29ycDphL2IjYw==\r\n"),
+            "{received}"
+        );
     }
 }

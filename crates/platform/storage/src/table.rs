@@ -15,7 +15,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use everspan_base::ShardId;
+use everspan_base::{ShardId, panics::FatalSection};
 
 pub use self::{
     checkpoint::Checkpoint,
@@ -250,6 +250,7 @@ impl Table {
             return Ok(value.clone());
         }
         let read = || {
+            let _fatal = FatalSection::enter();
             self.store.get(&prefixed(self.shard, key)).map_err(|error| self.record_damage(error))
         };
         match self.lookups.as_ref().filter(|lookups| lookups.is_for(key)) {

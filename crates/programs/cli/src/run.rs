@@ -82,10 +82,12 @@ pub fn run() -> ExitCode {
         }
         Command::Server(args) => server::run(&args),
     };
+    everspan_node::flush_log();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let _ = writeln!(std::io::stderr(), "everspan: {error}");
+            let message = everspan_types::text::without_credentials(&error.to_string());
+            let _ = writeln!(std::io::stderr(), "everspan: {message}");
             match error {
                 CommandError::Workflow(workflow::WorkflowError::Usage(_)) => ExitCode::from(2),
                 _ => ExitCode::FAILURE,

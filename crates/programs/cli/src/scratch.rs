@@ -141,6 +141,7 @@ fn config() -> Config {
     let any_port = Address::from((Ipv4Addr::LOCALHOST, 0));
     (config.grpc.address, config.http.address) = (any_port.clone(), any_port);
     config.http.page = false;
+    config.storage.reserve_bytes = 0;
     config.node.memory_bytes = MEMORY_BYTES;
     config.node.shutdown_timeout_ms = Duration::ZERO;
     config.namespaces.create.clear();

@@ -15,6 +15,8 @@ use crate::{
 
 /// The variable of `drills.enabled`. A local cluster allows drills unless it is set.
 const DRILLS_VARIABLE: &str = "EVERSPAN_DRILLS_ENABLED";
+/// The default of `storage.reserve_bytes`.
+const RESERVE_BYTES: u64 = 32 << 20;
 
 /// Names the file from which development servers begin. The image sets it: variables of settings would also override
 /// the files of other servers.
@@ -108,6 +110,10 @@ impl DevArgs {
             environment.push((DRILLS_VARIABLE.into(), "true".into()));
         }
         let mut config = Config::load(self.config.as_deref(), environment)?;
+        // Laptops and CI runners often have less free space than the reserve of a production server.
+        if config.storage.reserve_bytes == Config::default().storage.reserve_bytes {
+            config.storage.reserve_bytes = RESERVE_BYTES;
+        }
         if let Some(dir) = &self.data_dir {
             config.node.data_dir.clone_from(dir);
         }

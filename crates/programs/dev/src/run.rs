@@ -66,6 +66,7 @@ fn run(
     if args.nodes > 1 {
         return dev_cluster(args, config, tls.as_ref());
     }
+    everspan_clock::follow_leaps();
     if args.time_skipping {
         everspan_clock::skipping::allow_skipping(args.time_locks);
     }

@@ -85,6 +85,12 @@ impl ClockWatch {
             let verdict = self.compare(if is_admitted { CLOCK_TOLERANCE } else { START_TOLERANCE });
             let problem = match verdict {
                 ClockVerdict::Wrong { .. } => Some(NodeProblem::WrongClock),
+                // Only a majority can lift its verdict. The absence of a node does not correct this clock.
+                ClockVerdict::Disputed | ClockVerdict::Unchecked
+                    if reported == Some(NodeProblem::WrongClock) =>
+                {
+                    reported
+                }
                 ClockVerdict::Disputed => Some(NodeProblem::DisputedClock),
                 ClockVerdict::Agreed | ClockVerdict::Unchecked => None,
             };
@@ -95,6 +101,13 @@ impl ClockWatch {
                 self.peers.refresh().await;
             } else {
                 log(verdict, is_admitted);
+                if let (ClockVerdict::Wrong { .. }, true) = (verdict, is_admitted)
+                    && let Some(right) =
+                        machine_offset().majority(&self.peers.clocks(), CLOCK_TOLERANCE)
+                {
+                    // The node may have started with the wrong time, and can still win an election.
+                    everspan_clock::confirm(right);
+                }
                 for kind in [NodeProblem::WrongClock, NodeProblem::DisputedClock] {
                     self.peers.set_problem(kind, problem == Some(kind));
                 }
@@ -136,5 +149,5 @@ fn log(verdict: ClockVerdict, is_admitted: bool) {
 
 fn exit(reason: &str) -> ! {
     error!(reason, "the process is exiting so that its supervisor restarts it");
-    std::process::exit(1)
+    crate::log_writer::exit(1)
 }

@@ -11,6 +11,7 @@
 //! A node that is not a founder only ever joins.
 
 use std::{
+    convert::Infallible,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -43,6 +44,7 @@ use everspan_config::Config;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a call from another cluster of the same name keeps a founder waiting.
 const CALLER_MEMORY: Duration = Duration::from_secs(30);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 /// Checks between two log lines of a waiting node.
 const REMIND: u32 = 100;
 /// Checks between two probes of the silent founders.
@@ -94,7 +96,7 @@ pub(crate) fn options(
         founded: data.cluster_id(),
         is_old,
         is_open: !config.open_ports().is_empty(),
-        tls: tls.map(|tls| tls.optional(cluster.tls_optional)),
+        tls: tls.map(|tls| tls.optional(cluster.tls_optional).reached_at(&cluster.own_address())),
         cuts: faults::switches().map(|switches| switches.cuts.clone()),
         line_runtimes: None,
     })
@@ -116,9 +118,16 @@ pub(crate) struct NodeServices {
     pub(crate) page: Arc<OnceLock<PageNodes>>,
 }
 
+impl NodeServices {
+    fn is_isolated(&self) -> bool {
+        self.placement.get().is_some_and(|placement| placement.peers.is_isolated())
+    }
+}
+
 impl Service for NodeServices {
     fn log(&self, batch: Bytes) {
         if let Some(log) = self.log.get()
+            && !self.is_isolated()
             && self.clocks.get().is_none_or(ClockWatch::is_admitted)
         {
             log.receive(batch);
@@ -127,6 +136,10 @@ impl Service for NodeServices {
 
     fn answer(&self, topic: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer> {
         match topic {
+            // The sender then tries another node.
+            Topic::Shards | Topic::Brokers if self.is_isolated() => {
+                future::err(AnswerError::Starting).boxed()
+            }
             Topic::Shards => {
                 answer(&self.shards, |part| async move { part.answer(question).await })
             }
@@ -252,4 +265,27 @@ pub(crate) async fn enter(
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
     Ok(())
+}
+
+/// Reports this node's address to nodes that do not reach it. Never returns.
+///
+/// A node that joined with a wrong address has never received the metadata, so it cannot find the mistake there.
+pub(crate) async fn announce_address(peers: &Peers, data: &DataDir, config: &Config) -> Infallible {
+    loop {
+        tokio::time::sleep(ANNOUNCE_INTERVAL).await;
+        let unaware = peers.statuses().into_iter().filter(|(_, status)| {
+            !status.founded.is_empty()
+                && !status.is_stranger
+                && status.process.is_some()
+                && status.reaches_this_process.is_none()
+        });
+        let unaware: Vec<u64> = unaware.map(|(node, _)| node).collect();
+        // A clone must not take the address from its original.
+        if !unaware.is_empty() && !peers.has_twin() {
+            let (address, now) = (config.cluster.own_address(), everspan_clock::unskipped());
+            warn!(address, nodes = ?unaware, "other nodes do not reach this node at its address");
+            // The next round tries again.
+            let _ = MetaHandle::join(peers, &unaware, data.identity().node_id, &address, now).await;
+        }
+    }
 }

@@ -9,8 +9,7 @@
 //!        ─▶ serve: Node::start ─▶ ready ─▶ signal ─▶ Node::shutdown
 //! ```
 //!
-//! Architecture invariant: after a panic on any thread, a serving node ends. Only a restart from the log recovers it, so
-//! no node is ever half dead.
+//! Architecture invariant: a panic outside one request or one run ends a serving node, so no node is ever half dead.
 
 mod abandoned;
 mod clocks;
@@ -23,9 +22,11 @@ pub mod data_dir;
 mod declared;
 mod disk_drill;
 mod disk_space;
+mod failpoints;
 mod founders;
 mod founding;
 mod health;
+mod log_writer;
 mod logs;
 pub mod memory;
 mod metrics;
@@ -39,7 +40,9 @@ mod reincarnation;
 mod restart;
 mod scrub;
 mod serve;
+mod setup;
 pub mod signals;
+mod stalls;
 mod stop_drill;
 mod suspensions;
 mod time_skipping;
@@ -50,6 +53,7 @@ mod versions;
 pub use data_dir::DataDir;
 pub use disk_drill::damage_log;
 pub use founding::with_stored_founding;
+pub use log_writer::flush_log;
 pub use memory::memory_budget;
 pub use node::{Node, machine_cores, requested_shards};
 pub use recover::{RecoverError, recover};

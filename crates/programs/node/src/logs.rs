@@ -12,11 +12,12 @@ use tracing::{
 use tracing_subscriber::{
     EnvFilter, Layer,
     filter::LevelFilter,
-    fmt,
+    fmt::{self, writer::BoxMakeWriter},
     layer::{Context, SubscriberExt},
     util::SubscriberInitExt,
 };
 
+use crate::log_writer::QueuedStderr;
 use everspan_config::{Log, LogFormat};
 
 /// Libraries whose lines do not help operators: "info" of most, and every line of `actix_http`, which has an error for
@@ -78,12 +79,17 @@ pub(crate) fn init(log: &Log, tracer: Option<SdkTracer>) {
         layer.with_context_activation(false)
     });
     let registry = tracing_subscriber::registry().with(filter).with(traces).with(LogRewriter);
+    // A process that cannot start a thread still has to say so.
+    let writer = match QueuedStderr::start() {
+        Ok(queued) => BoxMakeWriter::new(move || queued),
+        Err(_) => BoxMakeWriter::new(stderr),
+    };
     let begun = if is_json {
         let layer =
-            fmt::layer().json().flatten_event(true).with_span_list(false).with_writer(stderr);
+            fmt::layer().json().flatten_event(true).with_span_list(false).with_writer(writer);
         registry.with(layer).try_init()
     } else {
-        registry.with(fmt::layer().with_ansi(is_terminal).with_writer(stderr)).try_init()
+        registry.with(fmt::layer().with_ansi(is_terminal).with_writer(writer)).try_init()
     };
     // A test may have started logging before.
     drop(begun);

@@ -1,4 +1,4 @@
-//! Panics: the first panic on any thread ends a serving node.
+//! Panics: one in a request or a run is logged and counted. Any other ends a serving node.
 //!
 //! A shard with a dead actor, or a log without its thread, would accept calls and never answer. The log has
 //! everything that was acknowledged, so ending the process loses nothing. The service manager restarts it.
@@ -9,11 +9,16 @@
 use std::{
     any::Any,
     backtrace::Backtrace,
+    collections::BTreeMap,
     panic,
     sync::atomic::{AtomicBool, Ordering},
+    time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tracing::{debug, error};
+
+const BACKTRACE_INTERVAL: Duration = Duration::from_secs(10);
 
 static SERVING: AtomicBool = AtomicBool::new(false);
 
@@ -23,13 +28,38 @@ pub fn install_hook() {
         let message = message(info.payload());
         let place = info.location().map(ToString::to_string).unwrap_or_default();
         let thread = std::thread::current().name().unwrap_or("unnamed").to_owned();
+        if let Some(scope) = everspan_types::panics::accept() {
+            let scope = scope.name();
+            crate::metrics::count_panic(scope);
+            let backtrace =
+                is_backtrace_due(&place).then(|| Backtrace::force_capture().to_string());
+            return error!(
+                thread,
+                place,
+                scope,
+                backtrace,
+                "a request or a run panicked: {message}; the node continues"
+            );
+        }
         if SERVING.load(Ordering::SeqCst) {
             let backtrace = Backtrace::force_capture();
             error!(thread, place, %backtrace, "internal error or disk failure: {message}; the process is exiting");
+            crate::log_writer::flush_log();
             std::process::abort();
         }
         debug!(thread, place, "while starting: {message}");
     }));
+}
+
+/// A backtrace takes milliseconds, and one bug can hit thousands of runs. So each place gets one per interval.
+fn is_backtrace_due(place: &str) -> bool {
+    static CAPTURED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
+    let mut captured = CAPTURED.lock();
+    let is_due = captured.get(place).is_none_or(|at| at.elapsed() >= BACKTRACE_INTERVAL);
+    if is_due {
+        captured.insert(place.to_owned(), Instant::now());
+    }
+    is_due
 }
 
 pub(crate) fn message(payload: &(dyn Any + Send)) -> &str {

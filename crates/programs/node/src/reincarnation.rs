@@ -38,7 +38,7 @@ pub(crate) fn watch(log: &Handle, peers: Peers, data: &DataDir) {
         }
         let error = file.write(reason).map_or_else(|error| error, |()| restart::in_place());
         error!(reason, %error, "this node has lost its log, and cannot start again");
-        std::process::exit(1);
+        crate::log_writer::exit(1);
     }));
 }
 

@@ -13,6 +13,7 @@ pub(crate) fn in_place() -> io::Error {
 /// Like [`in_place`], with further environment variables.
 pub(crate) fn in_place_with(variables: &[(&str, &str)]) -> io::Error {
     traces::end();
+    crate::log_writer::flush_log();
     // raft-engine opens its files without this flag. Purged ones would keep their space and their content.
     close_fds::set_fds_cloexec_threadsafe(3, &[]);
     match std::env::current_exe() {

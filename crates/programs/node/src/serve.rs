@@ -85,6 +85,7 @@ fn unusable(error: node::Error, data: &DataDir) -> ServeError {
 pub fn init_process(config: &Config) -> Result<(), ServeError> {
     logs::init(&config.log, traces::start(config).map_err(ServeError::Traces)?);
     privacy::keep_private();
+    crate::failpoints::install();
     Ok(())
 }
 
@@ -160,7 +161,7 @@ fn serve_boxed(
                 reason = node.is_unfit(&data) => {
                     error!(reason, "the process is exiting so that its supervisor restarts it");
                     data.discard();
-                    std::process::exit(1);
+                    crate::log_writer::exit(1);
                 }
             }
             if drill.as_ref().is_some_and(|drill| drill.kind == DrillKind::Kill) {
@@ -176,7 +177,7 @@ fn serve_boxed(
                 stopped = stop => stopped?,
                 code = signals.second() => {
                     data.discard();
-                    std::process::exit(code);
+                    crate::log_writer::exit(code);
                 }
             }
             info!("stopped");
@@ -196,6 +197,7 @@ fn serve_boxed(
         })
     }));
     traces::end();
+    crate::log_writer::flush_log();
     // This deletes an ephemeral directory.
     drop(data);
     outcome.unwrap_or_else(|payload| Err(ServeError::Panicked(panics::message(&*payload).into())))

@@ -24,5 +24,5 @@ pub(crate) async fn watch(peers: Peers) {
     error!(
         "another process runs as node {node}: give this one another cluster.node_id, and an empty data directory"
     );
-    std::process::exit(1);
+    crate::log_writer::exit(1);
 }

@@ -20,7 +20,7 @@ use everspan_types::ShardId;
 
 /// Log entries that a replica may lack without counting as behind.
 const LAG_MAX: u64 = 1_000;
-const FIX_CLOCK: &str = "correct the clock, and check NTP";
+pub(crate) const FIX_CLOCK: &str = "correct the clock, and check NTP";
 
 /// What one node knows about its cluster.
 #[derive(Debug)]
@@ -54,7 +54,12 @@ pub(crate) fn finding(
 /// The verdict for these findings.
 pub(crate) fn verdict(findings: Vec<HealthFinding>, serves_nothing: bool) -> ClusterHealth {
     let worst = findings.iter().map(|found| HealthState::named(&found.state)).max();
-    ClusterHealth { state: worst.unwrap_or(Healthy).name().into(), findings, serves_nothing }
+    ClusterHealth {
+        state: worst.unwrap_or(Healthy).name().into(),
+        findings,
+        serves_nothing,
+        warnings: Vec::new(),
+    }
 }
 
 /// The cause, the summary after the node's name, and the next step.
@@ -85,6 +90,11 @@ fn describe(
             "diverged",
             "has a replica that contradicts the others",
             "see \"Replicas have diverged\" in docs/operations/repair.md",
+        ),
+        NodeProblem::Stalled => (
+            "stalled",
+            "has a shard thread that does not respond",
+            "check its disk and its log; if this lasts, restart it",
         ),
         NodeProblem::DiskLow => ("disk_low", "is running out of disk space", free_space),
         NodeProblem::DiskFull => {
@@ -224,7 +234,8 @@ impl HealthFacts {
         };
         let report = self.reports.get(&node);
         // Without a majority, the others may be well, and this node cut off.
-        if has_majority && !self.view.has(node) {
+        let is_stalled = report.is_some_and(|report| report.problems.has(NodeProblem::Stalled));
+        if has_majority && !self.view.has(node) && !is_stalled {
             add(match report {
                 Some(_) => ("node_down", "is starting or stopping", "if this lasts, read its log"),
                 None => (
@@ -240,6 +251,9 @@ impl HealthFacts {
             .iter()
             .map(|problem| describe(problem, self.space_advice()))
             .for_each(&mut add);
+        for failure in report.setup.iter().flat_map(|setup| &setup.certificate_failures) {
+            add(("certificate", failure, "replace the certificate's files; no restart is needed"));
+        }
         if self.cannot_write(node) {
             add((
                 "disk_fails",

@@ -9,5 +9,7 @@ mod health;
 pub mod roles;
 mod routes;
 mod service;
+mod warnings;
 
 pub use service::AdminService;
+pub use warnings::SharedSetting;

@@ -61,6 +61,8 @@ pub struct AdminService {
     /// The settings `cluster.tls` and `cluster.tls_optional`, for new nodes.
     pub peer_tls: String,
     pub is_peer_tls_optional: bool,
+    /// The setting `backup.warn_if_ended`.
+    pub warns_if_backup_ended: bool,
     pub placement: Placement,
     /// Knows what is stuck.
     pub frontend: Frontend,

@@ -1,9 +1,6 @@
 //! Extracts facts from a run's history, and finds inconsistencies within it.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use everspan_proto::{
     enums::TimeoutType,
@@ -162,7 +159,10 @@ impl RunFacts {
             }
             A::TimerStartedEventAttributes(a) => {
                 let wait = a.start_to_fire_timeout.as_ref();
-                let wait = wait.and_then(|wait| Duration::try_from(*wait).ok()).unwrap_or_default();
+                let wait = wait
+                    .copied()
+                    .and_then(everspan_types::duration::from_proto)
+                    .unwrap_or_default();
                 self.timers.insert(event.event_id, time(event) + wait);
             }
             A::TimerFiredEventAttributes(a) => match self.timers.remove(&a.started_event_id) {
@@ -222,7 +222,9 @@ pub(crate) mod tests {
             facts.take(&HistoryEvent {
                 event_id: n,
                 event_type: kind.into(),
-                event_time: Some((Time::ZERO + Duration::from_secs(n.unsigned_abs())).to_proto()),
+                event_time: Some(
+                    (Time::ZERO + std::time::Duration::from_secs(n.unsigned_abs())).to_proto(),
+                ),
                 attributes: Some(attributes),
                 ..Default::default()
             });

@@ -100,16 +100,17 @@ impl CallbackRules<'_> {
                 "invalid url: url length longer than max length allowed of {URL_MAX}"
             )));
         }
+        let shown = everspan_types::text::without_credentials(text);
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
         if !["http", "https"].contains(&scheme.to_ascii_lowercase().as_str()) {
-            return Err(Error::invalid(format!("invalid url: unknown scheme: {text}")));
+            return Err(Error::invalid(format!("invalid url: unknown scheme: {shown}")));
         }
         if rest.split(['/', '?', '#']).next().is_none_or(str::is_empty) {
             return Err(Error::invalid("invalid url: missing host"));
         }
         let url = Url::parse(text).map_err(|e| Error::invalid(format!("invalid url: {e}")))?;
         let allowed = self.policy.check_url(&url);
-        allowed.map_err(|why| Error::invalid(format!("invalid url: {why}: {text}")))?;
+        allowed.map_err(|why| Error::invalid(format!("invalid url: {why}: {shown}")))?;
         self.check_known()
     }
 }

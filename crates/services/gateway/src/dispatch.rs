@@ -19,7 +19,8 @@ use ::http::{
 use bytes::Bytes;
 use everspan_listen::Permit;
 use everspan_rpcs::{CallerIdentity, TIMEOUT, parse_timeout};
-use futures::{StreamExt, future::BoxFuture};
+use everspan_types::panics::{Contained, PanicScope, contain};
+use futures::{StreamExt, TryFutureExt, future::BoxFuture};
 use http_body::Frame;
 use http_body_util::{BodyExt, Either, StreamBody};
 use hyper::body::Incoming;
@@ -55,7 +56,7 @@ impl Dispatcher {
         self: Arc<Self>,
         connection: Arc<ConnectionInfo>,
         call: Request<Incoming>,
-    ) -> BoxFuture<'static, Response<ResponseBody>> {
+    ) -> impl Future<Output = Response<ResponseBody>> + Send + use<> {
         let id = connection.connection();
         // Boxed, since hyper and tokio copy a future some twenty times until it runs.
         let answer: BoxFuture<'static, _> = match find_method(call.uri().path()) {
@@ -67,10 +68,11 @@ impl Dispatcher {
             }
             None => Box::pin(self.serve_others(connection, call)),
         };
-        match id {
+        let answer = match id {
             None => answer,
             Some(id) => Box::pin(call_tracking::track(id, answer)),
-        }
+        };
+        Contained(answer).unwrap_or_else(|panic| refused(Status::internal(panic.to_string())))
     }
 
     async fn serve(
@@ -197,7 +199,7 @@ impl http_body::Body for ResponseBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        Pin::new(&mut self.body).poll_frame(cx)
+        contain(PanicScope::Request, || Pin::new(&mut self.body).poll_frame(cx))?
     }
 
     fn is_end_stream(&self) -> bool {

@@ -16,6 +16,7 @@ mod executions;
 mod faults;
 mod large_resets;
 mod late_values;
+mod long_polls;
 mod measure;
 mod message;
 mod methods;
@@ -335,8 +336,7 @@ impl Frontend {
         &self.inner.limits
     }
 
-    /// Ends all long polls and queries, current and future, with UNAVAILABLE. Clients retry when the server is
-    /// back.
+    /// Ends all long polls as their timeouts would. Queries and new long polls fail with UNAVAILABLE.
     pub(crate) fn stop_waits(&self) {
         self.inner.stopping.send_replace(true);
     }
@@ -345,17 +345,19 @@ impl Frontend {
         *self.inner.stopping.borrow()
     }
 
+    async fn await_stop(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.inner.stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
+    }
+
     /// Awaits a long operation, but fails with UNAVAILABLE when the server stops.
     pub(crate) async fn unless_stopping<T>(
         &self,
         wait: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        let mut stopping = self.inner.stopping.subscribe();
         tokio::select! {
             biased;
-            _ = stopping.wait_for(|s| *s) => {
-                Err(Error::unavailable("the server is shutting down"))
-            }
+            () = self.await_stop() => Err(shutting_down()),
             answer = wait => answer,
         }
     }
@@ -381,7 +383,7 @@ impl Frontend {
         workflow_id: impl Into<String>,
         call: C,
     ) -> impl Future<Output = Result<C::Response>> + Send {
-        let request = Request {
+        let mut request = Request {
             namespace: namespace.id,
             workflow_id: workflow_id.into(),
             call: call.into_call(),
@@ -389,8 +391,13 @@ impl Frontend {
             attempt: None,
             principal,
         };
-        let reply = self.inner.shards.call(request);
-        async { C::from_reply(reply.await?) }
+        let ends_early = request.is_long_poll().then(|| long_polls::ends_early(cx));
+        async move {
+            C::from_reply(match ends_early {
+                Some(ends_early) => self.long_poll(request, ends_early).await?,
+                None => self.shards().send_call(&mut request).await?,
+            })
+        }
     }
 
     /// Sends a request to the shard of the execution that it names.
@@ -416,6 +423,10 @@ impl Frontend {
         }
         self.send_request(&cx, &namespace, workflow_id, call).await
     }
+}
+
+fn shutting_down() -> Error {
+    Error::unavailable("the server is shutting down")
 }
 
 /// Fails if a namespace is deleted for good.

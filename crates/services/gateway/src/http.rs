@@ -17,6 +17,7 @@ mod metadata;
 mod nexus;
 mod openapi;
 mod pages;
+mod panics;
 pub(crate) mod request;
 mod response;
 mod server;
@@ -126,6 +127,7 @@ pub(crate) fn start(
             .wrap_fn(admission::check)
             .wrap_fn(shedding::close_connections)
             .wrap_fn(unread::keep)
+            .wrap_fn(panics::respond_with_500)
     })?;
     let handle = server.handle();
     tokio::spawn(server);

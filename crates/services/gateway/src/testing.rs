@@ -79,8 +79,8 @@ impl Drop for SleepingCall {
 /// The requested duration of a sleep. Refuses negative ones.
 fn duration(given: Option<prost_types::Duration>) -> Result<Duration, Status> {
     let given = given.unwrap_or_default();
-    Duration::try_from(given)
-        .map_err(|_| errors::status(&Error::invalid("Duration must not be negative.")))
+    everspan_types::duration::from_proto(given)
+        .ok_or_else(|| errors::status(&Error::invalid("Duration must not be negative.")))
 }
 
 impl TimeSkippingService {

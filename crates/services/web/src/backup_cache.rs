@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use everspan_admin_api::{BackupStatus, GetBackupStatusRequest};
 use everspan_rpcs::LocalChannel;
+use everspan_types::panics::Contained;
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
@@ -47,8 +48,9 @@ impl BackupCache {
             let state = self.0.clone();
             // The call outlives a page that does not wait for it.
             actix_rt::spawn(async move {
-                let reply = timeout(CALL_MAX, admin.get_backup_status(GetBackupStatusRequest {}));
-                let status = reply.await.ok().and_then(Result::ok).map(tonic::Response::into_inner);
+                let call = Contained(Box::pin(admin.get_backup_status(GetBackupStatusRequest {})));
+                let reply = timeout(CALL_MAX, call).await.ok().and_then(Result::ok);
+                let status = reply.and_then(Result::ok).map(tonic::Response::into_inner);
                 let last = Some((Instant::now(), status));
                 state.send_replace(CachedStatus { last, is_loading: false });
             });

@@ -30,6 +30,7 @@
 
 mod answer;
 mod assets;
+mod background;
 mod backup_cache;
 mod cluster;
 mod counts;

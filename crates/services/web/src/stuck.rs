@@ -39,6 +39,7 @@ pub(crate) fn hint(group: &StuckGroup) -> Sentence {
         StuckCause::WorkerGone => {
             "Without a heartbeat timeout, only that timeout ends the attempt of a lost worker"
         }
+        StuckCause::ServerError => "Report it with the server's log. The server keeps retrying",
         StuckCause::UpdatesBlocked => {
             "Let their handlers finish, or raise limits.updates_in_flight_max"
         }

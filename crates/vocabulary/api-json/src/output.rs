@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use everspan_proto::common::{Payload, Payloads};
+use everspan_types::duration::PROTOBUF_SECONDS_MAX;
 use prost::Message;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor};
 use prost_types::{Any, Timestamp};
@@ -77,10 +78,16 @@ impl Serialize for MessageJson<'_> {
             "google.protobuf.Any" => return self.any(serializer),
             TIMESTAMP => {
                 let time = Timestamp::decode(self.raw).map_err(S::Error::custom)?;
-                if YEARS.contains(&time.seconds) {
-                    return serializer.collect_str(&time);
-                }
-                return Err(S::Error::custom("timestamp out of range"));
+                // gRPC accepts values that JSON cannot express. The nearest one keeps the response readable.
+                let seconds = time.seconds.clamp(*YEARS.start(), *YEARS.end());
+                let nanos = time.nanos.clamp(0, 999_999_999);
+                return serializer.collect_str(&Timestamp { seconds, nanos });
+            }
+            "google.protobuf.Duration" => {
+                let given = prost_types::Duration::decode(self.raw).map_err(S::Error::custom)?;
+                let mut shown = given.normalized();
+                shown.seconds = shown.seconds.clamp(-PROTOBUF_SECONDS_MAX, PROTOBUF_SECONDS_MAX);
+                return serializer.collect_str(&shown);
             }
             // Well-known types have their own JSON forms.
             name if name.starts_with("google.protobuf.") => {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+/// The range of a protobuf duration: 10,000 years in either direction.
+pub const PROTOBUF_SECONDS_MAX: i64 = 315_576_000_000;
 /// The largest number in front of a unit.
 const LIMIT: u64 = 1 << 63;
 
@@ -145,6 +147,13 @@ fn below_one(digits: &str, unit: u64) -> u64 {
     #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
     let nanos = (value as f64 * (unit as f64 / scale)) as u64;
     nanos
+}
+
+/// Converts a duration of the API; `None` if it is negative. The library's conversion overflows at `i64::MIN`.
+#[must_use]
+pub fn from_proto(given: prost_types::Duration) -> Option<Duration> {
+    let given = given.normalized();
+    Some(Duration::new(given.seconds.try_into().ok()?, given.nanos.try_into().ok()?))
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ pub mod golden;
 mod id;
 pub mod incarnation;
 mod needs;
+pub mod panics;
 mod per_namespace;
 mod rate;
 pub mod splitmix;

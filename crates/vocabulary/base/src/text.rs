@@ -39,6 +39,21 @@ pub fn utf8(raw: &[u8]) -> Result<&[u8], &'static str> {
     }
 }
 
+/// Replaces the user and password of each URL in a message with `***`.
+#[must_use]
+pub fn without_credentials(message: &str) -> String {
+    let mut parts = message.split("://");
+    let mut shown = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let end = part.find(|c: char| c.is_whitespace() || "/\"".contains(c));
+        match part[..end.unwrap_or(part.len())].rfind('@') {
+            Some(at) => shown.extend(["://***", &part[at..]]),
+            None => shown.extend(["://", part]),
+        }
+    }
+    shown
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -52,6 +67,15 @@ mod tests {
             units().flat_map(u16::to_le_bytes).collect(),
             units().flat_map(u16::to_be_bytes).collect(),
         ]
+    }
+
+    #[test]
+    fn only_the_credentials_of_urls_are_hidden() {
+        let shown = without_credentials("http://me@corp:pw@a:1/x, then s3://k:s@b");
+        assert_eq!(shown, "http://***@a:1/x, then s3://***@b");
+        for text in ["me@corp", "http://a/@b", "http://a me@corp", r#""http://a","7@host""#] {
+            assert_eq!(without_credentials(text), text);
+        }
     }
 
     #[test]

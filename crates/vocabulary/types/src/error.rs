@@ -169,3 +169,9 @@ impl Error {
 
 /// The outcome of a call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+impl From<crate::panics::ContainedPanic> for Error {
+    fn from(panic: crate::panics::ContainedPanic) -> Self {
+        Self::internal(panic.to_string())
+    }
+}

@@ -50,7 +50,7 @@ impl Retention {
     #[must_use]
     pub fn described(namespace: &DescribeNamespaceResponse) -> Self {
         let ttl = namespace.config.as_ref().and_then(|c| c.workflow_execution_retention_ttl);
-        let closed = ttl.and_then(|ttl| Duration::try_from(ttl).ok()).unwrap_or_default();
+        let closed = ttl.and_then(crate::duration::from_proto).unwrap_or_default();
         let info = namespace.namespace_info.as_ref();
         Self::stored(closed, info.and_then(|info| info.data.get(COMPLETED_KEY)))
     }

@@ -36,6 +36,8 @@ pub enum StuckCause {
     UpdatesBlocked,
     /// The concurrency limit that the subject names has used up its rate. The executions are not stuck.
     RateLimited,
+    /// A bug in the server stops the execution whose ID is the subject.
+    ServerError,
 }
 
 impl StuckCause {
@@ -55,6 +57,7 @@ impl StuckCause {
             Self::LineStalled => "line_stalled",
             Self::UpdatesBlocked => "updates_blocked",
             Self::RateLimited => "rate_limited",
+            Self::ServerError => "server_error",
         }
     }
 
@@ -206,6 +209,7 @@ impl StuckGroup {
                     wait.map(|wait| format!("; {which} in about {wait}")).unwrap_or_default();
                 ("Waiting for the rate of limit ".to_owned(), format!(" ({}){start}", self.detail))
             }
+            StuckCause::ServerError => ("A bug in the server stops ".to_owned(), detail),
             StuckCause::NoLeader => ("Shard ".to_owned(), " has no leader".to_owned()),
             StuckCause::WorkersBusy => {
                 let (workers, are) = match self.workers {

@@ -35,6 +35,8 @@ pub enum FailingPart {
     Operation,
     /// New updates. Since [`everspan_types::wire::BLOCKED_UPDATES`].
     Updates,
+    /// The server's own decisions, which panic. Since [`everspan_types::wire::SUPERVISED_RUNS`].
+    Server,
 }
 
 /// Something in a run that keeps failing.
@@ -189,7 +191,7 @@ pub fn stuck_errors<'a>(
             FailingPart::Activity => activities.remove(&reason.name),
             FailingPart::Operation => operations.remove(&reason.name),
             FailingPart::WorkflowCode => state.code_cause(),
-            FailingPart::Updates => None,
+            FailingPart::Updates | FailingPart::Server => None,
         }?;
         state.has_problem(&format!("{}{cause}", failing::ERROR)).then_some((reason, cause))
     });

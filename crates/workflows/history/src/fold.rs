@@ -211,7 +211,8 @@ impl RunSteps {
                 }
             }
             A::TimerStartedEventAttributes(a) => {
-                let timeout = a.start_to_fire_timeout.and_then(|d| Duration::try_from(d).ok());
+                let timeout =
+                    a.start_to_fire_timeout.and_then(everspan_types::duration::from_proto);
                 let name = (wording.timer)(event, &a.timer_id);
                 let is_named = name.is_some();
                 let name = name.unwrap_or_else(|| (wording.duration)(timeout.unwrap_or_default()));

@@ -84,6 +84,17 @@ impl ContinuousBackup {
         }
     }
 
+    /// True if this node has no backup storage, although the cluster wrote a continuous backup or was restored from one.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        let snapshot = self.context.placement.meta.snapshot();
+        // The ID of a restore point ends in its number. That of a full backup is random.
+        let is_restore_point = |id: uuid::Uuid| u32::try_from(id.as_u128() & NUMBER_MASK).is_ok();
+        self.store().is_none()
+            && (snapshot.role.writes().is_some()
+                || snapshot.restore.is_some_and(|restore| is_restore_point(restore.backup)))
+    }
+
     /// The guard of a take-over. None if the cluster has no store, or owns it.
     ///
     /// # Errors

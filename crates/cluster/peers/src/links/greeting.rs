@@ -99,6 +99,7 @@ impl Peers {
             reached_process: None,
             silences_ms: BTreeMap::new(),
             problems: problems.0,
+            setup: None,
         }
     }
 
@@ -111,6 +112,7 @@ impl Peers {
             misses_caller: !self.view().has(caller),
             reached_process,
             silences_ms,
+            setup: self.inner.setup.lock().clone(),
             ..self.hello()
         }
     }
@@ -141,6 +143,7 @@ impl Peers {
             usage: *self.inner.usage.lock(),
             health,
             relayed,
+            setup: self.inner.setup.lock().clone(),
             problems,
             ..PeerStatus::default()
         }
@@ -159,10 +162,10 @@ impl Peers {
         }
     }
 
-    /// True if this node's processor or network is slow, and two other nodes are well.
+    /// True if this node's processor or network is slow, or it is isolated, and two other nodes are well.
     #[must_use]
     pub fn delays_callers(&self) -> bool {
-        self.inner.watch.lock().delays_callers(now())
+        self.is_isolated() || self.inner.watch.lock().delays_callers(now())
     }
 
     /// The peers with which this node compares itself: those whose reports are fresh.
@@ -291,6 +294,7 @@ impl Peers {
                             health: hello.health,
                             relayed: hello.relayed,
                             process: hello.process,
+                            setup: hello.setup,
                             reaches_this_process: hello.reached_process.map(|id| id == *PROCESS),
                         };
                         self.update_table(|watch| {

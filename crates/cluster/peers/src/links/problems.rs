@@ -1,9 +1,11 @@
 //! What nodes report about their own machines: their clocks and their problems.
 
+use std::sync::atomic::Ordering;
+
 use everspan_clock::ClockOffset;
 
 use super::{Peers, now};
-use crate::messages::{NodeProblem, NodeProblems};
+use crate::messages::{NodeProblem, NodeProblems, NodeSetup};
 
 impl Peers {
     /// The clocks of the other nodes that answer.
@@ -23,6 +25,24 @@ impl Peers {
         if self.problems().has(problem) != is_present {
             self.update_table(|table| table.set_problem(now(), problem, is_present));
         }
+    }
+
+    /// Sets what this node reports about its settings and certificates.
+    pub fn set_setup(&self, setup: NodeSetup) {
+        *self.inner.setup.lock() = Some(setup);
+    }
+
+    /// Takes this node out of Raft and out of the others' views, or brings it back. Heartbeats continue.
+    pub fn isolate(&self, is_isolated: bool) {
+        if self.inner.is_isolated.swap(is_isolated, Ordering::Relaxed) != is_isolated {
+            self.open(!is_isolated);
+        }
+    }
+
+    /// See [`Self::isolate`].
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        self.inner.is_isolated.load(Ordering::Relaxed)
     }
 
     /// The nodes that answer and have a problem, including this one.

@@ -234,6 +234,7 @@ impl Host {
     }
 
     fn act(&mut self, shared: &Shared, actions: Vec<Action<Caller>>) {
+        super::progress::ThreadProgress::record();
         for action in actions {
             match action {
                 Action::Answer(caller, answer) => caller.answer(answer),

@@ -11,6 +11,7 @@ use everspan_storage::Batch;
 use everspan_types::{
     Offer, Result, Time, Usage,
     failure::FailureRecord,
+    panics::{FatalSection, failpoint},
     wire::{FAILURE_RECORDS, SCHEDULE_FILTERS, VERSIONS},
 };
 use everspan_visibility as visibility;
@@ -56,6 +57,7 @@ impl Run {
         let before = HistoryEnd::of(&self.state);
         let mut tx = Transaction::new(&mut self.state, ctx).with_first_event(started);
         let value = decide(&mut tx)?;
+        failpoint("change", &tx.state().info.workflow_id);
         let mut transition = tx.finish();
         self.check_change(shard, (before, &transition), out)?;
         out.exceeded_limit = out.exceeded_limit.or(transition.exceeded_limit);
@@ -129,6 +131,7 @@ impl Run {
         } else {
             self.record_visibility(shard, t, &mut out.batch);
         }
+        failpoint("recorded", self.workflow_id());
         shard.summaries.stuck.record(&self.state);
         warnings::check(shard, &self.state.info, t);
         if t.closed {
@@ -172,6 +175,8 @@ impl Run {
 
     /// Charges the run's current usage to its namespace.
     pub(crate) fn charge(&mut self, shard: &mut Shard, now: Usage) {
+        let _fatal = FatalSection::changing();
+        failpoint("shared", self.workflow_id());
         let before = std::mem::replace(&mut self.counted, now);
         shard.summaries.usage.record(self.state.info.namespace, self.id(), before, now);
     }
@@ -199,6 +204,7 @@ impl Run {
         batch: &mut Batch,
         offers: &mut Offers,
     ) {
+        let _fatal = FatalSection::changing();
         let info = &self.state.info;
         match change {
             TaskChange::Add(task) | TaskChange::Keep(task) => {
@@ -233,6 +239,7 @@ impl Run {
         next_worker_check: Option<Time>,
         batch: &mut Batch,
     ) {
+        let _fatal = FatalSection::changing();
         let stored = self.state.info.wake_at;
         let wanted = if self.state.is_running() {
             let next =
@@ -270,6 +277,7 @@ impl Run {
 
     /// Writes the run's list record.
     pub(crate) fn write_list_record(&mut self, shard: &mut Shard, batch: &mut Batch) {
+        let _fatal = FatalSection::changing();
         let mut new = list_record::record(&self.state);
         if self.state.schedule.is_some() && shard.store.view.protocol() >= SCHEDULE_FILTERS {
             list_record::add_schedule_progress(&mut new, &self.state);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use everspan_execution::{TaskChange, nexus::delivery::waiting_deliveries};
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, Time, Usage};
+use everspan_types::{Error, Result, Time, Usage, panics::FatalSection};
 use everspan_visibility as visibility;
 
 use crate::{
@@ -61,6 +61,7 @@ impl Run {
 
     /// Deletes a closed run's rows, including those that `out` is about to write.
     pub(crate) fn purge(&mut self, shard: &mut Shard, out: &mut Outcome) -> Result<()> {
+        let _fatal = FatalSection::changing();
         let prefixes = [keys::run(self.id()), keys::histories(self.id())];
         let mut gone = Batch::default();
         for prefix in &prefixes {

@@ -1,7 +1,7 @@
 //! Wakes a run at its deadline.
 
 use everspan_execution as execution;
-use everspan_types::Time;
+use everspan_types::{Time, panics::failpoint};
 
 use crate::{
     outcome::Outcome,
@@ -19,6 +19,7 @@ impl Run {
             // The wake-up row stays.
         } else if self.state.schedule.is_some() {
             if is_woken {
+                failpoint("timer", self.workflow_id());
                 self.wake_schedule(shard, now, &mut out);
             }
         } else if self.state.is_running()
@@ -36,6 +37,7 @@ impl Run {
             }
             let woken = self.change(shard, now, &mut out, |tx| {
                 tx.wake();
+                failpoint("timer", &tx.state().info.workflow_id);
                 Ok(())
             });
             if woken.is_err() {

@@ -345,6 +345,14 @@ impl Shards {
     /// # Errors
     /// The shard's error, or `UNAVAILABLE` if it has no leader.
     pub async fn call(&self, mut request: Request) -> Result<Reply> {
+        self.send_call(&mut request).await
+    }
+
+    /// Like [`Self::call`], but the caller keeps the request.
+    ///
+    /// # Errors
+    /// As for [`Self::call`].
+    pub async fn send_call(&self, request: &mut Request) -> Result<Reply> {
         let until = instant(request.deadline);
         let peers = self.inner.routes.peers();
         if !peers.is_alone() || !request.call.is_answered_at_once() {
@@ -354,7 +362,7 @@ impl Shards {
         loop {
             let shard = self.of(request.namespace, &request.workflow_id);
             let attempt = Mutex::new(request.attempt);
-            let answer = self.call_shard(shard, &request, &attempt, until).await;
+            let answer = self.call_shard(shard, request, &attempt, until).await;
             request.attempt = attempt.into_inner();
             let Err(Error::Elsewhere { slots, shard: owner }) = &answer else {
                 return answer;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use everspan_peers::View;
+use everspan_peers::{NodeProblem, View};
 use everspan_types::{Error, Result, ShardId};
 use tracing::info;
 
@@ -30,6 +30,7 @@ impl Shards {
         let routes = self.routes();
         let me = routes.peers().me();
         let view = routes.peers().view();
+        let wrong_clocks = routes.peers().nodes_with(NodeProblem::WrongClock);
         let mut ends = Vec::new();
         // A hanging disk never answers.
         let local = tokio::time::timeout(HAND_OVER_MAX, self.local_statuses()).await;
@@ -41,7 +42,12 @@ impl Shards {
             let wanted = routes.wanted(shard);
             let place = |node: &u64| wanted.iter().position(|n| n == node).unwrap_or(usize::MAX);
             let successor = successors.min_by_key(|node| {
-                (!status.caught_up.contains(node), view.is_slow(*node), place(node))
+                (
+                    wrong_clocks.contains(node),
+                    !status.caught_up.contains(node),
+                    view.is_slow(*node),
+                    place(node),
+                )
             });
             let Some((to, addr)) = successor.zip(self.addr(shard)) else { continue };
             ends.push((shard, send_request(&addr, ShardRequest::HandOver { to })));

@@ -150,7 +150,11 @@ impl<D: Driver> Replica<D> {
             )?;
         }
         let start = |shard: &mut Shard| start_run(shard, starting(at, id, request), &request.call);
-        let (mut run, mut outcome) = self.shard.on_behalf_of(request.principal.clone(), start)?;
+        let started =
+            self.supervise(|this| this.shard.on_behalf_of(request.principal.clone(), start));
+        // At once: at the end of a term, the caller's node would repeat the call on the next leader.
+        let (mut run, mut outcome) =
+            started.inspect_err(|panic| self.answer(id, Err((*panic).into())))??;
         self.start_scheduled_task(at, &mut run, &mut outcome);
         self.submit(at, outcome);
         self.load_run(run);

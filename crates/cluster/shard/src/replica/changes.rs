@@ -7,7 +7,7 @@ use bytes::Bytes;
 use everspan_broker::StartError;
 use everspan_replication::LogAction;
 use everspan_storage::Batch;
-use everspan_types::{Error, Offer, Result};
+use everspan_types::{Error, Offer, Result, panics::FatalSection};
 
 use crate::{
     call::CallId,
@@ -49,6 +49,7 @@ impl<D: Driver> Replica<D> {
 
     /// Like [`Replica::submit`], but also changes a frozen shard.
     pub(super) fn propose(&mut self, at: &ReplicaContext<'_, D>, mut outcome: Outcome) {
+        let _fatal = FatalSection::changing();
         let Some(term) = self.term() else { return };
         if std::mem::take(&mut self.shard.alarm.ends_term) {
             // The log refuses this proposal and all later ones, and the next leader starts from the committed rows.

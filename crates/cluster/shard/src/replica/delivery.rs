@@ -349,7 +349,10 @@ impl<D: Driver> Replica<D> {
                 }
             }
             Ok(Some(CallRoute::Start)) => {
-                match start_child(&mut self.shard, at.now, RunId(at.driver.fresh_id()), &message) {
+                let run_id = RunId(at.driver.fresh_id());
+                let started =
+                    self.supervise(|this| start_child(&mut this.shard, at.now, run_id, &message));
+                match started.unwrap_or_else(|panic| Err(panic.into())) {
                     // The parent's shard already checked the settings. If they are still invalid, a
                     // retry does not help.
                     Err(Error::InvalidArgument(reason)) => {

@@ -186,7 +186,7 @@ impl<D: Driver> Replica<D> {
             && super::frozen::stops_work(&request.call)
         {
             // A frozen shard routes such a call only if its cluster permits it.
-            let outcome = self.decide(at, &mut execution.run, input);
+            let outcome = self.decide_supervised(at, &mut execution.run, input);
             return self.propose(at, outcome.unwrap_or_default());
         }
         // The events of inputs that already wait should join the task.
@@ -194,8 +194,7 @@ impl<D: Driver> Replica<D> {
             matches!(input, RunInput::Call(..) | RunInput::Wake | RunInput::Receive { .. })
                 && self.loaded(execution).is_some_and(|loaded| loaded.pending == 0);
         let is_read = reads_own_run(&input);
-        if let Some(mut outcome) = self.decide(at, &mut execution.run, input) {
-            execution.run.release_queries(&self.shard, at.now, &mut outcome);
+        if let Some(mut outcome) = self.decide_supervised(at, &mut execution.run, input) {
             if at.driver.has(ReplicaBug::ReleaseAtClose) && !execution.run.state.is_running() {
                 for message in execution.run.state.clone().release_all_places() {
                     self.shard.mail.post(&self.shard.store, &message, &mut outcome);
@@ -214,7 +213,7 @@ impl<D: Driver> Replica<D> {
         }
         if !execution.run.held_starts.is_empty() {
             self.prune(at, &mut execution.run);
-            while let Some(outcome) = execution.run.continue_held_start(&mut self.shard, at.now) {
+            while let Some(outcome) = self.continue_held_start(at, &mut execution.run) {
                 self.submit(at, outcome);
                 execution.awaited = self.pipeline.newest();
             }
@@ -237,7 +236,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    fn decide(
+    pub(super) fn decide(
         &mut self,
         at: &ReplicaContext<'_, D>,
         run: &mut Run,

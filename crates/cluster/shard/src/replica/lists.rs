@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use everspan_types::panics::{PanicScope, contain};
 use everspan_visibility as visibility;
 
 use crate::replica::{
@@ -49,7 +50,15 @@ impl<D: Driver> Replica<D> {
         };
         let next = self.readable(at).and_then(|()| {
             let from = (from, step_size(at.driver, &list.query, self.options.records_at_once));
-            self.shard.store.list_part(list.namespace, &list.query, from, list.limit, &mut found)
+            contain(PanicScope::Request, || {
+                self.shard.store.list_part(
+                    list.namespace,
+                    &list.query,
+                    from,
+                    list.limit,
+                    &mut found,
+                )
+            })?
         });
         match next {
             Ok(Some(next))
@@ -85,7 +94,9 @@ impl<D: Driver> Replica<D> {
         let (mut counts, from) = part.map(|part| (part.counts, part.next)).unwrap_or_default();
         let next = self.readable(at).and_then(|()| {
             let from = (from, step_size(at.driver, &count.query, self.options.rows_at_once));
-            self.shard.store.count_part(count.namespace, &count.query, from, &mut counts)
+            contain(PanicScope::Request, || {
+                self.shard.store.count_part(count.namespace, &count.query, from, &mut counts)
+            })?
         });
         match next {
             Ok(Some(next)) => {

@@ -12,6 +12,7 @@ use crate::{
         Replica,
         memory::has_large_tasks,
         message::{Driver, ReplicaContext},
+        panicked_runs::DecisionKind,
     },
     rows::keys,
     run::Run,
@@ -49,7 +50,15 @@ impl<D: Driver> Replica<D> {
         self.prune(at, run);
         let (id, earlier_rows) = (self.admit(caller), outcome.batch.ops.len());
         let earlier = Outcome { note, ..std::mem::take(outcome) };
-        *outcome = run.start_task_after(earlier, &mut self.shard, at.now, id, &task, &poller);
+        let started = self.supervise(|this| {
+            run.start_task_after(earlier, &mut this.shard, at.now, id, &task, &poller)
+        });
+        let Ok(started) = started else {
+            // The change that scheduled the task is lost too, and the shard has counted it.
+            self.shard.alarm.ends_term = true;
+            return self.record_panic(at, run, Some(DecisionKind::Task));
+        };
+        *outcome = started;
         if run.state.is_running() {
             drop_overwritten(&mut outcome.batch, earlier_rows);
         } else {
@@ -67,7 +76,9 @@ impl<D: Driver> Replica<D> {
     fn may_start_now(&self, at: &ReplicaContext<'_, D>, run: &Run, task: &TaskRef) -> bool {
         let (namespace, workflow_id) = (run.state.info.namespace, run.workflow_id());
         let is_deferred = has_large_tasks(run) && at.driver.defers_large_tasks();
+        // A separate start can panic without ending the term.
         !is_deferred
+            && self.panicked.is_empty()
             && self.refusal(at).is_none()
             && self.shard.store.ownership(namespace, workflow_id) == Ownership::Owned
             && !self.shard.store.view.is_suspended(namespace)

@@ -189,11 +189,14 @@ impl<D: Driver> Replica<D> {
         requested_at: Time,
         caller: D::Caller,
     ) {
+        let panicked = self.panicked_facts(of);
         let step = |shard: &mut Shard| {
-            Ok(shard
-                .summaries
-                .stuck(&shard.store, &shard.limits, requested_at, of)?
-                .map(Answer::Stuck))
+            let facts = shard.summaries.stuck(&shard.store, &shard.limits, requested_at, of)?;
+            Ok(facts.map(|mut facts| {
+                facts.report.failing.extend(panicked.report.failing);
+                facts.cut.extend(panicked.cut);
+                Answer::Stuck(facts)
+            }))
         };
         self.scan_for(at, caller, step, |caller| SelfMessage::Stuck(of, requested_at, caller));
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use everspan_storage::Batch;
-use everspan_types::{Error, NamespaceId, Result, wire};
+use everspan_types::{Error, NamespaceId, Result, panics::FatalSection, wire};
 use everspan_visibility::{self as visibility, Record, Sum};
 use foldhash::HashMap;
 use tracing::{error, info};
@@ -127,6 +127,7 @@ pub(crate) struct DerivedRows {
 impl DerivedRows {
     /// Counts a record that replaces another one. [`crate::ShardStore::add_derived_rows`] then writes the changes.
     pub(crate) fn record_change(&mut self, old: Option<&Record>, new: Option<&Record>) {
+        let _fatal = FatalSection::changing();
         self.has_changes = true;
         for kind in DerivedKind::ALL {
             let extent = self.extent(kind);
@@ -158,6 +159,7 @@ impl DerivedRows {
     /// Leaves a check of waits to the scan of the value index: see [`crate::wait_checks::unchecked_runs`]. That scan starts again
     /// if an earlier leader, whose node knew of the upgrade already, has begun it.
     pub(crate) fn defer_wait_check(&mut self) {
+        let _fatal = FatalSection::changing();
         if self.values_indexed.is_valid() {
             self.values_indexed = Extent { records: None, is_due: true };
         }
@@ -197,7 +199,8 @@ impl ShardStore {
             let records = (era == kind.era(self.list_eras)).then_some(records);
             return Ok(Extent { records, is_due: false });
         }
-        let is_empty = |prefix: &[u8]| Ok(self.scan(prefix, &keys::past(prefix), 1)?.is_empty());
+        let is_empty =
+            |prefix: &[u8]| self.scan(prefix, &keys::past(prefix), 1).map(|rows| rows.is_empty());
         // A backup is restored only into a shard without rows. So the first record writes the extent.
         let is_new = self.view.protocol() >= kind.protocol()
             && is_empty(keys::VISIBILITY)?

@@ -1,7 +1,10 @@
 //! Reads what holds up a single run.
 
 use everspan_execution::{RunDependency, RunObstacles, State};
-use everspan_types::{NamespaceId, Result, RunId};
+use everspan_types::{
+    NamespaceId, Result, RunId,
+    panics::{PanicScope, contain},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{run_key::RunKey, store::ShardStore};
@@ -37,6 +40,6 @@ impl ShardStore {
         };
         let Some(run_id) = run_id else { return Ok(None) };
         let run = self.find(RunKey { namespace, workflow_id, run_id })?;
-        Ok(run.map(|run| read(run.state())))
+        Ok(contain(PanicScope::Request, || run.map(|run| read(run.state())))?)
     }
 }

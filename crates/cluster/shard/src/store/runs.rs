@@ -8,7 +8,10 @@ use everspan_execution::{
 };
 use everspan_proto::enums::WorkflowExecutionStatus as Status;
 use everspan_storage::Batch;
-use everspan_types::{Error, NamespaceId, Result, RunId};
+use everspan_types::{
+    Error, NamespaceId, Result, RunId,
+    panics::{PanicScope, contain},
+};
 use everspan_visibility::{Record, Value, record_key};
 
 use crate::{
@@ -106,11 +109,10 @@ impl ShardStore {
         let prefix = keys::run(run);
         let rows = self.scan(&prefix, &keys::past(&prefix), usize::MAX)?;
         let Some((_, head)) = rows.first() else { return Ok(None) };
-        let state = State::from_rows(
-            rows.iter().map(|(key, value)| (&key[prefix.len()..], value.as_ref())),
-        )
-        .map_err(|e| Error::internal(format!("run {run} on shard {}: {e}", self.id)))?;
-        let mut run = Run::loaded(state, head);
+        let parts = rows.iter().map(|(key, value)| (&key[prefix.len()..], value.as_ref()));
+        let decode = || State::from_rows(parts).map(|state| Run::loaded(state, head));
+        let mut run = contain(PanicScope::Run, decode)?
+            .map_err(|e| Error::internal(format!("run {run} on shard {}: {e}", self.id)))?;
         run.record.iter_mut().for_each(|record| self.use_stored_doubles(record));
         Ok(Some(run))
     }

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use everspan_execution::state::Info;
 use everspan_storage::Batch;
-use everspan_types::{RunId, wire::SEALED_HISTORIES};
+use everspan_types::{RunId, panics::FatalSection, wire::SEALED_HISTORIES};
 
 use crate::{
     rows::{history, keys},
@@ -21,6 +21,7 @@ const EVENT_BYTES_MAX: i64 = 1 << 10;
 impl ShardStore {
     /// Notes a run that the current decision closes. The decision may still read its rows, or delete them.
     pub(crate) fn seal_later(&mut self, info: &Info) {
+        let _fatal = FatalSection::changing();
         if HISTORY_BYTES.contains(&info.history_bytes)
             && info.history_bytes <= info.next_event_id * EVENT_BYTES_MAX
             && self.view.protocol() >= SEALED_HISTORIES

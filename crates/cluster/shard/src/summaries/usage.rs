@@ -127,7 +127,7 @@ impl Ledger {
                 .map(|extent| (Some(extent), true))
                 .map_err(damaged);
         }
-        let is_empty = |prefix: &[u8]| Ok(table.rows_under(prefix, 1)?.is_empty());
+        let is_empty = |prefix: &[u8]| table.rows_under(prefix, 1).map(|rows| rows.is_empty());
         // A shard without runs has nothing to count. Its first run writes the row.
         let is_new = self.admission.is_on() && is_empty(b"r")? && is_empty(keys::USAGE)?;
         Ok(if is_new { (Some(CountedRuns::All), false) } else { (None, true) })

@@ -87,6 +87,7 @@ pub(super) struct TlsCredentials {
     pub(super) servers: Option<Arc<ServerVerifier>>,
     /// Verifies the certificates of clients.
     pub(super) clients: Option<Arc<ClientVerifier>>,
+    pub(super) authorities: Vec<CertificateDer<'static>>,
 }
 
 impl TlsCredentials {
@@ -94,15 +95,16 @@ impl TlsCredentials {
         let own =
             certified_key((&files.certificate, &contents.certificate), (&files.key, &contents.key));
         let own = own?;
-        let (mut servers, mut clients) = (None, None);
+        let (mut servers, mut clients, mut trusted) = (None, None, Vec::new());
         if let (Some(path), Some(text)) = (&files.authority, &contents.authority) {
             let bad = at(path);
-            let authorities = Authorities::new(certificates(path, text)?).map_err(|e| bad(&e))?;
+            trusted = certificates(path, text)?;
+            let authorities = Authorities::new(trusted.clone()).map_err(|e| bad(&e))?;
             servers = Some(authorities.for_servers().map_err(|e| bad(&e))?);
             clients = Some(authorities.for_clients(files.takes_strangers).map_err(|e| bad(&e))?);
         }
         let validity = Validity::of(&own.cert);
-        Ok(Self { own: Arc::new(own), validity, servers, clients })
+        Ok(Self { own: Arc::new(own), validity, servers, clients, authorities: trusted })
     }
 }
 

@@ -3,6 +3,7 @@
 use std::{collections::VecDeque, iter::Peekable, ops::Bound};
 
 use bytes::{Bytes, BytesMut};
+use everspan_base::panics::FatalSection;
 
 use super::{Table, prefixed};
 use crate::{Error, Result};
@@ -207,6 +208,7 @@ impl<'a> StoreRows<'a> {
 
     fn peek(&mut self) -> Result<Option<&(Bytes, Bytes)>> {
         if self.chunk.is_empty() && !self.is_done {
+            let _fatal = FatalSection::enter();
             let wanted = std::mem::replace(&mut self.next_chunk, CHUNK);
             let Self { table, start, end, reverse, .. } = &*self;
             let rows = if self.has_values {

@@ -103,9 +103,11 @@ fn health(cluster: &Cluster) -> Vec<Vec<String>> {
         return vec![cells(["health", "unknown: this node's release does not compute it"])];
     };
     let mut rows = vec![cells(["health", &health.state])];
-    for findings in health.findings.chunk_by(|a, b| a.next_step == b.next_step) {
-        rows.extend(findings.iter().map(|found| cells(["cause", &found.summary])));
-        rows.push(cells(["next step", &findings[0].next_step]));
+    for (label, all) in [("cause", &health.findings), ("warning", &health.warnings)] {
+        for findings in all.chunk_by(|a, b| a.next_step == b.next_step) {
+            rows.extend(findings.iter().map(|found| cells([label, &found.summary])));
+            rows.push(cells(["next step", &findings[0].next_step]));
+        }
     }
     rows
 }

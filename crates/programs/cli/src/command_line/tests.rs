@@ -25,7 +25,9 @@ fn the_command_line_is_sound() {
 
 #[test]
 fn nothing_given_is_the_default() {
-    assert_eq!(dev(&[]), Config::default());
+    let mut expected = Config::default();
+    expected.storage.reserve_bytes = 32 << 20;
+    assert_eq!(dev(&[]), expected);
     assert!(Config::default().grpc.address.is_loopback());
     assert!(Config::default().http.address.is_loopback());
 }

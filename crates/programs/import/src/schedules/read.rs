@@ -148,7 +148,7 @@ pub(super) fn described(
 /// The time of the spec whose action runs at `actual`. None if this server's jitter gives no such action.
 pub(super) fn nominal_of(snapshot: &ScheduleSnapshot, actual: Time) -> Option<Time> {
     let jitter = snapshot.schedule.spec.as_ref().and_then(|spec| spec.jitter);
-    let jitter = jitter.and_then(|jitter| Duration::try_from(jitter).ok()).unwrap_or_default();
+    let jitter = jitter.and_then(everspan_types::duration::from_proto).unwrap_or_default();
     let mut back = Duration::from_secs(1);
     loop {
         // A jitter ends before the next time of the spec, so only the last time matters.

@@ -108,6 +108,6 @@ pub(super) async fn exit_if_replica_stops(
             // Nothing is broken, so this need not wait for a service manager.
             let _ = restart::in_place();
         }
-        std::process::exit(1);
+        crate::log_writer::exit(1);
     }
 }

@@ -138,6 +138,14 @@ impl StartContext<'_> {
         let members = (drills.clone(), backup.clone(), faults);
         let (gateway, jobs) = self.serve(&brokers, placement.clone(), limits, members).await?;
         let JoinedCluster { network, log, database, .. } = joined;
+        self.threads
+            .peers
+            .spawn(crate::stalls::watch(network.peers.clone(), self.threads.arbiters()));
+        self.threads.grpc.spawn(crate::setup::report(
+            config,
+            network.peers.clone(),
+            self.ports.tls.clone(),
+        ));
         let (dir, interval) = (data.path().to_owned(), config.storage.scrub_interval_ms);
         let scrub = crate::scrub::ScrubThread::start(dir, interval, log.handle(), database.clone());
         Ok(Node {

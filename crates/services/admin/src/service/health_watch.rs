@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
-use everspan_admin_api::{ClusterHealth, HealthState};
-use everspan_peers::NodeProblem;
+use everspan_admin_api::{ClusterHealth, HealthFinding, HealthState};
+use everspan_peers::{NodeProblem, PeerStatus};
 use everspan_placement::Placement;
 use everspan_replication::Votes;
 use everspan_shard::ReplicaStatus;
@@ -18,7 +18,10 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::{AdminService, STATUS_MAX};
-use crate::health::{HealthFacts, finding, verdict};
+use crate::{
+    health::{HealthFacts, finding, verdict},
+    warnings::WarningFacts,
+};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval while this node serves nothing, and the shortest one.
@@ -33,23 +36,43 @@ static HEALTH: LazyLock<Option<IntGaugeVec>> = LazyLock::new(|| {
     register_int_gauge_vec!("everspan_health", help, &["cause", "node"]).ok()
 });
 
+static WARNINGS: LazyLock<Option<IntGaugeVec>> = LazyLock::new(|| {
+    let help = "1 for each warning in the cluster's health report";
+    register_int_gauge_vec!("everspan_health_warnings", help, &["cause", "node"]).ok()
+});
+
 /// The labels `cause` and `node`.
 type FindingLabels = [String; 2];
+
+fn labels_of(found: &HealthFinding) -> FindingLabels {
+    [found.cause.clone(), if found.node == 0 { String::new() } else { found.node.to_string() }]
+}
 
 /// What the metric and the log have said so far.
 #[derive(Debug, Default)]
 struct HealthPublisher {
     since: BTreeMap<FindingLabels, Instant>,
     logged: BTreeSet<FindingLabels>,
+    warnings: BTreeSet<FindingLabels>,
 }
 
 impl HealthPublisher {
+    fn publish_warnings(&mut self, warnings: &[HealthFinding]) {
+        let Some(gauges) = WARNINGS.as_ref() else { return };
+        let before =
+            std::mem::replace(&mut self.warnings, warnings.iter().map(labels_of).collect());
+        for labels in before.difference(&self.warnings) {
+            let _ = gauges.remove_label_values(labels);
+        }
+        self.warnings.iter().for_each(|labels| gauges.with_label_values(labels).set(1));
+    }
+
     /// `health` is `None` while another node reports it.
     fn publish(&mut self, health: Option<&ClusterHealth>) {
+        self.publish_warnings(health.map_or(&[], |health| &health.warnings));
         let mut series = BTreeMap::new();
         for found in health.iter().flat_map(|health| &health.findings) {
-            let node = if found.node == 0 { String::new() } else { found.node.to_string() };
-            let labels = [found.cause.clone(), node];
+            let labels = labels_of(found);
             let has_lasted = self.since.get(&labels).is_some_and(|at| at.elapsed() >= LOG_AFTER);
             if has_lasted && self.logged.insert(labels.clone()) {
                 let (state, cause, next_step) = (&found.state, &found.summary, &found.next_step);
@@ -84,7 +107,8 @@ impl AdminService {
     ) -> ClusterHealth {
         let Placement { meta, peers, routes, founders, .. } = &self.placement;
         let mut reports = peers.statuses();
-        reports.insert(peers.me(), peers.status());
+        let clock = Some(everspan_clock::machine_offset());
+        reports.insert(peers.me(), PeerStatus { clock, ..peers.status() });
         let shards = self.placement.slot_map().by_shard().into_keys();
         let facts = HealthFacts {
             members: meta.snapshot().states(founders),
@@ -97,14 +121,22 @@ impl AdminService {
             rejects_starts: everspan_gateway::check_disk_space(routes).is_err(),
             mode: self.frontend.mode(),
         };
-        facts.assess()
+        let warnings = WarningFacts {
+            health: &facts,
+            metadata: &meta.snapshot(),
+            now: everspan_clock::unskipped(),
+            replicas: if peers.is_alone() { 1 } else { self.placement.replicas },
+            has_backup_ended: self.warns_if_backup_ended && self.backup.has_ended(),
+        };
+        ClusterHealth { warnings: warnings.warnings(), ..facts.assess() }
     }
 
     /// The verdict, unless this node works, and leaves it to the meta group's leader.
     async fn own_verdict(&self) -> Option<ClusterHealth> {
         let Placement { meta, peers, shards, .. } = &self.placement;
         peers.set_problem(NodeProblem::Diverged, meta.has_diverged());
-        peers.set_problem(NodeProblem::TimeAhead, everspan_clock::is_far_ahead());
+        let is_clock_right = !peers.problems().has(NodeProblem::WrongClock);
+        peers.set_problem(NodeProblem::TimeAhead, is_clock_right && everspan_clock::is_far_ahead());
         let is_stopping = !peers.view().has(peers.me());
         let defers = !meta.leads()
             && peers.view().has(meta.leader())
@@ -128,7 +160,8 @@ impl AdminService {
                 Some(verdict(vec![hangs], false))
             });
             publisher.publish(health.as_ref());
-            let serves_nothing = health.is_some_and(|health| health.serves_nothing);
+            let serves_nothing = self.placement.peers.is_isolated()
+                || health.is_some_and(|health| health.serves_nothing);
             outage_since = serves_nothing.then(|| outage_since.unwrap_or_else(Instant::now));
             self.frontend.set_outage(outage_since.is_some_and(|at| at.elapsed() >= SHED_AFTER));
             sleep(OUTAGE_CHECK_INTERVAL).await;

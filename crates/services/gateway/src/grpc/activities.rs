@@ -151,8 +151,7 @@ impl Frontend {
         }
         check_run(&r.run_id, BAD_RUN)?;
         let (name, id) = (r.namespace.clone(), r.activity_id.clone());
-        let answer = self.send_to_activity(&cx, &name, &id, r);
-        if waits { self.unless_stopping(answer).await } else { answer.await }
+        self.send_to_activity(&cx, &name, &id, r).await
     }
 
     pub(crate) async fn poll_activity_execution(
@@ -163,7 +162,7 @@ impl Frontend {
         self.check_activity(&r.activity_id)?;
         check_run(&r.run_id, BAD_RUN)?;
         let (name, id) = (r.namespace.clone(), r.activity_id.clone());
-        self.unless_stopping(self.send_to_activity(&cx, &name, &id, r)).await
+        self.send_to_activity(&cx, &name, &id, r).await
     }
 
     pub(crate) async fn request_cancel_activity_execution(

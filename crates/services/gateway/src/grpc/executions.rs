@@ -170,7 +170,7 @@ impl Frontend {
         let is_page = !wants_close && (!waits || r.next_page_token.is_empty());
         let read = || self.send_request(&cx, &namespace, workflow_id.clone(), r.clone());
         let answer = cx.memory.read((namespace.id, is_page), read);
-        let response = if waits { self.unless_stopping(answer).await } else { answer.await };
+        let response = answer.await;
         let mut response = match response {
             Err(missing @ Error::NotFound(_)) => {
                 Box::pin(self.archived_history(&cx, &namespace, &r, missing)).await?

@@ -214,7 +214,7 @@ fn mark(frontend: &Frontend, faults: &[InjectedFault], identity: &mut String) {
 
 /// A timeout of the API; `None` if it is not set.
 fn timeout(given: Option<prost_types::Duration>) -> Option<Duration> {
-    Duration::try_from(given?).ok().filter(|timeout| !timeout.is_zero())
+    everspan_types::duration::from_proto(given?).filter(|timeout| !timeout.is_zero())
 }
 
 /// A fault's name, as in histories.

@@ -108,6 +108,10 @@ fn answer_by_role<'f>(
     rpc: &Rpc,
     timeout: Option<Duration>,
 ) -> Option<BoxFuture<'f, Result<FramedMessage>>> {
+    if frontend.peers().is_isolated() {
+        let stalled = Error::unavailable("a shard thread of this node does not respond");
+        return Some(Box::pin(future::ready(Err(stalled))));
+    }
     match frontend.decide_by_role(rpc) {
         RoleDecision::Serve => None,
         RoleDecision::Refuse(error) => Some(Box::pin(future::ready(Err(error)))),

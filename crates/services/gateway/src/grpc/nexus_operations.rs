@@ -107,8 +107,7 @@ impl Frontend {
         }
         check_run(&r.run_id, BAD_RUN)?;
         let (name, id) = (r.namespace.clone(), r.operation_id.clone());
-        let answer = self.send_to_standalone(&cx, StandaloneKind::Operation, (&name, &id), r);
-        if waits { self.unless_stopping(answer).await } else { answer.await }
+        self.send_to_standalone(&cx, StandaloneKind::Operation, (&name, &id), r).await
     }
 
     pub(crate) async fn poll_nexus_operation_execution(
@@ -125,13 +124,7 @@ impl Frontend {
         }
         self.check_operation(&r.operation_id, &r.run_id)?;
         let (name, id) = (r.namespace.clone(), r.operation_id.clone());
-        self.unless_stopping(self.send_to_standalone(
-            &cx,
-            StandaloneKind::Operation,
-            (&name, &id),
-            r,
-        ))
-        .await
+        self.send_to_standalone(&cx, StandaloneKind::Operation, (&name, &id), r).await
     }
 
     pub(crate) async fn request_cancel_nexus_operation_execution(

@@ -78,7 +78,7 @@ impl Frontend {
         validate::worker(&poller, self.limits())?;
         let name = validate::task_queue(queue, false, self.limits())?;
         if self.is_stopping() {
-            return Err(Error::unavailable("the server is shutting down"));
+            return Err(super::shutting_down());
         }
         let mut key = QueueKey { namespace: namespace.id, kind, name };
         self.record_stated_rate(&key, poller.tasks_per_second_max);

@@ -21,7 +21,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_shard::ScheduleImportCall;
-use everspan_types::{Error, NamespaceId, Result, Time};
+use everspan_types::{Error, NamespaceId, Result, Time, duration::PROTOBUF_SECONDS_MAX};
 use everspan_visibility::{AttributeType, Query};
 use prost::Message;
 
@@ -185,6 +185,10 @@ impl Frontend {
         now: Time,
     ) -> Result<()> {
         let spec = schedule.spec.get_or_insert_default();
+        if spec.jitter.is_some_and(|jitter| jitter.seconds.saturating_abs() > PROTOBUF_SECONDS_MAX)
+        {
+            return Err(Error::invalid("Invalid schedule spec: the jitter is out of range"));
+        }
         *spec = canonical(spec)?;
         let keeps_id = schedule.policies.as_ref().is_some_and(|p| p.keep_original_workflow_id);
         let action = schedule.action.as_mut().and_then(|action| action.action.as_mut());

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use everspan_rpcs::CallerIdentity;
-use everspan_types::{Error, Result};
+use everspan_types::{
+    Error, Result,
+    panics::{Contained, failpoint},
+};
 use futures::{FutureExt, future::Either};
 use tokio::time::error::Elapsed;
 use tonic::{Code, Status};
@@ -45,8 +48,15 @@ pub(crate) async fn serve_own(
     let wait = cx.wait();
     let begun = (method.begin)(frontend, cx, request);
     let begun = begun.map_err(|e| Status::internal(e.to_string()))?;
-    let answer = tokio::time::timeout(wait, begun.answer).await.unwrap_or_else(late);
+    let answer = tokio::time::timeout(wait, contained(begun.answer)).await.unwrap_or_else(late);
     answer.map_err(|error| errors::status(&error))
+}
+
+/// Turns a handler's panic into an error, which metrics and the audit log record like any other.
+fn contained<T>(
+    answer: impl Future<Output = Result<T>> + Unpin,
+) -> impl Future<Output = Result<T>> {
+    Contained(answer).map(|answer| answer?)
 }
 
 /// The outcome of a call that was not answered in time.
@@ -84,6 +94,7 @@ pub(super) fn run<'f>(
     let (wait, now, arrived, who) = (cx.wait(), cx.now, cx.arrived, cx.who.clone());
     let unreadable = UnreadableValues::to(&cx.client);
     let observer = frontend.inner.observer.as_ref().map(|observer| (observer, request.clone()));
+    failpoint("rpc", method.rpc.name);
     let begun = (method.begin)(frontend, cx, request);
     // The same code as tonic's.
     let DecodedCall { waits, about, answer } =
@@ -93,7 +104,7 @@ pub(super) fn run<'f>(
     Ok(async move {
         let in_flight = method.metrics().begin();
         let (answer, namespace) = {
-            let mut metered = std::pin::pin!(quotas::CALL.scope(call, answer));
+            let mut metered = std::pin::pin!(quotas::CALL.scope(call, contained(answer)));
             let answer = tokio::time::timeout(wait, metered.as_mut()).await.unwrap_or_else(late);
             (answer, metered.take_value().map(|call| call.namespace()).unwrap_or_default())
         };

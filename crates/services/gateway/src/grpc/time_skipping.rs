@@ -72,7 +72,7 @@ impl Frontend {
         if r.fast_forward_id.trim().is_empty() {
             return Err(Error::invalid(NAMELESS));
         }
-        self.unless_stopping(self.send_request(&cx, &namespace, &workflow_id, r)).await
+        self.send_request(&cx, &namespace, &workflow_id, r).await
     }
 }
 

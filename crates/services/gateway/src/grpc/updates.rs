@@ -30,7 +30,7 @@ impl Frontend {
         let namespace = self.namespace(&r.namespace)?;
         let workflow_id = validate::execution(r.workflow_execution.as_ref())?.to_owned();
         let request_id = request_id(&r);
-        let answer = self.unless_stopping(self.send_request(&cx, &namespace, &workflow_id, r));
+        let answer = self.send_request(&cx, &namespace, &workflow_id, r);
         let mut response = answer.await?;
         link_update(&mut response, &namespace.name, &request_id);
         Ok(response)
@@ -47,7 +47,7 @@ impl Frontend {
         let namespace = self.namespace(&r.namespace)?;
         let workflow_id = validate::execution(update.workflow_execution.as_ref())?.to_owned();
         r.wait_policy.get_or_insert_default();
-        self.unless_stopping(self.send_request(&cx, &namespace, &workflow_id, r)).await
+        self.send_request(&cx, &namespace, &workflow_id, r).await
     }
 
     pub(crate) async fn execute_multi_operation(
@@ -76,7 +76,7 @@ impl Frontend {
             return Err(Error::MultiOperation(Box::new(errors)));
         }
         let request_id = request_id(update);
-        let answer = self.unless_stopping(self.send_request(&cx, &namespace, &workflow_id, r));
+        let answer = self.send_request(&cx, &namespace, &workflow_id, r);
         let mut response = answer.await?;
         for one in &mut response.responses {
             match &mut one.response {

@@ -18,6 +18,7 @@ use actix_web::{
     error::PayloadError,
 };
 use bytes::Bytes;
+use everspan_types::panics::{PanicScope, contain};
 use futures::Stream;
 
 type SharedPayload = Rc<RefCell<Payload>>;
@@ -56,7 +57,8 @@ impl<T: Unpin> MessageBody for BodyWithRequest<T> {
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Bytes, Self::Error>>> {
-        Pin::new(&mut self.get_mut().answer).poll_next(cx)
+        // The status is sent already, so a panic in a stream closes the connection.
+        contain(PanicScope::Request, || Pin::new(&mut self.get_mut().answer).poll_next(cx))?
     }
 }
 

@@ -8,6 +8,7 @@ pub(super) fn cause_of(part: FailingPart) -> StuckCause {
         FailingPart::Activity => StuckCause::ActivityFails,
         FailingPart::Operation => StuckCause::OperationFails,
         FailingPart::WorkflowCode => StuckCause::CodeFails,
+        FailingPart::Server => StuckCause::ServerError,
         FailingPart::Updates => StuckCause::UpdatesBlocked,
     }
 }

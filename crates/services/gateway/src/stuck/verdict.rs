@@ -303,6 +303,7 @@ fn fails(what: (FailingPart, String), detail: String, count: u64, since: Time) -
     let filter = match part {
         FailingPart::Activity => problem(failing::TYPE, &subject),
         FailingPart::Operation => problem(failing::OPERATION, &subject),
+        FailingPart::Server => format!("WorkflowId = {}", quoted(&subject)),
         FailingPart::Updates => {
             format!("WorkflowType = {} AND {}", quoted(&subject), problem(failing::UPDATES, ""))
         }

@@ -55,7 +55,7 @@ impl CurrentDetails {
             (self.read_at.1, self.next_query, wait) = (length, visit.now + QUERIES_APART, WAIT);
             let (visit, run) = (visit.clone(), run.clone());
             let query = async move { handlers::metadata(&visit, &run, QUERY_MAX).await };
-            self.query = Some(actix_rt::spawn(query));
+            self.query = Some(crate::background::spawn(query));
         }
         let Some(query) = &mut self.query else { return };
         let Ok(reply) = tokio::time::timeout(wait, query).await else { return };

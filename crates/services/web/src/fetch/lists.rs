@@ -130,7 +130,7 @@ pub(crate) async fn cached_counts(visit: &Visit, query: CountQuery) -> Option<Ar
     }
     let (cache, began) = (&visit.site.counts, Instant::now());
     if cache.begin(&query, began) {
-        let counting = actix_rt::spawn({
+        let counting = crate::background::spawn({
             let (visit, query) = (visit.clone(), query.clone());
             async move {
                 let counts = count(&visit, query.kind, &query.namespace, &query.filter).await;

@@ -105,7 +105,7 @@ pub(crate) async fn news(
 /// Keeps the cache within its share for as long as readers add to it.
 fn shrink_cache(visit: &Visit) {
     let site = visit.site.clone();
-    actix_rt::spawn(async move {
+    crate::background::spawn(async move {
         let Ok(_alone) = site.histories.shrinking.try_lock() else { return };
         while site.histories.shrink() {
             tokio::time::sleep(SHRINK_INTERVAL).await;
@@ -160,7 +160,7 @@ pub(crate) async fn lanes(visit: &Visit, run: &RunName, length: i64) -> SharedHi
     if shared.get().lanes.next > length {
         return shared;
     }
-    let reading = actix_rt::spawn({
+    let reading = crate::background::spawn({
         let (visit, run, shared) = (visit.clone(), run.clone(), shared.clone());
         async move {
             // The next render tries again.

@@ -69,7 +69,7 @@ struct ListParameters {
     after: String,
     back: String,
     /// Number of executions before this page.
-    skipped: u64,
+    skipped: u32,
     /// Language of the first steps.
     sdk: String,
 }

@@ -193,7 +193,7 @@ struct QueueListParameters {
     /// Part of the names.
     query: String,
     /// Number of queues before this page.
-    skipped: usize,
+    skipped: u32,
 }
 
 struct QueueList {
@@ -226,7 +226,7 @@ impl QueueList {
         let wanted = self.params.query.trim().to_lowercase();
         known.retain(|(_, queue)| queue.name.to_lowercase().contains(&wanted));
         let matches = known.len();
-        let rows = known.into_iter().skip(self.params.skipped).take(ROWS).collect();
+        let rows = known.into_iter().skip(self.params.skipped as usize).take(ROWS).collect();
         let (rows, is_other) = self.order.keep(rows, |(_, queue)| &queue.name);
         let count = rows.len();
         let rows = rows.iter().map(|(state, queue)| self.row(state, queue, now)).collect();
@@ -297,8 +297,9 @@ impl QueueList {
     }
 
     fn pages(&self, count: usize, matches: usize) -> Markup {
-        let (first, last) = (self.params.skipped + 1, self.params.skipped + count);
-        let before = self.params.skipped.saturating_sub(ROWS);
+        let skipped = self.params.skipped as usize;
+        let (first, last) = (skipped + 1, skipped + count);
+        let before = skipped.saturating_sub(ROWS);
         let button = |label: &str, to: Option<usize>| match to {
             Some(to) => html! {
                 a."button less" href=(self.address(&self.params.query, to)) { (label) }

@@ -17,7 +17,7 @@ pub(crate) fn read(time: Option<&prost_types::Timestamp>) -> Option<Time> {
 
 /// A protobuf duration, if it is there and not zero.
 pub(crate) fn span(duration: Option<&prost_types::Duration>) -> Option<Duration> {
-    duration.and_then(|d| Duration::try_from(*d).ok()).filter(|d| !d.is_zero())
+    duration.copied().and_then(everspan_types::duration::from_proto).filter(|d| !d.is_zero())
 }
 
 /// A duration, in one or two units: "310 ms", "1.8 s", "48 s", "1 h 11 min", "29 d".

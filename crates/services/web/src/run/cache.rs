@@ -47,7 +47,13 @@ pub(crate) struct SharedHistory(Arc<Mutex<ReadHistory>>);
 
 impl SharedHistory {
     pub(crate) fn get(&self) -> MutexGuard<'_, ReadHistory> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(|poisoned| {
+            // A panic may have left an event half applied, so the history is read again.
+            let mut history = poisoned.into_inner();
+            *history = ReadHistory::default();
+            self.0.clear_poison();
+            history
+        })
     }
 }
 

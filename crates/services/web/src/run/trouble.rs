@@ -213,6 +213,7 @@ fn judged(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
         StuckCause::NoWorker
         | StuckCause::WorkerGone
         | StuckCause::WorkersBusy
+        | StuckCause::ServerError
         | StuckCause::UpdatesBlocked => Obstacle::Workers(group.clone()),
     };
     Some(Trouble { obstacle, since: group.since, is_stuck: group.cause.is_stuck() })

@@ -192,6 +192,17 @@ fn days(calendar: &StructuredCalendarSpec) -> Option<String> {
 fn calendar(calendar: &StructuredCalendarSpec) -> String {
     let hour = values(&calendar.hour, 0, 23);
     let (minute, second) = (values(&calendar.minute, 0, 59), values(&calendar.second, 0, 59));
+    let fields = [
+        (&calendar.day_of_week, "weekday"),
+        (&calendar.day_of_month, "day of the month"),
+        (&calendar.month, "month"),
+        (&calendar.hour, "hour"),
+        (&calendar.minute, "minute"),
+        (&calendar.second, "second"),
+    ];
+    if let Some((_, name)) = fields.iter().find(|(ranges, _)| ranges.is_empty()) {
+        return format!("Never: no {name} is selected");
+    }
     let (hours, is_list) = hours(&hour, &minute, &second);
     match (days(calendar), is_list) {
         (None, true) => format!("Daily {hours}"),
@@ -199,7 +210,7 @@ fn calendar(calendar: &StructuredCalendarSpec) -> String {
         (None, false) => hours,
         (Some(days), false) => {
             let is_name = DAYS.iter().any(|name| days.starts_with(name));
-            let (first, rest) = days.split_at(1);
+            let (first, rest) = days.split_at_checked(1).unwrap_or_default();
             let days = if is_name { days.clone() } else { first.to_lowercase() + rest };
             format!("{hours}, {days}")
         }
@@ -286,7 +297,7 @@ mod tests {
                 StructuredCalendarSpec { minute: range(0, 6, 1), ..daily() },
                 "7 times from 00:00 to 00:06",
             ),
-            (StructuredCalendarSpec { hour: Vec::new(), ..daily() }, "Never"),
+            (StructuredCalendarSpec { hour: Vec::new(), ..daily() }, "Never: no hour is selected"),
         ] {
             assert_eq!(in_words(calendar), words);
         }

@@ -29,7 +29,10 @@ impl StartContext<'_> {
         let Self { config, data, ports, .. } = *self;
         let meta_index_min = clear_superseded_meta(&log, &*database)?;
         let (log, network) = self.run_log(log).await?;
-        let meta = self.open_meta_group(&network, &log, &database).await?;
+        let meta = tokio::select! {
+            opened = self.open_meta_group(&network, &log, &database) => opened?,
+            never = cluster::announce_address(&network.peers, data, config) => match never {},
+        };
         let is_other = |own: String| own != meta.snapshot().cluster_id.to_string();
         if meta_index_min > 0 && data.cluster_id().is_some_and(is_other) {
             return Err(state("the other nodes belong to another cluster of the same name"));

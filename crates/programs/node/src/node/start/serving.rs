@@ -89,6 +89,7 @@ impl StartContext<'_> {
                 .map(ToString::to_string)
                 .collect(),
             peer_tls: cluster.tls.path().map(|dir| dir.display().to_string()).unwrap_or_default(),
+            warns_if_backup_ended: self.config.backup.warn_if_ended,
             is_peer_tls_optional: cluster.tls_optional,
             placement,
             frontend: frontend.clone(),

@@ -175,6 +175,15 @@ impl MapPage<'_> {
                     p #verdict {
                         "Health: " b.wait[!health.findings.is_empty()] { (health.state) }
                     }
+                    @for warning in &health.warnings {
+                        p.strip.health-warning role="status" {
+                            (Mark::Stuck.silent())
+                            span {
+                                b { "Warning: " (warning.summary) ". " }
+                                (text::capital(&warning.next_step)) "."
+                            }
+                        }
+                    }
                 }
                 @if let Some((line, is_well)) = cluster::drill::outcome(self.cluster) {
                     p.strip.calm[is_well] role="status" {

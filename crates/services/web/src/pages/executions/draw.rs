@@ -259,7 +259,8 @@ impl Executions {
 
     pub(super) fn pages(&self, found: &Found, counts: Option<&StatusCounts>, now: Time) -> Markup {
         let rows = found.rows.len().min(ROWS as usize) as u64;
-        let (first, last) = (self.params.skipped + 1, self.params.skipped + rows);
+        let skipped = u64::from(self.params.skipped);
+        let (first, last) = (skipped + 1, skipped + rows);
         let all = counts.map(|counts| self.count(self.search.state, counts).max(last));
         // A page token belongs to one filter. So these addresses have the time, not "the last hour".
         let started = match STARTED.iter().find(|(name, ..)| *name == self.search.started) {
@@ -281,8 +282,7 @@ impl Executions {
         let back: Vec<&str> = self.params.back.split(',').collect();
         let previous = (!self.params.after.is_empty()).then(|| {
             let (last, rest) = back.split_last().unwrap_or((&"", &[]));
-            let skipped =
-                if last.is_empty() { 0 } else { self.params.skipped.saturating_sub(ROWS as u64) };
+            let skipped = if last.is_empty() { 0 } else { skipped.saturating_sub(ROWS as u64) };
             page(last, &rest.join(","), skipped)
         });
         let next = (!found.next.is_empty()).then(|| {
