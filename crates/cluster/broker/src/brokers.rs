@@ -33,7 +33,7 @@ use crate::{
     queue::QueueStatus,
     scale::PartitionLimits,
     source::{StartError, TaskSource, count},
-    wire::{BrokerQuestion, PollReply},
+    wire::{BrokerQuestion, PollReply, PollRequest},
 };
 
 /// How long to search for the new owner of a partition after the last one failed, and the delay between
@@ -223,7 +223,8 @@ impl Brokers {
         is_forwarded: bool,
     ) -> PollReply {
         let nanos = u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX);
-        let question = BrokerQuestion::poll(partition, poller.clone(), nanos, is_forwarded);
+        let poll = PollRequest { partition, poller: poller.clone(), wait: nanos, is_forwarded };
+        let question = poll.for_protocol(self.owners().nodes.protocol());
         match self.dispatcher.request(node, &question, wait + POLL_GRACE).await {
             Ok(polled) => polled,
             Err(PeerRequestError::NotSent(_)) => PollReply::Moved,

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::{
     Division, PolledQueue, PollerInfo, QueueStatus, ShardLeaders,
     plans::PartitionKey,
-    wire::{BrokerQuestion, PartitionMessage, PollReply},
+    wire::{BrokerQuestion, PartitionMessage, PollReply, PollRequest},
 };
 
 fn queue() -> QueueKey {
@@ -60,6 +60,10 @@ fn golden_broker_questions() {
     let sticky = Poller { is_sticky: true, ..poller.clone() };
     let wait = u64::try_from(Duration::from_secs(60).as_nanos()).unwrap_or(0);
     let leaders = ShardLeaders { me: 2, nodes: vec![1, 2, 3, 1] };
+    let poll = |poller| PollRequest { partition: partition(), poller, wait, is_forwarded: true };
+    let tagged = [&polled, &sticky, &authenticated, &controlled]
+        .map(|poller| poll(poller.clone()).for_protocol(16));
+    MessageSamples::default().and(tagged).check(env!("CARGO_MANIFEST_DIR"), "broker-polls");
     let messages = [
         PartitionMessage::Want { by: 1, polls: 2 },
         PartitionMessage::Refresh { shards: vec![ShardId(7)] },
@@ -67,7 +71,7 @@ fn golden_broker_questions() {
     ];
     MessageSamples::default()
         .and([
-            BrokerQuestion::Poll { partition: partition(), poller, wait, is_forwarded: false },
+            PollRequest { is_forwarded: false, ..poll(poller) }.for_protocol(2),
             BrokerQuestion::Offers { offers: vec![offer], is_forwarded: true },
             BrokerQuestion::Refresh { shard: ShardId(7) },
             BrokerQuestion::Describe { partition: partition() },
@@ -81,14 +85,14 @@ fn golden_broker_questions() {
         ])
         .and(messages.map(|message| BrokerQuestion::ToPartition { to: partition(), message }))
         .and([BrokerQuestion::Rerouted { queues: vec![queue()], shard: ShardId(7) }])
-        .and([BrokerQuestion::poll(partition(), polled, wait, true)])
+        .and([poll(polled).for_protocol(15)])
         .and([
-            BrokerQuestion::poll(partition(), sticky, wait, true),
+            poll(sticky).for_protocol(15),
             BrokerQuestion::Polled { namespace: queue().namespace },
         ])
         .and([BrokerQuestion::plan(queue(), &Division::beside(&leaders, 2), 9)])
-        .and([BrokerQuestion::poll(partition(), authenticated, wait, true)])
-        .and([BrokerQuestion::poll(partition(), controlled, wait, true)])
+        .and([poll(authenticated).for_protocol(15)])
+        .and([poll(controlled).for_protocol(15)])
         .check(env!("CARGO_MANIFEST_DIR"), "broker-questions");
 }
 

@@ -18,7 +18,7 @@ use crate::{
     broker::message::{Broadcast, Input},
     division::{Division, ShardLeaders},
     plans::{PartitionKey, Plans},
-    wire::{BrokerQuestion, PartitionMessage},
+    wire::{BrokerQuestion, PartitionMessage, PollRequest},
 };
 
 /// Most attempts to send a message to another node.
@@ -235,39 +235,18 @@ impl<N: Nodes> Owners<N> {
     /// different nodes. So if another node owns the queue, this one forwards the question, but only once.
     pub fn receive<C>(&self, now: Time, question: BrokerQuestion) -> IncomingQuestion<C> {
         IncomingQuestion::Messages(match question {
-            BrokerQuestion::Poll { partition, poller, wait, is_forwarded } => {
+            BrokerQuestion::Poll(PollRequest { partition, poller, wait, is_forwarded }) => {
                 let owner = self.elsewhere(&partition).filter(|_| !is_forwarded);
                 let wait = Duration::from_nanos(wait);
                 let poller = Poller { is_remote: true, ..poller };
                 return IncomingQuestion::Poll { owner, partition, poller, wait };
             }
-            BrokerQuestion::PollBy { partition, poller, sdk, wait, is_forwarded } => {
-                let poller = Poller { sdk, ..poller };
-                let question = BrokerQuestion::Poll { partition, poller, wait, is_forwarded };
-                return self.receive(now, question);
-            }
-            BrokerQuestion::PollSticky { partition, poller, wait, is_forwarded } => {
-                let poller = Poller { is_sticky: true, ..poller };
-                let question = BrokerQuestion::Poll { partition, poller, wait, is_forwarded };
-                return self.receive(now, question);
-            }
-            BrokerQuestion::PollAs {
-                partition,
-                poller,
-                principal,
-                sdk,
-                is_sticky,
-                wait,
-                is_forwarded,
-            } => {
-                let poller = Poller { sdk, is_sticky, principal: Some(principal.into()), ..poller };
-                let question = BrokerQuestion::Poll { partition, poller, wait, is_forwarded };
-                return self.receive(now, question);
-            }
-            BrokerQuestion::PollControlled { partition, poller, wait, is_forwarded } => {
-                let poller = (*poller).into();
-                let question = BrokerQuestion::Poll { partition, poller, wait, is_forwarded };
-                return self.receive(now, question);
+            BrokerQuestion::LegacyPoll(_)
+            | BrokerQuestion::LegacyPollBy(_)
+            | BrokerQuestion::LegacyPollSticky(_)
+            | BrokerQuestion::LegacyPollAs(_)
+            | BrokerQuestion::LegacyPollControlled(_) => {
+                return self.receive(now, question.upgraded());
             }
             BrokerQuestion::Describe { partition } => return IncomingQuestion::Describe(partition),
             BrokerQuestion::Polled { namespace } => return IncomingQuestion::Polled(namespace),

@@ -1,8 +1,8 @@
 //! Questions between nodes about task queues. Each variant documents its answer.
 
-use everspan_types::{
-    ControlledPoller, NamespaceId, Offer, Poller, Principal, QueueKey, Sdk, ShardId, StartedTask,
-};
+mod legacy;
+
+use everspan_types::{NamespaceId, Offer, Poller, QueueKey, ShardId, StartedTask};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -14,16 +14,8 @@ use crate::{
 /// different nodes. So a node that does not own the queue forwards a poll or a task, but only once.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum BrokerQuestion {
-    /// A poll. The answer is [`PollReply`].
-    Poll {
-        /// The partition that the poll waits in.
-        partition: PartitionKey,
-        poller: Poller,
-        /// Longest wait, in nanoseconds.
-        wait: u64,
-        /// True if another node forwarded the poll.
-        is_forwarded: bool,
-    },
+    /// The variants with this prefix only keep the numbers of released encodings: see [`legacy`].
+    LegacyPoll(legacy::PlainPoll),
     /// Offers tasks. The answer is empty, as for all variants below that name none.
     Offers {
         offers: Vec<Offer>,
@@ -31,9 +23,13 @@ pub enum BrokerQuestion {
         is_forwarded: bool,
     },
     /// Makes all queues reread a shard's backlog.
-    Refresh { shard: ShardId },
+    Refresh {
+        shard: ShardId,
+    },
     /// Requests the state of a partition. The answer is a `QueueStatus`.
-    Describe { partition: PartitionKey },
+    Describe {
+        partition: PartitionKey,
+    },
     /// A worker shuts down.
     ShutDown {
         /// The queues that the worker polls.
@@ -43,7 +39,9 @@ pub enum BrokerQuestion {
         identity: String,
     },
     /// The worker of a sticky queue is gone.
-    Abandon { sticky: QueueKey },
+    Abandon {
+        sticky: QueueKey,
+    },
     /// The number of a queue's partitions changed.
     Plan {
         queue: QueueKey,
@@ -63,53 +61,24 @@ pub enum BrokerQuestion {
         queues: Vec<QueueKey>,
         shard: ShardId,
     },
-    /// Like `Poll`, with the worker's SDK. Since [`everspan_types::wire::WORKER_SDKS`].
-    PollBy {
-        /// The partition that the poll waits in.
-        partition: PartitionKey,
-        poller: Poller,
-        sdk: Sdk,
-        /// Longest wait, in nanoseconds.
-        wait: u64,
-        /// True if another node forwarded the poll.
-        is_forwarded: bool,
-    },
-    /// Like `Poll`, for a sticky queue. Since [`everspan_types::wire::QUEUE_LISTS`].
-    PollSticky {
-        /// The partition that the poll waits in.
-        partition: PartitionKey,
-        poller: Poller,
-        /// Longest wait, in nanoseconds.
-        wait: u64,
-        /// True if another node forwarded the poll.
-        is_forwarded: bool,
-    },
+    LegacyPollBy(legacy::PollWithSdk),
+    LegacyPollSticky(legacy::PlainPoll),
     /// Requests the queues of a namespace that workers poll, or that had tasks recently. The answer is a list
     /// of [`crate::PolledQueue`]. Since [`everspan_types::wire::QUEUE_LISTS`].
-    Polled { namespace: NamespaceId },
+    Polled {
+        namespace: NamespaceId,
+    },
     /// Like `Plan`, with the shards and the node of each partition. Since
     /// [`everspan_types::wire::PARTITION_LAYOUTS`].
-    PlanWith { queue: QueueKey, layout: PartitionLayout, version: u64 },
-    /// Like `Poll`, with all that the poller's encoding leaves out. Since [`everspan_types::wire::PRINCIPALS`].
-    PollAs {
-        /// The partition that the poll waits in.
-        partition: PartitionKey,
-        poller: Poller,
-        principal: Box<Principal>,
-        sdk: Sdk,
-        is_sticky: bool,
-        /// Longest wait, in nanoseconds.
-        wait: u64,
-        /// True if another node forwarded the poll.
-        is_forwarded: bool,
+    PlanWith {
+        queue: QueueKey,
+        layout: PartitionLayout,
+        version: u64,
     },
-    /// Like `PollAs`, for a worker that takes commands. Since [`everspan_types::wire::WORKER_COMMANDS`].
-    PollControlled {
-        partition: PartitionKey,
-        poller: Box<ControlledPoller>,
-        wait: u64,
-        is_forwarded: bool,
-    },
+    LegacyPollAs(legacy::AuthenticatedPoll),
+    LegacyPollControlled(legacy::ControlledPoll),
+    /// The answer is [`PollReply`]. Create it with [`PollRequest::for_protocol`].
+    Poll(PollRequest),
 }
 
 impl BrokerQuestion {
@@ -121,36 +90,17 @@ impl BrokerQuestion {
             None => Self::Plan { queue, partitions: division.partitions(), version },
         }
     }
+}
 
-    /// The oldest question that carries all that is known of a poll. Polls of sticky queues are for workflow tasks,
-    /// whose SDK is not recorded.
-    #[must_use]
-    pub fn poll(partition: PartitionKey, poller: Poller, wait: u64, is_forwarded: bool) -> Self {
-        if !poller.control_queue.is_empty() {
-            let poller = Box::new(poller.into());
-            return Self::PollControlled { partition, poller, wait, is_forwarded };
-        }
-        if let Some(principal) = poller.principal.as_deref().cloned().map(Box::new) {
-            let (sdk, is_sticky) = (poller.sdk.clone(), poller.is_sticky);
-            return Self::PollAs {
-                partition,
-                poller,
-                principal,
-                sdk,
-                is_sticky,
-                wait,
-                is_forwarded,
-            };
-        }
-        if poller.is_sticky {
-            return Self::PollSticky { partition, poller, wait, is_forwarded };
-        }
-        let sdk = poller.sdk.clone();
-        if sdk == Sdk::default() {
-            return Self::Poll { partition, poller, wait, is_forwarded };
-        }
-        Self::PollBy { partition, poller, sdk, wait, is_forwarded }
-    }
+/// A worker's poll on its way to the node that has its partition.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PollRequest {
+    pub partition: PartitionKey,
+    pub poller: Poller,
+    /// Longest wait, in nanoseconds.
+    pub wait: u64,
+    /// True if another node forwarded the poll.
+    pub is_forwarded: bool,
 }
 
 /// A message from one partition of a queue to another.

@@ -8,6 +8,7 @@ pub(crate) mod attempt;
 pub(crate) mod import;
 pub(crate) mod multi_operation;
 pub(crate) mod named_run;
+pub mod options;
 pub mod signal_guard;
 pub(crate) mod standalone;
 pub(crate) mod start;
@@ -238,6 +239,7 @@ pub struct Request {
     pub attempt: Option<CallAttempt>,
     /// The authenticated caller, for the events that the call causes. None unless all nodes can record it.
     pub principal: Option<Arc<Principal>>,
+    pub options: Option<Box<options::CallOptions>>,
 }
 
 #[cfg(test)]

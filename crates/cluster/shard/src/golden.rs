@@ -1,6 +1,7 @@
 //! Rows of a shard and page tokens of histories, as every release wrote them.
 
 mod archive;
+mod requests;
 mod rewind;
 
 use everspan_broker::{
@@ -30,7 +31,13 @@ use crate::{
     },
     mail::outbox::{Delivery, Receipt},
     mode::{filling::FillProgress, freezing::Freezing},
-    node::wire::{SentCall, SentDelivery, ShardQuestion},
+    node::wire::{
+        forms::SentCall,
+        legacy::{
+            LegacyRequest,
+            responses::{LegacyFacts, StuckSurvey},
+        },
+    },
     replica::request_types::RowSum,
     rows::{
         bookmark::{Bookmark, SeenRun},
@@ -46,7 +53,7 @@ use crate::{
     summaries::{
         overlaps::{FactIndex, RunOverlap, RunOverlaps},
         queue_sums::{BacklogSurvey, QueueBacklog, WaitingRuns},
-        stuck::{FailingRuns, StuckFacts, StuckReport, StuckSurvey, WorkerRuns},
+        stuck::{FailingRuns, StuckReport, WorkerRuns},
     },
     usage::{self, CountedRuns, load::ShardLoad, sums},
 };
@@ -352,14 +359,12 @@ fn import_steps() -> [ImportCall; 9] {
 fn golden_shard_questions() {
     let (now, shard, namespace, from) = (Time::from_millis(9), SHARD, NAMESPACE, b"k"[..].into());
     let id = Uuid::from_u128(8);
-    let request = Request {
+    let request = Request::new(
         namespace,
-        workflow_id: "order".into(),
-        call: Call::TerminateWorkflowExecution(Box::default()),
-        deadline: now + std::time::Duration::from_secs(1),
-        attempt: None,
-        principal: None,
-    };
+        "order".into(),
+        Call::TerminateWorkflowExecution(Box::default()),
+        now + std::time::Duration::from_secs(1),
+    );
     let attempt = CallAttempt { call: id, lost: 2, timeout: std::time::Duration::from_secs(3) };
     let kinds = |name: &str| (name == "Color").then_some(visibility::AttributeType::Keyword);
     let text = "Color IN ('red', 'blue') AND (RunId = 'a' OR StartTime > '2026-01-01T00:00:00Z') \
@@ -386,36 +391,36 @@ fn golden_shard_questions() {
     let sdk = Sdk { name: "temporal-go".into(), version: "1.39.0".into() };
     MessageSamples::default()
         .and([
-            ShardQuestion::Call(SentCall::new(shard, &request, now)),
-            ShardQuestion::Start { offer: offers().remove(0), poller: Poller::default() },
-            ShardQuestion::Taken { poll: "poll".into() },
-            ShardQuestion::StickyUnavailable { offer: offers().remove(0) },
-            ShardQuestion::Backlog { shard, ask },
-            ShardQuestion::CountBacklog { shard, queue: queue() },
-            ShardQuestion::Deliver { shard, delivery: SentDelivery::new(&delivery) },
-            ShardQuestion::Rows { shard, index: 5, from },
-            ShardQuestion::List { shard, namespace, query: query(), after: None, limit: 100 },
-            ShardQuestion::Standings,
-            ShardQuestion::Mark { shard, from: b"k"[..].into() },
-            ShardQuestion::Sum { shard, index: 5 },
-            ShardQuestion::Slots { shard },
-            ShardQuestion::HandOver { shard, to: 3 },
-            ShardQuestion::Changes { shard, copy: id, after: Some(4) },
-            ShardQuestion::Cut { shard, number: 3 },
+            LegacyRequest::Call(SentCall::new(shard, &request, now)),
+            LegacyRequest::Start { offer: offers().remove(0), poller: Poller::default() },
+            LegacyRequest::Taken { poll: "poll".into() },
+            LegacyRequest::StickyUnavailable { offer: offers().remove(0) },
+            LegacyRequest::Backlog { shard, ask },
+            LegacyRequest::CountBacklog { shard, queue: queue() },
+            LegacyRequest::Deliver { shard, delivery },
+            LegacyRequest::Rows { shard, index: 5, from },
+            LegacyRequest::List { shard, namespace, query: query(), after: None, limit: 100 },
+            LegacyRequest::Standings,
+            LegacyRequest::Mark { shard, from: b"k"[..].into() },
+            LegacyRequest::Sum { shard, index: 5 },
+            LegacyRequest::Slots { shard },
+            LegacyRequest::HandOver { shard, to: 3 },
+            LegacyRequest::Changes { shard, copy: id, after: Some(4) },
+            LegacyRequest::Cut { shard, number: 3 },
         ])
-        .and(fills.map(|step| ShardQuestion::Fill { shard, step }))
-        .and([ShardQuestion::Count { shard, namespace, query: query() }])
-        .and([ShardQuestion::Usage { place: sums::SumsPosition::default() }])
-        .and([ShardQuestion::start(offers().remove(0), Poller { sdk, ..Poller::default() })])
-        .and(import_steps().map(|call| ShardQuestion::Import { shard, call }))
-        .and([None, Some(namespace)].map(|namespace| ShardQuestion::Stuck { shard, namespace }))
-        .and([ShardQuestion::Loads])
-        .and([ShardQuestion::Backlogs { shard, namespace }])
-        .and([ShardQuestion::IsRunIdTaken { shard, run: import_steps()[0].run.clone() }])
-        .and([ShardQuestion::Attempt(SentCall::new(shard, &request, now), attempt)])
-        .and([ShardQuestion::SurveyStuck { shard, namespace: Some(namespace) }])
-        .and([ShardQuestion::SurveyBacklogs { shard, namespace: None }])
-        .and([ShardQuestion::ImportSchedule {
+        .and(fills.map(|step| LegacyRequest::Fill { shard, step }))
+        .and([LegacyRequest::Count { shard, namespace, query: query() }])
+        .and([LegacyRequest::Usage { position: sums::SumsPosition::default() }])
+        .and([LegacyRequest::start(offers().remove(0), Poller { sdk, ..Poller::default() })])
+        .and(import_steps().map(|call| LegacyRequest::Import { shard, call }))
+        .and([None, Some(namespace)].map(|namespace| LegacyRequest::Stuck { shard, namespace }))
+        .and([LegacyRequest::Loads])
+        .and([LegacyRequest::Backlogs { shard, namespace }])
+        .and([LegacyRequest::IsRunIdTaken { shard, run: import_steps()[0].run.clone() }])
+        .and([LegacyRequest::Attempt(SentCall::new(shard, &request, now), attempt)])
+        .and([LegacyRequest::SurveyStuck { shard, namespace: Some(namespace) }])
+        .and([LegacyRequest::SurveyBacklogs { shard, namespace: None }])
+        .and([LegacyRequest::ImportSchedule {
             shard,
             call: ScheduleImportCall {
                 namespace,
@@ -424,23 +429,23 @@ fn golden_shard_questions() {
                 step: ScheduleStep::Return,
             },
         }])
-        .and([ShardQuestion::StuckFacts { shard, namespace: Some(namespace) }])
-        .and([ShardQuestion::Obstacles {
+        .and([LegacyRequest::StuckFacts { shard, namespace: Some(namespace) }])
+        .and([LegacyRequest::Obstacles {
             shard,
             call: ObstaclesCall { namespace, workflow_id: "w".into(), run_id: Some(RunId(id)) },
         }])
-        .and([ShardQuestion::Sizes])
-        .and([ShardQuestion::StuckOverlaps { shard, namespace: Some(namespace) }])
-        .and([ShardQuestion::UsageChanged { node: 2 }])
-        .and([ShardQuestion::MergedList {
+        .and([LegacyRequest::Sizes])
+        .and([LegacyRequest::StuckOverlaps { shard, namespace: Some(namespace) }])
+        .and([LegacyRequest::UsageChanged { node: 2 }])
+        .and([LegacyRequest::MergedList {
             shards: vec![shard],
             namespace,
             query: query(),
             after: None,
             limit: 100,
         }])
-        .and([ShardQuestion::SurveyLogs { kept: vec![(shard, 7)] }])
-        .and([ShardQuestion::Hold {
+        .and([LegacyRequest::SurveyLogs { kept: vec![(shard, 7)] }])
+        .and([LegacyRequest::Hold {
             steps: vec![
                 (
                     shard,
@@ -450,8 +455,8 @@ fn golden_shard_questions() {
                 (shard, crate::HoldStep::End { token: id, index: 7, is_written: true }),
             ],
         }])
-        .and([ShardQuestion::LogRows { shard, after: 7, last: 9 }])
-        .and([ShardQuestion::Freeze {
+        .and([LegacyRequest::LogRows { shard, after: 7, last: 9 }])
+        .and([LegacyRequest::Freeze {
             shard,
             order: crate::FreezeOrder { role_number: 3, is_frozen: true },
         }])
@@ -463,23 +468,23 @@ fn golden_shard_questions() {
                 crate::FollowStep::Rows { manifest: 7, part: 2, rows: b"rows"[..].into() },
                 crate::FollowStep::Mark { manifest: 7 },
             ]
-            .map(|step| ShardQuestion::Follow { shard, follower: 5, step }),
+            .map(|step| LegacyRequest::Follow { shard, follower: 5, step }),
         )
         .and({
             let principal = Some(everspan_types::Principal::new("jwt", "alice").into());
             let poller = Poller { principal: principal.clone(), ..Poller::default() };
             [
-                ShardQuestion::call(
+                LegacyRequest::call(
                     shard,
                     &Request { principal, ..request.clone() },
                     Some(attempt),
                     now,
                 ),
-                ShardQuestion::start(offers().remove(0), poller),
+                LegacyRequest::start(offers().remove(0), poller),
             ]
         })
         .and([
-            ShardQuestion::Gate {
+            LegacyRequest::Gate {
                 shard,
                 query: crate::GateQuery {
                     gate: everspan_types::concurrency::GateName {
@@ -491,28 +496,28 @@ fn golden_shard_questions() {
                     position_of: Some((RUN, Some("charge".into()))),
                 },
             },
-            ShardQuestion::BusiestGates {
+            LegacyRequest::BusiestGates {
                 shard,
                 query: crate::BusiestQuery { namespace, limit: 4, rows: 20 },
             },
-            ShardQuestion::CountedLimits { shard, namespace },
+            LegacyRequest::CountedLimits { shard, namespace },
         ])
-        .and(archive::calls().map(|call| ShardQuestion::Archive { shard, call }))
-        .and([ShardQuestion::Follow { shard, follower: 0, step: crate::FollowStep::Rewind }])
-        .and([ShardQuestion::start(
+        .and(archive::calls().map(|call| LegacyRequest::Archive { shard, call }))
+        .and([LegacyRequest::Follow { shard, follower: 0, step: crate::FollowStep::Rewind }])
+        .and([LegacyRequest::start(
             offers().remove(0),
             Poller { control_queue: "control".into(), ..Poller::default() },
         )])
-        .and([ShardQuestion::Dependency {
+        .and([LegacyRequest::Dependency {
             shard,
             call: crate::ObstaclesCall { namespace, workflow_id: "order".into(), run_id: None },
         }])
-        .and([ShardQuestion::StuckErrors { shard, namespace: Some(namespace) }])
-        .and([ShardQuestion::Notifications {
+        .and([LegacyRequest::StuckErrors { shard, namespace: Some(namespace) }])
+        .and([LegacyRequest::Notifications {
             shard,
             call: everspan_types::notification::NotificationCall::Survey { with_idle: true },
         }])
-        .and([ShardQuestion::FindRequest {
+        .and([LegacyRequest::FindRequest {
             shard,
             query: crate::RequestQuery {
                 namespace,
@@ -524,12 +529,12 @@ fn golden_shard_questions() {
             let sorted = || query().with_order(everspan_types::filter::ListOrder::CloseAscending);
             let (shards, after, limit) = (vec![shard], None, 100);
             [
-                ShardQuestion::List { shard, namespace, query: sorted(), after, limit },
-                ShardQuestion::MergedList { shards, namespace, query: sorted(), after, limit },
+                LegacyRequest::List { shard, namespace, query: sorted(), after, limit },
+                LegacyRequest::MergedList { shards, namespace, query: sorted(), after, limit },
             ]
-            .map(ShardQuestion::with_list_order)
+            .map(LegacyRequest::with_list_order)
         })
-        .and([ShardQuestion::GateRate {
+        .and([LegacyRequest::GateRate {
             shard,
             query: crate::RateQuery {
                 gate: everspan_types::concurrency::GateName {
@@ -540,7 +545,7 @@ fn golden_shard_questions() {
                 position: Some(2),
             },
         }])
-        .and([ShardQuestion::Import {
+        .and([LegacyRequest::Import {
             shard,
             call: ImportCall { run: import_steps()[0].run.clone(), step: ImportStep::KeepReplaced },
         }])
@@ -589,7 +594,7 @@ fn golden_shard_answers() {
         last_sign: since,
         deadline: Time::from_millis(99),
     };
-    let facts = StuckFacts {
+    let facts = LegacyFacts {
         tasks: vec![6],
         workers: vec![WorkerRuns { namespace: NAMESPACE, runs: 2, attempt: attempt.clone() }],
         schedules: vec![everspan_execution::SkippingSchedule {
@@ -598,7 +603,8 @@ fn golden_shard_answers() {
             since,
             workflow_id: "w".into(),
         }],
-        ..stuck_survey.clone().into()
+        report: stuck.clone(),
+        cut: [NAMESPACE].into(),
     };
     let (part, activity_id) = (FailingPart::Operation, "5".into());
     let obstacles = everspan_execution::RunObstacles {
@@ -653,7 +659,7 @@ fn golden_shard_answers() {
             is_backing_up: true,
             release: "0.4.0".into(),
         })])
-        .and([Ok::<_, Error>((StuckFacts::default(), Some(overlaps)))])
+        .and([Ok::<_, Error>((LegacyFacts::default(), Some(overlaps)))])
         .and([Ok::<_, Error>(crate::NodeLogs {
             terms: vec![(SHARD, 2)],
             led: vec![(
@@ -716,7 +722,7 @@ fn golden_shard_answers() {
         ))])
         .and([Ok::<_, Error>((Slots::ALL, 4u64))])
         .and(archive::answers().map(Ok::<_, Error>))
-        .and([Ok::<_, Error>(StuckFacts { errors, ..StuckFacts::default() }.into_sent())])
+        .and([Ok::<_, Error>((LegacyFacts::default(), None::<RunOverlaps>, errors))])
         .and([Ok::<_, Error>(Some(crate::RateReport {
             recent_starts: 3,
             has_free_permit: true,

@@ -113,7 +113,7 @@ pub use node::{
     members::ReplicaStatus,
     opening::{ReplicaServices, ShardOptions},
     tasks::ShardTasks,
-    wire::{answer_len, request_len},
+    wire::{ResponseEncoding, answer_len, request_len, transmit_request},
 };
 pub use outcome::{Effect, Outcome};
 pub use replica::{
@@ -156,7 +156,7 @@ pub use summaries::{
     Summaries,
     overlaps::{FactIndex, RunOverlap, RunOverlaps},
     queue_sums::{BacklogSurvey, QueueBacklog, TASKS_READ, WaitingRuns},
-    stuck::{ErrorRuns, FailingRuns, StuckFacts, StuckReport, StuckSurvey, WorkerRuns},
+    stuck::{ErrorRuns, FailingRuns, StuckFacts, StuckReport, WorkerRuns},
     usage::Ledger,
 };
 pub use usage::{

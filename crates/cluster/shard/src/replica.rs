@@ -30,6 +30,7 @@ mod notifications;
 mod panicked_runs;
 pub(crate) mod pipeline;
 mod ration;
+mod reads;
 mod refusals;
 pub(crate) mod request_types;
 mod reservations;
@@ -50,6 +51,7 @@ use tracing::info;
 
 use crate::{
     backup::change_feed::Feeds,
+    call::import::{ImportCall, ImportStep},
     mail::outbox::Outbox,
     replica::{
         calls::Callers,
@@ -63,6 +65,7 @@ use crate::{
         loaded_runs::LoadedRuns,
         message::{
             Action, Answer, Driver, Input, ReplicaContext, RunInput, SelfMessage, ShardRequest,
+            request::Consistency,
         },
         pipeline::Pipeline,
         slot_transfer::SlotGiver,
@@ -246,43 +249,23 @@ impl<D: Driver> Replica<D> {
             ShardRequest::Stuck(namespace) => {
                 return self.report_stuck(at, namespace, at.now, caller);
             }
-            ShardRequest::FindRequest(query) => self
-                .readable(at)
-                .and_then(|()| self.shard.store.query_request(&query))
-                .map(Answer::RequestRun),
-            ShardRequest::Dependency(call) => self
-                .readable(at)
-                .and_then(|()| self.shard.store.dependency(&call))
-                .map(Answer::Dependency),
-            ShardRequest::Obstacles(call) => {
-                self.readable(at).and_then(|()| self.obstacles(&call)).map(Answer::Obstacles)
-            }
             ShardRequest::Backlogs(namespace) => {
                 return self.list_backlogs(at, namespace, at.now, caller);
             }
-            ShardRequest::Gate(query) => {
-                return self.report_gates(at, caller, |s| s.gate_report(&query).map(Answer::Gate));
+            ShardRequest::Read(read) => {
+                match self.readable(at).and_then(|()| read.handle(self, at.now)) {
+                    Ok((answer, Consistency::Committed)) => {
+                        return self.answer_after_pending(at, caller, answer);
+                    }
+                    read => read.map(|(answer, _)| answer),
+                }
             }
-            ShardRequest::GateRate(query) => {
-                return self.report_gates(at, caller, |s| {
-                    s.gates.rate_report(&s.store, at.now, &query).map(Answer::GateRate)
-                });
-            }
-            ShardRequest::BusiestGates(query) => {
-                return self.report_gates(at, caller, |s| {
-                    Ok(Answer::BusiestGates((
-                        s.store.slot_record().slots,
-                        s.gates.busiest(&s.store.table, query)?,
-                    )))
-                });
-            }
-            ShardRequest::CountedLimits(of) => {
-                return self.report_gates(at, caller, |s| {
-                    Ok(Answer::CountedLimits((
-                        s.store.slot_record().slots,
-                        s.gates.counted_limits(of),
-                    )))
-                });
+            ShardRequest::ExportStandalone(run) => {
+                return self.import(
+                    at,
+                    ImportCall { run, step: ImportStep::ExportStandalone },
+                    caller,
+                );
             }
             ShardRequest::Rows { index, from } => self.rows(index, &from).map(Answer::Rows),
             ShardRequest::Mark { from } => return self.mark(at, from, caller),
@@ -290,7 +273,7 @@ impl<D: Driver> Replica<D> {
                 self.repair.sums.at(index, self.repair.is_damaged).map(Answer::Sum)
             }
             ShardRequest::Repair { reason } => {
-                self.record_damage(reason);
+                self.record_damage(&reason);
                 self.see_to_damage(at);
                 Ok(Answer::Done(()))
             }

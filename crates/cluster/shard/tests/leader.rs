@@ -220,14 +220,7 @@ impl Leader {
 
     pub(crate) fn request(&self, workflow_id: &str, call: Call) -> Request {
         let (workflow_id, deadline) = (workflow_id.into(), self.now + Duration::from_secs(60));
-        Request {
-            namespace: NAMESPACE,
-            workflow_id,
-            call,
-            deadline,
-            attempt: None,
-            principal: None,
-        }
+        Request::new(NAMESPACE, workflow_id, call, deadline)
     }
 
     /// Sends a request that is answered at once.

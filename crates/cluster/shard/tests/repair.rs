@@ -33,7 +33,7 @@ fn with_route(driver: &Numbers, leader: u64) -> ReplicaContext<'_, Numbers> {
 fn a_repair_begins_although_the_routes_have_lost_the_leader() {
     let driver = Numbers::new();
     let (mut replica, at) = (follower(), with_route(&driver, 0));
-    replica.handle(&at, Input::Request(ShardRequest::Repair { reason: "a test" }, 1));
+    replica.handle(&at, Input::Request(ShardRequest::Repair { reason: "a test".into() }, 1));
     assert!(!replica.is_copying());
     replica.handle(&at, Input::LogEvents(vec![LogEvent::Follows { leader: 2 }]));
     replica.handle(&at, Input::FromSelf(SelfMessage::Tick));
@@ -44,7 +44,7 @@ fn a_repair_begins_although_the_routes_have_lost_the_leader() {
 fn a_repair_does_not_pass_for_a_copy_that_the_leader_offered() {
     let driver = Numbers::new();
     let (mut replica, at) = (follower(), with_route(&driver, 2));
-    replica.handle(&at, Input::Request(ShardRequest::Repair { reason: "a test" }, 1));
+    replica.handle(&at, Input::Request(ShardRequest::Repair { reason: "a test".into() }, 1));
     let actions = replica.handle(&at, Input::FromSelf(SelfMessage::Tick));
     assert!(replica.is_copying());
     assert!(!actions.iter().any(|action| matches!(action, Action::Log(LogAction::Fetching(_)))));

@@ -294,7 +294,7 @@ fn a_repetition_gets_the_first_answer_and_changes_nothing() {
             assert_eq!(leader.changes, changes, "{name} after {later_runs} runs");
             if subject == RpcSubject::Schedule && later_runs > 0 {
                 // The end of a schedule deletes it.
-                assert!(matches!(again, Err(Error::Unavailable(_))), "{name}: {again:?}");
+                assert!(matches!(again, Err(Error::OutcomeUnknown)), "{name}: {again:?}");
             } else {
                 let wanted = Ok(comparable(first));
                 assert_eq!(again.map(comparable), wanted, "{name} after {later_runs} runs");
@@ -313,7 +313,7 @@ fn a_repetition_takes_effect_if_the_first_attempt_never_arrived_and_a_late_one_d
         assert!(leader.changes > changes, "{name}");
         leader.replace(subject);
         let changes = leader.changes;
-        assert!(matches!(leader.send(request), Err(Error::Unavailable(_))), "{name}");
+        assert!(matches!(leader.send(request), Err(Error::OutcomeUnknown)), "{name}");
         assert_eq!(leader.changes, changes, "{name}");
     }
 }
@@ -329,7 +329,7 @@ fn a_repetition_for_a_deleted_run_is_told_that_its_outcome_is_unknown() {
         leader.send(leader.first_attempt_on(subject, delete)).expect(name);
         let changes = leader.changes;
         let again = leader.send(repeated(&request));
-        assert!(matches!(again, Err(Error::Unavailable(_))), "{name}: {again:?}");
+        assert!(matches!(again, Err(Error::OutcomeUnknown)), "{name}: {again:?}");
         assert_eq!(leader.changes, changes, "{name}");
     }
 }
@@ -345,7 +345,7 @@ fn a_repetition_whose_run_may_have_expired_is_told_that_its_outcome_is_unknown()
         request.identify(leader.now, PROTOCOL, Uuid::now_v7);
         leader.now = leader.now + delay;
         let again = leader.send(repeated(&request));
-        assert_eq!(matches!(again, Err(Error::Unavailable(_))), is_unknown, "{again:?}");
+        assert_eq!(matches!(again, Err(Error::OutcomeUnknown)), is_unknown, "{again:?}");
         assert_eq!(again.is_ok(), !is_unknown);
     }
 }
@@ -374,7 +374,7 @@ fn a_repeated_update_does_not_get_the_result_of_an_earlier_run_with_the_same_upd
     leader.attempt(leader.first_attempt(update("u").into_call())).unwrap();
     leader.replace(RpcSubject::Workflow);
     let request = leader.first_attempt(update("u").into_call());
-    assert!(matches!(leader.send(repeated(&request)), Err(Error::Unavailable(_))));
+    assert!(matches!(leader.send(repeated(&request)), Err(Error::OutcomeUnknown)));
 }
 
 #[test]
@@ -383,7 +383,7 @@ fn more_runs_than_a_shard_searches_leave_the_outcome_unknown() {
     let early = leader.first_attempt(start("early").into_call());
     leader.send(early.clone()).unwrap();
     (0..100).for_each(|_| leader.replace(RpcSubject::Workflow));
-    assert!(matches!(leader.send(repeated(&early)), Err(Error::Unavailable(_))));
+    assert!(matches!(leader.send(repeated(&early)), Err(Error::OutcomeUnknown)));
     let late = leader.first_attempt(api::SignalWorkflowExecutionRequest::default().into_call());
     assert!(leader.send(repeated(&late)).is_ok(), "those runs closed before it was sent");
 }

@@ -3,6 +3,7 @@
 pub(crate) mod api_bugs;
 mod broker;
 pub(crate) mod disk;
+mod encoding;
 mod link;
 mod log;
 mod machine;

@@ -29,7 +29,11 @@ use everspan_proto::{
     history::{HistoryEvent, history_event::Attributes},
     workflowservice as api,
 };
-use everspan_shard::call::{Reply, Request};
+use everspan_shard::{
+    ResponseEncoding,
+    call::{Reply, Request},
+    message::ShardRequest,
+};
 use everspan_types::{
     Error, PolledWorkflowTask, QueueKey, QueueRoute, Result, ShardId, StartedTask, TaskRef,
     TaskToken, Time, Version,
@@ -48,6 +52,7 @@ use self::{
 };
 use crate::{
     histories::Journal,
+    message::QuestionId,
     message::{Attempt, PollId},
     payload,
     sched::{Scheduler, SimEvent},
@@ -171,6 +176,8 @@ pub(crate) struct Observations {
     pub(crate) old_nodes: BTreeSet<u64>,
     /// The protocol of those nodes.
     pub(crate) old_protocol: u8,
+    /// The requests to shards whose responses are still to be encoded.
+    pub(crate) encoded_requests: BTreeMap<QuestionId, (ShardRequest, ResponseEncoding)>,
     /// No node used protocol 13 later, by any clock.
     pub(crate) old_protocol_until: Option<Time>,
     /// The latest term in which each shard had a leader.

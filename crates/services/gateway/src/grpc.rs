@@ -384,12 +384,8 @@ impl Frontend {
         call: C,
     ) -> impl Future<Output = Result<C::Response>> + Send {
         let mut request = Request {
-            namespace: namespace.id,
-            workflow_id: workflow_id.into(),
-            call: call.into_call(),
-            deadline: cx.deadline,
-            attempt: None,
             principal,
+            ..Request::new(namespace.id, workflow_id.into(), call.into_call(), cx.deadline)
         };
         let ends_early = request.is_long_poll().then(|| long_polls::ends_early(cx));
         async move {

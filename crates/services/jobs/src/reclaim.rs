@@ -156,14 +156,12 @@ impl NamespaceCleaner {
             workflow_execution: Some(execution),
             ..Default::default()
         };
-        let request = Request {
-            namespace: run.namespace,
-            workflow_id: run.workflow_id.clone(),
-            call: call.into_call(),
-            deadline: now() + DELETE_MAX,
-            attempt: None,
-            principal: None,
-        };
+        let request = Request::new(
+            run.namespace,
+            run.workflow_id.clone(),
+            call.into_call(),
+            now() + DELETE_MAX,
+        );
         match self.shards.call(request).await {
             Ok(_) | Err(Error::NotFound(_)) => Ok(()),
             Err(error) => Err(error),

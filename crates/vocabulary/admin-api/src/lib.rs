@@ -74,6 +74,7 @@ pub fn status(error: Error) -> Status {
         Error::Unimplemented(what) => Status::unimplemented(what),
         Error::FailedPrecondition(what) => Status::failed_precondition(what),
         Error::Unavailable(what) => Status::unavailable(what),
+        Error::OutcomeUnknown => Status::unavailable(error.to_string()),
         other => Status::internal(other.to_string()),
     }
 }

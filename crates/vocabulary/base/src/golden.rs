@@ -175,7 +175,9 @@ fn to_text(rows: &Rows) -> String {
     rows.iter().map(|(key, value)| format!("{} {}\n", hex(key), hex(value))).collect()
 }
 
-fn from_text(text: &str) -> Option<Rows> {
+/// Parses a golden file; `None` if it is malformed.
+#[must_use]
+pub fn from_text(text: &str) -> Option<Rows> {
     let line = |line: &str| {
         let (key, value) = line.split_once(' ')?;
         Some((unhex(key)?, unhex(value)?))

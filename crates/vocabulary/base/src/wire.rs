@@ -3,7 +3,8 @@
 //!
 //! [`to_bytes`] encodes everything that nodes send each other. None of it is stored. Nodes of two releases
 //! work side by side, so an encoding never changes: each crate that asks questions has a golden test for it.
-//! An addition is a new variant at the end of an enumeration, or a new version of a row. It raises
+//! An optional field goes into a [`Tagged`] member.
+//! Any other addition is a new variant at the end of an enumeration, or a new version of a row. It raises
 //! [`PROTOCOL`], and nodes use it only once all of them speak that protocol: see
 //! `everspan_peers::Peers::protocol`.
 //!
@@ -23,7 +24,7 @@
 //! | 13 | concurrency limits; archives, [`ARCHIVES`]; soft deletions of namespaces; principals |
 //! | 14 | owners of stores, [`STORE_OWNERS`]; [`STANDBY_CHECKS`]; grace periods and erasures, [`ERASURES`]; nodes return without their logs, [`INCARNATIONS`]; workers drop stale runs, [`CACHE_EVICTIONS`]; [`CROSS_NAMESPACE_COMMANDS`]; [`WORKER_COMMANDS`]; [`SCHEDULE_FILTERS`]; [`START_NOTES`]; [`RELAYS`]; [`NOTIFICATIONS`]; [`NAMESPACE_TURNS`]; [`FAILURE_RECORDS`]; [`PROVISIONAL_PERMITS`]; [`PERMIT_AUDITS`]; [`SLOW_NODES`]; runs check their waits, [`WAIT_CHECKS`]; the index of requests, [`REQUEST_INDEX`] |
 //! | 15 | [`RATE_LIMITS`]; [`DEBOUNCE`]; [`SORTED_LISTS`]; [`COMPLETED_RETENTION`] |
-//! | 16 | [`SUPERVISED_RUNS`] |
+//! | 16 | [`SUPERVISED_RUNS`]; [`TAGGED_OPTIONS`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -191,6 +192,8 @@ pub const SORTED_LISTS: u8 = 15;
 pub const COMPLETED_RETENTION: u8 = 15;
 /// First protocol in which shards report the runs whose decisions panic.
 pub const SUPERVISED_RUNS: u8 = 16;
+/// First protocol in which polls, task starts, calls, lists and stuck reports end in a [`Tagged`] member.
+pub const TAGGED_OPTIONS: u8 = 16;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 
@@ -233,6 +236,14 @@ pub fn nested<
     DEPTH.set(depth);
     value
 }
+
+/// A member that is encoded as protobuf, so that it can gain fields without a new variant or version.
+///
+/// A node drops the fields that it does not know. So a field that the receiver must obey or store still waits for the
+/// cluster's protocol. `Tagged<()>` reserves the place: replace `()` with a message to add the first field.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, serde::Deserialize)]
+#[serde(bound = "M: prost::Message + Default")]
+pub struct Tagged<M>(#[serde(with = "message")] pub M);
 
 /// Serde functions for a message, also in a box.
 pub mod message {
@@ -308,5 +319,24 @@ pub mod enumeration {
     pub fn deserialize<'de, E: TryFrom<i32>, D: Deserializer<'de>>(from: D) -> Result<E, D::Error> {
         let number = i32::deserialize(from)?;
         E::try_from(number).map_err(|_| D::Error::custom("not a value of the enumeration"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(PartialEq, prost::Message)]
+    struct Newer {
+        #[prost(string, tag = "1")]
+        added: String,
+    }
+
+    #[test]
+    fn a_tagged_member_can_gain_a_field() {
+        let newer = to_bytes(&(Tagged(Newer { added: "text".into() }), 7_u8));
+        assert_eq!(from_bytes(&newer).ok(), Some((Tagged(()), 7_u8)));
+        let older = to_bytes(&(Tagged(()), 7_u8));
+        assert_eq!(from_bytes(&older).ok(), Some((Tagged(Newer::default()), 7_u8)));
     }
 }

@@ -79,7 +79,7 @@ pub enum Error {
     /// PERMISSION_DENIED with `PermissionDeniedFailure`.
     #[error("{0}")]
     PermissionDenied(String),
-    /// UNAVAILABLE: safe to retry; nothing is known to have happened.
+    /// UNAVAILABLE: another attempt may succeed. This one may have taken effect, so repeat only idempotent calls.
     #[error("{0}")]
     Unavailable(String),
     /// UNAVAILABLE: the replica does not lead the shard, and did nothing. The calling node searches for the leader.
@@ -146,6 +146,9 @@ pub enum Error {
         "Namespace {0} has invalid state: SoftDeleted. Must be Registered. RestoreNamespace restores it."
     )]
     NamespaceSoftDeleted(String),
+    /// UNAVAILABLE: the shard cannot tell whether an earlier attempt took effect, so the server must not repeat the call.
+    #[error("the shard's response was lost, and the call may have taken effect")]
+    OutcomeUnknown,
 }
 
 impl Error {

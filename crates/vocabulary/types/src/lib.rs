@@ -10,10 +10,12 @@ pub mod error_text;
 pub mod failure;
 mod fair;
 pub mod filter;
+pub mod legacy;
 mod limits;
 pub mod lost_attempt;
 pub mod notification;
 mod placed;
+mod poll_options;
 mod polled_task;
 mod principal;
 mod priority;
@@ -53,8 +55,7 @@ pub use priority::{
 };
 pub use slots::{Renewal, SlotMap, SlotMove, SlotMoveError, Slots};
 pub use task::{
-    CancelCommand, ControlledPoller, Offer, Poller, QueueKey, RESERVED_QUEUE, Sdk, StartedTask,
-    TaskKind, TaskRef,
+    CancelCommand, Offer, Poller, QueueKey, RESERVED_QUEUE, Sdk, StartedTask, TaskKind, TaskRef,
 };
 pub use token::{CallbackToken, NexusToken, OperationToken, QueryToken, TaskToken};
 pub use usage::Usage;

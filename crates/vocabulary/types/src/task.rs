@@ -115,7 +115,9 @@ pub struct Sdk {
 }
 
 /// A worker that polls.
+/// The derived encoding lacks the skipped fields: `poll_options` adds them.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Poller {
     /// The worker's identity.
     pub identity: String,
@@ -132,51 +134,21 @@ pub struct Poller {
     pub tasks_per_second_max: Option<f64>,
     #[serde(with = "wire::optional")]
     pub deployment_options: Option<everspan_proto::deployment::WorkerDeploymentOptions>,
-    /// The worker's SDK, if it is to be recorded. Nodes send it separately, because the encoding of the other
-    /// fields never changes.
+    /// The worker's SDK, if it is to be recorded.
     #[serde(skip)]
     pub sdk: Sdk,
-    /// True if the poll is for a sticky queue, which belongs to one worker. Nodes send it separately, too.
+    /// True if the poll is for a sticky queue, which belongs to one worker.
     #[serde(skip)]
     pub is_sticky: bool,
-    /// The authenticated worker, if it is to be recorded. Nodes send it separately, too.
+    /// The authenticated worker, if it is to be recorded.
     #[serde(skip)]
     pub principal: Option<Arc<Principal>>,
     /// True on the broker's node if the poll came from another node. It is never sent.
     #[serde(skip)]
     pub is_remote: bool,
-    /// The Nexus queue on which the worker takes commands; empty for none. Nodes send it separately, too.
+    /// The Nexus queue on which the worker takes commands; empty for none.
     #[serde(skip)]
     pub control_queue: String,
-}
-
-/// A [`Poller`] with a control queue, on its way to another node. Since [`wire::WORKER_COMMANDS`].
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ControlledPoller {
-    poller: Poller,
-    sdk: Sdk,
-    is_sticky: bool,
-    principal: Option<Principal>,
-    control_queue: String,
-}
-
-impl From<Poller> for ControlledPoller {
-    fn from(poller: Poller) -> Self {
-        Self {
-            sdk: poller.sdk.clone(),
-            is_sticky: poller.is_sticky,
-            principal: poller.principal.as_deref().cloned(),
-            control_queue: poller.control_queue.clone(),
-            poller,
-        }
-    }
-}
-
-impl From<ControlledPoller> for Poller {
-    fn from(sent: ControlledPoller) -> Self {
-        let ControlledPoller { poller, sdk, is_sticky, principal, control_queue } = sent;
-        Self { sdk, is_sticky, principal: principal.map(Arc::new), control_queue, ..poller }
-    }
 }
 
 /// A command to a worker to cancel an attempt of an activity.

@@ -11,8 +11,6 @@ use uuid::Uuid;
 
 use crate::call::{Call, Request};
 
-const UNKNOWN_OUTCOME: &str = "the shard's response was lost, and the call may have taken effect";
-
 /// One attempt of a call that changes something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallAttempt {
@@ -29,23 +27,13 @@ impl CallAttempt {
     #[must_use]
     pub fn after<T>(self, request: &Request, answer: &Result<T>) -> Self {
         let may_have_run = match answer {
-            Err(Error::Unavailable(_)) => true,
+            Err(Error::Unavailable(_) | Error::OutcomeUnknown) => true,
             // A call that waits is also sent elsewhere after its effect, if its run leaves the replica meanwhile.
             Err(Error::Moved { .. } | Error::Elsewhere { .. }) => request.call.waits(),
             _ => false,
         };
         Self { lost: self.lost.saturating_add(may_have_run.into()), ..self }
     }
-}
-
-/// The error if a shard cannot determine whether an earlier attempt took effect. A further attempt would not
-/// help.
-pub(crate) fn unknown_outcome() -> Error {
-    Error::unavailable(UNKNOWN_OUTCOME)
-}
-
-pub(crate) fn is_unknown_outcome(error: &Error) -> bool {
-    matches!(error, Error::Unavailable(reason) if reason == UNKNOWN_OUTCOME)
 }
 
 impl Request {

@@ -3,7 +3,7 @@
 use everspan_types::{Error, Time, rpc::RpcSubject};
 
 use crate::{
-    call::{Call, CallId, standalone::kind_of},
+    call::{Call, CallId, options::CallOptions, standalone::kind_of},
     decisions::{
         context::{CallCx, CallResult},
         schedule,
@@ -33,7 +33,7 @@ macro_rules! answers {
 everspan_types::rpcs!(answers);
 
 impl Run {
-    /// Handles a call on this run.
+    /// Handles a call without options on this run.
     pub fn handle(
         &mut self,
         shard: &mut Shard,
@@ -42,8 +42,21 @@ impl Run {
         call: Call,
         deadline: Time,
     ) -> Outcome {
+        self.handle_with(shard, now, id, call, deadline, None)
+    }
+
+    pub(super) fn handle_with(
+        &mut self,
+        shard: &mut Shard,
+        now: Time,
+        id: CallId,
+        call: Call,
+        deadline: Time,
+        options: Option<&CallOptions>,
+    ) -> Outcome {
         let mut out = Outcome::default();
-        let reply = self.dispatch(CallCx { shard, now, id, deadline, out: &mut out }, call);
+        let reply =
+            self.dispatch(CallCx { shard, now, id, deadline, options, out: &mut out }, call);
         if let Some(reply) = reply.transpose() {
             let reply = out.exceeded_limit.map_or(reply, |reason| Err(Error::invalid(reason)));
             out.effects.push(Effect::Reply(id, reply));

@@ -3,7 +3,7 @@
 use everspan_types::{Result, Time};
 
 use crate::{
-    call::{CallId, Reply},
+    call::{CallId, Reply, options::CallOptions},
     outcome::Outcome,
     shard::Shard,
 };
@@ -18,5 +18,6 @@ pub(crate) struct CallCx<'c> {
     pub(crate) id: CallId,
     /// When the caller stops waiting.
     pub(crate) deadline: Time,
+    pub(crate) options: Option<&'c CallOptions>,
     pub(crate) out: &'c mut Outcome,
 }

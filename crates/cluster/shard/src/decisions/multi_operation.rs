@@ -41,7 +41,7 @@ pub(crate) fn start_multi(
     };
     let multi = MultiOperation { request: Box::new(r.clone()), start };
     // A new run has no other updates, so no limit applies.
-    let cx = CallCx { shard, now, id, deadline, out: &mut out };
+    let cx = CallCx { shard, now, id, deadline, options: None, out: &mut out };
     run.admit_and_wait(cx, UpdateCall::Multi(multi))?;
     Ok((run, out))
 }

@@ -14,13 +14,10 @@ use everspan_proto::{
         unpause_activity_request as unpause, update_activity_options_request as options,
     },
 };
-use everspan_types::{
-    Error, Result, merge_priority,
-    retry_now::{self, RetryScope},
-};
+use everspan_types::{Error, Result, merge_priority, retry_now};
 
 use crate::{
-    call::{Reply, activity_reset},
+    call::{Reply, options::CallOptions},
     decisions::context::{CallCx, CallResult},
     run::Run,
     shard::Shard,
@@ -75,8 +72,8 @@ impl Run {
             reset::Activity::Type(name) => Selector::Type(name),
             reset::Activity::MatchAll(_) => Selector::All,
         };
-        // The identity has no limit on its length.
-        let id = Some(activity_reset::request_id(&r.identity));
+        // The gateway does not limit its length.
+        let id = cx.options.map(|options| options.request_id.as_str());
         let id = which
             .request_id(id.filter(|id| id.len() <= cx.shard.limits.id_length_max).unwrap_or(""));
         if self.state.has_request(RequestKind::ResetActivity, &id) {
@@ -120,7 +117,7 @@ impl Run {
         cx: CallCx<'_>,
         r: api::UpdateWorkflowExecutionOptionsRequest,
     ) -> CallResult {
-        let updated = if let Some(scope) = RetryScope::of(&r) {
+        let updated = if let Some(scope) = cx.options.and_then(CallOptions::retry_scope) {
             let is_retried = self.change(cx.shard, cx.now, cx.out, |t| t.retry_now(scope))?;
             self.after_workflow_task_change();
             retry_now::response(is_retried.then_some(cx.now))

@@ -34,7 +34,7 @@ const QUERY_ATTEMPT_MAX: i32 = 3;
 
 impl Run {
     pub(crate) fn query(&mut self, cx: CallCx<'_>, r: &api::QueryWorkflowRequest) -> CallResult {
-        let CallCx { shard, now, id, deadline, out } = cx;
+        let CallCx { shard, now, id, deadline, out, .. } = cx;
         let info = &self.state.info;
         let is_running = self.state.is_running();
         let is_rejected = match r.query_reject_condition() {

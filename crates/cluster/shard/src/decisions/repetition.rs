@@ -18,10 +18,7 @@ use everspan_types::{Error, Result, RunId, Time, slot};
 use everspan_visibility::Query;
 
 use crate::{
-    call::{
-        Call, CallId, Reply, Request, attempt::unknown_outcome, multi_operation,
-        named_run::named_run,
-    },
+    call::{Call, CallId, Reply, Request, multi_operation, named_run::named_run},
     outcome::{Effect, Outcome},
     rows::keys,
     run::{Run, waiters::UpdateCall},
@@ -64,7 +61,7 @@ pub(crate) fn find_handler(
         return Ok(Some(run_id));
     }
     if !is_certain {
-        return Err(unknown_outcome());
+        return Err(Error::OutcomeUnknown);
     }
     check_no_deletion(store, now, request, since).map(|()| None)
 }
@@ -110,13 +107,13 @@ pub(crate) fn check_no_deletion(
         .retention(request.namespace)
         .is_some_and(|kept| kept.shortest() <= now.since(since) + SKEW_MAX)
     {
-        return Err(unknown_outcome());
+        return Err(Error::OutcomeUnknown);
     }
     let key = keys::last_deletion(slot(request.namespace, &request.workflow_id));
     let Some(raw) = store.get(&key)? else { return Ok(()) };
     let at = keys::parse_deletion_time(&raw)
         .ok_or_else(|| Error::internal("the time of a deletion is not readable"))?;
-    if at < since - SKEW_MAX { Ok(()) } else { Err(unknown_outcome()) }
+    if at < since - SKEW_MAX { Ok(()) } else { Err(Error::OutcomeUnknown) }
 }
 
 /// Records that a run is deleted before its retention has ended.
@@ -188,11 +185,12 @@ impl Run {
         id: CallId,
         request: Request,
     ) -> Outcome {
-        let Request { call, deadline, attempt, principal, .. } = request;
+        let Request { call, deadline, attempt, principal, options, .. } = request;
         let terminates =
             self.state.is_running() && matches!(call, Call::TerminateWorkflowExecution(_));
-        let mut out =
-            shard.on_behalf_of(principal, |shard| self.handle(shard, now, id, call, deadline));
+        let mut out = shard.on_behalf_of(principal, |shard| {
+            self.handle_with(shard, now, id, call, deadline, options.as_deref())
+        });
         if let Some(attempt) = attempt
             && terminates
             && !self.state.is_running()
@@ -224,9 +222,10 @@ impl Run {
             return Outcome::reply(id, Ok(reply));
         }
         let started = self.is_created_by(&request.call);
-        let Request { call, deadline, principal, .. } = request;
-        let mut out =
-            shard.on_behalf_of(principal, |shard| self.handle(shard, now, id, call, deadline));
+        let Request { call, deadline, principal, options, .. } = request;
+        let mut out = shard.on_behalf_of(principal, |shard| {
+            self.handle_with(shard, now, id, call, deadline, options.as_deref())
+        });
         for effect in &mut out.effects {
             if let Effect::Reply(call, Ok(reply)) = effect
                 && *call == id

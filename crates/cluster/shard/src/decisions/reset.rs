@@ -13,7 +13,7 @@ use everspan_proto::{
     history::{History, HistoryEvent, history_event::Attributes},
     workflowservice as api,
 };
-use everspan_types::{Error, Result, RunId, Time, concurrency::KnownLimits, reset_guard};
+use everspan_types::{Error, Result, RunId, Time, concurrency::KnownLimits};
 use prost::Message;
 use uuid::Uuid;
 
@@ -46,6 +46,7 @@ impl Run {
         shard: &mut Shard,
         now: Time,
         r: &api::ResetWorkflowExecutionRequest,
+        if_latest_run: Option<&str>,
         out: &mut Outcome,
     ) -> Result<Option<Reply>> {
         let info = &self.state.info;
@@ -67,7 +68,7 @@ impl Run {
         if !r.request_id.is_empty() && r.request_id == info.start_request_id {
             return Ok(Some(reply(info.run_id)));
         }
-        if let Some(expected) = reset_guard::expected_run(&r.request_id) {
+        if let Some(expected) = if_latest_run {
             // A failed run may outlive the completed run that replaced it.
             let latest = shard
                 .store

@@ -85,14 +85,12 @@ impl Run {
                 workflow_execution,
                 ..(**r).clone()
             };
-            Request {
-                namespace: info.namespace,
-                workflow_id: info.workflow_id.clone(),
-                call: Call::PollWorkflowExecutionTimeSkipping(Box::new(request)),
+            Request::new(
+                info.namespace,
+                info.workflow_id.clone(),
+                Call::PollWorkflowExecutionTimeSkipping(Box::new(request)),
                 deadline,
-                attempt: None,
-                principal: None,
-            }
+            )
         })
     }
 }

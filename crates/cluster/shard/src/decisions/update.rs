@@ -50,7 +50,7 @@ impl Run {
     }
 
     pub(crate) fn admit_and_wait(&mut self, cx: CallCx<'_>, update_call: UpdateCall) -> CallResult {
-        let CallCx { shard, now, id, deadline, out } = cx;
+        let CallCx { shard, now, id, deadline, out, .. } = cx;
         let update = match &update_call {
             UpdateCall::Update(r) => Some(&**r),
             UpdateCall::Multi(m) => m.update(),
@@ -156,7 +156,7 @@ impl Run {
         cx: CallCx<'_>,
         r: &api::PollWorkflowExecutionUpdateRequest,
     ) -> CallResult {
-        let CallCx { shard, now, id, deadline, out } = cx;
+        let CallCx { shard, now, id, deadline, out, .. } = cx;
         let update_id = r.update_ref.as_ref().map(|u| u.update_id.clone()).unwrap_or_default();
         let waiter = UpdateWaiter {
             call: id,
@@ -320,12 +320,13 @@ impl Run {
         let UpdateCall::Multi(multi) = &waiter.update_call else { return None };
         let info = &self.state.info;
         (!multi.start.started).then(|| Request {
-            namespace: info.namespace,
-            workflow_id: info.workflow_id.clone(),
-            call: Call::ExecuteMultiOperation(multi.request.clone()),
-            deadline: waiter.deadline,
-            attempt: None,
             principal: waiter.principal.clone(),
+            ..Request::new(
+                info.namespace,
+                info.workflow_id.clone(),
+                Call::ExecuteMultiOperation(multi.request.clone()),
+                waiter.deadline,
+            )
         })
     }
 

@@ -22,7 +22,7 @@ const WATCHERS_MAX: usize = 1_000;
 impl Run {
     /// Answers a client at once if possible. Otherwise the client waits.
     pub(crate) fn watch(&mut self, cx: CallCx<'_>, watched_call: Call) -> CallResult {
-        let CallCx { shard, now, id: call, deadline: caller_deadline, out } = cx;
+        let CallCx { shard, now, id: call, deadline: caller_deadline, out, .. } = cx;
         if let Some(request) = self.request_for_next_run(&watched_call, caller_deadline) {
             out.effects.push(Effect::Route(call, Box::new(request)));
             return Ok(None);

@@ -10,7 +10,7 @@ use everspan_proto::{
 };
 
 use crate::{
-    call::{Reply, signal_guard},
+    call::Reply,
     decisions::context::{CallCx, CallResult},
     run::Run,
 };
@@ -29,7 +29,7 @@ impl Run {
         cx: CallCx<'_>,
         r: api::SignalWorkflowExecutionRequest,
     ) -> CallResult {
-        self.check_first_run(signal_guard::first_run_id(&r))?;
+        self.check_first_run(cx.options.map_or("", |options| &options.if_first_run))?;
         self.change(cx.shard, cx.now, cx.out, |t| t.signal((&r).into()))?;
         let event = WorkflowEvent { run_id: self.id().to_string(), ..Default::default() };
         let link = Some(Link { variant: Some(Variant::WorkflowEvent(event)) });
@@ -90,7 +90,8 @@ impl Run {
         cx: CallCx<'_>,
         r: api::ResetWorkflowExecutionRequest,
     ) -> CallResult {
-        self.reset(cx.shard, cx.now, &r, cx.out)
+        let if_latest_run = cx.options.and_then(|options| options.if_latest_run.as_deref());
+        self.reset(cx.shard, cx.now, &r, if_latest_run, cx.out)
     }
 
     pub(crate) fn describe_workflow_execution(

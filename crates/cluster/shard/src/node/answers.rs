@@ -6,16 +6,18 @@ use bytes::Bytes;
 use everspan_broker::StartError;
 use everspan_clock::now;
 use everspan_peers::RawAnswer;
-use everspan_types::{Error, Offer, Poller, Result, StartedTask, wire};
+use everspan_types::{Offer, Poller, Result, ShardId, StartedTask, wire};
 
 use crate::{
     actors::Caller,
     node::{
         client::Shards,
-        wire::{ShardQuestion, answer_bytes},
+        wire::{
+            ReceivedRequest, decode_request,
+            node_requests::{self as to, NodeCall, NodeRequest},
+        },
     },
-    replica::message::{Input, ShardRequest},
-    summaries::{queue_sums::BacklogSurvey, stuck::StuckFacts},
+    replica::message::{Answer, Input, ShardRequest},
 };
 
 /// Longest wait for the log's thread, whose disk may hang. The requesting node waits a little longer.
@@ -36,108 +38,73 @@ impl Shards {
     /// # Errors
     /// If the bytes are not a valid request.
     pub async fn answer(&self, question: Bytes) -> RawAnswer {
-        let question: ShardQuestion = wire::from_bytes(&question)?;
-        Ok(match question {
-            ShardQuestion::Start { offer, poller } => self.start_for(offer, poller).await,
-            ShardQuestion::StartBy { offer, poller, sdk } => {
-                self.start_for(offer, Poller { sdk, ..poller }).await
+        let (request, encoding) = decode_request(&question, now())?;
+        Ok(match request {
+            Ok(ReceivedRequest::Shard(shard, request)) => {
+                encoding.encode(self.serve_shard(shard, request).await)
             }
-            ShardQuestion::StartAs { offer, poller, sdk, principal } => {
-                let principal = Some(principal.into());
-                self.start_for(offer, Poller { sdk, principal, ..poller }).await
-            }
-            ShardQuestion::StartControlled { offer, poller } => {
-                self.start_for(offer, (*poller).into()).await
-            }
-            ShardQuestion::Taken { poll } => {
-                wire::to_bytes(&Ok::<_, Error>(self.locally_started_task(&poll).await))
-            }
-            ShardQuestion::Standings => {
-                wire::to_bytes(&Ok::<_, Error>(self.local_statuses().await))
-            }
-            ShardQuestion::Loads => wire::to_bytes(&Ok::<_, Error>(self.local_loads())),
-            ShardQuestion::Sizes => wire::to_bytes(&Ok::<_, Error>(self.local_sizes())),
-            ShardQuestion::Usage { place } => {
-                wire::to_bytes(&Ok::<_, Error>(self.tally().since(place)))
-            }
-            ShardQuestion::UsageChanged { node } => {
-                self.on_usage_changed(node).await;
-                wire::to_bytes(&Ok::<_, Error>(()))
-            }
-            ShardQuestion::HandOver { shard, to } => {
-                wire::to_bytes(&self.hand_over_one(shard, to).await)
-            }
-            ShardQuestion::StickyUnavailable { offer } => {
-                if let Some(addr) = self.addr(offer.shard) {
-                    addr.do_send(Input::Request(
-                        ShardRequest::StickyUnavailable(offer),
-                        Caller::Detached,
-                    ));
-                }
-                wire::to_bytes(&Ok::<_, Error>(()))
-            }
-            ShardQuestion::Stuck { shard, namespace } => {
-                let facts =
-                    self.request_local::<StuckFacts>(shard, ShardRequest::Stuck(namespace)).await;
-                wire::to_bytes(&facts.map(|facts| facts.into_survey().report))
-            }
-            ShardQuestion::SurveyStuck { shard, namespace } => {
-                let facts =
-                    self.request_local::<StuckFacts>(shard, ShardRequest::Stuck(namespace)).await;
-                wire::to_bytes(&facts.map(StuckFacts::into_survey))
-            }
-            ShardQuestion::StuckOverlaps { shard, namespace } => {
-                let facts =
-                    self.request_local::<StuckFacts>(shard, ShardRequest::Stuck(namespace)).await;
-                wire::to_bytes(&facts.map(|mut facts| {
-                    let overlaps = facts.overlaps.take();
-                    (facts, overlaps)
-                }))
-            }
-            ShardQuestion::StuckErrors { shard, namespace } => {
-                let facts =
-                    self.request_local::<StuckFacts>(shard, ShardRequest::Stuck(namespace)).await;
-                wire::to_bytes(&facts.map(StuckFacts::into_sent))
-            }
-            ShardQuestion::Backlogs { shard, namespace } => {
-                let survey = self
-                    .request_local::<BacklogSurvey>(shard, ShardRequest::Backlogs(Some(namespace)))
-                    .await;
-                wire::to_bytes(&survey.map(|survey| survey.queues))
-            }
-            ShardQuestion::MergedList { shards, namespace, query, after, limit } => {
-                let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-                let page = self.list_local(&shards, namespace, query.into(), after, limit);
-                wire::to_bytes(&Box::pin(page).await)
-            }
-            ShardQuestion::SortedMergedList { shards, list } => {
-                let call = list.call();
-                let page =
-                    self.list_local(&shards, call.namespace, call.query, call.after, call.limit);
-                wire::to_bytes(&Box::pin(page).await)
-            }
-            ShardQuestion::SurveyLogs { kept } => {
-                wire::to_bytes(&Ok::<_, Error>(self.survey_local(kept).await))
-            }
-            ShardQuestion::Hold { steps } => {
-                wire::to_bytes(&Ok::<_, Error>(self.hold_local(steps).await))
-            }
-            ShardQuestion::LogRows { shard, after, last } => {
-                let me = self.routes().peers().me();
-                wire::to_bytes(&Box::pin(self.read_rows_on(me, shard, after, last)).await)
-            }
-            question => {
-                let answer = match question.into_request(now()) {
-                    Ok((shard, what)) => self.answer_of(shard, what).await,
-                    Err(error) => Err(error),
-                };
-                answer_bytes(answer)
-            }
+            // Boxed, so that the future of a call stays small.
+            Ok(ReceivedRequest::Node(request)) => Box::pin(self.serve_node(request)).await,
+            Err(error) => encoding.encode(Err(error)),
         })
     }
 
+    pub(super) async fn serve_shard(
+        &self,
+        shard: ShardId,
+        request: ShardRequest,
+    ) -> Result<Answer> {
+        match request {
+            ShardRequest::Start { offer, poller } => self.start_for(offer, poller).await,
+            ShardRequest::StickyUnavailable(_) => {
+                if let Some(addr) = self.addr(shard) {
+                    addr.do_send(Input::Request(request, Caller::Detached));
+                }
+                Ok(Answer::Done(()))
+            }
+            _ => self.answer_of(shard, request).await,
+        }
+    }
+
+    async fn serve_node(&self, request: NodeRequest) -> Bytes {
+        fn respond<C: NodeCall>(response: Result<C::Response>) -> Bytes {
+            wire::to_bytes(&response)
+        }
+        match request {
+            NodeRequest::Taken { poll } => {
+                respond::<to::Taken>(Ok(self.locally_started_task(&poll).await))
+            }
+            NodeRequest::Statuses {} => respond::<to::Statuses>(Ok(self.local_statuses().await)),
+            NodeRequest::Loads {} => respond::<to::Loads>(Ok(self.local_loads())),
+            NodeRequest::Sizes {} => respond::<to::Sizes>(Ok(self.local_sizes())),
+            NodeRequest::Usage { position } => {
+                respond::<to::Usage>(Ok(self.tally().since(position)))
+            }
+            NodeRequest::UsageChanged { node } => {
+                self.on_usage_changed(node).await;
+                respond::<to::UsageChanged>(Ok(()))
+            }
+            NodeRequest::HandOver { shard, to } => {
+                respond::<to::HandOver>(self.hand_over_one(shard, to).await)
+            }
+            NodeRequest::MergedList { shards, list } => {
+                let page =
+                    self.list_local(&shards, list.namespace, list.query, list.after, list.limit);
+                respond::<to::MergedList>(page.await)
+            }
+            NodeRequest::SurveyLogs { kept } => {
+                respond::<to::SurveyLogs>(Ok(self.survey_local(kept).await))
+            }
+            NodeRequest::Hold { steps } => respond::<to::Hold>(Ok(self.hold_local(steps).await)),
+            NodeRequest::LogRows { shard, after, last } => {
+                let me = self.routes().peers().me();
+                respond::<to::LogRows>(self.read_rows_on(me, shard, after, last).await)
+            }
+        }
+    }
+
     /// Starts a task for a poll through another node's broker.
-    async fn start_for(&self, offer: Offer, poller: Poller) -> Bytes {
+    async fn start_for(&self, offer: Offer, poller: Poller) -> Result<Answer> {
         let (shard, poll) = (offer.shard, poller.request_id.clone());
         // Recorded before the commit, since the requesting node may fail at any moment.
         self.taken_tasks().lock().add(now(), poll.clone(), offer.clone());
@@ -146,6 +113,6 @@ impl Shards {
         if matches!(started, Ok(Err(StartError::Stale | StartError::Elsewhere(_)))) {
             self.taken_tasks().lock().forget(&poll);
         }
-        wire::to_bytes(&self.routes().started(shard, started))
+        self.routes().started(shard, started).map(Answer::Started)
     }
 }

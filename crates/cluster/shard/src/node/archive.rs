@@ -9,8 +9,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::{
     call::{Request, ShardCall},
-    node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
-    replica::message::ShardRequest,
+    node::{client::Shards, questions::ANSWER_MAX},
+    replica::message::requests,
     store::archive::calls::{ArchiveAnswer, ArchiveBacklog, ArchiveCall, RunName},
 };
 
@@ -56,8 +56,8 @@ impl Shards {
         shard: ShardId,
         call: ArchiveCall,
     ) -> Result<ArchiveAnswer> {
-        let question = || ShardQuestion::Archive { shard, call: call.clone() };
-        let answer = self.read(shard, wait, ShardRequest::Archive(call.clone()), question);
+        let request = requests::archive(call);
+        let answer = self.request_leader(shard, &request, wait);
         let late = |_| Err(Error::unavailable(format!("shard {shard} did not respond in time")));
         tokio::time::timeout(wait, answer).await.unwrap_or_else(late)
     }
@@ -105,14 +105,12 @@ impl Shards {
                 workflow_execution: Some(WorkflowExecution { workflow_id, run_id }),
                 ..Default::default()
             };
-            let request = Request {
+            let request = Request::new(
                 namespace,
-                workflow_id: run.workflow_id.clone(),
-                call: call.into_call(),
-                deadline: everspan_clock::now() + ANSWER_MAX,
-                attempt: None,
-                principal: None,
-            };
+                run.workflow_id.clone(),
+                call.into_call(),
+                everspan_clock::now() + ANSWER_MAX,
+            );
             match self.call(request).await {
                 Ok(_) | Err(Error::NotFound(_)) if may_be_archived => {
                     self.erase_archived(namespace, run).await

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use everspan_storage::Page;
 use everspan_types::{Error, Result, ShardId, wire::CACHE_EVICTIONS};
 use futures::future::try_join_all;
-use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use tracing::warn;
 use uuid::Uuid;
@@ -14,8 +13,8 @@ use uuid::Uuid;
 use crate::{
     backup::change_feed::Changes,
     cluster_view::FreezeOrder,
-    node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
-    replica::message::{FromAnswer, ShardRequest},
+    node::{client::Shards, questions::ANSWER_MAX},
+    replica::message::{TypedRequest, requests},
     shard::{
         follow::{FollowStep, ShardProgress},
         restore::Fill,
@@ -38,11 +37,7 @@ impl Shards {
         copy: Uuid,
         after: Option<u64>,
     ) -> Result<Changes> {
-        if node == self.routes().peers().me() {
-            return self.request_local(shard, ShardRequest::Changes { copy, after }).await;
-        }
-        let question = ShardQuestion::Changes { shard, copy, after };
-        self.routes().request(node, shard, &question, ANSWER_MAX).await
+        self.request_on(node, shard, &requests::changes(copy, after), ANSWER_MAX).await
     }
 
     /// A page of a replica's rows, as of this log index or later.
@@ -50,11 +45,7 @@ impl Shards {
     /// # Errors
     /// If the replica cannot be reached, or its rows cannot be read.
     pub async fn page(&self, node: u64, shard: ShardId, index: u64, from: Bytes) -> Result<Page> {
-        if node == self.routes().peers().me() {
-            return self.request_local(shard, ShardRequest::Rows { index, from }).await;
-        }
-        let question = ShardQuestion::Rows { shard, index, from };
-        self.routes().request(node, shard, &question, ANSWER_MAX).await
+        self.request_on(node, shard, &requests::rows(index, from), ANSWER_MAX).await
     }
 
     /// Writes a cut into a shard's log.
@@ -62,13 +53,7 @@ impl Shards {
     /// # Errors
     /// If it has no leader.
     pub async fn cut(&self, shard: ShardId, number: u64) -> Result<()> {
-        self.request_from_leader(
-            shard,
-            ANSWER_MAX,
-            &ShardRequest::Cut { number },
-            &ShardQuestion::Cut { shard, number },
-        )
-        .await
+        self.request_leader(shard, &requests::cut(number), ANSWER_MAX).await
     }
 
     /// Does a step of filling a shard.
@@ -76,8 +61,7 @@ impl Shards {
     /// # Errors
     /// `FAILED_PRECONDITION` if the shard is not new; `UNAVAILABLE` if it has no leader.
     pub async fn fill(&self, shard: ShardId, step: Fill) -> Result<()> {
-        let local = ShardRequest::Fill(step.clone());
-        self.repeat_step(shard, &local, &ShardQuestion::Fill { shard, step }).await
+        self.repeat_step(shard, requests::fill(step)).await
     }
 
     /// Freezes or thaws a shard, and waits until that and all of its earlier decisions are committed.
@@ -85,8 +69,7 @@ impl Shards {
     /// # Errors
     /// `UNAVAILABLE` if it has no leader; `FAILED_PRECONDITION` for the thaw of a shard that lacks rows.
     pub async fn freeze(&self, shard: ShardId, order: FreezeOrder) -> Result<()> {
-        let question = ShardQuestion::Freeze { shard, order };
-        self.repeat_step(shard, &ShardRequest::Freeze(order), &question).await
+        self.repeat_step(shard, requests::freeze(order)).await
     }
 
     /// Does a step of following another cluster in a frozen shard.
@@ -99,8 +82,7 @@ impl Shards {
         follower: u64,
         step: FollowStep,
     ) -> Result<ShardProgress> {
-        let local = ShardRequest::Follow { follower, step: step.clone() };
-        self.repeat_step(shard, &local, &ShardQuestion::Follow { shard, follower, step }).await
+        self.repeat_step(shard, requests::follow(follower, step)).await
     }
 
     /// Records in all shards of a standby that it may lack its primary's last changes. Call it before the standby becomes
@@ -121,15 +103,10 @@ impl Shards {
     }
 
     /// Sends an idempotent step until the shard takes it.
-    async fn repeat_step<T: FromAnswer + DeserializeOwned>(
-        &self,
-        shard: ShardId,
-        local: &ShardRequest,
-        question: &ShardQuestion,
-    ) -> Result<T> {
+    async fn repeat_step<T>(&self, shard: ShardId, step: TypedRequest<T>) -> Result<T> {
         let until = Instant::now() + FILL_MAX;
         loop {
-            match self.request_from_leader(shard, FILL_MAX, local, question).await {
+            match self.request_leader(shard, &step, FILL_MAX).await {
                 // The shard must write earlier rows first, or is about to start.
                 Err(Error::ResourceExhausted { .. } | Error::Unavailable(_))
                     if Instant::now() < until =>
@@ -139,23 +116,5 @@ impl Shards {
                 other => return other,
             }
         }
-    }
-
-    async fn request_from_leader<T: FromAnswer + DeserializeOwned>(
-        &self,
-        shard: ShardId,
-        wait: Duration,
-        local: &ShardRequest,
-        question: &ShardQuestion,
-    ) -> Result<T> {
-        let routes = self.routes();
-        let me = routes.peers().me();
-        let send = |node| async move {
-            if node == me {
-                return self.request_local(shard, local.clone()).await;
-            }
-            routes.request(node, shard, question, wait).await
-        };
-        routes.find(shard, Instant::now() + wait, true, send).await
     }
 }

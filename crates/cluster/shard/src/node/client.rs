@@ -10,7 +10,6 @@ use std::{
 };
 
 use actix::Addr;
-use bytes::Bytes;
 use everspan_clock::{counted, now, skipping::can_skip};
 use everspan_replication::Handle;
 use everspan_storage::Store;
@@ -33,7 +32,6 @@ use crate::{
         opening::ReplicaServices,
         started_tasks::StartedTasks,
         turns::call_in_turn,
-        wire::ShardQuestion,
     },
     replica::message::{Answer, FromAnswer, Input, ShardRequest},
     routes::{Routes, slot_search::SlotSearch},
@@ -395,12 +393,11 @@ impl Shards {
                 let answer = tokio::time::timeout_at(until, answer).await;
                 return answer.unwrap_or_else(|_| Err(late()));
             }
-            let now = now();
-            let question = ShardQuestion::call(shard, request, attempt, now);
-            let wait = request.deadline.since(now);
-            let reply = routes.request(node, shard, &question, wait);
-            let body: Bytes = reply.instrument(remote_span(node)).await?;
-            Reply::from_bytes(request.call.name(), body)
+            let wait = request.deadline.since(now());
+            let sent = Box::new(ShardRequest::Call(Request { attempt, ..request.clone() }));
+            Reply::from_answer(
+                routes.request(node, shard, &sent, wait).instrument(remote_span(node)).await?,
+            )
         };
         let send_to = |node| async move {
             let attempt = *next_attempt.lock();

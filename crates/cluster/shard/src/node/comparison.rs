@@ -6,8 +6,11 @@ use bytes::Bytes;
 use everspan_types::{Error, Result, ShardId};
 
 use crate::{
-    node::{client::Shards, wire::ShardQuestion},
-    replica::{message::ShardRequest, request_types::RowSum},
+    node::client::Shards,
+    replica::{
+        message::{ShardRequest, requests},
+        request_types::RowSum,
+    },
 };
 
 /// Timeout for committing a mark, and again for applying it on other nodes.
@@ -42,7 +45,7 @@ impl Shards {
                     };
                     return tokio::time::timeout(MARK_MAX, made).await.unwrap_or_else(late);
                 }
-                routes.request(node, shard, &ShardQuestion::Mark { shard, from }, MARK_MAX).await
+                self.request_on(node, shard, &requests::mark(from), MARK_MAX).await
             }
         };
         let until = tokio::time::Instant::now() + MARK_MAX * 2;
@@ -50,14 +53,7 @@ impl Shards {
         let index = sum.index;
         let poll = move |node: u64| async move {
             loop {
-                let found: Result<RowSum> = if node == me {
-                    self.request_local(shard, ShardRequest::Sum { index }).await
-                } else {
-                    routes
-                        .request(node, shard, &ShardQuestion::Sum { shard, index }, MARK_MAX)
-                        .await
-                };
-                match found {
+                match self.request_on(node, shard, &requests::sum(index), MARK_MAX).await {
                     Ok(found) => return (node, Some(found)),
                     Err(Error::Damaged(_)) => return (node, None),
                     // The replica applies the mark a little later, or was not running.
@@ -84,7 +80,8 @@ impl Shards {
 
     /// Makes this node's replica of a shard, if it has one, replace its rows with another's, as after a wrong checksum.
     pub async fn repair(&self, shard: ShardId, reason: &'static str) {
-        let repair = self.request_local::<()>(shard, ShardRequest::Repair { reason });
+        let repair =
+            self.request_local::<()>(shard, ShardRequest::Repair { reason: reason.into() });
         let _ = tokio::time::timeout(MARK_MAX, repair).await;
     }
 

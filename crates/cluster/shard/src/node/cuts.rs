@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::{
     backup::survey::{LogSurvey, NodeLogs, VoidCut},
-    node::{client::Shards, wire::ShardQuestion},
+    node::{client::Shards, wire::node_requests},
     replica::{
         hold::HOLD_MAX,
         message::ShardRequest,
@@ -84,8 +84,8 @@ impl Shards {
         let logs = if node == self.routes().peers().me() {
             timeout(ANSWER_MAX, self.survey_local(kept)).await.ok()
         } else {
-            let question = ShardQuestion::SurveyLogs { kept };
-            self.routes().request(node, ShardId(0), &question, ANSWER_MAX).await.ok()
+            let request = node_requests::SurveyLogs { kept };
+            self.routes().request_node(node, request, ANSWER_MAX).await.ok()
         };
         Some((node, logs?))
     }
@@ -145,8 +145,8 @@ impl Shards {
             let answers = if node == self.routes().peers().me() {
                 timeout(wait, self.hold_local(steps)).await.ok()
             } else {
-                let question = ShardQuestion::Hold { steps };
-                self.routes().request(node, ShardId(0), &question, wait).await.ok()
+                let request = node_requests::Hold { steps };
+                self.routes().request_node(node, request, wait).await.ok()
             };
             (node, answers.filter(|answers| answers.len() == shards.len()), shards)
         });

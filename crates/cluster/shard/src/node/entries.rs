@@ -4,7 +4,7 @@ use everspan_types::{Result, ShardId};
 
 use crate::{
     backup::entries::{MergedRows, RangeError},
-    node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
+    node::{client::Shards, questions::ANSWER_MAX, wire::node_requests},
 };
 
 /// Most bytes of entries whose rows go to another node in one reply. The last entry may exceed it.
@@ -47,7 +47,7 @@ impl Shards {
         if node == self.routes().peers().me() {
             return Ok(self.read_rows(shard, after, last, SENT_BYTES_MAX).await);
         }
-        let question = ShardQuestion::LogRows { shard, after, last };
-        self.routes().request(node, shard, &question, ANSWER_MAX).await
+        let request = node_requests::LogRows { shard, after, last };
+        self.routes().request_node(node, request, ANSWER_MAX).await
     }
 }

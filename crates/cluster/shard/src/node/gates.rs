@@ -1,11 +1,7 @@
 //! Sends questions about the gates of concurrency limits to the shards that have them.
 
 use everspan_execution::gate::GateId;
-use everspan_types::{
-    Error, NamespaceId, Result, ShardId,
-    concurrency::GateName,
-    wire::{CONCURRENCY_LIMITS, RATE_LIMITS},
-};
+use everspan_types::{Error, NamespaceId, Result, concurrency::GateName};
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
@@ -14,8 +10,8 @@ use crate::{
         rates::{RateQuery, RateReport},
         reports::{BusiestGates, BusiestQuery, GateQuery, GateReport},
     },
-    node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
-    replica::message::{Input, ShardRequest},
+    node::{client::Shards, questions::ANSWER_MAX},
+    replica::message::{Input, TypedRequest, requests},
     routes::slot_search::SLOTS_MOVE,
 };
 
@@ -25,18 +21,7 @@ impl Shards {
     /// # Errors
     /// `UNAVAILABLE` if its shard has no leader, or its slot is between two shards for long.
     pub async fn gate(&self, query: GateQuery) -> Result<GateReport> {
-        self.check_gates_known()?;
-        let send = |shard| {
-            let query = &query;
-            let question = move || ShardQuestion::Gate { shard, query: query.clone() };
-            self.read::<Option<GateReport>>(
-                shard,
-                ANSWER_MAX,
-                ShardRequest::Gate(query.clone()),
-                question,
-            )
-        };
-        self.ask_gate(&query.gate, send).await
+        self.ask_gate(&query.gate.clone(), requests::gate(query)).await
     }
 
     /// The use of a gate's rate.
@@ -44,26 +29,12 @@ impl Shards {
     /// # Errors
     /// Those of [`Self::gate`].
     pub async fn gate_rate(&self, query: RateQuery) -> Result<RateReport> {
-        self.check_protocol(RATE_LIMITS, "does not support rate limits")?;
-        let send = |shard| {
-            let query = &query;
-            let question = move || ShardQuestion::GateRate { shard, query: query.clone() };
-            self.read::<Option<RateReport>>(
-                shard,
-                ANSWER_MAX,
-                ShardRequest::GateRate(query.clone()),
-                question,
-            )
-        };
-        self.ask_gate(&query.gate, send).await
+        self.ask_gate(&query.gate.clone(), requests::gate_rate(query)).await
     }
 
     /// Sends a question to the shard that owns a gate. Other shards answer with none.
-    async fn ask_gate<T, F: Future<Output = Result<Option<T>>>>(
-        &self,
-        gate: &GateName,
-        send: impl Fn(ShardId) -> F,
-    ) -> Result<T> {
+    async fn ask_gate<T>(&self, gate: &GateName, request: TypedRequest<Option<T>>) -> Result<T> {
+        let send = |shard| self.request_leader(shard, &request, ANSWER_MAX);
         let address = GateId { limit: gate.limit, key: gate.key.clone() }.address();
         let until = Instant::now() + ANSWER_MAX;
         if let Some(report) = send(self.of(gate.namespace, &address)).await? {
@@ -92,17 +63,8 @@ impl Shards {
         limit: u64,
         rows: u32,
     ) -> Result<BusiestGates> {
-        self.check_gates_known()?;
-        let query = BusiestQuery { namespace, limit, rows };
-        let send = |shard| {
-            let question = move || ShardQuestion::BusiestGates { shard, query };
-            self.read::<(_, BusiestGates)>(
-                shard,
-                ANSWER_MAX,
-                ShardRequest::BusiestGates(query),
-                question,
-            )
-        };
+        let request = requests::busiest_gates(BusiestQuery { namespace, limit, rows });
+        let send = |shard| self.request_leader(shard, &request, ANSWER_MAX);
         Ok(BusiestGates::merge(self.request_from_all_slots(send).await?.1, rows))
     }
 
@@ -111,16 +73,8 @@ impl Shards {
     /// # Errors
     /// If any shard cannot answer.
     pub async fn counted_limits(&self, namespace: NamespaceId) -> Result<u64> {
-        self.check_gates_known()?;
-        let send = |shard| {
-            let question = move || ShardQuestion::CountedLimits { shard, namespace };
-            self.read::<(_, u64)>(
-                shard,
-                ANSWER_MAX,
-                ShardRequest::CountedLimits(namespace),
-                question,
-            )
-        };
+        let request = requests::counted_limits(namespace);
+        let send = |shard| self.request_leader(shard, &request, ANSWER_MAX);
         Ok(self.request_from_all_slots(send).await?.1.into_iter().min().unwrap_or(0))
     }
 
@@ -136,9 +90,5 @@ impl Shards {
         for (_, addr) in self.addrs() {
             addr.do_send(Input::AuditGates);
         }
-    }
-
-    fn check_gates_known(&self) -> Result<()> {
-        self.check_protocol(CONCURRENCY_LIMITS, "does not support concurrency limits")
     }
 }

@@ -5,15 +5,14 @@ use std::time::Duration;
 use everspan_execution::{
     import::ImportedRun, schedule::ScheduleSnapshot, state::import::ImportStage,
 };
-use everspan_types::{Error, NamespaceId, Result, ShardId, wire};
-use serde::de::DeserializeOwned;
+use everspan_types::{Error, NamespaceId, Result, wire};
 
 use crate::{
     call::import::{
         ImportCall, ImportProgress, ImportStep, ScheduleImportCall, StandaloneRows, run_id_taken,
     },
-    node::{client::Shards, wire::ShardQuestion},
-    replica::message::{FromAnswer, ShardRequest},
+    node::client::Shards,
+    replica::message::{TypedRequest, requests},
     routes::slot_search::SlotSearch,
 };
 
@@ -52,10 +51,8 @@ impl Shards {
         if self.routes().peers().protocol() < wire::UNIQUE_RUN_IDS {
             return Ok(());
         }
-        let send = |shard| {
-            let question = move || ShardQuestion::IsRunIdTaken { shard, run: run.clone() };
-            self.read(shard, STEP_MAX, ShardRequest::IsRunIdTaken(run.clone()), question)
-        };
+        let request = requests::is_run_id_taken(run.clone());
+        let send = |shard| self.request_leader(shard, &request, STEP_MAX);
         let (_, taken): (_, Vec<bool>) = self.request_from_all_slots(send).await?;
         if taken.contains(&true) { Err(run_id_taken(run.run_id)) } else { Ok(()) }
     }
@@ -65,21 +62,19 @@ impl Shards {
     /// # Errors
     /// `NOT_FOUND` for any other run, and `UNAVAILABLE` if its shard has no leader.
     pub async fn export_standalone(&self, run: ImportedRun) -> Result<StandaloneRows> {
-        self.send_step(ImportCall { run, step: ImportStep::ExportStandalone }).await
+        self.request_from_owner(
+            run.namespace,
+            &run.workflow_id.clone(),
+            requests::export_standalone(run),
+        )
+        .await
     }
 
     async fn import_step(&self, call: ImportCall) -> Result<ImportProgress> {
-        self.send_step(call).await
-    }
-
-    async fn send_step<T: FromAnswer + DeserializeOwned>(&self, call: ImportCall) -> Result<T> {
-        let question = |shard| ShardQuestion::Import { shard, call: call.clone() };
-        let ImportedRun { namespace, workflow_id, .. } = &call.run;
         self.request_from_owner(
-            *namespace,
-            workflow_id,
-            || ShardRequest::Import(call.clone()),
-            question,
+            call.run.namespace,
+            &call.run.workflow_id.clone(),
+            requests::import(call),
         )
         .await
     }
@@ -93,33 +88,26 @@ impl Shards {
         &self,
         call: ScheduleImportCall,
     ) -> Result<Option<Box<ScheduleSnapshot>>> {
-        let question = |shard| ShardQuestion::ImportSchedule { shard, call: call.clone() };
-        let local = || ShardRequest::ImportSchedule(call.clone());
-        self.request_from_owner(call.namespace, &call.workflow_id(), local, question).await
+        self.request_from_owner(
+            call.namespace,
+            &call.workflow_id(),
+            requests::import_schedule(call),
+        )
+        .await
     }
 
     /// Sends a request to the leader of the shard that owns a workflow ID.
-    pub(super) async fn request_from_owner<T: FromAnswer + DeserializeOwned>(
+    pub(super) async fn request_from_owner<T>(
         &self,
         namespace: NamespaceId,
         workflow_id: &str,
-        local: impl Fn() -> ShardRequest,
-        question: impl Fn(ShardId) -> ShardQuestion,
+        request: TypedRequest<T>,
     ) -> Result<T> {
         let until = tokio::time::Instant::now() + STEP_MAX;
         let mut search = SlotSearch::new(until);
-        let routes = self.routes();
-        let me = routes.peers().me();
-        let (local, question) = (&local, &question);
         loop {
             let shard = self.of(namespace, workflow_id);
-            let send = |node| async move {
-                if node == me {
-                    return self.request_local(shard, local()).await;
-                }
-                routes.request(node, shard, &question(shard), STEP_MAX).await
-            };
-            let answer = routes.find(shard, until, true, send).await;
+            let answer = self.request_leader(shard, &request, STEP_MAX).await;
             let Err(Error::Elsewhere { slots, shard: owner }) = answer else { return answer };
             let now = tokio::time::Instant::now();
             let pause = search.moved(now, self.map(), shard, (slots, owner))?;

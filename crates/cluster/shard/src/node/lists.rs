@@ -14,13 +14,12 @@ use everspan_visibility::{
     self as visibility, Counts, Cursor, ListMerge, ListPage, Query, SourceRequest,
 };
 use futures::future::try_join_all;
-use serde::de::DeserializeOwned;
 use tokio::{sync::Semaphore, time::Instant};
 
 use crate::{
-    node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
+    node::{client::Shards, questions::ANSWER_MAX, wire::node_requests},
     replica::{
-        message::{FromAnswer, ShardRequest},
+        message::{ShardRequest, requests},
         request_types::{CountCall, ListCall},
     },
     routes::slot_search::SLOTS_MOVE,
@@ -142,23 +141,16 @@ impl<'a> PageSearch<'a> {
     async fn send(&self, request: SourceRequest) -> Result<(Vec<Slots>, ListPage), ListFailure> {
         let (SourceRequest { source, after, limit }, namespace) = (request, self.namespace);
         let call = ListCall { namespace, query: self.query.clone(), after, limit, part: None };
-        let (local, query, limit) =
-            (ShardRequest::List(call), || (*self.query).clone(), limit as u64);
         let reply = match self.sources[source] {
-            ListSource::Local(shard) => self.shards.request_local(shard, local).await,
+            ListSource::Local(shard) => {
+                self.shards.request_local(shard, ShardRequest::List(call)).await
+            }
             ListSource::Shard(shard) => {
-                let question = || {
-                    ShardQuestion::List { shard, namespace, query: query(), after, limit }
-                        .with_list_order()
-                };
-                self.shards.read(shard, ANSWER_MAX, local, question).await
+                self.shards.request_leader(shard, &requests::list(call), ANSWER_MAX).await
             }
             ListSource::Node(node, ref shards) => {
-                let (first, shards) = (shards[0], shards.clone());
-                let question =
-                    ShardQuestion::MergedList { shards, namespace, query: query(), after, limit }
-                        .with_list_order();
-                let reply = self.shards.routes().request(node, first, &question, ANSWER_MAX).await;
+                let request = node_requests::MergedList { shards: shards.clone(), list: call };
+                let reply = self.shards.routes().request_node(node, request, ANSWER_MAX).await;
                 return reply.map_err(|_| ListFailure::Node);
             }
         };
@@ -270,13 +262,8 @@ impl Shards {
     /// # Errors
     /// If any shard cannot answer.
     pub async fn count(&self, namespace: NamespaceId, query: Arc<Query>) -> Result<Counts> {
-        let query = &query;
-        let send = |shard| {
-            let count = CountCall { namespace, query: query.clone(), part: None };
-            let question =
-                move || ShardQuestion::Count { shard, namespace, query: (**query).clone() };
-            self.read(shard, COUNT_MAX, ShardRequest::Count(count), question)
-        };
+        let request = requests::count(CountCall { namespace, query, part: None });
+        let send = |shard| self.request_leader(shard, &request, COUNT_MAX);
         Ok(visibility::merge_counts(self.request_from_all_slots(send).await?.1))
     }
 
@@ -299,24 +286,5 @@ impl Shards {
             }
             tokio::time::sleep(SLOTS_MOVE).await;
         }
-    }
-
-    /// Reads from the leader of a shard, on this node or another one.
-    pub(super) async fn read<T: FromAnswer + DeserializeOwned>(
-        &self,
-        shard: ShardId,
-        wait: Duration,
-        local: ShardRequest,
-        question: impl Fn() -> ShardQuestion,
-    ) -> Result<T> {
-        let (routes, local, question) = (self.routes(), &local, &question);
-        let send = |node| async move {
-            if node == routes.peers().me() {
-                self.request_local(shard, local.clone()).await
-            } else {
-                routes.request(node, shard, &question(), wait).await
-            }
-        };
-        routes.find(shard, Instant::now() + wait, true, send).await
     }
 }

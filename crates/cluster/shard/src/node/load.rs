@@ -9,7 +9,7 @@ use everspan_types::{
 };
 
 use crate::{
-    node::{client::Shards, wire::ShardQuestion},
+    node::{client::Shards, wire::node_requests},
     usage::load::{NodeSizes, ShardLoad},
 };
 
@@ -40,8 +40,8 @@ impl Shards {
             if node == peers.me() {
                 return self.local_loads();
             }
-            let question = &ShardQuestion::Loads;
-            let answer = self.routes().request(node, ShardId(0), question, ANSWER_MAX).await;
+            let request = node_requests::Loads {};
+            let answer = self.routes().request_node(node, request, ANSWER_MAX).await;
             answer.unwrap_or_default()
         });
         let loads = futures::future::join_all(requests).await;
@@ -79,8 +79,8 @@ impl Shards {
             if node == peers.me() {
                 return Some((node, self.local_sizes()));
             }
-            let question = &ShardQuestion::Sizes;
-            let answer = self.routes().request(node, ShardId(0), question, ANSWER_MAX).await;
+            let request = node_requests::Sizes {};
+            let answer = self.routes().request_node(node, request, ANSWER_MAX).await;
             Some((node, answer.ok()?))
         });
         futures::future::join_all(requests).await.into_iter().flatten().collect()

@@ -19,8 +19,8 @@ use tracing::{info, warn};
 
 use crate::{
     actors::Caller,
-    node::{client::Shards, wire::ShardQuestion},
-    replica::message::{Input, ShardRequest},
+    node::{client::Shards, wire::node_requests},
+    replica::message::{Input, ShardRequest, requests},
 };
 
 /// How long a replica stays silent before it is removed. No message travels that long, since a
@@ -141,8 +141,8 @@ impl Shards {
             if node == me {
                 return Some((node, self.local_statuses().await));
             }
-            let question = &ShardQuestion::Standings;
-            let answer = self.routes().request(node, ShardId(0), question, STANDINGS_MAX).await;
+            let request = node_requests::Statuses {};
+            let answer = self.routes().request_node(node, request, STANDINGS_MAX).await;
             answer.ok().map(|statuses| (node, statuses))
         });
         futures::future::join_all(requests).await.into_iter().flatten().collect()
@@ -259,15 +259,7 @@ impl Shards {
         let me = routes.peers().me();
         let given = self.moves().into_iter().map(|SlotMove { slots, from, to }| async move {
             let addr = self.addr(from).filter(|_| routes.leader(from) == me)?;
-            let send = |node| async move {
-                if node == me {
-                    return self.request_local(to, ShardRequest::Slots).await;
-                }
-                routes.request(node, to, &ShardQuestion::Slots { shard: to }, SLOTS_WAIT).await
-            };
-            let until = tokio::time::Instant::now() + SLOTS_WAIT;
-            let answer: Result<Slots> = routes.find(to, until, true, send).await;
-            if let Err(error) = answer {
+            if let Err(error) = self.request_leader(to, &requests::slots(), SLOTS_WAIT).await {
                 info!(%from, %to, %error, "a transfer of hash slots is waiting for the target shard");
                 return None;
             }

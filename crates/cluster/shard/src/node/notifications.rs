@@ -7,10 +7,7 @@ use everspan_types::{
     notification::{NotificationAnswer, NotificationCall},
 };
 
-use crate::{
-    node::{client::Shards, wire::ShardQuestion},
-    replica::message::ShardRequest,
-};
+use crate::{node::client::Shards, replica::message::requests};
 
 impl Shards {
     /// Sends a request to one shard. All nodes must speak `wire::NOTIFICATIONS`.
@@ -23,8 +20,8 @@ impl Shards {
         call: NotificationCall,
         wait: Duration,
     ) -> Result<NotificationAnswer> {
-        let question = || ShardQuestion::Notifications { shard, call: call.clone() };
-        let answer = self.read(shard, wait, ShardRequest::Notifications(call.clone()), question);
+        let request = requests::notifications(call);
+        let answer = self.request_leader(shard, &request, wait);
         let late = |_| Err(Error::unavailable(format!("shard {shard} did not respond in time")));
         tokio::time::timeout(wait, answer).await.unwrap_or_else(late)
     }

@@ -2,12 +2,20 @@
 
 use std::time::Duration;
 
+use everspan_clock::now;
 use everspan_peers::{PeerRequestError, Topic};
-use everspan_types::{Error, Result, ShardId, wire};
+use everspan_types::{Error, Result, ShardId};
 use tokio::time::Instant;
 
 use crate::{
-    node::wire::ShardQuestion,
+    node::{
+        client::Shards,
+        wire::{
+            encode_for_node, encode_for_shard,
+            node_requests::{NodeCall, NodeRequest},
+        },
+    },
+    replica::message::{Answer, ShardRequest, TypedRequest, request::decode_result},
     routes::{
         Routes,
         leader_search::{LeaderSearch, SEARCH_MAX, SearchStep},
@@ -60,27 +68,85 @@ impl Routes {
         }
     }
 
-    /// Sends one request about a shard to another node, without retries.
-    pub(crate) async fn request<T: serde::de::DeserializeOwned>(
+    /// Sends one request to a shard's replica on another node, without retries.
+    pub(crate) async fn request(
         &self,
         node: u64,
         shard: ShardId,
-        question: &ShardQuestion,
+        request: &ShardRequest,
         wait: Duration,
-    ) -> Result<T> {
-        let raw = wire::to_bytes(question);
-        let answer = match question {
-            ShardQuestion::Rows { .. } => {
+    ) -> Result<Answer> {
+        let (raw, encoding) = encode_for_shard(shard, request, now(), self.peers().protocol())?;
+        let response = match request {
+            ShardRequest::Rows { .. } => {
                 self.peers().request_bulk(node, Topic::Shards, raw, wait).await
             }
             _ => self.peers().request(node, Topic::Shards, raw, wait).await,
         };
-        let answer = answer.map_err(|e| match e {
-            PeerRequestError::NotSent(_) => Error::Moved { shard, leader: 0 },
-            PeerRequestError::Unknown(reason) => Error::unavailable(reason),
-        })?;
-        wire::from_bytes::<Result<T>>(&answer)
-            .map_err(|e| Error::internal(format!("node {node} responded with {e}")))?
+        encoding.decode(request, &response.map_err(|error| unanswered(shard, error))?)
+    }
+
+    /// Sends one request to another node, without retries.
+    pub(crate) async fn request_node<C: NodeCall>(
+        &self,
+        node: u64,
+        call: C,
+        wait: Duration,
+    ) -> Result<C::Response> {
+        let request = call.into();
+        let shard = match request {
+            NodeRequest::HandOver { shard, .. } | NodeRequest::LogRows { shard, .. } => shard,
+            _ => ShardId(0),
+        };
+        let raw = encode_for_node(request, self.peers().protocol());
+        let response = self.peers().request(node, Topic::Shards, raw, wait).await;
+        decode_result(&response.map_err(|error| unanswered(shard, error))?)
+    }
+}
+
+fn unanswered(shard: ShardId, error: PeerRequestError) -> Error {
+    match error {
+        PeerRequestError::NotSent(_) => Error::Moved { shard, leader: 0 },
+        PeerRequestError::Unknown(reason) => Error::unavailable(reason),
+    }
+}
+
+impl Shards {
+    /// Sends one request to a shard's replica on any node, without retries.
+    pub(super) async fn request_on<T>(
+        &self,
+        node: u64,
+        shard: ShardId,
+        typed: &TypedRequest<T>,
+        wait: Duration,
+    ) -> Result<T> {
+        (typed.unwrap)(match node == self.routes().peers().me() {
+            true => self.answer_of(shard, typed.request.clone()).await?,
+            false => self.routes().request(node, shard, &typed.request, wait).await?,
+        })
+    }
+
+    /// Sends a request that may be repeated to the leader of a shard.
+    pub(super) async fn request_leader<T>(
+        &self,
+        shard: ShardId,
+        typed: &TypedRequest<T>,
+        wait: Duration,
+    ) -> Result<T> {
+        if let ShardRequest::Read(read) = &typed.request {
+            let (since, lack) = read.since();
+            self.check_protocol(since, lack)?;
+        }
+        let send = |node| self.request_on(node, shard, typed, wait);
+        self.routes().find(shard, Instant::now() + wait, true, send).await
+    }
+
+    /// Refuses a request that nodes of earlier releases do not know.
+    pub(super) fn check_protocol(&self, since: u8, lack: &str) -> Result<()> {
+        if self.routes().peers().may_send(since) {
+            return Ok(());
+        }
+        Err(Error::FailedPrecondition(format!("some nodes run an earlier release, which {lack}")))
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
     node::{
         client::{Shards, send_request},
         members::STANDINGS_MAX,
-        wire::ShardQuestion,
+        wire::node_requests,
     },
     replica::message::ShardRequest,
 };
@@ -97,8 +97,8 @@ impl Shards {
         if leader == self.routes().peers().me() {
             return self.hand_over_one(shard, to).await;
         }
-        let question = ShardQuestion::HandOver { shard, to };
-        self.routes().request(leader, shard, &question, STANDINGS_MAX).await
+        let request = node_requests::HandOver { shard, to };
+        self.routes().request_node(leader, request, STANDINGS_MAX).await
     }
 
     /// Hands over all shards while this node cannot write its rows. It may be unable to read them,

@@ -11,19 +11,14 @@ use bytes::Bytes;
 use everspan_broker::{BacklogCounts, BacklogPage, BacklogRequest, StartError, TaskSource};
 use everspan_peers::Peers;
 use everspan_storage::Page;
-use everspan_types::{Error, Offer, Poller, QueueKey, Result, ShardId, StartedTask, wire};
+use everspan_types::{Error, Offer, Poller, QueueKey, Result, ShardId, StartedTask};
 use futures::future::{LocalBoxFuture, join, join_all};
-use serde::de::DeserializeOwned;
 
 use crate::{
     actors::{Caller, ClusterAccess, ShardActor},
     mail::outbox::{Delivery, Receipt},
-    node::{
-        client::Shards,
-        questions::ANSWER_MAX,
-        wire::{SentDelivery, ShardQuestion},
-    },
-    replica::message::{Input, ShardRequest},
+    node::{client::Shards, questions::ANSWER_MAX, wire::node_requests},
+    replica::message::{FromAnswer, Input, ShardRequest, TypedRequest, requests},
     routes::leader_search::{BACKLOG_SEARCH_MAX, SEARCH_MAX},
 };
 
@@ -53,21 +48,24 @@ impl ShardTasks {
     }
 
     /// Sends a request to a shard with a remote leader, in the background.
-    fn request_remote<T: DeserializeOwned + Send + 'static>(
+    fn send_to_leader<T: FromAnswer + Send + 'static>(
         &self,
         shard: ShardId,
-        question: ShardQuestion,
+        typed: TypedRequest<T>,
         done: impl FnOnce(Result<T>) + Send + 'static,
     ) {
+        if let Some(addr) = self.leading(shard) {
+            return addr.do_send(Input::Request(typed.request, Caller::callback(done)));
+        }
         let Some(shards) = self.shards.get().cloned() else {
             return done(Err(Error::unavailable("the shard is starting")));
         };
-        let leaderless_max = match question {
-            ShardQuestion::Backlog { .. } => BACKLOG_SEARCH_MAX,
+        let leaderless_max = match typed.request {
+            ShardRequest::Backlog(_) => BACKLOG_SEARCH_MAX,
             _ => SEARCH_MAX,
         };
         tokio::spawn(async move {
-            done(shards.request_remote(shard, &question, false, leaderless_max).await)
+            done(shards.request_remote(shard, &typed, false, leaderless_max).await)
         });
     }
 }
@@ -83,8 +81,8 @@ impl Shards {
         tokio::spawn(async move {
             // The poll may retry. It gets the same task then.
             let shard = offer.shard;
-            let question = ShardQuestion::start(offer, poller);
-            let started = self.request_remote(shard, &question, true, SEARCH_MAX).await;
+            let request = requests::start(offer, poller);
+            let started = self.request_remote(shard, &request, true, SEARCH_MAX).await;
             done(started.unwrap_or_else(|e| Err(StartError::Unavailable(e.to_string()))));
         });
     }
@@ -94,11 +92,9 @@ impl Shards {
         let routes = self.routes();
         let peers = routes.peers();
         tokio::time::sleep(TAKEN_AFTER).await;
-        let question = ShardQuestion::Taken { poll: poll.to_owned() };
         let others = peers.statuses().into_keys();
         let requests = others.map(|node| {
-            // The shard ID appears only in errors.
-            routes.request::<Option<(Duration, Offer)>>(node, ShardId(0), &question, TAKEN_WAIT)
+            routes.request_node(node, node_requests::Taken { poll: poll.to_owned() }, TAKEN_WAIT)
         });
         let (answers, local) = join(join_all(requests), self.locally_started_task(poll)).await;
         let found = answers.into_iter().filter_map(|answer| answer.ok().flatten());
@@ -109,10 +105,10 @@ impl Shards {
     /// Finds the remote leader of a shard and sends it a request. If the result is unknown, the
     /// request is repeated only if it `repeats` without harm. The search for a leader takes at most
     /// `leaderless_max`.
-    async fn request_remote<T: DeserializeOwned>(
+    async fn request_remote<T>(
         &self,
         shard: ShardId,
-        question: &ShardQuestion,
+        typed: &TypedRequest<T>,
         repeats: bool,
         leaderless_max: Duration,
     ) -> Result<T> {
@@ -121,17 +117,12 @@ impl Shards {
         let send = |node| async move {
             if node == me && routes.leader(shard) == me {
                 // The leadership has moved to this node.
-                let answer = self
-                    .answer(wire::to_bytes(question))
-                    .await
-                    .map_err(|e| Error::internal(e.to_string()))?;
-                return wire::from_bytes::<Result<T>>(&answer)
-                    .map_err(|e| Error::internal(e.to_string()))?;
+                return self.serve_shard(shard, typed.request.clone()).await.and_then(typed.unwrap);
             }
             if node == me {
                 return Err(routes.elsewhere(shard));
             }
-            routes.request(node, shard, question, ANSWER_MAX).await
+            self.request_on(node, shard, typed, ANSWER_MAX).await
         };
         // One reply may take its full timeout before the leader is lost.
         let until = tokio::time::Instant::now() + ANSWER_MAX + leaderless_max;
@@ -146,12 +137,7 @@ impl ClusterAccess for ShardTasks {
         delivery: Delivery,
         done: Box<dyn FnOnce(Result<Receipt>) + Send>,
     ) {
-        if let Some(addr) = self.leading(to) {
-            return addr
-                .do_send(Input::Request(ShardRequest::Deliver(delivery), Caller::callback(done)));
-        }
-        let delivery = SentDelivery::new(&delivery);
-        self.request_remote(to, ShardQuestion::Deliver { shard: to, delivery }, done);
+        self.send_to_leader(to, requests::deliver(delivery), done);
     }
 
     fn rows(
@@ -165,9 +151,8 @@ impl ClusterAccess for ShardTasks {
         Box::pin(async move {
             let shards = this.shards.get();
             let shards = shards.ok_or_else(|| Error::unavailable("the node is starting"))?;
-            let question = ShardQuestion::Rows { shard, index, from };
             let wait = shards.routes().peers().bulk_wait(node, Peers::BULK_WAIT_MIN);
-            shards.routes().request(node, shard, &question, wait).await
+            shards.request_on(node, shard, &requests::rows(index, from), wait).await
         })
     }
 
@@ -224,14 +209,7 @@ impl TaskSource for ShardTasks {
         request: BacklogRequest,
         done: Box<dyn FnOnce(Result<BacklogPage, Error>) + Send>,
     ) {
-        match self.leading(shard) {
-            Some(addr) => {
-                addr.do_send(Input::Request(ShardRequest::Backlog(request), Caller::callback(done)))
-            }
-            None => {
-                self.request_remote(shard, ShardQuestion::Backlog { shard, ask: request }, done)
-            }
-        }
+        self.send_to_leader(shard, requests::backlog(request), done);
     }
 
     fn count(
@@ -240,25 +218,12 @@ impl TaskSource for ShardTasks {
         queue: QueueKey,
         done: Box<dyn FnOnce(Result<BacklogCounts, Error>) + Send>,
     ) {
-        match self.leading(shard) {
-            Some(addr) => addr
-                .do_send(Input::Request(ShardRequest::CountBacklog(queue), Caller::callback(done))),
-            None => self.request_remote(shard, ShardQuestion::CountBacklog { shard, queue }, done),
-        }
+        self.send_to_leader(shard, requests::count_backlog(queue), done);
     }
 
     fn sticky_unavailable(&self, offer: Offer) {
-        let shard = offer.shard;
-        match self.leading(shard) {
-            Some(addr) => addr
-                .do_send(Input::Request(ShardRequest::StickyUnavailable(offer), Caller::Detached)),
-            // If this request is lost, the task times out of its sticky queue.
-            None => self.request_remote(
-                shard,
-                ShardQuestion::StickyUnavailable { offer },
-                |_: Result<()>| {},
-            ),
-        }
+        // If this request is lost, the task times out of its sticky queue.
+        self.send_to_leader(offer.shard, requests::sticky_unavailable(offer), drop);
     }
 
     fn shards(&self) -> Vec<ShardId> {

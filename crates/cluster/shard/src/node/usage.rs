@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use everspan_types::{
-    SLOTS, ShardId,
+    SLOTS,
     wire::{NAMESPACE_LIMITS, RESTING_PEERS},
 };
 use futures::future::{join, join_all};
 use tracing::debug;
 
 use crate::{
-    node::{client::Shards, wire::ShardQuestion},
-    usage::{sums::SumsPage, tally::Tally},
+    node::{client::Shards, wire::node_requests},
+    usage::tally::Tally,
 };
 
 /// How often a node polls the others for their sums.
@@ -62,8 +62,8 @@ impl Shards {
             return;
         }
         let Some(change) = self.tally().sums.lock().exchange.unreported(node) else { return };
-        let question = ShardQuestion::UsageChanged { node: peers.me() };
-        if self.routes().request::<()>(node, ShardId(0), &question, ANSWER_MAX).await.is_ok() {
+        let request = node_requests::UsageChanged { node: peers.me() };
+        if self.routes().request_node(node, request, ANSWER_MAX).await.is_ok() {
             self.tally().sums.lock().exchange.record_report(node, change);
         }
     }
@@ -71,15 +71,15 @@ impl Shards {
     async fn fetch_usage_of(&self, node: u64) {
         let Some(poll) = self.tally().sums.lock().exchange.begin_poll(node) else { return };
         loop {
-            let place = self.tally().sums.lock().place_of(node);
-            let question = ShardQuestion::Usage { place };
-            match self.routes().request::<SumsPage>(node, ShardId(0), &question, ANSWER_MAX).await {
+            let position = self.tally().sums.lock().place_of(node);
+            let request = node_requests::Usage { position };
+            match self.routes().request_node(node, request, ANSWER_MAX).await {
                 Ok(page) => {
                     let has_more = page.has_more;
                     let is_last =
                         page.sums.is_empty() && self.routes().peers().protocol() >= RESTING_PEERS;
                     let mut sums = self.tally().sums.lock();
-                    if sums.place_of(node) != place {
+                    if sums.place_of(node) != position {
                         // Another fetch, or the node's absence, has changed the sums that the page continues.
                         continue;
                     }

@@ -7,10 +7,7 @@ use everspan_types::{Error, Result};
 use uuid::Uuid;
 
 use crate::{
-    call::{
-        Call, Request,
-        attempt::{CallAttempt, unknown_outcome},
-    },
+    call::{Call, Request, attempt::CallAttempt},
     decisions::{repeated_update::find_closed_acceptor, repetition::find_handler},
     replica::{
         Replica,
@@ -56,7 +53,9 @@ impl LatestAttempts {
 /// certain for a retried call.
 pub(crate) fn refusal_of_attempt(request: &Request, refusal: Error) -> Error {
     match refusal {
-        Error::ResourceExhausted { .. } if request.repeated_since().is_some() => unknown_outcome(),
+        Error::ResourceExhausted { .. } if request.repeated_since().is_some() => {
+            Error::OutcomeUnknown
+        }
         refusal => refusal,
     }
 }
@@ -69,7 +68,7 @@ impl<D: Driver> Replica<D> {
         request: &Request,
     ) -> Result<CallRoute> {
         if request.attempt.is_some_and(|attempt| !self.callers.attempts.admit(attempt)) {
-            return Err(unknown_outcome());
+            return Err(Error::OutcomeUnknown);
         }
         if let Some(since) = request.repeated_since()
             && !at.driver.has(ReplicaBug::RepeatOnLatestRun)

@@ -329,14 +329,12 @@ mod tests {
             driver: &TestDriver,
         };
         replica.handle(&at, Input::LogEvents(vec![LogEvent::Leader { term: 1 }]));
-        let request = Request {
-            namespace: NamespaceId(Uuid::nil()),
-            workflow_id: "w".into(),
-            call: SignalWorkflowExecutionRequest::default().into_call(),
-            deadline: Time::from_millis(9_000),
-            attempt: None,
-            principal: None,
-        };
+        let request = Request::new(
+            NamespaceId(Uuid::nil()),
+            "w".into(),
+            SignalWorkflowExecutionRequest::default().into_call(),
+            Time::from_millis(9_000),
+        );
         let actions = replica.handle(&at, Input::Request(ShardRequest::Call(request), ()));
         let answers = actions.into_iter().filter_map(|action| match action {
             Action::Answer((), answer) => answer.err(),

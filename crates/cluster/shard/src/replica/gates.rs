@@ -12,11 +12,10 @@ use crate::{
     outcome::Outcome,
     replica::{
         Replica,
-        message::{Action, Answer, Driver, ReplicaBug, ReplicaContext},
+        message::{Driver, ReplicaBug, ReplicaContext},
     },
     rows::{gate, letter::Letter},
     scans::BackgroundScan,
-    shard::Shard,
 };
 
 /// See [`ReplicaBug::ForgetGates`].
@@ -112,18 +111,5 @@ impl<D: Driver> Replica<D> {
     pub(super) fn audit_gates(&mut self) {
         self.shard.gates.request_audit();
         self.resume_scan(BackgroundScan::Waits);
-    }
-
-    /// Answers a question about gates once the rows that it read are committed.
-    pub(super) fn report_gates(
-        &mut self,
-        at: &ReplicaContext<'_, D>,
-        caller: D::Caller,
-        read: impl FnOnce(&Shard) -> Result<Answer>,
-    ) {
-        match self.readable(at).and_then(|()| read(&self.shard)) {
-            Ok(answer) => self.answer_after_pending(at, caller, answer),
-            Err(error) => self.act(Action::Answer(caller, Err(error))),
-        }
     }
 }

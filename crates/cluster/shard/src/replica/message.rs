@@ -1,7 +1,7 @@
 //! The messages of a replica and of its loaded runs: the inputs that they take, and the actions for their driver.
 
 mod driver;
-mod request;
+pub(crate) mod request;
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use crate::{
 
 pub use self::{
     driver::{Driver, ReplicaBug, ReplicaContext},
-    request::{Answer, FromAnswer, ShardRequest},
+    request::{Answer, FromAnswer, ShardRead, ShardRequest, TypedRequest, requests},
 };
 
 /// An input of a replica.

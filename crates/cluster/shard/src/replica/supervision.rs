@@ -224,7 +224,10 @@ impl<D: Driver> Replica<D> {
     }
 
     /// What holds up one run, including its panics.
-    pub(super) fn obstacles(&self, call: &ObstaclesCall) -> Result<Option<RunObstacles>> {
+    pub(super) fn obstacles_with_panics(
+        &self,
+        call: &ObstaclesCall,
+    ) -> Result<Option<RunObstacles>> {
         let mut found = self.shard.store.obstacles(call)?;
         if let Some(run) = &mut found
             && self.shard.store.view.protocol() >= SUPERVISED_RUNS

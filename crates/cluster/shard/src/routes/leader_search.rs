@@ -6,7 +6,7 @@ use std::{ops::Add, time::Duration};
 use everspan_peers::{Nodes, SearchLimit};
 use everspan_types::{Backoff, Error, Result, ShardId};
 
-use crate::{call::attempt::is_unknown_outcome, routes::Routes};
+use crate::routes::Routes;
 
 /// How long to search for a leader, after the last one was lost, before the caller gets an error.
 pub const SEARCH_MAX: Duration = Duration::from_secs(8);
@@ -119,7 +119,8 @@ fn read<A>(
         }
         // Also applies if `target` is this node: it leads but cannot write.
         Err(Error::Moved { .. }) => ((Some(known) == target).then_some(0), false),
-        Err(error @ Error::Unavailable(_)) => (None, !repeats || is_unknown_outcome(error)),
+        Err(Error::Unavailable(_)) => (None, !repeats),
+        Err(Error::OutcomeUnknown) => (None, true),
         // The node leads until another one takes over.
         Err(Error::Damaged(_)) => (None, false),
         // Keep the leader that answered. This node knows by itself when it leads.

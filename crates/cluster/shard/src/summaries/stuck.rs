@@ -13,7 +13,7 @@ use everspan_execution::{
     FailingPart, LongAttempt, SkippingSchedule, State, long_attempts, skipping_schedule,
     state::failing, stuck_errors, stuck_reasons,
 };
-use everspan_types::{Limits, NamespaceId, Result, RunId, Time};
+use everspan_types::{Limits, NamespaceId, Result, RunId, Time, wire::Tagged};
 use everspan_visibility as visibility;
 use serde::{Deserialize, Serialize};
 
@@ -83,14 +83,6 @@ pub struct StuckReport {
     pub waiting: Vec<WaitingRuns>,
 }
 
-/// A report, and what it lacks.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct StuckSurvey {
-    pub report: StuckReport,
-    /// The namespaces of which a bound cut something off. They may have more stuck runs.
-    pub cut: BTreeSet<NamespaceId>,
-}
-
 /// Runs for which one worker of one queue has worked for long.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WorkerRuns {
@@ -112,51 +104,16 @@ pub struct StuckFacts {
     pub workers: Vec<WorkerRuns>,
     /// Only in the facts of a single namespace. Those with most skipped starts first.
     pub schedules: Vec<SkippingSchedule>,
-    /// None from nodes of earlier releases. Later ones send it beside the facts.
-    #[serde(skip)]
+    /// None from nodes of earlier releases.
     pub overlaps: Option<RunOverlaps>,
-    /// Only in the facts of a single namespace. Sent like `overlaps`.
-    #[serde(skip)]
+    /// Only in the facts of a single namespace.
     pub errors: Vec<ErrorRuns>,
-}
-
-/// Facts as nodes send them, with the fields that their own encoding skips.
-pub(crate) type SentFacts = (StuckFacts, Option<RunOverlaps>, Vec<ErrorRuns>);
-
-impl From<SentFacts> for StuckFacts {
-    fn from((facts, overlaps, errors): SentFacts) -> Self {
-        Self { overlaps, errors, ..facts }
-    }
-}
-
-impl From<(StuckFacts, Option<RunOverlaps>)> for StuckFacts {
-    fn from((facts, overlaps): (StuckFacts, Option<RunOverlaps>)) -> Self {
-        Self { overlaps, ..facts }
-    }
-}
-
-impl From<StuckSurvey> for StuckFacts {
-    fn from(StuckSurvey { report, cut }: StuckSurvey) -> Self {
-        Self { report, cut, ..Self::default() }
-    }
+    pub extensions: Tagged<()>,
 }
 
 impl From<StuckReport> for StuckFacts {
     fn from(report: StuckReport) -> Self {
         Self { report, ..Self::default() }
-    }
-}
-
-impl StuckFacts {
-    pub(crate) fn into_sent(mut self) -> SentFacts {
-        let (overlaps, errors) = (self.overlaps.take(), std::mem::take(&mut self.errors));
-        (self, overlaps, errors)
-    }
-
-    /// The part that nodes of earlier releases can read.
-    pub(crate) fn into_survey(mut self) -> StuckSurvey {
-        self.report.failing.retain(|failing| failing.part != FailingPart::Operation);
-        StuckSurvey { report: self.report, cut: self.cut }
     }
 }
 
@@ -273,6 +230,7 @@ impl StuckRuns {
             workers: workers.collect(),
             schedules: schedules.into_iter().flatten().map(|group| group.value.clone()).collect(),
             overlaps: None,
+            extensions: Tagged(()),
             errors: namespace.map(|namespace| self.errors(namespace)).unwrap_or_default(),
         }
     }

@@ -12,6 +12,7 @@ pub(crate) fn check(record: &Observations, wrong: &mut Vec<String>) {
                 left.result,
                 Err(Error::NotFound(_)
                     | Error::Unavailable(_)
+                    | Error::OutcomeUnknown
                     | Error::Moved { .. }
                     | Error::ResourceExhausted { .. })
             );

@@ -15,6 +15,7 @@ impl NodeContext<'_> {
     /// Sends a message to another node. It may be lost, delayed or duplicated.
     pub(crate) fn send(&mut self, to: u64, wire: PeerMessage) {
         let (from, now) = (self.at.node, self.sched.now);
+        let wire = self.transmit(wire);
         if let PeerMessage::Question(_, question) = &wire
             && self.record.old_nodes.contains(&to)
             && let Some(name) = new_question(question, self.record.old_protocol)

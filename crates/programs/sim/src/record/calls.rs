@@ -157,14 +157,7 @@ pub(crate) fn new_op(
 ) -> usize {
     let number = record.ops.len();
     let name = format!("op{number}");
-    let request = Request {
-        namespace: NAMESPACE,
-        workflow_id: workflow_id.to_owned(),
-        call: make(&name),
-        deadline: Time::MAX,
-        attempt: None,
-        principal: None,
-    };
+    let request = Request::new(NAMESPACE, workflow_id.to_owned(), make(&name), Time::MAX);
     record.ops.push(CallRecord {
         kind,
         name,

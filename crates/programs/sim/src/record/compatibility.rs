@@ -28,22 +28,13 @@ const MESSAGES: VariantNames = [
     ),
 ];
 const GATE_CALLS: VariantNames = [(13, "Request Claim Release ReleasePart"), (14, "Declare Relay")];
-const SHARD_REQUESTS: VariantNames = [
-    (
-        13,
-        "Call Start StickyUnavailable Backlog CountBacklog Import \
-         ImportSchedule IsRunIdTaken Deliver List Count Stuck Obstacles Backlogs Gate BusiestGates \
-         CountedLimits Rows Mark Sum Slots Changes Cut Fill Freeze Follow Hold HandOver Archive",
-    ),
-    (14, "Dependency FindRequest Repair Notifications"),
-];
 const BROKER_QUESTIONS: VariantNames = [
     (
         13,
-        "Poll Offers Refresh Describe ShutDown Abandon Plan ToPartition \
-         Rerouted PollBy PollSticky Polled PlanWith PollAs",
+        "LegacyPoll Offers Refresh Describe ShutDown Abandon Plan ToPartition \
+         Rerouted LegacyPollBy LegacyPollSticky Polled PlanWith LegacyPollAs",
     ),
-    (14, "PollControlled"),
+    (14, "LegacyPollControlled"),
 ];
 
 /// The name of a value's variant, unless `protocol` has it.
@@ -57,7 +48,8 @@ fn new_variant(value: &dyn Debug, released: VariantNames, protocol: u8) -> Optio
 /// The name of a question that the release does not know.
 pub(crate) fn new_question(question: &Question, protocol: u8) -> Option<String> {
     match question {
-        Question::Shard(_, request) => new_variant(request, SHARD_REQUESTS, protocol),
+        // Their encoding checks the protocol: see `node::encoding`.
+        Question::Shard(..) => None,
         Question::Broker(question) => new_variant(question, BROKER_QUESTIONS, protocol),
         // Only the simulated operator requests changes.
         Question::Meta(_) => None,

@@ -103,7 +103,7 @@ fn describe(question: &Question) -> (&'static str, Option<usize>) {
         Question::Shard(shard, request) => ("forwarded calls", request_len(*shard, request)),
         Question::Broker(question) => {
             let kind = match question {
-                BrokerQuestion::Poll { .. } | BrokerQuestion::PollSticky { .. } => POLLS,
+                BrokerQuestion::Poll(_) => POLLS,
                 BrokerQuestion::Offers { .. } => "offers",
                 _ => "between brokers",
             };

@@ -87,7 +87,9 @@ impl Simulation {
         self.record.waiting.end(attempt.op);
         let op = &self.record.ops[attempt.op];
         match result {
-            Err(Error::Unavailable(_) | Error::ResourceExhausted { .. }) => self.again(attempt.op),
+            Err(
+                Error::Unavailable(_) | Error::OutcomeUnknown | Error::ResourceExhausted { .. },
+            ) => self.again(attempt.op),
             Err(_) => self.finished(attempt.op),
             Ok(reply) => {
                 if let Issuer::Worker(worker, life) = op.issuer

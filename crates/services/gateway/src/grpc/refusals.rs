@@ -36,7 +36,11 @@ impl RefusalContext {
         let snapshot = meta.snapshot();
         let missing = self.unknown_namespace.filter(|name| !snapshot.by_name.contains_key(name));
         match (error, missing) {
-            (error @ (Error::Unavailable(_) | Error::DeadlineExceeded(_)), _) => error,
+            (
+                error
+                @ (Error::Unavailable(_) | Error::OutcomeUnknown | Error::DeadlineExceeded(_)),
+                _,
+            ) => error,
             (_, Some(name)) => Error::NamespaceNotFound(name),
             (Error::NotFound(what), None) if self.has_task_token && snapshot.restore.is_some() => {
                 Error::NotFound(format!("{}. {RESTORED}", what.trim_end_matches('.')))

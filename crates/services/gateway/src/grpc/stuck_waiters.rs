@@ -97,15 +97,12 @@ impl Frontend {
             workflow_id: workflow_id.to_owned(),
             run_id: run_id.to_owned(),
         });
-        let request = Request {
+        let request = Request::new(
             namespace,
-            workflow_id: workflow_id.to_owned(),
-            call: DescribeWorkflowExecutionRequest { namespace: name.to_owned(), execution }
-                .into_call(),
-            deadline: now() + DESCRIBE_WAIT,
-            attempt: None,
-            principal: None,
-        };
+            workflow_id.to_owned(),
+            DescribeWorkflowExecutionRequest { namespace: name.to_owned(), execution }.into_call(),
+            now() + DESCRIBE_WAIT,
+        );
         let described =
             DescribeWorkflowExecutionRequest::from_reply(self.shards().call(request).await?)?;
         let info = described.workflow_execution_info.unwrap_or_default();

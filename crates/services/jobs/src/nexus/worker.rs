@@ -175,18 +175,7 @@ impl<R: Rpcs + Clone> NexusWorker<R> {
             .into_call(),
         };
         let (workflow_id, deadline) = (token.workflow_id, now() + ANSWER_MAX);
-        match self
-            .shards
-            .call(Request {
-                namespace,
-                workflow_id,
-                call,
-                deadline,
-                attempt: None,
-                principal: None,
-            })
-            .await
-        {
+        match self.shards.call(Request::new(namespace, workflow_id, call, deadline)).await {
             // The execution has closed or was deleted.
             Ok(_) | Err(Error::NotFound(_)) => Ok(()),
             Err(error) => Err(error),

@@ -1,4 +1,8 @@
-//! The requests to a shard, and its answers.
+//! The table of requests to a shard. Each row declares a request with its response.
+//!
+//! A row's position is its number between nodes, so **only append** to each section. `macros.rs` says what is generated.
+
+mod macros;
 
 use bytes::Bytes;
 use everspan_broker::{BacklogCounts, BacklogPage, BacklogRequest, StartError};
@@ -7,10 +11,12 @@ use everspan_execution::{
 };
 use everspan_storage::Page;
 use everspan_types::{
-    Error, NamespaceId, Offer, Poller, QueueKey, Result, RunId, Slots, StartedTask,
+    Error, NamespaceId, Offer, Poller, QueueKey, Result, RunId, Slots, StartedTask, Time,
     notification::{NotificationAnswer, NotificationCall},
+    wire,
 };
 use everspan_visibility as visibility;
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
@@ -38,213 +44,123 @@ use crate::{
     summaries::{queue_sums::BacklogSurvey, stuck::StuckFacts},
 };
 
-/// A request to a shard.
-#[derive(Clone, Debug)]
-pub enum ShardRequest {
-    /// A call on one execution: [`Answer::Reply`].
-    Call(Request),
-    /// Record a task as started: [`Answer::Started`].
-    Start {
-        offer: Offer,
-        /// The worker that gets the task.
-        poller: Poller,
-    },
-    /// No worker takes the task from its sticky queue. No answer value.
-    StickyUnavailable(Offer),
-    /// A page of waiting tasks: [`Answer::Backlog`].
-    Backlog(BacklogRequest),
-    /// The number of waiting tasks: [`Answer::BacklogCounts`].
-    CountBacklog(QueueKey),
-    /// Do one step of importing a run from another server: [`Answer::Imported`].
-    Import(ImportCall),
-    /// Do one step of importing a schedule from another server: [`Answer::Schedule`].
-    ImportSchedule(ScheduleImportCall),
-    /// Whether another run has this run's ID: [`Answer::RunIdTaken`].
-    IsRunIdTaken(ImportedRun),
-    /// Apply messages from another shard: [`Answer::Taken`].
-    Deliver(Delivery),
-    /// A page of a list: [`Answer::Listed`].
-    List(ListCall),
-    /// A count: [`Answer::Counted`].
-    Count(CountCall),
-    /// The stuck runs of a namespace, or of all: [`Answer::Stuck`].
-    Stuck(Option<NamespaceId>),
-    /// What holds up one run: [`Answer::Obstacles`].
-    Obstacles(ObstaclesCall),
-    /// What one workflow waits for: [`Answer::Dependency`].
-    Dependency(ObstaclesCall),
-    /// The run that took a request: [`Answer::RequestRun`].
-    FindRequest(RequestQuery),
-    /// The waiting tasks of a namespace by queue, or of all: [`Answer::Backlogs`].
-    Backlogs(Option<NamespaceId>),
-    /// The holders and waiters of a gate: [`Answer::Gate`].
-    Gate(GateQuery),
-    /// The use of a gate's rate: [`Answer::GateRate`].
-    GateRate(RateQuery),
-    /// The sums and the busiest gates of a concurrency limit: [`Answer::BusiestGates`].
-    BusiestGates(BusiestQuery),
-    /// How far the shard has counted its runs for a namespace's concurrency limits: [`Answer::CountedLimits`].
-    CountedLimits(NamespaceId),
-    /// Rows for another replica, as of this log index or a later one: [`Answer::Rows`].
-    Rows {
-        index: u64,
-        /// The first row.
-        from: Bytes,
-    },
-    /// Write a mark into the log and checksum rows there: [`Answer::Sum`].
-    Mark {
-        /// The first row.
-        from: Bytes,
-    },
-    /// This replica's checksum at a mark: [`Answer::Sum`].
-    Sum {
-        /// Log index of the mark.
-        index: u64,
-    },
-    /// Treat this replica's rows as damaged: [`Answer::Done`].
-    Repair { reason: &'static str },
-    /// The shard's slots: [`Answer::Slots`].
-    Slots,
-    /// Entries committed since an index, for a copy of the rows: [`Answer::Changes`].
-    Changes {
-        copy: Uuid,
-        /// The last entry that the copy has; none at its start.
-        after: Option<u64>,
-    },
-    /// Cut the shard for a backup. No answer value.
-    Cut {
-        /// The cut's number.
-        number: u64,
-    },
-    /// Fill the shard with a backup. No answer value.
-    Fill(Fill),
-    /// Freeze or thaw the shard. No answer value.
-    Freeze(FreezeOrder),
-    /// Do a step of following another cluster: [`Answer::Followed`].
-    Follow {
-        /// Later followers have greater numbers.
-        follower: u64,
-        step: FollowStep,
-    },
-    /// Do a step of a cut by holding: [`Answer::Held`].
-    Hold(HoldStep),
-    /// Hand the leadership to another node. Answered without a value once this node no longer
-    /// leads.
-    HandOver { to: u64 },
-    /// A request about archives: [`Answer::Archive`].
-    Archive(ArchiveCall),
-    /// A request about notifications: [`Answer::Notifications`].
-    Notifications(NotificationCall),
+macros::shard_requests! {
+    // `Name(query) -> Response, consistency, since PROTOCOL "what an earlier release lacks";`
+    // The handlers are in `replica/reads.rs`.
+    reads {
+        /// What holds up one run, if the shard has it.
+        Obstacles(ObstaclesCall) -> Option<RunObstacles>, Latest, since VERDICTS "cannot report why a run is stuck";
+        /// What one workflow waits for.
+        Dependency(ObstaclesCall) -> Option<RunDependency>, Latest, since PROVISIONAL_PERMITS "cannot detect deadlocks";
+        /// The run that took a request.
+        FindRequest(RequestQuery) -> Option<RunId>, Latest, since REQUEST_INDEX "has no index of request IDs";
+        /// The holders and waiters of a gate, if the shard owns its slot.
+        Gate(GateQuery) -> Option<GateReport>, Committed, since CONCURRENCY_LIMITS "does not support concurrency limits";
+        /// The use of a gate's rate, if the shard owns its slot.
+        GateRate(RateQuery) -> Option<RateReport>, Committed, since RATE_LIMITS "does not support rate limits";
+        /// The totals and the busiest gates of a limit.
+        BusiestGates(BusiestQuery) -> (Slots, BusiestGates), Committed,
+            since CONCURRENCY_LIMITS "does not support concurrency limits";
+        /// The number of a namespace's last limit for which the shard has counted its runs.
+        CountedLimits(NamespaceId) -> (Slots, u64), Committed,
+            since CONCURRENCY_LIMITS "does not support concurrency limits";
+    }
+
+    // `Name fields -> Variant(Response);` A variant without a type is that of an earlier row.
+    // These change something or take several steps. `Replica::handle_request` handles them.
+    others {
+        /// Records that a worker has started a task.
+        Start { offer: Offer, poller: Poller } -> Started(Result<StartedTask, StartError>);
+        /// No worker takes the task from its sticky queue.
+        StickyUnavailable(Offer) -> Done(());
+        /// A page of waiting tasks.
+        Backlog(BacklogRequest) -> Backlog(BacklogPage);
+        /// The number of waiting tasks.
+        CountBacklog(QueueKey) -> BacklogCounts(BacklogCounts);
+        /// One step of importing a run from another server.
+        Import(ImportCall) -> Imported(ImportProgress);
+        /// The records of a standalone execution.
+        ExportStandalone(ImportedRun) -> Standalone(StandaloneRows);
+        /// One step of importing a schedule. The response has the schedule, if it exists.
+        ImportSchedule(ScheduleImportCall) -> Schedule(Option<Box<ScheduleSnapshot>>);
+        /// Whether another run has this run's ID.
+        IsRunIdTaken(ImportedRun) -> RunIdTaken((Slots, bool));
+        /// Applies messages from another shard.
+        Deliver(Delivery) -> Taken(Receipt);
+        /// A page of a list.
+        List(ListCall) -> Listed((Slots, visibility::ListPage));
+        /// The number of runs that match a filter.
+        Count(CountCall) -> Counted((Slots, visibility::Counts));
+        /// The stuck runs of a namespace, or of all.
+        Stuck(Option<NamespaceId>) -> Stuck(StuckFacts);
+        /// The waiting tasks of a namespace, or of all, by queue.
+        Backlogs(Option<NamespaceId>) -> Backlogs(BacklogSurvey);
+        /// Rows from a key on for another replica, as of this log index or a later one.
+        Rows { index: u64, from: Bytes } -> Rows(Page);
+        /// Writes a mark into the log, and checksums the rows from a key on there.
+        Mark { from: Bytes } -> Sum(RowSum);
+        /// This replica's checksum at the mark with this log index.
+        Sum { index: u64 } -> Sum;
+        /// Treats this replica's rows as damaged.
+        Repair { reason: String } -> Done;
+        /// The shard's slots.
+        Slots -> Slots(Slots);
+        /// The entries committed after the last one that a copy has; `None` at its start.
+        Changes { copy: Uuid, after: Option<u64> } -> Changes(Changes);
+        /// Cuts the shard for a backup.
+        Cut { number: u64 } -> Done;
+        /// One step of filling the shard from a backup.
+        Fill(Fill) -> Done;
+        /// Freezes or thaws the shard.
+        Freeze(FreezeOrder) -> Done;
+        /// One step of following another cluster. Later followers have greater numbers.
+        Follow { follower: u64, step: FollowStep } -> Followed(ShardProgress);
+        /// One step of a cut that holds replies.
+        Hold(HoldStep) -> Held(HeldAt);
+        /// Transfers the leadership. The response comes once this node no longer leads.
+        HandOver { to: u64 } -> Done;
+        /// A request of the archive's writer.
+        Archive(ArchiveCall) -> Archive(ArchiveAnswer);
+        /// A request of the sender of notifications.
+        Notifications(NotificationCall) -> Notifications(NotificationAnswer);
+    }
 }
 
-/// A shard's answer.
+/// What the response to a read may show.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Consistency {
+    /// Also proposed changes. The response needs no log, so it does not wake a sleeping shard.
+    Latest,
+    /// Only what is committed under a confirmed leader.
+    Committed,
+}
+
+/// A request whose response is a `T`. The functions in [`requests`] create it.
 #[derive(Debug)]
-pub enum Answer {
-    /// The API's response.
-    Reply(Reply),
-    /// The task, or why there is none.
-    Started(Result<StartedTask, StartError>),
-    /// A page of tasks.
-    Backlog(BacklogPage),
-    /// Numbers of waiting tasks.
-    BacklogCounts(BacklogCounts),
-    /// The progress of an import.
-    Imported(ImportProgress),
-    /// An exported standalone execution.
-    Standalone(StandaloneRows),
-    /// The schedule after a step of its import, if there is one.
-    Schedule(Option<Box<ScheduleSnapshot>>),
-    /// Whether another run has the ID, and the shard's slots.
-    RunIdTaken((Slots, bool)),
-    /// How many messages took effect.
-    Taken(Receipt),
-    /// A page, and the shard's slots.
-    Listed((Slots, visibility::ListPage)),
-    /// Counts, and the shard's slots.
-    Counted((Slots, visibility::Counts)),
-    /// Stuck runs.
-    Stuck(StuckFacts),
-    /// What holds up a run, if the shard has it.
-    Obstacles(Option<RunObstacles>),
-    Dependency(Option<RunDependency>),
-    RequestRun(Option<RunId>),
-    /// Queues with waiting tasks.
-    Backlogs(BacklogSurvey),
-    /// A gate, if the shard owns its slot.
-    Gate(Option<GateReport>),
-    /// None if the shard does not own the gate's slot.
-    GateRate(Option<RateReport>),
-    /// The gates of a limit, and the shard's slots.
-    BusiestGates((Slots, BusiestGates)),
-    /// The number of the last limit for which the runs are counted, and the shard's slots.
-    CountedLimits((Slots, u64)),
-    /// A page of rows.
-    Rows(Page),
-    /// Checksum of some rows.
-    Sum(RowSum),
-    Slots(Slots),
-    /// Committed entries.
-    Changes(Changes),
-    /// Where a held shard is.
-    Held(HeldAt),
-    /// How far a frozen shard has followed.
-    Followed(ShardProgress),
-    Archive(ArchiveAnswer),
-    Notifications(NotificationAnswer),
-    /// Success without a value.
-    Done(()),
+pub struct TypedRequest<T> {
+    pub(crate) request: ShardRequest,
+    pub(crate) unwrap: fn(Answer) -> Result<T>,
 }
 
-/// A type that one variant of [`Answer`] wraps.
+/// The type of a response that is no read's, for callers that have only an [`Answer`].
 pub trait FromAnswer: Sized {
-    /// Unwraps the answer.
+    /// Unwraps the response.
     ///
     /// # Errors
-    /// `INTERNAL` for an answer of another kind (a bug).
+    /// `INTERNAL` for a response of another kind (a bug).
     fn from_answer(answer: Answer) -> Result<Self>;
 }
 
-macro_rules! from_answer {
-    ($($name:ident: $type:ty;)*) => {$(
-        impl FromAnswer for $type {
-            fn from_answer(answer: Answer) -> Result<Self> {
-                match answer {
-                    Answer::$name(answer) => Ok(answer),
-                    other => Err(Error::internal(format!("the shard responded with {other:?}"))),
-                }
-            }
-        }
-    )*};
+fn unexpected(answer: &Answer) -> Error {
+    Error::internal(format!("the shard responded with {answer:?}"))
 }
 
-from_answer! {
-    Reply: Reply;
-    Started: Result<StartedTask, StartError>;
-    Backlog: BacklogPage;
-    BacklogCounts: BacklogCounts;
-    Imported: ImportProgress;
-    Standalone: StandaloneRows;
-    Schedule: Option<Box<ScheduleSnapshot>>;
-    RunIdTaken: (Slots, bool);
-    Taken: Receipt;
-    Listed: (Slots, visibility::ListPage);
-    Counted: (Slots, visibility::Counts);
-    Stuck: StuckFacts;
-    Obstacles: Option<RunObstacles>;
-    Dependency: Option<RunDependency>;
-    RequestRun: Option<RunId>;
-    Backlogs: BacklogSurvey;
-    Gate: Option<GateReport>;
-    GateRate: Option<RateReport>;
-    BusiestGates: (Slots, BusiestGates);
-    CountedLimits: (Slots, u64);
-    Rows: Page;
-    Sum: RowSum;
-    Slots: Slots;
-    Changes: Changes;
-    Held: HeldAt;
-    Followed: ShardProgress;
-    Archive: ArchiveAnswer;
-    Notifications: NotificationAnswer;
-    Done: ();
+/// Decodes another node's response, which may be an error.
+pub(crate) fn decode_result<T: serde::de::DeserializeOwned>(raw: &[u8]) -> Result<T> {
+    wire::from_bytes(raw)
+        .map_err(|e| Error::internal(format!("another node responded with {e}")))?
+}
+
+pub(crate) fn encode_ok<T: Serialize>(value: T) -> Bytes {
+    wire::to_bytes(&Ok::<T, Error>(value))
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everspan_broker::{
-    BrokerQuestion, PartitionKey, PollReply, PollSearch, PollStep,
+    BrokerQuestion, PartitionKey, PollReply, PollRequest, PollSearch, PollStep,
     broker::message::Input,
     owners::{BrokerMessage, IncomingQuestion, OutgoingQuestion, RETRY_PAUSE},
 };
@@ -30,7 +30,12 @@ fn question(
     is_passed_on: bool,
 ) -> Question {
     let wait = u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX);
-    Question::Broker(BrokerQuestion::poll(partition, poller, wait, is_passed_on))
+    Question::Broker(BrokerQuestion::Poll(PollRequest {
+        partition,
+        poller,
+        wait,
+        is_forwarded: is_passed_on,
+    }))
 }
 
 impl Mailboxes {

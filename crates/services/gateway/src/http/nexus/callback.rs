@@ -136,14 +136,8 @@ async fn complete(
         response: Some(Response { variant: Some(response::Variant::StartOperation(start)) }),
         ..Default::default()
     };
-    let request = Request {
-        namespace: token.namespace,
-        workflow_id: token.workflow_id,
-        call: call.into_call(),
-        deadline: now() + TIME_MAX,
-        attempt: None,
-        principal: None,
-    };
+    let request =
+        Request::new(token.namespace, token.workflow_id, call.into_call(), now() + TIME_MAX);
     frontend.shards().call(request).await.map(drop).map_err(|error| match error {
         Error::NotFound(_) => not_found(),
         error => failure_of(&error),

@@ -1,0 +1,82 @@
+//! The options of a call for which Temporal's API has no field.
+//!
+//! Clients and earlier releases carry them in strings of the API's messages. Only this module reads those. The strings
+//! stay in the message, so request IDs still deduplicate, and a leader of an earlier release finds them.
+
+use everspan_types::{NamespaceId, Time, reset_guard, retry_now::RetryScope};
+
+use crate::call::{Call, Request, activity_reset, signal_guard};
+
+/// What a call asks for beyond its message. Give a new field the next tag.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct CallOptions {
+    /// A reset is refused unless this run is the latest. Empty expects that the latest run is deleted.
+    #[prost(string, optional, tag = "1")]
+    pub if_latest_run: Option<String>,
+    /// A signal is refused unless the run belongs to the chain with this first run; empty for any.
+    #[prost(string, tag = "2")]
+    pub if_first_run: String,
+    /// Deduplicates a call whose message has no request ID.
+    #[prost(string, tag = "3")]
+    pub request_id: String,
+    /// Turns an update of workflow options into an immediate retry.
+    #[prost(oneof = "ImmediateRetry", tags = "4, 5, 6")]
+    pub retry_now: Option<ImmediateRetry>,
+}
+
+/// A [`RetryScope`] in its wire format.
+#[derive(Clone, PartialEq, Eq, prost::Oneof)]
+pub enum ImmediateRetry {
+    #[prost(message, tag = "4")]
+    All(()),
+    #[prost(message, tag = "5")]
+    WorkflowTask(()),
+    #[prost(string, tag = "6")]
+    Activity(String),
+}
+
+impl CallOptions {
+    /// `None` for the usual call, which has no options.
+    pub(crate) fn parse(call: &Call) -> Option<Box<Self>> {
+        let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+        Some(Box::new(match call {
+            Call::ResetWorkflowExecution(r) => Self {
+                if_latest_run: Some(reset_guard::expected_run(&r.request_id)?.to_owned()),
+                ..Self::default()
+            },
+            Call::SignalWorkflowExecution(r) => {
+                Self { if_first_run: given(signal_guard::first_run_id(r))?, ..Self::default() }
+            }
+            Call::ResetActivity(r) => Self {
+                request_id: given(activity_reset::request_id(&r.identity))?,
+                ..Self::default()
+            },
+            Call::UpdateWorkflowExecutionOptions(r) => {
+                let retry = match RetryScope::of(r)? {
+                    RetryScope::All => ImmediateRetry::All(()),
+                    RetryScope::WorkflowTask => ImmediateRetry::WorkflowTask(()),
+                    RetryScope::Activity(id) => ImmediateRetry::Activity(id.to_owned()),
+                };
+                Self { retry_now: Some(retry), ..Self::default() }
+            }
+            _ => return None,
+        }))
+    }
+
+    pub(crate) fn retry_scope(&self) -> Option<RetryScope<'_>> {
+        self.retry_now.as_ref().map(|retry| match retry {
+            ImmediateRetry::All(()) => RetryScope::All,
+            ImmediateRetry::WorkflowTask(()) => RetryScope::WorkflowTask,
+            ImmediateRetry::Activity(id) => RetryScope::Activity(id),
+        })
+    }
+}
+
+impl Request {
+    /// The first attempt of a call without an authenticated caller, with the options that its message carries.
+    #[must_use]
+    pub fn new(namespace: NamespaceId, workflow_id: String, call: Call, deadline: Time) -> Self {
+        let options = CallOptions::parse(&call);
+        Self { namespace, workflow_id, call, deadline, attempt: None, principal: None, options }
+    }
+}

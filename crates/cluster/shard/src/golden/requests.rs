@@ -1,0 +1,93 @@
+//! Every released request converts to the current form and back, and the current encoding does not change.
+
+use everspan_types::{
+    Error, ShardId, Time,
+    golden::{MessageSamples, from_text},
+    wire::{PROTOCOL, PROTOCOL_OLDEST, TAGGED_OPTIONS},
+};
+
+use super::{NAMESPACE, RUN};
+use crate::{
+    call::{Request, ShardCall, signal_guard},
+    node::wire::{
+        ReceivedRequest, SentRequest, decode_request, encode_for_node, encode_for_shard,
+        transmit_request,
+    },
+    replica::message::{Answer, FromAnswer, ShardRequest},
+    summaries::{overlaps::RunOverlaps, stuck::StuckFacts},
+};
+
+fn released() -> impl Iterator<Item = Vec<u8>> {
+    let rows = from_text(include_str!("../../tests/golden/shard-questions.v2.hex"));
+    rows.expect("a golden file").into_iter().map(|(_, raw)| raw)
+}
+
+fn decode(raw: &[u8]) -> ReceivedRequest {
+    decode_request(raw, Time::ZERO).expect("valid bytes").0.expect("a known request")
+}
+
+fn encode(request: &ReceivedRequest, protocol: u8) -> Option<Vec<u8>> {
+    Some(match request {
+        ReceivedRequest::Shard(shard, request) => {
+            encode_for_shard(*shard, request, Time::ZERO, protocol).ok()?.0.into()
+        }
+        ReceivedRequest::Node(request) => encode_for_node(request.clone(), protocol).into(),
+    })
+}
+
+fn guarded_signal() -> Request {
+    let signal = signal_guard::request(&RUN.to_string()).into_call();
+    Request::new(NAMESPACE, "order".into(), signal, Time::ZERO)
+}
+
+#[test]
+fn released_requests_survive_the_current_encoding() {
+    for raw in released() {
+        let request = decode(&encode(&decode(&raw), PROTOCOL).unwrap());
+        let mut encodings =
+            (PROTOCOL_OLDEST..TAGGED_OPTIONS).filter_map(|old| encode(&request, old));
+        assert!(encodings.any(|again| again == raw), "{request:?}");
+    }
+}
+
+#[test]
+fn golden_shard_requests() {
+    let signal = ReceivedRequest::Shard(ShardId(1), ShardRequest::Call(guarded_signal()));
+    let requests: Vec<_> = released().map(|raw| decode(&raw)).chain([signal]).collect();
+    let sent = requests.iter().map(|request| match request {
+        ReceivedRequest::Shard(shard, request) => SentRequest::new(*shard, request, Time::ZERO),
+        ReceivedRequest::Node(request) => SentRequest::Node(request.clone()),
+    });
+    MessageSamples::default()
+        .and(sent)
+        .and([StuckFacts::default()])
+        .check(env!("CARGO_MANIFEST_DIR"), "shard-requests");
+}
+
+#[test]
+fn options_and_unknown_outcomes_arrive_in_every_protocol() {
+    assert!(guarded_signal().options.is_some());
+    for protocol in PROTOCOL_OLDEST..=PROTOCOL {
+        let sent = ShardRequest::Call(guarded_signal());
+        let (_, received, encoding) = transmit_request(ShardId(1), &sent, protocol).unwrap();
+        assert!(matches!(received, ShardRequest::Call(call) if call == guarded_signal()));
+        let raw = encoding.encode(Err(Error::OutcomeUnknown));
+        assert_eq!(encoding.decode(&sent, &raw).err(), Some(Error::OutcomeUnknown));
+        let is_text = matches!(sent.decode_response(&raw), Err(Error::Unavailable(_)));
+        assert_eq!(is_text, protocol < TAGGED_OPTIONS);
+    }
+}
+
+#[test]
+fn a_stuck_report_has_the_fields_of_its_protocol() {
+    let (cut, overlaps) = ([NAMESPACE].into(), Some(RunOverlaps::default()));
+    let facts = StuckFacts { cut, tasks: vec![3], overlaps, ..StuckFacts::default() };
+    for protocol in 8..=PROTOCOL {
+        let (_, request, encoding) =
+            transmit_request(ShardId(1), &ShardRequest::Stuck(None), protocol).unwrap();
+        let raw = encoding.encode(Ok(Answer::Stuck(facts.clone())));
+        let found = encoding.decode(&request, &raw).and_then(StuckFacts::from_answer).unwrap();
+        let has = [found.cut == facts.cut, found.tasks == facts.tasks, found.overlaps.is_some()];
+        assert_eq!(has, [9, 11, 12].map(|since| protocol >= since));
+    }
+}

@@ -1,0 +1,126 @@
+//! The released responses that differ from the current ones.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use everspan_execution::{FailingPart, SkippingSchedule};
+use everspan_types::{Error, NamespaceId, Result, wire};
+use serde::{Deserialize, Serialize};
+
+use super::requests::LegacyRequest;
+use crate::{
+    replica::message::{
+        Answer, ShardRequest,
+        request::{decode_result, encode_ok},
+    },
+    summaries::{
+        queue_sums::QueueBacklog,
+        stuck::{StuckFacts, StuckReport, WorkerRuns},
+    },
+};
+
+/// Releases send [`Error::OutcomeUnknown`] as [`Error::Unavailable`] with this text.
+const OUTCOME_UNKNOWN: &str = "the shard's response was lost, and the call may have taken effect";
+
+/// A report, and what it lacks.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct StuckSurvey {
+    pub(crate) report: StuckReport,
+    /// The namespaces of which a bound cut something off. They may have more stuck runs.
+    pub(crate) cut: BTreeSet<NamespaceId>,
+}
+
+/// The fields that [`StuckFacts`] had in protocol 11.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct LegacyFacts {
+    pub(crate) report: StuckReport,
+    pub(crate) cut: BTreeSet<NamespaceId>,
+    pub(crate) tasks: Vec<u64>,
+    pub(crate) workers: Vec<WorkerRuns>,
+    pub(crate) schedules: Vec<SkippingSchedule>,
+}
+
+impl From<LegacyFacts> for StuckFacts {
+    fn from(LegacyFacts { report, cut, tasks, workers, schedules }: LegacyFacts) -> Self {
+        Self { report, cut, tasks, workers, schedules, ..Self::default() }
+    }
+}
+
+/// The response that a released request expects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LegacyResponse {
+    Unchanged,
+    Queues,
+    Report,
+    Survey,
+    Facts,
+    FactsWithOverlaps,
+    FactsWithErrors,
+}
+
+impl LegacyResponse {
+    pub(crate) fn to(request: &LegacyRequest) -> Self {
+        match request {
+            LegacyRequest::Backlogs { .. } => Self::Queues,
+            LegacyRequest::Stuck { .. } => Self::Report,
+            LegacyRequest::SurveyStuck { .. } => Self::Survey,
+            LegacyRequest::StuckFacts { .. } => Self::Facts,
+            LegacyRequest::StuckOverlaps { .. } => Self::FactsWithOverlaps,
+            LegacyRequest::StuckErrors { .. } => Self::FactsWithErrors,
+            _ => Self::Unchanged,
+        }
+    }
+
+    pub(crate) fn encode(self, answer: Result<Answer>) -> Bytes {
+        match answer {
+            Ok(Answer::Stuck(facts)) => self.encode_facts(facts),
+            Ok(Answer::Backlogs(survey)) if self == Self::Queues => encode_ok(survey.queues),
+            Ok(answer) => answer.encode(),
+            Err(Error::OutcomeUnknown) => self.encode(Err(Error::unavailable(OUTCOME_UNKNOWN))),
+            Err(error) => wire::to_bytes(&Err::<(), _>(error)),
+        }
+    }
+
+    fn encode_facts(self, facts: StuckFacts) -> Bytes {
+        let StuckFacts { mut report, cut, tasks, workers, schedules, overlaps, errors, .. } = facts;
+        if matches!(self, Self::Report | Self::Survey) {
+            report.failing.retain(|failing| failing.part != FailingPart::Operation);
+        }
+        let old = LegacyFacts { report, cut, tasks, workers, schedules };
+        match self {
+            Self::Report => encode_ok(old.report),
+            Self::Survey => encode_ok(StuckSurvey { report: old.report, cut: old.cut }),
+            Self::Facts => encode_ok(old),
+            Self::FactsWithOverlaps => encode_ok((old, overlaps)),
+            _ => encode_ok((old, overlaps, errors)),
+        }
+    }
+
+    pub(crate) fn decode(self, request: &ShardRequest, raw: &[u8]) -> Result<Answer> {
+        Ok(Answer::Stuck(match self {
+            Self::Unchanged => {
+                return request.decode_response(raw).map_err(|error| match error {
+                    Error::Unavailable(text) if text == OUTCOME_UNKNOWN => Error::OutcomeUnknown,
+                    other => other,
+                });
+            }
+            Self::Queues => {
+                return Ok(Answer::Backlogs(decode_result::<Vec<QueueBacklog>>(raw)?.into()));
+            }
+            Self::Report => decode_result::<StuckReport>(raw)?.into(),
+            Self::Survey => {
+                let StuckSurvey { report, cut } = decode_result(raw)?;
+                StuckFacts { report, cut, ..StuckFacts::default() }
+            }
+            Self::Facts => decode_result::<LegacyFacts>(raw)?.into(),
+            Self::FactsWithOverlaps => {
+                let (old, overlaps): (LegacyFacts, _) = decode_result(raw)?;
+                StuckFacts { overlaps, ..old.into() }
+            }
+            Self::FactsWithErrors => {
+                let (old, overlaps, errors): (LegacyFacts, _, _) = decode_result(raw)?;
+                StuckFacts { overlaps, errors, ..old.into() }
+            }
+        }))
+    }
+}

@@ -1,0 +1,121 @@
+//! Generates the code for the table of shard requests: the enums, a typed constructor for each request, the trait with
+//! the handlers of reads, and the encoding of responses.
+
+macro_rules! shard_requests {
+    (
+        reads { $(
+            $(#[$read_doc:meta])*
+            $read:ident($query:ty) -> $result:ty, $consistency:ident, since $since:ident $lack:literal;
+        )* }
+        others { $(
+            $(#[$doc:meta])*
+            $name:ident $(($only:ty))? $({ $($field:ident: $kind:ty),* })? -> $variant:ident $(($value:ty))?;
+        )* }
+    ) => { pastey::paste! {
+        /// A request that a shard answers in one step, without a change.
+        #[derive(Clone, Debug, Serialize, Deserialize)]
+        pub enum ShardRead {
+            $($(#[$read_doc])* $read($query),)*
+        }
+
+        /// A request to a shard.
+        #[derive(Clone, Debug, Serialize, Deserialize)]
+        pub enum ShardRequest {
+            Read(ShardRead),
+            $($(#[$doc])* $name $(($only))? $({ $($field: $kind),* })?,)*
+            /// A call on one execution. `node::wire` encodes it, since its deadline depends on the node's clock.
+            #[serde(skip)]
+            Call(Request),
+        }
+
+        /// A shard's response.
+        #[derive(Debug)]
+        pub enum Answer {
+            /// The API's response to a call.
+            Reply(Reply),
+            $($read($result),)*
+            $($($variant($value),)?)*
+        }
+
+        $($(type [<$variant Value>] = $value;)?)*
+
+        /// A constructor for each request, which gives it the type of its response.
+        pub mod requests {
+            use super::*;
+
+            $($(#[$read_doc])*
+            #[must_use]
+            pub fn [<$read:snake>](query: $query) -> TypedRequest<$result> {
+                let unwrap = |answer| match answer {
+                    Answer::$read(value) => Ok(value),
+                    other => Err(unexpected(&other)),
+                };
+                TypedRequest { request: ShardRequest::Read(ShardRead::$read(query)), unwrap }
+            })*
+
+            $($(#[$doc])*
+            #[must_use]
+            pub fn [<$name:snake>]($(only: $only)? $($($field: $kind),*)?) -> TypedRequest<[<$variant Value>]> {
+                let request = ShardRequest::$name $((std::convert::identity::<$only>(only)))? $({ $($field),* })?;
+                TypedRequest { request, unwrap: FromAnswer::from_answer }
+            })*
+        }
+
+        pub(crate) trait ReadHandlers {
+            $(fn [<$read:snake>](&self, now: Time, query: $query) -> Result<$result>;)*
+        }
+
+        impl ShardRead {
+            pub(crate) fn handle(self, handlers: &impl ReadHandlers, now: Time) -> Result<(Answer, Consistency)> {
+                Ok(match self {
+                    $(Self::$read(query) => {
+                        (Answer::$read(handlers.[<$read:snake>](now, query)?), Consistency::$consistency)
+                    })*
+                })
+            }
+
+            /// The first protocol with this read, and what earlier releases lack.
+            pub(crate) fn since(&self) -> (u8, &'static str) {
+                match self { $(Self::$read(_) => (wire::$since, $lack),)* }
+            }
+        }
+
+        impl ShardRequest {
+            pub(crate) fn decode_response(&self, raw: &[u8]) -> Result<Answer> {
+                match self {
+                    Self::Call(request) => Reply::from_bytes(request.call.name(), decode_result(raw)?).map(Answer::Reply),
+                    $(Self::Read(ShardRead::$read(_)) => decode_result(raw).map(Answer::$read),)*
+                    $(Self::$name { .. } => decode_result(raw).map(Answer::$variant),)*
+                }
+            }
+        }
+
+        impl Answer {
+            pub(crate) fn encode(&self) -> Bytes {
+                match self {
+                    Self::Reply(reply) => encode_ok(reply.to_bytes()),
+                    $(Self::$read(value) => encode_ok(value),)*
+                    $($(Self::$variant(value) => encode_ok::<&$value>(value),)?)*
+                }
+            }
+        }
+
+        macros::from_answer!(Reply, Reply);
+        $($(macros::from_answer!($variant, $value);)?)*
+    }};
+}
+
+macro_rules! from_answer {
+    ($variant:ident, $value:ty) => {
+        impl FromAnswer for $value {
+            fn from_answer(answer: Answer) -> Result<Self> {
+                match answer {
+                    Answer::$variant(value) => Ok(value),
+                    other => Err(unexpected(&other)),
+                }
+            }
+        }
+    };
+}
+
+pub(super) use {from_answer, shard_requests};

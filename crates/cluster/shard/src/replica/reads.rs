@@ -1,0 +1,47 @@
+//! The handlers of the reads in the [table of requests](super::message::request).
+
+use everspan_execution::{RunDependency, RunObstacles};
+use everspan_types::{NamespaceId, Result, RunId, Slots, Time};
+
+use crate::{
+    gates::{
+        rates::{RateQuery, RateReport},
+        reports::{BusiestGates, BusiestQuery, GateQuery, GateReport},
+    },
+    replica::{
+        Replica,
+        message::{Driver, request::ReadHandlers},
+    },
+    store::{obstacles::ObstaclesCall, requests::RequestQuery},
+};
+
+impl<D: Driver> ReadHandlers for Replica<D> {
+    fn obstacles(&self, _: Time, call: ObstaclesCall) -> Result<Option<RunObstacles>> {
+        self.obstacles_with_panics(&call)
+    }
+
+    fn dependency(&self, _: Time, call: ObstaclesCall) -> Result<Option<RunDependency>> {
+        self.shard.store.dependency(&call)
+    }
+
+    fn find_request(&self, _: Time, query: RequestQuery) -> Result<Option<RunId>> {
+        self.shard.store.query_request(&query)
+    }
+
+    fn gate(&self, _: Time, query: GateQuery) -> Result<Option<GateReport>> {
+        self.shard.gate_report(&query)
+    }
+
+    fn gate_rate(&self, now: Time, query: RateQuery) -> Result<Option<RateReport>> {
+        self.shard.gates.rate_report(&self.shard.store, now, &query)
+    }
+
+    fn busiest_gates(&self, _: Time, query: BusiestQuery) -> Result<(Slots, BusiestGates)> {
+        let store = &self.shard.store;
+        Ok((store.slot_record().slots, self.shard.gates.busiest(&store.table, query)?))
+    }
+
+    fn counted_limits(&self, _: Time, namespace: NamespaceId) -> Result<(Slots, u64)> {
+        Ok((self.shard.store.slot_record().slots, self.shard.gates.counted_limits(namespace)))
+    }
+}

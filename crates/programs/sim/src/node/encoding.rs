@@ -1,0 +1,78 @@
+//! Encodes and decodes requests and responses in the seeds with an upgrade, at the cluster's current protocol.
+//!
+//! Other seeds pass the values on directly, which is faster.
+
+use everspan_broker::BrokerQuestion;
+use everspan_shard::transmit_request;
+use everspan_types::{
+    Error, Result,
+    wire::{self, PROTOCOL},
+};
+
+use super::NodeContext;
+use crate::{
+    message::{NodeReply, PeerMessage, Question, QuestionId, ReplyResult},
+    violation::Check,
+};
+
+impl NodeContext<'_> {
+    /// The message as its receiver decodes it.
+    pub(super) fn transmit(&mut self, message: PeerMessage) -> PeerMessage {
+        match message {
+            _ if self.setup.upgrade.is_none() => message,
+            PeerMessage::Question(id, mut request) => {
+                if let Err(error) = self.transmit_request(id, &mut request) {
+                    self.record.fail(Check::Compatibility, format!("{request:?}: {error}"));
+                }
+                PeerMessage::Question(id, request)
+            }
+            PeerMessage::Answer(id, response) => {
+                PeerMessage::Answer(id, Box::new(self.transmit_response(id, *response)))
+            }
+            other => other,
+        }
+    }
+
+    fn transmit_request(&mut self, id: QuestionId, request: &mut Question) -> Result<()> {
+        let protocol =
+            if self.record.old_nodes.is_empty() { PROTOCOL } else { self.record.old_protocol };
+        match request {
+            Question::Shard(shard, sent) => {
+                let (receiver, received, encoding) = transmit_request(*shard, sent, protocol)?;
+                *shard = receiver;
+                self.record
+                    .encoded_requests
+                    .insert(id, (std::mem::replace(sent, received), encoding));
+            }
+            Question::Broker(sent) => {
+                if let BrokerQuestion::Poll(poll) = sent {
+                    *sent = poll.clone().for_protocol(protocol);
+                }
+                *sent = wire::from_bytes(&wire::to_bytes(sent))
+                    .map_err(|e| Error::internal(e.to_string()))?;
+            }
+            Question::Meta(_) => {}
+        }
+        Ok(())
+    }
+
+    fn transmit_response(&mut self, id: QuestionId, response: ReplyResult) -> ReplyResult {
+        let Some((request, encoding)) = self.record.encoded_requests.remove(&id) else {
+            return response;
+        };
+        let sent = match response {
+            Ok(NodeReply::Shard(answer)) => Ok(*answer),
+            Err(error) => Err(error),
+            other => return other,
+        };
+        let error = sent.as_ref().err().cloned();
+        let received = encoding.decode(&request, &encoding.encode(sent));
+        if received.as_ref().err() != error.as_ref() {
+            self.record.fail(
+                Check::Compatibility,
+                format!("the response to {request:?} arrives as {received:?}"),
+            );
+        }
+        received.map(|answer| NodeReply::Shard(Box::new(answer)))
+    }
+}
