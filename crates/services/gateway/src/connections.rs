@@ -17,6 +17,7 @@ use std::{
 
 use everspan_access::CertificateSubject;
 use everspan_clock::skipping::{self, ConnectionId};
+use everspan_diagnosis::ConnectionLoss;
 use everspan_listen::{HANDSHAKE_MAX, Handshakes, Permit, Permits, Stream as Transport, Tls};
 use everspan_rpcs::Certificate;
 use futures::{
@@ -33,7 +34,6 @@ use tonic::Status;
 use tracing::debug;
 
 use crate::{
-    connection_loss::ConnectionLoss,
     intake::Intake,
     memory::connection::{ConnectionMemory, has_room_beside},
     stop::StopSignal,

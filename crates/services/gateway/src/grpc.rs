@@ -38,9 +38,6 @@ mod serve;
 mod service;
 mod soft_deletion;
 mod standalone;
-mod stuck;
-mod stuck_lines;
-mod stuck_waiters;
 mod system;
 mod tables;
 mod task_queues;
@@ -58,6 +55,7 @@ use std::{
 };
 
 use everspan_broker::Brokers;
+use everspan_diagnosis::Diagnosis;
 use everspan_execution::{schedule, standalone::StandaloneKind};
 use everspan_meta::{MetaHandle, Namespace};
 use everspan_outbound::Policy;
@@ -126,7 +124,7 @@ pub(crate) struct FrontendState {
     /// Workers that send heartbeats.
     pub(crate) workers: Mutex<WorkerRegistry>,
     measured: Mutex<measure::Measured>,
-    stuck: stuck::StuckMemory,
+    diagnosis: Diagnosis,
     table_permits: tables::TablePermits,
     /// Rate limits that workers set for task queues.
     stated_limits: StatedLimits,
@@ -195,6 +193,9 @@ impl Frontend {
         let (stopping, _) = watch::channel(false);
         let archive_reader =
             everspan_archiver::ArchiveReader::new(meta.clone(), archive_stores.clone());
+        let others = Box::new(crate::questions::OtherFrontends(peers.clone()));
+        let diagnosis =
+            Diagnosis::new(shards.clone(), brokers.clone(), meta.clone(), limits.clone(), others);
         let inner = FrontendState {
             archive_reader,
             shards,
@@ -215,7 +216,7 @@ impl Frontend {
             spans,
             workers: Mutex::default(),
             measured: Mutex::default(),
-            stuck: stuck::StuckMemory::default(),
+            diagnosis,
             table_permits: tables::TablePermits::default(),
             stated_limits: StatedLimits::default(),
             address: OnceLock::new(),
@@ -334,6 +335,12 @@ impl Frontend {
 
     pub(crate) fn limits(&self) -> &Limits {
         &self.inner.limits
+    }
+
+    /// The service that finds stuck executions.
+    #[must_use]
+    pub fn diagnosis(&self) -> &Diagnosis {
+        &self.inner.diagnosis
     }
 
     /// Ends all long polls as their timeouts would. Queries and new long polls fail with UNAVAILABLE.

@@ -83,7 +83,7 @@ impl PageBackend for LocalServices {
                 return StuckListing::default();
             }
             let unchecked = |_| StuckListing { is_cut: true, ..StuckListing::default() };
-            self.api.frontend.stuck(namespace).await.unwrap_or_else(unchecked)
+            self.api.frontend.diagnosis().stuck(namespace).await.unwrap_or_else(unchecked)
         })
     }
 
@@ -96,7 +96,7 @@ impl PageBackend for LocalServices {
             if !sender.may(Needs::Read, Some(namespace)) {
                 return LineVerdicts::default();
             }
-            self.api.frontend.line_verdicts(namespace).await
+            self.api.frontend.diagnosis().line_verdicts(namespace).await
         })
     }
 
@@ -111,7 +111,12 @@ impl PageBackend for LocalServices {
             if !sender.may(Needs::Read, Some(namespace)) {
                 return Vec::new();
             }
-            self.api.frontend.run_verdicts(namespace, subject, run).await.unwrap_or_default()
+            self.api
+                .frontend
+                .diagnosis()
+                .run_verdicts(namespace, subject, run)
+                .await
+                .unwrap_or_default()
         })
     }
 

@@ -1,7 +1,12 @@
 //! Messages between the frontends of different nodes.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use everspan_types::{NamespaceId, RunId};
+use everspan_diagnosis::{PeerSightings, sightings::NodeSightings};
+use everspan_peers::{Peers, Topic};
+use everspan_types::{NamespaceId, RunId, wire};
+use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -23,6 +28,31 @@ pub(crate) enum CallQuestion {
     Completed(RunId, Bytes),
     /// A worker failed a call with this encoded failure. The reply is as for `Completed`.
     Failed(RunId, Bytes),
+}
+
+/// Longest wait for the sightings of another node.
+const SIGHTINGS_WAIT: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct OtherFrontends(pub(crate) Peers);
+
+impl PeerSightings for OtherFrontends {
+    fn fetch(&self, namespace: NamespaceId) -> BoxFuture<'_, Option<Vec<Option<NodeSightings>>>> {
+        let (peers, request) = (&self.0, wire::to_bytes(&Question::Sightings(namespace)));
+        Box::pin(async move {
+            if !peers.may_send(wire::VERDICTS) {
+                return None;
+            }
+            let others: Vec<u64> =
+                peers.view().nodes().filter(|node| *node != peers.me()).collect();
+            let responses = others.into_iter().map(|node| {
+                let response =
+                    peers.request(node, Topic::Frontend, request.clone(), SIGHTINGS_WAIT);
+                async move { wire::from_bytes(&response.await.ok()?).ok() }
+            });
+            Some(join_all(responses).await)
+        })
+    }
 }
 
 #[cfg(test)]
@@ -51,7 +81,7 @@ mod tests {
     fn golden_frontend_answers() {
         use everspan_types::{TaskKind, Time};
 
-        use crate::stuck::sightings::{NodeSightings, PollState, WorkerSighting};
+        use everspan_diagnosis::sightings::{PollState, WorkerSighting};
 
         let poll = PollState { open: 2, changed: Time::from_millis(3), has_task: true };
         let worker = WorkerSighting {

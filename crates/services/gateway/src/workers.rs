@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use everspan_diagnosis::verdict::SYSTEM_QUEUE;
 use everspan_proto::{enums::WorkerStatus, worker::WorkerHeartbeat};
 use everspan_types::{Error, NamespaceId, RESERVED_QUEUE, Result, Time};
 use everspan_visibility::WorkerQuery;
@@ -22,8 +23,6 @@ const SWEEP: Duration = Duration::from_secs(60);
 const WORKERS_MAX: usize = 100_000;
 /// Largest total size of the latest heartbeats, in bytes. They also get a 50th of the node's memory at most.
 const BYTES_MAX: usize = 256 << 20;
-/// Prefix of the task queues of the server's own workers.
-pub(crate) const SYSTEM_QUEUE: &str = "temporal-sys-";
 
 #[derive(Debug)]
 struct Worker {

@@ -31,6 +31,6 @@ pub(super) fn notifier(
 pub(super) fn stuck_source(frontend: Frontend) -> StuckSource {
     Arc::new(move |namespace| {
         let frontend = frontend.clone();
-        Box::pin(async move { frontend.stuck(&namespace).await })
+        Box::pin(async move { frontend.diagnosis().stuck(&namespace).await })
     })
 }

@@ -25,11 +25,11 @@ pub(super) async fn list(
         return of_namespace(frontend, namespace).await;
     }
     let run = (workflow_id.as_str(), run_id.as_str());
-    let (verdicts, lines) = match frontend.is_suspended(namespace) {
+    let (verdicts, lines) = match frontend.diagnosis().is_suspended(namespace) {
         true => (Vec::new(), everspan_rpcs::LineVerdicts::default()),
         false => (
-            frontend.run_verdicts(namespace, RpcSubject::Workflow, run).await?,
-            frontend.run_line_verdicts(namespace, run).await?,
+            frontend.diagnosis().run_verdicts(namespace, RpcSubject::Workflow, run).await?,
+            frontend.diagnosis().run_line_verdicts(namespace, run).await?,
         ),
     };
     // Many activities can have the same cause.
@@ -46,7 +46,7 @@ pub(super) async fn list(
 
 /// What is stuck in a namespace, and what stands still on purpose.
 async fn of_namespace(frontend: &Frontend, namespace: &str) -> Result<StuckExecutions> {
-    let listing = frontend.stuck(namespace).await?;
+    let listing = frontend.diagnosis().stuck(namespace).await?;
     let has_leaders = listing.groups.iter().all(|group| group.cause != StuckCause::NoLeader);
     let mut answer = message(listing, everspan_clock::now());
     let line = |cause: &str, message| Shown {
@@ -55,7 +55,7 @@ async fn of_namespace(frontend: &Frontend, namespace: &str) -> Result<StuckExecu
         message,
         ..Shown::default()
     };
-    if frontend.is_suspended(namespace) {
+    if frontend.diagnosis().is_suspended(namespace) {
         let text = format!("Namespace {namespace} is soft-deleted: nothing runs until its restore");
         answer.delays.push(line("namespace_deleted", text));
     } else if has_leaders

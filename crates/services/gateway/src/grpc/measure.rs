@@ -9,6 +9,7 @@ use std::{
 };
 
 use everspan_clock::unskipped;
+use everspan_diagnosis::verdict::by_namespace;
 use everspan_meta::LeaderRounds;
 use everspan_shard::StuckFacts;
 use everspan_types::{NamespaceId, OWN_NAMESPACE, QueueKey, Result, stuck::StuckCause};
@@ -21,7 +22,6 @@ use super::Frontend;
 use crate::{
     figures::{BacklogFigures, Figures, LatestReports},
     metrics,
-    stuck::verdict::by_namespace,
 };
 
 /// Pause between two counts of waiting tasks.
@@ -103,7 +103,7 @@ impl Frontend {
     ) -> Result<Figures<(NamespaceId, StuckCause)>> {
         let asked = unskipped();
         let silent_shards = reports.update(self.shards().stuck(None).await?);
-        let judge = |(id, facts)| async move { (id, self.judge(id, facts).await) };
+        let judge = |(id, facts)| async move { (id, self.diagnosis().judge(id, facts).await) };
         let all = stream::iter(by_namespace(reports.all())).map(judge);
         let mut all = all.buffer_unordered(NAMESPACES_AT_ONCE);
         let (mut series, mut cut) = (BTreeMap::new(), BTreeSet::new());
@@ -116,7 +116,7 @@ impl Frontend {
             let limited: Vec<NamespaceId> =
                 self.meta().snapshot().concurrency.values().map(|all| all.namespace).collect();
             for namespace in limited {
-                let lines = self.judge_lines(namespace).await;
+                let lines = self.diagnosis().judge_lines(namespace).await;
                 cut.extend(lines.is_partial.then_some(namespace));
                 for line in lines.groups.into_iter().filter(|line| line.cause.is_stuck()) {
                     *series.entry((namespace, line.cause)).or_default() += line.count;

@@ -7,6 +7,7 @@
 
 use std::{pin::pin, time::Duration};
 
+use everspan_diagnosis::ConnectionLoss;
 use everspan_meta::Namespace;
 use everspan_proto::{
     common::{WorkerVersionCapabilities, WorkerVersionStamp},
@@ -22,7 +23,7 @@ use uuid::Uuid;
 
 use super::{CallContext, Frontend};
 use crate::namespace_metrics::NamespaceLabel;
-use crate::{call_tracking, connection_loss::ConnectionLoss, validate};
+use crate::{call_tracking, validate};
 
 /// Time before the caller's deadline at which a poll returns empty.
 pub(super) const POLL_MARGIN: Duration = Duration::from_secs(1);
@@ -100,7 +101,7 @@ impl Frontend {
             }
         }
         let request_id = Uuid::new_v4().to_string();
-        let open = self.begin_poll((!is_sticky).then_some(&key), &poller);
+        let open = self.diagnosis().begin_poll((!is_sticky).then_some(&key), &poller);
         // Evictions must tell workers with one identity apart. Go and Java drop a cached run for each full history.
         if poller.worker_instance_key.is_empty()
             && kind == TaskKind::Workflow

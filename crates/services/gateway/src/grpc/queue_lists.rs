@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use everspan_broker::{POLLED_QUEUES_MAX, PolledQueue};
+use everspan_diagnosis::verdict::{Verdicts, is_of_users};
 use everspan_rpcs::{ListedQueue, QueueListing};
 use everspan_shard::QueueBacklog;
 use everspan_types::{Result, plain_queue};
 
 use super::Frontend;
-use crate::stuck::verdict::{Verdicts, is_of_users};
 
 impl Frontend {
     /// The task queues of a namespace that workers poll, or in which tasks wait. Costs two questions to each shard and to
@@ -22,8 +22,8 @@ impl Frontend {
         let (answers, polled, round, nodes) = futures::try_join!(
             self.shards().backlogs(Some(id)),
             self.brokers().polled(id),
-            self.shard_round(id),
-            async { Ok(self.all_sightings(id).await) },
+            self.diagnosis().shard_round(id),
+            async { Ok(self.diagnosis().all_sightings(id).await) },
         )?;
         let silent_shards = answers.iter().filter(|(_, backlogs)| backlogs.is_none()).count();
         let surveys: Vec<_> = answers.into_iter().filter_map(|(_, survey)| survey).collect();
@@ -31,7 +31,7 @@ impl Frontend {
             || surveys.iter().any(|survey| !survey.others.is_empty());
         let backlogs: Vec<QueueBacklog> =
             surveys.into_iter().flat_map(|survey| survey.queues).collect();
-        let verdicts = self.judge_with(round.facts, &nodes, Some(&polled));
+        let verdicts = self.diagnosis().judge_with(round.facts, &nodes, Some(&polled));
         let mut queues = listed(&backlogs, &polled, &verdicts);
         let snapshot = self.meta().snapshot();
         let limited: BTreeSet<&str> =

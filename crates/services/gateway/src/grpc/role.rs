@@ -194,7 +194,7 @@ impl Frontend {
             let changed = self.meta().changed();
             let takes_changes = self.meta().snapshot().mode().takes_changes();
             if !std::mem::replace(&mut took_changes, takes_changes) && takes_changes {
-                self.sightings().restart(everspan_clock::now());
+                self.diagnosis().sightings().restart(everspan_clock::now());
             }
             changed.await;
         }

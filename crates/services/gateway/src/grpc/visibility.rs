@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_clock::now;
+use everspan_execution::state::import::{INACTIVE_COPY, MODE_ATTRIBUTE};
 use everspan_meta::Namespace;
 use everspan_proto::{workflow::WorkflowExecutionInfo, workflowservice as api};
 use everspan_types::{
@@ -62,6 +63,17 @@ fn parse_list(namespace: &Namespace, text: &str, now: Time) -> Result<Query> {
 }
 
 impl Frontend {
+    /// The number of a namespace's inactive copies, and the filter that lists them.
+    ///
+    /// # Errors
+    /// Those of a count.
+    pub async fn inactive_copies(&self, namespace: &str) -> Result<(u64, String)> {
+        let namespace = self.meta().snapshot().namespace(namespace)?;
+        let filter = format!("{MODE_ATTRIBUTE} = '{INACTIVE_COPY}'");
+        let counted = self.count_runs(&namespace, self.parse(&namespace, &filter)?).await?;
+        Ok((counted.count.unsigned_abs(), filter))
+    }
+
     /// Parses a filter for a namespace's runs.
     pub(crate) fn parse(&self, namespace: &Namespace, text: &str) -> Result<Query> {
         self.parse_at(namespace, text, now())

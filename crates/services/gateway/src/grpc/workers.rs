@@ -51,7 +51,7 @@ impl Frontend {
 
     fn record_heartbeats(&self, now: Time, of: NamespaceId, heartbeats: Vec<WorkerHeartbeat>) {
         for beat in heartbeats.iter().filter(|beat| beat.status() != WorkerStatus::Shutdown) {
-            self.sightings().record_heartbeat(everspan_clock::now(), of, beat);
+            self.diagnosis().sightings().record_heartbeat(everspan_clock::now(), of, beat);
         }
         self.workers().record(now, of, heartbeats);
     }
@@ -91,7 +91,7 @@ impl Frontend {
             Question::Heartbeats(of, heartbeats) => (of, heartbeats),
             Question::Calls(question) => return self.inner.calls.handle_question(question),
             Question::Sightings(of) => {
-                let sightings = self.sightings().of(everspan_clock::now(), of);
+                let sightings = self.diagnosis().sightings().of(everspan_clock::now(), of);
                 return Ok(wire::to_bytes(&sightings));
             }
         };

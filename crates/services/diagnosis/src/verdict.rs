@@ -28,8 +28,9 @@ use super::{
     similar::similar,
     totals::{RunObstacle, SharedRuns, StuckTotals},
 };
-use crate::workers::SYSTEM_QUEUE;
 
+/// Prefix of the task queues of the server's own workers.
+pub const SYSTEM_QUEUE: &str = "temporal-sys-";
 /// Most queues with late tasks that are judged at a time.
 const QUEUES_MAX: usize = 1_000;
 /// Most queues of a namespace for which a similar name is looked for.
@@ -50,7 +51,7 @@ pub(crate) struct LateQueue {
 
 /// The facts of all shards about one namespace.
 #[derive(Debug, Default)]
-pub(crate) struct NamespaceFacts {
+pub struct NamespaceFacts {
     pub(crate) failing: Vec<FailingRuns>,
     errors: Vec<ErrorRuns>,
     /// The oldest first.
@@ -60,11 +61,11 @@ pub(crate) struct NamespaceFacts {
     /// True if a shard has not reported which runs count several times.
     lacks_shared: bool,
     /// True if a bound cut something off.
-    pub(crate) is_cut: bool,
+    pub is_cut: bool,
 }
 
 /// Sorts the facts of shards by namespace.
-pub(crate) fn by_namespace<'a>(
+pub fn by_namespace<'a>(
     shards: impl Iterator<Item = &'a StuckFacts>,
 ) -> BTreeMap<NamespaceId, NamespaceFacts> {
     let mut all: BTreeMap<NamespaceId, NamespaceFacts> = BTreeMap::new();
@@ -122,7 +123,7 @@ pub(crate) fn by_namespace<'a>(
 
 /// What is known of the workers of a namespace.
 pub(crate) struct WorkerFacts<'a> {
-    pub(crate) presence: WorkerPresence,
+    pub presence: WorkerPresence,
     /// What brokers know; none if they did not answer.
     pub(crate) polled: Option<&'a [PolledQueue]>,
     /// The real time, which brokers use.
@@ -133,14 +134,14 @@ pub(crate) struct WorkerFacts<'a> {
 
 /// The verdicts on one namespace at one moment.
 #[derive(Debug, Default)]
-pub(crate) struct Verdicts {
+pub struct Verdicts {
     /// Without schedules, and without shards that have no leader.
-    pub(crate) listing: StuckListing,
+    pub listing: StuckListing,
     /// The number of stuck executions for each cause.
-    pub(crate) by_cause: BTreeMap<StuckCause, u64>,
+    pub by_cause: BTreeMap<StuckCause, u64>,
     /// The queues that lack workers, or whose workers are busy.
-    pub(crate) queues: BTreeMap<QueueKey, StuckGroup>,
-    pub(crate) presence: WorkerPresence,
+    pub queues: BTreeMap<QueueKey, StuckGroup>,
+    pub presence: WorkerPresence,
 }
 
 impl Verdicts {
@@ -294,7 +295,7 @@ impl WorkerFacts<'_> {
 }
 
 /// False for the queues of the server and of the SDKs themselves.
-pub(crate) fn is_of_users(queue: &str) -> bool {
+pub fn is_of_users(queue: &str) -> bool {
     ![SYSTEM_QUEUE, RESERVED_QUEUE, "temporal-sys/"].iter().any(|start| queue.starts_with(start))
 }
 

@@ -12,7 +12,7 @@ tokio::task_local! {
 
 /// True once a connection has ended without the server's request. Clones share the state, and outlive the connection.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ConnectionLoss(Arc<TracedConnection>);
+pub struct ConnectionLoss(Arc<TracedConnection>);
 
 #[derive(Debug, Default)]
 struct TracedConnection {
@@ -22,27 +22,27 @@ struct TracedConnection {
 
 impl ConnectionLoss {
     /// That of the current call's connection. `None` for HTTP calls, and for calls within the process.
-    pub(crate) fn current() -> Option<Self> {
+    pub fn current() -> Option<Self> {
         CURRENT.try_with(Self::clone).ok()
     }
 
     /// The instance key of the connection's workers that send none.
-    pub(crate) fn instance_key(&self) -> String {
+    pub fn instance_key(&self) -> String {
         self.0.instance_key.get_or_init(|| format!("{CONNECTION_KEY}{}", Uuid::new_v4())).clone()
     }
 
     /// Makes it the current one during a call.
-    pub(crate) fn scope<F: Future>(self, call: F) -> impl Future<Output = F::Output> {
+    pub fn scope<F: Future>(self, call: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, call)
     }
 
     /// The server requests the end of the connection. A live client reconnects only with its next call.
-    pub(crate) fn record_goaway(&self) {
+    pub fn record_goaway(&self) {
         let _ = self.0.is_lost.set(false);
     }
 
     /// The connection has ended.
-    pub(crate) fn record_end(&self) {
+    pub fn record_end(&self) {
         let _ = self.0.is_lost.set(true);
     }
 

@@ -59,7 +59,7 @@ impl WorkerSigns {
 
 /// The workers of a namespace at one moment.
 #[derive(Debug, Default)]
-pub(crate) struct WorkerPresence {
+pub struct WorkerPresence {
     /// By the plain name of the queue, then by kind and by the name with the version. A queue whose workers have all
     /// left has an empty entry.
     queues: BTreeMap<String, BTreeMap<(TaskKind, String), QueueWorkers>>,
@@ -68,7 +68,7 @@ pub(crate) struct WorkerPresence {
     /// The workers that may be gone, while a node lacks what it knew of them.
     pub(super) unjudged: BTreeSet<String>,
     /// False if a node did not report all its workers. Nobody is gone then, and a queue may have further workers.
-    pub(crate) is_complete: bool,
+    pub is_complete: bool,
 }
 
 impl WorkerPresence {
@@ -149,7 +149,7 @@ impl WorkerPresence {
     }
 
     /// The plain names of the queues that have workers, with their number.
-    pub(crate) fn counts(&self) -> impl Iterator<Item = (&str, usize)> {
+    pub fn counts(&self) -> impl Iterator<Item = (&str, usize)> {
         let counts = self.queues.iter().map(|(name, kinds)| {
             let all: BTreeSet<&String> = kinds.values().flat_map(|w| &w.identities).collect();
             (name.as_str(), all.len())

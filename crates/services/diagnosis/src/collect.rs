@@ -1,4 +1,7 @@
-//! Collects the facts for [`crate::stuck`] from the shards, the brokers and the other nodes.
+//! Collects the facts about stuck executions from the shards, the brokers and the other nodes.
+
+mod limits;
+mod waiters;
 
 use std::{
     cmp::Reverse,
@@ -7,37 +10,26 @@ use std::{
     time::Duration,
 };
 
-use everspan_broker::PolledQueue;
+use everspan_broker::{Brokers, PolledQueue};
 use everspan_clock::{now, unskipped};
-use everspan_execution::{
-    SkippingSchedule,
-    standalone::StandaloneKind,
-    state::import::{INACTIVE_COPY, MODE_ATTRIBUTE},
-};
-use everspan_peers::Topic;
-use everspan_shard::ObstaclesCall;
+use everspan_execution::{SkippingSchedule, standalone::StandaloneKind};
+use everspan_meta::MetaHandle;
+use everspan_shard::{ObstaclesCall, Shards};
 use everspan_types::{
-    Error, NamespaceId, Poller, QueueKey, Result, RunId, Version,
+    Error, Limits, NamespaceId, Poller, QueueKey, Result, RunId, Version,
     rpc::RpcSubject,
     stuck::{BlockedSchedule, RunVerdict, StuckCause, StuckGroup, StuckListing},
-    wire,
 };
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 
-use super::Frontend;
 use crate::{
     connection_loss::ConnectionLoss,
-    questions::Question,
-    stuck::{
-        presence::WorkerPresence,
-        sightings::{NodeSightings, SharedPolls, Sightings},
-        verdict::{NamespaceFacts, Verdicts, WorkerFacts, by_namespace},
-    },
+    presence::WorkerPresence,
+    sightings::{NodeSightings, SharedPolls, Sightings},
+    verdict::{NamespaceFacts, Verdicts, WorkerFacts, by_namespace},
 };
 
-/// Longest wait for the sightings of another node.
-const SIGHTINGS_WAIT: Duration = Duration::from_secs(1);
 /// How long single runs share the verdicts on their namespace. The rows of a list then cost one round of questions.
 const VERDICTS_AGE_MAX: Duration = Duration::from_millis(500);
 /// Most schedules whose workflow is looked at: those that have skipped most.
@@ -46,28 +38,33 @@ const SCHEDULES_MAX: usize = 100;
 /// The latest verdicts on a namespace, and when they were made.
 type LatestVerdicts = tokio::sync::Mutex<Option<(Instant, Arc<Verdicts>)>>;
 
-/// What a node keeps for its verdicts.
+/// Requests what the other nodes have seen of a namespace's workers.
+pub trait PeerSightings: std::fmt::Debug + Send + Sync {
+    /// One entry for each other node, `None` if it does not respond. `None` altogether while nodes cannot be asked.
+    fn fetch(&self, namespace: NamespaceId) -> BoxFuture<'_, Option<Vec<Option<NodeSightings>>>>;
+}
+
+/// One node's service for finding stuck executions.
 #[derive(Debug)]
-pub(crate) struct StuckMemory {
+pub struct Diagnosis {
+    shards: Shards,
+    brokers: Brokers,
+    meta: MetaHandle,
+    limits: Arc<Limits>,
+    peers: Box<dyn PeerSightings>,
     sightings: Mutex<Sightings>,
     verdicts: Mutex<HashMap<NamespaceId, Arc<LatestVerdicts>>>,
 }
 
-impl Default for StuckMemory {
-    fn default() -> Self {
-        Self { sightings: Mutex::new(Sightings::new(now())), verdicts: Mutex::default() }
-    }
-}
-
 /// A poll that waits. It ends when this is dropped, also if its caller goes away.
-pub(super) struct OpenPoll {
+pub struct OpenPoll {
     polls: Option<SharedPolls>,
     has_task: bool,
 }
 
 impl OpenPoll {
     /// Ends the poll with an answer.
-    pub(super) fn end(mut self, has_task: bool) {
+    pub fn end(mut self, has_task: bool) {
         self.has_task = has_task;
     }
 }
@@ -82,20 +79,34 @@ impl Drop for OpenPoll {
 
 /// One round of questions to all shards about a namespace.
 #[derive(Default)]
-pub(super) struct ShardRound {
-    pub(super) facts: NamespaceFacts,
+pub struct ShardRound {
+    pub facts: NamespaceFacts,
     schedules: Vec<SkippingSchedule>,
     unled: Vec<StuckGroup>,
 }
 
-impl Frontend {
-    pub(super) fn sightings(&self) -> MutexGuard<'_, Sightings> {
+impl Diagnosis {
+    /// Creates the service, which has seen no worker yet.
+    #[must_use]
+    pub fn new(
+        shards: Shards,
+        brokers: Brokers,
+        meta: MetaHandle,
+        limits: Arc<Limits>,
+        peers: Box<dyn PeerSightings>,
+    ) -> Self {
+        let sightings = Mutex::new(Sightings::new(now()));
+        Self { shards, brokers, meta, limits, peers, sightings, verdicts: Mutex::default() }
+    }
+
+    /// What this node has seen of workers.
+    pub fn sightings(&self) -> MutexGuard<'_, Sightings> {
         // Entries are independent, so a panic leaves the rest usable.
-        self.inner.stuck.sightings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sightings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records the start of a poll. `queue` is none for a sticky queue, which says nothing about the others.
-    pub(super) fn begin_poll(&self, queue: Option<&QueueKey>, poller: &Poller) -> OpenPoll {
+    pub fn begin_poll(&self, queue: Option<&QueueKey>, poller: &Poller) -> OpenPoll {
         let polls = queue.and_then(|queue| {
             self.sightings().begin_poll(now(), queue, poller, ConnectionLoss::current())
         });
@@ -108,7 +119,7 @@ impl Frontend {
     /// # Errors
     /// `NOT_FOUND` if there is no such namespace, and those of [`everspan_shard::Shards::stuck`].
     pub async fn stuck(&self, namespace: &str) -> Result<StuckListing> {
-        let id = self.meta().snapshot().namespace(namespace)?.id;
+        let id = self.meta.snapshot().namespace(namespace)?.id;
         if self.is_suspended(namespace) {
             return Ok(StuckListing::default());
         }
@@ -139,21 +150,10 @@ impl Frontend {
     /// True if nothing runs in a namespace, since it is soft-deleted.
     #[must_use]
     pub fn is_suspended(&self, namespace: &str) -> bool {
-        let snapshot = self.meta().snapshot();
+        let snapshot = self.meta.snapshot();
         snapshot
             .namespace(namespace)
             .is_ok_and(|known| !snapshot.mode_of(known.id).rules().advances)
-    }
-
-    /// The number of a namespace's inactive copies, and the filter that lists them.
-    ///
-    /// # Errors
-    /// Those of a count.
-    pub async fn inactive_copies(&self, namespace: &str) -> Result<(u64, String)> {
-        let namespace = self.meta().snapshot().namespace(namespace)?;
-        let filter = format!("{MODE_ATTRIBUTE} = '{INACTIVE_COPY}'");
-        let counted = self.count_runs(&namespace, self.parse(&namespace, &filter)?).await?;
-        Ok((counted.count.unsigned_abs(), filter))
     }
 
     /// Why one execution does not go on; empty if nothing holds it up. An empty `run_id` names the latest run.
@@ -167,7 +167,7 @@ impl Frontend {
         subject: RpcSubject,
         (id, run_id): (&str, &str),
     ) -> Result<Vec<RunVerdict>> {
-        let namespace = self.meta().snapshot().namespace(namespace)?.id;
+        let namespace = self.meta.snapshot().namespace(namespace)?.id;
         let workflow_id = match subject {
             RpcSubject::Activity => StandaloneKind::Activity.workflow_id(id),
             RpcSubject::Operation => StandaloneKind::Operation.workflow_id(id),
@@ -176,7 +176,7 @@ impl Frontend {
         let run_id = (!run_id.is_empty()).then(|| run_id.parse().map(RunId)).transpose();
         let run_id = run_id.map_err(|_| Error::invalid("Invalid RunId."))?;
         let call = ObstaclesCall { namespace, workflow_id, run_id };
-        let Some(run) = self.shards().obstacles(call).await? else { return Ok(Vec::new()) };
+        let Some(run) = self.shards.obstacles(call).await? else { return Ok(Vec::new()) };
         if run.attempts.is_empty() && run.waiting.is_empty() {
             return Ok(Verdicts::default().of_run(run));
         }
@@ -186,7 +186,7 @@ impl Frontend {
     async fn recent_verdicts(&self, namespace: NamespaceId) -> Result<Arc<Verdicts>> {
         let is_recent = |(at, _): &&(Instant, _)| at.elapsed() < VERDICTS_AGE_MAX;
         let latest = {
-            let mut all = self.inner.stuck.verdicts.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.verdicts.lock().unwrap_or_else(PoisonError::into_inner);
             all.retain(|_, latest| {
                 let has_recent = |known: &Option<_>| known.as_ref().filter(is_recent).is_some();
                 Arc::strong_count(latest) > 1 || latest.try_lock().is_ok_and(|l| has_recent(&l))
@@ -213,15 +213,19 @@ impl Frontend {
         let SkippingSchedule { schedule_id, skipped, since, workflow_id } = schedule;
         // The workflow may have continued as new.
         let call = ObstaclesCall { namespace, workflow_id: workflow_id.clone(), run_id: None };
-        let run = self.shards().obstacles(call).await.ok()??;
+        let run = self.shards.obstacles(call).await.ok()??;
         let run_id = run.run_id.to_string();
         let is_stuck = verdicts.of_run(run).first()?.group.cause.is_stuck();
         is_stuck.then_some(BlockedSchedule { schedule_id, skipped, since, workflow_id, run_id })
     }
 
-    pub(super) async fn shard_round(&self, namespace: NamespaceId) -> Result<ShardRound> {
+    /// Requests the facts about a namespace from all shards.
+    ///
+    /// # Errors
+    /// Those of [`Shards::stuck`].
+    pub async fn shard_round(&self, namespace: NamespaceId) -> Result<ShardRound> {
         let (mut round, mut answers) = (ShardRound::default(), Vec::new());
-        for (shard, facts) in self.shards().stuck(Some(namespace)).await? {
+        for (shard, facts) in self.shards.stuck(Some(namespace)).await? {
             match facts {
                 Some(mut facts) => {
                     round.schedules.append(&mut facts.schedules);
@@ -240,17 +244,18 @@ impl Frontend {
     }
 
     /// Judges the facts of a namespace. Requests only as much about its workers as these facts need.
-    pub(super) async fn judge(&self, namespace: NamespaceId, facts: NamespaceFacts) -> Verdicts {
+    pub async fn judge(&self, namespace: NamespaceId, facts: NamespaceFacts) -> Verdicts {
         let is_late = !facts.late.is_empty();
         let needs_workers = is_late || !facts.workers.is_empty();
         let (nodes, polled) = futures::join!(
             async { if needs_workers { self.all_sightings(namespace).await } else { Vec::new() } },
-            async { if is_late { self.brokers().polled(namespace).await.ok() } else { None } },
+            async { if is_late { self.brokers.polled(namespace).await.ok() } else { None } },
         );
         self.judge_with(facts, &nodes, polled.as_deref())
     }
 
-    pub(super) fn judge_with(
+    /// Like [`Self::judge`], for a caller that has the facts about the workers.
+    pub fn judge_with(
         &self,
         facts: NamespaceFacts,
         nodes: &[Option<NodeSightings>],
@@ -258,32 +263,22 @@ impl Frontend {
     ) -> Verdicts {
         let attempts: Vec<_> = facts.workers.iter().map(|runs| &runs.attempt).collect();
         let presence =
-            WorkerPresence::new(now(), self.limits().unpolled_task_wait_max, nodes, &attempts);
+            WorkerPresence::new(now(), self.limits.unpolled_task_wait_max, nodes, &attempts);
         let targets = |queue: &QueueKey| self.polled_for(queue);
         let workers = WorkerFacts { presence, polled, polled_at: unskipped(), targets: &targets };
         Verdicts::new(facts, workers)
     }
 
     /// What each node saw of a namespace's workers. Empty while nodes of earlier releases are there.
-    pub(super) async fn all_sightings(&self, namespace: NamespaceId) -> Vec<Option<NodeSightings>> {
-        let peers = &self.inner.peers;
-        if !peers.may_send(wire::VERDICTS) {
-            return Vec::new();
-        }
-        let question = wire::to_bytes(&Question::Sightings(namespace));
-        let others: Vec<u64> = peers.view().nodes().filter(|node| *node != peers.me()).collect();
-        let requests = others.into_iter().map(|node| {
-            let answer = peers.request(node, Topic::Frontend, question.clone(), SIGHTINGS_WAIT);
-            async move { wire::from_bytes(&answer.await.ok()?).ok() }
-        });
-        let mut all = join_all(requests).await;
+    pub async fn all_sightings(&self, namespace: NamespaceId) -> Vec<Option<NodeSightings>> {
+        let Some(mut all) = self.peers.fetch(namespace).await else { return Vec::new() };
         all.push(Some(self.sightings().of(now(), namespace)));
         all
     }
 
     /// The queues that workers poll to get the tasks of a queue: its own, or those of the versions that get them.
     fn polled_for(&self, queue: &QueueKey) -> Vec<String> {
-        let snapshot = self.meta().snapshot();
+        let snapshot = self.meta.snapshot();
         let Some(route) = snapshot.route(queue) else { return vec![queue.name.clone()] };
         let versions = route.versions.iter().map(Some).chain([None]);
         let versions = versions.filter(|version| route.leads_to(*version));

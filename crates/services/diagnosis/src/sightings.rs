@@ -29,33 +29,33 @@ const SWEEP: Duration = Duration::from_secs(60);
 
 /// The polls of one worker for one kind of task in one queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct PollState {
+pub struct PollState {
     /// How many wait now.
-    pub(crate) open: u32,
+    pub open: u32,
     /// When the last one began or ended.
-    pub(crate) changed: Time,
+    pub changed: Time,
     /// True if the last one that ended got a task.
-    pub(crate) has_task: bool,
+    pub has_task: bool,
 }
 
 /// What a node saw of one worker.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct WorkerSighting {
-    pub(crate) identity: String,
+pub struct WorkerSighting {
+    pub identity: String,
     /// Its last heartbeat. Older SDKs send none.
-    pub(crate) heartbeat: Option<Time>,
+    pub heartbeat: Option<Time>,
     /// By kind, and by the name of the queue with its version.
-    pub(crate) polls: Vec<(TaskKind, String, PollState)>,
+    pub polls: Vec<(TaskKind, String, PollState)>,
 }
 
 /// What a node saw of the workers of one namespace. Since [`everspan_types::wire::VERDICTS`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct NodeSightings {
+pub struct NodeSightings {
     /// When the node started, or its cluster began to take changes.
-    pub(crate) since: Time,
+    pub since: Time,
     /// True if workers found no room lately.
-    pub(crate) is_cut: bool,
-    pub(crate) workers: Vec<WorkerSighting>,
+    pub is_cut: bool,
+    pub workers: Vec<WorkerSighting>,
 }
 
 /// A [`PollState`] that polls change without the lock of all sightings.
@@ -162,7 +162,7 @@ impl SeenWorkers {
 
 /// The workers of all namespaces that have called this node.
 #[derive(Debug)]
-pub(crate) struct Sightings {
+pub struct Sightings {
     namespaces: HashMap<NamespaceId, SeenWorkers>,
     since: Time,
     swept: Time,
@@ -174,7 +174,7 @@ impl Sightings {
     }
 
     /// Forgets the workers without a waiting poll, since they may have called another cluster meanwhile.
-    pub(crate) fn restart(&mut self, now: Time) {
+    pub fn restart(&mut self, now: Time) {
         self.since = now;
         for workers in self.namespaces.values_mut() {
             workers
@@ -212,12 +212,7 @@ impl Sightings {
     }
 
     /// Records a worker's heartbeat. It shows that a worker is still there which is full, or which throttles itself.
-    pub(crate) fn record_heartbeat(
-        &mut self,
-        now: Time,
-        namespace: NamespaceId,
-        beat: &WorkerHeartbeat,
-    ) {
+    pub fn record_heartbeat(&mut self, now: Time, namespace: NamespaceId, beat: &WorkerHeartbeat) {
         let (identity, key) = (&beat.worker_identity, &beat.worker_instance_key);
         let all = self.namespace(now, namespace);
         let Some(worker) = all.worker(now, identity) else { return };
@@ -240,7 +235,7 @@ impl Sightings {
     }
 
     /// The workers of a namespace.
-    pub(crate) fn of(&self, now: Time, namespace: NamespaceId) -> NodeSightings {
+    pub fn of(&self, now: Time, namespace: NamespaceId) -> NodeSightings {
         let all = self.namespaces.get(&namespace);
         let sighting = |(identity, worker): (&String, &SeenWorker)| WorkerSighting {
             identity: identity.clone(),

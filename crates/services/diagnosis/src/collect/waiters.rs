@@ -16,8 +16,8 @@ use everspan_types::{
 use futures::future::join_all;
 use serde::Deserialize;
 
-use super::{Frontend, stuck_lines::LineState};
-use crate::stuck::lines;
+use super::{Diagnosis, limits::LineState};
+use crate::lines;
 
 /// Longest wait for the description of the run.
 const DESCRIBE_WAIT: Duration = Duration::from_secs(8);
@@ -36,7 +36,7 @@ type FirstWaiters = BTreeMap<GateId, (RunId, Option<String>)>;
 /// The task queues on which a workflow's waiters will run.
 type WaiterQueues = Vec<(TaskKind, String)>;
 
-impl Frontend {
+impl Diagnosis {
     /// The rates for which a workflow waits, the stalled or deadlocked queues that it is in, and the workers that its
     /// queued work lacks. `run` is its ID and its run ID, which is empty for the latest run.
     ///
@@ -47,7 +47,7 @@ impl Frontend {
         namespace: &str,
         run: (&str, &str),
     ) -> Result<LineVerdicts> {
-        let id = self.meta().snapshot().namespace(namespace)?.id;
+        let id = self.meta.snapshot().namespace(namespace)?.id;
         let (waiters, queues) = self.first_waiters(id, namespace, run).await?;
         let subjects: Vec<String> = waiters.keys().map(lines::subject).collect();
         let reads =
@@ -104,7 +104,7 @@ impl Frontend {
             now() + DESCRIBE_WAIT,
         );
         let described =
-            DescribeWorkflowExecutionRequest::from_reply(self.shards().call(request).await?)?;
+            DescribeWorkflowExecutionRequest::from_reply(self.shards.call(request).await?)?;
         let info = described.workflow_execution_info.unwrap_or_default();
         let run_id = RunId(info.execution.unwrap_or_default().run_id.parse().unwrap_or_default());
         let payload = info.search_attributes.and_then(|mut all| all.indexed_fields.remove(WAITERS));

@@ -1,4 +1,4 @@
-//! Collects the facts for [`crate::stuck::lines`] from the gates and their holders.
+//! Collects the facts for [`crate::lines`] from the gates and their holders.
 
 use std::{
     cmp::Reverse,
@@ -12,8 +12,8 @@ use everspan_shard::{GateQuery, ObstaclesCall, RateQuery};
 use everspan_types::{NamespaceId, Result, RunId, concurrency::GateName, stuck::StuckGroup};
 use futures::future::join_all;
 
-use super::Frontend;
-use crate::stuck::lines::{self, StandingLine};
+use super::Diagnosis;
+use crate::lines::{self, StandingLine};
 
 /// Most lines of a namespace that are looked at: the longest ones.
 const LINES_MAX: u32 = 100;
@@ -29,10 +29,10 @@ pub(super) enum LineState {
     RateLimited(StuckGroup),
 }
 
-impl Frontend {
+impl Diagnosis {
     /// Like [`Self::judge_lines`], by name. The lines of a soft-deleted namespace stand on purpose.
-    pub(crate) async fn line_verdicts(&self, namespace: &str) -> LineVerdicts {
-        let id = self.meta().snapshot().namespace(namespace).map(|found| found.id);
+    pub async fn line_verdicts(&self, namespace: &str) -> LineVerdicts {
+        let id = self.meta.snapshot().namespace(namespace).map(|found| found.id);
         match id {
             Ok(id) if !self.is_suspended(namespace) => self.judge_lines(id).await,
             _ => LineVerdicts::default(),
@@ -40,7 +40,7 @@ impl Frontend {
     }
 
     /// The verdicts on the lines of a namespace's concurrency limits. What a shard does not answer counts as moving.
-    pub(super) async fn judge_lines(&self, namespace: NamespaceId) -> LineVerdicts {
+    pub async fn judge_lines(&self, namespace: NamespaceId) -> LineVerdicts {
         let (states, mut is_partial) = self.standing_lines(namespace).await;
         let (mut standing, mut delays) = (Vec::new(), Vec::new());
         for state in states {
@@ -56,7 +56,7 @@ impl Frontend {
             let mut ids = next.split_off(next.len().saturating_sub(RUNS_AT_ONCE));
             ids.retain(|id| seen.insert(id.clone()));
             let ask = |workflow_id: String| {
-                self.shards().dependency(ObstaclesCall { namespace, workflow_id, run_id: None })
+                self.shards.dependency(ObstaclesCall { namespace, workflow_id, run_id: None })
             };
             let answers = join_all(ids.clone().into_iter().map(ask)).await;
             for (id, answer) in ids.into_iter().zip(answers) {
@@ -68,14 +68,14 @@ impl Frontend {
                 waits.insert(id, dependency);
             }
         }
-        let mut groups = lines::judge(&standing, waits, now(), self.limits().line_stall_max);
+        let mut groups = lines::judge(&standing, waits, now(), self.limits.line_stall_max);
         groups.extend(delays);
         LineVerdicts { groups, is_partial }
     }
 
     /// The lines that stand, and whether an error hides others.
     async fn standing_lines(&self, namespace: NamespaceId) -> (Vec<LineState>, bool) {
-        let snapshot = self.meta().snapshot();
+        let snapshot = self.meta.snapshot();
         let limits: Vec<_> = snapshot.concurrency_limits_of(namespace).cloned().collect();
         // An import stops loans too, so each family would look like a deadlock.
         if limits.iter().any(|limit| limit.is_hold()) {
@@ -85,12 +85,12 @@ impl Frontend {
         for rule in limits {
             let limit = rule.number;
             // Each further limit would wait for the same shard.
-            let Ok(sums) = self.shards().busiest_gates(namespace, limit, 0).await else {
+            let Ok(sums) = self.shards.busiest_gates(namespace, limit, 0).await else {
                 is_partial = true;
                 break;
             };
             if sums.waiter_count > 0 {
-                let Ok(busiest) = self.shards().busiest_gates(namespace, limit, LINES_MAX).await
+                let Ok(busiest) = self.shards.busiest_gates(namespace, limit, LINES_MAX).await
                 else {
                     is_partial = true;
                     continue;
@@ -120,7 +120,7 @@ impl Frontend {
         id: GateId,
         position_of: Option<(RunId, Option<String>)>,
     ) -> Result<Option<LineState>> {
-        let snapshot = self.meta().snapshot();
+        let snapshot = self.meta.snapshot();
         let rate = snapshot
             .concurrency_limits_of(namespace)
             .find(|limit| limit.number == id.limit)
@@ -128,13 +128,13 @@ impl Frontend {
         let gate = GateName { namespace, limit: id.limit, key: id.key.clone() };
         let is_for_waiter = position_of.is_some();
         let report = self
-            .shards()
+            .shards
             .gate(GateQuery { gate: gate.clone(), rows: MEMBERS_MAX, position_of })
             .await?;
         if let Some(rate) = rate {
             // A waiter too far back to be found counts as the last.
             let position = is_for_waiter.then(|| report.position.unwrap_or(report.waiter_count));
-            let found = self.shards().gate_rate(RateQuery { gate, position }).await?;
+            let found = self.shards.gate_rate(RateQuery { gate, position }).await?;
             // The holders are not what it waits for, however long they run.
             if found.has_free_permit {
                 let start = found.start.or(found.next_start);
@@ -143,7 +143,7 @@ impl Frontend {
                     .map(LineState::RateLimited));
             }
         }
-        let wait = self.limits().unpolled_task_wait_max;
+        let wait = self.limits.unpolled_task_wait_max;
         Ok(StandingLine::of(id, report, MEMBERS_MAX, now(), wait).map(LineState::Standing))
     }
 }
