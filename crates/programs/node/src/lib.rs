@@ -45,6 +45,7 @@ pub mod signals;
 mod stalls;
 mod stop_drill;
 mod suspensions;
+mod tasks;
 mod time_skipping;
 mod traces;
 mod twins;

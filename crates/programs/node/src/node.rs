@@ -27,7 +27,7 @@ use everspan_storage::Store;
 use everspan_worker_faults::FaultPlan;
 use tracing::warn;
 
-use crate::{DataDir, crash_loop::StartCount};
+use crate::{DataDir, crash_loop::StartCount, tasks::BackgroundTasks};
 use everspan_admin::drills::DrillMember;
 use everspan_config::Config;
 use ports::ClientPorts;
@@ -69,6 +69,7 @@ pub struct Node {
     log_dir: std::path::PathBuf,
     database: Arc<dyn Store>,
     threads: NodeThreads,
+    tasks: BackgroundTasks,
     shutdown_timeout: Duration,
     stop_wait_max: Duration,
     starts: StartCount,
@@ -205,6 +206,7 @@ impl Node {
             listening
         });
         let listening = stopped.await?;
+        self.tasks.stop().await;
         drop(self.scrub);
         shards.stop().await;
         let closed = log.handle();

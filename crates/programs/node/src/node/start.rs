@@ -28,6 +28,7 @@ use super::{
 };
 use crate::{
     DataDir, clocks::ClockWatch, cluster::NodeServices, crash_loop::StartCount, memory::MemoryPlan,
+    tasks::BackgroundTasks,
 };
 
 /// Shared context of all phases.
@@ -38,6 +39,7 @@ struct StartContext<'a> {
     memory: MemoryPlan,
     archive_stores: everspan_archiver::ArchiveStores,
     threads: NodeThreads,
+    tasks: BackgroundTasks,
     /// The services that other nodes call.
     parts: NodeServices,
     /// Nexus calls from outside the cluster that wait for workers.
@@ -97,6 +99,7 @@ impl Node {
             ports,
             memory,
             archive_stores,
+            tasks: BackgroundTasks::new(threads.grpc.clone()),
             threads,
             parts: NodeServices::default(),
             calls: Calls::default(),
@@ -124,7 +127,7 @@ impl StartContext<'_> {
         let starts = StartCount::in_directory(data.path());
         // `dev --chaos` kills its nodes on purpose.
         if faults::observer().is_none() {
-            self.threads.grpc.spawn(starts.clone().record(placement.peers.clone()));
+            self.tasks.spawn(starts.clone().record(placement.peers.clone()));
         }
         self.follow_cluster(&brokers, &placement, joined.log.handle()).await?;
         standby::take_first_role(config, &placement).await?;
@@ -138,14 +141,14 @@ impl StartContext<'_> {
         let members = (drills.clone(), backup.clone(), faults);
         let (gateway, jobs) = self.serve(&brokers, placement.clone(), limits, members).await?;
         let JoinedCluster { network, log, database, .. } = joined;
-        self.threads
-            .peers
-            .spawn(crate::stalls::watch(network.peers.clone(), self.threads.arbiters()));
-        self.threads.grpc.spawn(crate::setup::report(
-            config,
-            network.peers.clone(),
-            self.ports.tls.clone(),
-        ));
+        self.tasks.on(&self.threads.peers).spawn_loop(
+            "stalled threads",
+            crate::stalls::watch(network.peers.clone(), self.threads.arbiters()),
+        );
+        self.tasks.spawn_loop(
+            "settings report",
+            crate::setup::report(config, network.peers.clone(), self.ports.tls.clone()),
+        );
         let (dir, interval) = (data.path().to_owned(), config.storage.scrub_interval_ms);
         let scrub = crate::scrub::ScrubThread::start(dir, interval, log.handle(), database.clone());
         Ok(Node {
@@ -163,6 +166,7 @@ impl StartContext<'_> {
             database,
             log_dir: data.log_path(),
             threads: self.threads,
+            tasks: self.tasks,
             shutdown_timeout: config.node.shutdown_timeout_ms,
             stop_wait_max: config.cluster.stop_wait_ms_max,
             starts,

@@ -83,7 +83,7 @@ impl StartContext<'_> {
         });
         let (peers, listening) = started.await?.map_err(|e| Error::Listen(e.to_string()))?;
         let clocks = self.parts.clocks.get_or_init(|| ClockWatch::new(peers.clone())).clone();
-        self.threads.peers.spawn(clocks.clone().run());
+        self.tasks.on(&self.threads.peers).spawn_loop("clock comparison", clocks.clone().run());
         Ok(Network { peers, clocks, listening, founders: config.cluster.node_ids() })
     }
 

@@ -98,7 +98,7 @@ impl StartContext<'_> {
             drills,
             backup,
         };
-        self.threads.grpc.spawn(admin.clone().watch_health());
+        self.tasks.spawn_loop("health report", admin.clone().watch_health());
         let others = ExtraServices {
             routes: admin.into_routes(),
             descriptors: DESCRIPTORS,
@@ -125,11 +125,11 @@ impl StartContext<'_> {
         let port = self.ports.http.clone();
         let (brokers, drainage_interval) = (brokers.clone(), queues.drainage_interval_ms);
         let public_url = nexus.public_url.get().cloned();
-        let measured = frontend.clone();
+        let (measured, tasks) = (frontend.clone(), self.tasks.on(&self.threads.calls));
         let starting = async move {
             let gateway = Gateway::start(frontend, &options, others, port).await?;
             notifier.start(notify::stuck_source(measured.clone()));
-            tokio::spawn(measured.measure());
+            tasks.spawn_loop("metrics", measured.measure());
             let rpcs = gateway.services().clone();
             let jobs = Jobs::start(JobContext {
                 rpcs,

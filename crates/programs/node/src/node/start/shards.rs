@@ -155,34 +155,45 @@ impl StartContext<'_> {
         let health = oversleep.map(|oversleep| {
             crate::health::follow(peers.clone(), log, self.data.log_path(), slow_delay, oversleep)
         });
-        let heartbeats = self.threads.peers.clone();
+        let (tasks, heartbeats) = (self.tasks.clone(), self.tasks.on(&self.threads.peers));
         let patrol_interval = self.config.storage.patrol_interval_ms;
         let reserve = self.config.storage.reserve_bytes;
         let is_alone = !crate::cluster::names_others(self.config);
         let following = async move {
             if is_alone {
                 let shards = shards.clone();
-                tokio::spawn(async move { shards.check_structure(1).await });
+                tasks.spawn(async move {
+                    shards.check_structure(1).await;
+                });
             }
-            tokio::spawn(crate::patrol::run(placement.clone(), dir.clone(), patrol_interval));
-            tokio::spawn(node_usage::follow(peers.clone(), dir.clone()));
-            tokio::spawn(crate::disk_space::follow(placement.clone(), dir.clone(), reserve));
-            tokio::spawn(versions::follow(meta.clone(), shards.clone()));
-            tokio::spawn(shards.clone().follow_clock());
-            tokio::spawn(placement.clone().keep_role());
+            tasks.spawn(crate::patrol::run(placement.clone(), dir.clone(), patrol_interval));
+            tasks.spawn_loop("node usage", node_usage::follow(peers.clone(), dir.clone()));
+            tasks.spawn_loop(
+                "disk space",
+                crate::disk_space::follow(placement.clone(), dir.clone(), reserve),
+            );
+            tasks.spawn_loop("worker versions", versions::follow(meta.clone(), shards.clone()));
+            tasks.spawn_loop("clock jumps", shards.clone().follow_clock());
+            tasks.spawn_loop("cluster role", placement.clone().keep_role());
             // Only a cluster's node has one.
             let Some(health) = health else { return };
-            tokio::spawn(crate::data_dir::standby_mark::follow(meta.clone(), dir));
-            tokio::spawn(placement.run());
-            tokio::spawn(shards.clone().lead_elsewhere_while_rows_fail());
-            tokio::spawn(shards.clone().lead_elsewhere_while_slow(META_GROUP));
-            heartbeats.spawn(health);
-            tokio::spawn(brokers.clone().follow_nodes());
-            tokio::spawn(shards.clone().follow_nodes());
-            tokio::spawn(shards.clone().follow_usage());
+            tasks.spawn_loop(
+                "standby marker",
+                crate::data_dir::standby_mark::follow(meta.clone(), dir),
+            );
+            tasks.spawn_loop("placement", placement.run());
+            tasks.spawn_loop("disk failover", shards.clone().lead_elsewhere_while_rows_fail());
+            tasks.spawn_loop(
+                "slow node failover",
+                shards.clone().lead_elsewhere_while_slow(META_GROUP),
+            );
+            heartbeats.spawn_loop("slowness", health);
+            tasks.spawn_loop("broker membership", brokers.clone().follow_nodes());
+            tasks.spawn_loop("shard membership", shards.clone().follow_nodes());
+            tasks.spawn_loop("namespace usage", shards.clone().follow_usage());
             shards.await_leaders(LEADERS_MAX).await;
             peers.open(true);
-            tokio::spawn(async move {
+            tasks.spawn_loop("queue settings", async move {
                 loop {
                     // Subscribe before reading, so that no change is missed.
                     let changed = meta.changed();
