@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import collections
+import os
+from collections.abc import Generator
 from typing import Any, TypeVar
 
 import pytest
@@ -26,6 +28,7 @@ SHOWN_FILES = 40
 LEFT_OUT = pytest.StashKey[int]()
 
 _is_long = False
+_cpu_seconds = 0.0
 
 
 def sized(short: T, long: T) -> T:
@@ -68,15 +71,27 @@ def pytest_testnodedown(node: Any) -> None:
         node.config.stash[LEFT_OUT] = count
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, Any, Any]:
+    """Adds the CPU time since the last report. That of a server counts when it has ended."""
+    global _cpu_seconds
+    report = yield
+    before, _cpu_seconds = _cpu_seconds, sum(os.times()[:4])
+    report.cpu_seconds = _cpu_seconds - before
+    return report
+
+
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     seconds: dict[str, float] = collections.defaultdict(float)
+    cpu: dict[str, float] = collections.defaultdict(float)
     for reports in terminalreporter.stats.values():
         for report in reports:
             if isinstance(report, pytest.TestReport):
                 seconds[report.fspath] += report.duration
+                cpu[report.fspath] += getattr(report, "cpu_seconds", 0)
     if len(seconds) > 1 and terminalreporter.verbosity >= 0:
         terminalreporter.section(f"slowest files, of {sum(seconds.values()):.0f}s in all")
         for file in sorted(seconds, key=lambda file: -seconds[file])[:SHOWN_FILES]:
-            terminalreporter.line(f"{seconds[file]:.1f}s {file}")
+            terminalreporter.line(f"{seconds[file]:.1f}s ({cpu[file]:.1f}s of CPU time) {file}")
     if count := terminalreporter.config.stash.get(LEFT_OUT, 0):
         terminalreporter.line(f"long tests left out: {count}; --long runs them")

@@ -1,4 +1,4 @@
-//! The command `ci`.
+//! The commands `ci` and `lint`.
 
 use std::process::Command;
 
@@ -11,17 +11,22 @@ use crate::{
 
 /// Runs all checks, and the tests that this flag of `test` selects.
 pub(crate) fn ci(suite: &str) -> Result {
+    lint()?;
+    test(&[suite])?;
+    run(Command::new(binaries()?.join("everspan-benches"))
+        .arg("instructions")
+        .env("EVERSPAN_BIN", binaries()?.join("everspan")))
+}
+
+/// Runs the formatters, linters and type checkers.
+pub(crate) fn lint() -> Result {
     run(cargo().args(["fmt", "--all", "--check"]))?;
     run(cargo().args(["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))?;
     macos()?;
     deny()?;
     ruff()?;
     actionlint()?;
-    run(Command::new(Suite::All.python()?).args(["-m", "mypy"]).current_dir(root()))?;
-    test(&[suite])?;
-    run(Command::new(binaries()?.join("everspan-benches"))
-        .arg("instructions")
-        .env("EVERSPAN_BIN", binaries()?.join("everspan")))
+    run(Command::new(Suite::All.python()?).args(["-m", "mypy"]).current_dir(root()))
 }
 
 /// Type-checks the server for macOS, on any machine.
@@ -50,12 +55,14 @@ fn ruff() -> Result {
     Ok(())
 }
 
-/// Checks the workflow for hosted CI.
+/// Checks the workflows for hosted CI.
 fn actionlint() -> Result {
     if !succeeds(Command::new("actionlint").arg("-version")) {
         return Err("actionlint is missing: conda-forge and Homebrew have it".into());
     }
-    run(Command::new("actionlint").arg(".github/workflows/release.yml").current_dir(root()))
+    run(Command::new("actionlint")
+        .args([".github/workflows/release.yml", ".github/workflows/pull-request.yml"])
+        .current_dir(root()))
 }
 
 /// Checks licences, sources and bans of dependencies. Also checks for known vulnerabilities, if their

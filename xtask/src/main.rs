@@ -40,6 +40,8 @@ cargo xtask COMMAND
       --no-rust  leave out the Rust tests
       --no-sdk   leave out the Python tests
       PYTEST     run what these arguments select from all Python tests, on a debug build
+  lint
+            The checks of `ci` without its tests.
   ci [--rest]
             check formatting, lints, types and dependencies, then run `test --all` or
             `test --rest`; every change must pass
@@ -73,6 +75,7 @@ fn main() -> ExitCode {
             Ok(())
         }
         ["test", flags @ ..] => testing::test(flags),
+        ["lint"] => checks::lint(),
         ["ci"] => checks::ci("--all"),
         ["ci", "--rest"] => checks::ci("--rest"),
         ["config"] => config(),

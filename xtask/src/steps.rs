@@ -14,7 +14,7 @@ use crate::Result;
 /// Characters of a command in the table of times.
 const WIDTH: usize = 100;
 
-static FINISHED: Mutex<Vec<(Duration, String)>> = Mutex::new(Vec::new());
+static FINISHED: Mutex<Vec<(Duration, Option<Duration>, String)>> = Mutex::new(Vec::new());
 
 /// Runs a command, and records its duration. Returns an error if it fails.
 pub(crate) fn run(command: &mut Command) -> Result {
@@ -40,19 +40,33 @@ fn run_with(
     let words = program.into_iter().chain(command.get_args()).map(|word| word.to_string_lossy());
     let shown = words.collect::<Vec<_>>().join(" ");
     eprintln!("── {shown}");
-    let began = Instant::now();
+    let (began, cpu_before) = (Instant::now(), children_cpu_time());
     let status = wait(command).map_err(|e| format!("{shown}: {e}"))?;
-    FINISHED.lock().unwrap_or_else(PoisonError::into_inner).push((began.elapsed(), shown.clone()));
+    let cpu = children_cpu_time().zip(cpu_before).map(|(after, before)| after - before);
+    FINISHED.lock().unwrap_or_else(PoisonError::into_inner).push((
+        began.elapsed(),
+        cpu,
+        shown.clone(),
+    ));
     if status.success() { Ok(()) } else { Err(format!("{shown}: {status}")) }
+}
+
+/// The CPU time of all finished commands, on Linux. So a step includes the commands that ended while it ran.
+fn children_cpu_time() -> Option<Duration> {
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // `cutime` and `cstime`, in hundredths of a second.
+    let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(13).take(2);
+    Some(Duration::from_millis(10 * ticks.map(|n| n.parse::<u64>().ok()).sum::<Option<u64>>()?))
 }
 
 /// Prints the duration of each command since the last call.
 pub(crate) fn print_times_so_far() {
     let finished = mem::take(&mut *FINISHED.lock().unwrap_or_else(PoisonError::into_inner));
     if !finished.is_empty() {
-        eprintln!("── Time of each step");
+        eprintln!("── Elapsed time and CPU time of each step");
     }
-    for (time, name) in finished {
-        eprintln!("{:6} s  {name:.WIDTH$}", time.as_secs());
+    for (time, cpu, name) in finished {
+        let cpu = cpu.map_or("?".into(), |cpu| cpu.as_secs().to_string());
+        eprintln!("{:6} s {cpu:>6} s  {name:.WIDTH$}", time.as_secs());
     }
 }

@@ -87,7 +87,16 @@ fn is_found(mutation: Mutation) -> bool {
 
 #[test]
 fn each_planted_bug_is_found_by_its_checks() {
-    let missed: Vec<_> = MUTATIONS.iter().filter(|mutation| !is_found(**mutation)).collect();
+    let remaining = std::sync::Mutex::new(MUTATIONS.iter());
+    let search = || {
+        let own = std::iter::from_fn(|| remaining.lock().unwrap().next());
+        own.filter(|mutation| !is_found(**mutation)).collect::<Vec<_>>()
+    };
+    let missed: Vec<_> = std::thread::scope(|scope| {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let threads: Vec<_> = (0..cores).map(|_| scope.spawn(search)).collect();
+        threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+    });
     assert!(missed.is_empty(), "not found: {missed:?}");
 }
 
