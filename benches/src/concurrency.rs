@@ -65,7 +65,7 @@ impl Concurrency {
     }
 
     /// Limits the workflows of each fairness key.
-    fn set_places(&self, server: &Server, places: u32) -> Result {
+    fn set_permits(&self, server: &Server, places: u32) -> Result {
         self.change_limit(server, &["set", "--places", &places.to_string()])
     }
 
@@ -79,7 +79,7 @@ impl Concurrency {
     /// Measures from the call that completes a holder until a worker has the first task of the next.
     async fn take_turns(&self) -> Result {
         let server = self.start(self.nodes)?;
-        self.set_places(&server, 1)?;
+        self.set_permits(&server, 1)?;
         let mut client = connect(server.grpc[0]).await?;
         let shared = Arc::new(Shared::new(Load::of(Scenario::Timer)));
         start_all(&client, &shared, self.turns + 1, |_| "mutex".into()).await?;
@@ -117,7 +117,7 @@ impl Concurrency {
     async fn keep_keys(&self, is_limited: bool) -> Result {
         let server = self.start(1)?;
         if is_limited {
-            self.set_places(&server, 0)?;
+            self.set_permits(&server, 0)?;
         }
         let client = connect(server.grpc[0]).await?;
         let shared = Arc::new(Shared::new(Load::of(Scenario::Timer)));
@@ -146,13 +146,13 @@ impl Concurrency {
         };
         measure(server, "nothing happens", idle).await?;
         let raise = async {
-            self.set_places(server, 1)?;
+            self.set_permits(server, 1)?;
             reach(server, WAITING, 0).await
         };
         measure(server, "a raised limit grants all", raise).await?;
         let replace = async {
             self.change_limit(server, &["remove"])?;
-            self.set_places(server, 0)?;
+            self.set_permits(server, 0)?;
             reach(server, WAITING, self.n).await
         };
         measure(server, "the limit is removed, and a new one lines all up", replace).await

@@ -25,7 +25,7 @@ const PART: &str = "a block of histories";
 
 /// Where a history is, within the day of its run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct HistoryPlace {
+pub struct HistoryLocation {
     /// The number of the object.
     pub object: u64,
     /// The first byte of the block.
@@ -44,7 +44,7 @@ pub struct HistoriesWriter {
     /// The open block before compression, and the number of its histories.
     block: Vec<u8>,
     items: u32,
-    places: Vec<HistoryPlace>,
+    places: Vec<HistoryLocation>,
 }
 
 impl HistoriesWriter {
@@ -91,7 +91,7 @@ impl HistoriesWriter {
     ///
     /// # Errors
     /// If compression fails.
-    pub fn finish(mut self) -> Result<(Bytes, Vec<HistoryPlace>)> {
+    pub fn finish(mut self) -> Result<(Bytes, Vec<HistoryLocation>)> {
         self.end_block()?;
         Ok((self.object.into(), self.places))
     }
@@ -117,7 +117,7 @@ impl HistoriesWriter {
         };
         compress().map_err(unwritable)?;
         let (object, length) = (self.number, self.object.len() as u64 - offset);
-        self.places.extend((0..items).map(|item| HistoryPlace { object, offset, length, item }));
+        self.places.extend((0..items).map(|item| HistoryLocation { object, offset, length, item }));
         Ok(())
     }
 }

@@ -37,7 +37,7 @@ pub use error::{FormatError, Result};
 pub use filter::RowFilter;
 pub use footer::{Footer, RowGroup, decode_table, recover_table_file};
 pub use histories::{
-    HistoriesWriter, HistoryPlace, block_size, decode_block, first_block, split_events,
+    HistoriesWriter, HistoryLocation, block_size, decode_block, first_block, split_events,
     verify_blocks,
 };
 pub use index::{IndexEntry, IndexFile, decode_index, encode_index};

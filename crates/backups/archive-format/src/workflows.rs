@@ -15,7 +15,7 @@ use serde_json::{Value as Json, value::RawValue};
 use crate::{
     columns::workflows as at,
     error::{Result, damaged},
-    histories::HistoryPlace,
+    histories::HistoryLocation,
     order::micros,
     table::{Cell, Row, Table},
 };
@@ -38,7 +38,7 @@ pub fn encode_description(mut description: Description) -> Bytes {
 pub fn workflow_row(
     record: &Record,
     description: Option<Bytes>,
-    history: Option<HistoryPlace>,
+    history: Option<HistoryLocation>,
 ) -> Row {
     let positions = 0..Table::Workflows.columns().len();
     let mut row: Row = positions.map(|position| workflow_cell(record, position)).collect();
@@ -95,9 +95,9 @@ fn json_object(attributes: &BTreeMap<String, Value>, json: impl Fn(&Value) -> St
 
 /// Where the history of a row's run is. None if it was not archived.
 #[must_use]
-pub fn history_place(row: &[Cell]) -> Option<HistoryPlace> {
+pub fn history_place(row: &[Cell]) -> Option<HistoryLocation> {
     let number = |position: usize| Some(row.get(position)?.as_int()?.cast_unsigned());
-    Some(HistoryPlace {
+    Some(HistoryLocation {
         object: number(at::HISTORY_OBJECT)?,
         offset: number(at::HISTORY_OFFSET)?,
         length: number(at::HISTORY_BLOCK_BYTES)?,
@@ -106,7 +106,7 @@ pub fn history_place(row: &[Cell]) -> Option<HistoryPlace> {
 }
 
 /// Records in a row of `workflows` where the run's history is.
-pub fn set_history_place(row: &mut [Cell], place: Option<HistoryPlace>) {
+pub fn set_history_place(row: &mut [Cell], place: Option<HistoryLocation>) {
     let numbers = [
         (at::HISTORY_OBJECT, place.map(|place| place.object)),
         (at::HISTORY_OFFSET, place.map(|place| place.offset)),

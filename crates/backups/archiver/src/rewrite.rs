@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use everspan_archive_format::{
-    ColumnSet, Footer, FormatError, HistoriesObject, HistoriesWriter, HistoryPlace, MicrosRange,
+    ColumnSet, Footer, FormatError, HistoriesObject, HistoriesWriter, HistoryLocation, MicrosRange,
     Result, Row, RowGroup, RunKey, Steps, Table, TableFile, TableWriter, decode_block,
     encode_description, history_place, set_history_place, workflow_row,
 };
@@ -61,7 +61,7 @@ pub(crate) struct NewFiles {
 pub(crate) fn histories_of(
     runs: &BTreeMap<RunKey, Box<ClosedRun>>,
     number: u64,
-) -> Result<((Bytes, HistoriesObject), Vec<HistoryPlace>)> {
+) -> Result<((Bytes, HistoriesObject), Vec<HistoryLocation>)> {
     let mut histories = HistoriesWriter::new(number);
     runs.values().try_for_each(|run| histories.push(&run.history))?;
     let (body, places) = histories.finish()?;
@@ -250,7 +250,7 @@ impl Joining {
         }
         if let Some(start) = self.offsets.get(&place.object) {
             let moved =
-                HistoryPlace { object: joined.number, offset: start + place.offset, ..place };
+                HistoryLocation { object: joined.number, offset: start + place.offset, ..place };
             set_history_place(row, Some(moved));
         }
     }
@@ -261,25 +261,25 @@ impl Joining {
 pub(crate) struct Relocation {
     number: u64,
     /// The new places of histories in rewritten blocks, by their old offsets and items.
-    rewritten: BTreeMap<(u64, u32), HistoryPlace>,
+    rewritten: BTreeMap<(u64, u32), HistoryLocation>,
     /// The new start of each stretch of untouched blocks, by its old start.
     stretches: BTreeMap<u64, u64>,
 }
 
 impl Relocation {
-    pub(crate) fn of(&self, old: HistoryPlace) -> HistoryPlace {
+    pub(crate) fn of(&self, old: HistoryLocation) -> HistoryLocation {
         if let Some(new) = self.rewritten.get(&(old.offset, old.item)) {
             return *new;
         }
         let (before, after) = self.stretches.range(..=old.offset).next_back().unwrap_or((&0, &0));
-        HistoryPlace { object: self.number, offset: old.offset - before + after, ..old }
+        HistoryLocation { object: self.number, offset: old.offset - before + after, ..old }
     }
 }
 
 /// An object of histories without some of them. Only their blocks are compressed again.
 pub(crate) fn without_histories(
     whole: &Bytes,
-    erased: &[HistoryPlace],
+    erased: &[HistoryLocation],
     number: u64,
 ) -> Result<(Bytes, Relocation)> {
     let mut blocks = BTreeMap::<(u64, u64), BTreeSet<u32>>::new();
@@ -297,7 +297,7 @@ pub(crate) fn without_histories(
         kept.iter().try_for_each(|(_, history)| writer.push(&[history]))?;
         let (block, places) = writer.finish()?;
         for ((item, _), place) in kept.iter().zip(places) {
-            let moved = HistoryPlace { offset: new.len() as u64 + place.offset, ..place };
+            let moved = HistoryLocation { offset: new.len() as u64 + place.offset, ..place };
             relocation.rewritten.insert((offset, *item), moved);
         }
         new.extend_from_slice(&block);
@@ -310,8 +310,8 @@ pub(crate) fn without_histories(
 /// The histories at these places, except those in damaged blocks.
 pub(crate) fn readable_histories(
     whole: &Bytes,
-    places: &[HistoryPlace],
-) -> impl Iterator<Item = (HistoryPlace, Bytes)> {
+    places: &[HistoryLocation],
+) -> impl Iterator<Item = (HistoryLocation, Bytes)> {
     places.chunk_by(|a, b| a.offset == b.offset).flat_map(move |same| {
         let block = part(whole, same[0].offset, same[0].offset.saturating_add(same[0].length));
         let histories = block.and_then(|block| decode_block(&block)).unwrap_or_default();
@@ -322,9 +322,9 @@ pub(crate) fn readable_histories(
 /// An object with only the [`readable_histories`], and the old and the new place of each.
 pub(crate) fn with_histories(
     whole: &Bytes,
-    places: &[HistoryPlace],
+    places: &[HistoryLocation],
     number: u64,
-) -> Result<(Bytes, Vec<(HistoryPlace, HistoryPlace)>)> {
+) -> Result<(Bytes, Vec<(HistoryLocation, HistoryLocation)>)> {
     let (mut writer, mut old) = (HistoriesWriter::new(number), Vec::new());
     for (place, history) in readable_histories(whole, places) {
         writer.push(&[history])?;

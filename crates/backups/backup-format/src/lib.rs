@@ -22,8 +22,10 @@ mod segment;
 
 pub use expiry::Expiry;
 pub use manifest::{
-    Base, Manifest, ManifestKind, NUMBER_MASK, ShardPosition, Writer, is_in_future,
+    Manifest, ManifestKind, NUMBER_MASK, ShardPosition, ShardSnapshot, Writer, is_in_future,
 };
 pub use plan::{PlanError, PlanStep, Planner, RangeCheck, RestorePlan};
-pub use progress::{BaseOrder, CopiedBase, CutSummary, LogPosition, Progress, ShippedRange};
+pub use progress::{
+    CopiedSnapshot, CutSummary, LogPosition, Progress, ShippedRange, SnapshotOrder,
+};
 pub use segment::{Segment, SegmentPart};

@@ -82,14 +82,14 @@ pub struct ShardPosition {
     /// The segments of all later manifests have every change of the shard. A follower at an earlier one needs the base.
     pub continuous_since: u64,
     /// None until a base is whole, at the start and after a gap.
-    pub base: Option<Base>,
+    pub base: Option<ShardSnapshot>,
     /// Bytes of changes that a restore applies to the base.
     pub changed_bytes: u64,
 }
 
 /// The rows of a shard, copied while they changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Base {
+pub struct ShardSnapshot {
     /// The folder of its parts. Each part is an encoded batch.
     pub name: String,
     /// The number of parts. A shard that began empty has none.
@@ -111,13 +111,13 @@ impl Manifest {
 
     /// The ID by which a restore names this moment.
     #[must_use]
-    pub fn moment_id(&self) -> Uuid {
+    pub fn restore_point_id(&self) -> Uuid {
         Uuid::from_u128((self.timeline.as_u128() & !NUMBER_MASK) | u128::from(self.number))
     }
 
     /// True if an ID names a moment of this manifest's timeline.
     #[must_use]
-    pub fn has_moment(&self, id: Uuid) -> bool {
+    pub fn has_restore_point(&self, id: Uuid) -> bool {
         id.as_u128() ^ self.timeline.as_u128() <= NUMBER_MASK
     }
 

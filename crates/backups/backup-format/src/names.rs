@@ -62,7 +62,7 @@ pub fn base(number: u64, shard: ShardId, id: Uuid) -> String {
 
 /// The name of a part of a base, counted from 0.
 #[must_use]
-pub fn base_part(base: &str, part: u32) -> String {
+pub fn snapshot_part(base: &str, part: u32) -> String {
     format!("{base}/{part:08}")
 }
 

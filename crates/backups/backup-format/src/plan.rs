@@ -6,7 +6,7 @@
 
 use everspan_base::ShardId;
 
-use crate::{Base, Manifest, SegmentPart, ShardPosition};
+use crate::{Manifest, SegmentPart, ShardPosition, ShardSnapshot};
 
 /// Why manifests and segments do not add up to a moment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -71,7 +71,7 @@ pub struct PlanStep {
 
 impl RestorePlan {
     /// The bases of the refilled shards.
-    pub fn bases(&self) -> impl Iterator<Item = (ShardId, &Base)> {
+    pub fn bases(&self) -> impl Iterator<Item = (ShardId, &ShardSnapshot)> {
         let base = |shard: &ShardId| Some((*shard, position(&self.target, *shard)?.base.as_ref()?));
         self.refilled.iter().filter_map(base)
     }

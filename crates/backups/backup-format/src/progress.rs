@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
-    manifest::{Base, Manifest, ManifestKind, ShardPosition, Writer, is_in_future},
+    manifest::{Manifest, ManifestKind, ShardPosition, ShardSnapshot, Writer, is_in_future},
     names,
 };
 
@@ -50,7 +50,7 @@ pub struct ShippedRange {
 
 /// A base to copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BaseOrder {
+pub struct SnapshotOrder {
     pub shard: ShardId,
     /// The folder for its parts.
     pub name: String,
@@ -60,7 +60,7 @@ pub struct BaseOrder {
 
 /// A base whose parts are all stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopiedBase {
+pub struct CopiedSnapshot {
     pub parts: u32,
     pub bytes: u64,
     /// No page has a change after this log index: the leader's, in a survey that began after the last page.
@@ -69,8 +69,8 @@ pub struct CopiedBase {
 
 /// A base that no manifest names yet.
 #[derive(Clone, Debug)]
-struct PendingBase {
-    base: Base,
+struct PendingSnapshot {
+    base: ShardSnapshot,
     /// Bytes of the shard's changes in the manifests since `base.after`.
     changed_bytes: u64,
     /// The index from which it counts, once it is copied.
@@ -90,7 +90,7 @@ pub struct Progress {
     segments: Vec<String>,
     shipped: BTreeMap<ShardId, ShippedRange>,
     gaps: BTreeSet<ShardId>,
-    pending: BTreeMap<ShardId, PendingBase>,
+    pending: BTreeMap<ShardId, PendingSnapshot>,
     /// Names of bases that the store no longer has.
     lost: BTreeSet<String>,
 }
@@ -238,7 +238,8 @@ impl Progress {
         } else {
             let name = names::base(number, shard, Uuid::nil());
             next.continuous_since = number - 1;
-            next.base = Some(Base { name, parts: 0, bytes: 0, began_at: now, after: number - 1 });
+            next.base =
+                Some(ShardSnapshot { name, parts: 0, bytes: 0, began_at: now, after: number - 1 });
         }
         if let Some(pending) = self.pending.get(&shard)
             && pending.applied.is_some_and(|applied| applied <= at.index)
@@ -275,10 +276,10 @@ impl Progress {
 
     /// The shards that need a base and have none under way. Those without any come first.
     #[must_use]
-    pub fn wanted_bases(&self, now: Time, keep: Duration) -> Vec<ShardId> {
+    pub fn wanted_snapshots(&self, now: Time, keep: Duration) -> Vec<ShardId> {
         let age_max = BASE_AGE_MAX.min(keep / 2);
         let is_wanted = |at: &&ShardPosition| {
-            let is_outdated = |base: &Base| {
+            let is_outdated = |base: &ShardSnapshot| {
                 at.changed_bytes > base.bytes.max(CHANGED_BYTES_MIN)
                     || (at.changed_bytes > 0 && now.since(base.began_at) >= age_max)
                     || is_in_future(base.began_at, now)
@@ -295,25 +296,25 @@ impl Progress {
         !self.pending.contains_key(&shard) && !self.gaps.contains(&shard)
     }
 
-    /// Begins a base of a shard from [`Self::wanted_bases`]. `None` if the shard can have none now.
-    pub fn begin_base(&mut self, shard: ShardId, id: Uuid, now: Time) -> Option<BaseOrder> {
+    /// Begins a base of a shard from [`Self::wanted_snapshots`]. `None` if the shard can have none now.
+    pub fn begin_snapshot(&mut self, shard: ShardId, id: Uuid, now: Time) -> Option<SnapshotOrder> {
         // Expiry relies on it: a new base never needs older changes than the base that it replaces.
         let has_use = |at: &&ShardPosition| at.base.is_none() || at.changed_bytes > 0;
         let index = self.before(shard).filter(has_use).filter(|_| self.can_copy(shard))?.index;
         let (name, after) = (names::base(self.number(), shard, id), self.number() - 1);
-        let base = Base { name: name.clone(), parts: 0, bytes: 0, began_at: now, after };
-        self.pending.insert(shard, PendingBase { base, changed_bytes: 0, applied: None });
-        Some(BaseOrder { shard, name, index })
+        let base = ShardSnapshot { name: name.clone(), parts: 0, bytes: 0, began_at: now, after };
+        self.pending.insert(shard, PendingSnapshot { base, changed_bytes: 0, applied: None });
+        Some(SnapshotOrder { shard, name, index })
     }
 
     /// True if a copy is still of use.
     #[must_use]
-    pub fn awaits_base(&self, name: &str) -> bool {
+    pub fn awaits_snapshot(&self, name: &str) -> bool {
         self.pending.values().any(|pending| pending.base.name == name)
     }
 
     /// Records that all parts of a base are stored.
-    pub fn finish_base(&mut self, name: &str, copied: CopiedBase) {
+    pub fn finish_snapshot(&mut self, name: &str, copied: CopiedSnapshot) {
         if let Some(pending) = self.pending.values_mut().find(|pending| pending.base.name == name) {
             (pending.base.parts, pending.base.bytes) = (copied.parts, copied.bytes);
             pending.applied = Some(copied.applied);
@@ -321,12 +322,12 @@ impl Progress {
     }
 
     /// Records that a copy has failed.
-    pub fn abandon_base(&mut self, name: &str) {
+    pub fn abandon_snapshot(&mut self, name: &str) {
         self.pending.retain(|_, pending| pending.base.name != name);
     }
 
     /// Records that a base cannot be restored any more. Later manifests do not name it.
-    pub fn lose_base(&mut self, name: &str) {
+    pub fn lose_snapshot(&mut self, name: &str) {
         self.lost.insert(name.to_owned());
     }
 }

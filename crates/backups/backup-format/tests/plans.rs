@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use everspan_backup_format::{
-    Base, Manifest, ManifestKind, PlanError, Planner, RangeCheck, RestorePlan, SegmentPart,
-    ShardPosition, Writer,
+    Manifest, ManifestKind, PlanError, Planner, RangeCheck, RestorePlan, SegmentPart,
+    ShardPosition, ShardSnapshot, Writer,
 };
 use everspan_base::{ShardId, Time};
 use proptest::{prelude::*, test_runner::RngSeed};
@@ -71,7 +71,7 @@ impl Model {
             (next.number, next.previous, next.segments) = (number, number - 1, Vec::new());
             let count = rows.len();
             let base = |name: String, parts, after| {
-                Some(Base { name, parts, bytes: 0, began_at: Time::ZERO, after })
+                Some(ShardSnapshot { name, parts, bytes: 0, began_at: Time::ZERO, after })
             };
             let mut changed = Vec::new();
             match event {
@@ -186,7 +186,7 @@ proptest! {
     }
 
     #[test]
-    fn a_follower_gets_bases_only_after_gaps(events in events()) {
+    fn a_follower_gets_snapshots_only_after_gaps(events in events()) {
         let model = Model::of(&events);
         for (&number, manifest) in &model.manifests {
             for applied in 1..=number {

@@ -6,8 +6,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use everspan_backup_format::{
-    Base, BaseOrder, CopiedBase, CutSummary, Expiry, LogPosition, Manifest, ManifestKind, Planner,
-    Progress, RangeCheck, Segment, SegmentPart, ShardPosition, ShippedRange, Writer, names,
+    CopiedSnapshot, CutSummary, Expiry, LogPosition, Manifest, ManifestKind, Planner, Progress,
+    RangeCheck, Segment, SegmentPart, ShardPosition, ShardSnapshot, ShippedRange, SnapshotOrder,
+    Writer, names,
 };
 use everspan_base::{ShardId, Time, golden::RecordKind, splitmix::mix};
 use uuid::Uuid;
@@ -51,7 +52,7 @@ impl Log {
 enum Object {
     Manifest(Manifest),
     Segment(Segment),
-    Base(Rows),
+    ShardSnapshot(Rows),
     Meta,
 }
 
@@ -62,7 +63,7 @@ struct World {
     store: BTreeMap<String, Object>,
     progress: Progress,
     /// Running copies, with the rows that they have read.
-    copies: Vec<(BaseOrder, Vec<u8>)>,
+    copies: Vec<(SnapshotOrder, Vec<u8>)>,
     meta: Option<String>,
     /// The rows at each manifest.
     cuts: BTreeMap<u64, Vec<Rows>>,
@@ -180,12 +181,13 @@ impl World {
 
     /// Begins the wanted bases, and reads one more row of some.
     fn copy(&mut self) {
-        for shard in self.progress.wanted_bases(self.now, KEEP) {
+        for shard in self.progress.wanted_snapshots(self.now, KEEP) {
             let id = self.id();
-            self.copies.push((self.progress.begin_base(shard, id, self.now).unwrap(), Vec::new()));
+            self.copies
+                .push((self.progress.begin_snapshot(shard, id, self.now).unwrap(), Vec::new()));
         }
         for (order, mut rows) in std::mem::take(&mut self.copies) {
-            if !self.progress.awaits_base(&order.name) {
+            if !self.progress.awaits_snapshot(&order.name) {
                 continue;
             }
             let log = &self.logs[order.shard.0 as usize - 1];
@@ -194,11 +196,11 @@ impl World {
                 self.copies.push((order, rows));
                 continue;
             };
-            let copied = CopiedBase { parts: 1, bytes: KEYS as u64, applied: log.end().index };
-            self.store.insert(order.name.clone(), Object::Base(whole));
+            let copied = CopiedSnapshot { parts: 1, bytes: KEYS as u64, applied: log.end().index };
+            self.store.insert(order.name.clone(), Object::ShardSnapshot(whole));
             match self.below(8) {
-                0 => self.progress.abandon_base(&order.name),
-                _ => self.progress.finish_base(&order.name, copied),
+                0 => self.progress.abandon_snapshot(&order.name),
+                _ => self.progress.finish_snapshot(&order.name, copied),
             }
         }
     }
@@ -244,8 +246,8 @@ impl World {
             planner.add(self.manifest(number).clone()).unwrap();
         }
         let plan = planner.finish().unwrap();
-        let base = |(_, base): (ShardId, &Base)| match self.store.get(&base.name) {
-            Some(Object::Base(rows)) => *rows,
+        let base = |(_, base): (ShardId, &ShardSnapshot)| match self.store.get(&base.name) {
+            Some(Object::ShardSnapshot(rows)) => *rows,
             _ if base.parts == 0 => Rows::default(),
             _ => panic!("{} is missing", base.name),
         };
@@ -292,7 +294,7 @@ impl World {
             (5, Some(last)) => self.progress = Progress::take_over(last, writer()),
             (6, Some(last)) => {
                 let base = last.shards.get(shard).and_then(|at| at.base.as_ref());
-                base.into_iter().for_each(|base| self.progress.lose_base(&base.name));
+                base.into_iter().for_each(|base| self.progress.lose_snapshot(&base.name));
             }
             _ => self.now = self.now + KEEP * self.below(3) as u32,
         }
@@ -312,7 +314,7 @@ impl World {
 }
 
 #[test]
-fn every_kept_moment_restores_its_cut() {
+fn every_kept_restore_point_restores_its_cut() {
     let mut checked = 0;
     for seed in 0..150 {
         eprintln!("seed {seed}");
@@ -343,7 +345,7 @@ fn every_kept_moment_restores_its_cut() {
 }
 
 #[test]
-fn an_idle_shard_needs_no_new_base_and_no_old_manifest() {
+fn an_idle_shard_needs_no_new_snapshot_and_no_old_manifest() {
     let mut progress = Progress::begin(Uuid::from_u128(1), writer());
     let write = |progress: &mut Progress, now| {
         let (meta, shards) = (String::new(), vec![LogPosition { index: 5, fingerprint: 6 }]);
@@ -352,12 +354,12 @@ fn an_idle_shard_needs_no_new_base_and_no_old_manifest() {
         progress.last().unwrap().clone()
     };
     assert!(!write(&mut progress, Time::ZERO).is_moment());
-    let order = progress.begin_base(ShardId(1), Uuid::nil(), Time::ZERO).unwrap();
-    progress.finish_base(&order.name, CopiedBase { parts: 1, bytes: 9, applied: 5 });
+    let order = progress.begin_snapshot(ShardId(1), Uuid::nil(), Time::ZERO).unwrap();
+    progress.finish_snapshot(&order.name, CopiedSnapshot { parts: 1, bytes: 9, applied: 5 });
     for days in 1..10 {
         let now = Time::ZERO + Duration::from_secs(days * 86_400);
         let manifest = write(&mut progress, now);
-        assert!(progress.wanted_bases(now, KEEP).is_empty() && !progress.has_news());
+        assert!(progress.wanted_snapshots(now, KEEP).is_empty() && !progress.has_news());
         let expiry = Expiry::new(&manifest, &[]).unwrap();
         assert_eq!(expiry.floor(), manifest.number);
         assert!(!expiry.is_expired(&order.name));
@@ -366,7 +368,7 @@ fn an_idle_shard_needs_no_new_base_and_no_old_manifest() {
 
 #[test]
 fn golden_manifest() {
-    let base = Base {
+    let base = ShardSnapshot {
         name: names::base(40, ShardId(1), Uuid::from_u128(5)),
         parts: 2,
         bytes: 300,

@@ -11,7 +11,6 @@
 //! The newest manifest in the store is the coordinator's only state. `everspan_backup_format` makes its decisions.
 
 mod attach;
-mod bases;
 mod context;
 mod coordinator;
 mod cut;
@@ -19,9 +18,10 @@ mod divergence;
 mod early_cuts;
 mod heartbeats;
 mod metrics;
-mod questions;
+mod peer_requests;
 mod retention;
 mod shipping;
+mod snapshots;
 mod status;
 mod take_over;
 mod upkeep;
@@ -33,7 +33,7 @@ use bytes::Bytes;
 use everspan_admin_api::BackupStatus;
 use everspan_backup_format::{Manifest, Writer};
 use everspan_objects::ObjectStore;
-use everspan_peers::RawAnswer;
+use everspan_peers::RawResponse;
 use everspan_placement::Placement;
 use everspan_types::{Error, Result, wire};
 use parking_lot::Mutex;
@@ -49,8 +49,8 @@ pub use crate::options::ContinuousOptions;
 use crate::row_check::{CheckProgress, CheckReport, RowChecker};
 use context::{Context, NO_STORE};
 use coordinator::{Command, Coordinator};
-pub use questions::message_samples;
-use questions::{BackupQuestion, EncodedStatus};
+pub use peer_requests::message_samples;
+use peer_requests::{BackupPeerRequest, EncodedStatus};
 pub use retention::StoredRetention;
 pub use take_over::BackupTakeOver;
 
@@ -120,7 +120,7 @@ impl ContinuousBackup {
     }
 
     /// On the coordinator, replaces each base that began for a manifest before `up_to`. A repetition changes nothing.
-    pub fn renew_bases(&self, up_to: u64) {
+    pub fn renew_snapshots(&self, up_to: u64) {
         // The standby repeats its report.
         let _ = self.commands.try_send(Command::RenewBases { up_to });
     }
@@ -135,7 +135,7 @@ impl ContinuousBackup {
             return Ok(status::describe(&self.context).await);
         }
         meta.snapshot_if_led().await?;
-        let request = self.context.request(meta.leader(), &BackupQuestion::Status, STATUS_MAX);
+        let request = self.context.request(meta.leader(), &BackupPeerRequest::Status, STATUS_MAX);
         let EncodedStatus(mut status) = request.await?;
         if let Some(store) = self.store().filter(|_| status.store.is_empty()) {
             status.store = store.url().to_owned();
@@ -164,7 +164,7 @@ impl ContinuousBackup {
         if peers.protocol() < wire::STANDBY_CHECKS {
             return Ok(CheckReport { progress: CheckProgress::Done, repair_obstacle: None });
         }
-        self.context.request(node, &BackupQuestion::CheckRows(id), CHECK_REPORT_MAX).await
+        self.context.request(node, &BackupPeerRequest::CheckRows(id), CHECK_REPORT_MAX).await
     }
 
     async fn command<T>(
@@ -182,23 +182,25 @@ impl ContinuousBackup {
     ///
     /// # Errors
     /// If it is malformed.
-    pub async fn answer(&self, question: Bytes) -> RawAnswer {
+    pub async fn answer(&self, question: Bytes) -> RawResponse {
         let context = &self.context;
         Ok(match wire::from_bytes(&question)? {
-            BackupQuestion::Upload(order) => wire::to_bytes(&uploads::poll(context, order).await),
-            BackupQuestion::Announce(known) => {
+            BackupPeerRequest::Upload(order) => {
+                wire::to_bytes(&uploads::poll(context, order).await)
+            }
+            BackupPeerRequest::Announce(known) => {
                 wire::to_bytes(&status::receive(context, known).await)
             }
-            BackupQuestion::Leader => wire::to_bytes(&context.placement.meta.leader()),
-            BackupQuestion::Status => {
+            BackupPeerRequest::Leader => wire::to_bytes(&context.placement.meta.leader()),
+            BackupPeerRequest::Status => {
                 wire::to_bytes(&EncodedStatus(status::describe(context).await))
             }
-            BackupQuestion::TakeOver => wire::to_bytes(&self.take_over_here(None).await),
-            BackupQuestion::TakeOverEpoch(epoch) => {
+            BackupPeerRequest::TakeOver => wire::to_bytes(&self.take_over_here(None).await),
+            BackupPeerRequest::TakeOverEpoch(epoch) => {
                 wire::to_bytes(&self.take_over_here(Some(epoch)).await)
             }
-            BackupQuestion::CheckRows(id) => wire::to_bytes(&self.checker.poll(id)),
-            BackupQuestion::EarlyCut => {
+            BackupPeerRequest::CheckRows(id) => wire::to_bytes(&self.checker.poll(id)),
+            BackupPeerRequest::EarlyCut => {
                 context.log_fills.notify_one();
                 wire::to_bytes(&())
             }
@@ -221,7 +223,11 @@ impl ContinuousBackup {
                 true => context.log_fills.notify_one(),
                 false => drop(
                     context
-                        .request::<()>(meta.leader(), &BackupQuestion::EarlyCut, LAST_MANIFEST_MAX)
+                        .request::<()>(
+                            meta.leader(),
+                            &BackupPeerRequest::EarlyCut,
+                            LAST_MANIFEST_MAX,
+                        )
                         .await,
                 ),
             }

@@ -16,7 +16,7 @@ use everspan_types::{ShardId, Time};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
 use uuid::Uuid;
 
-use crate::moments::Timeline;
+use crate::restore_points::Timeline;
 
 /// Limits of one search, for which an operator waits during an outage.
 const SEARCH_MAX: Duration = Duration::from_secs(10);
@@ -105,7 +105,7 @@ impl LossSearch {
                 newest.shards.iter().find(|at| at.shard == *shard).and_then(|at| at.base.as_ref());
             let base = base.ok_or("the backup has no copy of the shard")?;
             for part in 0..base.parts {
-                let rows = timeline.get(&names::base_part(&base.name, part)).await?;
+                let rows = timeline.get(&names::snapshot_part(&base.name, part)).await?;
                 self.record(*shard, &rows)?;
             }
         }

@@ -3,7 +3,7 @@
 use everspan_backup_format::{Manifest, Writer};
 use everspan_meta::OtherCluster;
 
-use crate::moments::{Fault, MomentError, Timeline};
+use crate::restore_points::{Fault, RestorePointError, Timeline};
 
 /// The end of a timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,9 +22,9 @@ pub(crate) fn cluster_of(writer: &Writer) -> OtherCluster {
 }
 
 /// The end of a timeline, by a listing. None if the store is empty.
-pub(crate) async fn list_head(timeline: &Timeline) -> Result<Option<StoreHead>, MomentError> {
+pub(crate) async fn list_head(timeline: &Timeline) -> Result<Option<StoreHead>, RestorePointError> {
     let found = match timeline.newest_manifest().await {
-        Err(MomentError::Empty) => return Ok(None),
+        Err(RestorePointError::Empty) => return Ok(None),
         found => found?,
     };
     let last = found.unreadable.iter().max_by_key(|fault| fault.number());

@@ -14,7 +14,9 @@ use everspan_backup::standby::{
     NextStep, Observation, PromoteOrder, StandbyRecord, StoreHead, Succession, SwitchOverOrder,
     after_applying, before_applying, decide, take_over, withdrawal,
 };
-use everspan_backup_format::{Base, LogPosition, Manifest, ManifestKind, ShardPosition, Writer};
+use everspan_backup_format::{
+    LogPosition, Manifest, ManifestKind, ShardPosition, ShardSnapshot, Writer,
+};
 use everspan_meta::{Applying, ClusterRole, OtherCluster, StandbyProgress, TimelineEpoch};
 use everspan_types::{ShardId, Time, golden::RecordKind};
 use uuid::Uuid;
@@ -100,7 +102,13 @@ fn first_manifest(taken_at: Time) -> Manifest {
         index: 0,
         fingerprint: 0,
         continuous_since: 1,
-        base: Some(Base { name: String::new(), parts: 0, bytes: 0, began_at: taken_at, after: 1 }),
+        base: Some(ShardSnapshot {
+            name: String::new(),
+            parts: 0,
+            bytes: 0,
+            began_at: taken_at,
+            after: 1,
+        }),
         changed_bytes: 0,
     };
     Manifest {

@@ -18,7 +18,7 @@ use self::{
 use crate::{
     broker::{
         Broker, MEASURE,
-        message::{Action, Broadcast, Driver, Input, Moment},
+        message::{Action, Broadcast, BrokerContext, Driver, Input},
     },
     config::{QueueConfig, QueueConfigs},
     division::ShardLeaders,
@@ -184,7 +184,7 @@ impl Handler<BrokerInput> for BrokerActor {
     fn handle(&mut self, input: BrokerInput, ctx: &mut Self::Context) {
         let mut broker = self.broker.lock_for(&input);
         let at = now();
-        let actions = broker.handle(Moment { now: at, driver: &self.node }, input);
+        let actions = broker.handle(BrokerContext { now: at, driver: &self.node }, input);
         self.memory.set(broker.memory_bytes());
         drop(broker);
         self.act(at, actions, ctx);
@@ -201,7 +201,8 @@ impl Handler<DescribePartition> for BrokerActor {
     ) {
         let mut broker = self.broker.lock();
         let at = now();
-        let (status, actions) = broker.describe(Moment { now: at, driver: &self.node }, &partition);
+        let (status, actions) =
+            broker.describe(BrokerContext { now: at, driver: &self.node }, &partition);
         self.memory.set(broker.memory_bytes());
         drop(broker);
         if let Some(status) = status {

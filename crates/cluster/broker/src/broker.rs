@@ -17,7 +17,7 @@ use std::{
 use everspan_types::{NamespaceId, Offer, Poller, QueueKey, ShardId, TaskKind, Time, plain_queue};
 
 use self::{
-    message::{Action, Broadcast, Input, Moment, ReservedPoll},
+    message::{Action, Broadcast, BrokerContext, Input, ReservedPoll},
     stopped_workers::StoppedWorkers,
 };
 use crate::{
@@ -124,7 +124,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     /// Handles an input and returns the side effects in order.
-    pub fn handle(&mut self, at: Moment<'_>, input: Input<C>) -> Vec<Action<C>> {
+    pub fn handle(&mut self, at: BrokerContext<'_>, input: Input<C>) -> Vec<Action<C>> {
         match input {
             Input::Offer { partition, offer } => self.offer(at, &partition, offer),
             Input::Poll { partition, poll_id, poller, wait, caller } => {
@@ -180,7 +180,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         std::mem::take(&mut self.actions)
     }
 
-    fn handle_broadcast(&mut self, at: Moment<'_>, broadcast: Broadcast) {
+    fn handle_broadcast(&mut self, at: BrokerContext<'_>, broadcast: Broadcast) {
         match broadcast {
             Broadcast::Reconfigured(queue) => {
                 let keys = match &queue {
@@ -246,7 +246,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     /// The status of a partition, and side effects. No status while the node is starting.
     pub fn describe(
         &mut self,
-        at: Moment<'_>,
+        at: BrokerContext<'_>,
         partition: &PartitionKey,
     ) -> (Option<QueueStatus>, Vec<Action<C>>) {
         let mut status = None;
@@ -274,7 +274,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         self.slots.keys().cloned().collect()
     }
 
-    fn offer(&mut self, at: Moment<'_>, partition: &PartitionKey, offer: Offer) {
+    fn offer(&mut self, at: BrokerContext<'_>, partition: &PartitionKey, offer: Offer) {
         if at.driver.plans().replacement_for(partition).is_some() {
             return self.actions.push(Action::Offer(offer));
         }
@@ -288,7 +288,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
 
     fn poll(
         &mut self,
-        at: Moment<'_>,
+        at: BrokerContext<'_>,
         partition: &PartitionKey,
         poll_id: u64,
         poller: Poller,
@@ -311,7 +311,12 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     /// Makes the matching queues reread a shard's backlog.
-    fn refresh(&mut self, at: Moment<'_>, shard: ShardId, is_meant: impl Fn(&QueueKey) -> bool) {
+    fn refresh(
+        &mut self,
+        at: BrokerContext<'_>,
+        shard: ShardId,
+        is_meant: impl Fn(&QueueKey) -> bool,
+    ) {
         let slots = self.slots.iter().filter(|(_, slot)| slot.reads_shards);
         let meant = slots.filter(|(key, slot)| slot.partition.has(shard) && is_meant(&key.queue));
         let keys: Vec<Arc<PartitionKey>> = meant.map(|(key, _)| key.clone()).collect();
@@ -321,7 +326,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     /// Prepares a partition for a poll or a task, which tells the kind of its queue.
-    fn open_for(&mut self, at: Moment<'_>, key: &PartitionKey, is_sticky: bool) {
+    fn open_for(&mut self, at: BrokerContext<'_>, key: &PartitionKey, is_sticky: bool) {
         if at.driver.is_alone() {
             return;
         }
@@ -336,7 +341,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         }
     }
 
-    fn open_slot(&mut self, at: Moment<'_>, key: &PartitionKey, reads_shards: bool) {
+    fn open_slot(&mut self, at: BrokerContext<'_>, key: &PartitionKey, reads_shards: bool) {
         let shards = at.driver.shards();
         if shards.is_empty() {
             // The node is starting. The first poll finds the tasks that are offered now. Do not open the
@@ -369,7 +374,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     /// Runs `f` on the queue of a partition. Opens the partition first if it is not here.
     fn with(
         &mut self,
-        at: Moment<'_>,
+        at: BrokerContext<'_>,
         key: &PartitionKey,
         f: impl FnOnce(&mut Queue, Time) -> Vec<queue::QueueAction>,
     ) {
@@ -386,7 +391,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     /// Runs `f` on the queue of a partition, if the partition is here.
     fn with_known(
         &mut self,
-        at: Moment<'_>,
+        at: BrokerContext<'_>,
         key: &PartitionKey,
         f: impl FnOnce(&mut Queue, Time) -> Vec<queue::QueueAction>,
     ) {
@@ -396,7 +401,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     /// Like `with_known`, but for the whole partition.
     fn work(
         &mut self,
-        at: Moment<'_>,
+        at: BrokerContext<'_>,
         key: &PartitionKey,
         f: impl FnOnce(&mut Partition) -> PartitionEffects,
     ) {
@@ -486,7 +491,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         }
     }
 
-    fn tick(&mut self, at: Moment<'_>) {
+    fn tick(&mut self, at: BrokerContext<'_>) {
         self.armed = None;
         while let Some(Reverse((tick, _))) = self.ticks.peek() {
             if *tick > at.now {
@@ -505,7 +510,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     /// Drops idle queues and updates the metrics of waiting tasks.
-    fn keep_house(&mut self, at: Moment<'_>) {
+    fn keep_house(&mut self, at: BrokerContext<'_>) {
         self.stopped.expire(at.now);
         self.reconcile(at);
         let mut uncounted = Vec::new();

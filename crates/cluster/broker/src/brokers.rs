@@ -11,7 +11,7 @@ use std::{
 use actix::ArbiterHandle;
 use bytes::Bytes;
 use everspan_clock::unskipped as now;
-use everspan_peers::{AnswerError, PeerRequestError, Peers, RawAnswer, SearchLimit};
+use everspan_peers::{PeerRequestError, Peers, RawResponse, ResponseError, SearchLimit};
 use everspan_types::{
     Error, NamespaceId, Offer, Poller, QueueKey, Result, ShardId, StartedTask, wire,
 };
@@ -26,14 +26,14 @@ use crate::{
     backlog::BacklogCounts,
     broker::message::{Broadcast, ReservedPoll},
     config::QueueConfigs,
-    owners::{BrokerMessage, IncomingQuestion, OutgoingQuestion, Owners, came_back},
+    owners::{BrokerMessage, IncomingRequest, OutgoingRequest, Owners, came_back},
     plans::PartitionKey,
     poll_search::{PollSearch, PollStep},
     polled::PolledQueue,
     queue::QueueStatus,
     scale::PartitionLimits,
     source::{StartError, TaskSource, count},
-    wire::{BrokerQuestion, PollReply, PollRequest},
+    wire::{BrokerRequest, PollReply, PollRequest},
 };
 
 /// How long to search for the new owner of a partition after the last one failed, and the delay between
@@ -121,9 +121,9 @@ impl Brokers {
             self.dispatcher.send_all(&Broadcast::NodesChanged);
             for node in came_back(&before, &view, peers.me()) {
                 for shard in self.source.shards() {
-                    let question = BrokerQuestion::Refresh { shard };
+                    let question = BrokerRequest::Refresh { shard };
                     self.dispatcher
-                        .send(BrokerMessage::Remote(OutgoingQuestion::to(node, question)));
+                        .send(BrokerMessage::Remote(OutgoingRequest::to(node, question)));
                 }
             }
             before = view;
@@ -249,30 +249,30 @@ impl Brokers {
     ///
     /// # Errors
     /// If the bytes do not decode, or the broker is gone.
-    pub async fn answer(&self, question: Bytes) -> RawAnswer {
-        let question: BrokerQuestion = wire::from_bytes(&question)?;
+    pub async fn answer(&self, question: Bytes) -> RawResponse {
+        let question: BrokerRequest = wire::from_bytes(&question)?;
         match self.owners().receive(now(), question) {
-            IncomingQuestion::Poll { owner, partition, poller, wait } => {
+            IncomingRequest::Poll { owner, partition, poller, wait } => {
                 let polled = match owner {
                     Some(node) => self.poll_there(node, partition, &poller, wait, true).await,
                     None => {
                         let polled = self.poll_locally(partition, &poller, wait).await;
-                        polled.map_err(|e| AnswerError::Failed(Box::new(e)))?
+                        polled.map_err(|e| ResponseError::Failed(Box::new(e)))?
                     }
                 };
                 Ok(wire::to_bytes(&polled))
             }
-            IncomingQuestion::Describe(partition) => {
+            IncomingRequest::Describe(partition) => {
                 let status = self
                     .describe_locally(partition)
                     .await
-                    .map_err(|e| AnswerError::Failed(Box::new(e)))?;
+                    .map_err(|e| ResponseError::Failed(Box::new(e)))?;
                 Ok(wire::to_bytes(&status))
             }
-            IncomingQuestion::Polled(namespace) => {
+            IncomingRequest::Polled(namespace) => {
                 Ok(wire::to_bytes(&self.polled_locally(namespace).await))
             }
-            IncomingQuestion::Messages(messages) => {
+            IncomingRequest::Messages(messages) => {
                 self.dispatcher.send_each(messages);
                 Ok(wire::to_bytes(&()))
             }
@@ -299,7 +299,7 @@ impl Brokers {
     /// `UNAVAILABLE` if its broker is gone and no other node takes over in time.
     pub async fn describe_partition(&self, queue: QueueKey, number: u32) -> Result<QueueStatus> {
         let partition = PartitionKey { queue, number };
-        let question = BrokerQuestion::Describe { partition: partition.clone() };
+        let question = BrokerRequest::Describe { partition: partition.clone() };
         let mut search_limit = SearchLimit::new(Instant::now(), OWNER_SEARCH.0);
         loop {
             let Some(node) = self.owners().elsewhere(&partition) else {
@@ -342,7 +342,7 @@ impl Brokers {
             if node == peers.me() {
                 return Ok(self.polled_locally(namespace).await);
             }
-            self.dispatcher.read(node, &BrokerQuestion::Polled { namespace }).await
+            self.dispatcher.read(node, &BrokerRequest::Polled { namespace }).await
         });
         Ok(try_join_all(requests).await?.into_iter().flatten().collect())
     }
@@ -396,7 +396,7 @@ impl Brokers {
     /// sends.
     pub fn shut_down(&self, queues: Vec<QueueKey>, worker_instance_key: &str, identity: &str) {
         let (worker_instance_key, identity) = (worker_instance_key.to_owned(), identity.to_owned());
-        let question = BrokerQuestion::ShutDown {
+        let question = BrokerRequest::ShutDown {
             queues: queues.clone(),
             worker_instance_key: worker_instance_key.clone(),
             identity: identity.clone(),

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::{
     Division, PolledQueue, PollerInfo, QueueStatus, ShardLeaders,
     plans::PartitionKey,
-    wire::{BrokerQuestion, PartitionMessage, PollReply, PollRequest},
+    wire::{BrokerRequest, PartitionMessage, PollReply, PollRequest},
 };
 
 fn queue() -> QueueKey {
@@ -72,25 +72,25 @@ fn golden_broker_questions() {
     MessageSamples::default()
         .and([
             PollRequest { is_forwarded: false, ..poll(poller) }.for_protocol(2),
-            BrokerQuestion::Offers { offers: vec![offer], is_forwarded: true },
-            BrokerQuestion::Refresh { shard: ShardId(7) },
-            BrokerQuestion::Describe { partition: partition() },
-            BrokerQuestion::ShutDown {
+            BrokerRequest::Offers { offers: vec![offer], is_forwarded: true },
+            BrokerRequest::Refresh { shard: ShardId(7) },
+            BrokerRequest::Describe { partition: partition() },
+            BrokerRequest::ShutDown {
                 queues: vec![queue()],
                 worker_instance_key: "instance".into(),
                 identity: "worker".into(),
             },
-            BrokerQuestion::Abandon { sticky: queue() },
-            BrokerQuestion::Plan { queue: queue(), partitions: 4, version: 9 },
+            BrokerRequest::Abandon { sticky: queue() },
+            BrokerRequest::Plan { queue: queue(), partitions: 4, version: 9 },
         ])
-        .and(messages.map(|message| BrokerQuestion::ToPartition { to: partition(), message }))
-        .and([BrokerQuestion::Rerouted { queues: vec![queue()], shard: ShardId(7) }])
+        .and(messages.map(|message| BrokerRequest::ToPartition { to: partition(), message }))
+        .and([BrokerRequest::Rerouted { queues: vec![queue()], shard: ShardId(7) }])
         .and([poll(polled).for_protocol(15)])
         .and([
             poll(sticky).for_protocol(15),
-            BrokerQuestion::Polled { namespace: queue().namespace },
+            BrokerRequest::Polled { namespace: queue().namespace },
         ])
-        .and([BrokerQuestion::plan(queue(), &Division::beside(&leaders, 2), 9)])
+        .and([BrokerRequest::plan(queue(), &Division::beside(&leaders, 2), 9)])
         .and([poll(authenticated).for_protocol(15)])
         .and([poll(controlled).for_protocol(15)])
         .check(env!("CARGO_MANIFEST_DIR"), "broker-questions");

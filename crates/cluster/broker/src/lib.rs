@@ -79,4 +79,4 @@ pub use pollers::{POLLER_MEMORY, POLLERS_MAX, POLLS_MAX, PollerInfo};
 pub use queue::{Queue, QueueStatus};
 pub use scale::PartitionLimits;
 pub use source::{StartError, TaskSource};
-pub use wire::{BrokerQuestion, PartitionMessage, PollReply, PollRequest};
+pub use wire::{BrokerRequest, PartitionMessage, PollReply, PollRequest};

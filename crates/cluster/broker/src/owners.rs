@@ -18,7 +18,7 @@ use crate::{
     broker::message::{Broadcast, Input},
     division::{Division, ShardLeaders},
     plans::{PartitionKey, Plans},
-    wire::{BrokerQuestion, PartitionMessage, PollRequest},
+    wire::{BrokerRequest, PartitionMessage, PollRequest},
 };
 
 /// Most attempts to send a message to another node.
@@ -41,24 +41,24 @@ pub enum BrokerMessage<C> {
     Local(Input<C>),
     /// To all brokers of this node.
     AllLocal(Broadcast),
-    /// A task for another node. Several may be batched with [`OutgoingQuestion::offers`].
+    /// A task for another node. Several may be batched with [`OutgoingRequest::offers`].
     Offer(u64, Offer),
     /// To the brokers of another node.
-    Remote(OutgoingQuestion),
+    Remote(OutgoingRequest),
 }
 
 /// A question for the brokers of another node. It is sent again until they acknowledge it.
 #[derive(Clone, Debug)]
-pub struct OutgoingQuestion {
+pub struct OutgoingRequest {
     pub node: u64,
-    pub question: BrokerQuestion,
+    pub question: BrokerRequest,
     /// Attempts left.
     pub attempts: u32,
 }
 
 /// What a question from another node requires here.
 #[derive(Debug)]
-pub enum IncomingQuestion<C> {
+pub enum IncomingRequest<C> {
     /// Hold a poll until there is a reply for it.
     Poll {
         /// The node that owns the partition, if not this one.
@@ -156,9 +156,9 @@ impl<N: Nodes> Owners<N> {
         // Only this message names the shards to reread, so it is retried. The others are repeated anyway.
         let attempts =
             if matches!(message, PartitionMessage::Refresh { .. }) { ATTEMPTS } else { 1 };
-        BrokerMessage::Remote(OutgoingQuestion {
+        BrokerMessage::Remote(OutgoingRequest {
             node,
-            question: BrokerQuestion::ToPartition { to, message },
+            question: BrokerRequest::ToPartition { to, message },
             attempts,
         })
     }
@@ -169,25 +169,25 @@ impl<N: Nodes> Owners<N> {
         let partition = PartitionKey { queue: sticky, number: 0 };
         match self.elsewhere(&partition) {
             Some(node) => {
-                let question = BrokerQuestion::Abandon { sticky: partition.queue };
-                BrokerMessage::Remote(OutgoingQuestion::to(node, question))
+                let question = BrokerRequest::Abandon { sticky: partition.queue };
+                BrokerMessage::Remote(OutgoingRequest::to(node, question))
             }
             None => BrokerMessage::Local(Input::Abandon(partition)),
         }
     }
 
     /// Sends a question to the brokers of all other nodes.
-    pub fn broadcast<C>(&self, question: &BrokerQuestion) -> Vec<BrokerMessage<C>> {
+    pub fn broadcast<C>(&self, question: &BrokerRequest) -> Vec<BrokerMessage<C>> {
         let (view, me) = (self.nodes.view(), self.nodes.me());
         let others = view.nodes().filter(|node| *node != me);
         others
-            .map(|node| BrokerMessage::Remote(OutgoingQuestion::to(node, question.clone())))
+            .map(|node| BrokerMessage::Remote(OutgoingRequest::to(node, question.clone())))
             .collect()
     }
 
     /// Makes all queues on all nodes reread a shard's backlog.
     pub fn refresh<C>(&self, shard: ShardId) -> Vec<BrokerMessage<C>> {
-        let mut messages = self.broadcast(&BrokerQuestion::Refresh { shard });
+        let mut messages = self.broadcast(&BrokerRequest::Refresh { shard });
         messages.push(BrokerMessage::AllLocal(Broadcast::Refresh(shard)));
         messages
     }
@@ -196,24 +196,24 @@ impl<N: Nodes> Owners<N> {
     /// versions.
     pub fn reroute<C>(&self, queues: &[QueueKey], shard: ShardId) -> Vec<BrokerMessage<C>> {
         let queues = queues.to_vec();
-        let question = BrokerQuestion::Rerouted { queues: queues.clone(), shard };
+        let question = BrokerRequest::Rerouted { queues: queues.clone(), shard };
         let mut messages = self.broadcast(&question);
         messages.push(BrokerMessage::AllLocal(Broadcast::Rerouted(queues, shard)));
         messages
     }
 
     /// A question did not arrive. Returns what to send after [`RETRY_PAUSE`].
-    pub fn retry<C>(&self, outgoing: OutgoingQuestion) -> Vec<BrokerMessage<C>> {
-        let OutgoingQuestion { node, question, attempts } = outgoing;
+    pub fn retry<C>(&self, outgoing: OutgoingRequest) -> Vec<BrokerMessage<C>> {
+        let OutgoingRequest { node, question, attempts } = outgoing;
         let attempts = attempts.saturating_sub(1);
-        let BrokerQuestion::Offers { offers, .. } = question else {
-            let outgoing = OutgoingQuestion { node, question, attempts };
+        let BrokerRequest::Offers { offers, .. } = question else {
+            let outgoing = OutgoingRequest { node, question, attempts };
             return if attempts > 0 { vec![BrokerMessage::Remote(outgoing)] } else { Vec::new() };
         };
         if attempts == 0 {
             // The nodes that own the queues now read the tasks from the shards themselves.
             let shards: BTreeSet<ShardId> = offers.iter().map(|offer| offer.shard).collect();
-            let refresh = |shard| self.broadcast(&BrokerQuestion::Refresh { shard });
+            let refresh = |shard| self.broadcast(&BrokerRequest::Refresh { shard });
             return shards.into_iter().flat_map(refresh).collect();
         }
         let (mut messages, mut by_node) = (Vec::new(), BTreeMap::<u64, Vec<Offer>>::new());
@@ -224,56 +224,56 @@ impl<N: Nodes> Owners<N> {
             }
         }
         let resent =
-            by_node.into_iter().map(|(node, offers)| OutgoingQuestion::offers(node, offers));
+            by_node.into_iter().map(|(node, offers)| OutgoingRequest::offers(node, offers));
         messages.extend(
-            resent.map(|outgoing| BrokerMessage::Remote(OutgoingQuestion { attempts, ..outgoing })),
+            resent.map(|outgoing| BrokerMessage::Remote(OutgoingRequest { attempts, ..outgoing })),
         );
         messages
     }
 
     /// Handles a question from another node. Nodes may disagree on the owner of a queue while they see
     /// different nodes. So if another node owns the queue, this one forwards the question, but only once.
-    pub fn receive<C>(&self, now: Time, question: BrokerQuestion) -> IncomingQuestion<C> {
-        IncomingQuestion::Messages(match question {
-            BrokerQuestion::Poll(PollRequest { partition, poller, wait, is_forwarded }) => {
+    pub fn receive<C>(&self, now: Time, question: BrokerRequest) -> IncomingRequest<C> {
+        IncomingRequest::Messages(match question {
+            BrokerRequest::Poll(PollRequest { partition, poller, wait, is_forwarded }) => {
                 let owner = self.elsewhere(&partition).filter(|_| !is_forwarded);
                 let wait = Duration::from_nanos(wait);
                 let poller = Poller { is_remote: true, ..poller };
-                return IncomingQuestion::Poll { owner, partition, poller, wait };
+                return IncomingRequest::Poll { owner, partition, poller, wait };
             }
-            BrokerQuestion::LegacyPoll(_)
-            | BrokerQuestion::LegacyPollBy(_)
-            | BrokerQuestion::LegacyPollSticky(_)
-            | BrokerQuestion::LegacyPollAs(_)
-            | BrokerQuestion::LegacyPollControlled(_) => {
+            BrokerRequest::LegacyPoll(_)
+            | BrokerRequest::LegacyPollBy(_)
+            | BrokerRequest::LegacyPollSticky(_)
+            | BrokerRequest::LegacyPollAs(_)
+            | BrokerRequest::LegacyPollControlled(_) => {
                 return self.receive(now, question.upgraded());
             }
-            BrokerQuestion::Describe { partition } => return IncomingQuestion::Describe(partition),
-            BrokerQuestion::Polled { namespace } => return IncomingQuestion::Polled(namespace),
-            BrokerQuestion::Offers { offers, is_forwarded } => {
+            BrokerRequest::Describe { partition } => return IncomingRequest::Describe(partition),
+            BrokerRequest::Polled { namespace } => return IncomingRequest::Polled(namespace),
+            BrokerRequest::Offers { offers, is_forwarded } => {
                 offers.into_iter().map(|offer| self.pass_on(offer, is_forwarded)).collect()
             }
-            BrokerQuestion::Refresh { shard } => {
+            BrokerRequest::Refresh { shard } => {
                 vec![BrokerMessage::AllLocal(Broadcast::Refresh(shard))]
             }
-            BrokerQuestion::ShutDown { queues, worker_instance_key, identity } => {
+            BrokerRequest::ShutDown { queues, worker_instance_key, identity } => {
                 let broadcast = Broadcast::ShutDown { queues, worker_instance_key, identity };
                 vec![BrokerMessage::AllLocal(broadcast)]
             }
-            BrokerQuestion::Abandon { sticky } => {
+            BrokerRequest::Abandon { sticky } => {
                 let partition = PartitionKey { queue: sticky, number: 0 };
                 vec![BrokerMessage::Local(Input::Abandon(partition))]
             }
-            BrokerQuestion::Plan { queue, partitions, version } => {
+            BrokerRequest::Plan { queue, partitions, version } => {
                 self.learn(now, queue, Division::plain(partitions), version)
             }
-            BrokerQuestion::PlanWith { queue, layout, version } => {
+            BrokerRequest::PlanWith { queue, layout, version } => {
                 self.learn(now, queue, Division::with_layout(layout), version)
             }
-            BrokerQuestion::ToPartition { to, message } => {
+            BrokerRequest::ToPartition { to, message } => {
                 vec![BrokerMessage::Local(Input::ToPartition { to, message })]
             }
-            BrokerQuestion::Rerouted { queues, shard } => {
+            BrokerRequest::Rerouted { queues, shard } => {
                 vec![BrokerMessage::AllLocal(Broadcast::Rerouted(queues, shard))]
             }
         })
@@ -294,25 +294,25 @@ impl<N: Nodes> Owners<N> {
         let partition = self.partition(&offer);
         match self.elsewhere(&partition).filter(|_| !is_forwarded) {
             Some(node) => {
-                let question = BrokerQuestion::Offers { offers: vec![offer], is_forwarded: true };
-                BrokerMessage::Remote(OutgoingQuestion::to(node, question))
+                let question = BrokerRequest::Offers { offers: vec![offer], is_forwarded: true };
+                BrokerMessage::Remote(OutgoingRequest::to(node, question))
             }
             None => BrokerMessage::Local(Input::Offer { partition, offer }),
         }
     }
 }
 
-impl OutgoingQuestion {
+impl OutgoingRequest {
     /// A question that is sent again until it arrives.
     #[must_use]
-    pub fn to(node: u64, question: BrokerQuestion) -> Self {
+    pub fn to(node: u64, question: BrokerRequest) -> Self {
         Self { node, question, attempts: ATTEMPTS }
     }
 
     /// Offers several tasks to a node in one message.
     #[must_use]
     pub fn offers(node: u64, offers: Vec<Offer>) -> Self {
-        Self::to(node, BrokerQuestion::Offers { offers, is_forwarded: false })
+        Self::to(node, BrokerRequest::Offers { offers, is_forwarded: false })
     }
 }
 
@@ -344,7 +344,7 @@ mod tests {
         let owners = Owners::new(FixedNodes(vec![1, 2, 3]));
         let (queue, first) = queue(&owners);
         let leaders = ShardLeaders { me: first, nodes: vec![1, 2, 3, 1] };
-        let plan = BrokerQuestion::plan(queue.clone(), &Division::beside(&leaders, 4), 1);
+        let plan = BrokerRequest::plan(queue.clone(), &Division::beside(&leaders, 4), 1);
         owners.receive::<()>(Time::ZERO, plan);
         let node = |owners: &Owners<_>, shard| match owners
             .offer::<()>(Offer { queue: queue.clone(), ..offer(shard, 1, 3, "") })
@@ -379,7 +379,7 @@ mod tests {
         let (queue, owner) = queue(&owners);
         let task = Offer { queue, ..offer(7, 1, 3, "") };
         let outgoing = match owners.offer::<()>(task.clone()) {
-            BrokerMessage::Offer(node, offer) => OutgoingQuestion::offers(node, vec![offer]),
+            BrokerMessage::Offer(node, offer) => OutgoingRequest::offers(node, vec![offer]),
             other => panic!("{other:?}"),
         };
         assert_eq!(outgoing.node, owner);
@@ -391,11 +391,11 @@ mod tests {
         let again = owners.retry::<()>(outgoing.clone());
         let [BrokerMessage::Remote(next)] = &again[..] else { panic!("{again:?}") };
         assert_eq!((next.node, next.attempts), (owner, outgoing.attempts - 1));
-        let last = owners.retry::<()>(OutgoingQuestion { attempts: 1, ..outgoing });
+        let last = owners.retry::<()>(OutgoingRequest { attempts: 1, ..outgoing });
         let is_refresh = |node: u64, message: &BrokerMessage<()>| match message {
-            BrokerMessage::Remote(OutgoingQuestion {
+            BrokerMessage::Remote(OutgoingRequest {
                 node: to,
-                question: BrokerQuestion::Refresh { shard },
+                question: BrokerRequest::Refresh { shard },
                 ..
             }) => (*to, *shard) == (node, ShardId(7)),
             _ => false,
@@ -409,9 +409,9 @@ mod tests {
         let (queue, owner) = queue(&owners);
         let offers = vec![Offer { queue, ..offer(7, 1, 3, "") }];
         let receive = |is_forwarded| {
-            let question = BrokerQuestion::Offers { offers: offers.clone(), is_forwarded };
+            let question = BrokerRequest::Offers { offers: offers.clone(), is_forwarded };
             match owners.receive::<()>(Time::ZERO, question) {
-                IncomingQuestion::Messages(messages) => messages,
+                IncomingRequest::Messages(messages) => messages,
                 other => panic!("{other:?}"),
             }
         };

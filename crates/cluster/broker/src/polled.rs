@@ -51,7 +51,7 @@ mod tests {
     use super::*;
     use crate::{
         Broker, PartitionLimits, PollReply, QueueConfig, ShardLeaders,
-        broker::message::{Action, Broadcast, Driver, Input, Moment},
+        broker::message::{Action, Broadcast, BrokerContext, Driver, Input},
         plans::{PartitionKey, Plans},
         tests::{RATE_MAX, T0, offer},
     };
@@ -86,7 +86,7 @@ mod tests {
     fn a_shutdown_refuses_no_poll_of_another_namespace() {
         let limits = PartitionLimits { max: 1, tasks_per_second: 1e9 };
         let mut broker: Broker<()> = Broker::new(T0, RATE_MAX, limits);
-        let at = Moment { now: T0, driver: &OneNode::default() };
+        let at = BrokerContext { now: T0, driver: &OneNode::default() };
         let queue = |n| QueueKey {
             namespace: NamespaceId(uuid::Uuid::from_u128(n)),
             kind: TaskKind::Workflow,
@@ -113,7 +113,7 @@ mod tests {
             (OneNode::default(), PartitionLimits { max: 1, tasks_per_second: 1e9 });
         let mut broker: Broker<PollReply> = Broker::new(T0, RATE_MAX, limits);
         let namespace = NamespaceId(RunId::FIRST.0);
-        let at = Moment { now: T0 + Duration::from_secs(1), driver: &node };
+        let at = BrokerContext { now: T0 + Duration::from_secs(1), driver: &node };
         let partition = |name: &str| PartitionKey {
             queue: QueueKey { namespace, kind: TaskKind::Workflow, name: name.into() },
             number: 0,

@@ -13,7 +13,7 @@ use crate::{
 /// A question to the brokers of another node. Nodes may disagree on the owner of a queue while they see
 /// different nodes. So a node that does not own the queue forwards a poll or a task, but only once.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum BrokerQuestion {
+pub enum BrokerRequest {
     /// The variants with this prefix only keep the numbers of released encodings: see [`legacy`].
     LegacyPoll(legacy::PlainPoll),
     /// Offers tasks. The answer is empty, as for all variants below that name none.
@@ -81,7 +81,7 @@ pub enum BrokerQuestion {
     Poll(PollRequest),
 }
 
-impl BrokerQuestion {
+impl BrokerRequest {
     /// The question that carries a plan: `PlanWith` or `Plan`.
     #[must_use]
     pub fn plan(queue: QueueKey, division: &Division, version: u64) -> Self {

@@ -16,20 +16,20 @@ use crate::{
         endpoint::EndpointSpec,
         rules::Rule,
     },
-    wire::MetaQuestion,
+    wire::MetaPeerRequest,
 };
 
 fn concurrency_changes(id: NamespaceId, now: Time) -> [Change; 4] {
-    use everspan_types::concurrency::{ConcurrencyScope, Places};
+    use everspan_types::concurrency::{ConcurrencyScope, PermitCount};
 
     use crate::{ConcurrencyAction, ConcurrencyChange};
     let change = |action| {
         let scope = ConcurrencyScope::ActivitiesByFairnessKey { task_queue: "money".into() };
         Change::ChangeConcurrency(id, Box::new(ConcurrencyChange::new(now, scope, action)))
     };
-    let overrides = vec![("a".into(), Some(Places::Unlimited)), ("b".into(), None)];
+    let overrides = vec![("a".into(), Some(PermitCount::Unlimited)), ("b".into(), None)];
     [
-        change(ConcurrencyAction::Set { places: Some(Places::AtMost(3)), overrides }),
+        change(ConcurrencyAction::Set { places: Some(PermitCount::AtMost(3)), overrides }),
         change(ConcurrencyAction::Remove),
         Change::ActivateConcurrencyLimit(id, 7),
         Change::RecountConcurrency(Some(now)),
@@ -38,14 +38,15 @@ fn concurrency_changes(id: NamespaceId, now: Time) -> [Change; 4] {
 
 #[test]
 fn golden_meta_rate_limit_questions() {
-    use everspan_types::concurrency::{ConcurrencyScope, Places, StartRate};
+    use everspan_types::concurrency::{ConcurrencyScope, PermitCount, StartRate};
 
     use crate::{ConcurrencyAction, ConcurrencyChange};
     let question = |scope, rate, keeps_newest| {
         let overrides = vec![("a".into(), None)];
-        let action = ConcurrencyAction::of(Some(Places::AtMost(3)), overrides, rate, keeps_newest);
+        let action =
+            ConcurrencyAction::of(Some(PermitCount::AtMost(3)), overrides, rate, keeps_newest);
         let change = Box::new(ConcurrencyChange::new(Time::from_millis(9), scope, action));
-        MetaQuestion::Change(Change::ChangeConcurrency(NamespaceId(Uuid::from_u128(1)), change))
+        MetaPeerRequest::Change(Change::ChangeConcurrency(NamespaceId(Uuid::from_u128(1)), change))
     };
     let rate = StartRate { starts: 100, period_ms: 60_000 };
     let name = || "Send".to_owned();
@@ -158,9 +159,9 @@ fn golden_meta_questions() {
                 Change::RecordLost([2].into()),
                 Change::RecordSettled(vec![(shard, vec![1, 2, 3])]),
             ]
-            .map(MetaQuestion::Change),
+            .map(MetaPeerRequest::Change),
         )
-        .and([MetaQuestion::AwaitIndex(5), MetaQuestion::Rows(5, b"k"[..].into())])
+        .and([MetaPeerRequest::AwaitIndex(5), MetaPeerRequest::Rows(5, b"k"[..].into())])
         .and(
             [
                 deploy(DeploymentOrder::Register(build(), ("money".into(), 1))),
@@ -181,13 +182,13 @@ fn golden_meta_questions() {
                 Change::CreateRule(now, rule()),
                 Change::DeleteRule(id, "held".into()),
             ]
-            .map(MetaQuestion::Change),
+            .map(MetaPeerRequest::Change),
         )
         .and(
             [Change::CreateApiKey(key), Change::RevokeApiKey("ab12".into())]
-                .map(MetaQuestion::Change),
+                .map(MetaPeerRequest::Change),
         )
-        .and([MetaQuestion::Change(Change::SetLimits(id, limits))])
+        .and([MetaPeerRequest::Change(Change::SetLimits(id, limits))])
         .and(
             [
                 Change::SetCopysets(Vec::new(), vec![vec![1, 2, 3], vec![4, 5, 6]]),
@@ -199,7 +200,7 @@ fn golden_meta_questions() {
                     split: Some((order, vec![1, 2, 3])),
                 })),
             ]
-            .map(MetaQuestion::Change),
+            .map(MetaPeerRequest::Change),
         )
         .and(
             [
@@ -210,7 +211,7 @@ fn golden_meta_questions() {
                 Change::AddShards([(shard, vec![1])].into()),
                 Change::ReplaceRows(5, vec![(b"k"[..].into(), b"v"[..].into())]),
             ]
-            .map(MetaQuestion::Change),
+            .map(MetaPeerRequest::Change),
         )
         .and(
             [
@@ -224,9 +225,9 @@ fn golden_meta_questions() {
                     everspan_types::Principal::new("jwt", "alice"),
                 ),
             ]
-            .map(MetaQuestion::Change),
+            .map(MetaPeerRequest::Change),
         )
-        .and(concurrency_changes(id, now).map(MetaQuestion::Change))
+        .and(concurrency_changes(id, now).map(MetaPeerRequest::Change))
         .and({
             use crate::{ArchivalRequest, ArchiveChange};
             let archival = ArchivalRequest {
@@ -250,28 +251,28 @@ fn golden_meta_questions() {
                 ArchiveChange::TakeOverEnded(2, Ok(8)),
                 ArchiveChange::TakeOverEnded(2, Err("gone".into())),
             ]
-            .map(|change| MetaQuestion::Change(Change::Archive(id, change)))
+            .map(|change| MetaPeerRequest::Change(Change::Archive(id, change)))
         })
-        .and(erasure_changes(id).map(|change| MetaQuestion::Change(Change::Archive(id, change))))
-        .and([MetaQuestion::Change(Change::SetClaim(Box::new((
+        .and(erasure_changes(id).map(|change| MetaPeerRequest::Change(Change::Archive(id, change))))
+        .and([MetaPeerRequest::Change(Change::SetClaim(Box::new((
             crate::StoreName::Archives("s3://kept".into()),
             None,
             Some(crate::StoreClaim::default()),
         ))))])
         .and([
-            MetaQuestion::Change(Change::Reincarnate(3, uuid, "10.0.0.3:7253".into())),
-            MetaQuestion::Reincarnate(3, uuid, "10.0.0.3:7253".into()),
+            MetaPeerRequest::Change(Change::Reincarnate(3, uuid, "10.0.0.3:7253".into())),
+            MetaPeerRequest::Reincarnate(3, uuid, "10.0.0.3:7253".into()),
         ])
         .check(env!("CARGO_MANIFEST_DIR"), "meta-questions");
 }
 
 fn erasure_changes(namespace: everspan_types::NamespaceId) -> [crate::ArchiveChange; 7] {
-    use crate::{ArchiveChange, ArchiveOrder, ArchiveOrderKind, ArchivePlace};
+    use crate::{ArchiveChange, ArchiveLocation, ArchiveOrder, ArchiveOrderKind};
     let id = uuid::Uuid::from_u128(5);
     let order =
         |kind| ArchiveOrder { id, kind, runs: vec![("order".into(), everspan_types::RunId(id))] };
     let place =
-        ArchivePlace { history_uri: "s3://a".into(), visibility_uri: "s3://b".into(), root: 7 };
+        ArchiveLocation { history_uri: "s3://a".into(), visibility_uri: "s3://b".into(), root: 7 };
     let retention = Some(std::time::Duration::from_secs(86_400));
     [
         ArchiveChange::CommittedIn(2, 7),

@@ -17,7 +17,7 @@ use crate::{
         Input, MetaAction, MetaReplicaOptions, MetaReply, MetaSelfMessage, NodeStatus, Replica,
     },
     state::{Snapshot, members::MemberState},
-    wire::MetaQuestion,
+    wire::MetaPeerRequest,
 };
 
 /// The meta group's ID in the log and in the store.
@@ -186,7 +186,7 @@ pub(crate) async fn request_rows(
     index: u64,
     from: bytes::Bytes,
 ) -> Result<Page> {
-    let question = wire::to_bytes(&MetaQuestion::Rows(index, from));
+    let question = wire::to_bytes(&MetaPeerRequest::Rows(index, from));
     let wait = peers.bulk_wait(node, Peers::BULK_WAIT_MIN);
     let answer = peers.request_bulk(node, Topic::Meta, question, wait).await;
     let answer = answer.map_err(|error| Error::unavailable(error.to_string()))?;

@@ -22,7 +22,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use everspan_peers::{PeerRequestError, Peers, RawAnswer, SearchLimit, Topic};
+use everspan_peers::{PeerRequestError, Peers, RawResponse, SearchLimit, Topic};
 use everspan_replication::{Handle, Votes};
 use everspan_storage::{Page, Store};
 use everspan_types::{Error, Result, ShardId, Time, wire};
@@ -41,7 +41,7 @@ use crate::{
         Snapshot,
         members::{Member, MemberState, removed},
     },
-    wire::MetaQuestion,
+    wire::MetaPeerRequest,
 };
 
 /// How long to search for a leader after the last one was lost.
@@ -222,7 +222,7 @@ impl MetaHandle {
 
     /// The other nodes among `nodes` that have applied every change that this node has.
     pub async fn caught_up_of(&self, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
-        let question = wire::to_bytes(&MetaQuestion::AwaitIndex(self.status.borrow().applied));
+        let question = wire::to_bytes(&MetaPeerRequest::AwaitIndex(self.status.borrow().applied));
         let requests = nodes.iter().filter(|node| **node != self.peers.me()).map(async |node| {
             let answer = self.peers.request(*node, Topic::Meta, question.clone(), SEEN_MAX).await;
             answer.is_ok().then_some(*node)
@@ -250,7 +250,7 @@ impl MetaHandle {
     }
 
     async fn decide_at_any(peers: &Peers, founded: &[u64], change: Change) -> Result<()> {
-        let question = wire::to_bytes(&MetaQuestion::Change(change));
+        let question = wire::to_bytes(&MetaPeerRequest::Change(change));
         for node in founded {
             let answer = peers.request(*node, Topic::Meta, question.clone(), CHANGE_MAX).await;
             let Ok(answer) = answer else { continue };
@@ -338,7 +338,7 @@ impl MetaHandle {
     pub(crate) async fn change(&self, change: Change) -> Result<()> {
         let index = self.change_here(change).await?;
         if !self.peers.is_alone() {
-            let question = wire::to_bytes(&MetaQuestion::AwaitIndex(index));
+            let question = wire::to_bytes(&MetaPeerRequest::AwaitIndex(index));
             let others = self.peers.statuses().into_keys();
             let seen = others
                 .map(|node| self.peers.request(node, Topic::Meta, question.clone(), SEEN_MAX));
@@ -397,7 +397,7 @@ impl MetaHandle {
     }
 
     async fn decide_there(&self, leader: u64, change: &Change) -> Result<u64> {
-        let question = wire::to_bytes(&MetaQuestion::Change(change.clone()));
+        let question = wire::to_bytes(&MetaPeerRequest::Change(change.clone()));
         let answer = self.peers.request(leader, Topic::Meta, question, CHANGE_MAX).await;
         let answer = answer.map_err(|e| match e {
             PeerRequestError::NotSent(_) => Error::Moved { shard: ShardId(0), leader: 0 },
@@ -443,19 +443,21 @@ impl MetaHandle {
         &self,
         question: Bytes,
         check_spare: impl FnOnce(u64) -> futures::future::BoxFuture<'static, Result<()>>,
-    ) -> RawAnswer {
-        let question: MetaQuestion = wire::from_bytes(&question)?;
+    ) -> RawResponse {
+        let question: MetaPeerRequest = wire::from_bytes(&question)?;
         Ok(match question {
             // A new node knows only the founders, and the leader may be another node.
-            MetaQuestion::Change(change @ (Change::Join(..) | Change::AdmitLate(..))) => {
+            MetaPeerRequest::Change(change @ (Change::Join(..) | Change::AdmitLate(..))) => {
                 wire::to_bytes(&self.decide(change).await)
             }
-            MetaQuestion::Change(change) => wire::to_bytes(&self.decide_locally(change).await),
-            MetaQuestion::Rows(index, from) => wire::to_bytes(&self.local_rows(index, from).await),
-            MetaQuestion::Reincarnate(node, dir, address) => {
+            MetaPeerRequest::Change(change) => wire::to_bytes(&self.decide_locally(change).await),
+            MetaPeerRequest::Rows(index, from) => {
+                wire::to_bytes(&self.local_rows(index, from).await)
+            }
+            MetaPeerRequest::Reincarnate(node, dir, address) => {
                 wire::to_bytes(&self.grant_incarnation(node, dir, address, check_spare(node)).await)
             }
-            MetaQuestion::AwaitIndex(index) => {
+            MetaPeerRequest::AwaitIndex(index) => {
                 let mut status = self.status.clone();
                 let _ = status.wait_for(|now| now.applied >= index).await;
                 wire::to_bytes(&Ok::<_, Error>(()))

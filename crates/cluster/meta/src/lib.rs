@@ -41,7 +41,7 @@ pub use state::role::{Applying, Promotion, StandbyProgress, TakeOverClaim};
 pub use state::{
     Meta, Snapshot,
     api_keys::{ApiKey, without_revoked_keys},
-    archive::{ArchivalRequest, ArchiveChange, ArchivePlace, ArchiveTakeOver, NamespaceArchive},
+    archive::{ArchivalRequest, ArchiveChange, ArchiveLocation, ArchiveTakeOver, NamespaceArchive},
     archive_orders::{ArchiveOrder, ArchiveOrderKind},
     backup::{Restore, rows_as_of_a_cut},
     batch::{

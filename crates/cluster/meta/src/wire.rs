@@ -8,7 +8,7 @@ use crate::change::Change;
 
 /// A question from one node to another.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum MetaQuestion {
+pub(crate) enum MetaPeerRequest {
     /// Decide on a change. The answer is a `Result` with its index.
     Change(Change),
     /// Wait until the node sees changes up to this index. The answer is an empty `Result`.

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use everspan_meta::{
-    ArchivalRequest, ArchiveChange, ArchiveOrder, ArchiveOrderKind, ArchivePlace, ArchiveTakeOver,
-    ClusterRole, Meta, OtherCluster, StandbyProgress,
+    ArchivalRequest, ArchiveChange, ArchiveLocation, ArchiveOrder, ArchiveOrderKind,
+    ArchiveTakeOver, ClusterRole, Meta, OtherCluster, StandbyProgress,
 };
 use everspan_proto::workflowservice as api;
 use everspan_types::{
@@ -69,7 +69,7 @@ fn golden_meta_archive_orders() {
 fn a_move_leaves_no_promised_root_behind() {
     let mut meta = archived();
     let mut passes = |change| meta.change_archive(NAMESPACE, &change).is_ok();
-    let copy = |root| ArchiveChange::Move(ArchivePlace { root, ..ArchivePlace::default() });
+    let copy = |root| ArchiveChange::Move(ArchiveLocation { root, ..ArchiveLocation::default() });
     assert!(passes(ArchiveChange::CommittedIn(1, 7)));
     assert!(!passes(copy(6)) && passes(copy(7)));
     assert!(!passes(ArchiveChange::CommittedIn(1, 8)), "that root is in the old store");

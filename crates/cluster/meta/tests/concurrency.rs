@@ -15,7 +15,7 @@ use everspan_types::{
     Error, NamespaceId, Result, ShardId, Time,
     concurrency::{
         ConcurrencyLimits, ConcurrencyScope as Scope, ConcurrencyState, GATE_KEY_MAX, KnownLimits,
-        LimitStatus, Places, StartRate, gate_key,
+        LimitStatus, PermitCount, StartRate, gate_key,
     },
     golden::{RecordKind, Rows},
 };
@@ -70,7 +70,7 @@ impl Stored {
     }
 
     fn set(&mut self, scope: Scope, places: u32) -> Result<()> {
-        self.change(scope, ConcurrencyAction::set(Places::AtMost(places)))
+        self.change(scope, ConcurrencyAction::set(PermitCount::AtMost(places)))
     }
 
     fn activate(&mut self, number: u64) {
@@ -113,7 +113,7 @@ fn by_customer() -> Scope {
     Scope::WorkflowsByAttribute { workflow_type: None, attribute: "Customer".into() }
 }
 
-fn overriding(keys: impl IntoIterator<Item = String>, places: Places) -> ConcurrencyAction {
+fn overriding(keys: impl IntoIterator<Item = String>, places: PermitCount) -> ConcurrencyAction {
     let overrides = keys.into_iter().map(|key| (key, Some(places))).collect();
     ConcurrencyAction::Set { places: None, overrides }
 }
@@ -122,16 +122,19 @@ fn overriding(keys: impl IntoIterator<Item = String>, places: Places) -> Concurr
 fn limits_count_again_under_new_numbers_after_a_loss() {
     let mut stored = Stored::new();
     stored.set(queue("mail"), 3).unwrap();
-    let overrides = vec![("a".into(), Some(Places::AtMost(9)))];
+    let overrides = vec![("a".into(), Some(PermitCount::AtMost(9)))];
     stored.change(by_key(), ConcurrencyAction::Set { places: None, overrides }).unwrap();
     stored.activate(2);
     stored.apply(|meta| meta.renew(NOW, 4, ShardId(1), &[1, 2, 3], &[4])).unwrap();
     let all = stored.limits();
-    assert_eq!((all.status(2), all.limits[&3].places), (LimitStatus::Removed, Places::AtMost(3)));
+    assert_eq!(
+        (all.status(2), all.limits[&3].places),
+        (LimitStatus::Removed, PermitCount::AtMost(3))
+    );
     let limit = &all.limits[&4];
     assert_eq!(
-        (limit.state, limit.places_of("a")),
-        (ConcurrencyState::Counting, Places::AtMost(9))
+        (limit.state, limit.permits_of("a")),
+        (ConcurrencyState::Counting, PermitCount::AtMost(9))
     );
 
     // Shards may know limits that the meta group has lost.
@@ -146,7 +149,7 @@ fn limits_count_again_under_new_numbers_after_a_loss() {
 #[test]
 fn golden_meta_concurrency_limits() {
     let mut stored = Stored::with_all_kinds();
-    let action = overriding(["gold".to_owned()], Places::Unlimited);
+    let action = overriding(["gold".to_owned()], PermitCount::Unlimited);
     let change = ConcurrencyChange {
         reason: "why".into(),
         identity: "cli".into(),
@@ -176,7 +179,7 @@ fn a_rate_and_debounce_stay_until_they_are_removed() {
     let mut stored = Stored::new();
     stored.change(by_customer(), configuring(Some(RATE), true)).unwrap();
     stored.set(by_customer(), 2).unwrap();
-    stored.change(by_customer(), overriding(["a".to_owned()], Places::Unlimited)).unwrap();
+    stored.change(by_customer(), overriding(["a".to_owned()], PermitCount::Unlimited)).unwrap();
     stored.apply(|meta| meta.renew(NOW, 4, ShardId(1), &[1, 2, 3], &[4])).unwrap();
     stored.apply(|meta| Ok(meta.recount_concurrency(Some(NOW)))).unwrap();
     let older = stored.rows();
@@ -259,8 +262,9 @@ fn limits_and_overrides_are_bounded() {
     for n in 2..CONCURRENCY_LIMITS_MAX {
         stored.set(queue(&n.to_string()), 1).unwrap();
     }
-    stored.change(by_key(), overriding(keys, Places::AtMost(1))).unwrap();
-    let one_more = stored.change(by_customer(), overriding(["a".to_owned()], Places::AtMost(1)));
+    stored.change(by_key(), overriding(keys, PermitCount::AtMost(1))).unwrap();
+    let one_more =
+        stored.change(by_customer(), overriding(["a".to_owned()], PermitCount::AtMost(1)));
     assert!(matches!(one_more, Err(Error::FailedPrecondition(_))));
     stored.set(by_customer(), 1).unwrap();
     assert!(matches!(stored.set(queue("more"), 1), Err(Error::FailedPrecondition(_))));

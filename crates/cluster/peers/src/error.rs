@@ -20,7 +20,7 @@ pub enum PeersError {
 
 /// Why a node does not answer a question. The other node gets the message as text.
 #[derive(Debug, thiserror::Error)]
-pub enum AnswerError {
+pub enum ResponseError {
     /// The bytes are no question of this release.
     #[error(transparent)]
     Malformed(#[from] EnvelopeError),

@@ -15,26 +15,26 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    AnswerError,
+    ResponseError,
+    connection::PeerConnection,
     cuts::{self, NodeStream},
-    line::PeerLine,
+    exchange::{FrameAssembler, RunningResponses},
     links::Peers,
     messages::{
-        Envelope, FrameKind, Frames, Hello, Introduction, LineKind, Opening, Topic, Verdict,
+        ConnectionKind, Envelope, FrameKind, Frames, Hello, Introduction, Opening, Topic, Verdict,
     },
-    questions::{FrameAssembler, RunningAnswers},
     stubs::peers_server,
 };
 
 /// The answer to a question, or why this node cannot answer now.
-pub type RawAnswer = Result<Bytes, AnswerError>;
+pub type RawResponse = Result<Bytes, ResponseError>;
 
 /// The service of a node for the other nodes.
 pub trait Service: Send + Sync + 'static {
     /// Takes log messages of another node. Must not block.
     fn log(&self, batch: Bytes);
     /// Answers a question. The future is dropped if the requesting node gives up.
-    fn answer(&self, topic: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer>;
+    fn answer(&self, topic: Topic, question: Bytes) -> BoxFuture<'static, RawResponse>;
 }
 
 #[derive(Clone)]
@@ -43,7 +43,7 @@ pub(crate) struct Handler {
     pub(crate) service: Arc<dyn Service>,
     /// Answers in progress.
     pub(crate) answers: TaskTracker,
-    pub(crate) moving: MovingLines,
+    pub(crate) moving: MovingConnections,
 }
 
 /// Most lines of a kind that wait for their thread. If that hangs, other nodes dial again and again.
@@ -51,37 +51,37 @@ const MOVING_MAX: usize = 16;
 
 /// Places for open lines on the way to their threads.
 #[derive(Clone)]
-pub(crate) struct MovingLines {
+pub(crate) struct MovingConnections {
     log: Arc<Semaphore>,
     questions: Arc<Semaphore>,
 }
 
-impl MovingLines {
+impl MovingConnections {
     pub(crate) fn new() -> Self {
         let places = || Arc::new(Semaphore::new(MOVING_MAX));
         Self { log: places(), questions: places() }
     }
 
-    fn of(&self, kind: LineKind) -> Arc<Semaphore> {
+    fn of(&self, kind: ConnectionKind) -> Arc<Semaphore> {
         match kind {
-            LineKind::Log => self.log.clone(),
-            LineKind::Questions => self.questions.clone(),
+            ConnectionKind::Log => self.log.clone(),
+            ConnectionKind::Questions => self.questions.clone(),
         }
     }
 }
 
 /// What a member opens a line for.
-enum LineUse {
-    Own { node: u64, kind: LineKind },
+enum ConnectionUse {
+    Own { node: u64, kind: ConnectionKind },
     Relay { to: u64 },
 }
 
 impl Handler {
     /// Serves a line until it ends.
-    pub(crate) async fn serve_line(self, stream: NodeStream) -> io::Error {
+    pub(crate) async fn serve_peer_connection(self, stream: NodeStream) -> io::Error {
         let (line, node, kind) = match timeout(HANDSHAKE_MAX, self.open(stream)).await {
-            Ok(Ok((line, LineUse::Own { node, kind }))) => (line, node, kind),
-            Ok(Ok((line, LineUse::Relay { to }))) => {
+            Ok(Ok((line, ConnectionUse::Own { node, kind }))) => (line, node, kind),
+            Ok(Ok((line, ConnectionUse::Relay { to }))) => {
                 let ended = self.peers.relay(line, to).await.err();
                 return ended.unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into());
             }
@@ -103,16 +103,16 @@ impl Handler {
         AbortOnDropHandle::new(runtime.spawn(serving)).await.unwrap_or_else(io::Error::from)
     }
 
-    async fn serve_open(&self, line: PeerLine, node: u64, kind: LineKind) -> io::Error {
+    async fn serve_open(&self, line: PeerConnection, node: u64, kind: ConnectionKind) -> io::Error {
         match kind {
-            LineKind::Log => {
+            ConnectionKind::Log => {
                 let take = |batch| {
                     self.service.log(batch);
                     Ok(())
                 };
                 line.run(stream::pending(), take).await
             }
-            LineKind::Questions => {
+            ConnectionKind::Questions => {
                 let (mut conversation, answers) = self.conversation(node);
                 let answers = answers.map(|frames| frames.encode_to_vec().into());
                 line.run(answers, |raw| conversation.take(Frames::decode(raw)?)).await
@@ -121,28 +121,28 @@ impl Handler {
     }
 
     /// Waits until a member opens the line. A line for a relay has yet to get its verdict.
-    async fn open(&self, stream: NodeStream) -> io::Result<(PeerLine, LineUse)> {
+    async fn open(&self, stream: NodeStream) -> io::Result<(PeerConnection, ConnectionUse)> {
         let wire = stream.wire();
-        let mut line = PeerLine::greet(stream).await?;
+        let mut line = PeerConnection::greet(stream).await?;
         loop {
             let Opening { by, kind, relay_to } = line.receive().await?;
             wire.arrival(by.node).await;
-            let kind =
-                LineKind::try_from(kind).map_err(|_| "unknown type of peer connection".to_owned());
+            let kind = ConnectionKind::try_from(kind)
+                .map_err(|_| "unknown type of peer connection".to_owned());
             let admitted = self.peers.check_member(&by).and(kind);
             if admitted.is_ok() && relay_to != 0 {
-                return Ok((line, LineUse::Relay { to: relay_to }));
+                return Ok((line, ConnectionUse::Relay { to: relay_to }));
             }
             line.send(&Verdict { refusal: admitted.clone().err() }).await?;
             if let Ok(kind) = admitted {
-                return Ok((line, LineUse::Own { node: by.node, kind }));
+                return Ok((line, ConnectionUse::Own { node: by.node, kind }));
             }
         }
     }
 
     /// Begins to take questions of a node. Returns the stream of answers, too.
     fn conversation(&self, node: u64) -> (Conversation, impl Stream<Item = Frames> + use<>) {
-        let (answering, answers) = RunningAnswers::new(self.answers.clone());
+        let (answering, answers) = RunningResponses::new(self.answers.clone());
         let incoming = FrameAssembler::default();
         (Conversation { handler: self.clone(), node, incoming, answering }, answers)
     }
@@ -167,7 +167,7 @@ struct Conversation {
     handler: Handler,
     node: u64,
     incoming: FrameAssembler,
-    answering: RunningAnswers,
+    answering: RunningResponses,
 }
 
 impl Conversation {

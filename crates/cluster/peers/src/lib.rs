@@ -19,7 +19,7 @@
 //! Each node has two long-lived streams to each other node. One carries the log, which must not wait behind large
 //! answers. The other carries requests to shards and brokers (*questions*) and their replies (*answers*), in any
 //! order. Each stream has its own connection (a *line*), which runs on the thread that uses it
-//! ([`LineRuntimes`]). To a node of an earlier release, it is a gRPC stream. Heartbeats and the rare questions
+//! ([`ConnectionRuntimes`]). To a node of an earlier release, it is a gRPC stream. Heartbeats and the rare questions
 //! for the metadata Raft group are gRPC calls.
 //!
 //! An idle node's traffic does not grow with the cluster. It sends frequent heartbeats to two nodes only
@@ -34,16 +34,16 @@
 //! that it speaks. Only the metadata Raft group answers unknown nodes, so that they can join.
 
 mod admission;
+mod connection;
 mod cuts;
 mod error;
+mod exchange;
 mod handler;
 mod health;
-mod line;
 mod links;
 mod messages;
 mod metrics;
 mod nodes;
-mod questions;
 mod route;
 mod search_limit;
 mod server;
@@ -56,16 +56,16 @@ mod stubs {
 }
 
 pub use cuts::{Cut, CutSwitch};
-pub use error::{AnswerError, PeersError};
-pub use handler::{RawAnswer, Service};
+pub use error::{PeersError, ResponseError};
+pub use exchange::PeerRequestError;
+pub use handler::{RawResponse, Service};
 pub use health::{DelaySample, HealthMonitor, PeerHealth};
-pub use links::{LineRuntimes, PeerOptions, Peers, presence::Presence};
+pub use links::{ConnectionRuntimes, PeerOptions, Peers, presence::Presence};
 pub use messages::{
     Health, MemoryUsage, NodeProblem, NodeProblems, NodeSetup, NodeUsage, SlowCause, StopStage,
     Topic,
 };
 pub use nodes::{FixedNodes, Nodes, PlantedBug};
-pub use questions::PeerRequestError;
 pub use route::{RouteChoice, RouteTrial};
 pub use search_limit::SearchLimit;
 pub use server::PeerListener;

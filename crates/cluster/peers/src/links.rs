@@ -36,12 +36,12 @@ use tracing::{info, warn};
 use crate::{
     PeersError,
     cuts::CutSwitch,
+    exchange::{PeerRequestError, RequestSender},
     messages::{
-        CLUSTER, FOUNDED, Hello, Introduction, LineKind, MESSAGE_MAX, NODE, NodeUsage,
+        CLUSTER, ConnectionKind, FOUNDED, Hello, Introduction, MESSAGE_MAX, NODE, NodeUsage,
         PROTOCOL_HEADER, SPEAKS, StopStage,
     },
     metrics,
-    questions::{PeerRequestError, QuestionSender},
     stubs::peers_client::PeersClient,
     tls::{Dialer, TIMEOUT},
     view::{PeerStatus, PeerTable, View},
@@ -89,13 +89,13 @@ pub struct PeerOptions {
     /// Injects network partitions, if the node allows fault injection.
     pub cuts: Option<CutSwitch>,
     /// Where open lines run, unless they stay on the runtime that starts the connections.
-    pub line_runtimes: Option<LineRuntimes>,
+    pub line_runtimes: Option<ConnectionRuntimes>,
 }
 
 /// The runtimes of the threads that consume the lines' messages. Running a line there saves a thread wake-up
 /// for each message.
 #[derive(Clone, Debug)]
-pub struct LineRuntimes {
+pub struct ConnectionRuntimes {
     /// For the log's messages.
     pub log: Handle,
     /// For questions and answers.
@@ -118,7 +118,7 @@ struct PeersInner {
     links: RwLock<BTreeMap<u64, Link>>,
     /// The runtime of the links; `None` if this node is alone.
     runtime: Option<Handle>,
-    line_runtimes: Option<LineRuntimes>,
+    line_runtimes: Option<ConnectionRuntimes>,
     /// See [`Peers::open`].
     is_open: AtomicBool,
     founded: Mutex<String>,
@@ -155,9 +155,9 @@ struct Link {
     /// For the meta group. Heartbeats have a connection of their own.
     meta: GrpcConnection,
     /// Sends questions for shards and brokers.
-    sender: QuestionSender,
+    sender: RequestSender,
     /// See [`Peers::request_bulk`].
-    bulk: QuestionSender,
+    bulk: RequestSender,
     /// See [`Peers::bulk_wait`].
     missed_bulk_wait: Mutex<Duration>,
     log: mpsc::UnboundedSender<Bytes>,
@@ -359,9 +359,9 @@ impl Peers {
         let trouble = Arc::new(Notify::new());
         let routing = self.clone().keep_route([heartbeats.clone(), meta.clone()], trouble.clone());
         let greeting = self.clone().greet(node, heartbeats, meta.clone(), trouble);
-        let sender = QuestionSender::default();
+        let sender = RequestSender::default();
         let conversing = stream(&meta).converse(sender.clone());
-        let bulk = QuestionSender::default();
+        let bulk = RequestSender::default();
         let tasks = [
             runtime.spawn(stream(&meta).converse_on_demand(bulk.clone())),
             runtime.spawn(feeding),
@@ -422,10 +422,10 @@ impl Peers {
     }
 
     /// The runtime for an open line.
-    pub(crate) fn runtime_of(&self, kind: LineKind) -> Handle {
+    pub(crate) fn runtime_of(&self, kind: ConnectionKind) -> Handle {
         match (&self.inner.line_runtimes, kind) {
-            (Some(runtimes), LineKind::Log) => runtimes.log.clone(),
-            (Some(runtimes), LineKind::Questions) => runtimes.questions.clone(),
+            (Some(runtimes), ConnectionKind::Log) => runtimes.log.clone(),
+            (Some(runtimes), ConnectionKind::Questions) => runtimes.questions.clone(),
             (None, _) => Handle::current(),
         }
     }
@@ -524,7 +524,7 @@ impl Peers {
     }
 
     /// False if this node acts like a release without lines.
-    pub(crate) fn has_lines(&self) -> bool {
+    pub(crate) fn has_connections(&self) -> bool {
         self.speaks() >= LINES
     }
 

@@ -87,7 +87,7 @@ pub(crate) struct Introduction {
 pub(crate) struct Opening {
     #[prost(message, required, tag = "1")]
     pub(crate) by: Introduction,
-    #[prost(enumeration = "LineKind", tag = "2")]
+    #[prost(enumeration = "ConnectionKind", tag = "2")]
     pub(crate) kind: i32,
     /// If not 0, the line only relays a connection to this node. Since [`everspan_base::wire::RELAYS`].
     #[prost(uint64, tag = "3")]
@@ -97,7 +97,7 @@ pub(crate) struct Opening {
 /// What a line carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-pub(crate) enum LineKind {
+pub(crate) enum ConnectionKind {
     /// Batches of log messages, from the node that opened it.
     Log = 0,
     /// [`Frames`], in both directions.

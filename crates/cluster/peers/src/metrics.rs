@@ -89,7 +89,7 @@ pub(crate) fn count_heartbeat() {
     COUNTERS.iter().for_each(|counters| counters.heartbeats.inc());
 }
 
-pub(crate) fn count_question(topic: Topic) {
+pub(crate) fn count_peer_request(topic: Topic) {
     let by_topic = COUNTERS.iter().flat_map(|counters| Topic::ALL.iter().zip(&counters.questions));
     by_topic.filter(|(other, _)| **other == topic).for_each(|(_, counter)| counter.inc());
 }

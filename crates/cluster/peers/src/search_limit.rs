@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_that_no_leader_takes_ends() {
+    fn a_request_that_no_leader_takes_ends() {
         let mut search_limit = SearchLimit::new(at(3), Duration::from_secs(8));
         for second in 3..11 {
             search_limit.record_attempt(at(second));

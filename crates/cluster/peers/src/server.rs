@@ -11,8 +11,8 @@ use tracing::{debug, error};
 
 use crate::{
     PeersError,
-    handler::{Handler, MovingLines, Service},
-    line::GREETING,
+    connection::GREETING,
+    handler::{Handler, MovingConnections, Service},
     links::Peers,
     messages::MESSAGE_MAX,
     stubs::peers_server::PeersServer,
@@ -45,7 +45,7 @@ impl PeerListener {
         let (stop, mut stopped) = watch::channel(false);
         let (peers_tls, cuts) = (peers.tls().cloned(), peers.cuts().cloned());
         let answers = TaskTracker::new();
-        let (service, moving) = (Arc::new(service), MovingLines::new());
+        let (service, moving) = (Arc::new(service), MovingConnections::new());
         let handler = Handler { peers, service, answers: answers.clone(), moving };
         let server = PeersServer::new(handler.clone())
             .max_decoding_message_size(MESSAGE_MAX)
@@ -62,10 +62,10 @@ impl PeerListener {
             tokio::spawn(tls.clone().follow());
         }
         let incoming = tls::begun(accepted, peers_tls, cuts).try_filter_map(move |stream| {
-            if stream.ahead() != Some(GREETING[0]) || !handler.peers.has_lines() {
+            if stream.ahead() != Some(GREETING[0]) || !handler.peers.has_connections() {
                 return ready(Ok(Some(stream)));
             }
-            let line = handler.clone().serve_line(stream);
+            let line = handler.clone().serve_peer_connection(stream);
             tokio::spawn(async move {
                 let error = line.await;
                 debug!(%error, "a connection from another node closed");

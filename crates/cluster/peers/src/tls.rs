@@ -12,8 +12,8 @@ use tower::{ServiceExt, service_fn};
 use tracing::debug;
 
 use crate::{
+    connection::PeerConnection,
     cuts::{CutSwitch, NodeStream},
-    line::PeerLine,
     messages::{Opening, Verdict},
 };
 
@@ -118,7 +118,7 @@ impl Dialer {
     pub(crate) async fn dial(&self) -> io::Result<NodeStream> {
         let relay = self.route.borrow().clone();
         let Some(relay) = relay else { return self.dial_directly().await };
-        let mut line = PeerLine::greet(relay.via.dial_directly().await?).await?;
+        let mut line = PeerConnection::greet(relay.via.dial_directly().await?).await?;
         line.send(&relay.opening).await?;
         match line.receive::<Verdict>().await?.refusal {
             Some(reason) => Err(io::Error::other(reason)),

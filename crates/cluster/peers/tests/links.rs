@@ -15,7 +15,8 @@ use std::{
 use bytes::Bytes;
 use everspan_base::wire::LINES;
 use everspan_peers::{
-    LineRuntimes, PeerListener, PeerOptions, PeerRequestError, Peers, RawAnswer, Service, Topic,
+    ConnectionRuntimes, PeerListener, PeerOptions, PeerRequestError, Peers, RawResponse, Service,
+    Topic,
 };
 use futures::future::BoxFuture;
 use tokio::{
@@ -39,7 +40,7 @@ impl Service for Mirror {
         let _ = self.0.send(batch);
     }
 
-    fn answer(&self, _: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer> {
+    fn answer(&self, _: Topic, question: Bytes) -> BoxFuture<'static, RawResponse> {
         Box::pin(async {
             if question == SLOW_QUESTION {
                 sleep(20 * POLL_INTERVAL).await;
@@ -59,7 +60,7 @@ async fn node(me: u64, speaks: u8) -> TestNode {
     node_on(me, speaks, None).await
 }
 
-async fn node_on(me: u64, speaks: u8, line_runtimes: Option<LineRuntimes>) -> TestNode {
+async fn node_on(me: u64, speaks: u8, line_runtimes: Option<ConnectionRuntimes>) -> TestNode {
     let options = PeerOptions {
         me,
         address: String::new(),
@@ -121,7 +122,7 @@ async fn exchange(from: &Peers, to: &mut TestNode) {
 }
 
 #[tokio::test]
-async fn nodes_use_lines_if_both_have_them() {
+async fn nodes_use_connections_if_both_have_them() {
     for (near, far) in [(LINES, LINES), (LINES, LINES - 1), (LINES - 1, LINES)] {
         let (mut one, mut two) = (node(1, near).await, node(2, far).await);
         let (address, lines) = relay(two.listener.address()).await;
@@ -134,7 +135,7 @@ async fn nodes_use_lines_if_both_have_them() {
 }
 
 #[tokio::test]
-async fn a_line_opens_only_for_a_member() {
+async fn a_connection_opens_only_for_a_member() {
     let (one, mut two) = (node(1, LINES).await, node(2, LINES).await);
     one.peers.know(2, &two.listener.address().to_string()).unwrap();
     // Node 1 of the cluster `test`, which speaks protocol 8, asks for a line for the log.
@@ -153,7 +154,7 @@ async fn a_line_opens_only_for_a_member() {
 }
 
 #[tokio::test]
-async fn the_wait_for_a_page_grows_until_it_arrives_on_a_line() {
+async fn the_wait_for_a_page_grows_until_it_arrives_on_a_connection() {
     for topic in [Topic::Shards, Topic::Meta] {
         let (one, mut two) = (node(1, LINES).await, node(2, LINES).await);
         let (address, lines) = relay(two.listener.address()).await;
@@ -192,9 +193,9 @@ async fn block(runtime: &Handle) -> std::sync::mpsc::Sender<()> {
 }
 
 #[tokio::test]
-async fn open_lines_need_only_their_own_threads() {
+async fn open_connections_need_only_their_own_threads() {
     let [links, log, questions] = [(); 3].map(|()| thread());
-    let runtimes = LineRuntimes { log: log.0.clone(), questions: questions.0.clone() };
+    let runtimes = ConnectionRuntimes { log: log.0.clone(), questions: questions.0.clone() };
     let start = |me| links.0.spawn(node_on(me, LINES, Some(runtimes.clone())));
     let (one, mut two) = (start(1).await.unwrap(), start(2).await.unwrap());
     two.peers.know(1, &one.listener.address().to_string()).unwrap();
@@ -208,10 +209,10 @@ async fn open_lines_need_only_their_own_threads() {
 }
 
 #[tokio::test]
-async fn a_log_that_hangs_stops_no_questions_and_gets_its_messages_afterwards() {
+async fn a_log_that_hangs_stops_no_requests_and_gets_its_messages_afterwards() {
     let (log, _alive) = thread();
     let held = block(&log).await;
-    let runtimes = LineRuntimes { log, questions: Handle::current() };
+    let runtimes = ConnectionRuntimes { log, questions: Handle::current() };
     let (one, mut two) = (node(1, LINES).await, node_on(2, LINES, Some(runtimes)).await);
     let (address, lines) = relay(two.listener.address()).await;
     two.peers.know(1, &one.listener.address().to_string()).unwrap();

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use everspan_base::wire::PROTOCOL;
 use everspan_peers::{
-    Cut, CutSwitch, NodeUsage, PeerListener, PeerOptions, Peers, RawAnswer, Service, Topic,
+    Cut, CutSwitch, NodeUsage, PeerListener, PeerOptions, Peers, RawResponse, Service, Topic,
 };
 use futures::future::BoxFuture;
 use tokio::{
@@ -35,7 +35,7 @@ impl Service for Echoing {
         let _ = self.0.send(batch);
     }
 
-    fn answer(&self, _: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer> {
+    fn answer(&self, _: Topic, question: Bytes) -> BoxFuture<'static, RawResponse> {
         Box::pin(async { Ok(question) })
     }
 }

@@ -28,7 +28,7 @@ pub(crate) use self::{
     skipping::Skip,
 };
 use crate::{
-    replica::message::{Answer, Driver, FromAnswer, Input, RunInput},
+    replica::message::{Driver, FromResponse, Input, RunInput, ShardResponse},
     turns::TurnTicket,
     usage::load::LoadMeter,
 };
@@ -38,11 +38,11 @@ pub(crate) enum Caller {
     /// One whose call is traced.
     Traced(Box<Caller>, CallSpans),
     /// Waits on a channel.
-    Channel(oneshot::Sender<Result<Answer>>),
+    Channel(oneshot::Sender<Result<ShardResponse>>),
     /// Waits on a channel, and its call has a turn.
-    InTurn(oneshot::Sender<Result<Answer>>, TurnTicket),
+    InTurn(oneshot::Sender<Result<ShardResponse>>, TurnTicket),
     /// A callback that runs on the shard's thread.
-    Callback(Box<dyn FnOnce(Result<Answer>) + Send>),
+    Callback(Box<dyn FnOnce(Result<ShardResponse>) + Send>),
     /// Nobody waits for the answer.
     Detached,
 }
@@ -69,8 +69,8 @@ impl Caller {
     }
 
     /// A callback for one kind of answer.
-    pub(crate) fn callback<T: FromAnswer>(done: impl FnOnce(Result<T>) + Send + 'static) -> Self {
-        Caller::Callback(Box::new(move |answer| done(answer.and_then(T::from_answer))))
+    pub(crate) fn callback<T: FromResponse>(done: impl FnOnce(Result<T>) + Send + 'static) -> Self {
+        Caller::Callback(Box::new(move |answer| done(answer.and_then(T::from_response))))
     }
 
     /// A callback for a started task.
@@ -91,7 +91,7 @@ impl Caller {
         }
     }
 
-    fn answer(self, answer: Result<Answer>) {
+    fn answer(self, answer: Result<ShardResponse>) {
         match self {
             Caller::Traced(caller, spans) => {
                 drop(spans);

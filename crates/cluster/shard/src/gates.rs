@@ -28,7 +28,7 @@ use everspan_execution::{
 use everspan_storage::{Batch, Table};
 use everspan_types::{
     Error, NamespaceId, Result, Time,
-    concurrency::{ConcurrencyLimit, ConcurrencyLookup, KnownLimits, LimitStatus, Places},
+    concurrency::{ConcurrencyLimit, ConcurrencyLookup, KnownLimits, LimitStatus, PermitCount},
 };
 
 use self::{
@@ -238,7 +238,7 @@ impl Gates {
             change
                 .apply(self.with_queue_weight(namespace, &limit, call).as_ref().unwrap_or(call))?;
             // Under a rate, the timer grants the rest.
-            let has_more = change.grant_free_places(most)? && change.rate.is_none();
+            let has_more = change.grant_free_permits(most)? && change.rate.is_none();
             let queued = match call {
                 GateCall::Declare(declared)
                     if declared.wants_notice
@@ -349,7 +349,7 @@ impl Gates {
         }
         if let Some((end, until)) = self.burst_end
             && now < until
-            && store.has_letters_up_to(end)?
+            && store.has_shard_messages_up_to(end)?
         {
             return Ok(Some(ScanStep { outcome: Some(outcome), has_advanced: false }));
         }
@@ -426,11 +426,11 @@ enum GateLimit {
 
 impl GateLimit {
     /// The places that the gate with this key may grant now.
-    fn places(&self, key: &str) -> Places {
+    fn places(&self, key: &str) -> PermitCount {
         match self {
-            Self::Exists(limit) if limit.admits(key, 0) => limit.places_of(key),
-            Self::Exists(_) | Self::Held(_) | Self::Unknown => Places::AtMost(0),
-            Self::Removed => Places::Unlimited,
+            Self::Exists(limit) if limit.admits(key, 0) => limit.permits_of(key),
+            Self::Exists(_) | Self::Held(_) | Self::Unknown => PermitCount::AtMost(0),
+            Self::Removed => PermitCount::Unlimited,
         }
     }
 

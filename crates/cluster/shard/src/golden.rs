@@ -44,7 +44,7 @@ use crate::{
         extent::{ExtentRow, IncludedRecords},
         history::Token,
         keys::{self, Backlog, Current},
-        letter::Letter,
+        shard_message::ShardMessage,
         wake::{self, WakeRange},
     },
     shard::restore::Fill,
@@ -106,14 +106,14 @@ fn golden_backlog() {
 fn golden_turn_rows() {
     let (range, at) = (WakeRange::Of(NAMESPACE), (Time::from_millis(9), RUN));
     let message = Message::review_permits(NAMESPACE, "order", RUN);
-    let early = Letter::Early { after: 3, message };
+    let early = ShardMessage::Early { after: 3, message };
     let rows: Rows = vec![
         (range.key(at), Vec::new()),
         (keys::taken_early(ShardId(2), 5), Vec::new()),
         (Vec::new(), early.to_bytes()),
     ];
     kind("turn-rows", 1).check(&(Some((range, at)), Some((ShardId(2), 5)), early), &rows, |rows| {
-        let early = Letter::from_bytes(&rows[2].1)?;
+        let early = ShardMessage::from_bytes(&rows[2].1)?;
         Ok::<_, EnvelopeError>((wake::parse(&rows[0].0), keys::parse_outbox(&rows[1].0), early))
     });
 }
@@ -152,14 +152,14 @@ fn golden_letters() {
         body: Body::CancelAnswer { failed: 1 },
     };
     let sample = vec![
-        Letter::Message(message.clone()),
-        Letter::Forwarded(ShardId(7), message),
-        Letter::Rows { rows: vec![1, 2, 3].into(), open_runs: 4 },
-        Letter::Slots(Slots { start: 5, end: 90 }),
+        ShardMessage::Message(message.clone()),
+        ShardMessage::Forwarded(ShardId(7), message),
+        ShardMessage::Rows { rows: vec![1, 2, 3].into(), open_runs: 4 },
+        ShardMessage::Slots(Slots { start: 5, end: 90 }),
     ];
     let rows: Rows = sample.iter().map(|letter| (Vec::new(), letter.to_bytes())).collect();
     kind("letter", rows[0].1[0]).check(&sample, &rows, |rows| {
-        rows.iter().map(|(_, raw)| Letter::from_bytes(raw)).collect::<Result<Vec<_>, _>>()
+        rows.iter().map(|(_, raw)| ShardMessage::from_bytes(raw)).collect::<Result<Vec<_>, _>>()
     });
 }
 
@@ -370,7 +370,7 @@ fn golden_shard_questions() {
     let text = "Color IN ('red', 'blue') AND (RunId = 'a' OR StartTime > '2026-01-01T00:00:00Z') \
                 AND WorkflowId STARTS_WITH 'o' AND CloseTime IS NULL";
     let query = || visibility::Query::parse(text, &kinds).expect("a query");
-    let letters = vec![(4, Letter::Slots(Slots { start: 5, end: 90 }))];
+    let letters = vec![(4, ShardMessage::Slots(Slots { start: 5, end: 90 }))];
     let fills = [
         Fill::Check { backup: id },
         Fill::Begin { backup: id, attempt: id },

@@ -113,7 +113,7 @@ pub use node::{
     members::ReplicaStatus,
     opening::{ReplicaServices, ShardOptions},
     tasks::ShardTasks,
-    wire::{ResponseEncoding, answer_len, request_len, transmit_request},
+    wire::{ResponseEncoding, request_len, response_len, transmit_request},
 };
 pub use outcome::{Effect, Outcome};
 pub use replica::{
@@ -128,7 +128,7 @@ pub use rows::{
     gate::GateMember,
     history::{Token as HistoryToken, decompressed, seal, unsealed},
     keys::SPARE_KINDS,
-    letter::Letter,
+    shard_message::ShardMessage,
 };
 pub use run::Run;
 pub use run_key::RunKey;
@@ -144,7 +144,7 @@ pub use store::{
     ShardStore,
     archive::{
         ArchiveStep,
-        calls::{ArchiveAnswer, ArchiveBacklog, ArchiveCall, HistoryRows, PendingRun, RunName},
+        calls::{ArchiveBacklog, ArchiveCall, ArchiveResponse, HistoryRows, PendingRun, RunName},
     },
     derived::ListEras,
     obstacles::ObstaclesCall,

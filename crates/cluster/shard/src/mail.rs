@@ -19,9 +19,9 @@ use everspan_types::{Error, Result, ShardId, Time, panics::FatalSection};
 use self::parked::{PARKING, ParkedMessages};
 use crate::{
     outcome::{Effect, Outcome},
-    rows::{ReadRows, keys, letter::Letter, unreadable},
+    rows::{ReadRows, keys, shard_message::ShardMessage, unreadable},
     slots::PostingMap,
-    store::{ShardStore, letters::DELIVERY_MAX},
+    store::{ShardStore, shard_messages::DELIVERY_MAX},
 };
 
 /// Largest clock difference between two nodes. A node that is further off does not start.
@@ -56,11 +56,16 @@ impl Mail {
         let _fatal = FatalSection::changing();
         let to =
             self.lane_for(&store.table, &store.map, message.namespace, &message.workflow_id, out);
-        self.send_letter(to, &Letter::Message(message.clone()), out);
+        self.send_shard_message(to, &ShardMessage::Message(message.clone()), out);
     }
 
     /// Posts a letter to a shard and returns its sequence.
-    pub(crate) fn send_letter(&mut self, to: ShardId, letter: &Letter, out: &mut Outcome) -> u64 {
+    pub(crate) fn send_shard_message(
+        &mut self,
+        to: ShardId,
+        letter: &ShardMessage,
+        out: &mut Outcome,
+    ) -> u64 {
         self.sent += 1;
         out.batch.put(keys::outbox_message(to, self.sent), Bytes::from(letter.to_bytes()));
         out.batch.put(keys::SENT.to_vec(), Bytes::from(self.sent.to_be_bytes().to_vec()));
@@ -128,7 +133,8 @@ impl Mail {
             for (key, value) in &part.rows {
                 let place = keys::parse_outbox(key)
                     .ok_or_else(|| Error::internal("a message's key is damaged"))?;
-                if let Ok(Letter::Forwarded(from, message)) = Letter::from_bytes(value) {
+                if let Ok(ShardMessage::Forwarded(from, message)) = ShardMessage::from_bytes(value)
+                {
                     self.record_forwarded(from, place.0, place.1, &message);
                 }
             }

@@ -1,6 +1,5 @@
 //! Finds the leader of a shard, on this node or another one, and sends it requests.
 
-mod answers;
 pub(crate) mod archive;
 mod backups;
 pub(crate) mod checkpoints;
@@ -17,8 +16,9 @@ mod long_polls;
 pub(crate) mod members;
 mod notifications;
 pub(crate) mod opening;
-pub(crate) mod questions;
 mod requests;
+mod responses;
+pub(crate) mod sending;
 mod skipping;
 pub(crate) mod started_tasks;
 mod stuck;

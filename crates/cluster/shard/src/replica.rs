@@ -64,8 +64,8 @@ use crate::{
         lease::Lease,
         loaded_runs::LoadedRuns,
         message::{
-            Action, Answer, Driver, Input, ReplicaContext, RunInput, SelfMessage, ShardRequest,
-            request::Consistency,
+            Action, Driver, Input, ReplicaContext, RunInput, SelfMessage, ShardRequest,
+            ShardResponse, request::Consistency,
         },
         pipeline::Pipeline,
         slot_transfer::SlotGiver,
@@ -223,7 +223,7 @@ impl<D: Driver> Replica<D> {
             }
             ShardRequest::StickyUnavailable(offer) => {
                 self.sticky_unavailable(at, offer);
-                Ok(Answer::Done(()))
+                Ok(ShardResponse::Done(()))
             }
             ShardRequest::Backlog(backlog_request) => match self
                 .refusal(at)
@@ -231,14 +231,16 @@ impl<D: Driver> Replica<D> {
             {
                 // Wait for a leadership check: a deposed leader may miss tasks, and the broker would not
                 // retry.
-                Ok(page) => return self.answer_after_pending(at, caller, Answer::Backlog(page)),
+                Ok(page) => {
+                    return self.answer_after_pending(at, caller, ShardResponse::Backlog(page));
+                }
                 Err(error) => Err(error),
             },
             ShardRequest::CountBacklog(queue) => {
                 let counts = self.readable(at).and_then(|()| {
                     self.shard.summaries.backlog.count(&self.shard.store.table, &queue)
                 });
-                counts.map(Answer::BacklogCounts)
+                counts.map(ShardResponse::BacklogCounts)
             }
             ShardRequest::Import(call) => return self.import(at, call, caller),
             ShardRequest::ImportSchedule(call) => return self.import_schedule(at, call, caller),
@@ -267,25 +269,25 @@ impl<D: Driver> Replica<D> {
                     caller,
                 );
             }
-            ShardRequest::Rows { index, from } => self.rows(index, &from).map(Answer::Rows),
+            ShardRequest::Rows { index, from } => self.rows(index, &from).map(ShardResponse::Rows),
             ShardRequest::Mark { from } => return self.mark(at, from, caller),
             ShardRequest::Sum { index } => {
-                self.repair.sums.at(index, self.repair.is_damaged).map(Answer::Sum)
+                self.repair.sums.at(index, self.repair.is_damaged).map(ShardResponse::Sum)
             }
             ShardRequest::Repair { reason } => {
                 self.record_damage(&reason);
                 self.see_to_damage(at);
-                Ok(Answer::Done(()))
+                Ok(ShardResponse::Done(()))
             }
             ShardRequest::Slots => match self.readable(at) {
                 Ok(()) => {
-                    let slots = Answer::Slots(self.shard.store.slot_record().slots);
+                    let slots = ShardResponse::Slots(self.shard.store.slot_record().slots);
                     return self.answer_after_pending(at, caller, slots);
                 }
                 Err(error) => Err(error),
             },
             ShardRequest::Changes { copy, after } => {
-                self.changes(at, copy, after).map(Answer::Changes)
+                self.changes(at, copy, after).map(ShardResponse::Changes)
             }
             ShardRequest::Cut { number } => return self.cut(at, number, caller),
             ShardRequest::Fill(step) => return self.fill(at, &step, caller),

@@ -7,12 +7,12 @@ pub(crate) mod extent;
 pub(crate) mod gate;
 pub(crate) mod history;
 pub(crate) mod keys;
-pub(crate) mod letter;
 pub(crate) mod list_record;
 pub(crate) mod notification;
 pub(crate) mod request;
 pub(crate) mod rewind;
 pub(crate) mod roster;
+pub(crate) mod shard_message;
 pub(crate) mod wake;
 
 use bytes::Bytes;

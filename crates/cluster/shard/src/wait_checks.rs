@@ -16,7 +16,7 @@ use crate::{
     gates::Gates,
     mail::Mail,
     outcome::Outcome,
-    rows::{ReadRows, keys, letter::Letter, rewind::SweepCause},
+    rows::{ReadRows, keys, rewind::SweepCause, shard_message::ShardMessage},
     scans::ScanStep,
     store::{ShardStore, imported::index_message},
 };
@@ -68,24 +68,24 @@ impl WaitChecks {
         batch.put(keys::WAIT_SWEEP, cause.to_bytes());
     }
 
-    /// Handles [`Letter::CheckWaits`] and [`Letter::Unreadable`].
+    /// Handles [`ShardMessage::CheckWaits`] and [`ShardMessage::Unreadable`].
     pub(crate) fn take_report_of_loss(
         &mut self,
         mail: &mut Mail,
         gates: &mut Gates,
         from: ShardId,
-        letter: &Letter,
+        letter: &ShardMessage,
     ) -> Outcome {
         let mut out = Outcome::default();
         // A lost relay leaves places taken at the gates of any shard.
-        let concerns_all = *letter == Letter::Unreadable && gates.knows_limits();
+        let concerns_all = *letter == ShardMessage::Unreadable && gates.knows_limits();
         let cause = if concerns_all { SweepCause::OwnLoss } else { SweepCause::Loss };
         self.begin(gates, cause, &mut out.batch);
-        if *letter == Letter::Unreadable {
+        if *letter == ShardMessage::Unreadable {
             // It may have been a request, whose sender waits.
-            mail.send_letter(from, &Letter::CheckWaits, &mut out);
+            mail.send_shard_message(from, &ShardMessage::CheckWaits, &mut out);
         } else {
-            mail.send_letter(from, &Letter::LossNoted, &mut out);
+            mail.send_shard_message(from, &ShardMessage::LossNoted, &mut out);
         }
         out
     }
@@ -93,7 +93,7 @@ impl WaitChecks {
     /// Has the receiver of slots sweep them, if this shard may not have reached them.
     pub(crate) fn pass_on_sweep(&mut self, mail: &mut Mail, to: ShardId, out: &mut Outcome) {
         if self.sweep.is_some_and(|sweep| sweep.cause >= SweepCause::Loss) {
-            mail.send_letter(to, &Letter::CheckWaits, out);
+            mail.send_shard_message(to, &ShardMessage::CheckWaits, out);
         }
     }
 
@@ -121,7 +121,7 @@ impl WaitChecks {
         if sweep.cause == SweepCause::OwnLoss {
             let own = store.id;
             for to in store.map.latest().by_shard().into_keys().filter(|to| *to != own) {
-                mail.send_letter(to, &Letter::CheckWaits, &mut out);
+                mail.send_shard_message(to, &ShardMessage::CheckWaits, &mut out);
             }
             self.sweep = None;
             self.begin(gates, SweepCause::Loss, &mut out.batch);

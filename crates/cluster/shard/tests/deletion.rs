@@ -12,7 +12,7 @@ use std::{
 
 use everspan_proto::{common::TimeSkippingConfig, workflowservice as api};
 use everspan_shard::{
-    Archival, ArchiveAnswer, ArchiveCall, CallId, Effect, KeptState, Outcome, PlainView, Run,
+    Archival, ArchiveCall, ArchiveResponse, CallId, Effect, KeptState, Outcome, PlainView, Run,
     RunName, Shard, StartParams,
     call::{Call, ShardCall},
     start_run,
@@ -253,7 +253,7 @@ fn archived(from: Archival) -> (Shard, Run, Arc<Mutex<Archival>>) {
     (shard, run, archival)
 }
 
-fn archive(shard: &mut Shard, now: Time, call: &ArchiveCall) -> (ArchiveAnswer, Vec<RunId>) {
+fn archive(shard: &mut Shard, now: Time, call: &ArchiveCall) -> (ArchiveResponse, Vec<RunId>) {
     let step = shard.store.archive(now, call).unwrap();
     write(shard, Outcome { batch: step.batch, ..Outcome::default() }).unwrap();
     (step.answer, step.released)
@@ -261,7 +261,7 @@ fn archive(shard: &mut Shard, now: Time, call: &ArchiveCall) -> (ArchiveAnswer, 
 
 /// The numbers of pending runs and of erasures.
 fn waiting(shard: &mut Shard) -> (u64, u64) {
-    let (ArchiveAnswer::Backlogs(found), _) = archive(shard, NOW, &ArchiveCall::Survey(None))
+    let (ArchiveResponse::Backlogs(found), _) = archive(shard, NOW, &ArchiveCall::Survey(None))
     else {
         panic!("no backlogs");
     };
@@ -358,13 +358,13 @@ fn a_run_that_comes_back_waits_for_its_erasure() {
     )
     .0
     {
-        ArchiveAnswer::Runs { runs, .. } => runs.len(),
+        ArchiveResponse::Runs { runs, .. } => runs.len(),
         other => panic!("{other:?}"),
     };
     assert_eq!((waiting(&mut shard), fetched(&mut shard)), ((1, 1), 0));
     for (after, page) in [(None, vec![run_name()]), (Some(run_name()), Vec::new())] {
         let (answer, _) = archive(&mut shard, NOW, &ArchiveCall::Erasures(NAMESPACE, after));
-        assert_eq!(answer, ArchiveAnswer::Erasures(page));
+        assert_eq!(answer, ArchiveResponse::Erasures(page));
     }
     archive(&mut shard, NOW, &ArchiveCall::Erased(NAMESPACE, vec![run_name()]));
     assert_eq!(fetched(&mut shard), 1);

@@ -10,13 +10,14 @@ use std::sync::Arc;
 use everspan_execution::{
     AttemptIdentity, OrphanedAttempt,
     gate::{
-        Declaration, GateCall, GateId, PermitId, PermitIntent, PermitOwner, PlacePart, PlaceRequest,
+        Declaration, GateCall, GateId, PermitId, PermitIntent, PermitOwner, PermitPart,
+        PermitRequest,
     },
     message::{Body, Message},
     state::permits::Permit,
 };
 use everspan_shard::{
-    BusiestQuery, GateQuery, GateReport, Letter, Outcome, Shard, ShardMap, TransferStep,
+    BusiestQuery, GateQuery, GateReport, Outcome, Shard, ShardMap, ShardMessage, TransferStep,
     receive_without_run,
 };
 use everspan_storage::{Batch, MemStore, Table};
@@ -24,7 +25,7 @@ use everspan_types::{
     Limits, NamespaceId, Priority, RunId, ShardId, Slots, Time,
     concurrency::{
         ConcurrencyLimit, ConcurrencyLimits, ConcurrencyLookup, ConcurrencyScope,
-        ConcurrencySource, ConcurrencyState, GateName, KnownLimits, Places,
+        ConcurrencySource, ConcurrencyState, GateName, KnownLimits, PermitCount,
     },
     golden::{RecordKind, Rows},
 };
@@ -65,14 +66,14 @@ fn owner(number: u64) -> PermitOwner {
 }
 
 /// A request whose time is its number.
-fn request(number: u64) -> PlaceRequest {
+fn request(number: u64) -> PermitRequest {
     let (owner, time) = (owner(number), Time::from_millis(number));
-    PlaceRequest { owner, priority: Priority::default(), time, takes_turns: false }
+    PermitRequest { owner, priority: Priority::default(), time, takes_turns: false }
 }
 
-fn in_turns(number: u64, key: &str, weight: u32) -> PlaceRequest {
+fn in_turns(number: u64, key: &str, weight: u32) -> PermitRequest {
     let priority = Priority { key: 3, fairness_key: key.into(), fairness_weight: weight * 1_000 };
-    PlaceRequest { priority, takes_turns: true, ..request(number) }
+    PermitRequest { priority, takes_turns: true, ..request(number) }
 }
 
 fn gate(key: &str) -> GateId {
@@ -90,7 +91,7 @@ impl Gated {
         Self { shard, limits, grants: Vec::new(), now: NOW }
     }
 
-    fn with_places(places: u32) -> Self {
+    fn with_permits(places: u32) -> Self {
         let mut gated = Self::new(1, &ShardMap::founded(1));
         gated.set(1, Some(places));
         gated
@@ -102,7 +103,7 @@ impl Gated {
         let limit = places.map(|places| ConcurrencyLimit {
             state: ConcurrencyState::Active,
             revision,
-            ..ConcurrencyLimit::new(1, scope, Places::AtMost(places))
+            ..ConcurrencyLimit::new(1, scope, PermitCount::AtMost(places))
         });
         let limits = limit.map(|limit| (1, Arc::new(limit))).into_iter().collect();
         *self.limits.0.lock() =
@@ -126,9 +127,11 @@ impl Gated {
     /// Commits a change, and takes its grants out of it.
     fn commit(&mut self, mut outcome: Outcome) {
         outcome.batch.ops.retain(|(key, raw)| {
-            let letter =
-                raw.as_ref().filter(|_| key.starts_with(b"o")).map(|raw| Letter::from_bytes(raw));
-            let Some(Ok(Letter::Message(Message {
+            let letter = raw
+                .as_ref()
+                .filter(|_| key.starts_with(b"o"))
+                .map(|raw| ShardMessage::from_bytes(raw));
+            let Some(Ok(ShardMessage::Message(Message {
                 body: Body::Grant { number, .. } | Body::RatedGrant { number, .. },
                 ..
             }))) = letter
@@ -158,7 +161,7 @@ impl Gated {
         self.commit(outcome);
     }
 
-    fn request(&mut self, key: &str, request: PlaceRequest) {
+    fn request(&mut self, key: &str, request: PermitRequest) {
         self.call(key, &GateCall::Request(request));
     }
 
@@ -213,7 +216,9 @@ impl Gated {
             }
             for (key, raw) in self.rows(b'o') {
                 assert!(raw.len() < 300 << 10, "a letter of {} bytes", raw.len());
-                let taken = to.shard.take_letter(self.shard.id, &Letter::from_bytes(&raw).unwrap());
+                let taken = to
+                    .shard
+                    .take_shard_message(self.shard.id, &ShardMessage::from_bytes(&raw).unwrap());
                 to.commit(taken.unwrap().unwrap());
                 let mut gone = Outcome::default();
                 gone.batch.delete(key);
@@ -226,13 +231,13 @@ impl Gated {
 }
 
 #[test]
-fn waiters_get_places_by_priority_and_then_by_time() {
-    let mut gated = Gated::with_places(1);
+fn waiters_get_permits_by_priority_and_then_by_time() {
+    let mut gated = Gated::with_permits(1);
     for number in [5, 9, 7, 8, 6, 6] {
         gated.request("a", request(number));
     }
     let priority = Priority { key: 1, ..Priority::default() };
-    gated.request("a", PlaceRequest { priority, ..request(20) });
+    gated.request("a", PermitRequest { priority, ..request(20) });
     let report = gated.report("a", 8).unwrap();
     assert_eq!((report.holder_count, report.waiter_count, report.position), (1, 5, Some(4)));
     assert_eq!(report.holders[0].owner, owner(5));
@@ -251,7 +256,7 @@ fn waiters_get_places_by_priority_and_then_by_time() {
 
 #[test]
 fn fairness_keys_take_turns_by_weight() {
-    let mut gated = Gated::with_places(1);
+    let mut gated = Gated::with_permits(1);
     (0..100).for_each(|number| gated.request("", in_turns(number, "light", 1)));
     (100..200).for_each(|number| gated.request("", in_turns(number, "heavy", 3)));
     gated.serve("", 40);
@@ -266,7 +271,7 @@ fn fairness_keys_take_turns_by_weight() {
 
 #[test]
 fn keys_with_one_waiter_at_a_time_starve_no_other() {
-    let mut gated = Gated::with_places(1);
+    let mut gated = Gated::with_permits(1);
     (1..=20).for_each(|number| gated.request("", in_turns(number, "many", 1)));
     // Each of two keys requests again once it has been served.
     (100..102).for_each(|number| gated.request("", in_turns(number, &(number % 2).to_string(), 1)));
@@ -281,8 +286,8 @@ fn keys_with_one_waiter_at_a_time_starve_no_other() {
 }
 
 #[test]
-fn claims_count_beyond_the_limit_and_pass_places_on() {
-    let mut gated = Gated::with_places(1);
+fn claims_count_beyond_the_limit_and_pass_permits_on() {
+    let mut gated = Gated::with_permits(1);
     (1..=3).for_each(|number| gated.request("a", request(number)));
     gated.call("a", &GateCall::Claim { owner: owner(3), replaces: None });
     gated.call("a", &GateCall::Claim { owner: owner(4), replaces: Some(permit(1)) });
@@ -296,7 +301,7 @@ fn claims_count_beyond_the_limit_and_pass_places_on() {
 
 #[test]
 fn a_changed_limit_reaches_every_gate_in_bounded_steps() {
-    let mut gated = Gated::with_places(0);
+    let mut gated = Gated::with_permits(0);
     (0..1_200).for_each(|number| gated.request(&(number % 400).to_string(), request(number)));
     (2_000..2_200).for_each(|number| gated.request("hot", request(number)));
     assert_eq!((gated.sums(), gated.grants.len()), ((401, 0, 1_400), 0));
@@ -345,7 +350,7 @@ fn a_sweep_waits_for_its_grants_and_for_the_messages_that_they_cause() {
         gated.commit(delivered);
     }
 
-    let mut gated = Gated::with_places(0);
+    let mut gated = Gated::with_permits(0);
     (0..2_000).for_each(|number| gated.request("a", request(number)));
     gated.learn(2, None);
     assert_eq!(sweep(&mut gated), 16);
@@ -372,7 +377,7 @@ fn a_sweep_waits_for_its_grants_and_for_the_messages_that_they_cause() {
 #[test]
 fn releases_do_not_flood_the_outbox_after_a_limit_is_raised_or_removed() {
     for (places, grants) in [(Some(100), 20), (None, 0)] {
-        let mut gated = Gated::with_places(1);
+        let mut gated = Gated::with_permits(1);
         (0..400u64).for_each(|number| gated.request(&(number % 20).to_string(), request(number)));
         gated.grants.clear();
         gated.learn(2, places);
@@ -384,15 +389,15 @@ fn releases_do_not_flood_the_outbox_after_a_limit_is_raised_or_removed() {
 }
 
 #[test]
-fn a_divided_place_is_free_with_its_last_part_also_after_a_move() {
-    let part = |size| GateCall::ReleasePart(PlacePart { permit: permit(1), size });
-    let mut one = Gated::with_places(1);
+fn a_divided_permit_is_free_with_its_last_part_also_after_a_move() {
+    let part = |size| GateCall::ReleasePart(PermitPart { permit: permit(1), size });
+    let mut one = Gated::with_permits(1);
     let mut two = Gated::new(2, &ShardMap::founded(1));
     (1..=2).for_each(|number| one.request("a", request(number)));
     one.call("a", &part(7));
     one.give(&mut two, Slots::ALL);
     two.set(1, Some(1));
-    two.call("a", &part(PlacePart::WHOLE - 8));
+    two.call("a", &part(PermitPart::WHOLE - 8));
     assert!(two.grants.is_empty());
     two.call("a", &part(1));
     assert_eq!(two.grants, [2]);
@@ -402,7 +407,7 @@ fn a_divided_place_is_free_with_its_last_part_also_after_a_move() {
 
 #[test]
 fn a_leader_on_a_lagging_node_grants_nothing_until_it_has_caught_up() {
-    let mut gated = Gated::with_places(5);
+    let mut gated = Gated::with_permits(5);
     gated.set(2, Some(1));
     gated.request("a", request(1));
     gated.learn(1, Some(5));
@@ -418,7 +423,7 @@ fn a_leader_on_a_lagging_node_grants_nothing_until_it_has_caught_up() {
 
 #[test]
 fn a_purged_namespace_leaves_no_rows() {
-    let mut gated = Gated::with_places(1);
+    let mut gated = Gated::with_permits(1);
     (1..=3).for_each(|number| gated.request("a", request(number)));
     struct Purged;
     impl ConcurrencySource for Purged {
@@ -436,7 +441,7 @@ fn a_purged_namespace_leaves_no_rows() {
 
 #[test]
 fn gates_move_with_their_slots_and_keep_their_order() {
-    let mut one = Gated::with_places(1);
+    let mut one = Gated::with_permits(1);
     let mut two = Gated::new(2, &ShardMap::founded(1));
     (0..3_000).for_each(|number| one.request("", in_turns(number, "tenant", 1)));
     (5_000..5_200).for_each(|number| one.request(&(number % 100).to_string(), request(number)));
@@ -475,9 +480,9 @@ fn runs_from_a_shard_that_has_not_counted_them_are_counted_again() {
 #[test]
 fn golden_gates() {
     let kind = |name| RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name, version: 1 };
-    let mut gated = Gated::with_places(1);
+    let mut gated = Gated::with_permits(1);
     (1..=3).for_each(|number| gated.request("a", in_turns(number, "tenant", 2)));
-    let part = PlacePart { permit: permit(1), size: 5 };
+    let part = PermitPart { permit: permit(1), size: 5 };
     gated.call("a", &GateCall::ReleasePart(part));
     let rows = [gated.rows(b'G'), gated.rows(b'g')].concat();
     // A release reads each kind of row.

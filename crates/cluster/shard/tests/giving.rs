@@ -9,7 +9,7 @@ use everspan_execution::{
     state::Parent,
 };
 use everspan_shard::{
-    Letter, Outcome, Ownership, Shard, ShardMap, TransferStep,
+    Outcome, Ownership, Shard, ShardMap, ShardMessage, TransferStep,
     call::{Call, ShardCall},
     start_run,
 };
@@ -76,8 +76,8 @@ fn give(from: &mut One, to: &mut One, slots: Slots) {
         let lane = [b"o".as_slice(), &to.shard.id.0.to_be_bytes()].concat();
         let end = [b"o".as_slice(), &(to.shard.id.0 + 1).to_be_bytes()].concat();
         for (key, raw) in from.shard.store.table.scan(&lane, &end, usize::MAX, false).unwrap() {
-            let letter = Letter::from_bytes(&raw).unwrap();
-            let taken = to.shard.take_letter(from.shard.id, &letter).unwrap();
+            let letter = ShardMessage::from_bytes(&raw).unwrap();
+            let taken = to.shard.take_shard_message(from.shard.id, &letter).unwrap();
             to.commit(taken.unwrap());
             let mut gone = Outcome::default();
             gone.batch.delete(key);
@@ -154,24 +154,33 @@ fn no_message_overtakes_one_that_was_sent_on_before_the_slot_came_back() {
             initiated_event_id: 5,
         };
         let (workflow_id, body) = (workflow_id.into(), Body::SignalAnswer { failed: 0 });
-        Letter::Message(Message { namespace: NAMESPACE, workflow_id, run_id: None, sender, body })
+        ShardMessage::Message(Message {
+            namespace: NAMESPACE,
+            workflow_id,
+            run_id: None,
+            sender,
+            body,
+        })
     };
     let from = ShardId(3);
     give(&mut one, &mut two, Slots::ALL);
-    let sent_on = one.shard.take_letter(from, &letter("w")).unwrap().unwrap();
+    let sent_on = one.shard.take_shard_message(from, &letter("w")).unwrap().unwrap();
     let (key, _) = sent_on.batch.ops.first().cloned().unwrap();
     one.commit(sent_on);
     give(&mut two, &mut one, Slots::ALL);
-    assert!(matches!(one.shard.take_letter(from, &letter("w")), Err(Error::Unavailable(_))));
-    assert!(one.shard.take_letter(from, &letter("another")).unwrap().is_none());
-    assert!(one.shard.take_letter(ShardId(2), &letter("w")).unwrap().is_none(), "it is that one");
+    assert!(matches!(one.shard.take_shard_message(from, &letter("w")), Err(Error::Unavailable(_))));
+    assert!(one.shard.take_shard_message(from, &letter("another")).unwrap().is_none());
+    assert!(
+        one.shard.take_shard_message(ShardId(2), &letter("w")).unwrap().is_none(),
+        "it is that one"
+    );
     // The next leader remembers it, too.
     one.shard.load_to_lead(NOW, drop).unwrap();
-    assert!(one.shard.take_letter(from, &letter("w")).is_err());
+    assert!(one.shard.take_shard_message(from, &letter("w")).is_err());
     let mut arrived = Outcome::default();
     arrived.batch.delete(key);
     one.commit(arrived);
-    assert!(one.shard.take_letter(from, &letter("w")).unwrap().is_none());
+    assert!(one.shard.take_shard_message(from, &letter("w")).unwrap().is_none());
 }
 
 #[test]

@@ -16,7 +16,9 @@ use everspan_replication::{LogAction, LogEvent};
 use everspan_shard::{
     Delivery, Execution, Replica, ReplicaOptions, Shard,
     call::{Call, Reply, Request, ShardCall},
-    message::{Action, Answer, Driver, FromAnswer, Input, ReplicaContext, RunInput, ShardRequest},
+    message::{
+        Action, Driver, FromResponse, Input, ReplicaContext, RunInput, ShardRequest, ShardResponse,
+    },
 };
 use everspan_storage::{Checkpoint, MemStore, Store};
 use everspan_types::{Offer, Poller, Result, RunId, StartedTask, TaskRef, Time};
@@ -81,7 +83,7 @@ pub(crate) struct Leader {
     pub(crate) received: Vec<u64>,
     pub(crate) runs: BTreeMap<u64, Execution>,
     store: Arc<dyn Store>,
-    answers: BTreeMap<u64, Result<Answer>>,
+    answers: BTreeMap<u64, Result<ShardResponse>>,
     last_caller: u64,
     pub(crate) term: u64,
 }
@@ -199,7 +201,7 @@ impl Leader {
     }
 
     /// Sends a request that is answered at once, without advancing the clock.
-    pub(crate) fn exchange<T: FromAnswer>(&mut self, request: ShardRequest) -> Result<T> {
+    pub(crate) fn exchange<T: FromResponse>(&mut self, request: ShardRequest) -> Result<T> {
         self.last_caller += 1;
         self.handle(Input::Request(request, self.last_caller));
         self.answer(self.last_caller).expect("an answer")
@@ -214,8 +216,8 @@ impl Leader {
     }
 
     /// None while the caller waits.
-    pub(crate) fn answer<T: FromAnswer>(&mut self, caller: u64) -> Option<Result<T>> {
-        self.answers.remove(&caller).map(|answer| answer.and_then(T::from_answer))
+    pub(crate) fn answer<T: FromResponse>(&mut self, caller: u64) -> Option<Result<T>> {
+        self.answers.remove(&caller).map(|answer| answer.and_then(T::from_response))
     }
 
     pub(crate) fn request(&self, workflow_id: &str, call: Call) -> Request {

@@ -18,7 +18,7 @@ use everspan_types::{
     Poller, StartedTask, TaskRef,
     concurrency::{
         ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, ConcurrencyState, KnownLimits,
-        Places,
+        PermitCount,
     },
     splitmix,
 };
@@ -135,7 +135,7 @@ impl Model {
                 _ => ConcurrencyScope::of(None, None, kind.map(String::from), None, is_by_key),
             };
             let limit =
-                ConcurrencyLimit::new(number, scope.unwrap(), Places::AtMost(places as u32));
+                ConcurrencyLimit::new(number, scope.unwrap(), PermitCount::AtMost(places as u32));
             all.limits.insert(number, Arc::new(ConcurrencyLimit { state, revision, ..limit }));
             all.last_number = number;
         }
@@ -455,7 +455,7 @@ fn seeds() -> std::ops::Range<u64> {
 }
 
 #[test]
-fn limits_hold_in_order_and_no_place_idles() {
+fn limits_hold_in_order_and_no_permit_idles() {
     for mut model in seeds().map(Model::new) {
         for _ in 0..40 {
             model.step();

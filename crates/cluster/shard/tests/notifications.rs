@@ -8,8 +8,8 @@ use everspan_types::{
     failure::FailureRecord,
     golden::{MessageSamples, RecordKind, Rows},
     notification::{
-        DeliveryRecord, Notification, NotificationAnswer, NotificationCall as Call,
-        NotificationGap, NotificationPosition, NotificationSubject as Subject,
+        DeliveryRecord, Notification, NotificationCall as Call, NotificationGap,
+        NotificationPosition, NotificationResponse, NotificationSubject as Subject,
         NotificationVerdict as Verdict, NotifyOn, WorkflowClose,
     },
 };
@@ -28,7 +28,7 @@ fn shard(backlog_max: u64) -> Life {
     })
 }
 
-fn call(life: &mut Life, call: &Call) -> NotificationAnswer {
+fn call(life: &mut Life, call: &Call) -> NotificationResponse {
     let (answer, batch) = life.shard.store.notifications(life.now, call, true).unwrap();
     life.commit(Outcome { batch, ..Outcome::default() });
     answer
@@ -42,7 +42,7 @@ fn announce(subjects: Vec<Subject>) -> Call {
 
 /// Gives all due events a verdict, twice, and returns them.
 fn settle(life: &mut Life, verdict: Verdict) -> Vec<Subject> {
-    let NotificationAnswer::Events(events) = call(life, &FETCH) else { panic!("no events") };
+    let NotificationResponse::Events(events) = call(life, &FETCH) else { panic!("no events") };
     let settle = Call::Settle(ID, events.iter().map(|(at, _)| (*at, verdict)).collect());
     call(life, &settle);
     call(life, &settle);
@@ -88,7 +88,7 @@ fn surveys_show_a_removed_subscription_until_its_last_row_is_gone() {
     call(life, &announce(vec![Subject::Test; 600]));
     for is_gone in [false, true] {
         call(life, &Call::Clear(ID));
-        let is_hidden = call(life, &SURVEY) == NotificationAnswer::Backlogs([].into());
+        let is_hidden = call(life, &SURVEY) == NotificationResponse::Backlogs([].into());
         assert_eq!((is_hidden, rows(life).is_empty()), (is_gone, is_gone));
     }
 }
@@ -101,8 +101,8 @@ fn undecodable_rows_cost_only_themselves() {
     // The second event, the head and the journal.
     rows(life).into_iter().skip(1).for_each(|(key, _)| out.batch.put(key, vec![0xff]));
     life.commit(out);
-    assert!(matches!(call(life, &SURVEY), NotificationAnswer::Backlogs(all) if all[&ID].is_due));
-    assert_eq!(call(life, &Call::Deliveries(ID)), NotificationAnswer::Deliveries(Vec::new()));
+    assert!(matches!(call(life, &SURVEY), NotificationResponse::Backlogs(all) if all[&ID].is_due));
+    assert_eq!(call(life, &Call::Deliveries(ID)), NotificationResponse::Deliveries(Vec::new()));
     for verdict in [Verdict::Deferred(Time::from_millis(10)), Verdict::Delivered] {
         assert_eq!(settle(life, verdict), [Subject::Test, gap(1)]);
     }

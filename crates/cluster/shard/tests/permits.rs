@@ -21,14 +21,14 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_shard::{
-    CallId, Effect, GateQuery, Letter, Outcome, PlainView, Run, Shard, StartParams,
+    CallId, Effect, GateQuery, Outcome, PlainView, Run, Shard, ShardMessage, StartParams,
     call::ShardCall, receive_without_run, start_child, start_run,
 };
 use everspan_types::{
     NamespaceId, Poller, RunId, StartedTask, TaskRef, Time,
     concurrency::{
         ConcurrencyLimit, ConcurrencyLimits, ConcurrencyLookup, ConcurrencyScope,
-        ConcurrencySource, ConcurrencyState, GateName, KnownLimits, Places,
+        ConcurrencySource, ConcurrencyState, GateName, KnownLimits, PermitCount,
     },
     wire::{CONCURRENCY_LIMITS, PROTOCOL},
 };
@@ -57,9 +57,9 @@ impl ConcurrencySource for NodeLimits {
     }
 }
 
-fn one_place(state: ConcurrencyState) -> KnownLimits {
+fn one_permit(state: ConcurrencyState) -> KnownLimits {
     let scope = ConcurrencyScope::Workflows { workflow_type: LIMITED.into() };
-    let limit = ConcurrencyLimit::new(1, scope, Places::AtMost(1));
+    let limit = ConcurrencyLimit::new(1, scope, PermitCount::AtMost(1));
     let limits = [(1, Arc::new(ConcurrencyLimit { state, revision: 1, ..limit }))].into();
     let all = ConcurrencyLimits { namespace: NAMESPACE, last_number: 1, revision: 1, limits };
     KnownLimits::Some(Arc::new(all))
@@ -115,7 +115,8 @@ impl Family {
     /// Commits a change, and takes its messages out of it.
     pub(crate) fn commit(&mut self, mut out: Outcome) -> Vec<Effect> {
         for (_, raw) in out.batch.ops.extract_if(.., |(key, _)| key.starts_with(b"o")) {
-            if let Letter::Message(message) = Letter::from_bytes(&raw.unwrap()).unwrap() {
+            if let ShardMessage::Message(message) = ShardMessage::from_bytes(&raw.unwrap()).unwrap()
+            {
                 self.messages.push_back(message);
             }
         }
@@ -294,7 +295,7 @@ impl Family {
 
 #[test]
 fn no_waiter_passes_the_descendants_that_outlive_a_holder() {
-    let mut family = Family::new(one_place(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
+    let mut family = Family::new(one_permit(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
     family.start("parent");
     family.start("waiter");
     family.work("parent", vec![child("between", "Other"), child("idle", "Other")]);
@@ -313,7 +314,7 @@ fn no_waiter_passes_the_descendants_that_outlive_a_holder() {
 
 #[test]
 fn a_child_on_a_lagging_node_takes_messages_and_claims_later() {
-    let mut family = Family::new(one_place(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
+    let mut family = Family::new(one_permit(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
     family.start("parent");
     family.work("parent", vec![child("child", LIMITED)]);
     family.deliver();
@@ -324,7 +325,7 @@ fn a_child_on_a_lagging_node_takes_messages_and_claims_later() {
     *family.limits.0.lock() = KnownLimits::Unknown;
     family.settle();
     assert_eq!(family.gate(), ["", ""]);
-    *family.limits.0.lock() = one_place(ConcurrencyState::Active);
+    *family.limits.0.lock() = one_permit(ConcurrencyState::Active);
     family.settle();
     assert_eq!(family.gate(), ["child", ""]);
 }
@@ -337,15 +338,15 @@ fn a_review_claims_only_under_a_limit_that_counts() {
         let mut family = Family::new(KnownLimits::None);
         family.start("early");
         family.work("early", Vec::new());
-        *family.limits.0.lock() = one_place(state);
+        *family.limits.0.lock() = one_permit(state);
         family.settle();
         assert_eq!(family.gate(), [holders, ""]);
     }
 }
 
 #[test]
-fn a_child_that_starts_during_a_reset_runs_within_the_place_of_the_new_run() {
-    let mut family = Family::new(one_place(ConcurrencyState::Active));
+fn a_child_that_starts_during_a_reset_runs_within_the_permit_of_the_new_run() {
+    let mut family = Family::new(one_permit(ConcurrencyState::Active));
     family.start("parent");
     family.work("parent", vec![child("child", LIMITED)]);
     family.work("parent", Vec::new());
@@ -379,8 +380,8 @@ fn a_standalone_activity_is_not_eager_while_the_limits_are_unknown() {
 }
 
 #[test]
-fn a_shared_place_of_the_previous_protocol_becomes_a_loan() {
-    let mut family = Family::new(one_place(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
+fn a_shared_permit_of_the_previous_protocol_becomes_a_loan() {
+    let mut family = Family::new(one_permit(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
     family.start("parent");
     family.start("old");
     family.work("parent", vec![child("first", LIMITED)]);
@@ -405,7 +406,7 @@ fn a_shared_place_of_the_previous_protocol_becomes_a_loan() {
 
 #[test]
 fn a_holder_of_the_previous_protocol_yields_after_an_audit() {
-    let mut family = Family::new(one_place(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
+    let mut family = Family::new(one_permit(ConcurrencyState::Active)).speaking(CONCURRENCY_LIMITS);
     family.start_on("idle", "without workers");
     family.start("waiter");
     let mut family = family.speaking(PROTOCOL);
@@ -421,7 +422,7 @@ fn a_holder_of_the_previous_protocol_yields_after_an_audit() {
 fn an_audit_repairs_the_loss_of_any_message() {
     let end = api::TerminateWorkflowExecutionRequest::default;
     for lost in 1.. {
-        let (mut family, mut sent) = (Family::new(one_place(ConcurrencyState::Active)), 0);
+        let (mut family, mut sent) = (Family::new(one_permit(ConcurrencyState::Active)), 0);
         for step in 0..6 {
             match step {
                 0 => family.start_on("away", "q"),
@@ -457,7 +458,7 @@ fn an_audit_repairs_the_loss_of_any_message() {
 
 #[test]
 fn workers_wait_for_only_a_few_tasks_that_have_yielded() {
-    let mut family = Family::new(one_place(ConcurrencyState::Active));
+    let mut family = Family::new(one_permit(ConcurrencyState::Active));
     for name in ["a", "b", "c", "d", "e", "f"] {
         family.start_on(name, name);
         family.deliver();

@@ -16,7 +16,7 @@ use everspan_execution::message::Message;
 use everspan_memory::Fill;
 use everspan_proto::workflowservice as api;
 use everspan_shard::{
-    Delivery, Letter, PlainView, Receipt, ReplicaOptions, Shard,
+    Delivery, PlainView, Receipt, ReplicaOptions, Shard, ShardMessage,
     call::{Reply, Request, ShardCall},
     message::{Input, SelfMessage, ShardRequest},
 };
@@ -140,7 +140,7 @@ impl Leader {
             let run = runs[usize::from(*of) - 1];
             let message = Message::review_permits(namespace(*of), &of.to_string(), run);
             let key = [&b"o"[..], &SHARD.0.to_be_bytes(), &sequence.to_be_bytes()].concat();
-            batch.put(key, Letter::Message(message).to_bytes());
+            batch.put(key, ShardMessage::Message(message).to_bytes());
         }
         leader.changes += 1;
         leader.replica.shard.store.table.apply(leader.changes, batch);

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_free_again_once_it_is_left() {
+    fn a_permit_is_free_again_once_it_is_left() {
         let places = Permits::new(2);
         let (one, two) = (places.take(), places.take());
         assert!(one.is_some() && two.is_some() && places.take().is_none());

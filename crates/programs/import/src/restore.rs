@@ -215,7 +215,7 @@ impl NamespaceRestore {
             if selected.is_whole() {
                 copying.copy_open_standalones(claim.standalones).await?;
             }
-            copying.copy_places().await?;
+            copying.copy_permits().await?;
             let started = copying.send_messages(&selected).await?;
             copying.copy_schedules(&selected, &started).await?;
             copying.name_the_rest(&selected).await?;

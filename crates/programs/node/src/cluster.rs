@@ -21,7 +21,7 @@ use everspan_broker::Brokers;
 use everspan_gateway::Frontend;
 use everspan_listen::{Tls, TlsFiles, TlsSide};
 use everspan_meta::MetaHandle;
-use everspan_peers::{AnswerError, PeerOptions, Peers, RawAnswer, Service, Topic};
+use everspan_peers::{PeerOptions, Peers, RawResponse, ResponseError, Service, Topic};
 use everspan_replication::Handle;
 use everspan_shard::Shards;
 use everspan_types::Error;
@@ -134,11 +134,11 @@ impl Service for NodeServices {
         }
     }
 
-    fn answer(&self, topic: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer> {
+    fn answer(&self, topic: Topic, question: Bytes) -> BoxFuture<'static, RawResponse> {
         match topic {
             // The sender then tries another node.
             Topic::Shards | Topic::Brokers if self.is_isolated() => {
-                future::err(AnswerError::Starting).boxed()
+                future::err(ResponseError::Starting).boxed()
             }
             Topic::Shards => {
                 answer(&self.shards, |part| async move { part.answer(question).await })
@@ -168,13 +168,13 @@ impl Service for NodeServices {
 }
 
 /// The answer of one part of the node, if that is open.
-fn answer<P: Clone, F: Future<Output = RawAnswer> + Send + 'static>(
+fn answer<P: Clone, F: Future<Output = RawResponse> + Send + 'static>(
     part: &OnceLock<P>,
     request: impl FnOnce(P) -> F,
-) -> BoxFuture<'static, RawAnswer> {
+) -> BoxFuture<'static, RawResponse> {
     match part.get() {
         Some(part) => request(part.clone()).boxed(),
-        None => future::err(AnswerError::Starting).boxed(),
+        None => future::err(ResponseError::Starting).boxed(),
     }
 }
 

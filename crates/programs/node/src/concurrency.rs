@@ -6,7 +6,7 @@ use everspan_config::{Config, DeclaredLimit};
 use everspan_meta::{ConcurrencyAction, ConcurrencyChange, MetaHandle, Namespace};
 use everspan_types::{
     Error, Result,
-    concurrency::{ConcurrencyScope, Places},
+    concurrency::{ConcurrencyScope, PermitCount},
 };
 use tracing::{debug, info, warn};
 
@@ -106,7 +106,7 @@ async fn create(meta: &MetaHandle, namespaces: &[String], limits: &[DeclaredLimi
         for DeclaredLimit { scope, places, rate, keeps_newest } in limits {
             if meta.snapshot().concurrency_limit(namespace.id, scope).is_none() {
                 let action = ConcurrencyAction::of(
-                    Some(Places::from(*places)),
+                    Some(PermitCount::from(*places)),
                     Vec::new(),
                     rate.map(Some),
                     keeps_newest.then_some(true),

@@ -26,7 +26,11 @@ const QUIET: &str =
     "actix_http=off,actix_server=warn,h2=warn,object_store=warn,raft_engine=warn,sled=warn";
 
 /// Targets of earlier releases, and those that have their lines now.
-const RENAMED: [(&str, &[&str]); 8] = [
+const RENAMED: &[(&str, &[&str])] = &[
+    ("everspan_backup::continuous::bases", &["everspan_backup::continuous::snapshots"]),
+    ("everspan_peers::line", &["everspan_peers::connection"]),
+    ("everspan_node::patrol", &["everspan_node::integrity_check"]),
+    ("everspan_server::patrol", &["everspan_node::integrity_check"]),
     ("everspan_shard::shard::gates", &["everspan_shard::gates"]),
     ("everspan_shard::shard::wait_sweep", &["everspan_shard::wait_checks"]),
     (

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_chaos::{Drill, DrillAnswer, DrillQuestion};
+use everspan_chaos::{Drill, DrillPeerRequest, DrillPeerResponse};
 use everspan_peers::{Peers, Topic};
 use everspan_types::wire;
 use tokio::time::{sleep, timeout};
@@ -29,10 +29,11 @@ pub(crate) async fn wait_for_end(config: &Config, data: &DataDir, drill: &Drill)
         loop {
             sleep(POLL_INTERVAL).await;
             for node in peers.statuses().into_keys() {
-                let question = wire::to_bytes(&DrillQuestion::Describe(drill.id));
+                let question = wire::to_bytes(&DrillPeerRequest::Describe(drill.id));
                 let answer = peers.request(node, Topic::Drills, question, POLL_INTERVAL).await;
-                let reply = answer.ok().and_then(|raw| wire::from_bytes::<DrillAnswer>(&raw).ok());
-                if reply == Some(DrillAnswer::Over) {
+                let reply =
+                    answer.ok().and_then(|raw| wire::from_bytes::<DrillPeerResponse>(&raw).ok());
+                if reply == Some(DrillPeerResponse::Over) {
                     return;
                 }
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_broker::{BrokerQuestion, PollReply};
+use everspan_broker::{BrokerRequest, PollReply};
 use everspan_replication::{Beat, Message};
 use everspan_shard::{
     call::Request,
@@ -52,15 +52,15 @@ pub(crate) enum PeerMessage {
     /// The sender's replica of this group fetches rows.
     Fetching(u64),
     Beat(Beat),
-    Question(QuestionId, Box<Question>),
-    Answer(QuestionId, Box<ReplyResult>),
+    PeerRequest(PeerRequestId, Box<PeerRequest>),
+    Answer(PeerRequestId, Box<ReplyResult>),
     /// The sender no longer waits for the answer.
-    Drop(QuestionId),
+    Drop(PeerRequestId),
 }
 
 /// Identifies a question and the process that sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct QuestionId {
+pub(crate) struct PeerRequestId {
     pub(crate) at: NodeLife,
     pub(crate) number: u64,
     /// The client's call that caused the question.
@@ -68,18 +68,18 @@ pub(crate) struct QuestionId {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Question {
+pub(crate) enum PeerRequest {
     Shard(ShardId, ShardRequest),
-    Broker(BrokerQuestion),
+    Broker(BrokerRequest),
     /// For the meta group's replica.
     Meta(everspan_meta::replica::MetaRequest),
 }
 
-/// The answer to a [`Question`].
+/// The answer to a [`PeerRequest`].
 #[derive(Debug)]
 pub(crate) enum NodeReply {
     /// Of a shard.
-    Shard(Box<message::Answer>),
+    Shard(Box<message::ShardResponse>),
     /// Of a broker.
     PollReply(Box<PollReply>),
     /// Of the meta group.
@@ -92,7 +92,7 @@ pub(crate) type ReplyResult = Result<NodeReply>;
 /// The caller of a replica, if there is one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShardCaller {
-    pub(crate) question_id: Option<QuestionId>,
+    pub(crate) question_id: Option<PeerRequestId>,
     /// True if the caller wants to start a task.
     pub(crate) is_start: bool,
     /// The number of a cut's step, if the backup's coordinator waits for it.
@@ -102,7 +102,7 @@ pub(crate) struct ShardCaller {
 }
 
 impl ShardCaller {
-    pub(crate) fn new(question_id: QuestionId, request: &ShardRequest) -> Self {
+    pub(crate) fn new(question_id: PeerRequestId, request: &ShardRequest) -> Self {
         Self {
             question_id: Some(question_id),
             is_start: matches!(request, ShardRequest::Start { .. }),

@@ -8,10 +8,10 @@ mod changes;
 pub(crate) mod compatibility;
 pub(crate) mod entries;
 mod keys;
-mod lines;
+mod limit_queues;
 pub(crate) mod lists;
 mod mirrors;
-pub(crate) mod places;
+pub(crate) mod permits;
 mod rates;
 pub(crate) mod tasks;
 
@@ -47,12 +47,12 @@ use self::{
     entries::Ledger,
     lists::RunList,
     mirrors::Mirrors,
-    places::PlaceLedger,
+    permits::PermitLedger,
     tasks::{DeliveredTask, LongPoll, MATCHED_AFTER, TaskWaits},
 };
 use crate::{
     histories::Journal,
-    message::QuestionId,
+    message::PeerRequestId,
     message::{Attempt, PollId},
     payload,
     sched::{Scheduler, SimEvent},
@@ -177,7 +177,7 @@ pub(crate) struct Observations {
     /// The protocol of those nodes.
     pub(crate) old_protocol: u8,
     /// The requests to shards whose responses are still to be encoded.
-    pub(crate) encoded_requests: BTreeMap<QuestionId, (ShardRequest, ResponseEncoding)>,
+    pub(crate) encoded_requests: BTreeMap<PeerRequestId, (ShardRequest, ResponseEncoding)>,
     /// No node used protocol 13 later, by any clock.
     pub(crate) old_protocol_until: Option<Time>,
     /// The latest term in which each shard had a leader.
@@ -185,7 +185,7 @@ pub(crate) struct Observations {
     pub(crate) cuts: BackupCuts,
     /// Kept only in seeds with a continuous backup.
     pub(crate) ledger: Ledger,
-    pub(crate) places: PlaceLedger,
+    pub(crate) places: PermitLedger,
     /// True time of the latest answer.
     now: Time,
     /// Attempts of activities that workers received, by run ID.

@@ -77,7 +77,7 @@ pub(crate) enum BackupEvent {
     /// A step of the cut reaches a node.
     Request { step: u64, node: u64, shard: u32, request: HoldStep },
     /// A shard's answer reaches the coordinator.
-    Answer { step: u64, shard: u32, held: Result<HeldAt> },
+    ShardResponse { step: u64, shard: u32, held: Result<HeldAt> },
     /// The coordinator waits no longer for the answers to this step.
     Timeout(u64),
     /// The cut with these indices is shipped.

@@ -17,9 +17,9 @@ use std::{
 
 use bytes::Bytes;
 use everspan_admin_api::{DrillAction, DrillProgress, KnownDrill};
-use everspan_chaos::{Drill, DrillAnswer, DrillKind, DrillPart, DrillQuestion};
+use everspan_chaos::{Drill, DrillKind, DrillPart, DrillPeerRequest, DrillPeerResponse};
 use everspan_meta::GROUP as META_GROUP;
-use everspan_peers::{RawAnswer, Topic};
+use everspan_peers::{RawResponse, Topic};
 use everspan_placement::Placement;
 use everspan_replication::Handle;
 use everspan_types::wire;
@@ -88,13 +88,13 @@ impl DrillMember {
     ///
     /// # Errors
     /// If the question is of a later release.
-    pub fn answer(&self, question: &[u8]) -> RawAnswer {
+    pub fn answer(&self, question: &[u8]) -> RawResponse {
         let question = wire::from_bytes(question)?;
         Ok(wire::to_bytes(&self.take(question)))
     }
 
     /// Sends a request to a node, which may be this one.
-    pub(crate) async fn request(&self, node: u64, question: DrillQuestion) -> DrillAnswer {
+    pub(crate) async fn request(&self, node: u64, question: DrillPeerRequest) -> DrillPeerResponse {
         let peers = &self.0.placement.peers;
         if node == peers.me() {
             return self.take(question);
@@ -103,7 +103,7 @@ impl DrillMember {
             peers.request(node, Topic::Drills, wire::to_bytes(&question), ANSWER_MAX).await;
         let answer = answer.map_err(|e| e.to_string());
         let answer = answer.and_then(|raw| wire::from_bytes(&raw).map_err(|e| e.to_string()));
-        answer.unwrap_or_else(DrillAnswer::Refused)
+        answer.unwrap_or_else(DrillPeerResponse::Refused)
     }
 
     /// The ID of the drill that is on.
@@ -149,28 +149,28 @@ impl DrillMember {
         })
     }
 
-    fn take(&self, question: DrillQuestion) -> DrillAnswer {
+    fn take(&self, question: DrillPeerRequest) -> DrillPeerResponse {
         match question {
-            DrillQuestion::Join(drill) => match self.join(drill) {
-                Ok(()) => DrillAnswer::Done,
-                Err(reason) => DrillAnswer::Refused(reason.to_owned()),
+            DrillPeerRequest::Join(drill) => match self.join(drill) {
+                Ok(()) => DrillPeerResponse::Done,
+                Err(reason) => DrillPeerResponse::Refused(reason.to_owned()),
             },
-            DrillQuestion::End(id) => {
+            DrillPeerRequest::End(id) => {
                 let current = self.0.current.lock();
                 if let Some(current) = current.as_ref().filter(|current| current.drill.id == id) {
                     current.end.send_replace(true);
                 }
-                DrillAnswer::Done
+                DrillPeerResponse::Done
             }
-            DrillQuestion::Measure(id) => match calls::call_watch() {
+            DrillPeerRequest::Measure(id) => match calls::call_watch() {
                 Some(calls) if self.current() == Some(id) => {
-                    DrillAnswer::Measured(calls.sums(), calls.suffered())
+                    DrillPeerResponse::Measured(calls.sums(), calls.suffered())
                 }
-                _ => DrillAnswer::Over,
+                _ => DrillPeerResponse::Over,
             },
-            DrillQuestion::Describe(id) => match calls::call_watch() {
-                Some(calls) if self.current() == Some(id) => DrillAnswer::On(calls.sums()),
-                _ => DrillAnswer::Over,
+            DrillPeerRequest::Describe(id) => match calls::call_watch() {
+                Some(calls) if self.current() == Some(id) => DrillPeerResponse::On(calls.sums()),
+                _ => DrillPeerResponse::Over,
             },
         }
     }
@@ -207,7 +207,7 @@ impl DrillMember {
                 drill.loses(peers.me()) && !others.iter().any(|node| peers.is_reachable(*node));
             if !is_cut_off && let Some((node, _)) = peers.silences().into_iter().find(has_failed) {
                 info!(node, "the drill ends, because another node does not respond");
-                self.take(DrillQuestion::End(drill.id));
+                self.take(DrillPeerRequest::End(drill.id));
                 return;
             }
             sleep(SILENCE_CHECK_INTERVAL).await;

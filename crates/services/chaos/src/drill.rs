@@ -234,20 +234,20 @@ pub fn reason_to_end(calls: &CallSums, failures_max: u64, missing: &[u64]) -> Op
 
 /// A request from a drill's supervising node to the others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DrillQuestion {
+pub enum DrillPeerRequest {
     /// Take part in this drill, which begins soon.
     Join(Drill),
     /// End the drill with this ID.
     End(u64),
     /// Report the progress of the drill with this ID.
     Describe(u64),
-    /// Like `Describe`, with [`DrillAnswer::Measured`]. Since [`everspan_types::wire::SLOW_NODES`].
+    /// Like `Describe`, with [`DrillPeerResponse::Measured`]. Since [`everspan_types::wire::SLOW_NODES`].
     Measure(u64),
 }
 
 /// An answer to that.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DrillAnswer {
+pub enum DrillPeerResponse {
     Done,
     /// The node does not take part, for this reason.
     Refused(String),
@@ -274,13 +274,13 @@ mod tests {
     /// The encoding that all releases use.
     #[test]
     fn golden_drill_messages() {
-        let join = |kind| DrillQuestion::Join(drill(kind, &[2, 3]));
+        let join = |kind| DrillPeerRequest::Join(drill(kind, &[2, 3]));
         let kinds = [DrillKind::StepBack, DrillKind::CutOff, DrillKind::Stop];
         MessageSamples::default()
             .and(kinds.map(join))
-            .and([DrillQuestion::End(7), DrillQuestion::Describe(7)])
+            .and([DrillPeerRequest::End(7), DrillPeerRequest::Describe(7)])
             .and([DrillKind::CutLink(1), DrillKind::SlowDisk, DrillKind::Lossy].map(join))
-            .and([DrillQuestion::Measure(7)])
+            .and([DrillPeerRequest::Measure(7)])
             .and(
                 [DrillKind::EmptyDisk, DrillKind::Kill, DrillKind::Starve, DrillKind::DamagedRows]
                     .map(join),
@@ -290,9 +290,9 @@ mod tests {
         let mut calls = CallSums::default();
         calls.add(Duration::from_millis(3), true);
         MessageSamples::default()
-            .and([DrillAnswer::Done, DrillAnswer::Refused("no".into())])
-            .and([DrillAnswer::On(calls.clone()), DrillAnswer::Over])
-            .and([DrillAnswer::Measured(calls, Duration::from_secs(2))])
+            .and([DrillPeerResponse::Done, DrillPeerResponse::Refused("no".into())])
+            .and([DrillPeerResponse::On(calls.clone()), DrillPeerResponse::Over])
+            .and([DrillPeerResponse::Measured(calls, Duration::from_secs(2))])
             .check(env!("CARGO_MANIFEST_DIR"), "drill-answers");
     }
 

@@ -34,7 +34,8 @@ mod verdict;
 pub use acknowledged::{Acknowledgement, Promise, acknowledged};
 pub use course::{Course, is_whole, survives};
 pub use drill::{
-    CallSums, Drill, DrillAnswer, DrillKind, DrillPart, DrillQuestion, DrillRefusal, reason_to_end,
+    CallSums, Drill, DrillKind, DrillPart, DrillPeerRequest, DrillPeerResponse, DrillRefusal,
+    reason_to_end,
 };
 pub use fault::{Breakage, FaultKind, PAUSE_COMMAND, PlannedFault};
 pub use history::{Repetition, RunFacts};

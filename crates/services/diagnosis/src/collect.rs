@@ -133,7 +133,7 @@ impl Diagnosis {
         let mut listing = StuckListing { schedules, ..verdicts.listing };
         // Questions about gates would wait for a missing leader.
         if unled.is_empty() {
-            let lines = self.judge_lines(id).await;
+            let lines = self.judge_limits(id).await;
             listing.is_cut |= lines.is_partial;
             let (stuck, delays): (Vec<_>, Vec<_>) =
                 lines.groups.into_iter().partition(|line| line.cause.is_stuck());

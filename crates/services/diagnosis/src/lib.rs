@@ -9,7 +9,7 @@
 mod collect;
 mod connection_loss;
 mod errors;
-mod lines;
+mod limit_queues;
 mod presence;
 mod problems;
 pub mod sightings;

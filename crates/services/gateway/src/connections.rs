@@ -195,7 +195,7 @@ impl ConnectionInfo {
     }
 
     /// Takes a place for an unauthenticated call, if one is free.
-    pub(crate) fn place_for_stranger(&self) -> Option<Permit> {
+    pub(crate) fn permit_for_stranger(&self) -> Option<Permit> {
         self.unread.fetch_add(1, Ordering::Relaxed);
         self.places.take()
     }

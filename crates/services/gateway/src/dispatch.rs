@@ -127,7 +127,7 @@ impl Dispatcher {
         let who = self.others.guard.who(header, certificate).await;
         let mut place = None;
         if matches!(who, CallerIdentity::Stranger(_)) {
-            place = connection.place_for_stranger();
+            place = connection.permit_for_stranger();
             if place.is_none() {
                 let what = "too many calls without credentials are in progress on this connection";
                 return Err(refused(Status::resource_exhausted(what)));

@@ -193,7 +193,7 @@ impl Frontend {
         let (stopping, _) = watch::channel(false);
         let archive_reader =
             everspan_archiver::ArchiveReader::new(meta.clone(), archive_stores.clone());
-        let others = Box::new(crate::questions::OtherFrontends(peers.clone()));
+        let others = Box::new(crate::peer_requests::OtherFrontends(peers.clone()));
         let diagnosis =
             Diagnosis::new(shards.clone(), brokers.clone(), meta.clone(), limits.clone(), others);
         let inner = FrontendState {

@@ -46,7 +46,7 @@ mod observer;
 mod options;
 mod pages;
 mod paging;
-mod questions;
+mod peer_requests;
 mod quotas;
 mod reflection;
 mod spans;

@@ -32,7 +32,7 @@ use prost::Message;
 use tokio::{sync::oneshot, time::Instant};
 use uuid::Uuid;
 
-use crate::questions::{CallQuestion, Question};
+use crate::peer_requests::{FrontendRequest, NexusCallRequest};
 
 /// Shard ID for these tasks. Real shards start at 1.
 const CALLS: ShardId = ShardId(0);
@@ -111,17 +111,20 @@ impl Calls {
     ///
     /// # Errors
     /// If a message in the question is malformed.
-    pub(crate) fn handle_question(&self, question: CallQuestion) -> everspan_peers::RawAnswer {
+    pub(crate) fn handle_peer_request(
+        &self,
+        question: NexusCallRequest,
+    ) -> everspan_peers::RawResponse {
         let was_waiting = match question {
-            CallQuestion::Take(id, poll) => {
+            NexusCallRequest::Take(id, poll) => {
                 let task = self.take(id, &poll).map(|task| Bytes::from(task.encode_to_vec()));
                 return Ok(wire::to_bytes(&task));
             }
-            CallQuestion::Completed(id, raw) => {
+            NexusCallRequest::Completed(id, raw) => {
                 let response = Response::decode(raw)?;
                 self.answer(id, Ok(response))
             }
-            CallQuestion::Failed(id, raw) => {
+            NexusCallRequest::Failed(id, raw) => {
                 let failure = Failure::decode(raw)?;
                 self.answer(id, Err(failure))
             }
@@ -236,8 +239,8 @@ impl Calls {
             self.answer(id, answered)
         } else {
             let question = match answered {
-                Ok(response) => CallQuestion::Completed(id, response.encode_to_vec().into()),
-                Err(failure) => CallQuestion::Failed(id, failure.encode_to_vec().into()),
+                Ok(response) => NexusCallRequest::Completed(id, response.encode_to_vec().into()),
+                Err(failure) => NexusCallRequest::Failed(id, failure.encode_to_vec().into()),
             };
             request_peer(peers, node, question).await.unwrap_or_default()
         };
@@ -248,9 +251,9 @@ impl Calls {
 async fn request_peer<T: serde::de::DeserializeOwned>(
     peers: &Peers,
     node: u64,
-    question: CallQuestion,
+    question: NexusCallRequest,
 ) -> Option<T> {
-    let question = wire::to_bytes(&Question::Calls(question));
+    let question = wire::to_bytes(&FrontendRequest::Calls(question));
     let until = Instant::now() + PEER_REQUEST_TIMEOUT;
     loop {
         match peers.request(node, Topic::Frontend, question.clone(), PEER_REQUEST_TIMEOUT).await {
@@ -296,7 +299,7 @@ impl TaskSource for GatewayTaskSource {
         }
         let peers = self.peers.clone();
         tokio::spawn(async move {
-            let question = CallQuestion::Take(offer.run_id, poller.request_id);
+            let question = NexusCallRequest::Take(offer.run_id, poller.request_id);
             let task: Option<Bytes> =
                 request_peer(&peers, node, question).await.unwrap_or_default();
             let task = task.and_then(|raw| PollNexusTaskQueueResponse::decode(raw).ok());
@@ -379,11 +382,11 @@ mod tests {
     fn other_nodes_request_calls() {
         let calls = Calls::default();
         let (id, mut answered) = waiting(&calls);
-        let taken = calls.handle_question(CallQuestion::Take(id, "one".into())).unwrap();
+        let taken = calls.handle_peer_request(NexusCallRequest::Take(id, "one".into())).unwrap();
         assert!(wire::from_bytes::<Option<Bytes>>(&taken).unwrap().is_some());
         let failure = handler_error("INTERNAL", "no");
-        let failed = CallQuestion::Failed(id, failure.encode_to_vec().into());
-        assert!(wire::from_bytes::<bool>(&calls.handle_question(failed).unwrap()).unwrap());
+        let failed = NexusCallRequest::Failed(id, failure.encode_to_vec().into());
+        assert!(wire::from_bytes::<bool>(&calls.handle_peer_request(failed).unwrap()).unwrap());
         assert_eq!(answered.try_recv().unwrap(), Err(failure));
     }
 }

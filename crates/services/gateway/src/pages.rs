@@ -9,7 +9,7 @@ use everspan_access::{AccessError, IdentityClaims};
 use everspan_memory::Urgency;
 use everspan_proto::common::Execution;
 use everspan_rpcs::{
-    CLIENT_NAME, LineVerdicts, PAGE_CLIENT, PageBackend, PassiveRole, QueueListing,
+    CLIENT_NAME, LimitVerdicts, PAGE_CLIENT, PageBackend, PassiveRole, QueueListing,
     ReaderCredentials, Rpcs, Sender,
 };
 use everspan_types::{
@@ -87,16 +87,16 @@ impl PageBackend for LocalServices {
         })
     }
 
-    fn line_verdicts<'a>(
+    fn limit_verdicts<'a>(
         &'a self,
         sender: &'a Sender,
         namespace: &'a str,
-    ) -> BoxFuture<'a, LineVerdicts> {
+    ) -> BoxFuture<'a, LimitVerdicts> {
         Box::pin(async move {
             if !sender.may(Needs::Read, Some(namespace)) {
-                return LineVerdicts::default();
+                return LimitVerdicts::default();
             }
-            self.api.frontend.diagnosis().line_verdicts(namespace).await
+            self.api.frontend.diagnosis().limit_verdicts(namespace).await
         })
     }
 

@@ -38,12 +38,12 @@ const WORKERS_MAX: usize = 5_000;
 const BATCH_MAX: usize = 1_000;
 
 /// Places of which a namespace holds no more than are still free, so that others always find some.
-struct SharedPlaces {
+struct SharedPermits {
     free: usize,
     held: HashMap<NamespaceId, usize>,
 }
 
-impl SharedPlaces {
+impl SharedPermits {
     fn new(free: usize) -> Self {
         Self { free, held: HashMap::new() }
     }
@@ -88,7 +88,7 @@ impl WorkerCommands {
         let mut workers: HashMap<QueueKey, BTreeSet<Bytes>> = HashMap::new();
         let mut calls: JoinSet<QueueKey> = JoinSet::new();
         let (mut waiting, mut called) =
-            (SharedPlaces::new(WAITING_MAX), SharedPlaces::new(WORKERS_MAX));
+            (SharedPermits::new(WAITING_MAX), SharedPermits::new(WORKERS_MAX));
         loop {
             tokio::select! {
                 command = commands.recv() => {
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn no_namespace_takes_all_places() {
         let [loud, quiet] = [1, 2].map(|n| NamespaceId(uuid::Uuid::from_u128(n)));
-        let mut places = SharedPlaces::new(100);
+        let mut places = SharedPermits::new(100);
         assert_eq!((0..100).filter(|_| places.take(loud)).count(), 50);
         assert!(places.take(quiet));
         places.release(loud, 50);

@@ -9,8 +9,8 @@ use everspan_shard::Shards;
 use everspan_types::{
     ShardId,
     notification::{
-        DELIVERIES_KEPT, DeliveryRecord, Notification, NotificationAnswer, NotificationBacklog,
-        NotificationCall, NotificationPosition, NotificationVerdict,
+        DELIVERIES_KEPT, DeliveryRecord, Notification, NotificationBacklog, NotificationCall,
+        NotificationPosition, NotificationResponse, NotificationVerdict,
     },
 };
 use futures::future::join_all;
@@ -39,7 +39,7 @@ pub(crate) async fn survey(shards: &Shards, with_idle: bool) -> QueueSurvey {
     });
     let mut survey = QueueSurvey::default();
     for (shard, answer) in join_all(requests).await {
-        let Ok(NotificationAnswer::Backlogs(found)) = answer else {
+        let Ok(NotificationResponse::Backlogs(found)) = answer else {
             survey.silent += 1;
             continue;
         };
@@ -63,7 +63,7 @@ pub(crate) async fn record(shards: &Shards, subscription: Uuid, mut records: Vec
 pub(crate) async fn journal(shards: &Shards, subscription: Uuid) -> Option<Vec<DeliveryRecord>> {
     let call = NotificationCall::Deliveries(subscription);
     match shards.notifications(JOURNAL_SHARD, call, SHARD_WAIT).await {
-        Ok(NotificationAnswer::Deliveries(all)) => Some(all),
+        Ok(NotificationResponse::Deliveries(all)) => Some(all),
         _ => None,
     }
 }
@@ -104,7 +104,7 @@ impl EventQueues {
             let (after, size) = (all.last().map(|last| last.position), PAGE.min(share - all.len()));
             let call = NotificationCall::Fetch { subscription, after, limit: size as u32 };
             let answer = self.shards.notifications(shard, call, SHARD_WAIT).await;
-            let Ok(NotificationAnswer::Events(page)) = answer else { break };
+            let Ok(NotificationResponse::Events(page)) = answer else { break };
             let is_last = page.len() < size;
             all.extend(page.into_iter().map(|(position, event)| FetchedEvent {
                 shard,

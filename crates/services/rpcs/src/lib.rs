@@ -19,6 +19,6 @@ mod queues;
 pub use caller::{CallerIdentity, Certificate, caller_name};
 pub use calls::{CLIENT_NAME, CallOrigin, PAGE_CLIENT, Rpcs, Sender, TIMEOUT, parse_timeout};
 pub use pages::{
-    HttpRoutes, LineVerdicts, LocalChannel, PageBackend, PassiveRole, ReaderCredentials,
+    HttpRoutes, LimitVerdicts, LocalChannel, PageBackend, PassiveRole, ReaderCredentials,
 };
 pub use queues::{ListedQueue, QueueListing};

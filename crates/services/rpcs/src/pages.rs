@@ -32,7 +32,7 @@ use crate::{
 
 /// The verdicts on the lines of a namespace's concurrency limits.
 #[derive(Debug, Default)]
-pub struct LineVerdicts {
+pub struct LimitVerdicts {
     /// One for each line that stands.
     pub groups: Vec<StuckGroup>,
     /// True if a part of the check failed, so that other lines may be stalled or deadlocked.
@@ -104,11 +104,11 @@ pub trait PageBackend: fmt::Debug + Send + Sync {
     fn stuck<'a>(&'a self, sender: &'a Sender, namespace: &'a str) -> BoxFuture<'a, StuckListing>;
 
     /// Checks the lines of a namespace's concurrency limits. Empty if the sender may not see the namespace.
-    fn line_verdicts<'a>(
+    fn limit_verdicts<'a>(
         &'a self,
         sender: &'a Sender,
         namespace: &'a str,
-    ) -> BoxFuture<'a, LineVerdicts>;
+    ) -> BoxFuture<'a, LimitVerdicts>;
 
     /// Why one execution makes no progress. Empty if the sender may not see the namespace, or nobody knows now.
     fn run_verdicts<'a>(

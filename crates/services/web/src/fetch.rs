@@ -4,7 +4,7 @@ pub(crate) mod details;
 pub(crate) mod failed;
 pub(crate) mod handlers;
 pub(crate) mod lists;
-pub(crate) mod places;
+pub(crate) mod permits;
 pub(crate) mod reader;
 pub(crate) mod reset;
 pub(crate) mod tables;

@@ -32,9 +32,9 @@ const BACKUP_AGE: Duration = Duration::from_secs(15);
 const BACKUP_WAIT: Duration = Duration::from_millis(100);
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-/// A place in the side bar. To add one, add a line to [`PLACES`].
+/// A place in the side bar. To add one, add a line to [`SIDEBAR`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum SidebarEntry {
     None,
     Executions,
     Schedules,
@@ -51,7 +51,7 @@ pub(crate) enum Place {
     Keys,
 }
 
-impl Place {
+impl SidebarEntry {
     /// True if the reader's role allows the place.
     fn is_open_to(self, visit: &Visit) -> bool {
         match self {
@@ -64,20 +64,20 @@ impl Place {
 
 /// A place with its icon, its name, and the segment of its address after the namespace. Those without an icon are under
 /// "More" on a telephone.
-const PLACES: &[(Place, &str, &str, &str)] = &[
-    (Place::Executions, "list", "Executions", "workflows"),
-    (Place::Schedules, "clock", "Schedules", "schedules"),
-    (Place::Queues, "queue", "Queues", "queues"),
-    (Place::Cluster, "nodes", "Cluster", "cluster"),
-    (Place::Deployments, "", "Deployments", "deployments"),
-    (Place::Batches, "", "Batch jobs", "batches"),
-    (Place::Concurrency, "", "Concurrency limits", "concurrency"),
-    (Place::Rules, "", "Rules", "rules"),
-    (Place::Notifications, "", "Notifications", "notifications"),
-    (Place::Endpoints, "", "Nexus endpoints", "endpoints"),
-    (Place::Attributes, "", "Search attributes", "attributes"),
-    (Place::Namespaces, "", "Namespaces", "namespaces"),
-    (Place::Keys, "", "API keys", "keys"),
+const SIDEBAR: &[(SidebarEntry, &str, &str, &str)] = &[
+    (SidebarEntry::Executions, "list", "Executions", "workflows"),
+    (SidebarEntry::Schedules, "clock", "Schedules", "schedules"),
+    (SidebarEntry::Queues, "queue", "Queues", "queues"),
+    (SidebarEntry::Cluster, "nodes", "Cluster", "cluster"),
+    (SidebarEntry::Deployments, "", "Deployments", "deployments"),
+    (SidebarEntry::Batches, "", "Batch jobs", "batches"),
+    (SidebarEntry::Concurrency, "", "Concurrency limits", "concurrency"),
+    (SidebarEntry::Rules, "", "Rules", "rules"),
+    (SidebarEntry::Notifications, "", "Notifications", "notifications"),
+    (SidebarEntry::Endpoints, "", "Nexus endpoints", "endpoints"),
+    (SidebarEntry::Attributes, "", "Search attributes", "attributes"),
+    (SidebarEntry::Namespaces, "", "Namespaces", "namespaces"),
+    (SidebarEntry::Keys, "", "API keys", "keys"),
 ];
 
 /// Parts of a page that may change while it is open: the ID of their element, and their HTML.
@@ -98,7 +98,7 @@ impl Parts {
 #[derive(Debug)]
 pub(crate) struct Screen {
     pub(crate) title: String,
-    pub(crate) place: Place,
+    pub(crate) place: SidebarEntry,
     pub(crate) main: Markup,
     pub(crate) parts: Parts,
     /// Its form. If that changes, the browser loads the page again.
@@ -111,7 +111,7 @@ pub(crate) struct Screen {
 }
 
 impl Screen {
-    pub(crate) fn new(title: &str, place: Place, main: Markup) -> Self {
+    pub(crate) fn new(title: &str, place: SidebarEntry, main: Markup) -> Self {
         Self {
             title: title.to_owned(),
             place,
@@ -226,12 +226,12 @@ impl Frame {
     }
 
     /// Number of things at a place that wait for somebody.
-    fn waits(&self, place: Place) -> u64 {
+    fn waits(&self, place: SidebarEntry) -> u64 {
         match place {
-            Place::Executions => self.stuck,
-            Place::Queues => self.unpolled,
-            Place::Schedules => self.blocked,
-            Place::Cluster => self
+            SidebarEntry::Executions => self.stuck,
+            SidebarEntry::Queues => self.unpolled,
+            SidebarEntry::Schedules => self.blocked,
+            SidebarEntry::Cluster => self
                 .cluster
                 .as_ref()
                 .map_or(0, |cluster| urgent(cluster, self.backup.as_ref()) as u64),
@@ -239,8 +239,8 @@ impl Frame {
         }
     }
 
-    fn places(&self, visit: &Visit, current: Place) -> Markup {
-        let item = |&(place, image, name, segment): &(Place, &str, &str, &str)| {
+    fn places(&self, visit: &Visit, current: SidebarEntry) -> Markup {
+        let item = |&(place, image, name, segment): &(SidebarEntry, &str, &str, &str)| {
             let address = Address::within(&self.namespace, &[segment]).get();
             let here = (place == current).then_some("page");
             let waits = self.waits(place);
@@ -253,7 +253,7 @@ impl Frame {
                 }
             }
         };
-        let open = PLACES.iter().filter(|place| place.0.is_open_to(visit));
+        let open = SIDEBAR.iter().filter(|place| place.0.is_open_to(visit));
         let (main, more): (Vec<_>, Vec<_>) = open.partition(|place| !place.1.is_empty());
         html! {
             nav aria-label="Sections" {
@@ -287,8 +287,8 @@ impl Frame {
         }
     }
 
-    fn side(&self, visit: &Visit, current: Place) -> Markup {
-        let segment = PLACES.iter().find(|place| place.0 == current).map_or("workflows", |p| p.3);
+    fn side(&self, visit: &Visit, current: SidebarEntry) -> Markup {
+        let segment = SIDEBAR.iter().find(|place| place.0 == current).map_or("workflows", |p| p.3);
         html! {
             header.side {
                 a.brand href=(paths::seen("/")) { svg aria-hidden="true" { use href="#span" {} } "Everspan" }
@@ -380,7 +380,7 @@ mod tests {
 
     #[test]
     fn places_have_segments_of_their_own() {
-        let segments: std::collections::BTreeSet<_> = PLACES.iter().map(|place| place.3).collect();
-        assert_eq!(segments.len(), PLACES.len());
+        let segments: std::collections::BTreeSet<_> = SIDEBAR.iter().map(|place| place.3).collect();
+        assert_eq!(segments.len(), SIDEBAR.len());
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     frame::{self, Frame, Screen},
     problem::Problem,
     role,
-    site::StreamPlace,
+    site::StreamPermit,
     visit::Visit,
 };
 
@@ -86,7 +86,7 @@ struct Following<V> {
     is_first: bool,
     is_over: bool,
     health_due: Instant,
-    _place: StreamPlace,
+    _place: StreamPermit,
 }
 
 impl<V: View> Following<V> {
@@ -178,13 +178,13 @@ mod tests {
     use maud::html;
 
     use super::*;
-    use crate::frame::{Parts, Place};
+    use crate::frame::{Parts, SidebarEntry};
 
     fn screen(count: u32) -> Screen {
         let mut parts = Parts::default();
         parts.keep("count", html! { p #count { (count) } });
         parts.keep("same", html! { p #same { "\n" } });
-        Screen::new("", Place::None, html! {}).live(parts)
+        Screen::new("", SidebarEntry::None, html! {}).live(parts)
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_openid::{IdentityProvider, ProviderTokens, SignInError};
-use everspan_peers::{AnswerError, PeerRequestError, Peers, RawAnswer, Topic};
+use everspan_peers::{PeerRequestError, Peers, RawResponse, ResponseError, Topic};
 use everspan_types::wire;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
@@ -17,7 +17,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(25);
 
 /// Used since protocol 9: see [`wire::SIGN_INS`].
 #[derive(Serialize, Deserialize)]
-enum PageQuestion {
+enum WebPeerRequest {
     /// Renews a refresh token. The answer is a `Result<ProviderTokens, SignInError>`.
     Renew(String),
     /// Asks for a step of the handover with this secret. The answer is an `Option<HandoverStep>`.
@@ -43,13 +43,13 @@ impl PageNodes {
     ///
     /// # Errors
     /// If the question is malformed, or this node has no identity provider.
-    pub async fn answer(&self, question: Bytes) -> RawAnswer {
+    pub async fn answer(&self, question: Bytes) -> RawResponse {
         Ok(match wire::from_bytes(&question)? {
-            PageQuestion::Renew(refresh) => {
-                let provider = self.provider.as_ref().ok_or(AnswerError::NoIdentityProvider)?;
+            WebPeerRequest::Renew(refresh) => {
+                let provider = self.provider.as_ref().ok_or(ResponseError::NoIdentityProvider)?;
                 wire::to_bytes(&provider.renew(&refresh).await)
             }
-            PageQuestion::Step(secret, number) => {
+            WebPeerRequest::Step(secret, number) => {
                 wire::to_bytes(&self.handovers.step(Instant::now(), secret, number))
             }
         })
@@ -69,7 +69,7 @@ impl PageNodes {
         let (view, hash) = (self.peers.view(), everspan_openid::renewal_hash(refresh));
         let owners = (0..).map_while(|part| view.owner_of_part(hash, part)).take(view.count());
         for node in owners.take_while(|node| self.are_current() && *node != self.peers.me()) {
-            match self.request(node, &PageQuestion::Renew(refresh.to_owned())).await {
+            match self.request(node, &WebPeerRequest::Renew(refresh.to_owned())).await {
                 Ok(renewed) => return renewed,
                 // Other nodes turn to the same next owner.
                 Err(PeerRequestError::NotSent(_)) => {}
@@ -92,13 +92,13 @@ impl PageNodes {
         if node == self.peers.me() {
             return self.handovers.step(Instant::now(), secret, number);
         }
-        self.request(node, &PageQuestion::Step(secret, number)).await.ok()?
+        self.request(node, &WebPeerRequest::Step(secret, number)).await.ok()?
     }
 
     async fn request<T: DeserializeOwned>(
         &self,
         node: u64,
-        question: &PageQuestion,
+        question: &WebPeerRequest,
     ) -> Result<T, PeerRequestError> {
         let answer =
             self.peers.request(node, Topic::Page, wire::to_bytes(question), ANSWER_MAX).await?;
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn golden_page_questions() {
         let questions =
-            [PageQuestion::Renew("r".into()), PageQuestion::Step(Uuid::from_u128(1), 2)];
+            [WebPeerRequest::Renew("r".into()), WebPeerRequest::Step(Uuid::from_u128(1), 2)];
         MessageSamples::default()
             .and(questions)
             .check(env!("CARGO_MANIFEST_DIR"), "page-questions");

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use tonic::{Code, Status};
 
 use crate::{
-    frame::{Place, Screen},
+    frame::{Screen, SidebarEntry},
     paths,
     pieces::{mark::Mark, text},
 };
@@ -43,7 +43,11 @@ impl Problem {
     pub(crate) fn screen(&self) -> Screen {
         let main = html! { div.first { (self.draw()) } };
         let refresh = self.passes.then_some(AGAIN);
-        Screen { status: self.status, refresh, ..Screen::new(&self.title, Place::None, main) }
+        Screen {
+            status: self.status,
+            refresh,
+            ..Screen::new(&self.title, SidebarEntry::None, main)
+        }
     }
 
     fn draw(&self) -> Markup {
@@ -77,7 +81,7 @@ pub(crate) fn no_page() -> Screen {
             p { a.button href=(paths::seen(paths::ROOT)) { "View executions" } }
         }
     };
-    Screen { status: StatusCode::NOT_FOUND, ..Screen::new(title, Place::None, main) }
+    Screen { status: StatusCode::NOT_FOUND, ..Screen::new(title, SidebarEntry::None, main) }
 }
 
 /// The words of an error, without those that each refusal has.

@@ -6,7 +6,7 @@ pub(crate) mod event;
 pub(crate) mod failure;
 pub(crate) mod lane;
 mod name;
-pub(crate) mod places;
+pub(crate) mod permits;
 pub(crate) mod progress;
 pub(crate) mod reset;
 pub(crate) mod standalone;

@@ -75,17 +75,17 @@ impl Site {
 pub(crate) struct StreamCount(Arc<AtomicUsize>);
 
 /// A place among the streams, free when dropped.
-pub(crate) struct StreamPlace(StreamCount);
+pub(crate) struct StreamPermit(StreamCount);
 
 impl StreamCount {
     /// `None` if too many streams are open.
-    pub(crate) fn take(&self) -> Option<StreamPlace> {
-        let place = StreamPlace(self.clone());
+    pub(crate) fn take(&self) -> Option<StreamPermit> {
+        let place = StreamPermit(self.clone());
         (self.0.fetch_add(1, Ordering::Relaxed) < STREAMS_MAX).then_some(place)
     }
 }
 
-impl Drop for StreamPlace {
+impl Drop for StreamPermit {
     fn drop(&mut self) {
         self.0.0.fetch_sub(1, Ordering::Relaxed);
     }

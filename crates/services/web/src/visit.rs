@@ -11,7 +11,7 @@ use everspan_access::{AccessError, IdentityClaims};
 use everspan_admin_api::BackupStatus;
 use everspan_proto::common::Execution;
 use everspan_rpcs::{
-    LineVerdicts, LocalChannel, PageBackend, PassiveRole, QueueListing, ReaderCredentials, Sender,
+    LimitVerdicts, LocalChannel, PageBackend, PassiveRole, QueueListing, ReaderCredentials, Sender,
 };
 use everspan_types::{
     Time,
@@ -46,7 +46,7 @@ const DETAILS_WAIT: Duration = Duration::from_secs(2);
 /// The query parameter by which a page asks for its changes. Its value is the page's time, in milliseconds.
 const LIVE: &str = "live";
 
-type SharedVerdicts = Shared<BoxFuture<'static, Arc<LineVerdicts>>>;
+type SharedVerdicts = Shared<BoxFuture<'static, Arc<LimitVerdicts>>>;
 
 /// A request of a reader. Cloning is cheap.
 #[derive(Clone, Debug)]
@@ -70,7 +70,7 @@ pub(crate) struct Visit {
     /// For a stream of changes: the time of the page that wants them.
     pub(crate) live: Option<Time>,
     /// By namespace.
-    line_verdicts: Arc<Mutex<HashMap<String, SharedVerdicts>>>,
+    limit_verdicts: Arc<Mutex<HashMap<String, SharedVerdicts>>>,
 }
 
 /// True if the server refused a call for its rate, so that it had no effect.
@@ -108,19 +108,19 @@ impl Visit {
     }
 
     /// Checks the lines of concurrency limits. All rows of a list share one round of questions.
-    pub(crate) async fn line_verdicts(&self, namespace: &str) -> Arc<LineVerdicts> {
+    pub(crate) async fn limit_verdicts(&self, namespace: &str) -> Arc<LimitVerdicts> {
         if self.role().is_some() {
             return Arc::default();
         }
         let request = |namespace: &String| {
             let (backend, sender, namespace) =
                 (self.backend.clone(), self.sender.clone(), namespace.clone());
-            async move { Arc::new(backend.line_verdicts(&sender, &namespace).await) }
+            async move { Arc::new(backend.limit_verdicts(&sender, &namespace).await) }
                 .boxed()
                 .shared()
         };
         let verdicts = {
-            let mut all = self.line_verdicts.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.limit_verdicts.lock().unwrap_or_else(PoisonError::into_inner);
             all.entry(namespace.to_owned()).or_insert_with_key(request).clone()
         };
         verdicts.await
@@ -175,7 +175,7 @@ impl Visit {
             address,
             host: host_name(request.connection_info().host()).to_owned(),
             live,
-            line_verdicts: Arc::default(),
+            limit_verdicts: Arc::default(),
         })
     }
 
@@ -226,7 +226,7 @@ impl Visit {
         is_welcome.then(|| Self {
             sender,
             now: everspan_clock::now(),
-            line_verdicts: Arc::default(),
+            limit_verdicts: Arc::default(),
             ..self.clone()
         })
     }

@@ -212,13 +212,13 @@ impl fmt::Display for ConcurrencyScope {
 
 /// How many holders a gate admits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Places {
+pub enum PermitCount {
     /// 0 admits nothing.
     AtMost(u32),
     Unlimited,
 }
 
-impl Places {
+impl PermitCount {
     /// True if a gate with this many holders admits one more.
     #[must_use]
     pub fn admits(self, holders: u64) -> bool {
@@ -235,13 +235,13 @@ impl Places {
     }
 }
 
-impl From<Option<u32>> for Places {
+impl From<Option<u32>> for PermitCount {
     fn from(count: Option<u32>) -> Self {
         count.map_or(Self::Unlimited, Self::AtMost)
     }
 }
 
-impl fmt::Display for Places {
+impl fmt::Display for PermitCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::AtMost(places) => places.fmt(f),
@@ -268,9 +268,9 @@ pub struct ConcurrencyLimit {
     /// Never changes.
     pub scope: ConcurrencyScope,
     /// The places of each gate without an override.
-    pub places: Places,
+    pub places: PermitCount,
     /// The places of single keys. Empty unless the limit is by key.
-    pub overrides: BTreeMap<String, Places>,
+    pub overrides: BTreeMap<String, PermitCount>,
     pub state: ConcurrencyState,
     /// The namespace's [`ConcurrencyLimits::revision`] after the last change of this limit.
     pub revision: u64,
@@ -291,7 +291,7 @@ pub struct ConcurrencyLimit {
 impl ConcurrencyLimit {
     /// A new limit without a rate, overrides, reason or identity.
     #[must_use]
-    pub fn new(number: u64, scope: ConcurrencyScope, places: Places) -> Self {
+    pub fn new(number: u64, scope: ConcurrencyScope, places: PermitCount) -> Self {
         Self {
             number,
             scope,
@@ -315,14 +315,14 @@ impl ConcurrencyLimit {
 
     /// The places of the gate with this key, whatever the limit's state.
     #[must_use]
-    pub fn places_of(&self, key: &str) -> Places {
+    pub fn permits_of(&self, key: &str) -> PermitCount {
         self.overrides.get(key).copied().unwrap_or(self.places)
     }
 
     /// True if the gate with this key and this many holders has a free permit. Ignores the rate.
     #[must_use]
     pub fn admits(&self, key: &str, holders: u64) -> bool {
-        self.state == ConcurrencyState::Active && self.places_of(key).admits(holders)
+        self.state == ConcurrencyState::Active && self.permits_of(key).admits(holders)
     }
 }
 
@@ -403,8 +403,8 @@ impl ConcurrencyLimits {
 
     /// The places of a gate. None unless its limit exists.
     #[must_use]
-    pub fn places_of(&self, gate: &GateName) -> Option<Places> {
-        Some(self.limits.get(&gate.limit)?.places_of(&gate.key))
+    pub fn permits_of(&self, gate: &GateName) -> Option<PermitCount> {
+        Some(self.limits.get(&gate.limit)?.permits_of(&gate.key))
     }
 
     /// The gates that an attempt of an activity needs, in the order of acquisition. `task_queue` is the name that

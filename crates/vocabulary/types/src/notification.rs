@@ -233,7 +233,7 @@ pub enum NotificationCall {
 
 /// The reply to a [`NotificationCall`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum NotificationAnswer {
+pub enum NotificationResponse {
     Done,
     Backlogs(BTreeMap<Uuid, NotificationBacklog>),
     Events(Vec<(NotificationPosition, Notification)>),

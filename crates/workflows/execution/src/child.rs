@@ -35,7 +35,7 @@ impl Transaction<'_> {
         if !self.state.is_running() {
             return;
         }
-        self.share_places_after_reset(initiated_event_id, &child.workflow_id, run_id);
+        self.share_permits_after_reset(initiated_event_id, &child.workflow_id, run_id);
         self.hold(
             EventType::ChildWorkflowExecutionStarted,
             Attributes::ChildWorkflowExecutionStartedEventAttributes(

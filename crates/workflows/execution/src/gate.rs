@@ -5,7 +5,7 @@
 
 use everspan_types::{
     Priority, RunId, Time,
-    concurrency::{ConcurrencyLimits, ConcurrencyScope, Places},
+    concurrency::{ConcurrencyLimits, ConcurrencyScope, PermitCount},
 };
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -32,8 +32,8 @@ impl GateId {
     }
 
     /// None unless its limit exists.
-    pub(crate) fn places(&self, limits: &ConcurrencyLimits) -> Option<Places> {
-        Some(limits.limits.get(&self.limit)?.places_of(&self.key))
+    pub(crate) fn places(&self, limits: &ConcurrencyLimits) -> Option<PermitCount> {
+        Some(limits.limits.get(&self.limit)?.permits_of(&self.key))
     }
 }
 
@@ -57,7 +57,7 @@ pub struct PermitOwner {
 
 /// A request for a place.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlaceRequest {
+pub struct PermitRequest {
     pub owner: PermitOwner,
     pub priority: Priority,
     /// Waiters of one priority get their places in the order of this time. It is the server's, without skipped time.
@@ -69,13 +69,13 @@ pub struct PlaceRequest {
 /// A part of a closed workflow's place. The parts travel through its descendants, behind the message on which those
 /// claim places of their own. The place is free once the gate has all parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlacePart {
+pub struct PermitPart {
     pub permit: PermitId,
     /// The sizes of all parts add up to [`Self::WHOLE`].
     pub size: u64,
 }
 
-impl PlacePart {
+impl PermitPart {
     /// The size of an undivided place.
     pub const WHOLE: u64 = u64::MAX;
 }
@@ -84,7 +84,7 @@ impl PlacePart {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GateCall {
     /// Wait for a place. The gate answers with a grant. It ignores a permit that it has already.
-    Request(PlaceRequest),
+    Request(PermitRequest),
     /// Hold a place at once, even beyond the limit. The gate does not answer.
     Claim {
         /// It may be a waiter.
@@ -95,7 +95,7 @@ pub enum GateCall {
     /// Free the place, or stop waiting. The gate ignores a permit that it does not have.
     Release(PermitId),
     /// Free the place if this is its last part. The gate ignores a permit that holds no place.
-    ReleasePart(PlacePart),
+    ReleasePart(PermitPart),
     /// Replaces requests and most claims since [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Declare(Box<Declaration>),
     /// Do the first stop, and pass the rest on. Sent since the same protocol.
@@ -120,7 +120,7 @@ pub struct DebounceCandidate {
 /// Releases places at several gates in the order of acquisition. It travels behind the messages of the waiter that gets
 /// the first place. So that waiter is in line at the next gate before the place there is free.
 ///
-/// It must not overtake the owner's earlier messages. So the owner releases a [`PlacePart`] at each later gate, and a
+/// It must not overtake the owner's earlier messages. So the owner releases a [`PermitPart`] at each later gate, and a
 /// gate that lacks the part sends the relay through the owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseRelay {
@@ -137,7 +137,7 @@ pub struct ReleaseRelay {
 /// A run's statement of what one of its permits is for, and of what it wants from the gate now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Declaration {
-    pub request: PlaceRequest,
+    pub request: PermitRequest,
     pub intent: PermitIntent,
     /// Equal for permits with the same gates, task queue, side of a ramp, priority, fairness key and ancestors. What
     /// holds up one of them would hold up the others. See also [`ROUTE_MASK`].
@@ -173,14 +173,14 @@ pub enum LenderSearch {
     /// From the gate: the receiver's declaration with this cohort has left it in line.
     Due { gate: GateId, cohort: u64 },
     /// From the waiter, by way of each of its ancestors.
-    Question(Box<LenderQuestion>),
+    Question(Box<LenderRequest>),
     /// To the waiter: chains of its ancestors.
     Answer(Vec<u64>),
 }
 
 /// Asks which ancestors may hold a place at a gate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LenderQuestion {
+pub struct LenderRequest {
     pub gate: GateId,
     /// That of the gate's limit, which an ancestor's node may not know yet.
     pub scope: ConcurrencyScope,

@@ -90,7 +90,7 @@ pub use cron::validate as validate_cron;
 pub use describe::describe;
 pub use failure_record::{exceeded_limit_record, failure_record, will_retry};
 pub use in_flight::{InFlightTasks, TAKEN_WITHIN};
-pub use permits::{OrphanedAttempt, PassedPlaces, add_tickets};
+pub use permits::{OrphanedAttempt, PassedPermits, add_tickets};
 pub use responses::WorkflowTaskCompletion;
 pub use standalone_id::UNDO_LEASE_ID;
 pub use start::{Chain, Start, may_repeat, start};

@@ -18,7 +18,7 @@ use everspan_types::{EnvelopeError, NamespaceId, RunId, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    gate::{DebounceCandidate, GateCall, GateId, LenderSearch, PermitId, PlacePart, ReleaseRelay},
+    gate::{DebounceCandidate, GateCall, GateId, LenderSearch, PermitId, PermitPart, ReleaseRelay},
     proto_serde,
     state::{Parent, Root, versioning::InheritedVersion},
 };
@@ -223,7 +223,7 @@ pub enum Body {
     /// protocol 13.
     PassPlace {
         gate: GateId,
-        part: PlacePart,
+        part: PermitPart,
         /// First run of the child; empty if the parent has not learned it yet.
         first_run_id: String,
     },
@@ -333,7 +333,7 @@ impl Message {
             GateCall::Claim { owner, .. } => owner.permit.run_id,
             GateCall::Release(permit)
             | GateCall::Started(permit)
-            | GateCall::ReleasePart(PlacePart { permit, .. }) => permit.run_id,
+            | GateCall::ReleasePart(PermitPart { permit, .. }) => permit.run_id,
         };
         Self {
             namespace,

@@ -22,11 +22,11 @@ use std::collections::{BTreeSet, HashSet};
 
 use everspan_types::{
     TaskRef, Time,
-    concurrency::{KnownLimits, Places},
+    concurrency::{KnownLimits, PermitCount},
 };
 
 pub use self::{
-    family::PassedPlaces,
+    family::PassedPermits,
     imported::{FixedKeys, completes_task},
     order::add_tickets,
     orphans::OrphanedAttempt,
@@ -100,7 +100,7 @@ impl Transaction<'_> {
         }
         self.settle_speculative_workflow_task();
         let is_only_place = matches!(self.ctx.concurrency,
-            KnownLimits::Some(all) if gate.places(all) == Some(Places::AtMost(1)));
+            KnownLimits::Some(all) if gate.places(all) == Some(PermitCount::AtMost(1)));
         let Some(own) = self.state.waiter_mut(gate, number) else { return };
         if let Some(until) =
             own.standing.contested_until.filter(|until| is_only_place && now < *until)
@@ -122,7 +122,7 @@ impl Transaction<'_> {
     }
 
     /// True if no concurrency limit applies to the activity of a scheduled event. Only then may it start eagerly.
-    pub(crate) fn needs_no_place(&self, owner: i64) -> bool {
+    pub(crate) fn needs_no_permit(&self, owner: i64) -> bool {
         match self.ctx.concurrency {
             KnownLimits::None => true,
             KnownLimits::Unknown => false,
@@ -140,7 +140,7 @@ impl Transaction<'_> {
         add_tickets(Ctx { now: self.wall_clock(), ..self.ctx }, &mut self.messages);
         if !is_running {
             self.send_lineage();
-            self.share_places();
+            self.share_permits();
             self.release_through_children();
         }
         let (mut outdated, mut moved) = (Vec::new(), Vec::new());
@@ -168,7 +168,7 @@ impl Transaction<'_> {
         moved.into_iter().for_each(|owner| self.offer_task_of(owner));
         if is_running {
             self.send_lineage();
-            self.share_places();
+            self.share_permits();
         }
     }
 

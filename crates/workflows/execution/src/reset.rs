@@ -33,7 +33,7 @@ use crate::{
     execution_options::OptionsUpdate,
     fold,
     message::Message,
-    permits::PassedPlaces,
+    permits::PassedPermits,
     requests::RequestKind,
     state::{
         State, WorkflowTask,
@@ -86,7 +86,7 @@ pub struct ResetState {
     base_run_id: RunId,
     /// The events of unanswered requests, each with the request ID that it was sent with.
     requests: Vec<(HistoryEvent, String)>,
-    places: PassedPlaces,
+    places: PassedPermits,
 }
 
 /// The event types that the request excludes from being applied again, in either of its two fields.
@@ -228,13 +228,13 @@ impl ResetState {
             ..WorkflowTask::default()
         };
         let requests = state.pending_requests(events);
-        let places = PassedPlaces::default();
+        let places = PassedPermits::default();
         Ok(Self { state, task, started, base_run_id: of_base.run_id, requests, places })
     }
 
     /// Gives the new run the places of the run that it replaces.
     #[must_use]
-    pub fn with_places(self, places: PassedPlaces) -> Self {
+    pub fn with_permits(self, places: PassedPermits) -> Self {
         Self { places, ..self }
     }
 
@@ -269,7 +269,7 @@ impl ResetState {
         let mut started_event_id = task.started_event_id;
         state.info.workflow_task = Some(task);
         let mut tx = Transaction::new(&mut state, ctx);
-        tx.take_passed_places(places, true);
+        tx.take_passed_permits(places, true);
         if !is_started {
             tx.begin_workflow_task(SERVER_IDENTITY, EMPTY_REQUEST_ID, None, false);
             started_event_id = tx.state.info.next_event_id - 1;

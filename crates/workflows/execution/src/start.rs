@@ -25,7 +25,7 @@ use crate::{
         proto_duration,
     },
     cron,
-    permits::PassedPlaces,
+    permits::PassedPermits,
     retry::RetryPolicy,
     signal::Signal,
     state::{Parent, Root, State, time_skipping, versioning::InheritedVersion},
@@ -83,14 +83,14 @@ pub struct Chain {
 /// # Errors
 /// `INVALID_ARGUMENT` for an invalid retry policy or cron schedule.
 pub fn start(ctx: Ctx<'_>, start: Start<'_>) -> Result<(State, Transition)> {
-    start_with_places(ctx, start, PassedPlaces::default())
+    start_with_places(ctx, start, PassedPermits::default())
 }
 
 /// Like [`start`], for a run that gets places from the previous one.
 fn start_with_places(
     ctx: Ctx<'_>,
     start: Start<'_>,
-    places: PassedPlaces,
+    places: PassedPermits,
 ) -> Result<(State, Transition)> {
     let request = start.request;
     let retry_policy = request.retry_policy.as_ref().map(RetryPolicy::from_proto).transpose()?;
@@ -141,7 +141,7 @@ fn start_with_places(
     };
 
     let mut tx = Transaction::new(&mut state, wall_clock);
-    tx.take_passed_places(places, false);
+    tx.take_passed_permits(places, false);
     let mut attributes = WorkflowExecutionStartedEventAttributes {
         workflow_type: request.workflow_type.clone(),
         parent_workflow_namespace: parent

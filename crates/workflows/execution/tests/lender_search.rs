@@ -47,7 +47,7 @@ fn search(ancestor: impl Fn(u128) -> State) -> (usize, Vec<u64>) {
             return (hops, chains);
         }
         let asked = ancestor(message.run_id.unwrap().0.as_u128());
-        message = asked.pass_lender_question(message).unwrap();
+        message = asked.pass_lender_request(message).unwrap();
     }
     panic!("the search does not end");
 }
@@ -83,7 +83,7 @@ fn a_search_ends_in_a_circle_of_parents() {
 fn golden_lender_search() {
     let mut parent = run(1, Some(2), "limited");
     *parent.ancestry = vec![4, 3];
-    let passed = parent.pass_lender_question(question()).unwrap();
+    let passed = parent.pass_lender_request(question()).unwrap();
     let body = Body::LenderSearch(LenderSearch::Due { gate: gate(), cohort: 7 });
     let messages = vec![Message { body, ..question() }, passed.not_found().unwrap(), passed];
     let rows: Vec<_> = messages.iter().map(|message| (Vec::new(), message.to_bytes())).collect();

@@ -11,8 +11,8 @@ use crate::samples::{NAMESPACE, file_of, history, record};
 
 const MANIFEST_DIR: &str = env!("CARGO_MANIFEST_DIR");
 
-fn rows_of(table: Table, places: &[HistoryPlace]) -> Vec<Row> {
-    let of_run = |(n, place): (u64, &HistoryPlace)| {
+fn rows_of(table: Table, places: &[HistoryLocation]) -> Vec<Row> {
+    let of_run = |(n, place): (u64, &HistoryLocation)| {
         let mut steps = Steps::new(&record(n));
         history().events.iter().for_each(|event| steps.add(event));
         match table {
@@ -24,7 +24,7 @@ fn rows_of(table: Table, places: &[HistoryPlace]) -> Vec<Row> {
 }
 
 /// Since version 2, the first run is deleted.
-fn sample_rows(version: u32, table: Table, places: &[HistoryPlace]) -> Vec<Row> {
+fn sample_rows(version: u32, table: Table, places: &[HistoryLocation]) -> Vec<Row> {
     let mut rows = rows_of(table, places);
     if version > 1 && table == Table::Workflows {
         DeletionMark::set(&mut rows[0], Some(DeletionMark { micros: 9, root: 1 }));

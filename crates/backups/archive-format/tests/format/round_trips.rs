@@ -139,7 +139,7 @@ fn a_description_gets_its_memo_back() {
         workflow_execution_info: Some(info),
         ..Default::default()
     };
-    let place = HistoryPlace { object: u64::MAX, offset: 1, length: 2, item: 3 };
+    let place = HistoryLocation { object: u64::MAX, offset: 1, length: 2, item: 3 };
     let row = workflow_row(&record, Some(encode_description(described.clone())), Some(place));
     assert_eq!(description_of(NAMESPACE, &row).unwrap(), described);
     assert_eq!(history_place(&row), Some(place));

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use everspan_archive_format::{
-    FormatError, HistoryPlace, Table, block_size, decode_block, names, split_events,
+    FormatError, HistoryLocation, Table, block_size, decode_block, names, split_events,
 };
 use everspan_proto::history::HistoryEvent;
 use prost::Message;
@@ -89,7 +89,7 @@ impl PartSource {
     pub(super) async fn events(
         &self,
         run: &ArchivedRun,
-        place: HistoryPlace,
+        place: HistoryLocation,
         range: EventRange,
     ) -> ReadResult<ArchivedEvents> {
         let object = names::histories(run.key.day(), place.object);
@@ -115,7 +115,7 @@ impl PartSource {
         &self,
         object: &str,
         run: &ArchivedRun,
-        place: HistoryPlace,
+        place: HistoryLocation,
         range: EventRange,
     ) -> ReadResult<(WindowLayout, EventWindow)> {
         let size = Table::Workflows.position("history_size_bytes");

@@ -6,7 +6,7 @@ use std::{
 };
 
 use everspan_archive_format::{
-    Day, DayCatalogue, DeletionMark, HistoriesObject, HistoryPlace, IndexEntry, IndexFile,
+    Day, DayCatalogue, DeletionMark, HistoriesObject, HistoryLocation, IndexEntry, IndexFile,
     MicrosRange, Row, Table, TableFile, history_place, names, set_history_place,
 };
 use everspan_shard::RunName;
@@ -317,7 +317,7 @@ impl ArchiveSession {
         if found.is_empty() {
             return Ok(0);
         }
-        let mut objects = BTreeMap::<u64, Vec<HistoryPlace>>::new();
+        let mut objects = BTreeMap::<u64, Vec<HistoryLocation>>::new();
         for place in
             found.iter().filter(|_| table == Table::Workflows).filter_map(|r| history_place(r))
         {
@@ -348,7 +348,7 @@ impl ArchiveSession {
         change: &mut RootChange,
         edit: &mut DayEdit,
         object: u64,
-        places: Vec<HistoryPlace>,
+        places: Vec<HistoryLocation>,
     ) -> Result<Relocation> {
         let old = edit.catalogue.histories.iter().find(|known| known.number == object);
         let old = old.copied().unwrap_or_default();

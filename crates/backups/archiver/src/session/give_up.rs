@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use bytes::Bytes;
 use everspan_archive_format::{
-    ColumnSet, Day, DayCatalogue, HistoriesObject, HistoryPlace, Row, RunKey, Table, TableFile,
+    ColumnSet, Day, DayCatalogue, HistoriesObject, HistoryLocation, Row, RunKey, Table, TableFile,
     history_place, names, set_history_place,
 };
 use everspan_objects::StoreError;
@@ -30,7 +30,7 @@ pub struct DayDamage {
     pub steps: u64,
     kept_runs: HashSet<RunKey>,
     /// Where the kept runs have their histories, by object.
-    places: BTreeMap<u64, Vec<HistoryPlace>>,
+    places: BTreeMap<u64, Vec<HistoryLocation>>,
 }
 
 impl DayDamage {
@@ -180,8 +180,8 @@ impl ArchiveSession {
         &mut self,
         edit: &mut DayEdit,
         old: HistoriesObject,
-        places: Vec<HistoryPlace>,
-    ) -> Result<Vec<(HistoryPlace, HistoryPlace)>> {
+        places: Vec<HistoryLocation>,
+    ) -> Result<Vec<(HistoryLocation, HistoryLocation)>> {
         let name = names::histories(edit.day, old.number);
         let (whole, number) = (remains(self.histories.as_ref(), &name).await?, self.next_number());
         let (body, moves) =

@@ -113,7 +113,7 @@ pub(super) struct NamespaceWriter {
     /// The archive's generation when its store was last found to have the cluster's erasures.
     erasures_compared_in: Option<u32>,
     marking: Option<Marking>,
-    places: SourcePlaces,
+    places: SourcePositions,
     next_sweep: Instant,
     next_sweep_of_changes: Instant,
     /// When it first had no work left after it last read damaged objects again.
@@ -129,7 +129,7 @@ pub(super) struct NamespaceWriter {
 
 /// How far the writer has read what waits in each shard. So what it cannot take holds up nothing behind it.
 #[derive(Debug, Default)]
-struct SourcePlaces {
+struct SourcePositions {
     runs: BTreeMap<ShardId, Option<Bytes>>,
     erasures: BTreeMap<ShardId, RunName>,
     batches: usize,
@@ -137,7 +137,7 @@ struct SourcePlaces {
     unreadable: Option<RunId>,
 }
 
-impl SourcePlaces {
+impl SourcePositions {
     /// Archives a batch of runs. Shards that have no more leave `from`.
     async fn add(
         &mut self,
@@ -218,7 +218,7 @@ impl NamespaceWriter {
             last_seen: None,
             erasures_compared_in: None,
             marking: None,
-            places: SourcePlaces::default(),
+            places: SourcePositions::default(),
             next_sweep: Instant::now() + SWEEP_DELAY,
             next_sweep_of_changes: Instant::now() + SWEEP_DELAY,
             rested_at: None,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use everspan_memory::Reservation;
 use everspan_meta::{MetaHandle, NamespaceArchive};
-use everspan_shard::{ArchiveAnswer, ArchiveCall, PendingRun, RunName, Shards};
+use everspan_shard::{ArchiveCall, ArchiveResponse, PendingRun, RunName, Shards};
 use everspan_types::{NamespaceId, RunId, ShardId, Time};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::{debug, error};
@@ -82,7 +82,7 @@ pub(super) struct Marking {
 }
 
 impl PendingSource<'_> {
-    async fn request(self, shard: ShardId, call: ArchiveCall) -> Option<ArchiveAnswer> {
+    async fn request(self, shard: ShardId, call: ArchiveCall) -> Option<ArchiveResponse> {
         let answer = self.shards.archive(shard, call).await;
         answer
             .inspect_err(|error| debug!(%shard, %error, "the archiver's request to a shard failed"))
@@ -104,7 +104,7 @@ impl PendingSource<'_> {
             && let Some((shard, from)) = pages.pop_front()
         {
             let page = self.request(shard, ArchiveCall::Fetch { namespace, from }).await;
-            let Some(ArchiveAnswer::Runs { runs, next }) = page else { continue };
+            let Some(ArchiveResponse::Runs { runs, next }) = page else { continue };
             'runs: for mut run in runs {
                 let mut size = run.bytes();
                 while let Some(first_event_id) = run.history.next_event_id {
@@ -113,7 +113,8 @@ impl PendingSource<'_> {
                     }
                     let name = run.name.clone();
                     let call = ArchiveCall::History { namespace, run: name, first_event_id };
-                    let Some(ArchiveAnswer::History(Some(more))) = self.request(shard, call).await
+                    let Some(ArchiveResponse::History(Some(more))) =
+                        self.request(shard, call).await
                     else {
                         continue 'runs;
                     };
@@ -160,7 +161,7 @@ impl PendingSource<'_> {
             }
             let call = ArchiveCall::Erasures(self.namespace, after.get(&shard).cloned());
             match self.request(shard, call).await {
-                Some(ArchiveAnswer::Erasures(runs)) if !runs.is_empty() => {
+                Some(ArchiveResponse::Erasures(runs)) if !runs.is_empty() => {
                     count += runs.len();
                     found.push((shard, runs));
                 }
@@ -201,7 +202,9 @@ impl PendingSource<'_> {
         for _ in 0..MARKINGS_PER_PASS {
             let Some((shard, from)) = marking.left.last().cloned() else { break };
             let call = ArchiveCall::Mark(self.namespace, marking.generation, from);
-            let ArchiveAnswer::Marked(next) = self.request(shard, call).await? else { return None };
+            let ArchiveResponse::Marked(next) = self.request(shard, call).await? else {
+                return None;
+            };
             marking.left.pop();
             marking.left.extend(next.map(|next| (shard, Some(next))));
             reached.push(shard);

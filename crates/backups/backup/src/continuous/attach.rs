@@ -9,8 +9,8 @@ use uuid::Uuid;
 
 use super::{context::RoundError, metrics};
 use crate::{
-    moments::{MomentError, Timeline},
     ownership::{EMPTY_STORE, StoreWriter, store_writer},
+    restore_points::{RestorePointError, Timeline},
 };
 
 /// What the store means to this cluster.
@@ -46,7 +46,7 @@ pub(super) async fn attach(
     };
     let newest = match timeline.newest_manifest().await {
         Ok(found) => found.manifest,
-        Err(MomentError::NoMoment { .. }) => unreadable(writes),
+        Err(RestorePointError::NoMoment { .. }) => unreadable(writes),
         Err(error) => return Err(error.into()),
     };
     // Standbys may have applied a manifest that is gone now, so no other gets its number.

@@ -18,9 +18,9 @@ use uuid::Uuid;
 
 use super::{
     metrics::{self, ObjectKind},
-    questions::{BackupQuestion, Freshness, Uploaded},
+    peer_requests::{BackupPeerRequest, Freshness, Uploaded},
 };
-use crate::{moments::MomentError, options::ContinuousOptions};
+use crate::{options::ContinuousOptions, restore_points::RestorePointError};
 
 /// Most bases that one node copies at the same time.
 pub(super) const BASES_PER_NODE: usize = 2;
@@ -58,10 +58,10 @@ impl From<StoreError> for RoundError {
     }
 }
 
-impl From<MomentError> for RoundError {
-    fn from(error: MomentError) -> Self {
+impl From<RestorePointError> for RoundError {
+    fn from(error: RestorePointError) -> Self {
         match error {
-            MomentError::Store(error) => error.into(),
+            RestorePointError::Store(error) => error.into(),
             other => Self::Store(other.to_string()),
         }
     }
@@ -184,7 +184,7 @@ impl Context {
     pub(super) async fn request<T: DeserializeOwned>(
         &self,
         node: u64,
-        question: &BackupQuestion,
+        question: &BackupPeerRequest,
         wait: Duration,
     ) -> Result<T> {
         let request =

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_backup_format::{
-    Base, CutSummary, LogPosition, Manifest, ManifestKind, Progress, is_in_future, names,
+    CutSummary, LogPosition, Manifest, ManifestKind, Progress, ShardSnapshot, is_in_future, names,
 };
 use everspan_meta::{ClusterRole, StoreClaim, StoreName, TimelineEpoch};
 use everspan_objects::{ObjectStore, StoreError};
@@ -20,18 +20,18 @@ use uuid::Uuid;
 
 use super::{
     attach::{Attachment, attach, report_loss},
-    bases::BaseCopies,
     context::{Context, CoordinatorView, RoundError},
     cut::ClusterCut,
     divergence::{DIVERGED_EPOCH, Divergence, diverged_shard, lossless_take_over},
     metrics::{self, FailedWork, ObjectKind},
     shipping::Shipper,
+    snapshots::SnapshotCopies,
     upkeep::{Loss, Upkeep},
 };
 use crate::{
     cutter::Cutter,
-    moments::{MomentError, Timeline},
     ownership::{lease_left, reclaim},
+    restore_points::{RestorePointError, Timeline},
     store_head::cluster_of,
 };
 
@@ -78,7 +78,7 @@ pub(super) struct Coordinator {
     meta: Option<(String, Bytes)>,
     cutter: Cutter,
     shipper: Shipper,
-    bases: BaseCopies,
+    bases: SnapshotCopies,
     upkeep: JoinSet<()>,
     losses: (mpsc::Sender<Loss>, mpsc::Receiver<Loss>),
     /// The indices that the logs may free next, and when they were read.
@@ -101,7 +101,7 @@ impl Coordinator {
             meta: None,
             cutter: Cutter::default(),
             shipper: Shipper::default(),
-            bases: BaseCopies::default(),
+            bases: SnapshotCopies::default(),
             upkeep: JoinSet::new(),
             losses: mpsc::channel(1),
             releasable: None,
@@ -256,7 +256,7 @@ impl Coordinator {
     async fn check_store(&mut self, role: &ClusterRole) -> Result<Option<Manifest>, RoundError> {
         let timeline = Timeline::new(self.store.clone());
         let read = async |number| match timeline.try_manifest(number).await {
-            Err(MomentError::Fault(_)) => Ok(Err(())),
+            Err(RestorePointError::Fault(_)) => Ok(Err(())),
             other => other.map(Ok),
         };
         let known = self.progress.as_ref().and_then(Progress::last).cloned();
@@ -291,7 +291,7 @@ impl Coordinator {
                 self.releasable = None;
                 self.progress = Some(progress);
                 self.publish();
-                self.find_newest_moment(&timeline).await;
+                self.find_newest_restore_point(&timeline).await;
                 return Ok(None);
             }
             Attachment::Succeeded => {
@@ -308,7 +308,7 @@ impl Coordinator {
     }
 
     /// Lets the status show the last moment before a gap.
-    async fn find_newest_moment(&self, timeline: &Timeline) {
+    async fn find_newest_restore_point(&self, timeline: &Timeline) {
         let last = self.progress.as_ref().and_then(Progress::continued);
         if last.is_some_and(|last| !last.is_moment())
             && let Ok(found) = timeline.newest_moment().await
@@ -487,20 +487,23 @@ impl Coordinator {
                 }
                 return;
             }
-            Loss::Base(name) => (name.clone(), bases.filter(|base| base.name == name).collect()),
+            Loss::ShardSnapshot(name) => {
+                (name.clone(), bases.filter(|base| base.name == name).collect())
+            }
             Loss::Changes { number, object } => {
                 (object, bases.filter(|base| base.after <= number).collect())
             }
             // The base of a shard without changes may be the damaged object, whatever its `after`.
             Loss::UpTo(number) => {
-                let is_old = |base: &Base| names::number(&base.name).is_none_or(|n| n <= number);
+                let is_old =
+                    |base: &ShardSnapshot| names::number(&base.name).is_none_or(|n| n <= number);
                 (format!("an object of manifest {number}"), bases.filter(is_old).collect())
             }
         };
         if !lost.is_empty() {
             report_loss(&object);
         }
-        lost.iter().for_each(|base| progress.lose_base(&base.name));
+        lost.iter().for_each(|base| progress.lose_snapshot(&base.name));
     }
 
     async fn command(&mut self, command: Command) {

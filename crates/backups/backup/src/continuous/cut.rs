@@ -9,7 +9,7 @@ use everspan_types::{Error, Result, Time};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::Instant;
 
-use super::{context::Context, metrics, questions::BackupQuestion};
+use super::{context::Context, metrics, peer_requests::BackupPeerRequest};
 use crate::cutter::Cutter;
 
 /// Timeout for a voter of the meta group to name its leader.
@@ -87,7 +87,7 @@ async fn confirm_leadership(context: &Context) -> Result<()> {
     let follows = |node| async move {
         let leader = match node == me {
             true => Ok(meta.leader()),
-            false => context.request(node, &BackupQuestion::Leader, VOTER_MAX).await,
+            false => context.request(node, &BackupPeerRequest::Leader, VOTER_MAX).await,
         };
         leader.is_ok_and(|leader: u64| leader == me)
     };

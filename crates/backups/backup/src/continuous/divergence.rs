@@ -12,8 +12,8 @@ use super::{
     cut::ClusterCut,
 };
 use crate::{
-    moments::{MomentError, Timeline},
     ownership::{StoreWriter, store_writer},
+    restore_points::{RestorePointError, Timeline},
 };
 
 /// The epoch in the role of a cluster that has diverged. Every manifest has a later one.
@@ -60,7 +60,7 @@ pub(super) async fn lossless_take_over(
     }
     // `newest` may only stand for an unreadable manifest.
     let stored = match Timeline::new(store.clone()).manifest(newest.number).await {
-        Err(MomentError::Fault(_)) => return Ok(None),
+        Err(RestorePointError::Fault(_)) => return Ok(None),
         read => read?,
     };
     let kept: Vec<_> = stored.shards.iter().map(|at| (at.shard, at.index)).collect();
@@ -83,7 +83,7 @@ pub(super) async fn lossless_take_over(
 }
 
 /// The time of the last manifest of which a recovered cluster has all. None if that is `newest`, or unknown.
-pub(super) async fn last_common_moment(
+pub(super) async fn last_common_restore_point(
     context: &Context,
     timeline: &Timeline,
     newest: &Manifest,

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{context::Context, questions::BackupQuestion};
+use super::{context::Context, peer_requests::BackupPeerRequest};
 
 /// Interval between two checks of this node's log.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -24,7 +24,7 @@ pub(super) async fn request(context: Arc<Context>) {
             context.log_fills.notify_one();
         } else if meta.leader() != 0 {
             // The next check repeats a lost request.
-            let question = BackupQuestion::EarlyCut;
+            let question = BackupPeerRequest::EarlyCut;
             let _ = context.request::<()>(meta.leader(), &question, CHECK_INTERVAL).await;
         }
     }

@@ -13,14 +13,14 @@ use prometheus::{
     register_histogram, register_int_counter, register_int_counter_vec, register_int_gauge,
 };
 
-use super::questions::Freshness;
+use super::peer_requests::Freshness;
 
 /// What an object holds.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ObjectKind {
     Manifest,
     Segment,
-    Base,
+    ShardSnapshot,
     Meta,
 }
 
@@ -28,7 +28,7 @@ pub(super) enum ObjectKind {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FailedWork {
     Round,
-    Base,
+    ShardSnapshot,
     Upkeep,
 }
 

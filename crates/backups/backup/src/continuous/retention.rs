@@ -8,7 +8,7 @@ use everspan_types::{EnvelopeError, decode, encode};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::moments::{MomentError, Timeline};
+use crate::restore_points::{RestorePointError, Timeline};
 
 const VERSION: u8 = 1;
 
@@ -49,7 +49,7 @@ pub(super) async fn settle(
     store: &ObjectStore,
     owner: Uuid,
     setting: Duration,
-) -> Result<Duration, MomentError> {
+) -> Result<Duration, RestorePointError> {
     let stored = match store.get(names::RETENTION).await {
         Err(error @ StoreError::Unavailable(_)) => return Err(error.into()),
         read => read.ok().and_then(|raw| StoredRetention::from_bytes(&raw).ok()),
@@ -66,12 +66,12 @@ pub(super) async fn settle(
 }
 
 /// How long a former owner that left no record has kept moments, at least.
-async fn inherited(store: &ObjectStore, owner: Uuid) -> Result<Duration, MomentError> {
+async fn inherited(store: &ObjectStore, owner: Uuid) -> Result<Duration, RestorePointError> {
     match Timeline::new(store.clone()).oldest_moment().await {
         Ok(oldest) if oldest.manifest.writer.cluster_id != owner => {
             Ok(everspan_clock::now().since(oldest.manifest.taken_at))
         }
-        Ok(_) | Err(MomentError::NoMoment { .. }) => Ok(Duration::ZERO),
+        Ok(_) | Err(RestorePointError::NoMoment { .. }) => Ok(Duration::ZERO),
         Err(error) => Err(error),
     }
 }

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::{
     context::{Context, RoundError},
-    questions::{RangeOrder, UploadOrder, UploadWork, Uploaded},
+    peer_requests::{RangeOrder, UploadOrder, UploadWork, Uploaded},
     uploads,
 };
 

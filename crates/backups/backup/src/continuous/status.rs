@@ -11,7 +11,7 @@ use futures::future::join_all;
 use super::{
     context::{Context, CoordinatorView, RoundError},
     metrics,
-    questions::{BackupQuestion, Freshness, NodeReport},
+    peer_requests::{BackupPeerRequest, Freshness, NodeReport},
 };
 
 /// Timeout for a node's report.
@@ -57,7 +57,7 @@ pub(super) async fn receive(context: &Context, known: Option<Freshness>) -> Node
 async fn exchange(context: &Context) -> u64 {
     let Placement { peers, shards, .. } = &context.placement;
     let own = receive(context, None).await;
-    let question = BackupQuestion::Announce(own.freshness);
+    let question = BackupPeerRequest::Announce(own.freshness);
     let others =
         peers.statuses().into_keys().filter(|node| *node != peers.me() && shards.can_hold());
     let reports = others.map(|node| context.request::<NodeReport>(node, &question, REPORT_MAX));

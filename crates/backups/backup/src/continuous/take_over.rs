@@ -9,15 +9,15 @@ use everspan_types::{Error, Result, Time, wire::STORE_OWNERS};
 use tokio::time::timeout;
 
 use super::{
-    ContinuousBackup, STATUS_MAX, coordinator::Command, divergence::last_common_moment,
-    questions::BackupQuestion,
+    ContinuousBackup, STATUS_MAX, coordinator::Command, divergence::last_common_restore_point,
+    peer_requests::BackupPeerRequest,
 };
 use crate::{
-    moments::Timeline,
     ownership::{
         BackupOwner, EMPTY_STORE, GuardError, StoreWriter, alive_refusal, block_until_taken,
         force_claim, reclaim, store_writer,
     },
+    restore_points::Timeline,
     standby_record::has_living_standby,
 };
 
@@ -128,7 +128,7 @@ impl ContinuousBackup {
             ));
         }
         let newest = &owner.head.newest;
-        let restored = snapshot.restore.filter(|restore| newest.has_moment(restore.backup));
+        let restored = snapshot.restore.filter(|restore| newest.has_restore_point(restore.backup));
         let restored =
             restored.and_then(|restore| u64::try_from(restore.backup.as_u128() & NUMBER_MASK).ok());
         if !accepts_loss {
@@ -173,7 +173,7 @@ impl ContinuousBackup {
         }
         let restored_moment = match restored {
             _ if claim.is_forced && other.cluster_id == snapshot.cluster_id => {
-                let search = last_common_moment(&self.context, &timeline, newest);
+                let search = last_common_restore_point(&self.context, &timeline, newest);
                 timeout(STATUS_MAX, search).await.ok().flatten()
             }
             Some(number) => timeline.manifest(number).await.ok().map(|moment| moment.taken_at),
@@ -213,7 +213,7 @@ impl ContinuousBackup {
         }
         let epoch =
             checked.epoch.filter(|_| self.context.placement.peers.protocol() >= STORE_OWNERS);
-        let question = epoch.map_or(BackupQuestion::TakeOver, BackupQuestion::TakeOverEpoch);
+        let question = epoch.map_or(BackupPeerRequest::TakeOver, BackupPeerRequest::TakeOverEpoch);
         let wait = TAKE_OVER_MAX + STATUS_MAX;
         self.context.request::<Result<()>>(meta.leader(), &question, wait).await??;
         meta.catch_up().await

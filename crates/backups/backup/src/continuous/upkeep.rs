@@ -12,7 +12,7 @@ use super::{
     metrics::{self, FailedWork},
     retention,
 };
-use crate::moments::{MomentError, MomentPin, Timeline};
+use crate::restore_points::{RestorePointError, RestorePointPin, Timeline};
 
 /// Time between two checks, in rounds.
 const CHECK_ROUNDS: u32 = 12;
@@ -32,7 +32,7 @@ const READ_BACK_CHECKS: u32 = 1_440;
 #[derive(Debug)]
 pub(super) enum Loss {
     /// A part of the base with this name.
-    Base(String),
+    ShardSnapshot(String),
     /// The meta group's rows with this name.
     Meta(String),
     /// A manifest, or one of its segments.
@@ -124,25 +124,25 @@ impl Upkeep {
         let _ = self.losses.send(loss).await;
     }
 
-    async fn check(&mut self, last: &Manifest) -> Result<(), MomentError> {
+    async fn check(&mut self, last: &Manifest) -> Result<(), RestorePointError> {
         if self.context.view.lock().can_fence.is_none() {
             let can_fence = self.store.honours_conditions().await?;
             self.context.view.lock().can_fence = Some(can_fence);
         }
         match self.timeline.meta_rows(last).await {
-            Err(MomentError::Fault(_) | MomentError::Store(StoreError::Invalid(_))) => {
+            Err(RestorePointError::Fault(_) | RestorePointError::Store(StoreError::Invalid(_))) => {
                 self.report(Loss::Meta(last.meta.clone())).await;
             }
             other => drop(other?),
         }
         self.check_keys(last).await?;
-        self.check_bases(last).await?;
+        self.check_snapshots(last).await?;
         self.read_back(last).await?;
         self.check_changes(last).await
     }
 
     /// False if an object is missing, damaged, or needs a key that is gone.
-    async fn is_readable(&self, name: &str) -> Result<bool, MomentError> {
+    async fn is_readable(&self, name: &str) -> Result<bool, RestorePointError> {
         match self.store.get(name).await {
             Err(error @ StoreError::Unavailable(_)) => Err(error.into()),
             read => Ok(read.is_ok()),
@@ -150,7 +150,7 @@ impl Upkeep {
     }
 
     /// Reads one part of a base.
-    async fn read_back(&mut self, last: &Manifest) -> Result<(), MomentError> {
+    async fn read_back(&mut self, last: &Manifest) -> Result<(), RestorePointError> {
         let bases: Vec<_> = last.shards.iter().filter_map(|at| at.base.as_ref()).collect();
         self.read_back_pause = self.read_back_pause.saturating_sub(1);
         if self.unread.is_empty() && self.read_back_pause == 0 && last.is_moment() {
@@ -164,9 +164,9 @@ impl Upkeep {
         let current: BTreeSet<&String> = bases.iter().map(|base| &base.name).collect();
         self.unread.retain(|(base, _)| current.contains(base));
         if let Some((base, part)) = self.unread.last()
-            && !self.is_readable(&names::base_part(base, *part)).await?
+            && !self.is_readable(&names::snapshot_part(base, *part)).await?
         {
-            self.report(Loss::Base(base.clone())).await;
+            self.report(Loss::ShardSnapshot(base.clone())).await;
         }
         self.unread.pop();
         Ok(())
@@ -174,7 +174,7 @@ impl Upkeep {
 
     /// Reports the bases whose key has left the key file. Keys leave oldest first, so it stops at a base that it can
     /// read, and reads none while the keys stay the same.
-    async fn check_keys(&mut self, last: &Manifest) -> Result<(), MomentError> {
+    async fn check_keys(&mut self, last: &Manifest) -> Result<(), RestorePointError> {
         let keys = self.store.key_ids().await?;
         if keys == self.checked_keys {
             return Ok(());
@@ -183,16 +183,16 @@ impl Upkeep {
         let mut bases: Vec<_> = bases.filter(|base| base.parts > 0).collect();
         bases.sort_by_key(|base| base.began_at);
         for base in bases {
-            if self.is_readable(&names::base_part(&base.name, 0)).await? {
+            if self.is_readable(&names::snapshot_part(&base.name, 0)).await? {
                 break;
             }
-            self.report(Loss::Base(base.name.clone())).await;
+            self.report(Loss::ShardSnapshot(base.name.clone())).await;
         }
         self.checked_keys = keys;
         Ok(())
     }
 
-    async fn check_bases(&mut self, last: &Manifest) -> Result<(), MomentError> {
+    async fn check_snapshots(&mut self, last: &Manifest) -> Result<(), RestorePointError> {
         let bases = last.shards.iter().filter_map(|at| at.base.as_ref());
         let bases: Vec<_> = bases.filter(|base| base.parts > 0).collect();
         let folders = self.list(names::BASES).await?;
@@ -204,18 +204,18 @@ impl Upkeep {
             if is_whole && (has_losses || (first..self.next_base).contains(&at)) {
                 let parts = self.list(&base.name).await?;
                 is_whole =
-                    (0..base.parts).all(|n| parts.contains(&names::base_part(&base.name, n)));
+                    (0..base.parts).all(|n| parts.contains(&names::snapshot_part(&base.name, n)));
             }
             if !is_whole {
                 has_losses = true;
-                self.report(Loss::Base(base.name.clone())).await;
+                self.report(Loss::ShardSnapshot(base.name.clone())).await;
             }
         }
         Ok(())
     }
 
     /// Walks a stretch of the chain, backwards. The next check goes on where this one ends.
-    async fn check_changes(&mut self, last: &Manifest) -> Result<(), MomentError> {
+    async fn check_changes(&mut self, last: &Manifest) -> Result<(), RestorePointError> {
         let first = last.first_needed();
         if self.next_manifest < first.max(1) {
             self.next_manifest = last.number;
@@ -228,8 +228,8 @@ impl Upkeep {
                 break;
             }
             let (lost, previous) = match self.timeline.manifest(number).await {
-                Err(MomentError::Fault(fault)) => (Some(fault.object), 0),
-                Err(MomentError::Store(StoreError::Invalid(_))) => {
+                Err(RestorePointError::Fault(fault)) => (Some(fault.object), 0),
+                Err(RestorePointError::Store(StoreError::Invalid(_))) => {
                     (Some(names::manifest(number)), 0)
                 }
                 Err(error) => return Err(error),
@@ -260,17 +260,17 @@ impl Upkeep {
         Ok(())
     }
 
-    async fn list(&self, folder: &str) -> Result<BTreeSet<String>, MomentError> {
+    async fn list(&self, folder: &str) -> Result<BTreeSet<String>, RestorePointError> {
         Ok(self.store.list(folder).await?.into_iter().collect())
     }
 
-    async fn expire(&mut self, last: &Manifest) -> Result<(), MomentError> {
+    async fn expire(&mut self, last: &Manifest) -> Result<(), RestorePointError> {
         let keep =
             retention::settle(&self.store, last.writer.cluster_id, self.context.options.keep)
                 .await?;
         self.context.view.lock().keep = Some(keep);
         let now = everspan_clock::now();
-        let mut found = self.timeline.moment_at(now - keep).await;
+        let mut found = self.timeline.restore_point_at(now - keep).await;
         // A clock that was behind makes a later moment look older than the first.
         if found.is_ok() {
             let first = self.timeline.oldest_moment().await?;
@@ -280,20 +280,20 @@ impl Upkeep {
         }
         if let Ok(due) = &found
             && let Some(pinned) =
-                MomentPin::oldest(&self.store).await?.filter(|n| *n < due.manifest.number)
+                RestorePointPin::oldest(&self.store).await?.filter(|n| *n < due.manifest.number)
         {
-            found = self.timeline.moment_up_to(pinned).await;
+            found = self.timeline.restore_point_up_to(pinned).await;
         }
         let oldest = match found {
             Ok(found) => {
                 self.delete_before(&found.manifest, last).await?;
                 Ok(found)
             }
-            Err(MomentError::NoMoment { .. }) => self.timeline.oldest_moment().await,
+            Err(RestorePointError::NoMoment { .. }) => self.timeline.oldest_moment().await,
             Err(error) => Err(error),
         };
         self.context.view.lock().oldest_moment = match oldest {
-            Err(MomentError::NoMoment { .. }) => None,
+            Err(RestorePointError::NoMoment { .. }) => None,
             other => Some(other?.manifest.taken_at),
         };
         Ok(())
@@ -303,7 +303,7 @@ impl Upkeep {
         &mut self,
         oldest: &Manifest,
         last: &Manifest,
-    ) -> Result<(), MomentError> {
+    ) -> Result<(), RestorePointError> {
         let is_ours = oldest.timeline == last.timeline && oldest.epoch <= last.epoch;
         if !is_ours || oldest.number <= self.expired_before {
             return Ok(());
@@ -329,7 +329,7 @@ impl Upkeep {
         Ok(())
     }
 
-    async fn delete(&self, names: Vec<String>) -> Result<(), MomentError> {
+    async fn delete(&self, names: Vec<String>) -> Result<(), RestorePointError> {
         if !names.is_empty() {
             self.store.delete(names).await?;
         }
@@ -341,7 +341,7 @@ impl Upkeep {
         &self,
         oldest: &Manifest,
         last: &Manifest,
-    ) -> Result<Vec<Manifest>, MomentError> {
+    ) -> Result<Vec<Manifest>, RestorePointError> {
         let (mut found, mut epoch, mut number) = (Vec::new(), oldest.epoch, oldest.number);
         while epoch < last.epoch {
             let is_earlier = |manifest: &Manifest| manifest.epoch <= epoch;

@@ -3,7 +3,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use everspan_backup_format::{BaseOrder, LogPosition, Segment, SegmentPart, ShippedRange, names};
+use everspan_backup_format::{
+    LogPosition, Segment, SegmentPart, ShippedRange, SnapshotOrder, names,
+};
 use everspan_memory::budget;
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_shard::{RangeError, is_local_row};
@@ -17,11 +19,13 @@ use tokio::{
 use super::{
     context::Context,
     metrics::ObjectKind,
-    questions::{BackupQuestion, RangeOrder, StoredParts, UploadOrder, UploadWork, Uploaded},
+    peer_requests::{
+        BackupPeerRequest, RangeOrder, StoredParts, UploadOrder, UploadWork, Uploaded,
+    },
 };
 use crate::{
     buffers::upload_claim,
-    moments::Timeline,
+    restore_points::Timeline,
     retry::{is_unavailable, retry_until},
 };
 
@@ -52,7 +56,7 @@ pub(super) async fn run_on(
         let result = if node == context.placement.peers.me() {
             poll(context, order.clone()).await
         } else {
-            context.request(node, &BackupQuestion::Upload(order.clone()), ANSWER_MAX).await?
+            context.request(node, &BackupPeerRequest::Upload(order.clone()), ANSWER_MAX).await?
         };
         if let Some(result) = result {
             return Ok(result);
@@ -121,7 +125,9 @@ async fn upload(context: &Context, order: &UploadOrder) -> Result<Uploaded> {
             let room = context.options.object_bytes.checked_shr(*halvings).unwrap_or(0);
             upload_segment(context, store, name, ranges, room.max(OBJECT_BYTES_MIN)).await
         }
-        UploadWork::Base(base) => upload_base(context, store, base).await.map(Uploaded::Base),
+        UploadWork::ShardSnapshot(base) => {
+            upload_snapshot(context, store, base).await.map(Uploaded::ShardSnapshot)
+        }
     }
 }
 
@@ -173,10 +179,10 @@ async fn upload_segment(
     Ok(Uploaded::Segment { shipped, lacking })
 }
 
-async fn upload_base(
+async fn upload_snapshot(
     context: &Context,
     store: &ObjectStore,
-    order: &BaseOrder,
+    order: &SnapshotOrder,
 ) -> Result<StoredParts> {
     let _permit = context.base_permits.acquire().await.map_err(unavailable)?;
     let (shards, me) = (&context.placement.shards, context.placement.peers.me());
@@ -201,7 +207,7 @@ async fn upload_base(
             if let Some(memory) = &mut memory {
                 memory.resize(upload_claim(part_bytes).bytes);
             }
-            let name = names::base_part(&order.name, copied.parts);
+            let name = names::snapshot_part(&order.name, copied.parts);
             put_part(store, &name, std::mem::take(&mut part)).await?;
             copied.parts += 1;
             copied.bytes += std::mem::take(&mut part_bytes) as u64;
@@ -215,7 +221,7 @@ async fn put_part(store: &ObjectStore, name: &str, part: Batch) -> Result<()> {
     let body = tokio::task::spawn_blocking(move || part.encode()).await.map_err(unavailable)?;
     let mut tries = 1;
     loop {
-        match Context::put(store, ObjectKind::Base, name, body.clone()).await {
+        match Context::put(store, ObjectKind::ShardSnapshot, name, body.clone()).await {
             Err(StoreError::Unavailable(_)) if tries < PART_TRIES => {
                 sleep(PART_DELAYS.nth(tries - 1)).await;
                 tries += 1;

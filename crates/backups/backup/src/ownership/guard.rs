@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::heartbeat::{HEARTBEATS, Heartbeat, SLACK, silence_max};
 use crate::{
-    moments::{MomentError, Timeline},
+    restore_points::{RestorePointError, Timeline},
     store_head::{StoreHead, cluster_of, list_head},
 };
 
@@ -57,9 +57,9 @@ impl SignOfLife {
     }
 }
 
-fn failure(error: impl Into<MomentError>) -> Error {
+fn failure(error: impl Into<RestorePointError>) -> Error {
     match error.into() {
-        MomentError::Store(StoreError::Invalid(what)) => Error::invalid(what),
+        RestorePointError::Store(StoreError::Invalid(what)) => Error::invalid(what),
         other => Error::unavailable(format!("the storage does not respond: {other}")),
     }
 }
@@ -107,7 +107,7 @@ impl BackupOwner {
     pub(crate) async fn read(store: &ObjectStore, interval: Duration) -> Result<Option<Self>> {
         match list_head(&Timeline::new(store.clone())).await {
             Ok(Some(head)) => Self::of(store, head, interval).await.map(Some),
-            Ok(None) | Err(MomentError::NoMoment { .. }) => Ok(None),
+            Ok(None) | Err(RestorePointError::NoMoment { .. }) => Ok(None),
             Err(error) => Err(failure(error)),
         }
     }

@@ -19,7 +19,7 @@ use super::{
     judge::{Authorship, BeatReader, authorship},
     writer::{EMPTY_STORE, StoreWriter, store_writer},
 };
-use crate::{moments::Timeline, options::ContinuousOptions};
+use crate::{options::ContinuousOptions, restore_points::Timeline};
 
 /// Shortest and longest time between two heartbeats. Some stores take one write a second for each name.
 const PERIODS: (Duration, Duration) = (Duration::from_millis(1_200), Duration::from_secs(5));

@@ -27,7 +27,7 @@ use super::{
 use crate::{
     buffers::{BufferAccount, buffer_bytes},
     follower::Follower,
-    moments::{Fault, MomentError, ShardRows, Timeline},
+    restore_points::{Fault, RestorePointError, ShardRows, Timeline},
     store_head::{StoreHead, cluster_of},
 };
 
@@ -46,7 +46,7 @@ const CONFLICTS_MAX: usize = 8;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StepError {
     #[error(transparent)]
-    Timeline(#[from] MomentError),
+    Timeline(#[from] RestorePointError),
     #[error(transparent)]
     Cluster(#[from] Error),
     #[error(
@@ -117,8 +117,8 @@ struct Wave {
 
 impl Wave {
     async fn read(
-        rows: &mut BoxStream<'static, Result<ShardRows, MomentError>>,
-    ) -> Result<Self, MomentError> {
+        rows: &mut BoxStream<'static, Result<ShardRows, RestorePointError>>,
+    ) -> Result<Self, RestorePointError> {
         let (mut wave, mut bytes) = (Self::default(), 0);
         while bytes < buffer_bytes() && !wave.is_last {
             let Some(ShardRows { shard, batch, .. }) = rows.try_next().await? else {
@@ -175,7 +175,7 @@ impl Applier {
             other => other,
         };
         let fault = match outcome {
-            Err(StepError::Timeline(MomentError::Fault(fault))) => fault,
+            Err(StepError::Timeline(RestorePointError::Fault(fault))) => fault,
             Err(error) => return Err(error),
             Ok(()) => {
                 self.fault = None;
@@ -195,7 +195,7 @@ impl Applier {
         if !is_known {
             self.fall_back(moment.clone(), fault.clone()).await?;
         }
-        Err(MomentError::Fault(fault).into())
+        Err(RestorePointError::Fault(fault).into())
     }
 
     /// Fills all shards and the meta group again: with `moment`, or else with the applied manifest. It deletes no row
@@ -230,7 +230,7 @@ impl Applier {
         {
             return Ok(());
         }
-        if let StepError::Timeline(MomentError::Fault(fault)) = &error {
+        if let StepError::Timeline(RestorePointError::Fault(fault)) = &error {
             self.repair_fault = Some((fault.clone(), moment.number + 1));
         }
         Err(error)
@@ -263,14 +263,14 @@ impl Applier {
     async fn fall_back(&mut self, mut target: Manifest, mut fault: Fault) -> Result<(), StepError> {
         for _ in 0..FALLBACKS_MAX {
             let (applied, torn) = self.position()?;
-            match self.timeline.moment_without(&target, &fault).await? {
+            match self.timeline.restore_point_without(&target, &fault).await? {
                 Some(earlier) if earlier.number > applied => target = earlier,
                 // A torn standby may have no other way back to a whole moment.
                 Some(earlier) if earlier.number == applied && torn.is_some() => target = earlier,
                 _ => break,
             }
             match self.attempt(target.clone(), torn.is_some()).await {
-                Err(StepError::Timeline(MomentError::Fault(next))) => fault = next,
+                Err(StepError::Timeline(RestorePointError::Fault(next))) => fault = next,
                 other => return other,
             }
         }
@@ -281,7 +281,7 @@ impl Applier {
         let protocol = self.placement.peers.protocol();
         if target.protocol > protocol {
             let problem = StoreError::Invalid(newer_protocol(&target, protocol));
-            return Err(MomentError::Store(problem).into());
+            return Err(RestorePointError::Store(problem).into());
         }
         let (applied, torn) = self.position()?;
         let goes_on = applied > 0 && !is_refill && !self.is_replaced(applied).await?;
@@ -342,7 +342,7 @@ impl Applier {
     }
 
     /// True if the writer of `target` has all that the applied manifest had.
-    async fn descends(&self, target: &Manifest, applied: u64) -> Result<bool, MomentError> {
+    async fn descends(&self, target: &Manifest, applied: u64) -> Result<bool, RestorePointError> {
         let Some(Manifest { mut epoch, .. }) = readable(&self.timeline, applied).await? else {
             return Ok(matches!(&self.placement.meta.snapshot().role,
                 ClusterRole::Standby { primary, .. } if primary.cluster_id == target.writer.cluster_id));
@@ -359,7 +359,7 @@ impl Applier {
     }
 
     /// True if the store has lost the applied manifest, and the primary has used its number again.
-    async fn is_replaced(&self, applied: u64) -> Result<bool, MomentError> {
+    async fn is_replaced(&self, applied: u64) -> Result<bool, RestorePointError> {
         let stored = readable(&self.timeline, applied).await?;
         Ok(stored.is_some_and(|stored| !is_applied(&self.placement.meta.snapshot().role, &stored)))
     }

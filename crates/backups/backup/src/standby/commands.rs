@@ -16,8 +16,8 @@ use super::{
     service::{IDLE_SILENCE_MAX, StandbyService},
 };
 use crate::{
-    moments::{MomentError, Timeline},
     ownership::BackupOwner,
+    restore_points::{RestorePointError, Timeline},
     retry::{is_unavailable, retry_until},
     store_head::{StoreHead, list_head},
 };
@@ -88,7 +88,7 @@ fn with_open_outcome(error: Error) -> Error {
     }
 }
 
-fn moment_text(time: Time) -> String {
+fn restore_point_text(time: Time) -> String {
     if time == Time::ZERO { String::new() } else { time.to_proto().to_string() }
 }
 
@@ -103,7 +103,7 @@ async fn fencing_head(store: &ObjectStore) -> Result<StoreHead> {
     }
     let head = list_head(&Timeline::new(store.clone())).await.map_err(|error| match error {
         // A missing key is no reason to go on without fencing.
-        MomentError::Store(StoreError::Invalid(what)) => Error::invalid(what),
+        RestorePointError::Store(StoreError::Invalid(what)) => Error::invalid(what),
         other => unavailable(other),
     })?;
     head.ok_or_else(|| {

@@ -7,7 +7,7 @@
 //! manifest thus needs no new field, and still fences a primary of release 0.4.0.
 
 use everspan_backup_format::{
-    Base, LogPosition, Manifest, ManifestKind, ShardPosition, Writer, names,
+    LogPosition, Manifest, ManifestKind, ShardPosition, ShardSnapshot, Writer, names,
 };
 use everspan_meta::{
     Applying, ClusterRole, OtherCluster, Promotion, StandbyProgress, TakeOverClaim, TimelineEpoch,
@@ -357,7 +357,13 @@ pub fn take_over(
         }
         // The timeline lacks this shard, so it is empty.
         let name = names::base(claim.number, shard, Uuid::nil());
-        let base = Some(Base { name, parts: 0, bytes: 0, began_at: taken_at, after: claim.number });
+        let base = Some(ShardSnapshot {
+            name,
+            parts: 0,
+            bytes: 0,
+            began_at: taken_at,
+            after: claim.number,
+        });
         let continuous_since = claim.number;
         ShardPosition { shard, index, fingerprint, continuous_since, base, changed_bytes: 0 }
     };
@@ -375,7 +381,7 @@ pub fn take_over(
 }
 
 /// The take-over of a standby whose moment the store no longer has. Its backup begins again with new bases.
-pub(super) fn without_bases(mut take_over: Manifest) -> Manifest {
+pub(super) fn without_snapshots(mut take_over: Manifest) -> Manifest {
     for shard in &mut take_over.shards {
         (shard.base, shard.continuous_since, shard.changed_bytes) = (None, take_over.number, 0);
     }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::decide::Succession;
 use crate::{
-    moments::{MomentError, Timeline},
+    restore_points::{RestorePointError, Timeline},
     store_head::{StoreHead, list_head},
 };
 
@@ -23,12 +23,12 @@ const READS_MAX: usize = 4;
 pub(super) async fn newest_moment(
     timeline: &Timeline,
     head: &StoreHead,
-) -> Result<Option<Manifest>, MomentError> {
+) -> Result<Option<Manifest>, RestorePointError> {
     if head.newest.is_moment() {
         return Ok(Some(head.newest.clone()));
     }
-    match timeline.moment_up_to(head.newest.number).await {
-        Err(MomentError::NoMoment { .. }) => Ok(None),
+    match timeline.restore_point_up_to(head.newest.number).await {
+        Err(RestorePointError::NoMoment { .. }) => Ok(None),
         found => Ok(Some(found?.manifest)),
     }
 }
@@ -37,9 +37,9 @@ pub(super) async fn newest_moment(
 pub(super) async fn readable(
     timeline: &Timeline,
     number: u64,
-) -> Result<Option<Manifest>, MomentError> {
+) -> Result<Option<Manifest>, RestorePointError> {
     match timeline.manifest(number).await {
-        Err(MomentError::Fault(_)) => Ok(None),
+        Err(RestorePointError::Fault(_)) => Ok(None),
         read => read.map(Some),
     }
 }
@@ -49,7 +49,7 @@ pub(super) async fn succession(
     timeline: &Timeline,
     head: &StoreHead,
     epoch: u64,
-) -> Result<Succession, MomentError> {
+) -> Result<Succession, RestorePointError> {
     let (mut first, mut low) = (head.newest.clone(), 1);
     while low < first.number {
         let middle = low.midpoint(first.number);
@@ -87,7 +87,7 @@ impl HeadReader {
     }
 
     /// Reads the present end. After an error, the reader knows nothing.
-    pub(super) async fn refresh(&mut self, timeline: &Timeline) -> Result<(), MomentError> {
+    pub(super) async fn refresh(&mut self, timeline: &Timeline) -> Result<(), RestorePointError> {
         let now = Instant::now();
         let Self { mut head, mut moment, trusted } = std::mem::take(self);
         if let Some((_, listing_at)) = trusted.filter(|(until, due)| now < *until.min(due))
@@ -103,7 +103,7 @@ impl HeadReader {
                         *self = Self { head, moment, trusted: Some((now + PAUSE_MAX, listing_at)) };
                         return Ok(());
                     }
-                    Err(MomentError::Fault(_)) => break,
+                    Err(RestorePointError::Fault(_)) => break,
                     Err(error) => return Err(error),
                 }
             }

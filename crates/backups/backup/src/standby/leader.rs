@@ -21,7 +21,7 @@ use super::{
     check::CheckVerdict,
     decide::{
         NextStep, Observation, Succession, changed, decide, is_applied, take_over, withdrawal,
-        without_bases,
+        without_snapshots,
     },
     head::{HeadReader, readable, succession},
     metrics,
@@ -32,8 +32,8 @@ use super::{
     },
 };
 use crate::{
-    moments::{MomentError, Timeline},
     ownership::{Heartbeat, announce_take_over, expect_standby, lease_left},
+    restore_points::{RestorePointError, Timeline},
     standby_record::{RECORD_INTERVAL_MAX, StandbyRecord},
     store_head::cluster_of,
 };
@@ -227,7 +227,7 @@ impl StandbyService {
                         let (standby, problem) = (record.cluster, record.problem);
                         warn!(%standby, problem, "a standby found a damaged object: copying new snapshots");
                     }
-                    self.backup.renew_bases(from);
+                    self.backup.renew_snapshots(from);
                 }
             }
         }
@@ -321,7 +321,7 @@ impl Leader<'_> {
         let read = self.reader.refresh(&self.timeline).await;
         let repair = self.service.repair(role, &mut self.applier, self.reader.moment.as_ref());
         if let Some(is_due) = Box::pin(repair).await {
-            self.request_bases();
+            self.request_snapshots();
             return Ok(is_due);
         }
         let head = self.reader.head.as_ref();
@@ -379,7 +379,7 @@ impl Leader<'_> {
     }
 
     /// Asks the primary for new bases while a damaged object is in the way.
-    fn request_bases(&self) {
+    fn request_snapshots(&self) {
         let faults = self.applier.fault.iter().chain(&self.applier.repair_fault);
         let from = faults.map(|(_, from)| *from).max().unwrap_or(0);
         self.state.send_modify(|state| state.needs_bases_from = from);
@@ -403,14 +403,15 @@ impl Leader<'_> {
             return Ok(false);
         }
         let followed = self.applier.follow(&moment).await;
-        self.request_bases();
+        self.request_snapshots();
         let problem = match followed {
             Ok(()) => {
                 self.record_lag(read_at);
                 return Ok(true);
             }
             Err(StepError::Timeline(
-                error @ (MomentError::Fault(_) | MomentError::Store(StoreError::Invalid(_))),
+                error @ (RestorePointError::Fault(_)
+                | RestorePointError::Store(StoreError::Invalid(_))),
             )) => error.to_string(),
             Err(error @ StepError::Diverged(_)) => error.to_string(),
             Err(error) => return Err(error),
@@ -467,7 +468,7 @@ impl Leader<'_> {
                 return Err(Error::unavailable("this node does not know all shards yet").into());
             }
             Some(applied) => take_over(&applied, claim, writer, taken_at, &logs),
-            None => without_bases(take_over(newest, claim, writer, taken_at, &logs)),
+            None => without_snapshots(take_over(newest, claim, writer, taken_at, &logs)),
         };
         self.create(&manifest).await
     }

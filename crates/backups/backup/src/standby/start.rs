@@ -16,7 +16,8 @@ use super::{
     service::set_role,
 };
 use crate::{
-    moments::Timeline, ownership::STORE_WAIT_MAX, restore::has_workflows, store_head::list_head,
+    ownership::STORE_WAIT_MAX, restore::has_workflows, restore_points::Timeline,
+    store_head::list_head,
 };
 
 /// Delay before the store is asked again.

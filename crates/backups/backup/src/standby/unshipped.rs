@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     lost_work::{Loss, lost_work, message_of},
-    moments::Timeline,
+    restore_points::Timeline,
     store_head::list_head,
 };
 
@@ -92,7 +92,7 @@ impl StandbyService {
             |error| Error::unavailable(format!("the backup storage does not respond: {error}"));
         let mut last = readable(&timeline, *last_own).await.map_err(failed)?;
         if let Some(time) = since {
-            let found = timeline.moment_at(time).await;
+            let found = timeline.restore_point_at(time).await;
             last =
                 Some(found.map_err(|error| Error::FailedPrecondition(error.to_string()))?.manifest);
         } else if *last_own == 0

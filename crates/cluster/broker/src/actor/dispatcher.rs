@@ -15,9 +15,9 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 use super::{BrokerInput, PollReplySender, handle::BrokerHandle};
 use crate::{
     broker::message::Broadcast,
-    owners::{BrokerMessage, OutgoingQuestion, Owners, RETRY_PAUSE},
+    owners::{BrokerMessage, OutgoingRequest, Owners, RETRY_PAUSE},
     plans::PartitionKey,
-    wire::BrokerQuestion,
+    wire::BrokerRequest,
 };
 
 /// Timeout of questions to other nodes, except polls.
@@ -133,7 +133,7 @@ impl Dispatcher {
         }
     }
 
-    async fn retry(&self, outgoing: OutgoingQuestion) {
+    async fn retry(&self, outgoing: OutgoingRequest) {
         tokio::time::sleep(RETRY_PAUSE).await;
         self.send_each(self.owners.retry(outgoing));
     }
@@ -142,7 +142,7 @@ impl Dispatcher {
     pub(crate) async fn request<T: DeserializeOwned>(
         &self,
         node: u64,
-        question: &BrokerQuestion,
+        question: &BrokerRequest,
         wait: Duration,
     ) -> Result<T, PeerRequestError> {
         let question = wire::to_bytes(question);
@@ -158,7 +158,7 @@ impl Dispatcher {
     pub(crate) async fn read<T: DeserializeOwned>(
         &self,
         node: u64,
-        question: &BrokerQuestion,
+        question: &BrokerRequest,
     ) -> Result<T> {
         let answer = self.request(node, question, ANSWER_MAX).await;
         answer.map_err(|e| Error::unavailable(e.to_string()))
@@ -189,10 +189,10 @@ impl Dispatcher {
         let mut batch = Vec::new();
         while offers.recv_many(&mut batch, OFFERS_AT_ONCE).await > 0 {
             for shard in std::mem::take(&mut *locked(&unsent)) {
-                let question = BrokerQuestion::Refresh { shard };
-                self.send(BrokerMessage::Remote(OutgoingQuestion::to(node, question)));
+                let question = BrokerRequest::Refresh { shard };
+                self.send(BrokerMessage::Remote(OutgoingRequest::to(node, question)));
             }
-            let outgoing = OutgoingQuestion::offers(node, std::mem::take(&mut batch));
+            let outgoing = OutgoingRequest::offers(node, std::mem::take(&mut batch));
             if self.request::<()>(node, &outgoing.question, ANSWER_MAX).await.is_err() {
                 // Retry in the background: the next tasks must not wait for a node that may be gone.
                 let this = self.clone();

@@ -4,7 +4,7 @@
 
 use std::hash::BuildHasher;
 
-use super::{Broker, Slot, message::Moment, remove_gauge};
+use super::{Broker, Slot, message::BrokerContext, remove_gauge};
 
 /// Approximate memory of a queue, and of each task in it, in bytes.
 const QUEUE_BYTES: usize = 14 << 10;
@@ -25,7 +25,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
 
     /// Recounts the memory of all queues. If the node is short of memory, first drops the least recently used half
     /// of the queues that it can drop.
-    pub(super) fn evict_if_short(&mut self, at: Moment<'_>) {
+    pub(super) fn evict_if_short(&mut self, at: BrokerContext<'_>) {
         if at.driver.is_short_of_memory() {
             let can_go = |slot: &Slot| {
                 let partition = &slot.partition;

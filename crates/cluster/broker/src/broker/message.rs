@@ -12,7 +12,7 @@ use crate::{
     division::ShardLeaders,
     plans::{PartitionKey, Plans},
     source::StartError,
-    wire::{BrokerQuestion, PartitionMessage, PollReply},
+    wire::{BrokerRequest, PartitionMessage, PollReply},
 };
 
 /// Runs a broker, in the server or in the simulator, and answers its questions about the node.
@@ -61,7 +61,7 @@ pub enum Bug {
 
 /// The time of an input, and the node at that time.
 #[derive(Clone, Copy)]
-pub struct Moment<'a> {
+pub struct BrokerContext<'a> {
     pub now: Time,
     pub driver: &'a dyn Driver,
 }
@@ -219,7 +219,7 @@ pub enum Action<C> {
     /// Send a message to a partition.
     ToPartition(PartitionKey, PartitionMessage),
     /// Broadcast a queue's plan to the other nodes.
-    AnnouncePlan(BrokerQuestion),
+    AnnouncePlan(BrokerRequest),
     /// Send [`Broadcast::Planned`] to all brokers of this node.
     Planned(QueueKey),
     /// Count a queue's waiting tasks in all shards. The result is [`Input::Counted`].

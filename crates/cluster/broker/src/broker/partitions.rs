@@ -6,7 +6,7 @@ use everspan_types::{QueueKey, ShardId};
 
 use super::{
     Broker,
-    message::{Action, Bug, Moment},
+    message::{Action, BrokerContext, Bug},
 };
 use crate::{
     division::Division,
@@ -15,12 +15,16 @@ use crate::{
     plans::PartitionKey,
     queue::Handover,
     scale::PartitionLimits,
-    wire::{BrokerQuestion, PartitionMessage, PollReply},
+    wire::{BrokerRequest, PartitionMessage, PollReply},
 };
 
 impl<C, S: BuildHasher + Default> Broker<C, S> {
     /// The partitions of a queue that this broker holds.
-    pub(super) fn of_queue(&self, at: Moment<'_>, queue: &QueueKey) -> Vec<Arc<PartitionKey>> {
+    pub(super) fn of_queue(
+        &self,
+        at: BrokerContext<'_>,
+        queue: &QueueKey,
+    ) -> Vec<Arc<PartitionKey>> {
         let mut key = PartitionKey { queue: queue.clone(), number: 0 };
         let most = self.limits.max.max(at.driver.plans().partitions(queue));
         let mut found = Vec::new();
@@ -32,7 +36,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     /// Makes a partition reread the backlogs of all its shards.
-    pub(super) fn refresh_all_shards(&mut self, at: Moment<'_>, key: &PartitionKey) {
+    pub(super) fn refresh_all_shards(&mut self, at: BrokerContext<'_>, key: &PartitionKey) {
         if self.slots.get(key).is_none_or(|slot| !slot.reads_shards) {
             return;
         }
@@ -44,7 +48,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     /// Releases the partitions that other nodes own now. The remaining ones reread all backlogs.
-    pub(super) fn nodes_changed(&mut self, at: Moment<'_>) {
+    pub(super) fn nodes_changed(&mut self, at: BrokerContext<'_>) {
         for key in self.keys() {
             if self.settle(at, &key) {
                 self.refresh_all_shards(at, &key);
@@ -53,7 +57,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         self.open_all(at);
     }
 
-    pub(super) fn planned(&mut self, at: Moment<'_>, queue: &QueueKey) {
+    pub(super) fn planned(&mut self, at: BrokerContext<'_>, queue: &QueueKey) {
         for key in self.of_queue(at, queue) {
             self.settle(at, &key);
         }
@@ -62,7 +66,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
 
     /// Repairs the effects of lost or late messages: opens missing partitions and releases misplaced ones. Then
     /// broadcasts the plans again, or better ones if leaders have moved.
-    pub(super) fn reconcile(&mut self, at: Moment<'_>) {
+    pub(super) fn reconcile(&mut self, at: BrokerContext<'_>) {
         let plans = at.driver.plans();
         plans.expire(at.now);
         for key in self.keys() {
@@ -74,7 +78,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                     self.actions.extend(replan(at, &key.queue, better));
                     continue;
                 }
-                let plan = BrokerQuestion::plan(key.queue.clone(), &division, version);
+                let plan = BrokerRequest::plan(key.queue.clone(), &division, version);
                 self.actions.push(Action::AnnouncePlan(plan));
             }
         }
@@ -82,7 +86,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     /// Moves or divides a partition according to the node's plans. True if it stays here.
-    fn settle(&mut self, at: Moment<'_>, key: &PartitionKey) -> bool {
+    fn settle(&mut self, at: BrokerContext<'_>, key: &PartitionKey) -> bool {
         let division = at.driver.plans().division(&key.queue);
         let partitions = division.partitions();
         let is_local = key.number < partitions && at.driver.is_local(key);
@@ -108,13 +112,13 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
 
     /// Opens this broker's partitions of divided queues. They cannot wait for a poll to open them, because all
     /// polls may go to other partitions.
-    fn open_all(&mut self, at: Moment<'_>) {
+    fn open_all(&mut self, at: BrokerContext<'_>) {
         for queue in at.driver.plans().divided() {
             self.open(at, &queue);
         }
     }
 
-    fn open(&mut self, at: Moment<'_>, queue: &QueueKey) {
+    fn open(&mut self, at: BrokerContext<'_>, queue: &QueueKey) {
         let partitions = at.driver.plans().partitions(queue);
         for number in (0..partitions).filter(|_| partitions > 1) {
             let key = PartitionKey { queue: queue.clone(), number };
@@ -125,7 +129,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     /// Hands tasks and shards over to the partitions that are responsible for them now.
-    pub(super) fn pass_on(&mut self, at: Moment<'_>, key: &PartitionKey, left: Handover) {
+    pub(super) fn pass_on(&mut self, at: BrokerContext<'_>, key: &PartitionKey, left: Handover) {
         self.actions.extend(left.offers.into_iter().map(Action::Offer));
         let division = at.driver.plans().division(&key.queue);
         let mut refreshes: BTreeMap<u32, Vec<ShardId>> = BTreeMap::new();
@@ -139,7 +143,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     /// Runs a side effect of a partition.
-    pub(super) fn step(&mut self, at: Moment<'_>, key: &PartitionKey, step: PartitionStep) {
+    pub(super) fn step(&mut self, at: BrokerContext<'_>, key: &PartitionKey, step: PartitionStep) {
         match step {
             PartitionStep::Lend { poll_id, to } => {
                 if let Some(caller) = self.polls.remove(&poll_id) {
@@ -164,7 +168,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     /// Handles a message from another partition.
     pub(super) fn handle_partition_message(
         &mut self,
-        at: Moment<'_>,
+        at: BrokerContext<'_>,
         to: &PartitionKey,
         message: PartitionMessage,
     ) {
@@ -196,7 +200,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     /// Measures the load of all queues here, and decides their number of partitions.
-    pub(super) fn measure(&mut self, at: Moment<'_>) {
+    pub(super) fn measure(&mut self, at: BrokerContext<'_>) {
         let now = at.now;
         let seconds = now.since(self.measured).as_secs_f64().max(0.1);
         self.measured = now;
@@ -237,8 +241,8 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
 }
 
 /// Gives a queue a new plan. Returns the actions that notify all brokers.
-fn replan<C>(at: Moment<'_>, queue: &QueueKey, division: Division) -> [Action<C>; 2] {
+fn replan<C>(at: BrokerContext<'_>, queue: &QueueKey, division: Division) -> [Action<C>; 2] {
     let version = at.driver.plans().decide(at.now, queue, division.clone());
-    let plan = BrokerQuestion::plan(queue.clone(), &division, version);
+    let plan = BrokerRequest::plan(queue.clone(), &division, version);
     [Action::AnnouncePlan(plan), Action::Planned(queue.clone())]
 }

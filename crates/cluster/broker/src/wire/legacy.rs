@@ -7,7 +7,7 @@ use everspan_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{BrokerQuestion, PollRequest};
+use super::{BrokerRequest, PollRequest};
 use crate::plans::PartitionKey;
 
 /// Since protocol 2, and for sticky queues since protocol 8.
@@ -56,22 +56,22 @@ pub struct ControlledPoll {
 impl PollRequest {
     /// The request that nodes of this protocol understand. The gateway sets only the options that they know.
     #[must_use]
-    pub fn for_protocol(self, protocol: u8) -> BrokerQuestion {
+    pub fn for_protocol(self, protocol: u8) -> BrokerRequest {
         if protocol >= TAGGED_OPTIONS {
-            return BrokerQuestion::Poll(self);
+            return BrokerRequest::Poll(self);
         }
         let Self { partition, poller, wait, is_forwarded } = self;
         let (sdk, is_sticky) = (poller.sdk.clone(), poller.is_sticky);
         if !poller.control_queue.is_empty() {
             let poller = Box::new(poller.into());
-            BrokerQuestion::LegacyPollControlled(ControlledPoll {
+            BrokerRequest::LegacyPollControlled(ControlledPoll {
                 partition,
                 poller,
                 wait,
                 is_forwarded,
             })
         } else if let Some(principal) = poller.principal.as_deref().cloned().map(Box::new) {
-            BrokerQuestion::LegacyPollAs(AuthenticatedPoll {
+            BrokerRequest::LegacyPollAs(AuthenticatedPoll {
                 partition,
                 poller,
                 principal,
@@ -82,16 +82,16 @@ impl PollRequest {
             })
         } else if is_sticky {
             // Sticky queues have workflow tasks, whose SDK is not recorded.
-            BrokerQuestion::LegacyPollSticky(PlainPoll { partition, poller, wait, is_forwarded })
+            BrokerRequest::LegacyPollSticky(PlainPoll { partition, poller, wait, is_forwarded })
         } else if sdk == Sdk::default() {
-            BrokerQuestion::LegacyPoll(PlainPoll { partition, poller, wait, is_forwarded })
+            BrokerRequest::LegacyPoll(PlainPoll { partition, poller, wait, is_forwarded })
         } else {
-            BrokerQuestion::LegacyPollBy(PollWithSdk { partition, poller, sdk, wait, is_forwarded })
+            BrokerRequest::LegacyPollBy(PollWithSdk { partition, poller, sdk, wait, is_forwarded })
         }
     }
 }
 
-impl BrokerQuestion {
+impl BrokerRequest {
     /// Converts a released encoding of a poll to [`Self::Poll`].
     #[must_use]
     pub fn upgraded(self) -> Self {

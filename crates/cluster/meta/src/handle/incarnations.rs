@@ -5,7 +5,7 @@ use everspan_types::{Error, Result, wire};
 use uuid::Uuid;
 
 use super::{CHANGE_MAX, MetaHandle};
-use crate::{change::Change, state::members::MemberState, wire::MetaQuestion};
+use crate::{change::Change, state::members::MemberState, wire::MetaPeerRequest};
 
 impl MetaHandle {
     /// Asks the reachable nodes for the incarnation of this node with the new directory `dir`.
@@ -14,7 +14,8 @@ impl MetaHandle {
     /// `FAILED_PRECONDITION` if the node was removed, or runs elsewhere. `ALREADY_EXISTS` if it may still run, or return.
     /// Otherwise, why the cluster cannot decide now.
     pub async fn request_incarnation(peers: &Peers, dir: Uuid, address: &str) -> Result<u32> {
-        let question = wire::to_bytes(&MetaQuestion::Reincarnate(peers.me(), dir, address.into()));
+        let question =
+            wire::to_bytes(&MetaPeerRequest::Reincarnate(peers.me(), dir, address.into()));
         let mut failure = Error::unavailable("no other node of the cluster responds");
         for node in peers.statuses().into_keys() {
             if peers.protocol() < wire::INCARNATIONS {

@@ -82,7 +82,7 @@ impl NamespaceArchive {
         [&self.history_uri, &self.visibility_uri]
     }
 
-    fn at(self, place: &ArchivePlace) -> Self {
+    fn at(self, place: &ArchiveLocation) -> Self {
         Self {
             history_uri: place.history_uri.clone(),
             visibility_uri: place.visibility_uri.clone(),
@@ -166,7 +166,7 @@ impl ArchivalRequest {
 
 /// Folders that have an archive, or a copy of one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ArchivePlace {
+pub struct ArchiveLocation {
     pub history_uri: String,
     pub visibility_uri: String,
     /// The newest root there, or 0.
@@ -209,10 +209,10 @@ pub enum ArchiveChange {
     Order(ArchiveOrder),
     OrderDone(Uuid),
     /// Continues in a copy, unless that lacks a promised root.
-    Move(ArchivePlace),
+    Move(ArchiveLocation),
     /// Requests a take-over of the archive in these folders.
     Attach {
-        place: ArchivePlace,
+        place: ArchiveLocation,
         /// The retention of a namespace that had no archive.
         retention: Option<Duration>,
         /// Deleted namespaces that had these folders. They abandon them.
@@ -415,7 +415,7 @@ impl Meta {
     fn attach_archive(
         &mut self,
         id: NamespaceId,
-        place: &ArchivePlace,
+        place: &ArchiveLocation,
         retention: Option<Duration>,
         former: &[NamespaceId],
         batch: &mut Batch,

@@ -13,7 +13,7 @@ use everspan_types::{
     Time,
     concurrency::{
         ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, ConcurrencyState, KnownLimits,
-        Places, StartRate, gate_key,
+        PermitCount, StartRate, gate_key,
     },
     decode, encode,
 };
@@ -45,16 +45,16 @@ pub enum ConcurrencyAction {
     /// Creates or changes the limit. Absent fields keep their values.
     Set {
         /// The places of each gate without an override. A new limit by key that lacks them is unlimited.
-        places: Option<Places>,
+        places: Option<PermitCount>,
         /// Keys with their new places. None removes the override.
-        overrides: Vec<(String, Option<Places>)>,
+        overrides: Vec<(String, Option<PermitCount>)>,
     },
     /// Removes the limit, if there is one.
     Remove,
     /// Like `Set`, with the fields of protocol 15. Absent fields keep their values.
     Configure {
-        places: Option<Places>,
-        overrides: Vec<(String, Option<Places>)>,
+        places: Option<PermitCount>,
+        overrides: Vec<(String, Option<PermitCount>)>,
         /// `Some(None)` removes the rate.
         rate: Option<Option<StartRate>>,
         keeps_newest: Option<bool>,
@@ -64,15 +64,15 @@ pub enum ConcurrencyAction {
 impl ConcurrencyAction {
     /// Sets the places of each gate without an override.
     #[must_use]
-    pub fn set(places: Places) -> Self {
+    pub fn set(places: PermitCount) -> Self {
         Self::Set { places: Some(places), overrides: Vec::new() }
     }
 
     /// Sets the given fields, with the oldest action that has them all.
     #[must_use]
     pub fn of(
-        places: Option<Places>,
-        overrides: Vec<(String, Option<Places>)>,
+        places: Option<PermitCount>,
+        overrides: Vec<(String, Option<PermitCount>)>,
         rate: Option<Option<StartRate>>,
         keeps_newest: Option<bool>,
     ) -> Self {
@@ -115,11 +115,11 @@ pub(super) fn change_of_queue(
         Some(limit) => {
             let negative = |_| Error::invalid("ConcurrentTasks must be non-negative.");
             let places = u32::try_from(limit.concurrent_tasks).map_err(negative)?;
-            ConcurrencyAction::set(Places::AtMost(places))
+            ConcurrencyAction::set(PermitCount::AtMost(places))
         }
         // This API does not show the limit's rate, so it must not remove it.
         None if old.is_some_and(|old| old.rate.is_some()) => {
-            ConcurrencyAction::set(Places::Unlimited)
+            ConcurrencyAction::set(PermitCount::Unlimited)
         }
         None => ConcurrencyAction::Remove,
     };
@@ -332,7 +332,7 @@ impl Meta {
         }
         check_int_keys(namespace, &new.scope, overrides)?;
         set_overrides(&mut new, overrides)?;
-        let has_effect = new.places != Places::Unlimited
+        let has_effect = new.places != PermitCount::Unlimited
             || !new.overrides.is_empty()
             || new.rate.is_some()
             || new.keeps_newest;
@@ -379,7 +379,7 @@ impl Meta {
     ) -> Result<ConcurrencyLimit> {
         self.snapshot.check_new_limit(namespace, scope)?;
         let last = self.snapshot.concurrency.get(&namespace.id).map_or(0, |all| all.last_number);
-        Ok(ConcurrencyLimit::new(last + 1, scope.clone(), Places::Unlimited))
+        Ok(ConcurrencyLimit::new(last + 1, scope.clone(), PermitCount::Unlimited))
     }
 
     /// Records that all shards have counted for a limit, so its gates may grant places. Does nothing if the limit is
@@ -441,7 +441,7 @@ impl Meta {
 fn check_int_keys(
     namespace: &Namespace,
     scope: &ConcurrencyScope,
-    changes: &[(String, Option<Places>)],
+    changes: &[(String, Option<PermitCount>)],
 ) -> Result<()> {
     let is_int =
         |name: &&str| namespace.attributes.get(*name) == Some(&(IndexedValueType::Int as i32));
@@ -455,7 +455,10 @@ fn check_int_keys(
     }
 }
 
-fn set_overrides(limit: &mut ConcurrencyLimit, changes: &[(String, Option<Places>)]) -> Result<()> {
+fn set_overrides(
+    limit: &mut ConcurrencyLimit,
+    changes: &[(String, Option<PermitCount>)],
+) -> Result<()> {
     for (value, places) in changes {
         if !limit.scope.is_by_key() {
             let scope = &limit.scope;
@@ -476,7 +479,7 @@ fn set_overrides(limit: &mut ConcurrencyLimit, changes: &[(String, Option<Places
     Ok(())
 }
 
-fn checked(places: Places) -> Result<Places> {
+fn checked(places: PermitCount) -> Result<PermitCount> {
     if places.count().is_some_and(|count| count > PLACES_MAX) {
         return Err(Error::invalid(format!("a limit can have at most {PLACES_MAX} permits")));
     }

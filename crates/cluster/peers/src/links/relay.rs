@@ -26,8 +26,8 @@ use tracing::{info, warn};
 
 use super::{GrpcConnection, Peers, TIMEOUT, greeting::HELLO_EVERY};
 use crate::{
+    connection::PeerConnection,
     cuts::{NodeStream, RELAYED},
-    line::PeerLine,
     messages::{Opening, Verdict},
     metrics::RelayGauge,
     route::{RouteChoice, RouteTrial},
@@ -129,7 +129,7 @@ impl Peers {
     }
 
     /// Relays a member's line to another node, until either end closes it.
-    pub(crate) async fn relay(&self, mut line: PeerLine, to: u64) -> io::Result<()> {
+    pub(crate) async fn relay(&self, mut line: PeerConnection, to: u64) -> io::Result<()> {
         let Some(dialer) = self.direct_dialer(to) else {
             let refusal = Some(format!("node {} does not reach node {to} either", self.me()));
             return line.send(&Verdict { refusal }).await;

@@ -8,9 +8,9 @@ use tonic::Code;
 
 use super::{Link, Peers, cause};
 use crate::{
+    exchange::{PeerRequestError, RequestSender},
     messages::{Envelope, Topic},
     metrics,
-    questions::{PeerRequestError, QuestionSender},
 };
 
 fn late(node: u64) -> PeerRequestError {
@@ -84,15 +84,15 @@ impl Peers {
 
     fn begin_request(
         &self,
-        sender: fn(&Link) -> QuestionSender,
+        sender: fn(&Link) -> RequestSender,
         to: u64,
         topic: Topic,
-    ) -> Result<QuestionSender, PeerRequestError> {
+    ) -> Result<RequestSender, PeerRequestError> {
         let sender = self.link(to, sender)?;
         if !self.is_reachable(to) {
             return Err(PeerRequestError::NotSent(format!("node {to} cannot be reached")));
         }
-        metrics::count_question(topic);
+        metrics::count_peer_request(topic);
         Ok(sender)
     }
 

@@ -27,9 +27,9 @@ use tracing::debug;
 
 use super::{GrpcConnection, Peers, TIMEOUT, cause};
 use crate::{
-    line::PeerLine,
-    messages::{Envelope, Frames, LineKind, Opening, Verdict},
-    questions::{FrameAssembler, FrameSender, QuestionSender},
+    connection::PeerConnection,
+    exchange::{FrameAssembler, FrameSender, RequestSender},
+    messages::{ConnectionKind, Envelope, Frames, Opening, Verdict},
     tls::Relay,
 };
 
@@ -46,7 +46,7 @@ pub(super) struct StreamDialer {
     peers: Peers,
     grpc: GrpcConnection,
     /// A line that the node refused to open. Retrying on it saves a handshake.
-    refused: Option<PeerLine>,
+    refused: Option<PeerConnection>,
 }
 
 /// Log messages that wait for their stream.
@@ -63,8 +63,8 @@ impl StreamDialer {
         Self { peers, grpc, refused: None }
     }
 
-    fn peer(&self) -> LinePeer {
-        LinePeer {
+    fn peer(&self) -> ConnectedPeer {
+        ConnectedPeer {
             peers: self.peers.clone(),
             node: self.grpc.dialer.node,
             route: self.grpc.dialer.route.subscribe(),
@@ -72,14 +72,14 @@ impl StreamDialer {
     }
 
     /// Opens a line. Returns `None` if one of the two nodes has no lines.
-    async fn line(&mut self, kind: LineKind) -> io::Result<Option<PeerLine>> {
-        if !self.peers.has_lines() {
+    async fn line(&mut self, kind: ConnectionKind) -> io::Result<Option<PeerConnection>> {
+        if !self.peers.has_connections() {
             return Ok(None);
         }
         let opening = async {
             let mut line = match self.refused.take() {
                 Some(line) => line,
-                None => match PeerLine::greet(self.grpc.dialer.dial().await?).await {
+                None => match PeerConnection::greet(self.grpc.dialer.dial().await?).await {
                     Ok(line) => line,
                     Err(error) => {
                         debug!(node = self.grpc.dialer.node, %error, "cannot open a peer connection to a node");
@@ -101,14 +101,14 @@ impl StreamDialer {
     /// Runs a task on the thread for a kind of lines. Returns `None` if that thread has ended.
     fn run<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
-        kind: LineKind,
+        kind: ConnectionKind,
         task: F,
     ) -> impl Future<Output = Option<T>> + use<T, F> {
         AbortOnDropHandle::new(self.peers.runtime_of(kind).spawn(task)).map(Result::ok)
     }
 
     /// Like [`StreamDialer::converse`], from the first question on.
-    pub(super) fn converse_on_demand(self, sender: QuestionSender) -> impl Future<Output = ()> {
+    pub(super) fn converse_on_demand(self, sender: RequestSender) -> impl Future<Output = ()> {
         sender.park();
         async move {
             sender.demanded().await;
@@ -117,16 +117,16 @@ impl StreamDialer {
     }
 
     /// Keeps the stream for questions open.
-    pub(super) async fn converse(mut self, sender: QuestionSender) {
+    pub(super) async fn converse(mut self, sender: RequestSender) {
         loop {
             let peer = self.peer();
-            let reason = match self.line(LineKind::Questions).await {
+            let reason = match self.line(ConnectionKind::Questions).await {
                 Ok(Some(line)) => {
                     let conversing = converse_on(line, sender.clone(), peer);
-                    match self.run(LineKind::Questions, conversing).await {
+                    match self.run(ConnectionKind::Questions, conversing).await {
                         None => return sender.close("this node has stopped"),
-                        Some(LineEnd::Broken(error)) => error.to_string(),
-                        Some(LineEnd::Unused) => {
+                        Some(ConnectionEnd::Broken(error)) => error.to_string(),
+                        Some(ConnectionEnd::Unused) => {
                             sender.demanded().await;
                             continue;
                         }
@@ -142,7 +142,7 @@ impl StreamDialer {
     }
 
     /// Returns why the stream ended.
-    async fn converse_by_grpc(&mut self, sender: &QuestionSender) -> String {
+    async fn converse_by_grpc(&mut self, sender: &RequestSender) -> String {
         let (out, questions) = FrameSender::new();
         let mut client = self.grpc.client();
         let opened = timeout(TIMEOUT, client.converse(self.peers.head(questions))).await;
@@ -166,14 +166,14 @@ impl StreamDialer {
     pub(super) async fn feed(mut self, mut queue: LogQueue) {
         loop {
             let peer = self.peer();
-            match self.line(LineKind::Log).await {
+            match self.line(ConnectionKind::Log).await {
                 Ok(Some(line)) => {
                     let sending = queue.send_on(line, peer);
-                    let Some((rest, end)) = self.run(LineKind::Log, sending).await else {
+                    let Some((rest, end)) = self.run(ConnectionKind::Log, sending).await else {
                         return;
                     };
                     queue = rest;
-                    if matches!(end, LineEnd::Unused) {
+                    if matches!(end, ConnectionEnd::Unused) {
                         let Some(first) = queue.batches.recv().await else { return };
                         queue.first = Some(first);
                         continue;
@@ -209,26 +209,26 @@ impl StreamDialer {
 }
 
 /// Why a line ended.
-enum LineEnd {
+enum ConnectionEnd {
     Unused,
     Broken(io::Error),
 }
 
 /// The node at the other end of a line.
-struct LinePeer {
+struct ConnectedPeer {
     peers: Peers,
     node: u64,
     /// As of before the line was dialed.
     route: watch::Receiver<Option<Arc<Relay>>>,
 }
 
-impl LinePeer {
+impl ConnectedPeer {
     /// Runs a line until it breaks, or until the peer rests and the line was unused since the last check.
     async fn run(
         self,
         line: impl Future<Output = io::Error>,
         is_unused: impl Fn() -> bool,
-    ) -> LineEnd {
+    ) -> ConnectionEnd {
         let mut route = self.route.clone();
         let unused = async {
             loop {
@@ -239,17 +239,21 @@ impl LinePeer {
             }
         };
         tokio::select! {
-            error = line => LineEnd::Broken(error),
-            () = unused => LineEnd::Unused,
-            _ = route.changed() => LineEnd::Broken(io::Error::other("the route has changed")),
+            error = line => ConnectionEnd::Broken(error),
+            () = unused => ConnectionEnd::Unused,
+            _ = route.changed() => ConnectionEnd::Broken(io::Error::other("the route has changed")),
         }
     }
 }
 
-async fn converse_on(line: PeerLine, sender: QuestionSender, peer: LinePeer) -> LineEnd {
+async fn converse_on(
+    line: PeerConnection,
+    sender: RequestSender,
+    peer: ConnectedPeer,
+) -> ConnectionEnd {
     let line = match line.on_current_runtime() {
         Ok(line) => line,
-        Err(error) => return LineEnd::Broken(error),
+        Err(error) => return ConnectionEnd::Broken(error),
     };
     let (out, questions) = FrameSender::new();
     sender.open(out);
@@ -268,10 +272,10 @@ impl LogQueue {
     }
 
     /// Sends batches until the line ends.
-    async fn send_on(mut self, line: PeerLine, peer: LinePeer) -> (Self, LineEnd) {
+    async fn send_on(mut self, line: PeerConnection, peer: ConnectedPeer) -> (Self, ConnectionEnd) {
         let line = match line.on_current_runtime() {
             Ok(line) => line,
-            Err(error) => return (self, LineEnd::Broken(error)),
+            Err(error) => return (self, ConnectionEnd::Broken(error)),
         };
         let (is_used, queued) = (AtomicBool::new(false), self.queued.clone());
         let batches = self.stream().inspect(|_| is_used.store(true, Ordering::Relaxed));

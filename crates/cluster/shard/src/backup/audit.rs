@@ -8,7 +8,7 @@ use everspan_types::{ShardId, SlotMap, Slots};
 
 use crate::{
     backup::cut::MessageProgress,
-    rows::{keys, letter::Letter, rewind::SweepCause},
+    rows::{keys, rewind::SweepCause, shard_message::ShardMessage},
     slots::SlotRecord,
 };
 
@@ -57,7 +57,8 @@ impl BackupAudit {
     pub fn record(&mut self, shard: ShardId, batch: &Batch) {
         let own = self.shards.entry(shard).or_default();
         let own_loss = SweepCause::OwnLoss.to_bytes();
-        let loss_letters = [Letter::CheckWaits.to_bytes(), Letter::LossNoted.to_bytes()];
+        let loss_letters =
+            [ShardMessage::CheckWaits.to_bytes(), ShardMessage::LossNoted.to_bytes()];
         for (key, value) in &batch.ops {
             let number = || value.as_deref()?.try_into().ok().map(u64::from_be_bytes);
             match key.as_ref() {

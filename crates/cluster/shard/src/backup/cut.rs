@@ -100,7 +100,7 @@ mod tests {
             outbox::{Delivery, Outbox, Receipt},
         },
         outcome::{Effect, Outcome},
-        rows::letter::Letter,
+        rows::shard_message::ShardMessage,
         slots::ShardMap,
     };
 
@@ -180,8 +180,8 @@ mod tests {
                     CutStep::Send(from, to) => {
                         let node = nodes.get_mut(&from).unwrap();
                         let mut out = Outcome::default();
-                        let letter = Letter::Slots(everspan_types::Slots::default());
-                        let n = node.shard.mail.send_letter(ShardId(to), &letter, &mut out);
+                        let letter = ShardMessage::Slots(everspan_types::Slots::default());
+                        let n = node.shard.mail.send_shard_message(ShardId(to), &letter, &mut out);
                         node.submit(Some(out));
                         sent.entry((from, to)).or_default().push(n);
                     }

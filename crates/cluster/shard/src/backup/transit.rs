@@ -8,7 +8,7 @@ use everspan_storage::Batch;
 use everspan_types::{Error, Result, RunId, ShardId};
 
 use crate::{
-    rows::{keys, letter::Letter},
+    rows::{keys, shard_message::ShardMessage},
     slots::SlotRecord,
 };
 
@@ -94,15 +94,15 @@ impl TransitScan {
                 && sequence > self.taken(to, *shard)?
                 && !self.rows.contains_key(&(to, keys::taken_early(*shard, sequence)))
             {
-                match Letter::from_bytes(value).map_err(damaged)? {
-                    Letter::Message(message) | Letter::Forwarded(_, message) => {
+                match ShardMessage::from_bytes(value).map_err(damaged)? {
+                    ShardMessage::Message(message) | ShardMessage::Forwarded(_, message) => {
                         messages.push(message);
                     }
-                    Letter::Rows { .. } | Letter::Slots(_) => has_moving_runs = true,
-                    Letter::CheckWaits
-                    | Letter::LossNoted
-                    | Letter::Unreadable
-                    | Letter::Early { .. } => {}
+                    ShardMessage::Rows { .. } | ShardMessage::Slots(_) => has_moving_runs = true,
+                    ShardMessage::CheckWaits
+                    | ShardMessage::LossNoted
+                    | ShardMessage::Unreadable
+                    | ShardMessage::Early { .. } => {}
                 }
             }
         }

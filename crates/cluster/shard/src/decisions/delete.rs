@@ -95,7 +95,7 @@ impl Run {
         for orphan in self.state.take_orphans() {
             shard.gates.put_orphan(&orphan, &mut out.batch);
         }
-        self.release_all_places(shard, out);
+        self.release_all_permits(shard, out);
         self.hand_down_lineage(shard, out);
         if !self.state.mode().rules().advances {
             // It counts as open, but never closed.

@@ -42,7 +42,7 @@ use crate::{
         keys,
         rewind::{CleanCaches, Rewind, time_in},
     },
-    run::{Run, evictions::Evictions, query::QueryPlace},
+    run::{Run, evictions::Evictions, query::QueryStage},
     shard::Shard,
 };
 
@@ -109,7 +109,7 @@ impl Run {
             }
             TaskRef::Query { query_id } => {
                 let place = self.queries.open.get(query_id).map(|query| query.place);
-                matches!(place, Some(QueryPlace::Direct { .. })) && self.is_quiet()
+                matches!(place, Some(QueryStage::Direct { .. })) && self.is_quiet()
             }
             TaskRef::Activity { .. } | TaskRef::Nexus { .. } => false,
         }

@@ -148,7 +148,7 @@ impl Run {
                     })?;
                 let keys = self.fixed_keys(shard)?;
                 self.state.complete_import(&description, *parent_run_id)?;
-                self.claim_imported_places(shard, &keys, out);
+                self.claim_imported_permits(shard, &keys, out);
             }
             ImportStep::Keep | ImportStep::KeepReplaced => {
                 self.state.keep_import(now)?;
@@ -166,7 +166,7 @@ impl Run {
                 {
                     shard.store.index_requests(&self.state, &mut out.batch);
                 }
-                self.release_all_places(shard, out);
+                self.release_all_permits(shard, out);
                 // No change follows that would do it.
                 if shard.store.indexes_priority() {
                     self.state.index_priority();

@@ -162,7 +162,7 @@ impl Run {
             {
                 // A closed run stores nothing, but its children may go on.
                 let (questions, mut out) =
-                    (self.state.questions_for_children(ancestors), Outcome::default());
+                    (self.state.requests_for_children(ancestors), Outcome::default());
                 for answer in questions.iter().filter_map(Message::not_found) {
                     shard.mail.post(&shard.store, &answer, &mut out);
                 }
@@ -180,14 +180,14 @@ impl Run {
                     && self.state.is_child_of(&message.sender, first_run_id) =>
             {
                 let mut out = Outcome::default();
-                self.state.set_inherited_places(gates);
+                self.state.set_inherited_permits(gates);
                 self.record_rows(shard, &mut out);
                 Ok(out)
             }
             Body::ReviewPermits if self.state.is_ready_to_begin() && !is_unknown(shard) => {
                 self.fixed_keys(shard).map(|keys| {
                     let mut out = Outcome::default();
-                    self.claim_imported_places(shard, &keys, &mut out);
+                    self.claim_imported_permits(shard, &keys, &mut out);
                     self.record_rows(shard, &mut out);
                     out
                 })
@@ -209,7 +209,7 @@ impl Run {
             Body::SharePlaces { gates, first_run_id }
                 if self.state.is_child_of(&message.sender, first_run_id) =>
             {
-                let changed = self.change_permits(shard, now, |tx| tx.inherit_places(gates));
+                let changed = self.change_permits(shard, now, |tx| tx.inherit_permits(gates));
                 changed.map(|mut out| {
                     if self.state.permits.get(&WORKFLOW).is_some_and(|own| !own.lost.is_empty()) {
                         shard.gates.review_again(message.namespace, &mut out.batch);
@@ -221,7 +221,7 @@ impl Run {
                 if self.state.is_child_of(&message.sender, first_run_id) =>
             {
                 let mut out = Outcome::default();
-                for message in self.state.divide_place(gate, *part) {
+                for message in self.state.divide_permit(gate, *part) {
                     shard.mail.post(&shard.store, &message, &mut out);
                 }
                 Ok(out)
@@ -257,7 +257,7 @@ impl Run {
                     }
                 }
             }
-            LenderSearch::Question(_) => self.state.pass_lender_question(message.clone()),
+            LenderSearch::Question(_) => self.state.pass_lender_request(message.clone()),
             LenderSearch::Answer(chains) if self.state.lacks_lenders(chains) => {
                 return self.change_permits(shard, now, |tx| tx.take_lenders(chains));
             }
@@ -271,7 +271,7 @@ impl Run {
 
     /// Has a child find the ancestors that may lend it a place.
     pub(crate) fn request_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
-        for question in shard.gates.lineage_questions(&shard.store, &self.state) {
+        for question in shard.gates.lineage_requests(&shard.store, &self.state) {
             shard.mail.post(&shard.store, &question, out);
         }
     }
@@ -279,7 +279,7 @@ impl Run {
     /// Tells the children their ancestors before this run is deleted, also in a namespace without limits.
     pub(crate) fn hand_down_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
         if shard.store.view.protocol() >= ANCESTRIES {
-            for question in self.state.questions_for_children(&[]) {
+            for question in self.state.requests_for_children(&[]) {
                 shard.mail.post(&shard.store, &question, out);
             }
         }
@@ -313,22 +313,22 @@ impl Run {
         Ok(keys)
     }
 
-    /// See [`everspan_execution::State::claim_imported_places`]. The caller writes the run's rows.
-    pub(crate) fn claim_imported_places(
+    /// See [`everspan_execution::State::claim_imported_permits`]. The caller writes the run's rows.
+    pub(crate) fn claim_imported_permits(
         &mut self,
         shard: &mut Shard,
         keys: &FixedKeys,
         out: &mut Outcome,
     ) {
         let limits = shard.gates.limits(self.state.info.namespace);
-        for message in self.state.claim_imported_places(&limits, keys) {
+        for message in self.state.claim_imported_permits(&limits, keys) {
             shard.mail.post(&shard.store, &message, out);
         }
     }
 
-    /// See [`everspan_execution::State::release_all_places`]. The caller writes or deletes the run's rows.
-    pub(crate) fn release_all_places(&mut self, shard: &mut Shard, out: &mut Outcome) {
-        for message in self.state.release_all_places() {
+    /// See [`everspan_execution::State::release_all_permits`]. The caller writes or deletes the run's rows.
+    pub(crate) fn release_all_permits(&mut self, shard: &mut Shard, out: &mut Outcome) {
+        for message in self.state.release_all_permits() {
             shard.mail.post(&shard.store, &message, out);
         }
     }

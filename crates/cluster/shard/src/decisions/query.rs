@@ -23,7 +23,7 @@ use crate::{
     rows::history::Token,
     run::{
         Run,
-        query::{QUERIES_MAX, Query, QueryPlace, RunMoment},
+        query::{QUERIES_MAX, Query, QueryStage, RunVersion},
     },
     shard::Shard,
 };
@@ -93,8 +93,8 @@ impl Run {
         if self.queries.open.is_empty() || (self.state.is_running() && !self.is_quiet()) {
             return;
         }
-        self.queries.shift(QueryPlace::Attached, QueryPlace::Buffered);
-        for id in self.queries.at(QueryPlace::Buffered) {
+        self.queries.shift(QueryStage::Attached, QueryStage::Buffered);
+        for id in self.queries.at(QueryStage::Buffered) {
             if self.is_quiet() {
                 self.offer_query(shard, now, id, out);
             } else if let Some(query) = self.queries.open.remove(&id) {
@@ -131,7 +131,7 @@ impl Run {
             .queries
             .open
             .get(&query_id)
-            .is_some_and(|q| matches!(q.place, QueryPlace::Direct { sticky_until: Some(_) }));
+            .is_some_and(|q| matches!(q.place, QueryStage::Direct { sticky_until: Some(_) }));
         if is_waiting {
             let queue = self.state.waiting_queue();
             self.push_query_offer(shard, query_id, queue, None, out);
@@ -147,7 +147,7 @@ impl Run {
         out: &mut Outcome,
     ) {
         if let Some(query) = self.queries.open.get_mut(&query_id) {
-            query.place = QueryPlace::Direct { sticky_until };
+            query.place = QueryStage::Direct { sticky_until };
         }
         let info = &self.state.info;
         let queue = QueueKey { namespace: info.namespace, kind: TaskKind::Workflow, name: queue };
@@ -194,7 +194,7 @@ impl Run {
         for (id, place) in
             self.queries.open.iter().map(|(id, q)| (*id, q.place)).collect::<Vec<_>>()
         {
-            if let QueryPlace::Direct { sticky_until } = place {
+            if let QueryStage::Direct { sticky_until } = place {
                 let info = &self.state.info;
                 let sticky = info.sticky.as_ref().filter(|_| sticky_until.is_some());
                 let queue = sticky.map_or_else(|| self.state.waiting_queue(), |s| s.queue.clone());
@@ -206,7 +206,7 @@ impl Run {
     /// Moves queries that waited too long from the sticky queue to the normal one.
     pub(crate) fn expire_sticky_queries(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
         let is_due =
-            |place| matches!(place, QueryPlace::Direct { sticky_until: Some(at) } if at <= now);
+            |place| matches!(place, QueryStage::Direct { sticky_until: Some(at) } if at <= now);
         let due: Vec<u64> =
             self.queries.open.iter().filter(|(_, q)| is_due(q.place)).map(|(id, _)| *id).collect();
         for id in due {
@@ -224,10 +224,10 @@ impl Run {
         let stale = || Error::not_found("query task not found, or already expired");
         let is_quiet = self.is_quiet();
         let query = self.queries.open.get_mut(&query_id).ok_or_else(stale)?;
-        let QueryPlace::Direct { sticky_until } = query.place else { return Err(stale()) };
+        let QueryStage::Direct { sticky_until } = query.place else { return Err(stale()) };
         if !is_quiet {
             // The history has a part of the next workflow task now: its signals, but not its updates.
-            query.place = QueryPlace::Buffered;
+            query.place = QueryStage::Buffered;
             return Err(stale());
         }
         let query = query.query.clone();
@@ -267,8 +267,8 @@ impl Run {
             ..Default::default()
         };
         if let Some(query) = self.queries.open.get_mut(&query_id) {
-            let at = RunMoment::of(&self.state.info);
-            query.place = QueryPlace::Taken { at, has_history: !is_sticky };
+            let at = RunVersion::of(&self.state.info);
+            query.place = QueryStage::Taken { at, has_history: !is_sticky };
         }
         Ok(StartedTask::Workflow(Box::new(response.into())))
     }
@@ -295,8 +295,8 @@ impl Run {
         };
         // A worker whose cache is ahead of the query's history may fail the query for that reason.
         let has_answer = result.result_type() == QueryResultType::Answered;
-        let is_outdated = matches!(query.place, QueryPlace::Taken { at, has_history }
-            if at != RunMoment::of(&self.state.info) && !(has_history && has_answer));
+        let is_outdated = matches!(query.place, QueryStage::Taken { at, has_history }
+            if at != RunVersion::of(&self.state.info) && !(has_history && has_answer));
         if is_outdated {
             let again = Query { avoids_cache: true, ..Query::new(query.call, query.query) };
             self.add_query(shard, now, again, out);

@@ -10,7 +10,7 @@ use crate::{
     run::{
         Run,
         completion_pages::{self, PageResult},
-        query::QueryPlace,
+        query::QueryStage,
     },
 };
 
@@ -65,7 +65,7 @@ impl Run {
     ) -> CallResult {
         let token = TaskToken::from_bytes(&r.task_token)?;
         self.change(cx.shard, cx.now, cx.out, |t| t.respond_workflow_task_failed(&token, &r))?;
-        self.queries.shift(QueryPlace::Attached, QueryPlace::Buffered);
+        self.queries.shift(QueryStage::Attached, QueryStage::Buffered);
         Ok(Some(Reply::RespondWorkflowTaskFailed(Box::default())))
     }
 

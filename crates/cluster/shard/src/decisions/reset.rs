@@ -127,12 +127,12 @@ impl Run {
         }
 
         let is_of_other_chain = base.info.first_run_id != self.state.info.first_run_id;
-        let begun = begun.with_places(if base_id == self.id() {
-            self.state.places_for_own_reset()
+        let begun = begun.with_permits(if base_id == self.id() {
+            self.state.permits_for_own_reset()
         } else if is_of_other_chain {
-            self.state.with_own_places(base.ancestors_places())
+            self.state.with_own_permits(base.ancestors_permits())
         } else {
-            self.state.with_own_places(self.state.ancestors_places())
+            self.state.with_own_permits(self.state.ancestors_permits())
         });
 
         self.started_event(shard, false)?;
@@ -150,7 +150,7 @@ impl Run {
             self.change(shard, now, out, |tx| {
                 tx.terminate_for_reset(&r.reason, own_to);
                 tx.leave_children_to(&begun);
-                tx.forget_passed_places();
+                tx.forget_passed_permits();
                 if is_of_other_chain {
                     tx.abandon_starters();
                 }

@@ -6,7 +6,7 @@ use everspan_types::{Error, Poller, Result, StartedTask, TaskRef, Time};
 use crate::{
     call::CallId,
     outcome::{Effect, Outcome},
-    run::{Run, query::QueryPlace, waiters::HeldStart},
+    run::{Run, query::QueryStage, waiters::HeldStart},
     shard::Shard,
 };
 
@@ -119,7 +119,7 @@ impl Run {
         if !was_started {
             // A repeated poll gets only the queries that it got before. Its history lacks newer
             // events, which a later query must see.
-            self.queries.shift(QueryPlace::Buffered, QueryPlace::Attached);
+            self.queries.shift(QueryStage::Buffered, QueryStage::Attached);
         }
         let task = self.workflow_task(shard, is_sticky, out)?;
         Ok(StartedTask::Workflow(Box::new(task)))

@@ -5,7 +5,7 @@ use everspan_types::{Time, panics::failpoint};
 
 use crate::{
     outcome::Outcome,
-    run::{Run, query::QueryPlace},
+    run::{Run, query::QueryStage},
     shard::Shard,
 };
 
@@ -93,7 +93,7 @@ impl Run {
     /// Moves queries of a finished workflow task to the next one.
     pub(crate) fn after_workflow_task_change(&mut self) {
         if self.state.started_workflow_task().is_none() {
-            self.queries.shift(QueryPlace::Attached, QueryPlace::Buffered);
+            self.queries.shift(QueryStage::Attached, QueryStage::Buffered);
         }
     }
 }

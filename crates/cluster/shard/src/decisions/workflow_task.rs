@@ -17,7 +17,7 @@ use crate::{
     decisions::query::{query_key, query_of, query_reply},
     outcome::{Effect, Outcome},
     rows::history::{self, Token},
-    run::{Run, query::QueryPlace},
+    run::{Run, query::QueryStage},
     shard::Shard,
 };
 
@@ -55,10 +55,10 @@ impl Run {
             };
             out.effects.push(Effect::Reply(query.call, query_reply(&self.state.info, result)));
         }
-        self.queries.shift(QueryPlace::Attached, QueryPlace::Buffered);
+        self.queries.shift(QueryStage::Attached, QueryStage::Buffered);
         if self.state.info.workflow_task.is_none() {
             // No new events are on their way that a query must wait for.
-            for id in self.queries.at(QueryPlace::Buffered) {
+            for id in self.queries.at(QueryStage::Buffered) {
                 self.offer_query(shard, now, id, out);
             }
         }
@@ -75,7 +75,7 @@ impl Run {
         }
         // The run may have ended, if this change took its history over the limit.
         if done.started_next && self.state.started_workflow_task().is_some() {
-            self.queries.shift(QueryPlace::Buffered, QueryPlace::Attached);
+            self.queries.shift(QueryStage::Buffered, QueryStage::Attached);
             let mut task = decoded(self.workflow_task(shard, true, out)?)?;
             task.workflow_execution_task_queue =
                 Some(convert::normal_queue(&self.state.info.task_queue));
@@ -123,7 +123,7 @@ impl Run {
             .queries
             .open
             .iter()
-            .filter(|(_, q)| q.place == QueryPlace::Attached)
+            .filter(|(_, q)| q.place == QueryStage::Attached)
             .map(|(id, q)| (query_key(*id), q.query.clone()))
             .collect();
         let response = api::PollWorkflowTaskQueueResponse {

@@ -11,13 +11,13 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use everspan_execution::{
-    gate::{GateCall, PermitId, PermitOwner, PlacePart, PlaceRequest, ReleaseRelay},
+    gate::{GateCall, PermitId, PermitOwner, PermitPart, PermitRequest, ReleaseRelay},
     message::Message,
 };
 use everspan_storage::{Batch, Table};
 use everspan_types::{
     Error, Result, Time,
-    concurrency::{Places, StartRate},
+    concurrency::{PermitCount, StartRate},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -25,8 +25,8 @@ use super::invariants::{broken, check_head, count_down};
 use crate::rows::{
     ReadRows,
     gate::{
-        self, GateHead, GateKeys, GateMember, GateRow, GateWaiter, KeyTurns, LinePosition,
-        WaiterLine,
+        self, GateHead, GateKeys, GateMember, GateRow, GateWaiter, KeyTurns, QueuePosition,
+        WaiterQueue,
     },
     keys,
     roster::{EntryState, LoanLinks},
@@ -39,7 +39,7 @@ const TURN_MAX: u64 = 1 << 32;
 pub(super) struct GateChange<'a> {
     table: &'a Table,
     pub(super) keys: GateKeys,
-    pub(super) places: Places,
+    pub(super) places: PermitCount,
     pub(super) rate: Option<StartRate>,
     /// How long a start counts: zero without a rate, and none while the limit is unknown.
     pub(super) period: Option<Duration>,
@@ -81,7 +81,7 @@ impl<'a> GateChange<'a> {
     pub(super) fn open(
         table: &'a Table,
         keys: GateKeys,
-        places: Places,
+        places: PermitCount,
         now: Time,
     ) -> Result<Self> {
         let head = gate_head(table, &keys)?;
@@ -118,7 +118,7 @@ impl<'a> GateChange<'a> {
         self.debounce(call)
     }
 
-    fn request(&mut self, request: &PlaceRequest) -> Result<()> {
+    fn request(&mut self, request: &PermitRequest) -> Result<()> {
         let permit = request.owner.permit;
         if self.holds(permit)? || self.position(permit)?.is_some() {
             return Ok(());
@@ -126,12 +126,12 @@ impl<'a> GateChange<'a> {
         if self.head.lines.is_empty() && self.head.has_room(self.places) && self.rate_admits() {
             return self.grant(member_of(request), None);
         }
-        self.line_up(request).map(drop)
+        self.enqueue_waiter(request).map(drop)
     }
 
     /// Adds a waiter behind those of its fairness key.
-    pub(super) fn line_up(&mut self, request: &PlaceRequest) -> Result<LinePosition> {
-        let (PlaceRequest { priority, takes_turns, .. }, member) = (request, member_of(request));
+    pub(super) fn enqueue_waiter(&mut self, request: &PermitRequest) -> Result<QueuePosition> {
+        let (PermitRequest { priority, takes_turns, .. }, member) = (request, member_of(request));
         let at = self.head.lines.binary_search_by_key(&priority.key, |line| line.front.priority);
         let mut waiter = GateWaiter { member, turn: 0, fairness_key: None };
         if *takes_turns {
@@ -150,7 +150,7 @@ impl<'a> GateChange<'a> {
         Ok(self.add_waiter(&waiter))
     }
 
-    pub(super) fn add_waiter(&mut self, waiter: &GateWaiter) -> LinePosition {
+    pub(super) fn add_waiter(&mut self, waiter: &GateWaiter) -> QueuePosition {
         let position = waiter.position();
         match self.head.lines.binary_search_by_key(&position.priority, |line| line.front.priority) {
             Ok(at) => {
@@ -158,7 +158,7 @@ impl<'a> GateChange<'a> {
                 (line.waiters, line.front) = (line.waiters + 1, line.front.min(position));
             }
             Err(at) => {
-                self.head.lines.insert(at, WaiterLine { waiters: 1, front: position, turn: 0 })
+                self.head.lines.insert(at, WaiterQueue { waiters: 1, front: position, turn: 0 })
             }
         }
         self.write(self.keys.waiter(&position), waiter);
@@ -169,15 +169,15 @@ impl<'a> GateChange<'a> {
     /// Gives a waiter another turn and time.
     pub(super) fn move_waiter(
         &mut self,
-        from: LinePosition,
+        from: QueuePosition,
         turn: u64,
         time: Time,
-    ) -> Result<LinePosition> {
+    ) -> Result<QueuePosition> {
         let mut waiter = self.waiter_at(&from)?;
         (waiter.turn, waiter.member.since) = (turn, time);
         self.erase(self.keys.waiter(&from));
         let position = self.add_waiter(&waiter);
-        self.shorten_line(from.priority)?;
+        self.shorten_queue(from.priority)?;
         Ok(position)
     }
 
@@ -190,7 +190,7 @@ impl<'a> GateChange<'a> {
         if !self.holds(owner.permit)? {
             self.release(owner.permit)?;
             self.write_holder(owner.clone(), 0);
-            self.take_place()?;
+            self.take_permit()?;
         }
         Ok(())
     }
@@ -207,13 +207,13 @@ impl<'a> GateChange<'a> {
         self.set_entry(permit, None)
     }
 
-    fn release_part(&mut self, PlacePart { permit, size }: PlacePart) -> Result<()> {
+    fn release_part(&mut self, PermitPart { permit, size }: PermitPart) -> Result<()> {
         if !self.holds(permit)? {
             return Ok(());
         }
         let key = self.keys.of_permit(GateRow::Released, permit);
         match self.read::<u64>(&key)?.unwrap_or(0).saturating_add(size) {
-            PlacePart::WHOLE => self.release(permit)?,
+            PermitPart::WHOLE => self.release(permit)?,
             sum => self.write(key, &sum),
         }
         Ok(())
@@ -236,7 +236,7 @@ impl<'a> GateChange<'a> {
     }
 
     /// Grants at most `most` places. Returns true if more are free and wanted.
-    pub(super) fn grant_free_places(&mut self, most: usize) -> Result<bool> {
+    pub(super) fn grant_free_permits(&mut self, most: usize) -> Result<bool> {
         if self.unblock_cohorts(super::GRANTS_MAX)? {
             return Ok(true);
         }
@@ -266,7 +266,7 @@ impl<'a> GateChange<'a> {
     }
 
     /// The next waiter to serve, and its lender. Loans come first, except that borrowers wait their turn for a rate.
-    fn next_grant(&mut self) -> Result<Option<(LinePosition, Option<PermitId>)>> {
+    fn next_grant(&mut self) -> Result<Option<(QueuePosition, Option<PermitId>)>> {
         let loan = self.next_loan()?.map(|(position, lender)| (position, Some(lender)));
         if loan.is_some() && self.rate.is_none() {
             return Ok(loan);
@@ -275,7 +275,7 @@ impl<'a> GateChange<'a> {
     }
 
     /// The waiter whose turn it is, if there is room.
-    fn next_waiter(&mut self) -> Result<Option<LinePosition>> {
+    fn next_waiter(&mut self) -> Result<Option<QueuePosition>> {
         let line = self.head.lines.first().filter(|_| self.head.has_room(self.places));
         let Some(front) = line.map(|line| line.front) else { return Ok(None) };
         // Waiters of the previous protocol have no cohort. Nobody is passed over until they are served.
@@ -343,12 +343,12 @@ impl<'a> GateChange<'a> {
         self.set_state(permit, EntryState::Holding(LoanLinks::default()))?;
         match lender {
             Some(_) => self.link(lender, Some(permit)),
-            None => self.take_place(),
+            None => self.take_permit(),
         }
     }
 
     /// Counts one more place as taken. If none is free, an idle holder loses its own.
-    pub(super) fn take_place(&mut self) -> Result<()> {
+    pub(super) fn take_permit(&mut self) -> Result<()> {
         if !self.places.admits(self.head.holders) && self.head.roster.idle > 0 {
             return self.evict_idle_holder();
         }
@@ -382,17 +382,17 @@ impl<'a> GateChange<'a> {
         }
         self.written.insert(self.keys.waiter(&position), None);
         self.written.insert(self.keys.of_permit(GateRow::Position, position.permit), None);
-        self.shorten_line(position.priority)
+        self.shorten_queue(position.priority)
     }
 
-    fn shorten_line(&mut self, priority: u8) -> Result<()> {
+    fn shorten_queue(&mut self, priority: u8) -> Result<()> {
         let line = self.head.lines.iter_mut().find(|line| line.front.priority == priority);
         count_down(&mut line.ok_or_else(lost_waiter)?.waiters)?;
         self.head.lines.retain(|line| line.waiters > 0);
         Ok(())
     }
 
-    pub(super) fn waiter_at(&self, position: &LinePosition) -> Result<GateWaiter> {
+    pub(super) fn waiter_at(&self, position: &QueuePosition) -> Result<GateWaiter> {
         self.read(&self.keys.waiter(position))?.ok_or_else(lost_waiter)
     }
 
@@ -406,7 +406,7 @@ impl<'a> GateChange<'a> {
     }
 
     /// The position of a permit that waits.
-    pub(super) fn position(&self, permit: PermitId) -> Result<Option<LinePosition>> {
+    pub(super) fn position(&self, permit: PermitId) -> Result<Option<QueuePosition>> {
         if self.head.lines.is_empty() {
             return Ok(None);
         }
@@ -440,7 +440,7 @@ impl<'a> GateChange<'a> {
     }
 }
 
-pub(super) fn member_of(request: &PlaceRequest) -> GateMember {
+pub(super) fn member_of(request: &PermitRequest) -> GateMember {
     GateMember { owner: request.owner.clone(), since: request.time, priority: request.priority.key }
 }
 

@@ -40,7 +40,7 @@ impl GateChange<'_> {
             (Hold, None | Some(Waiting(_) | Resuming(_) | Idle | Away)) => {
                 self.release(permit)?;
                 self.write_holder(request.owner.clone(), 0);
-                self.take_place()?;
+                self.take_permit()?;
                 Holding(LoanLinks::default())
             }
             (_, Some(state)) => state,
@@ -79,7 +79,7 @@ impl GateChange<'_> {
             self.grant(member_of(request), None)?;
             return self.set_entry(permit, Some(holder));
         }
-        let state = EntryState::Waiting(self.line_up(request)?);
+        let state = EntryState::Waiting(self.enqueue_waiter(request)?);
         self.set_entry(permit, Some(RosterEntry { state, ..holder }))
     }
 

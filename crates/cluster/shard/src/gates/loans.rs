@@ -9,13 +9,13 @@ use super::{
     invariants::{broken, count_down, recount},
 };
 use crate::rows::{
-    gate::LinePosition,
+    gate::QueuePosition,
     roster::{EntryState, LoanLinks, RosterEntry, RosterRow},
 };
 
 impl GateChange<'_> {
     /// A waiter, and the ancestor that can lend it a place.
-    pub(super) fn next_loan(&self) -> Result<Option<(LinePosition, PermitId)>> {
+    pub(super) fn next_loan(&self) -> Result<Option<(QueuePosition, PermitId)>> {
         if self.head.roster.due_loans == 0 {
             return Ok(None);
         }
@@ -83,13 +83,13 @@ impl GateChange<'_> {
     pub(super) fn join_relatives(&mut self, permit: PermitId, entry: &RosterEntry) -> Result<()> {
         for ancestor in &entry.ancestors {
             if let Some(lender) = self.first_in(RosterRow::Lender, *ancestor)? {
-                self.merge_places(lender, permit)?;
+                self.merge_permits(lender, permit)?;
             }
         }
         let Some(chain) = entry.chain else { return Ok(()) };
         for kind in [RosterRow::Heir, RosterRow::Debtor] {
             if let Some(descendant) = self.first_in(kind, chain)? {
-                self.merge_places(permit, descendant)?;
+                self.merge_permits(permit, descendant)?;
             }
         }
         Ok(())
@@ -101,7 +101,7 @@ impl GateChange<'_> {
     }
 
     /// Frees a place, if `lender` ends one list and its descendant `borrower` is in another.
-    fn merge_places(&mut self, lender: PermitId, borrower: PermitId) -> Result<()> {
+    fn merge_permits(&mut self, lender: PermitId, borrower: PermitId) -> Result<()> {
         // After a reset to another chain, two holders can be each other's ancestors.
         if self.links(lender)?.is_none_or(|links| links.borrower.is_some())
             || self.follow(borrower, |links| links.borrower)?.contains(&lender)

@@ -196,7 +196,7 @@ impl Gates {
         let GateLimit::Exists(limit) = self.gate_limit(keys.limit()) else {
             return Ok(Some(RateReport::default()));
         };
-        let places = limit.places_of(&keys.gate.key);
+        let places = limit.permits_of(&keys.gate.key);
         let mut gate = GateChange::open(&store.table, keys, places, now)?;
         let has_free_permit =
             places.admits(0) && (gate.head.has_room(places) || gate.head.roster.due_loans > 0);

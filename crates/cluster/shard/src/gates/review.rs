@@ -72,12 +72,12 @@ impl Gates {
         self.has_work = true;
     }
 
-    /// See [`State::lineage_questions`]. In a namespace that never had a limit, only a run without an ancestry
+    /// See [`State::lineage_requests`]. In a namespace that never had a limit, only a run without an ancestry
     /// asks, since its ancestors may be gone when a limit comes.
-    pub(crate) fn lineage_questions(&self, store: &ShardStore, state: &State) -> Vec<Message> {
+    pub(crate) fn lineage_requests(&self, store: &ShardStore, state: &State) -> Vec<Message> {
         let may_borrow = store.view.protocol() >= PERMIT_AUDITS
             && (state.lacks_ancestry() || self.limits(state.info.namespace) != KnownLimits::None);
-        if may_borrow { state.lineage_questions() } else { Vec::new() }
+        if may_borrow { state.lineage_requests() } else { Vec::new() }
     }
 }
 
@@ -98,7 +98,7 @@ pub(super) fn step(
             review_runs(gates, store, mail, now, namespace, after, is_alone, &mut outcome)?
         }
         ReviewStage::ReachingRuns(sent) | ReviewStage::ReachingGates(sent)
-            if store.has_letters_up_to(sent)? =>
+            if store.has_shard_messages_up_to(sent)? =>
         {
             return Ok(ScanStep { outcome: Some(outcome), has_advanced: false });
         }
@@ -143,7 +143,7 @@ fn review_runs(
                     ));
                 }
                 if counts_workflows {
-                    due.extend(gates.lineage_questions(store, &run.state));
+                    due.extend(gates.lineage_requests(store, &run.state));
                 }
             }
             Ok(None) => {}

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 
 use everspan_execution::gate::PermitId;
 use everspan_storage::Table;
-use everspan_types::{Result, Time, concurrency::Places};
+use everspan_types::{Result, Time, concurrency::PermitCount};
 use serde::de::DeserializeOwned;
 
 use super::{
@@ -18,7 +18,7 @@ use super::{
     invariants::recount,
 };
 use crate::rows::{
-    gate::{self, GateKeys, GateMember, GateWaiter, LinePosition},
+    gate::{self, GateKeys, GateMember, GateWaiter, QueuePosition},
     keys,
     roster::{Cohort, EntryState, RosterEntry, RosterKey, RosterRow},
 };
@@ -170,7 +170,10 @@ impl GateChange<'_> {
 
     /// Returns the waiter that uses the turn at `position`: the earliest of the same cohort. The two swap their turns, so
     /// a cohort keeps the order of time although its requests arrive in any order.
-    pub(super) fn pass_turn_to_earliest(&mut self, position: LinePosition) -> Result<LinePosition> {
+    pub(super) fn pass_turn_to_earliest(
+        &mut self,
+        position: QueuePosition,
+    ) -> Result<QueuePosition> {
         let Some(id) = self.waiting_cohort(position.permit)? else { return Ok(position) };
         let earliest = self.cohort(id)?.earliest.ok_or_else(lost_waiter)?;
         if earliest != position {
@@ -180,7 +183,7 @@ impl GateChange<'_> {
         Ok(earliest)
     }
 
-    pub(super) fn first_unblocked(&self) -> Result<Option<LinePosition>> {
+    pub(super) fn first_unblocked(&self) -> Result<Option<QueuePosition>> {
         self.first_in(RosterRow::Eligible, 0)?.map(|permit| self.position_of(permit)).transpose()
     }
 
@@ -204,7 +207,7 @@ impl GateChange<'_> {
         self.first(prefix, &end)?.map(|(_, raw)| gate::decode(&raw)).transpose()
     }
 
-    pub(super) fn position_of(&self, waiter: PermitId) -> Result<LinePosition> {
+    pub(super) fn position_of(&self, waiter: PermitId) -> Result<QueuePosition> {
         self.position(waiter)?.ok_or_else(lost_waiter)
     }
 
@@ -219,7 +222,7 @@ impl GateChange<'_> {
     }
 
     /// The next waiter in the same group of an index.
-    fn waiter_after(&self, key: RosterKey) -> Result<Option<LinePosition>> {
+    fn waiter_after(&self, key: RosterKey) -> Result<Option<QueuePosition>> {
         let start = [&key.to_bytes(&self.keys)[..], &[0]].concat();
         let end = keys::past(&key.kind.group(&self.keys, key.group));
         self.first(start, &end)?.map(|(_, raw)| self.position_of(gate::decode(&raw)?)).transpose()
@@ -230,12 +233,12 @@ impl GateChange<'_> {
 pub(super) struct ServiceOrder<'a> {
     gate: GateChange<'a>,
     /// The latest result for each cohort.
-    served: HashMap<u64, LinePosition>,
+    served: HashMap<u64, QueuePosition>,
 }
 
 impl<'a> ServiceOrder<'a> {
     pub(super) fn new(table: &'a Table, keys: &GateKeys) -> Result<Self> {
-        let gate = GateChange::open(table, keys.clone(), Places::AtMost(0), Time::ZERO)?;
+        let gate = GateChange::open(table, keys.clone(), PermitCount::AtMost(0), Time::ZERO)?;
         Ok(Self { gate, served: HashMap::new() })
     }
 

@@ -90,7 +90,7 @@ impl Gates {
                 break;
             }
             let mut change = GateChange::under(table, keys, &limit, now)?;
-            let has_more = change.grant_free_places(left)?
+            let has_more = change.grant_free_permits(left)?
                 || (is_removed && change.forget_holders(GRANTS_MAX)?);
             let result = change.finish()?;
             left = left.saturating_sub(result.granted.len().max(1));

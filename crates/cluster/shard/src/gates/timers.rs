@@ -147,7 +147,7 @@ impl Gates {
                 plan.stale.delete(key);
                 continue;
             };
-            change.grant_free_places(left)?;
+            change.grant_free_permits(left)?;
             let result = change.finish()?;
             let expired = (result.old.window.starts - result.new.window.starts) as usize;
             left = left.saturating_sub(result.granted.len().max(expired));

@@ -4,7 +4,7 @@ use everspan_types::{EnvelopeError, Time, golden::Rows};
 
 use super::{NAMESPACE, RUN, kind};
 use crate::{
-    ArchiveAnswer, ArchiveBacklog, ArchiveCall, HistoryRows, PendingRun, RunName, rows::archive,
+    ArchiveBacklog, ArchiveCall, ArchiveResponse, HistoryRows, PendingRun, RunName, rows::archive,
 };
 
 const AT: Time = Time::from_millis(9);
@@ -44,17 +44,17 @@ pub(super) fn calls() -> [ArchiveCall; 9] {
     ]
 }
 
-pub(super) fn answers() -> [ArchiveAnswer; 6] {
+pub(super) fn answers() -> [ArchiveResponse; 6] {
     let backlog = ArchiveBacklog { runs: 2, erasures: 3, is_cut_off: true, oldest: Some(AT) };
     let history = HistoryRows { rows: vec!["events".into()], next_event_id: Some(12) };
     let state = vec![("k".into(), "v".into())];
     let run = PendingRun { name: name(), closed: AT, state, history: history.clone() };
     [
-        ArchiveAnswer::Done,
-        ArchiveAnswer::Backlogs(vec![(NAMESPACE, backlog)]),
-        ArchiveAnswer::Runs { runs: vec![run], next: Some("a".into()) },
-        ArchiveAnswer::History(Some(history)),
-        ArchiveAnswer::Marked(Some("v".into())),
-        ArchiveAnswer::Erasures(vec![name()]),
+        ArchiveResponse::Done,
+        ArchiveResponse::Backlogs(vec![(NAMESPACE, backlog)]),
+        ArchiveResponse::Runs { runs: vec![run], next: Some("a".into()) },
+        ArchiveResponse::History(Some(history)),
+        ArchiveResponse::Marked(Some("v".into())),
+        ArchiveResponse::Erasures(vec![name()]),
     ]
 }

@@ -13,7 +13,7 @@ use crate::{
         ReceivedRequest, SentRequest, decode_request, encode_for_node, encode_for_shard,
         transmit_request,
     },
-    replica::message::{Answer, FromAnswer, ShardRequest},
+    replica::message::{FromResponse, ShardRequest, ShardResponse},
     summaries::{overlaps::RunOverlaps, stuck::StuckFacts},
 };
 
@@ -85,8 +85,8 @@ fn a_stuck_report_has_the_fields_of_its_protocol() {
     for protocol in 8..=PROTOCOL {
         let (_, request, encoding) =
             transmit_request(ShardId(1), &ShardRequest::Stuck(None), protocol).unwrap();
-        let raw = encoding.encode(Ok(Answer::Stuck(facts.clone())));
-        let found = encoding.decode(&request, &raw).and_then(StuckFacts::from_answer).unwrap();
+        let raw = encoding.encode(Ok(ShardResponse::Stuck(facts.clone())));
+        let found = encoding.decode(&request, &raw).and_then(StuckFacts::from_response).unwrap();
         let has = [found.cut == facts.cut, found.tasks == facts.tasks, found.overlaps.is_some()];
         assert_eq!(has, [9, 11, 12].map(|since| protocol >= since));
     }

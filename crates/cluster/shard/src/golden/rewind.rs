@@ -11,9 +11,9 @@ use everspan_types::{EnvelopeError, Poller, Time, golden::Rows};
 use super::{NAMESPACE, RUN, kind};
 use crate::rows::{
     keys,
-    letter::Letter,
     request::RequestKey,
     rewind::{CleanCaches, Rewind, SweepCause},
+    shard_message::ShardMessage,
 };
 
 #[test]
@@ -44,16 +44,19 @@ fn golden_wait_rows() {
         Body::CheckOperation { request_id: "operation".into(), linked_run_id: Some(RUN) },
         Body::Missing { has_started: true },
     ]
-    .map(|body| Letter::Message(Message { body, ..check.clone() }));
-    let letters =
-        [&messages[..], &[Letter::CheckWaits, Letter::Unreadable, Letter::LossNoted][..]].concat();
+    .map(|body| ShardMessage::Message(Message { body, ..check.clone() }));
+    let letters = [
+        &messages[..],
+        &[ShardMessage::CheckWaits, ShardMessage::Unreadable, ShardMessage::LossNoted][..],
+    ]
+    .concat();
     let mut rows: Rows = vec![
         (keys::WAIT_SWEEP.to_vec(), SweepCause::OwnLoss.to_bytes()),
         (keys::parked(3), check.to_bytes()),
     ];
     rows.extend(letters.iter().map(|letter| (Vec::new(), letter.to_bytes())));
     kind("wait-rows", 1).check(&(SweepCause::OwnLoss, check, letters), &rows, |rows| {
-        let letters = rows[2..].iter().map(|(_, raw)| Letter::from_bytes(raw));
+        let letters = rows[2..].iter().map(|(_, raw)| ShardMessage::from_bytes(raw));
         Ok::<_, EnvelopeError>((
             SweepCause::from_bytes(&rows[0].1)?,
             Message::from_bytes(&rows[1].1)?,

@@ -6,7 +6,7 @@ use everspan_types::{Result, ShardId, slot};
 use crate::{
     mail::Mail,
     outcome::Outcome,
-    rows::{keys, letter::Letter},
+    rows::{keys, shard_message::ShardMessage},
     store::ShardStore,
 };
 
@@ -14,8 +14,8 @@ impl Mail {
     /// Forwards a message from shard `from` to the shard that now owns its slot.
     pub(crate) fn forward(&mut self, from: ShardId, to: ShardId, message: &Message) -> Outcome {
         let mut out = Outcome::default();
-        let letter = Letter::Forwarded(from, message.clone());
-        let sequence = self.send_letter(to, &letter, &mut out);
+        let letter = ShardMessage::Forwarded(from, message.clone());
+        let sequence = self.send_shard_message(to, &letter, &mut out);
         self.record_forwarded(from, to, sequence, message);
         out
     }

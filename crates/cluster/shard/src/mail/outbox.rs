@@ -1,6 +1,6 @@
 //! Messages between executions, on this shard's side: outgoing rows and incoming messages.
 //!
-//! Shards send each other a [`Letter`]: a message between executions, or a part of the shard's own slots
+//! Shards send each other a [`ShardMessage`]: a message between executions, or a part of the shard's own slots
 //! ([`crate::shard::transfer`]). Letters are numbered per sending shard, and the receiver applies each
 //! sender's letters in order. It stores the last sequence in the same change that applies the message. So a
 //! message takes effect exactly once, whatever crashes. Behind a backlog, namespaces take turns: see [`overtaking`].
@@ -17,8 +17,8 @@ use self::overtaking::Overtaking;
 use crate::{
     mail::Mail,
     outcome::Outcome,
-    rows::{ReadRows, keys, letter::Letter},
-    store::{ShardStore, letters::DELIVERY_MAX},
+    rows::{ReadRows, keys, shard_message::ShardMessage},
+    store::{ShardStore, shard_messages::DELIVERY_MAX},
 };
 
 /// Bytes after which a delivery takes no more messages. Each pair of shards can have one in memory.
@@ -32,7 +32,7 @@ pub struct Delivery {
     /// The sending shard.
     pub from: ShardId,
     /// Sequences and letters, in order. Early copies follow the others.
-    pub messages: Vec<(u64, Letter)>,
+    pub messages: Vec<(u64, ShardMessage)>,
     /// The last cut of the sending shard; see [`crate::Mail::cut_at`].
     pub cut: u64,
 }
@@ -131,7 +131,7 @@ impl Outbox {
         for (key, value) in &rows {
             let (_, sequence) = keys::parse_outbox(key)
                 .ok_or_else(|| Error::internal("a message's key is damaged"))?;
-            let message = Letter::from_bytes(value)
+            let message = ShardMessage::from_bytes(value)
                 .map_err(|e| Error::internal(format!("message {sequence}: {e}")))?;
             messages.push((sequence, message));
         }
@@ -155,7 +155,7 @@ impl Outbox {
         let (_, sequence) = keys::parse_outbox(&key)
             .ok_or_else(|| Error::internal("a message's key is damaged"))?;
         let letter = match store.get(&key) {
-            Ok(raw) => raw.and_then(|raw| Letter::from_bytes(&raw).ok()),
+            Ok(raw) => raw.and_then(|raw| ShardMessage::from_bytes(&raw).ok()),
             Err(Error::Damaged(_)) => None,
             Err(error) => return Err(error),
         };
@@ -168,7 +168,7 @@ impl Outbox {
             error!(shard = %store.id, %to, sequence, "a message between shards is lost: no copy of it is readable");
         }
         lane.is_busy = true;
-        let messages = vec![(sequence, letter.unwrap_or(Letter::Unreadable))];
+        let messages = vec![(sequence, letter.unwrap_or(ShardMessage::Unreadable))];
         Ok(Some(Delivery { from: store.id, messages, cut: mail.cut }))
     }
 

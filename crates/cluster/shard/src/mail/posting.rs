@@ -121,7 +121,7 @@ mod tests {
     use everspan_types::{SlotMap, SlotMove};
 
     use super::*;
-    use crate::{rows::letter::Letter, shard::Shard};
+    use crate::{rows::shard_message::ShardMessage, shard::Shard};
 
     /// Checks the paths through shard 1, as giving slots there does. Returns true if some are left.
     fn ends_ways(shard: &mut Shard) -> bool {
@@ -153,7 +153,7 @@ mod tests {
         shard.mail.posting = Some(posting);
         let send = |shard: &mut Shard, lane| {
             let mut out = Outcome::default();
-            shard.mail.send_letter(lane, &Letter::Slots(Slots::default()), &mut out);
+            shard.mail.send_shard_message(lane, &ShardMessage::Slots(Slots::default()), &mut out);
             shard.store.table.apply(1, out.batch);
             shard.mail.sent
         };

@@ -9,9 +9,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::{
     call::{Request, ShardCall},
-    node::{client::Shards, questions::ANSWER_MAX},
+    node::{client::Shards, sending::ANSWER_MAX},
     replica::message::requests,
-    store::archive::calls::{ArchiveAnswer, ArchiveBacklog, ArchiveCall, RunName},
+    store::archive::calls::{ArchiveBacklog, ArchiveCall, ArchiveResponse, RunName},
 };
 
 /// How long a survey waits for one shard.
@@ -46,7 +46,7 @@ impl Shards {
     ///
     /// # Errors
     /// `UNAVAILABLE` if the shard has no leader, or cannot write. `INTERNAL` if it cannot read its rows.
-    pub async fn archive(&self, shard: ShardId, call: ArchiveCall) -> Result<ArchiveAnswer> {
+    pub async fn archive(&self, shard: ShardId, call: ArchiveCall) -> Result<ArchiveResponse> {
         self.archive_within(ANSWER_MAX, shard, call).await
     }
 
@@ -55,7 +55,7 @@ impl Shards {
         wait: Duration,
         shard: ShardId,
         call: ArchiveCall,
-    ) -> Result<ArchiveAnswer> {
+    ) -> Result<ArchiveResponse> {
         let request = requests::archive(call);
         let answer = self.request_leader(shard, &request, wait);
         let late = |_| Err(Error::unavailable(format!("shard {shard} did not respond in time")));
@@ -71,7 +71,7 @@ impl Shards {
         let mut survey = ArchiveSurvey::default();
         while let Some((shard, answer)) = answers.next().await {
             match answer {
-                Ok(ArchiveAnswer::Backlogs(found)) => {
+                Ok(ArchiveResponse::Backlogs(found)) => {
                     survey.backlogs.extend(found.into_iter().map(|(of, waits)| (shard, of, waits)));
                 }
                 _ => survey.silent.push(shard),
@@ -153,14 +153,14 @@ impl Shards {
     pub async fn is_erasure_pending(&self, namespace: NamespaceId, run: RunName) -> Result<bool> {
         let shard = self.of(namespace, &run.workflow_id);
         let answer = self.archive_at_owner(shard, ArchiveCall::FindErasure(namespace, run)).await?;
-        Ok(matches!(answer, ArchiveAnswer::Erasures(runs) if !runs.is_empty()))
+        Ok(matches!(answer, ArchiveResponse::Erasures(runs) if !runs.is_empty()))
     }
 
     async fn archive_at_owner(
         &self,
         mut shard: ShardId,
         call: ArchiveCall,
-    ) -> Result<ArchiveAnswer> {
+    ) -> Result<ArchiveResponse> {
         for _ in 0..REDIRECTIONS_MAX {
             match self.archive(shard, call.clone()).await {
                 Err(Error::Elsewhere { shard: owner, .. }) => shard = owner,

@@ -13,7 +13,7 @@ use uuid::Uuid;
 use crate::{
     backup::change_feed::Changes,
     cluster_view::FreezeOrder,
-    node::{client::Shards, questions::ANSWER_MAX},
+    node::{client::Shards, sending::ANSWER_MAX},
     replica::message::{TypedRequest, requests},
     shard::{
         follow::{FollowStep, ShardProgress},

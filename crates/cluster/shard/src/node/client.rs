@@ -33,7 +33,7 @@ use crate::{
         started_tasks::StartedTasks,
         turns::call_in_turn,
     },
-    replica::message::{Answer, FromAnswer, Input, ShardRequest},
+    replica::message::{FromResponse, Input, ShardRequest, ShardResponse},
     routes::{Routes, slot_search::SlotSearch},
     slots::ShardMap,
     turns::Turns,
@@ -104,7 +104,7 @@ fn remote_span(node: u64) -> Span {
 pub(crate) fn send_request(
     addr: &Addr<ShardActor>,
     what: ShardRequest,
-) -> oneshot::Receiver<Result<Answer>> {
+) -> oneshot::Receiver<Result<ShardResponse>> {
     let (reply, answer) = oneshot::channel();
     addr.do_send(Input::Request(what, Caller::Channel(reply).traced()));
     answer
@@ -311,15 +311,19 @@ impl Shards {
     }
 
     /// Sends a request to this node's replica of a shard.
-    pub(crate) async fn request_local<T: FromAnswer>(
+    pub(crate) async fn request_local<T: FromResponse>(
         &self,
         shard: ShardId,
         what: ShardRequest,
     ) -> Result<T> {
-        self.answer_of(shard, what).await.and_then(T::from_answer)
+        self.answer_of(shard, what).await.and_then(T::from_response)
     }
 
-    pub(crate) async fn answer_of(&self, shard: ShardId, what: ShardRequest) -> Result<Answer> {
+    pub(crate) async fn answer_of(
+        &self,
+        shard: ShardId,
+        what: ShardRequest,
+    ) -> Result<ShardResponse> {
         let mut addr = self.addr(shard);
         if addr.is_none() && self.inner.routes.leads(shard) {
             // A new replica may lead before it has its address. After a refusal, the node would forget that it leads.
@@ -395,7 +399,7 @@ impl Shards {
             }
             let wait = request.deadline.since(now());
             let sent = Box::new(ShardRequest::Call(Request { attempt, ..request.clone() }));
-            Reply::from_answer(
+            Reply::from_response(
                 routes.request(node, shard, &sent, wait).instrument(remote_span(node)).await?,
             )
         };

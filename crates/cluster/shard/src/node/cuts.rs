@@ -36,11 +36,11 @@ pub struct CutPosition {
 }
 
 /// A shard's answer to a step of a hold. After the last step, it has the fingerprint of the cut's entry.
-pub(crate) type HoldAnswer = Result<(HeldAt, u64)>;
+pub(crate) type HoldResponse = Result<(HeldAt, u64)>;
 
 /// The answers of shards, and the first reason why one is missing.
 #[derive(Default)]
-struct HoldAnswers {
+struct HoldResponses {
     held: BTreeMap<ShardId, (HeldAt, u64)>,
     void: Option<VoidCut>,
 }
@@ -108,7 +108,7 @@ impl Shards {
         }
         let began = Instant::now();
         let begin = |_| HoldStep::Begin { token, max: pace.max };
-        let HoldAnswers { held, void } = self.step_all(survey, HOLD_MAX, begin).await;
+        let HoldResponses { held, void } = self.step_all(survey, HOLD_MAX, begin).await;
         let took = began.elapsed();
         let end = |shard| {
             let index = held.get(&shard).map_or(0, |(at, _)| at.index);
@@ -135,7 +135,7 @@ impl Shards {
         survey: &LogSurvey,
         wait: Duration,
         step: impl Fn(ShardId) -> HoldStep,
-    ) -> HoldAnswers {
+    ) -> HoldResponses {
         let mut by_node: BTreeMap<u64, Vec<(ShardId, HoldStep)>> = BTreeMap::new();
         for led in &survey.shards {
             by_node.entry(led.leader).or_default().push((led.shard, step(led.shard)));
@@ -150,7 +150,7 @@ impl Shards {
             };
             (node, answers.filter(|answers| answers.len() == shards.len()), shards)
         });
-        let mut all = HoldAnswers::default();
+        let mut all = HoldResponses::default();
         for (node, answers, shards) in join_all(requests).await {
             let Some(answers) = answers else {
                 all.void.get_or_insert(VoidCut::Silent(node));
@@ -166,7 +166,7 @@ impl Shards {
         all
     }
 
-    pub(crate) async fn hold_local(&self, steps: Vec<(ShardId, HoldStep)>) -> Vec<HoldAnswer> {
+    pub(crate) async fn hold_local(&self, steps: Vec<(ShardId, HoldStep)>) -> Vec<HoldResponse> {
         let request = |(shard, step): &(_, _)| {
             self.request_local::<HeldAt>(*shard, ShardRequest::Hold(*step))
         };

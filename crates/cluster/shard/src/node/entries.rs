@@ -4,7 +4,7 @@ use everspan_types::{Result, ShardId};
 
 use crate::{
     backup::entries::{MergedRows, RangeError},
-    node::{client::Shards, questions::ANSWER_MAX, wire::node_requests},
+    node::{client::Shards, sending::ANSWER_MAX, wire::node_requests},
 };
 
 /// Most bytes of entries whose rows go to another node in one reply. The last entry may exceed it.

@@ -10,7 +10,7 @@ use crate::{
         rates::{RateQuery, RateReport},
         reports::{BusiestGates, BusiestQuery, GateQuery, GateReport},
     },
-    node::{client::Shards, questions::ANSWER_MAX},
+    node::{client::Shards, sending::ANSWER_MAX},
     replica::message::{Input, TypedRequest, requests},
     routes::slot_search::SLOTS_MOVE,
 };

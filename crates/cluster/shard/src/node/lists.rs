@@ -17,7 +17,7 @@ use futures::future::try_join_all;
 use tokio::{sync::Semaphore, time::Instant};
 
 use crate::{
-    node::{client::Shards, questions::ANSWER_MAX, wire::node_requests},
+    node::{client::Shards, sending::ANSWER_MAX, wire::node_requests},
     replica::{
         message::{ShardRequest, requests},
         request_types::{CountCall, ListCall},

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use everspan_types::{
     Error, Result, ShardId,
-    notification::{NotificationAnswer, NotificationCall},
+    notification::{NotificationCall, NotificationResponse},
 };
 
 use crate::{node::client::Shards, replica::message::requests};
@@ -19,7 +19,7 @@ impl Shards {
         shard: ShardId,
         call: NotificationCall,
         wait: Duration,
-    ) -> Result<NotificationAnswer> {
+    ) -> Result<NotificationResponse> {
         let request = requests::notifications(call);
         let answer = self.request_leader(shard, &request, wait);
         let late = |_| Err(Error::unavailable(format!("shard {shard} did not respond in time")));

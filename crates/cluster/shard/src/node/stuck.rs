@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::debug;
 
 use crate::{
-    node::{client::Shards, questions::ANSWER_MAX},
+    node::{client::Shards, sending::ANSWER_MAX},
     replica::message::{TypedRequest, requests},
     store::obstacles::ObstaclesCall,
     summaries::{queue_sums::BacklogSurvey, stuck::StuckFacts},

@@ -17,8 +17,8 @@ use futures::future::{LocalBoxFuture, join, join_all};
 use crate::{
     actors::{Caller, ClusterAccess, ShardActor},
     mail::outbox::{Delivery, Receipt},
-    node::{client::Shards, questions::ANSWER_MAX, wire::node_requests},
-    replica::message::{FromAnswer, Input, ShardRequest, TypedRequest, requests},
+    node::{client::Shards, sending::ANSWER_MAX, wire::node_requests},
+    replica::message::{FromResponse, Input, ShardRequest, TypedRequest, requests},
     routes::leader_search::{BACKLOG_SEARCH_MAX, SEARCH_MAX},
 };
 
@@ -48,7 +48,7 @@ impl ShardTasks {
     }
 
     /// Sends a request to a shard with a remote leader, in the background.
-    fn send_to_leader<T: FromAnswer + Send + 'static>(
+    fn send_to_leader<T: FromResponse + Send + 'static>(
         &self,
         shard: ShardId,
         typed: TypedRequest<T>,

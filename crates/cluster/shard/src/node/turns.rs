@@ -12,7 +12,7 @@ use crate::{
     call::Request,
     replica::{
         attempts::refusal_of_attempt,
-        message::{Answer, Input, ShardRequest},
+        message::{Input, ShardRequest, ShardResponse},
     },
     turns::{CallTimes, TurnTicket, Turns},
 };
@@ -25,7 +25,7 @@ pub(super) async fn call_in_turn(
     turns: &Turns,
     addr: &Addr<ShardActor>,
     request: Request,
-) -> Option<Result<Answer>> {
+) -> Option<Result<ShardResponse>> {
     let turn = match turns.take(request.namespace, request.call.encoded_len()).await {
         Ok(turn) => turn,
         Err(refusal) => return Some(Err(refusal_of_attempt(&request, refusal))),

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use self::{forms::SentCall, legacy::LegacyResponse, node_requests::NodeRequest};
 use crate::{
     call::{Request, attempt::CallAttempt, options::CallOptions},
-    replica::message::{Answer, ShardRequest},
+    replica::message::{ShardRequest, ShardResponse},
 };
 
 /// The envelope's version, which tells these requests from those of [`legacy`].
@@ -59,7 +59,7 @@ pub struct ResponseEncoding(Option<LegacyResponse>);
 impl ResponseEncoding {
     /// Encodes a shard's response.
     #[must_use]
-    pub fn encode(self, answer: Result<Answer>) -> Bytes {
+    pub fn encode(self, answer: Result<ShardResponse>) -> Bytes {
         match (self.0, answer) {
             (Some(legacy), answer) => legacy.encode(answer),
             (None, Ok(answer)) => answer.encode(),
@@ -71,7 +71,7 @@ impl ResponseEncoding {
     ///
     /// # Errors
     /// The shard's error, or `INTERNAL` if the bytes are invalid.
-    pub fn decode(self, request: &ShardRequest, raw: &[u8]) -> Result<Answer> {
+    pub fn decode(self, request: &ShardRequest, raw: &[u8]) -> Result<ShardResponse> {
         self.0.map_or_else(|| request.decode_response(raw), |legacy| legacy.decode(request, raw))
     }
 }
@@ -149,6 +149,7 @@ pub fn request_len(shard: ShardId, request: &ShardRequest) -> Option<usize> {
 
 /// The same for their responses.
 #[must_use]
-pub fn answer_len(answer: &Answer) -> Option<usize> {
-    matches!(answer, Answer::Reply(_) | Answer::Started(_)).then(|| answer.encode().len())
+pub fn response_len(answer: &ShardResponse) -> Option<usize> {
+    matches!(answer, ShardResponse::Reply(_) | ShardResponse::Started(_))
+        .then(|| answer.encode().len())
 }

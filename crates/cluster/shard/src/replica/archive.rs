@@ -4,7 +4,7 @@ use crate::{
     outcome::Outcome,
     replica::{
         Replica,
-        message::{Action, Answer, Driver, ReplicaContext},
+        message::{Action, Driver, ReplicaContext, ShardResponse},
     },
     store::archive::{ArchiveStep, calls::ArchiveCall},
 };
@@ -27,12 +27,12 @@ impl<D: Driver> Replica<D> {
         };
         if matches!(call, ArchiveCall::Survey(_)) {
             // Without the log, so that the question does not wake a sleeping shard.
-            return self.act(Action::Answer(caller, Ok(Answer::Archive(answer))));
+            return self.act(Action::Answer(caller, Ok(ShardResponse::Archive(answer))));
         }
         if !batch.is_empty() {
             self.submit(at, Outcome { batch, ..Outcome::default() });
         }
-        self.answer_after_pending(at, caller, Answer::Archive(answer));
+        self.answer_after_pending(at, caller, ShardResponse::Archive(answer));
         for run in released {
             self.wake_run(at, run);
         }

@@ -9,7 +9,7 @@ use crate::{
     outcome::Outcome,
     replica::{
         Replica,
-        message::{Action, Answer, Driver, ReplicaBug, ReplicaContext},
+        message::{Action, Driver, ReplicaBug, ReplicaContext, ShardResponse},
     },
     scans::BackgroundScan,
     shard::restore::Fill,
@@ -59,7 +59,7 @@ impl<D: Driver> Replica<D> {
             return self.act(Action::Answer(caller, Err(error)));
         }
         self.cut_at(at, number);
-        self.answer_after_pending(at, caller, Answer::Done(()));
+        self.answer_after_pending(at, caller, ShardResponse::Done(()));
     }
 
     /// Handles a step and answers once it is committed.
@@ -73,7 +73,7 @@ impl<D: Driver> Replica<D> {
             Err(error) => return self.act(Action::Answer(caller, Err(error))),
         };
         self.submit(at, outcome);
-        self.answer_after_pending(at, caller, Answer::Done(()));
+        self.answer_after_pending(at, caller, ShardResponse::Done(()));
     }
 
     /// Stores a rewind that is only in memory, and goes on with the sweep that follows it.

@@ -14,7 +14,7 @@ use crate::{
         attempts::{LatestAttempts, refusal_of_attempt},
         frozen::{FrozenReads, is_answered_frozen},
         loaded_runs::RunHandle,
-        message::{Action, Answer, Driver, ReplicaBug, ReplicaContext, RunInput},
+        message::{Action, Driver, ReplicaBug, ReplicaContext, RunInput, ShardResponse},
         ration::RationedWork,
     },
     run_key::RunKey,
@@ -201,7 +201,7 @@ impl<D: Driver> Replica<D> {
                 let note = self.start_note(&offer, &poller);
                 self.send_to_run(run, RunInput::Start { id, task: offer.task, poller, note });
             }
-            Err(error) => self.act(Action::Answer(caller, Ok(Answer::Started(Err(error))))),
+            Err(error) => self.act(Action::Answer(caller, Ok(ShardResponse::Started(Err(error))))),
         }
     }
 

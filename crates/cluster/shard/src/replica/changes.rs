@@ -15,7 +15,7 @@ use crate::{
     outcome::{Effect, Outcome},
     replica::{
         Replica,
-        message::{Action, Answer, Driver, ReplicaBug, ReplicaContext, SelfMessage},
+        message::{Action, Driver, ReplicaBug, ReplicaContext, SelfMessage, ShardResponse},
         pipeline::Submitted,
     },
     scans::BackgroundScan,
@@ -25,7 +25,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct PendingRead<C> {
     pub(super) caller: C,
-    pub(super) answer: Answer,
+    pub(super) answer: ShardResponse,
 }
 
 /// Effects and reads that depend on no uncommitted row, but must not come from a leader that was
@@ -138,7 +138,7 @@ impl<D: Driver> Replica<D> {
         &mut self,
         at: &ReplicaContext<'_, D>,
         caller: D::Caller,
-        answer: Answer,
+        answer: ShardResponse,
     ) {
         if let Some(read) = self.pipeline.after_pending(PendingRead { caller, answer }) {
             self.answer_leading(at, read);
@@ -230,12 +230,14 @@ impl<D: Driver> Replica<D> {
         read: PendingRead<D::Caller>,
         error: &Error,
     ) {
-        if !matches!(read.answer, Answer::Taken(_)) || !at.driver.has(ReplicaBug::ForgetReceipts) {
+        if !matches!(read.answer, ShardResponse::Taken(_))
+            || !at.driver.has(ReplicaBug::ForgetReceipts)
+        {
             self.act(Action::Answer(read.caller, Err(error.clone())));
         }
     }
 
-    pub(super) fn answer(&mut self, id: CallId, answer: Result<Answer>) {
+    pub(super) fn answer(&mut self, id: CallId, answer: Result<ShardResponse>) {
         if let Some(caller) = self.callers.waiting.remove(&id) {
             self.act(Action::Answer(caller, answer));
         }
@@ -246,9 +248,13 @@ impl<D: Driver> Replica<D> {
         let mut lanes = BTreeSet::new();
         for effect in effects {
             match effect {
-                Effect::Reply(id, reply) => self.answer(id, reply.map(Answer::Reply)),
-                Effect::Imported(id, progress) => self.answer(id, progress.map(Answer::Imported)),
-                Effect::ScheduleImported(id, found) => self.answer(id, found.map(Answer::Schedule)),
+                Effect::Reply(id, reply) => self.answer(id, reply.map(ShardResponse::Reply)),
+                Effect::Imported(id, progress) => {
+                    self.answer(id, progress.map(ShardResponse::Imported))
+                }
+                Effect::ScheduleImported(id, found) => {
+                    self.answer(id, found.map(ShardResponse::Schedule))
+                }
                 Effect::Task(id, task) => {
                     let task = task.map_err(|e| match e {
                         Error::Unavailable(reason) | Error::Damaged(reason) => {
@@ -256,7 +262,7 @@ impl<D: Driver> Replica<D> {
                         }
                         _ => StartError::Stale,
                     });
-                    self.answer(id, Ok(Answer::Started(task)));
+                    self.answer(id, Ok(ShardResponse::Started(task)));
                 }
                 Effect::Offer(offer) => offers.push(offer),
                 Effect::CancelAttempt(command) => self.act(Action::CancelAttempt(command)),

@@ -13,7 +13,7 @@ use crate::{
     replica::{
         Replica,
         checkpoint_timer::CheckpointTimer,
-        message::{Action, Answer, Driver, ReplicaBug, ReplicaContext},
+        message::{Action, Driver, ReplicaBug, ReplicaContext, ShardResponse},
     },
 };
 
@@ -118,7 +118,7 @@ impl<D: Driver> Replica<D> {
 
     fn finish_stop(&mut self) {
         if let Some(caller) = self.checkpoints.stopping.take() {
-            self.act(Action::Answer(caller, Ok(Answer::Done(()))));
+            self.act(Action::Answer(caller, Ok(ShardResponse::Done(()))));
         }
     }
 
@@ -179,7 +179,7 @@ impl<D: Driver> Replica<D> {
     }
 
     fn end(&mut self, caller: D::Caller) {
-        self.act(Action::Answer(caller, Ok(Answer::Done(()))));
+        self.act(Action::Answer(caller, Ok(ShardResponse::Done(()))));
         self.act(Action::End);
     }
 }

@@ -22,15 +22,15 @@ use crate::{
         Replica,
         gates::without_gates,
         message::{
-            Action, Answer, Driver, ReceiveOutcome, ReplicaBug, ReplicaContext, RunInput,
-            SelfMessage,
+            Action, Driver, ReceiveOutcome, ReplicaBug, ReplicaContext, RunInput, SelfMessage,
+            ShardResponse,
         },
         ration::RationedWork,
     },
-    rows::{is_lasting, letter::Letter},
+    rows::{is_lasting, shard_message::ShardMessage},
     run_key::RunKey,
     scans::{BackgroundScan, ScanStep},
-    store::{letters::DELIVERY_MAX, route::CallRoute},
+    store::{route::CallRoute, shard_messages::DELIVERY_MAX},
 };
 
 /// Delay before a failed delivery is tried again.
@@ -61,7 +61,7 @@ pub(crate) struct Inbox<C> {
 #[derive(Debug)]
 struct Incoming<C> {
     from: ShardId,
-    messages: VecDeque<(u64, Letter)>,
+    messages: VecDeque<(u64, ShardMessage)>,
     last: u64,
     /// None for a parked message.
     caller: Option<C>,
@@ -154,7 +154,7 @@ impl<D: Driver> Replica<D> {
                 self.shard.next_parked(&start, is_alone, &mut lost.batch)
         {
             self.inbox.retried = Some((message.namespace, message.workflow_id.clone()));
-            let messages = VecDeque::from([(last, Letter::Message(message))]);
+            let messages = VecDeque::from([(last, ShardMessage::Message(message))]);
             self.inbox.waiting.push_back(Incoming { from: PARKING, messages, last, caller: None });
         }
         if !lost.batch.is_empty() {
@@ -260,7 +260,7 @@ impl<D: Driver> Replica<D> {
             // The sender deletes its messages once they are committed here. If it never gets the
             // receipt, it sends them again.
             let taken = Receipt { last, cut: self.shard.mail.cut() };
-            self.answer_after_pending(at, caller, Answer::Taken(taken));
+            self.answer_after_pending(at, caller, ShardResponse::Taken(taken));
         }
     }
 
@@ -276,7 +276,7 @@ impl<D: Driver> Replica<D> {
             let ends_mark = !letter.is_early() && self.shard.mail.early.contains(&(from, sequence));
             return self.taken(at, from, sequence, ends_mark.then(Outcome::default));
         }
-        let taken = is_taken.and_then(|_| self.shard.take_letter(from, &letter));
+        let taken = is_taken.and_then(|_| self.shard.take_shard_message(from, &letter));
         match (taken, letter) {
             (Ok(Some(outcome)), _) => self.taken(at, from, sequence, Some(outcome)),
             (Err(error), _) => {
@@ -285,19 +285,19 @@ impl<D: Driver> Replica<D> {
             }
             (
                 Ok(None),
-                Letter::Message(message)
-                | Letter::Forwarded(_, message)
-                | Letter::Early { message, .. },
+                ShardMessage::Message(message)
+                | ShardMessage::Forwarded(_, message)
+                | ShardMessage::Early { message, .. },
             ) => {
                 self.take_up_message(at, from, sequence, message);
             }
             (
                 Ok(None),
-                Letter::Rows { .. }
-                | Letter::Slots(_)
-                | Letter::CheckWaits
-                | Letter::LossNoted
-                | Letter::Unreadable,
+                ShardMessage::Rows { .. }
+                | ShardMessage::Slots(_)
+                | ShardMessage::CheckWaits
+                | ShardMessage::LossNoted
+                | ShardMessage::Unreadable,
             ) => {}
         }
     }

@@ -196,7 +196,7 @@ impl<D: Driver> Replica<D> {
         let is_read = reads_own_run(&input);
         if let Some(mut outcome) = self.decide_supervised(at, &mut execution.run, input) {
             if at.driver.has(ReplicaBug::ReleaseAtClose) && !execution.run.state.is_running() {
-                for message in execution.run.state.clone().release_all_places() {
+                for message in execution.run.state.clone().release_all_permits() {
                     self.shard.mail.post(&self.shard.store, &message, &mut outcome);
                 }
             }

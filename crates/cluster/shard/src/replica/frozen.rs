@@ -14,7 +14,7 @@ use crate::{
     outcome::{Effect, Outcome},
     replica::{
         Map, Replica,
-        message::{Action, Answer, Driver, ReplicaContext, RunInput, SelfMessage},
+        message::{Action, Driver, ReplicaContext, RunInput, SelfMessage, ShardResponse},
     },
     rows::keys,
     run::Run,
@@ -74,7 +74,7 @@ impl<D: Driver> Replica<D> {
             self.act(Action::WakeAfter(None));
         }
         self.submit(at, outcome);
-        self.answer_after_pending(at, caller, Answer::Done(()));
+        self.answer_after_pending(at, caller, ShardResponse::Done(()));
     }
 
     /// Ends the long polls of a run that the freeze has dropped, as their timeouts would. SDKs poll again then, but
@@ -139,7 +139,7 @@ impl<D: Driver> Replica<D> {
         if is_torn || !changed.is_empty() {
             self.unload(at, |run| is_torn || changed.contains(&run));
         }
-        self.answer_after_pending(at, caller, Answer::Followed(progress));
+        self.answer_after_pending(at, caller, ShardResponse::Followed(progress));
     }
 
     /// Reads again what the leader keeps in memory of the rows that a follower writes.

@@ -14,16 +14,16 @@ use crate::{
         Replica,
         message::{Driver, ReplicaBug, ReplicaContext},
     },
-    rows::{gate, letter::Letter},
+    rows::{gate, shard_message::ShardMessage},
     scans::BackgroundScan,
 };
 
 /// See [`ReplicaBug::ForgetGates`].
-pub(super) fn without_gates(letter: Letter) -> Letter {
-    let Letter::Rows { rows, open_runs } = &letter else { return letter };
+pub(super) fn without_gates(letter: ShardMessage) -> ShardMessage {
+    let ShardMessage::Rows { rows, open_runs } = &letter else { return letter };
     let Ok(mut batch) = Batch::decode(rows) else { return letter };
     batch.ops.retain(|(key, _)| !gate::is_of_gate(key));
-    Letter::Rows { rows: batch.encode(), open_runs: *open_runs }
+    ShardMessage::Rows { rows: batch.encode(), open_runs: *open_runs }
 }
 
 impl<D: Driver> Replica<D> {

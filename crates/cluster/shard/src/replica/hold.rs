@@ -14,7 +14,7 @@ use uuid::Uuid;
 use crate::replica::{
     Replica,
     changes::PendingRead,
-    message::{Action, Answer, Driver, ReplicaBug, ReplicaContext, SelfMessage},
+    message::{Action, Driver, ReplicaBug, ReplicaContext, SelfMessage, ShardResponse},
     request_types::{HeldAt, HoldStep},
 };
 
@@ -45,7 +45,7 @@ impl<D: Driver> Replica<D> {
         if let Some(error) = refusal {
             return self.act(Action::Answer(caller, Err(error)));
         }
-        let answer = Answer::Held(held);
+        let answer = ShardResponse::Held(held);
         match step {
             HoldStep::Begin { token, max } => {
                 if self.hold.is_none() && !max.is_zero() {

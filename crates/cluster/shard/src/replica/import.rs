@@ -18,7 +18,7 @@ use crate::{
     outcome::{Effect, Outcome},
     replica::{
         Replica,
-        message::{Action, Answer, Driver, ReplicaContext, RunInput},
+        message::{Action, Driver, ReplicaContext, RunInput, ShardResponse},
     },
     run_key::RunKey,
     slots::Ownership,
@@ -56,7 +56,7 @@ impl<D: Driver> Replica<D> {
         let owned =
             self.readable(at).and_then(|()| self.check_owns(key.namespace, key.workflow_id));
         match owned.and_then(|()| export_standalone(&self.shard, key)) {
-            Ok(rows) => self.answer_after_pending(at, caller, Answer::Standalone(rows)),
+            Ok(rows) => self.answer_after_pending(at, caller, ShardResponse::Standalone(rows)),
             Err(error) => self.act(Action::Answer(caller, Err(error))),
         }
     }
@@ -161,7 +161,8 @@ impl<D: Driver> Replica<D> {
     ) {
         match self.readable(at).and_then(|()| self.shard.store.is_run_id_taken(key_of(run))) {
             Ok(is_taken) => {
-                let answer = Answer::RunIdTaken((self.shard.store.slot_record().slots, is_taken));
+                let answer =
+                    ShardResponse::RunIdTaken((self.shard.store.slot_record().slots, is_taken));
                 self.answer_after_pending(at, caller, answer);
             }
             Err(error) => self.act(Action::Answer(caller, Err(error))),

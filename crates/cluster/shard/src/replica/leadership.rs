@@ -10,7 +10,9 @@ use crate::{
     metrics,
     replica::{
         Replica,
-        message::{Action, Answer, Driver, ReplicaBug, ReplicaContext, RunInput, SelfMessage},
+        message::{
+            Action, Driver, ReplicaBug, ReplicaContext, RunInput, SelfMessage, ShardResponse,
+        },
     },
     scans::BackgroundScan,
     shard::lifecycle::KeptState,
@@ -199,10 +201,10 @@ impl<D: Driver> Replica<D> {
             Role::NotReady { .. } => {
                 // The log elected this replica, but it cannot read its rows.
                 self.log(LogAction::Transfer(to));
-                self.act(Action::Answer(caller, Ok(Answer::Done(()))));
+                self.act(Action::Answer(caller, Ok(ShardResponse::Done(()))));
             }
             Role::Following | Role::HandedOver => {
-                self.act(Action::Answer(caller, Ok(Answer::Done(()))));
+                self.act(Action::Answer(caller, Ok(ShardResponse::Done(()))));
             }
         }
     }
@@ -223,7 +225,7 @@ impl<D: Driver> Replica<D> {
         self.leadership.role = Role::HandedOver;
         self.log(LogAction::Transfer(to));
         for caller in callers {
-            self.act(Action::Answer(caller, Ok(Answer::Done(()))));
+            self.act(Action::Answer(caller, Ok(ShardResponse::Done(()))));
         }
         self.act(Action::After(TRANSFER_MAX, SelfMessage::EndHandOver));
     }
@@ -243,7 +245,7 @@ impl<D: Driver> Replica<D> {
         let role = std::mem::replace(&mut self.leadership.role, Role::Following);
         if let Role::HandingOver { callers, .. } = role {
             for caller in callers {
-                self.act(Action::Answer(caller, Ok(Answer::Done(()))));
+                self.act(Action::Answer(caller, Ok(ShardResponse::Done(()))));
             }
         }
         led

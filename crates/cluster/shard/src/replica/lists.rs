@@ -11,7 +11,7 @@ use everspan_visibility as visibility;
 
 use crate::replica::{
     Replica,
-    message::{Action, Answer, Driver, ReplicaContext, SelfMessage},
+    message::{Action, Driver, ReplicaContext, SelfMessage, ShardResponse},
     request_types::{CountCall, CountPart, ListCall, ListPart},
 };
 
@@ -73,7 +73,7 @@ impl<D: Driver> Replica<D> {
                     Some(next) => visibility::page_until(found, list.limit, order, &next),
                     None => visibility::source_page(found, list.limit, order),
                 };
-                self.answer_after_pending(at, caller, Answer::Listed((slots, page)));
+                self.answer_after_pending(at, caller, ShardResponse::Listed((slots, page)));
             }
             Err(error) => self.act(Action::Answer(caller, Err(error))),
         }
@@ -104,7 +104,7 @@ impl<D: Driver> Replica<D> {
                 self.act(Action::SendToSelf(SelfMessage::Count(count, caller)));
             }
             Ok(None) => {
-                self.answer_after_pending(at, caller, Answer::Counted((slots, counts)));
+                self.answer_after_pending(at, caller, ShardResponse::Counted((slots, counts)));
             }
             Err(error) => self.act(Action::Answer(caller, Err(error))),
         }
@@ -202,7 +202,9 @@ mod tests {
             for action in replica.handle(&at, input) {
                 match action {
                     Action::Answer((), answer) => {
-                        let Ok(Answer::Listed((_, page))) = answer else { panic!("{answer:?}") };
+                        let Ok(ShardResponse::Listed((_, page))) = answer else {
+                            panic!("{answer:?}")
+                        };
                         return page;
                     }
                     Action::SendToSelf(own @ SelfMessage::List(..)) => {

@@ -26,7 +26,7 @@ use crate::{
 
 pub use self::{
     driver::{Driver, ReplicaBug, ReplicaContext},
-    request::{Answer, FromAnswer, ShardRead, ShardRequest, TypedRequest, requests},
+    request::{FromResponse, ShardRead, ShardRequest, ShardResponse, TypedRequest, requests},
 };
 
 /// An input of a replica.
@@ -226,7 +226,7 @@ pub enum RunTimer {
 /// Side effects for the driver, in order.
 #[derive(Debug)]
 pub enum Action<C> {
-    Answer(C, Result<Answer>),
+    Answer(C, Result<ShardResponse>),
     /// Pass an action to the log.
     Log(LogAction),
     /// Offer tasks to the brokers.

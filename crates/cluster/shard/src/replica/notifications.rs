@@ -6,7 +6,7 @@ use crate::{
     outcome::Outcome,
     replica::{
         Replica,
-        message::{Action, Answer, Driver, ReplicaContext},
+        message::{Action, Driver, ReplicaContext, ShardResponse},
     },
 };
 
@@ -25,7 +25,7 @@ impl<D: Driver> Replica<D> {
         let handled = allowed
             .and_then(|()| self.shard.store.notifications(at.now, call, self.options.is_alone));
         let (answer, batch) = match handled {
-            Ok((answer, batch)) => (Answer::Notifications(answer), batch),
+            Ok((answer, batch)) => (ShardResponse::Notifications(answer), batch),
             Err(error) => return self.act(Action::Answer(caller, Err(error))),
         };
         if is_report {

@@ -9,7 +9,7 @@ use crate::{
     outcome::{Effect, Outcome},
     replica::{
         Replica,
-        message::{Action, Answer, Driver, ReplicaContext, SelfMessage},
+        message::{Action, Driver, ReplicaContext, SelfMessage, ShardResponse},
     },
     rows::keys,
     scans::{
@@ -177,7 +177,10 @@ impl<D: Driver> Replica<D> {
         caller: D::Caller,
     ) {
         let step = |shard: &mut Shard| {
-            Ok(shard.summaries.backlogs(&shard.store, requested_at, of)?.map(Answer::Backlogs))
+            Ok(shard
+                .summaries
+                .backlogs(&shard.store, requested_at, of)?
+                .map(ShardResponse::Backlogs))
         };
         self.scan_for(at, caller, step, |caller| SelfMessage::Backlogs(of, requested_at, caller));
     }
@@ -195,7 +198,7 @@ impl<D: Driver> Replica<D> {
             Ok(facts.map(|mut facts| {
                 facts.report.failing.extend(panicked.report.failing);
                 facts.cut.extend(panicked.cut);
-                Answer::Stuck(facts)
+                ShardResponse::Stuck(facts)
             }))
         };
         self.scan_for(at, caller, step, |caller| SelfMessage::Stuck(of, requested_at, caller));
@@ -206,7 +209,7 @@ impl<D: Driver> Replica<D> {
         &mut self,
         at: &ReplicaContext<'_, D>,
         caller: D::Caller,
-        step: impl FnOnce(&mut Shard) -> Result<Option<Answer>>,
+        step: impl FnOnce(&mut Shard) -> Result<Option<ShardResponse>>,
         resume: impl FnOnce(D::Caller) -> SelfMessage<D::Caller>,
     ) {
         if at.driver.is_gone(&caller) {

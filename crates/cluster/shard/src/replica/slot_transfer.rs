@@ -212,7 +212,7 @@ impl<D: Driver> Replica<D> {
             quiet.sent = self.shard.mail.sent();
             return false;
         }
-        match self.shard.store.has_letters_up_to(quiet.sent) {
+        match self.shard.store.has_shard_messages_up_to(quiet.sent) {
             Ok(is_under_way) => !is_under_way,
             Err(error) => {
                 warn!(shard = %self.shard.id, %error, "cannot read the messages for other shards");

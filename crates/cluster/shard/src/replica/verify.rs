@@ -15,7 +15,7 @@ use crate::{
     outcome::Outcome,
     replica::{
         Replica,
-        message::{Action, Answer, Driver, ReplicaContext},
+        message::{Action, Driver, ReplicaContext, ShardResponse},
         request_types::RowSum,
     },
     rows::keys,
@@ -127,7 +127,7 @@ impl<D: Driver> Replica<D> {
         let Ok(mark) = decode::<Mark>(VERSION, raw) else { return };
         let made = sum(&self.shard.store.table, index, &mark.from);
         for (_, caller) in self.repair.sums.waiting.extract_if(.., |(id, _)| *id == mark.id) {
-            let sum = made.clone().map_err(Error::internal).map(Answer::Sum);
+            let sum = made.clone().map_err(Error::internal).map(ShardResponse::Sum);
             self.actions.push(Action::Answer(caller, sum));
         }
         if self.repair.sums.made.len() >= SUMS_MAX {

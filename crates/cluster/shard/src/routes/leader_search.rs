@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_that_waited_long_outlives_its_leader() {
+    fn a_request_that_waited_long_outlives_its_leader() {
         let (routes, mut search) =
             (routes(), LeaderSearch::new(at(0), SEARCH_MAX, at(60_000), true));
         routes.learn(SHARD, 2);

@@ -5,8 +5,8 @@
 //! | 0 | namespace, limit | [`LimitSums`] of the shard's gates |
 //! | 1 | gate | [`GateHead`] |
 //! | 2 | gate, permit | a holder: [`GateMember`] |
-//! | 3 | gate, [`LinePosition`] | [`GateWaiter`], in the order of service |
-//! | 4 | gate, permit | the waiter's [`LinePosition`] |
+//! | 3 | gate, [`QueuePosition`] | [`GateWaiter`], in the order of service |
+//! | 4 | gate, permit | the waiter's [`QueuePosition`] |
 //! | 5 | gate, priority, fairness key | [`KeyTurns`], while the key has waiters |
 //! | 6 | gate, permit | the sum of the released parts of a holder's place |
 //! | 7 | gate, and see [`super::roster`] | cohorts and loans, since protocol 14 |
@@ -20,7 +20,7 @@
 
 use everspan_execution::gate::{GateId, PermitId, PermitOwner};
 use everspan_types::{
-    EnvelopeError, Error, NamespaceId, Result, RunId, Time, concurrency::Places, slot,
+    EnvelopeError, Error, NamespaceId, Result, RunId, Time, concurrency::PermitCount, slot,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
@@ -184,7 +184,7 @@ impl GateKeys {
         key
     }
 
-    pub(crate) fn waiter(&self, position: &LinePosition) -> Vec<u8> {
+    pub(crate) fn waiter(&self, position: &QueuePosition) -> Vec<u8> {
         let mut key = self.prefix(GateRow::Waiter);
         add_position(&mut key, position);
         key
@@ -210,7 +210,7 @@ impl GateKeys {
     }
 }
 
-pub(super) fn add_position(key: &mut Vec<u8>, position: &LinePosition) {
+pub(super) fn add_position(key: &mut Vec<u8>, position: &QueuePosition) {
     key.push(position.priority);
     key.extend(position.turn.to_be_bytes());
     key.extend(position.time.as_nanos().to_be_bytes());
@@ -247,7 +247,7 @@ pub(crate) struct GateHead {
     /// The places that are taken. A lender and its borrower count once.
     pub(crate) holders: u64,
     /// One for each priority with waiters, in the order of service.
-    pub(crate) lines: Vec<WaiterLine>,
+    pub(crate) lines: Vec<WaiterQueue>,
     #[serde(skip)]
     pub(crate) roster: RosterCounts,
     #[serde(skip)]
@@ -312,7 +312,7 @@ impl GateHead {
     }
 
     /// True if a place is free, or its holder has yielded.
-    pub(crate) fn has_room(&self, places: Places) -> bool {
+    pub(crate) fn has_room(&self, places: PermitCount) -> bool {
         places.count().is_none_or(|places| self.holders < u64::from(places) + self.roster.idle)
     }
 
@@ -330,17 +330,17 @@ impl GateHead {
 
 /// The waiters of one priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct WaiterLine {
+pub(crate) struct WaiterQueue {
     pub(crate) waiters: u64,
     /// No waiter is before this. A search from here passes none of the deleted rows that are still in memory.
-    pub(crate) front: LinePosition,
+    pub(crate) front: QueuePosition,
     /// The turn of the last grant.
     pub(crate) turn: u64,
 }
 
 /// Waiters get their places in ascending order of this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct LinePosition {
+pub(crate) struct QueuePosition {
     pub(crate) priority: u8,
     /// 0 unless fairness keys take turns.
     pub(crate) turn: u64,
@@ -367,9 +367,9 @@ pub(crate) struct GateWaiter {
 }
 
 impl GateWaiter {
-    pub(crate) fn position(&self) -> LinePosition {
+    pub(crate) fn position(&self) -> QueuePosition {
         let GateMember { owner, since, priority } = &self.member;
-        LinePosition { priority: *priority, turn: self.turn, time: *since, permit: owner.permit }
+        QueuePosition { priority: *priority, turn: self.turn, time: *since, permit: owner.permit }
     }
 }
 

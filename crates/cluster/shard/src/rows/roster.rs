@@ -5,7 +5,7 @@ use everspan_execution::gate::PermitId;
 use everspan_types::Time;
 use serde::{Deserialize, Serialize};
 
-use super::gate::{GateKeys, GateRow, LinePosition, add_permit, add_position};
+use super::gate::{GateKeys, GateRow, QueuePosition, add_permit, add_position};
 
 /// A kind of row. Its key has a group, which is 0 unless named here. The value of an index is a permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,13 +53,13 @@ impl RosterRow {
         key
     }
 
-    pub(crate) fn at(self, group: u64, position: LinePosition) -> RosterKey {
+    pub(crate) fn at(self, group: u64, position: QueuePosition) -> RosterKey {
         let turn = if self == Self::ByTime { 0 } else { position.turn };
-        RosterKey { kind: self, group, position: LinePosition { turn, ..position } }
+        RosterKey { kind: self, group, position: QueuePosition { turn, ..position } }
     }
 
     pub(crate) fn of(self, group: u64, permit: PermitId) -> RosterKey {
-        self.at(group, LinePosition { priority: 0, turn: 0, time: Time::ZERO, permit })
+        self.at(group, QueuePosition { priority: 0, turn: 0, time: Time::ZERO, permit })
     }
 }
 
@@ -68,7 +68,7 @@ impl RosterRow {
 pub(crate) struct RosterKey {
     pub(crate) kind: RosterRow,
     pub(crate) group: u64,
-    pub(crate) position: LinePosition,
+    pub(crate) position: QueuePosition,
 }
 
 impl RosterKey {
@@ -98,14 +98,14 @@ pub(crate) struct RosterEntry {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum EntryState {
-    Waiting(LinePosition),
+    Waiting(QueuePosition),
     Holding(LoanLinks),
     /// It has yielded, and counts as a holder until another permit needs the place.
     Idle,
     /// It has yielded, and has lost the place.
     Away,
     /// It waits after a yield. Its cohort does not block it.
-    Resuming(LinePosition),
+    Resuming(QueuePosition),
 }
 
 /// A holder's neighbours among those that share its place.
@@ -123,9 +123,9 @@ pub(crate) struct Cohort {
     /// Those of them that are idle or away.
     pub(crate) yielded: u64,
     /// Its first row in [`RosterRow::ByTurn`].
-    pub(crate) first: Option<LinePosition>,
+    pub(crate) first: Option<QueuePosition>,
     /// Its first row in [`RosterRow::ByTime`].
-    pub(crate) earliest: Option<LinePosition>,
+    pub(crate) earliest: Option<QueuePosition>,
     /// True if its waiters are passed over.
     pub(crate) is_blocked: bool,
     pub(crate) ancestors: Vec<u64>,
@@ -174,7 +174,7 @@ impl Cohort {
     }
 }
 
-fn eligible(position: LinePosition, ancestors: &[u64]) -> Vec<RosterKey> {
+fn eligible(position: QueuePosition, ancestors: &[u64]) -> Vec<RosterKey> {
     let borrowers = ancestors.iter().map(|id| RosterRow::Borrower.at(*id, position));
     borrowers.chain([RosterRow::Eligible.at(0, position)]).collect()
 }

@@ -2,12 +2,12 @@
 //! caller retries.
 //!
 //! If the run has no workflow task pending, the query goes to a worker alone
-//! ([`QueryPlace::Direct`]). Otherwise new events may be on their way that the reply must reflect.
+//! ([`QueryStage::Direct`]). Otherwise new events may be on their way that the reply must reflect.
 //! Then the query waits for the next workflow task and goes with it.
 //!
 //! A worker that gets a query on its sticky queue gets no history with it. It answers from its cache, or reads the
 //! history itself. If the run has changed by then, the worker may mix two moments: the Go SDK applies later signals,
-//! and skips later updates. So such a result is valid only if the run is still at the same [`RunMoment`].
+//! and skips later updates. So such a result is valid only if the run is still at the same [`RunVersion`].
 
 use std::collections::BTreeMap;
 
@@ -25,25 +25,25 @@ pub(crate) const QUERIES_MAX: usize = 128;
 pub(crate) struct Query {
     pub(crate) call: CallId,
     pub(crate) query: WorkflowQuery,
-    pub(crate) place: QueryPlace,
+    pub(crate) place: QueryStage,
     /// True if an answer came too late before. The query then carries the history, which cannot get outdated.
     pub(crate) avoids_cache: bool,
 }
 
 impl Query {
     pub(crate) fn new(call: CallId, query: WorkflowQuery) -> Self {
-        Self { call, query, place: QueryPlace::Buffered, avoids_cache: false }
+        Self { call, query, place: QueryStage::Buffered, avoids_cache: false }
     }
 }
 
 /// Changes with each event and each workflow task of a run, including tasks that leave no events.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct RunMoment {
+pub(crate) struct RunVersion {
     next_event_id: i64,
     workflow_task_stamp: u32,
 }
 
-impl RunMoment {
+impl RunVersion {
     pub(crate) fn of(info: &Info) -> Self {
         Self { next_event_id: info.next_event_id, workflow_task_stamp: info.workflow_task_stamp }
     }
@@ -51,7 +51,7 @@ impl RunMoment {
 
 /// Where a query is.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum QueryPlace {
+pub(crate) enum QueryStage {
     /// Waits for the next workflow task.
     Buffered,
     /// Sent with the workflow task that a worker has.
@@ -59,7 +59,7 @@ pub(crate) enum QueryPlace {
     /// Offered alone. `sticky_until` is when it leaves the sticky queue.
     Direct { sticky_until: Option<Time> },
     /// With a worker, without a workflow task.
-    Taken { at: RunMoment, has_history: bool },
+    Taken { at: RunVersion, has_history: bool },
 }
 
 /// The queries of a run.
@@ -81,19 +81,19 @@ impl Queries {
     /// Counts every answer, however late. Only a planted bug does that.
     pub(crate) fn trust_caches(&mut self) {
         for query in self.open.values_mut() {
-            if let QueryPlace::Taken { has_history, .. } = &mut query.place {
+            if let QueryStage::Taken { has_history, .. } = &mut query.place {
                 *has_history = true;
             }
         }
     }
 
     /// IDs of the queries at `place`.
-    pub(crate) fn at(&self, place: QueryPlace) -> Vec<u64> {
+    pub(crate) fn at(&self, place: QueryStage) -> Vec<u64> {
         self.open.iter().filter(|(_, q)| q.place == place).map(|(id, _)| *id).collect()
     }
 
     /// Moves all queries at `from` to `to`.
-    pub(crate) fn shift(&mut self, from: QueryPlace, to: QueryPlace) {
+    pub(crate) fn shift(&mut self, from: QueryStage, to: QueryStage) {
         for query in self.open.values_mut().filter(|q| q.place == from) {
             query.place = to;
         }
@@ -104,7 +104,7 @@ impl Queries {
         self.open
             .values()
             .filter_map(|q| match q.place {
-                QueryPlace::Direct { sticky_until } => sticky_until,
+                QueryStage::Direct { sticky_until } => sticky_until,
                 _ => None,
             })
             .min()

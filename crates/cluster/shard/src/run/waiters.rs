@@ -8,7 +8,7 @@ use everspan_types::{Poller, Principal, TaskRef, Time};
 use crate::{
     call::{Call, CallId, multi_operation::MultiOperation},
     rows::history::Token,
-    run::{Run, query::QueryPlace},
+    run::{Run, query::QueryStage},
 };
 
 /// How long an update without waiting callers is kept until a worker takes it.
@@ -106,7 +106,7 @@ impl Run {
             later(&mut waiter.deadline);
         }
         for query in self.queries.open.values_mut() {
-            if let QueryPlace::Direct { sticky_until: Some(until) } = &mut query.place {
+            if let QueryStage::Direct { sticky_until: Some(until) } = &mut query.place {
                 later(until);
             }
         }

@@ -19,7 +19,7 @@ use everspan_types::{Error, Result, ShardId, Slots};
 use crate::{
     gates::{invariants::refuse, moves::MovingGates},
     outcome::{Effect, Outcome},
-    rows::{keys, letter::Letter},
+    rows::{keys, shard_message::ShardMessage},
     shard::Shard,
     slots::{Ownership, SlotTransfer},
     store::{
@@ -128,12 +128,16 @@ impl Shard {
         self.gates.record_given(&gates, &mut rows, &mut out.batch);
         if !rows.is_empty() {
             self.wait_checks.attach_rewind(&self.store, &mut rows);
-            let letter = Letter::Rows { rows: rows.encode(), open_runs };
-            let sequence = self.mail.send_letter(to, &letter, &mut out);
+            let letter = ShardMessage::Rows { rows: rows.encode(), open_runs };
+            let sequence = self.mail.send_shard_message(to, &letter, &mut out);
             self.store.slots.letters.push_back(sequence);
         }
         if !has_erasures && !has_gates && giving.runs.is_empty() {
-            giving.last = Some(self.mail.send_letter(to, &Letter::Slots(giving.slots), &mut out));
+            giving.last = Some(self.mail.send_shard_message(
+                to,
+                &ShardMessage::Slots(giving.slots),
+                &mut out,
+            ));
             self.wait_checks.pass_on_sweep(&mut self.mail, to, &mut out);
         }
         self.store.slots.slot_record.giving = Some(giving);
@@ -147,8 +151,12 @@ impl Shard {
     /// # Errors
     /// `UNAVAILABLE` for a message whose slot is moving to or from this shard. The sender must
     /// retry.
-    pub fn take_letter(&mut self, from: ShardId, letter: &Letter) -> Result<Option<Outcome>> {
-        if let Letter::Early { after, .. } = letter
+    pub fn take_shard_message(
+        &mut self,
+        from: ShardId,
+        letter: &ShardMessage,
+    ) -> Result<Option<Outcome>> {
+        if let ShardMessage::Early { after, .. } = letter
             && (!self.mail.has_room_for_early()
                 || !self.mail.is_taken(&self.store, from, *after)?)
         {
@@ -157,15 +165,15 @@ impl Shard {
             ));
         }
         match letter {
-            Letter::Rows { rows, open_runs } => self.take_rows_of(rows, *open_runs).map(Some),
-            Letter::Slots(slots) => self.take_slots(*slots).map(Some),
-            Letter::LossNoted => Ok(Some(Outcome::default())),
-            Letter::CheckWaits | Letter::Unreadable => Ok(Some(
+            ShardMessage::Rows { rows, open_runs } => self.take_rows_of(rows, *open_runs).map(Some),
+            ShardMessage::Slots(slots) => self.take_slots(*slots).map(Some),
+            ShardMessage::LossNoted => Ok(Some(Outcome::default())),
+            ShardMessage::CheckWaits | ShardMessage::Unreadable => Ok(Some(
                 self.wait_checks.take_report_of_loss(&mut self.mail, &mut self.gates, from, letter),
             )),
-            Letter::Message(message)
-            | Letter::Forwarded(_, message)
-            | Letter::Early { message, .. } => {
+            ShardMessage::Message(message)
+            | ShardMessage::Forwarded(_, message)
+            | ShardMessage::Early { message, .. } => {
                 match self.store.slots.ownership_of_message(message.namespace, &message.workflow_id)
                 {
                     Ownership::Owned if self.mail.is_behind(&self.store, from, message)? => {

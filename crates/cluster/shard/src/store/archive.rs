@@ -15,7 +15,7 @@ use everspan_storage::Batch;
 use everspan_types::{Error, NamespaceId, Result, RunId, Slots, Time};
 use everspan_visibility as visibility;
 
-use self::calls::{ArchiveAnswer, ArchiveCall, RunName};
+use self::calls::{ArchiveCall, ArchiveResponse, RunName};
 use crate::{
     cluster_view::Archival,
     rows::{archive, keys},
@@ -41,7 +41,7 @@ fn mark_of(state: &State) -> Option<Vec<u8>> {
 #[derive(Debug)]
 pub struct ArchiveStep {
     /// Send it once the rows are committed.
-    pub answer: ArchiveAnswer,
+    pub answer: ArchiveResponse,
     pub batch: Batch,
     /// Runs whose retention may be over. Each checks that by its outcome when it wakes.
     pub released: Vec<RunId>,
@@ -160,25 +160,25 @@ impl ShardStore {
             ArchiveCall::Erasures(namespace, after) => self.erasures(*namespace, after.as_ref())?,
             ArchiveCall::Acknowledge(namespace, generation, runs) => {
                 released = self.acknowledge(now, *namespace, *generation, runs, &mut batch)?;
-                ArchiveAnswer::Done
+                ArchiveResponse::Done
             }
-            ArchiveCall::Mark(namespace, generation, from) => ArchiveAnswer::Marked(
+            ArchiveCall::Mark(namespace, generation, from) => ArchiveResponse::Marked(
                 self.mark_some(now, *namespace, *generation, from.as_deref(), &mut batch)?,
             ),
             ArchiveCall::Erase(namespace, run) => {
                 self.erase(now, *namespace, run, &mut batch)?;
-                ArchiveAnswer::Done
+                ArchiveResponse::Done
             }
             ArchiveCall::Erased(namespace, runs) => {
                 for run in runs.iter().filter(|run| self.owns(*namespace, &run.workflow_id)) {
                     batch.delete(archive::erasure(*namespace, &run.workflow_id, run.run_id));
                 }
-                ArchiveAnswer::Done
+                ArchiveResponse::Done
             }
             ArchiveCall::FindErasure(namespace, run) => {
                 self.check_owns(*namespace, &run.workflow_id)?;
                 let row = self.get(&archive::erasure(*namespace, &run.workflow_id, run.run_id))?;
-                ArchiveAnswer::Erasures(row.map(|_| run.clone()).into_iter().collect())
+                ArchiveResponse::Erasures(row.map(|_| run.clone()).into_iter().collect())
             }
         };
         Ok(ArchiveStep { answer, batch, released })

@@ -12,9 +12,9 @@ use everspan_storage::Batch;
 use everspan_types::{
     Error, Result, Time,
     notification::{
-        DELIVERIES_KEPT, Notification, NotificationAnswer, NotificationBacklog, NotificationCall,
-        NotificationGap, NotificationPosition, NotificationSubject, NotificationVerdict, NotifyOn,
-        WorkflowClose,
+        DELIVERIES_KEPT, Notification, NotificationBacklog, NotificationCall, NotificationGap,
+        NotificationPosition, NotificationResponse, NotificationSubject, NotificationVerdict,
+        NotifyOn, WorkflowClose,
     },
 };
 use everspan_visibility::Record;
@@ -172,7 +172,7 @@ impl ShardStore {
         now: Time,
         call: &NotificationCall,
         is_alone: bool,
-    ) -> Result<(NotificationAnswer, Batch)> {
+    ) -> Result<(NotificationResponse, Batch)> {
         match self.answer_about_notifications(now, call, is_alone) {
             Err(Error::Damaged(_)) if is_alone && !self.is_refillable() => {
                 self.table.drop_damaged_keys(EVENTS, &keys::past(JOURNALS)).map_err(unreadable)?;
@@ -188,8 +188,8 @@ impl ShardStore {
         now: Time,
         call: &NotificationCall,
         is_alone: bool,
-    ) -> Result<(NotificationAnswer, Batch)> {
-        let (mut answer, mut batch) = (NotificationAnswer::Done, Batch::default());
+    ) -> Result<(NotificationResponse, Batch)> {
+        let (mut answer, mut batch) = (NotificationResponse::Done, Batch::default());
         match call {
             NotificationCall::Survey { with_idle } => {
                 answer = self.survey_notifications(now, *with_idle, is_alone)?;
@@ -227,7 +227,7 @@ impl ShardStore {
             NotificationCall::Deliveries(id) => {
                 let journal: SubscriptionJournal =
                     self.subscription_row(JOURNALS, *id, is_alone)?;
-                answer = NotificationAnswer::Deliveries(journal.deliveries);
+                answer = NotificationResponse::Deliveries(journal.deliveries);
             }
             NotificationCall::Clear(id) => {
                 let events = self.keys_under(&rows::key(EVENTS, *id), CLEARED_AT_ONCE)?;
@@ -262,7 +262,7 @@ impl ShardStore {
         now: Time,
         with_idle: bool,
         is_alone: bool,
-    ) -> Result<NotificationAnswer> {
+    ) -> Result<NotificationResponse> {
         let mut backlogs = BTreeMap::new();
         if with_idle {
             let journals = self.keys_under(JOURNALS, usize::MAX)?;
@@ -276,7 +276,7 @@ impl ShardStore {
             let dropped = gap.map_or(0, |gap| gap.count);
             backlogs.insert(id, NotificationBacklog { waiting, dropped, is_due: first.is_some() });
         }
-        Ok(NotificationAnswer::Backlogs(backlogs))
+        Ok(NotificationResponse::Backlogs(backlogs))
     }
 
     fn due_notifications(
@@ -286,14 +286,14 @@ impl ShardStore {
         after: Option<NotificationPosition>,
         limit: u32,
         is_alone: bool,
-    ) -> Result<NotificationAnswer> {
+    ) -> Result<NotificationResponse> {
         let start = after.map_or(rows::key(EVENTS, id), |at| keys::past(&rows::event_key(id, at)));
         let (end, mut events) = (rows::end_of_due(id, now), Vec::new());
         for key in self.keys_between(start, &end, limit as usize)? {
             let Some(at) = rows::parse_position(&key) else { continue };
             events.extend(self.queued_event(id, at, is_alone)?.map(|event| (at, event)));
         }
-        Ok(NotificationAnswer::Events(events))
+        Ok(NotificationResponse::Events(events))
     }
 
     fn settle_notifications(

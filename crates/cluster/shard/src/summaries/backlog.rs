@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_about_other_queues_do_not_undo_a_long_count() {
+    fn requests_about_other_queues_do_not_undo_a_long_count() {
         let tasks: Vec<PendingTask> = (0..=COUNT_STEP as u64).map(|n| task(n, 3, "")).collect();
         let mut shard = shard(&tasks);
         assert!(!shard.summaries.backlog.count(&shard.store.table, &queue()).unwrap().is_complete);

@@ -23,7 +23,7 @@ pub(super) fn declared(
 
 #[test]
 fn a_blocked_cohort_follows_its_limit() {
-    let mut gated = Gated::with_places(1);
+    let mut gated = Gated::with_permits(1);
     for (number, cohort) in [(1, 1), (2, 1), (3, 1), (4, 2)] {
         gated.call("a", &declared(number, cohort, &[], PermitIntent::Wait));
     }
@@ -37,7 +37,7 @@ fn a_blocked_cohort_follows_its_limit() {
 
 #[test]
 fn a_closed_gate_lends_once_it_opens() {
-    let mut gated = Gated::with_places(0);
+    let mut gated = Gated::with_permits(0);
     gated.call("a", &declared(1, 1, &[], PermitIntent::Hold));
     gated.call("a", &declared(2, 2, &[1], PermitIntent::Wait));
     assert!(gated.grants.is_empty());
@@ -47,7 +47,7 @@ fn a_closed_gate_lends_once_it_opens() {
 
 #[test]
 fn a_gate_that_contradicts_its_sums_refuses_changes() {
-    let mut gated = Gated::with_places(1);
+    let mut gated = Gated::with_permits(1);
     gated.request("a", request(1));
     let (sums, _) = gated.rows(b'g').remove(0);
     gated.commit(Outcome { batch: Batch { ops: vec![(sums.into(), None)] }, ..Outcome::default() });
@@ -85,10 +85,10 @@ fn golden_rosters() {
         declared(5, 3, &[3], Wait),
         declared(4, 3, &[3], Requeue),
     ];
-    let mut gated = Gated::with_places(1);
+    let mut gated = Gated::with_permits(1);
     calls.iter().for_each(|call| gated.call("a", call));
     kind("gate-roster").check(&vec![5, 2], &gated.rows(b'g'), |rows: &Rows| {
-        let mut read = Gated::with_places(1);
+        let mut read = Gated::with_permits(1);
         let ops = rows.iter().map(|(key, value)| (key.clone().into(), Some(value.clone().into())));
         read.commit(Outcome { batch: Batch { ops: ops.collect() }, ..Outcome::default() });
         read.shard.gates.load(&read.shard.store.table)?;
@@ -143,7 +143,7 @@ fn golden_an_orphan_moves_with_its_slot_and_expires() {
         until,
         deadline: Time::from_millis(3_000_000),
     };
-    let (mut one, mut out) = (Gated::with_places(1), Outcome::default());
+    let (mut one, mut out) = (Gated::with_permits(1), Outcome::default());
     one.shard.gates.put_orphan(&orphan, &mut out.batch);
     one.commit(out);
     let kind = RecordKind {
@@ -185,7 +185,7 @@ fn golden_an_orphan_moves_with_its_slot_and_expires() {
         .ops;
     assert!(ops.contains(&(two.rows(b'g').remove(0).0.into(), None)));
     let (_, letter) = ops.into_iter().find(|(key, _)| key.starts_with(b"o")).unwrap();
-    let Ok(Letter::Message(sent)) = Letter::from_bytes(&letter.unwrap()) else {
+    let Ok(ShardMessage::Message(sent)) = ShardMessage::from_bytes(&letter.unwrap()) else {
         panic!("no message")
     };
     assert_eq!(sent.body, Body::ToGate { gate: gate("a"), call: GateCall::Release(permit(1)) });
@@ -200,10 +200,10 @@ fn golden_debounce() {
     let candidate = DebounceCandidate { start_time: NOW, run_id, workflow_id: "order".into() };
     let (announce, withdraw) = (GateCall::Announce(candidate.clone()), GateCall::Withdraw(run_id));
 
-    let mut gated = Gated::with_places(1);
+    let mut gated = Gated::with_permits(1);
     gated.call("a", &announce);
     kind("gate-candidates", 1).check(&Rows::new(), &gated.rows(b'g'), |rows: &Rows| {
-        let mut read = Gated::with_places(1);
+        let mut read = Gated::with_permits(1);
         let ops = rows.iter().map(|(key, value)| (key.clone().into(), Some(value.clone().into())));
         read.commit(Outcome { batch: Batch { ops: ops.collect() }, ..Outcome::default() });
         read.shard.gates.load(&read.shard.store.table)?;

@@ -5,7 +5,7 @@ use everspan_execution::gate::GateCall;
 use super::*;
 
 fn debounced() -> Family {
-    let KnownLimits::Some(mut all) = one_place(ConcurrencyState::Active) else { unreachable!() };
+    let KnownLimits::Some(mut all) = one_permit(ConcurrencyState::Active) else { unreachable!() };
     for limit in Arc::make_mut(&mut all).limits.values_mut() {
         Arc::make_mut(limit).keeps_newest = true;
     }

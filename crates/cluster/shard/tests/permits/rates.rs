@@ -24,7 +24,7 @@ impl TwoRates {
                 state: ConcurrencyState::Active,
                 revision: number,
                 rate: Some(rate.parse().unwrap()),
-                ..ConcurrencyLimit::new(number, scope, Places::Unlimited)
+                ..ConcurrencyLimit::new(number, scope, PermitCount::Unlimited)
             };
             (number, Arc::new(limit))
         });

@@ -75,7 +75,7 @@ impl Claim {
         self.namespace.iter().chain(&self.connection)
     }
 
-    fn line(&self) -> Line {
+    fn line(&self) -> ClaimQueue {
         let id =
             |holder: &Option<Arc<Holder>>| holder.as_ref().map_or(0, |h| Arc::as_ptr(h).addr());
         (self.pool, self.urgency, id(&self.namespace), id(&self.connection))
@@ -127,18 +127,18 @@ impl Drop for Reservation {
 }
 
 /// Claims of the same pool, urgency and holders wait in one line, by arrival.
-type Line = (Pool, Urgency, usize, usize);
+type ClaimQueue = (Pool, Urgency, usize, usize);
 
 #[derive(Debug, Default)]
-struct Lines {
-    lines: BTreeMap<Line, BTreeMap<u64, (Claim, oneshot::Sender<Reservation>)>>,
+struct ClaimQueues {
+    lines: BTreeMap<ClaimQueue, BTreeMap<u64, (Claim, oneshot::Sender<Reservation>)>>,
     arrivals: u64,
 }
 
 /// The claims that wait for memory.
 #[derive(Debug)]
 pub(crate) struct Waiters {
-    lines: Mutex<Lines>,
+    lines: Mutex<ClaimQueues>,
     counts: [AtomicUsize; Pool::ALL.len()],
     /// Number of granted requests that finish work.
     finishing: AtomicUsize,
@@ -147,7 +147,7 @@ pub(crate) struct Waiters {
 impl Waiters {
     pub(crate) const fn new() -> Self {
         Self {
-            lines: Mutex::new(Lines { lines: BTreeMap::new(), arrivals: 0 }),
+            lines: Mutex::new(ClaimQueues { lines: BTreeMap::new(), arrivals: 0 }),
             counts: [const { AtomicUsize::new(0) }; Pool::ALL.len()],
             finishing: AtomicUsize::new(0),
         }
@@ -155,8 +155,8 @@ impl Waiters {
 
     fn remove(
         &self,
-        lines: &mut Lines,
-        (line, arrival): (Line, u64),
+        lines: &mut ClaimQueues,
+        (line, arrival): (ClaimQueue, u64),
     ) -> Option<(Claim, oneshot::Sender<Reservation>)> {
         let waiting = lines.lines.get_mut(&line)?;
         let removed = waiting.remove(&arrival)?;
@@ -169,9 +169,9 @@ impl Waiters {
 }
 
 /// A claim's place in its line. Dropping it leaves the line.
-struct Place(&'static Budget, (Line, u64));
+struct QueuedClaim(&'static Budget, (ClaimQueue, u64));
 
-impl Drop for Place {
+impl Drop for QueuedClaim {
     fn drop(&mut self) {
         let waiters = &self.0.waiters;
         let left = waiters.remove(&mut waiters.lines.lock(), self.1);
@@ -230,7 +230,7 @@ impl Budget {
             let arrival = lines.arrivals;
             lines.lines.entry(line).or_default().insert(arrival, (claim, grant));
             self.waiters.counts[line.0 as usize].fetch_add(1, SeqCst);
-            Place(self, (line, arrival))
+            QueuedClaim(self, (line, arrival))
         };
         // Memory may have been released before the claim was in its line.
         self.grant();
@@ -287,9 +287,9 @@ impl Budget {
     }
 }
 
-impl Lines {
+impl ClaimQueues {
     /// The claim of a pool that is served next, and its place.
-    fn next(&self, pool: Pool) -> Option<((Line, u64), &Claim)> {
+    fn next(&self, pool: Pool) -> Option<((ClaimQueue, u64), &Claim)> {
         let lines = self.lines.range((pool, Urgency::FinishesWork, 0, 0)..);
         let lines = lines.take_while(|(line, _)| line.0 == pool);
         let firsts = lines.filter_map(|(line, waiting)| {

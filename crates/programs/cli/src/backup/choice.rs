@@ -1,6 +1,6 @@
 //! Chooses the moment that `--at` names, checks it, and explains why that fails.
 
-use everspan_backup::moments::{Fault, FoundManifest, GAP_MIN, MomentError, Timeline};
+use everspan_backup::restore_points::{Fault, FoundManifest, GAP_MIN, RestorePointError, Timeline};
 use everspan_backup_format::{Manifest, RestorePlan};
 use everspan_client::terminal::escape;
 use everspan_types::{Time, stuck::rough};
@@ -14,18 +14,20 @@ use super::{
 const FAULTS_SHOWN: usize = 10;
 
 /// Finds moments of one timeline for a person.
-pub(super) struct MomentChoice<'a> {
+pub(super) struct RestorePointChoice<'a> {
     pub(super) timeline: &'a Timeline,
     pub(super) zone: &'a LocalZone,
     pub(super) is_json: bool,
 }
 
 /// The message for an error without a remedy.
-pub(super) fn failure(timeline: &Timeline, error: &MomentError) -> String {
+pub(super) fn failure(timeline: &Timeline, error: &RestorePointError) -> String {
     let url = timeline.url();
     let text = match error {
-        MomentError::Empty => format!("{url} has no continuous backup: no restore point was found"),
-        MomentError::Expired { number, oldest } => format!(
+        RestorePointError::Empty => {
+            format!("{url} has no continuous backup: no restore point was found")
+        }
+        RestorePointError::Expired { number, oldest } => format!(
             "the cluster that writes {url} has deleted restore point {number} meanwhile, because it was older than \
              backup.keep. The oldest restore point is now {oldest}. Choose a later one; to keep an old one, raise \
              backup.keep or copy the backup storage first"
@@ -35,8 +37,8 @@ pub(super) fn failure(timeline: &Timeline, error: &MomentError) -> String {
     escape(&text).into_owned()
 }
 
-impl MomentChoice<'_> {
-    fn failure(&self, error: MomentError) -> String {
+impl RestorePointChoice<'_> {
+    fn failure(&self, error: RestorePointError) -> String {
         failure(self.timeline, &error)
     }
 
@@ -68,13 +70,13 @@ impl MomentChoice<'_> {
             Ok(checked) => return Ok(checked),
             Err(error) => self.timeline.explain(manifest.number, error).await,
         };
-        let MomentError::Fault(fault) = error else { return Err(self.failure(error)) };
-        let earlier = self.timeline.moment_without(&manifest, &fault).await;
+        let RestorePointError::Fault(fault) = error else { return Err(self.failure(error)) };
+        let earlier = self.timeline.restore_point_without(&manifest, &fault).await;
         let offer = self.offer(&[fault], earlier.map_err(|e| self.failure(e))?).await;
         Err(format!("restore point {} is not complete: {offer}", self.named(&manifest)))
     }
 
-    async fn check(&self, manifest: Manifest) -> Result<(RestorePlan, u64), MomentError> {
+    async fn check(&self, manifest: Manifest) -> Result<(RestorePlan, u64), RestorePointError> {
         let mut progress = BackupProgress::new(self.is_json);
         let links = manifest.number - manifest.first_needed();
         if links > 1_000 && !self.is_json {
@@ -95,7 +97,7 @@ impl MomentChoice<'_> {
                 (self.timeline.newest_moment().await, problem.to_owned())
             }
             Some(When::Number(number)) => {
-                let found = self.timeline.moment_up_to(number).await;
+                let found = self.timeline.restore_point_up_to(number).await;
                 let problem = format!("there is no restore point {number}");
                 let newest = self.timeline.newest_number().await.map_err(|e| self.failure(e))?;
                 match &found {
@@ -117,16 +119,18 @@ impl MomentChoice<'_> {
                     return Err(self.out_of_range(&format!("{shown} is in the future")).await);
                 }
                 (
-                    self.timeline.moment_at(time).await,
+                    self.timeline.restore_point_at(time).await,
                     format!("{shown} is before the oldest restore point"),
                 )
             }
         };
         match found {
-            Err(MomentError::NoMoment { unreadable }) if unreadable.is_empty() => {
+            Err(RestorePointError::NoMoment { unreadable }) if unreadable.is_empty() => {
                 Err(if when.is_some() { self.out_of_range(&problem).await } else { problem })
             }
-            Err(MomentError::NoMoment { unreadable }) => Err(self.offer(&unreadable, None).await),
+            Err(RestorePointError::NoMoment { unreadable }) => {
+                Err(self.offer(&unreadable, None).await)
+            }
             other => other.map_err(|e| self.failure(e)),
         }
     }
@@ -145,7 +149,7 @@ impl MomentChoice<'_> {
     /// Warns if the cluster may have changed for long between the moment and the time asked for.
     async fn warn_of_gap(&self, moment: &Manifest, time: Time) -> Result<(), String> {
         let next = match self.timeline.try_manifest(moment.number + 1).await {
-            Err(MomentError::Fault(_)) => None,
+            Err(RestorePointError::Fault(_)) => None,
             other => other.map_err(|e| self.failure(e))?,
         };
         let early = time.since(moment.taken_at);

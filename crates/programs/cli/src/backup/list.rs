@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use everspan_backup::moments::{GAP_MIN, RefusedRange, Stretch};
+use everspan_backup::restore_points::{GAP_MIN, RefusedRange, Stretch};
 use everspan_client::{
     output::{cells, table},
     terminal::escape,

@@ -4,32 +4,35 @@ use std::sync::Arc;
 
 use everspan_backup::{
     TransitScan,
-    moments::{MomentError, Timeline},
+    restore_points::{RestorePointError, Timeline},
 };
 use everspan_backup_format::Manifest;
 use futures::TryStreamExt;
 
 /// Such a moment near `number`, and earlier if possible. The distance doubles with each try.
-pub(super) async fn moment_near(
+pub(super) async fn restore_point_near(
     timeline: &Timeline,
     number: u64,
-) -> Result<Option<Manifest>, MomentError> {
+) -> Result<Option<Manifest>, RestorePointError> {
     let oldest = timeline.oldest_moment().await?.manifest.number;
     let newest = timeline.newest_moment().await?.manifest.number;
     let distances = || (0..u64::BITS).map(|power| 1_u64 << power);
     let earlier = distances().map(|d| number.saturating_sub(d)).take_while(|n| *n > oldest);
     let later = distances().map(|d| number.saturating_add(d)).take_while(|n| *n < newest);
     for near in earlier.chain([oldest]).chain(later).chain([newest]).filter(|n| *n != number) {
-        match settled_moment(timeline, near).await {
-            Ok(None) | Err(MomentError::Fault(_) | MomentError::NoMoment { .. }) => {}
+        match settled_restore_point(timeline, near).await {
+            Ok(None) | Err(RestorePointError::Fault(_) | RestorePointError::NoMoment { .. }) => {}
             found => return found,
         }
     }
     Ok(None)
 }
 
-async fn settled_moment(timeline: &Timeline, number: u64) -> Result<Option<Manifest>, MomentError> {
-    let moment = timeline.moment_up_to(number).await?.manifest;
+async fn settled_restore_point(
+    timeline: &Timeline,
+    number: u64,
+) -> Result<Option<Manifest>, RestorePointError> {
+    let moment = timeline.restore_point_up_to(number).await?.manifest;
     timeline.meta_rows(&moment).await?;
     let plan = Arc::new(timeline.plan(moment.clone(), None).await?);
     let (mut parts, mut scan) = (std::pin::pin!(timeline.rows(plan)), TransitScan::default());

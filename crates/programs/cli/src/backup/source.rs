@@ -10,7 +10,7 @@ use clap::Args;
 use everspan_admin_api::{BackupInfo, BackupPart, GetClusterRequest};
 use everspan_backup::{
     BackupError, BackupReader,
-    moments::{LastingRows, MomentError, MomentPin, ShardRows, Timeline},
+    restore_points::{LastingRows, RestorePointError, RestorePointPin, ShardRows, Timeline},
 };
 use everspan_backup_format::{Manifest, NUMBER_MASK, RestorePlan, names};
 use everspan_client::{
@@ -29,7 +29,7 @@ use tonic::{
 use uuid::Uuid;
 
 use super::{
-    choice::{self, MomentChoice},
+    choice::{self, RestorePointChoice},
     progress::{BackupProgress, inform, megabytes},
     settled,
     when::{self, LocalZone},
@@ -91,7 +91,7 @@ pub(crate) struct BackupSource {
     rows: SourceRows,
     summary: SourceSummary,
     /// Lasts until the end of the restore.
-    pin: tokio::sync::Mutex<Option<MomentPin>>,
+    pin: tokio::sync::Mutex<Option<RestorePointPin>>,
     /// The encoded rows of the meta group that [`Self::check_erasures`] has passed.
     checked_meta: OnceLock<Bytes>,
 }
@@ -110,7 +110,7 @@ pub(crate) struct SourceSummary {
 
 fn info_of(manifest: &Manifest) -> BackupInfo {
     BackupInfo {
-        id: manifest.moment_id().to_string(),
+        id: manifest.restore_point_id().to_string(),
         cluster: manifest.writer.name.clone(),
         cluster_id: manifest.writer.cluster_id.to_string(),
         founded_shards: manifest.founded_shards,
@@ -121,8 +121,8 @@ fn info_of(manifest: &Manifest) -> BackupInfo {
     }
 }
 
-async fn place_pin(store: ObjectStore, moment: u64) -> Option<MomentPin> {
-    let pin = MomentPin::place(store, moment).await.ok();
+async fn place_pin(store: ObjectStore, moment: u64) -> Option<RestorePointPin> {
+    let pin = RestorePointPin::place(store, moment).await.ok();
     if pin.is_none() {
         inform(&format!(
             "warning: this command cannot write to the backup storage, so a cluster that still writes there may \
@@ -179,7 +179,7 @@ impl BackupSource {
             }
             Origin::Store(store) => {
                 let (timeline, zone) = (timeline(store.clone()), LocalZone::of_machine());
-                let choice = MomentChoice { timeline: &timeline, zone: &zone, is_json };
+                let choice = RestorePointChoice { timeline: &timeline, zone: &zone, is_json };
                 let moment = choice.choose(args.at.as_deref()).await?;
                 let mut pin = if pins { place_pin(store, moment.number).await } else { None };
                 let checked = choice.checked(moment).await;
@@ -272,12 +272,12 @@ impl BackupSource {
     }
 
     /// Tells what to restore instead of this moment, which is within a split or a merge.
-    pub(crate) async fn offer_settled_moment(&self) -> String {
+    pub(crate) async fn offer_settled_restore_point(&self) -> String {
         let SourceRows::Moment(timeline, plan) = &self.rows else {
             return "Restore another backup, or the whole cluster.".into();
         };
         inform("searching for a restore point outside the split or merge");
-        match settled::moment_near(timeline, plan.target.number).await {
+        match settled::restore_point_near(timeline, plan.target.number).await {
             Ok(Some(Manifest { number, taken_at, .. })) => format!(
                 "No workflows were moving at the {} restore point {number} of {}:\n  {}",
                 if number < plan.target.number { "earlier" } else { "later" },
@@ -403,7 +403,7 @@ impl BackupSource {
             SourceRows::OneTime(reader) => file_parts(reader.clone(), progress),
             SourceRows::Moment(timeline, plan) => {
                 let meta = self.checked_meta.get().filter(|_| protocol >= wire::ERASURES).cloned();
-                moment_parts(timeline, plan, meta, protocol, progress)
+                restore_point_parts(timeline, plan, meta, protocol, progress)
             }
         }
     }
@@ -446,7 +446,7 @@ async fn lasting_rows(
     timeline: &Timeline,
     moment: &Manifest,
     protocol: u8,
-) -> Result<LastingRows, MomentError> {
+) -> Result<LastingRows, RestorePointError> {
     let rows = timeline.meta_rows(moment).await?;
     let changed = timeline.with_lasting_changes(moment, rows.clone(), protocol).await;
     Ok(changed.unwrap_or_else(|error| LastingRows {
@@ -456,7 +456,7 @@ async fn lasting_rows(
     }))
 }
 
-fn moment_parts(
+fn restore_point_parts(
     timeline: &Timeline,
     plan: &Arc<RestorePlan>,
     checked_meta: Option<Bytes>,
@@ -489,7 +489,7 @@ fn moment_parts(
         }
         Ok(part(0, lasting.rows.encode()))
     };
-    let explained = move |error: MomentError| {
+    let explained = move |error: RestorePointError| {
         let timeline = timeline.clone();
         async move { Err(choice::failure(&timeline, &timeline.explain(number, error).await)) }
     };

@@ -158,7 +158,7 @@ async fn copy(
     let transit = scanned.and_then(|()| scan.finish()).map_err(|e| failed(e.to_string()))?;
     if transit.has_moving_runs {
         scratch.stop().await;
-        return Err(NamespaceError::MovingRuns(source.offer_settled_moment().await));
+        return Err(NamespaceError::MovingRuns(source.offer_settled_restore_point().await));
     }
     let mut from = scratch.node_args().access(0).await?;
     from.address = "the temporary node".into();

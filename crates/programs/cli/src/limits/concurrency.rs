@@ -14,7 +14,7 @@ use everspan_client::{
     terminal::escape,
 };
 use everspan_types::{
-    concurrency::{Places, RATES_UNSUPPORTED, StartRate},
+    concurrency::{PermitCount, RATES_UNSUPPORTED, StartRate},
     stuck::rough,
 };
 use tokio::time::Instant;
@@ -113,7 +113,7 @@ struct LimitSettingFlags {
     /// Maximum concurrent executions, per key if the limit has keys. 0 blocks all new ones. With "unlimited",
     /// a key has no maximum unless you set one with `everspan limits concurrency override`
     #[arg(long = "permits", visible_alias = "places", value_name = "N")]
-    places: Option<PlacesFlag>,
+    places: Option<PermitsFlag>,
     /// Maximum starts per period, such as 100/1m, per key if the limit has keys. "unlimited" removes the rate
     #[arg(long, value_name = "N/PERIOD")]
     rate: Option<RateFlag>,
@@ -206,23 +206,23 @@ impl LimitName {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct PlacesFlag(Places);
+struct PermitsFlag(PermitCount);
 
-impl FromStr for PlacesFlag {
+impl FromStr for PermitsFlag {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         if text == "unlimited" {
-            return Ok(Self(Places::Unlimited));
+            return Ok(Self(PermitCount::Unlimited));
         }
-        let places = text.parse().map(|places| Self(Places::AtMost(places)));
+        let places = text.parse().map(|places| Self(PermitCount::AtMost(places)));
         places.map_err(|_| format!("{text:?} is neither a whole number nor \"unlimited\""))
     }
 }
 
 /// The places of a key. None removes its override.
 #[derive(Clone, Copy, Debug)]
-struct OverrideFlag(Option<Places>);
+struct OverrideFlag(Option<PermitCount>);
 
 impl FromStr for OverrideFlag {
     type Err = String;
@@ -231,7 +231,7 @@ impl FromStr for OverrideFlag {
         if text == "default" {
             return Ok(Self(None));
         }
-        let places = text.parse().map(|PlacesFlag(places)| Self(Some(places)));
+        let places = text.parse().map(|PermitsFlag(places)| Self(Some(places)));
         places.map_err(|_| format!("{text:?} is not a whole number, \"unlimited\" or \"default\""))
     }
 }
@@ -322,8 +322,8 @@ pub(super) async fn run(
             return output.show(&found, || described(&found));
         }
         ConcurrencyCommand::Set { limit, settings, reason, .. } => SetConcurrencyLimitRequest {
-            places: settings.places.and_then(|PlacesFlag(places)| places.count()),
-            unlimited: matches!(settings.places, Some(PlacesFlag(Places::Unlimited))),
+            places: settings.places.and_then(|PermitsFlag(places)| places.count()),
+            unlimited: matches!(settings.places, Some(PermitsFlag(PermitCount::Unlimited))),
             rate: settings.rate.and_then(|RateFlag(rate)| rate).map(Into::into),
             remove_rate: matches!(settings.rate, Some(RateFlag(None))),
             keep_newest: settings.keep.map(|keep| keep == KeepFlag::Newest),
@@ -392,7 +392,7 @@ async fn retried<T>(
 }
 
 fn places(count: Option<u32>) -> String {
-    Places::from(count).to_string()
+    PermitCount::from(count).to_string()
 }
 
 fn listed(namespace: &str, limits: &[ConcurrencyLimit]) -> String {

@@ -19,7 +19,7 @@ impl Copying<'_> {
         Ok(self.from.remote.list_concurrency_limits(request).await?.limits)
     }
 
-    fn without_places(&self, scope: Option<ConcurrencyScope>) -> SetConcurrencyLimitRequest {
+    fn without_permits(&self, scope: Option<ConcurrencyScope>) -> SetConcurrencyLimitRequest {
         SetConcurrencyLimitRequest {
             namespace: self.to.namespace.into(),
             scope,
@@ -30,17 +30,17 @@ impl Copying<'_> {
         }
     }
 
-    pub(super) async fn copy_limits_without_places(&self) -> Result<()> {
+    pub(super) async fn copy_limits_without_permits(&self) -> Result<()> {
         let limits = self.original_limits().await?;
         check_supported(self.to.remote, self.to.namespace, &limits).await?;
         for limit in limits {
-            self.to.remote.set_concurrency_limit(self.without_places(limit.scope)).await?;
+            self.to.remote.set_concurrency_limit(self.without_permits(limit.scope)).await?;
         }
         Ok(())
     }
 
     /// Gives the limits their places and overrides. Call it once all runs have begun.
-    pub(super) async fn copy_places(&self) -> Result<()> {
+    pub(super) async fn copy_permits(&self) -> Result<()> {
         let limits = self.original_limits().await?;
         if !limits.is_empty()
             && let Some(warning) = self.to.await_claims(IDENTITY).await?

@@ -49,7 +49,7 @@ impl Copying<'_> {
             };
             to.remote.update_namespace(request).await?;
         }
-        self.copy_limits_without_places().await
+        self.copy_limits_without_permits().await
     }
 
     /// Copies the namespace's own limits. They come last, because they would also hold the restore back.

@@ -12,16 +12,16 @@ use everspan_broker::{
     Broker, Owners, PartitionKey, Plans, QueueConfig, ShardLeaders,
     broker::{
         MEASURE,
-        message::{Action, Broadcast, Bug, Driver, Input, Moment},
+        message::{Action, Broadcast, BrokerContext, Bug, Driver, Input},
     },
     owners::BrokerMessage,
 };
 use everspan_shard::{Routes, message::ShardRequest};
 use everspan_types::{QueueKey, ShardId, Time};
 
-use super::{Mailboxes, NodeContext, nodes::SimNodes, questions::Purpose};
+use super::{Mailboxes, NodeContext, nodes::SimNodes, requests::Purpose};
 use crate::{
-    message::QuestionId,
+    message::PeerRequestId,
     sched::{BEGIN, NodeEvent},
     setup::{Mutation, Setup},
     violation::Check,
@@ -81,7 +81,7 @@ impl Driver for SimBrokerDriver<'_> {
 }
 
 /// A node's broker. Its shards reserve polls in it.
-pub(super) type SimBroker = Rc<RefCell<Broker<QuestionId, BuildHasherDefault<DefaultHasher>>>>;
+pub(super) type SimBroker = Rc<RefCell<Broker<PeerRequestId, BuildHasherDefault<DefaultHasher>>>>;
 
 pub(super) fn new_broker(cx: &NodeContext<'_>) -> SimBroker {
     Rc::new(RefCell::new(Broker::new(cx.now(), QUEUE_RATE_MAX, cx.setup.partitions)))
@@ -111,7 +111,7 @@ impl BrokerShell {
         &mut self,
         post: &mut Mailboxes,
         cx: &mut NodeContext<'_>,
-        input: Input<QuestionId>,
+        input: Input<PeerRequestId>,
     ) {
         let node = SimBrokerDriver {
             owners: &post.owners,
@@ -122,13 +122,18 @@ impl BrokerShell {
             now: cx.now(),
         };
         let actions =
-            post.broker.borrow_mut().handle(Moment { now: cx.now(), driver: &node }, input);
+            post.broker.borrow_mut().handle(BrokerContext { now: cx.now(), driver: &node }, input);
         for action in actions {
             self.act(post, cx, action);
         }
     }
 
-    fn act(&mut self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, action: Action<QuestionId>) {
+    fn act(
+        &mut self,
+        post: &mut Mailboxes,
+        cx: &mut NodeContext<'_>,
+        action: Action<PeerRequestId>,
+    ) {
         match action {
             Action::Answer(question_id, polled) => post.end_poll(cx, question_id, polled),
             Action::Start { partition, match_id, offer, poller } => {

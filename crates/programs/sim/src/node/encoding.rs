@@ -2,7 +2,7 @@
 //!
 //! Other seeds pass the values on directly, which is faster.
 
-use everspan_broker::BrokerQuestion;
+use everspan_broker::BrokerRequest;
 use everspan_shard::transmit_request;
 use everspan_types::{
     Error, Result,
@@ -11,7 +11,7 @@ use everspan_types::{
 
 use super::NodeContext;
 use crate::{
-    message::{NodeReply, PeerMessage, Question, QuestionId, ReplyResult},
+    message::{NodeReply, PeerMessage, PeerRequest, PeerRequestId, ReplyResult},
     violation::Check,
 };
 
@@ -20,11 +20,11 @@ impl NodeContext<'_> {
     pub(super) fn transmit(&mut self, message: PeerMessage) -> PeerMessage {
         match message {
             _ if self.setup.upgrade.is_none() => message,
-            PeerMessage::Question(id, mut request) => {
+            PeerMessage::PeerRequest(id, mut request) => {
                 if let Err(error) = self.transmit_request(id, &mut request) {
                     self.record.fail(Check::Compatibility, format!("{request:?}: {error}"));
                 }
-                PeerMessage::Question(id, request)
+                PeerMessage::PeerRequest(id, request)
             }
             PeerMessage::Answer(id, response) => {
                 PeerMessage::Answer(id, Box::new(self.transmit_response(id, *response)))
@@ -33,30 +33,30 @@ impl NodeContext<'_> {
         }
     }
 
-    fn transmit_request(&mut self, id: QuestionId, request: &mut Question) -> Result<()> {
+    fn transmit_request(&mut self, id: PeerRequestId, request: &mut PeerRequest) -> Result<()> {
         let protocol =
             if self.record.old_nodes.is_empty() { PROTOCOL } else { self.record.old_protocol };
         match request {
-            Question::Shard(shard, sent) => {
+            PeerRequest::Shard(shard, sent) => {
                 let (receiver, received, encoding) = transmit_request(*shard, sent, protocol)?;
                 *shard = receiver;
                 self.record
                     .encoded_requests
                     .insert(id, (std::mem::replace(sent, received), encoding));
             }
-            Question::Broker(sent) => {
-                if let BrokerQuestion::Poll(poll) = sent {
+            PeerRequest::Broker(sent) => {
+                if let BrokerRequest::Poll(poll) = sent {
                     *sent = poll.clone().for_protocol(protocol);
                 }
                 *sent = wire::from_bytes(&wire::to_bytes(sent))
                     .map_err(|e| Error::internal(e.to_string()))?;
             }
-            Question::Meta(_) => {}
+            PeerRequest::Meta(_) => {}
         }
         Ok(())
     }
 
-    fn transmit_response(&mut self, id: QuestionId, response: ReplyResult) -> ReplyResult {
+    fn transmit_response(&mut self, id: PeerRequestId, response: ReplyResult) -> ReplyResult {
         let Some((request, encoding)) = self.record.encoded_requests.remove(&id) else {
             return response;
         };

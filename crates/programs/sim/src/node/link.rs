@@ -3,7 +3,7 @@
 use super::NodeContext;
 use crate::{
     message::PeerMessage,
-    record::compatibility::new_question,
+    record::compatibility::new_request,
     sched::{NodeEvent, SimEvent},
     violation::Check,
 };
@@ -16,9 +16,9 @@ impl NodeContext<'_> {
     pub(crate) fn send(&mut self, to: u64, wire: PeerMessage) {
         let (from, now) = (self.at.node, self.sched.now);
         let wire = self.transmit(wire);
-        if let PeerMessage::Question(_, question) = &wire
+        if let PeerMessage::PeerRequest(_, question) = &wire
             && self.record.old_nodes.contains(&to)
-            && let Some(name) = new_question(question, self.record.old_protocol)
+            && let Some(name) = new_request(question, self.record.old_protocol)
         {
             self.record
                 .fail(Check::Compatibility, format!("node {to} gets the new question {name}"));
@@ -35,7 +35,7 @@ impl NodeContext<'_> {
         if network.is_cut(from, to, now) || self.sched.rng.below(1_000) < loss as usize {
             // The node that waits for the answer notices later that the connection broke.
             let wait = self.sched.rng.millis(1, NOTICED_MAX_MS);
-            if let PeerMessage::Question(question_id, _) | PeerMessage::Answer(question_id, _) =
+            if let PeerMessage::PeerRequest(question_id, _) | PeerMessage::Answer(question_id, _) =
                 wire
             {
                 let broken = NodeEvent::Broken { number: question_id.number, was_sent: true };

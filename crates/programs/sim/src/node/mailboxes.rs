@@ -20,11 +20,11 @@ use super::{
     broker::SimBroker,
     meta::{META, MetaMessage, MetaStatus},
     nodes::SimNodes,
-    questions::Questions,
+    requests::OpenRequests,
     snapshot::SharedSnapshot,
 };
 use crate::{
-    message::{QuestionId, ShardCaller},
+    message::{PeerRequestId, ShardCaller},
     sched::{Addr, NodeEvent},
     setup::Setup,
 };
@@ -34,7 +34,7 @@ use crate::{
 pub(crate) enum MailboxMessage {
     Shard(Input<ShardCaller>),
     Run(RunInput),
-    Broker(BrokerInput<QuestionId>),
+    Broker(BrokerInput<PeerRequestId>),
     Log(LogMessage),
     Checkpoint(u32, Checkpoint),
     Meta(MetaMessage),
@@ -58,7 +58,7 @@ pub(crate) enum LogMessage {
 #[derive(Debug)]
 pub(crate) struct Mailboxes {
     boxes: BTreeMap<Addr, VecDeque<MailboxMessage>>,
-    pub(crate) questions: Questions,
+    pub(crate) questions: OpenRequests,
     pub(crate) nodes: SimNodes,
     pub(crate) routes: Routes<SimNodes>,
     pub(crate) owners: Owners<SimNodes>,
@@ -82,7 +82,7 @@ impl Mailboxes {
         let nodes = SimNodes::new(me, setup);
         Self {
             boxes: BTreeMap::new(),
-            questions: Questions::default(),
+            questions: OpenRequests::default(),
             routes: Routes::new(nodes.clone(), setup.nodes(), setup.all_shards()),
             owners: Owners::new(nodes.clone()),
             broker,

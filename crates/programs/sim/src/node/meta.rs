@@ -17,11 +17,11 @@ use everspan_types::{Error, ShardId, Time};
 use uuid::Uuid;
 
 use super::{
-    LogMessage, MailboxMessage, Mailboxes, NodeContext, OpenError, questions::PendingQuestion,
+    LogMessage, MailboxMessage, Mailboxes, NodeContext, OpenError, requests::PendingRequest,
     snapshot::SharedSnapshot,
 };
 use crate::{
-    message::{NodeReply, PeerMessage, Question, QuestionId, ReplyResult},
+    message::{NodeReply, PeerMessage, PeerRequest, PeerRequestId, ReplyResult},
     sched::{Addr, NodeEvent},
     setup::{Mutation, NAMESPACE},
     store::SimStore,
@@ -69,7 +69,7 @@ impl MetaStatus {
 /// Runs the meta group's replica on one node.
 #[derive(Debug)]
 pub(crate) struct MetaShell {
-    pub(crate) replica: Replica<QuestionId>,
+    pub(crate) replica: Replica<PeerRequestId>,
     pub(super) known: SharedSnapshot,
 }
 
@@ -112,7 +112,7 @@ impl MetaShell {
         &mut self,
         post: &mut Mailboxes,
         cx: &mut NodeContext<'_>,
-        input: Input<QuestionId>,
+        input: Input<PeerRequestId>,
     ) {
         if matches!(input, Input::Fetched { page: Ok(_), .. }) && self.replica.is_copying() {
             cx.record.copied.insert((cx.at.node, META), cx.record.meta_applied);
@@ -126,7 +126,7 @@ impl MetaShell {
         &self,
         post: &mut Mailboxes,
         cx: &mut NodeContext<'_>,
-        actions: Vec<MetaAction<QuestionId>>,
+        actions: Vec<MetaAction<PeerRequestId>>,
     ) {
         let me = cx.at.node;
         for action in actions {
@@ -235,28 +235,28 @@ impl MetaShell {
 /// Messages for the replica, and for the clients that wait for it.
 #[derive(Debug)]
 pub(crate) enum MetaMessage {
-    Input(Input<QuestionId>),
+    Input(Input<PeerRequestId>),
     /// This node already shows the change of this number, which was committed at this entry.
     Seen(usize, u64),
 }
 
 impl Mailboxes {
     /// Sends an input to the replica on this node.
-    pub(crate) fn send_to_meta(&mut self, cx: &mut NodeContext<'_>, input: Input<QuestionId>) {
+    pub(crate) fn send_to_meta(&mut self, cx: &mut NodeContext<'_>, input: Input<PeerRequestId>) {
         self.send(cx, Addr::Meta, MailboxMessage::Meta(MetaMessage::Input(input)));
     }
 
     pub(crate) fn request_local_meta(
         &mut self,
         cx: &mut NodeContext<'_>,
-        question_id: QuestionId,
+        question_id: PeerRequestId,
         request: MetaRequest,
     ) {
         self.send_to_meta(cx, Input::Request(request, question_id));
     }
 
     fn fetch_meta(&mut self, cx: &mut NodeContext<'_>, Fetch { node, index, from, number }: Fetch) {
-        let question_id = self.open(cx, PendingQuestion::MetaRows { node, number }, None);
+        let question_id = self.open(cx, PendingRequest::MetaRows { node, number }, None);
         if node == 0 {
             let nobody = NodeEvent::Broken { number: question_id.number, was_sent: false };
             return cx.after(AGAIN, nobody);
@@ -265,7 +265,7 @@ impl Mailboxes {
             cx,
             node,
             question_id,
-            Question::Meta(MetaRequest::Rows(index, from)),
+            PeerRequest::Meta(MetaRequest::Rows(index, from)),
             ANSWER_MAX,
         );
     }
@@ -297,7 +297,7 @@ impl Mailboxes {
         let is_local = leader == cx.at.node || self.nodes.is_alone();
         changing.search_limit.record_attempt(cx.sched.now);
         changing.target = Some(leader).filter(|leader| *leader != 0 && !is_local);
-        let question_id = self.open(cx, PendingQuestion::Change(changing), None);
+        let question_id = self.open(cx, PendingRequest::Change(changing), None);
         let number = question_id.number;
         if is_local {
             self.request_local_meta(cx, question_id, request);
@@ -305,7 +305,7 @@ impl Mailboxes {
         } else if leader == 0 {
             cx.after(AGAIN, NodeEvent::Broken { number, was_sent: false });
         } else {
-            self.request_node(cx, leader, question_id, Question::Meta(request), ANSWER_MAX);
+            self.request_node(cx, leader, question_id, PeerRequest::Meta(request), ANSWER_MAX);
         }
     }
 
@@ -331,7 +331,7 @@ impl Mailboxes {
             }
             Ok(other) => Error::internal(format!("no change: {other:?}")),
             Err(Error::Moved { .. }) if now < changing.search_limit.refused(now) => {
-                let question_id = self.open(cx, PendingQuestion::Change(changing), None);
+                let question_id = self.open(cx, PendingRequest::Change(changing), None);
                 return cx.after(AGAIN, NodeEvent::Retry(question_id.number));
             }
             Err(Error::Moved { .. }) => Error::unavailable("the meta group has no leader now"),

@@ -6,11 +6,11 @@ use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 use everspan_memory::{Fill, Pool};
 use everspan_replication::{LogAction, LogEvent};
 use everspan_shard::{
-    Execution, Letter, Replica, ReplicaOptions, Shard,
+    Execution, Replica, ReplicaOptions, Shard, ShardMessage,
     call::Call,
     message::{
-        Action, Answer, Driver, FromAnswer, Input, ReplicaBug, ReplicaContext, RunInput, RunTimer,
-        SelfMessage, ShardRequest,
+        Action, Driver, FromResponse, Input, ReplicaBug, ReplicaContext, RunInput, RunTimer,
+        SelfMessage, ShardRequest, ShardResponse,
     },
 };
 use everspan_storage::Batch;
@@ -19,7 +19,7 @@ use uuid::{Builder, Uuid};
 
 use super::{
     LogMessage, MailboxMessage, Mailboxes, NodeContext, api_bugs,
-    questions::{Purpose, reservations::PollReservations},
+    requests::{Purpose, reservations::PollReservations},
 };
 use crate::{
     message::{NodeReply, PeerMessage, ShardCaller},
@@ -377,7 +377,8 @@ impl ShardShell {
                 Action::Deliver { to, mut delivery, term } => {
                     cx.tamper_with_requests(&mut delivery);
                     cx.sched.log(|| {
-                        let name = |(n, letter): &(u64, Letter)| format!(" {n}:{}", letter.name());
+                        let name =
+                            |(n, letter): &(u64, ShardMessage)| format!(" {n}:{}", letter.name());
                         let all: String = delivery.messages.iter().map(name).collect();
                         format!("shard {shard} to shard {to}:{all}")
                     });
@@ -456,21 +457,21 @@ impl ShardShell {
         post: &mut Mailboxes,
         cx: &mut NodeContext<'_>,
         waiter: ShardCaller,
-        answer: Result<Answer>,
+        answer: Result<ShardResponse>,
     ) {
         if let Some(proposal) = waiter.proposal.filter(|_| answer.is_ok()) {
             cx.record.ledger.record_reply(self.id, proposal);
         }
         if let Some(step) = waiter.hold_step {
-            let (shard, held) = (self.id, answer.and_then(FromAnswer::from_answer));
+            let (shard, held) = (self.id, answer.and_then(FromResponse::from_response));
             let wait = cx.sched.rng.micros(50, 2_000);
-            let event = BackupEvent::Answer { step, shard, held };
+            let event = BackupEvent::ShardResponse { step, shard, held };
             return cx.sched.after(wait, SimEvent::Backup(event));
         }
         let Some(question_id) = waiter.question_id else { return };
         let answer = if waiter.is_start {
-            let started = answer.and_then(FromAnswer::from_answer);
-            post.routes.started(self.replica.shard.id, started).map(Answer::Started)
+            let started = answer.and_then(FromResponse::from_response);
+            post.routes.started(self.replica.shard.id, started).map(ShardResponse::Started)
         } else {
             answer
         };

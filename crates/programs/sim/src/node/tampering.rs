@@ -5,7 +5,7 @@ use everspan_execution::{
     gate::{GateCall, GateId, PermitId},
     message::Body,
 };
-use everspan_shard::{Delivery, GateQuery, Letter};
+use everspan_shard::{Delivery, GateQuery, ShardMessage};
 use everspan_storage::Batch;
 use everspan_types::{Priority, Time, concurrency::GateName};
 
@@ -17,7 +17,7 @@ impl NodeContext<'_> {
     pub(super) fn tamper_with_requests(&self, delivery: &mut Delivery) {
         let Some(bug) = self.setup.mutation else { return };
         for (_, letter) in &mut delivery.messages {
-            let Letter::Message(message) = letter else { continue };
+            let ShardMessage::Message(message) = letter else { continue };
             let Body::ToGate { gate, call } = &mut message.body else { continue };
             if let (Mutation::KeepOldest, GateCall::Announce(run)) = (bug, &mut *call) {
                 run.start_time = Time::from_nanos(u64::MAX / 4 - run.start_time.as_nanos());

@@ -3,10 +3,10 @@
 use std::fmt::Debug;
 
 use everspan_execution::message::Body;
-use everspan_shard::Letter;
+use everspan_shard::ShardMessage;
 use everspan_storage::Batch;
 
-use crate::message::Question;
+use crate::message::PeerRequest;
 
 /// The names of an enum's variants, by the first simulated protocol that has them.
 type VariantNames = [(u8, &'static str); 2];
@@ -28,7 +28,7 @@ const MESSAGES: VariantNames = [
     ),
 ];
 const GATE_CALLS: VariantNames = [(13, "Request Claim Release ReleasePart"), (14, "Declare Relay")];
-const BROKER_QUESTIONS: VariantNames = [
+const BROKER_REQUESTS: VariantNames = [
     (
         13,
         "LegacyPoll Offers Refresh Describe ShutDown Abandon Plan ToPartition \
@@ -46,13 +46,13 @@ fn new_variant(value: &dyn Debug, released: VariantNames, protocol: u8) -> Optio
 }
 
 /// The name of a question that the release does not know.
-pub(crate) fn new_question(question: &Question, protocol: u8) -> Option<String> {
+pub(crate) fn new_request(question: &PeerRequest, protocol: u8) -> Option<String> {
     match question {
         // Their encoding checks the protocol: see `node::encoding`.
-        Question::Shard(..) => None,
-        Question::Broker(question) => new_variant(question, BROKER_QUESTIONS, protocol),
+        PeerRequest::Shard(..) => None,
+        PeerRequest::Broker(question) => new_variant(question, BROKER_REQUESTS, protocol),
         // Only the simulated operator requests changes.
-        Question::Meta(_) => None,
+        PeerRequest::Meta(_) => None,
     }
 }
 
@@ -66,7 +66,7 @@ pub(super) fn new_row(batch: &Batch, protocol: u8) -> Option<String> {
             }
             (b'h', form) => matches!(form, Some(0x0a | 2)),
             (b'g', version) => version == Some(&1) && *key.get(1)? <= 6,
-            (b'o', Some(1)) => return new_message(&Letter::from_bytes(row).ok()?, protocol),
+            (b'o', Some(1)) => return new_message(&ShardMessage::from_bytes(row).ok()?, protocol),
             (b'c' | b'q' | b'o', version) => version == Some(&1),
             (kind, _) => SHARD_ROWS.contains(kind),
         };
@@ -86,8 +86,10 @@ fn is_row_of_14(key: &[u8], row: &[u8]) -> bool {
     }
 }
 
-fn new_message(letter: &Letter, protocol: u8) -> Option<String> {
-    let (Letter::Message(message) | Letter::Forwarded(_, message)) = letter else { return None };
+fn new_message(letter: &ShardMessage, protocol: u8) -> Option<String> {
+    let (ShardMessage::Message(message) | ShardMessage::Forwarded(_, message)) = letter else {
+        return None;
+    };
     let name = match &message.body {
         Body::ToGate { call, .. } => new_variant(call, GATE_CALLS, protocol),
         body => new_variant(body, MESSAGES, protocol),

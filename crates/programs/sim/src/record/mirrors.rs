@@ -8,7 +8,7 @@ use everspan_storage::Batch;
 use everspan_types::{Error, Result, RunId, ShardId, Time, retention::Retention};
 use uuid::Uuid;
 
-use super::{Observations, compatibility, entries::empty_shard, lines::LineLedger};
+use super::{Observations, compatibility, entries::empty_shard, limit_queues::QueueLedger};
 use crate::{
     setup::{Setup, expected_retention},
     violation::Check,
@@ -26,7 +26,7 @@ pub(crate) struct Mirrors {
     retained: BTreeMap<RunId, Time>,
     /// The wake-up of each run, and the true time of its commit.
     wakes: BTreeMap<RunId, (Time, Time)>,
-    lines: LineLedger,
+    lines: QueueLedger,
 }
 
 impl Mirrors {

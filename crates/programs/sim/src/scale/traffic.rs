@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use everspan_broker::BrokerQuestion;
+use everspan_broker::BrokerRequest;
 use everspan_replication::{beat_len, message_len};
-use everspan_shard::{answer_len, message::ShardRequest, request_len};
+use everspan_shard::{message::ShardRequest, request_len, response_len};
 use everspan_types::wire::to_bytes;
 
-use crate::message::{NodeReply, PeerMessage, Question, QuestionId};
+use crate::message::{NodeReply, PeerMessage, PeerRequest, PeerRequestId};
 
 /// The size of the log's messages that have only a group and a number.
 const NOTICE_BYTES: usize = 17;
@@ -40,7 +40,7 @@ pub(super) struct TrafficCounter {
     pub(super) by_kind: BTreeMap<&'static str, Traffic>,
     pub(super) by_sender: BTreeMap<u64, Traffic>,
     /// An answer counts with the kind of its question.
-    open: BTreeMap<QuestionId, &'static str>,
+    open: BTreeMap<PeerRequestId, &'static str>,
 }
 
 impl TrafficCounter {
@@ -64,14 +64,14 @@ impl TrafficCounter {
             PeerMessage::Compactable(..) | PeerMessage::Fetching(_) => {
                 self.add(from, "log: without entries", Some(NOTICE_BYTES));
             }
-            PeerMessage::Question(id, question) => {
+            PeerMessage::PeerRequest(id, question) => {
                 let (kind, bytes) = describe(question);
                 self.open.insert(*id, kind);
                 self.add(from, kind, bytes);
             }
             PeerMessage::Answer(id, outcome) => {
                 let bytes = match &**outcome {
-                    Ok(NodeReply::Shard(answer)) => answer_len(answer),
+                    Ok(NodeReply::Shard(answer)) => response_len(answer),
                     Ok(NodeReply::PollReply(reply)) => Some(to_bytes(reply).len()),
                     Ok(NodeReply::Done) => Some(to_bytes(&()).len()),
                     Ok(NodeReply::Meta(_)) | Err(_) => None,
@@ -92,23 +92,23 @@ impl TrafficCounter {
 }
 
 /// The kind of a question, and its size.
-fn describe(question: &Question) -> (&'static str, Option<usize>) {
+fn describe(question: &PeerRequest) -> (&'static str, Option<usize>) {
     match question {
-        Question::Shard(shard, request @ ShardRequest::Start { .. }) => {
+        PeerRequest::Shard(shard, request @ ShardRequest::Start { .. }) => {
             ("starts of tasks", request_len(*shard, request))
         }
-        Question::Shard(shard, request @ ShardRequest::Backlog(_)) => {
+        PeerRequest::Shard(shard, request @ ShardRequest::Backlog(_)) => {
             (BACKLOG_READS, request_len(*shard, request))
         }
-        Question::Shard(shard, request) => ("forwarded calls", request_len(*shard, request)),
-        Question::Broker(question) => {
+        PeerRequest::Shard(shard, request) => ("forwarded calls", request_len(*shard, request)),
+        PeerRequest::Broker(question) => {
             let kind = match question {
-                BrokerQuestion::Poll(_) => POLLS,
-                BrokerQuestion::Offers { .. } => "offers",
+                BrokerRequest::Poll(_) => POLLS,
+                BrokerRequest::Offers { .. } => "offers",
                 _ => "between brokers",
             };
             (kind, Some(to_bytes(question).len()))
         }
-        Question::Meta(_) => (OTHER, None),
+        PeerRequest::Meta(_) => (OTHER, None),
     }
 }

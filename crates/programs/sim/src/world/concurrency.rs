@@ -12,8 +12,8 @@ use everspan_shard::{BusiestQuery, GateQuery, Shard};
 use everspan_types::{
     Result, RunId, Slots, Time,
     concurrency::{
-        ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, ConcurrencyState, GateName, Places,
-        StartRate,
+        ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, ConcurrencyState, GateName,
+        PermitCount, StartRate,
     },
 };
 
@@ -42,7 +42,7 @@ impl Simulation {
         let action = match action {
             ConcurrencyAction::Set { places, overrides } if self.setup.has_rates => {
                 let places = if self.sched.rng.chance(50) || self.setup.limits_only_workflows {
-                    Some(Places::Unlimited)
+                    Some(PermitCount::Unlimited)
                 } else {
                     places
                 };
@@ -96,11 +96,11 @@ impl Simulation {
                 }
                 false => ConcurrencyScope::Workflows { workflow_type },
             };
-            return self.change_limit(node, scope, ConcurrencyAction::set(Places::AtMost(1)));
+            return self.change_limit(node, scope, ConcurrencyAction::set(PermitCount::AtMost(1)));
         }
         if self.setup.limits_only_activities {
             let scope = ConcurrencyScope::Activities { task_queue: QUEUE.to_owned() };
-            return self.change_limit(node, scope, ConcurrencyAction::set(Places::AtMost(1)));
+            return self.change_limit(node, scope, ConcurrencyAction::set(PermitCount::AtMost(1)));
         }
         let rng = &mut self.sched.rng;
         let (task_queue, workflow_type) = (QUEUE.to_owned(), WORKFLOW_TYPE.to_owned());
@@ -115,12 +115,13 @@ impl Simulation {
             4..=5 => ConcurrencyScope::Workflows { workflow_type },
             _ => ConcurrencyScope::WorkflowsByFairnessKey { workflow_type: Some(workflow_type) },
         };
-        let places = Places::AtMost([0, 1, 1, 1, 1, 2, 2, 3][rng.below(8)]);
+        let places = PermitCount::AtMost([0, 1, 1, 1, 1, 2, 2, 3][rng.below(8)]);
         let action = if rng.chance(20) {
             ConcurrencyAction::Remove
         } else if scope.is_by_key() && rng.chance(30) {
             let key = FAIRNESS_KEYS[rng.below(FAIRNESS_KEYS.len())].to_owned();
-            let places = [None, Some(Places::Unlimited), Some(places), Some(places)][rng.below(4)];
+            let places =
+                [None, Some(PermitCount::Unlimited), Some(places), Some(places)][rng.below(4)];
             ConcurrencyAction::Set { places: None, overrides: vec![(key, places)] }
         } else {
             ConcurrencyAction::set(places)
@@ -213,7 +214,7 @@ impl Simulation {
         let Some(limits) = self.concurrency_limits() else { return true };
         for limit in limits.limits.values().filter(|limit| is_closed(limit)) {
             let overrides = limit.overrides.keys().map(|key| (key.clone(), None)).collect();
-            let action = ConcurrencyAction::Set { places: Some(Places::AtMost(2)), overrides };
+            let action = ConcurrencyAction::Set { places: Some(PermitCount::AtMost(2)), overrides };
             let node = self.pick_node();
             self.change_limit(node, limit.scope.clone(), action);
         }

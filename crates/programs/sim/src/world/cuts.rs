@@ -74,11 +74,11 @@ impl Simulation {
                 let input = Input::Request(ShardRequest::Hold(request), caller);
                 up.post.send(&mut cx, Addr::Shard(shard), MailboxMessage::Shard(input));
             }
-            BackupEvent::Answer { step, shard, held } if step == self.backup.step => {
+            BackupEvent::ShardResponse { step, shard, held } if step == self.backup.step => {
                 self.record_held(shard, held);
             }
             BackupEvent::Timeout(step) if step == self.backup.step => self.end_step(),
-            BackupEvent::Answer { .. } | BackupEvent::Timeout(_) => {}
+            BackupEvent::ShardResponse { .. } | BackupEvent::Timeout(_) => {}
             BackupEvent::Ship(cut) => {
                 if let Err(error) = self.ship(&cut) {
                     self.record.fail(

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::Simulation;
 use crate::{
-    message::{QuestionId, ShardCaller},
+    message::{PeerRequestId, ShardCaller},
     node::{Machine, disk::DiskImage, meta::META},
     sched::SimEvent,
     setup::Mutation,
@@ -166,7 +166,7 @@ impl Simulation {
                         Input::Request(request, ShardCaller::NOBODY),
                     );
                 } else {
-                    let nobody = QuestionId { at: cx.at, number: u64::MAX, attempt: None };
+                    let nobody = PeerRequestId { at: cx.at, number: u64::MAX, attempt: None };
                     up.post.request_local_meta(&mut cx, nobody, MetaRequest::Rows(0, from));
                 }
             }

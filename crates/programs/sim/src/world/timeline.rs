@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use everspan_backup_format::{
-    BaseOrder, CopiedBase, CutSummary, LogPosition, Manifest, ManifestKind, Planner, Progress,
-    RangeCheck, SegmentPart, ShippedRange, Writer, names,
+    CopiedSnapshot, CutSummary, LogPosition, Manifest, ManifestKind, Planner, Progress, RangeCheck,
+    SegmentPart, ShippedRange, SnapshotOrder, Writer, names,
 };
 use everspan_replication::MissingEntries;
 use everspan_shard::{LogSurvey, MergedRows, is_local_row};
@@ -35,7 +35,7 @@ pub(super) struct SimTimeline {
     manifests: Vec<Manifest>,
     segments: BTreeMap<String, SegmentPart>,
     base_parts: BTreeMap<String, Vec<(Bytes, Bytes)>>,
-    copies: BTreeMap<u32, BaseCopy>,
+    copies: BTreeMap<u32, SnapshotCopy>,
     /// The store takes nothing until then.
     away_until: Time,
     /// Number of moments that were restored and compared.
@@ -43,8 +43,8 @@ pub(super) struct SimTimeline {
 }
 
 #[derive(Debug)]
-struct BaseCopy {
-    order: BaseOrder,
+struct SnapshotCopy {
+    order: SnapshotOrder,
     /// The first row of the next part; none once all are stored.
     next: Option<Bytes>,
     parts: u32,
@@ -90,7 +90,7 @@ impl SimTimeline {
         let plan = planner.finish().map_err(wrong)?;
         let mut shards: BTreeMap<ShardId, Rows> = BTreeMap::new();
         for (shard, base) in plan.bases() {
-            for name in (0..base.parts).map(|part| names::base_part(&base.name, part)) {
+            for name in (0..base.parts).map(|part| names::snapshot_part(&base.name, part)) {
                 let rows = self.base_parts.get(&name).ok_or_else(|| missing(&name))?;
                 shards.entry(shard).or_default().extend(rows.iter().cloned());
             }
@@ -215,11 +215,11 @@ impl Simulation {
 
     fn begin_bases(&mut self) {
         let now = self.sched.now;
-        for shard in self.backup.timeline.progress.wanted_bases(now, KEEP) {
+        for shard in self.backup.timeline.progress.wanted_snapshots(now, KEEP) {
             let id = self.fresh_id();
             let timeline = &mut self.backup.timeline;
-            let Some(order) = timeline.progress.begin_base(shard, id, now) else { continue };
-            let copy = BaseCopy { order, next: Some(Bytes::new()), parts: 0 };
+            let Some(order) = timeline.progress.begin_snapshot(shard, id, now) else { continue };
+            let copy = SnapshotCopy { order, next: Some(Bytes::new()), parts: 0 };
             if timeline.copies.insert(shard.0, copy).is_none_or(|old| old.next.is_none()) {
                 let wait = self.sched.rng.millis(1, 300);
                 self.sched.after(wait, SimEvent::Backup(BackupEvent::Page(shard.0)));
@@ -238,15 +238,15 @@ impl Simulation {
         if let Some(Ok(page)) = table.map(|table| table.page(from, PART_BYTES)) {
             let (mut rows, next) = page.into_rows();
             rows.retain(|(key, _)| !is_local_row(key));
-            timeline.base_parts.insert(names::base_part(&copy.order.name, copy.parts), rows);
+            timeline.base_parts.insert(names::snapshot_part(&copy.order.name, copy.parts), rows);
             (copy.next, copy.parts) = (next, copy.parts + 1);
         }
         if copy.next.is_some() {
             let wait = self.sched.rng.millis(1, 300);
             self.sched.after(wait, SimEvent::Backup(BackupEvent::Page(shard)));
         } else if self.setup.mutation == Some(Mutation::EarlyBases) {
-            let copied = CopiedBase { parts: copy.parts, bytes: 0, applied: copy.order.index };
-            timeline.progress.finish_base(&copy.order.name, copied);
+            let copied = CopiedSnapshot { parts: copy.parts, bytes: 0, applied: copy.order.index };
+            timeline.progress.finish_snapshot(&copy.order.name, copied);
             timeline.copies.remove(&shard);
         }
     }
@@ -257,8 +257,8 @@ impl Simulation {
         let SimTimeline { progress, copies, .. } = &mut self.backup.timeline;
         for led in &survey.shards {
             if let Some(copy) = copies.get(&led.shard.0).filter(|copy| copy.next.is_none()) {
-                let copied = CopiedBase { parts: copy.parts, bytes: 0, applied: led.index };
-                progress.finish_base(&copy.order.name, copied);
+                let copied = CopiedSnapshot { parts: copy.parts, bytes: 0, applied: led.index };
+                progress.finish_snapshot(&copy.order.name, copied);
                 copies.remove(&led.shard.0);
             }
         }

@@ -10,7 +10,8 @@ use everspan_shard::{BusiestGates, GateMember, GateQuery, RateQuery};
 use everspan_types::{
     Error, NamespaceId, Result, RunId, Time,
     concurrency::{
-        ConcurrencyLimit, ConcurrencyScope, ConcurrencyState, GateName, Places, StartRate, gate_key,
+        ConcurrencyLimit, ConcurrencyScope, ConcurrencyState, GateName, PermitCount, StartRate,
+        gate_key,
     },
 };
 use futures::{StreamExt, TryStreamExt, stream};
@@ -158,7 +159,7 @@ async fn describe_keys(
     let found = service.placement.shards.busiest_gates(namespace, limit.number, rows).await?;
     let busiest = found.gates.iter().map(|load| admin::Gate {
         key: load.key.clone(),
-        places: limit.places_of(&load.key).count(),
+        places: limit.permits_of(&load.key).count(),
         holder_count: load.holder_count,
         waiter_count: load.waiter_count,
         ..admin::Gate::default()
@@ -186,7 +187,7 @@ async fn describe_gate(
     let mut shown = message(limit, None);
     shown.overrides.retain(|own| own.key == key);
     let gate = admin::Gate {
-        places: limit.places_of(&key).count(),
+        places: limit.permits_of(&key).count(),
         key,
         holder_count: report.holder_count,
         waiter_count: report.waiter_count,
@@ -274,9 +275,11 @@ fn action(r: &admin::SetConcurrencyLimitRequest) -> Result<ConcurrencyAction> {
                 "the request cannot set both `places` (the number of permits) and `unlimited`",
             ));
         }
-        (places, is_unlimited) => (places.is_some() || is_unlimited).then(|| Places::from(places)),
+        (places, is_unlimited) => {
+            (places.is_some() || is_unlimited).then(|| PermitCount::from(places))
+        }
     };
-    let set = r.overrides.iter().map(|own| (own.key.clone(), Some(Places::from(own.places))));
+    let set = r.overrides.iter().map(|own| (own.key.clone(), Some(PermitCount::from(own.places))));
     let removed = r.remove_overrides.iter().map(|key| (key.clone(), None));
     let mut overrides: Vec<_> = set.chain(removed).collect();
     if r.rate.is_some() && r.remove_rate {
@@ -307,7 +310,7 @@ fn message(
     limit: &ConcurrencyLimit,
     usage: Option<admin::ConcurrencyUsage>,
 ) -> admin::ConcurrencyLimit {
-    let own = |(key, places): (&String, &Places)| admin::ConcurrencyOverride {
+    let own = |(key, places): (&String, &PermitCount)| admin::ConcurrencyOverride {
         key: key.clone(),
         places: places.count(),
     };

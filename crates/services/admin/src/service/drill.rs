@@ -7,7 +7,7 @@ use std::{
 
 use everspan_admin_api::{Cluster, DrillAction, DrillProgress, StartDrillRequest};
 use everspan_chaos::{
-    CallSums, Drill, DrillAnswer, DrillKind, DrillQuestion, is_whole, reason_to_end,
+    CallSums, Drill, DrillKind, DrillPeerRequest, DrillPeerResponse, is_whole, reason_to_end,
 };
 use everspan_peers::Peers;
 use everspan_types::{Error, Result, wire::SLOW_NODES};
@@ -105,13 +105,13 @@ pub(super) async fn start(
     let until = Instant::now() + BEGIN + drill.lasts();
     let watch = DrillWatch { service: service.clone(), members: members(&cluster), drill };
     for node in &watch.members {
-        let question = DrillQuestion::Join(watch.drill.clone());
+        let question = DrillPeerRequest::Join(watch.drill.clone());
         let reason = match service.drills.request(*node, question).await {
-            DrillAnswer::Done => continue,
-            DrillAnswer::Refused(reason) => reason,
-            DrillAnswer::On(_) | DrillAnswer::Measured(..) | DrillAnswer::Over => {
-                "it sent an unexpected response".into()
-            }
+            DrillPeerResponse::Done => continue,
+            DrillPeerResponse::Refused(reason) => reason,
+            DrillPeerResponse::On(_)
+            | DrillPeerResponse::Measured(..)
+            | DrillPeerResponse::Over => "it sent an unexpected response".into(),
         };
         watch.end().await;
         let what = format!("node {node} does not take part: {reason}");
@@ -131,7 +131,7 @@ pub(super) async fn start(
 pub(super) async fn end(service: &AdminService) {
     if let Some(id) = service.drills.current() {
         for node in members(&service.cluster().await) {
-            service.drills.request(node, DrillQuestion::End(id)).await;
+            service.drills.request(node, DrillPeerRequest::End(id)).await;
         }
     }
 }
@@ -152,7 +152,7 @@ impl DrillWatch {
     async fn end(&self) {
         let starved = self.drill.nodes.iter().filter(|_| self.drill.kind == DrillKind::Starve);
         for node in starved.copied().chain(self.serving()).collect::<Vec<_>>() {
-            self.service.drills.request(node, DrillQuestion::End(self.drill.id)).await;
+            self.service.drills.request(node, DrillPeerRequest::End(self.drill.id)).await;
         }
     }
 
@@ -162,29 +162,29 @@ impl DrillWatch {
         let mut ended_because = String::new();
         let mut suffered = None;
         let question = match self.service.placement.peers.protocol() >= SLOW_NODES {
-            true => DrillQuestion::Measure(self.drill.id),
-            false => DrillQuestion::Describe(self.drill.id),
+            true => DrillPeerRequest::Measure(self.drill.id),
+            false => DrillPeerRequest::Describe(self.drill.id),
         };
         loop {
             sleep(POLL_INTERVAL).await;
             let mut is_over = Instant::now() >= until;
             for node in self.serving() {
                 match self.service.drills.request(node, question.clone()).await {
-                    DrillAnswer::On(sums) => {
+                    DrillPeerResponse::On(sums) => {
                         calls.insert(node, sums);
                         silent.remove(&node);
                     }
-                    DrillAnswer::Measured(sums, time) => {
+                    DrillPeerResponse::Measured(sums, time) => {
                         suffered = suffered.max(Some(time));
                         calls.insert(node, sums);
                         silent.remove(&node);
                     }
-                    DrillAnswer::Over if Instant::now() < until => {
+                    DrillPeerResponse::Over if Instant::now() < until => {
                         ended_because = "it was stopped by another request".into();
                         is_over = true;
                     }
-                    DrillAnswer::Over | DrillAnswer::Done => {}
-                    DrillAnswer::Refused(_) => *silent.entry(node).or_default() += 1,
+                    DrillPeerResponse::Over | DrillPeerResponse::Done => {}
+                    DrillPeerResponse::Refused(_) => *silent.entry(node).or_default() += 1,
                 }
             }
             let missing = silent.iter().filter(|(_, times)| **times >= SILENT_MAX);
@@ -210,7 +210,7 @@ impl DrillWatch {
         }
         // They could not be notified of an early end.
         for node in &self.drill.nodes {
-            self.service.drills.request(*node, DrillQuestion::End(self.drill.id)).await;
+            self.service.drills.request(*node, DrillPeerRequest::End(self.drill.id)).await;
         }
         tracing::info!(ended_because, is_whole_again, "finished monitoring the drill");
         let last = DrillProgress {

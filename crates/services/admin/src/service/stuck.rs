@@ -26,10 +26,10 @@ pub(super) async fn list(
     }
     let run = (workflow_id.as_str(), run_id.as_str());
     let (verdicts, lines) = match frontend.diagnosis().is_suspended(namespace) {
-        true => (Vec::new(), everspan_rpcs::LineVerdicts::default()),
+        true => (Vec::new(), everspan_rpcs::LimitVerdicts::default()),
         false => (
             frontend.diagnosis().run_verdicts(namespace, RpcSubject::Workflow, run).await?,
-            frontend.diagnosis().run_line_verdicts(namespace, run).await?,
+            frontend.diagnosis().run_limit_verdicts(namespace, run).await?,
         ),
     };
     // Many activities can have the same cause.

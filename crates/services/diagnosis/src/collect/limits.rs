@@ -1,4 +1,4 @@
-//! Collects the facts for [`crate::lines`] from the gates and their holders.
+//! Collects the facts for [`crate::limit_queues`] from the gates and their holders.
 
 use std::{
     cmp::Reverse,
@@ -7,13 +7,13 @@ use std::{
 
 use everspan_clock::now;
 use everspan_execution::{RunDependency, gate::GateId};
-use everspan_rpcs::LineVerdicts;
+use everspan_rpcs::LimitVerdicts;
 use everspan_shard::{GateQuery, ObstaclesCall, RateQuery};
 use everspan_types::{NamespaceId, Result, RunId, concurrency::GateName, stuck::StuckGroup};
 use futures::future::join_all;
 
 use super::Diagnosis;
-use crate::lines::{self, StandingLine};
+use crate::limit_queues::{self, StalledQueue};
 
 /// Most lines of a namespace that are looked at: the longest ones.
 const LINES_MAX: u32 = 100;
@@ -24,33 +24,33 @@ const RUNS_MAX: usize = 1_000;
 const RUNS_AT_ONCE: usize = 32;
 
 /// Why the queue of a gate is not moving.
-pub(super) enum LineState {
-    Standing(StandingLine),
+pub(super) enum LimitQueueState {
+    Standing(StalledQueue),
     RateLimited(StuckGroup),
 }
 
 impl Diagnosis {
-    /// Like [`Self::judge_lines`], by name. The lines of a soft-deleted namespace stand on purpose.
-    pub async fn line_verdicts(&self, namespace: &str) -> LineVerdicts {
+    /// Like [`Self::judge_limits`], by name. The lines of a soft-deleted namespace stand on purpose.
+    pub async fn limit_verdicts(&self, namespace: &str) -> LimitVerdicts {
         let id = self.meta.snapshot().namespace(namespace).map(|found| found.id);
         match id {
-            Ok(id) if !self.is_suspended(namespace) => self.judge_lines(id).await,
-            _ => LineVerdicts::default(),
+            Ok(id) if !self.is_suspended(namespace) => self.judge_limits(id).await,
+            _ => LimitVerdicts::default(),
         }
     }
 
     /// The verdicts on the lines of a namespace's concurrency limits. What a shard does not answer counts as moving.
-    pub async fn judge_lines(&self, namespace: NamespaceId) -> LineVerdicts {
-        let (states, mut is_partial) = self.standing_lines(namespace).await;
+    pub async fn judge_limits(&self, namespace: NamespaceId) -> LimitVerdicts {
+        let (states, mut is_partial) = self.stalled_queues(namespace).await;
         let (mut standing, mut delays) = (Vec::new(), Vec::new());
         for state in states {
             match state {
-                LineState::Standing(line) => standing.push(line),
-                LineState::RateLimited(delay) => delays.push(delay),
+                LimitQueueState::Standing(line) => standing.push(line),
+                LimitQueueState::RateLimited(delay) => delays.push(delay),
             }
         }
         let mut next: Vec<String> =
-            standing.iter().rev().flat_map(StandingLine::workflows).cloned().collect();
+            standing.iter().rev().flat_map(StalledQueue::workflows).cloned().collect();
         let (mut seen, mut waits) = (BTreeSet::new(), BTreeMap::new());
         while !next.is_empty() && seen.len() < RUNS_MAX {
             let mut ids = next.split_off(next.len().saturating_sub(RUNS_AT_ONCE));
@@ -68,13 +68,13 @@ impl Diagnosis {
                 waits.insert(id, dependency);
             }
         }
-        let mut groups = lines::judge(&standing, waits, now(), self.limits.line_stall_max);
+        let mut groups = limit_queues::judge(&standing, waits, now(), self.limits.line_stall_max);
         groups.extend(delays);
-        LineVerdicts { groups, is_partial }
+        LimitVerdicts { groups, is_partial }
     }
 
     /// The lines that stand, and whether an error hides others.
-    async fn standing_lines(&self, namespace: NamespaceId) -> (Vec<LineState>, bool) {
+    async fn stalled_queues(&self, namespace: NamespaceId) -> (Vec<LimitQueueState>, bool) {
         let snapshot = self.meta.snapshot();
         let limits: Vec<_> = snapshot.concurrency_limits_of(namespace).cloned().collect();
         // An import stops loans too, so each family would look like a deadlock.
@@ -97,7 +97,7 @@ impl Diagnosis {
                 };
                 let loads = busiest.gates.into_iter().filter(|load| load.waiter_count > 0);
                 // A line without places stands on purpose.
-                let loads = loads.filter(|load| rule.places_of(&load.key).admits(0));
+                let loads = loads.filter(|load| rule.permits_of(&load.key).admits(0));
                 gates.extend(loads.map(|load| {
                     // Queues that wait only for their rate must not crowd out stalled ones.
                     let is_paced = rule.rate.is_some() && rule.admits(&load.key, load.holder_count);
@@ -107,19 +107,19 @@ impl Diagnosis {
         }
         gates.sort_unstable();
         gates.truncate(LINES_MAX as usize);
-        let reads = gates.into_iter().map(|(.., gate)| self.line_state(namespace, gate, None));
+        let reads = gates.into_iter().map(|(.., gate)| self.limit_state(namespace, gate, None));
         let lines = join_all(reads).await;
         is_partial |= lines.iter().any(Result::is_err);
         (lines.into_iter().flatten().flatten().collect(), is_partial)
     }
 
     /// None if the queue is moving. A delay is that of the waiter `position_of`, if there is one.
-    pub(super) async fn line_state(
+    pub(super) async fn limit_state(
         &self,
         namespace: NamespaceId,
         id: GateId,
         position_of: Option<(RunId, Option<String>)>,
-    ) -> Result<Option<LineState>> {
+    ) -> Result<Option<LimitQueueState>> {
         let snapshot = self.meta.snapshot();
         let rate = snapshot
             .concurrency_limits_of(namespace)
@@ -139,11 +139,11 @@ impl Diagnosis {
             if found.has_free_permit {
                 let start = found.start.or(found.next_start);
                 return Ok(start
-                    .and_then(|at| lines::rate_delay(&id, &report, rate, at))
-                    .map(LineState::RateLimited));
+                    .and_then(|at| limit_queues::rate_delay(&id, &report, rate, at))
+                    .map(LimitQueueState::RateLimited));
             }
         }
         let wait = self.limits.unpolled_task_wait_max;
-        Ok(StandingLine::of(id, report, MEMBERS_MAX, now(), wait).map(LineState::Standing))
+        Ok(StalledQueue::of(id, report, MEMBERS_MAX, now(), wait).map(LimitQueueState::Standing))
     }
 }

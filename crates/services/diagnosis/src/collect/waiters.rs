@@ -7,7 +7,7 @@ use everspan_execution::{gate::GateId, state::permits::WAITERS};
 use everspan_proto::{
     common::WorkflowExecution, workflowservice::DescribeWorkflowExecutionRequest,
 };
-use everspan_rpcs::LineVerdicts;
+use everspan_rpcs::LimitVerdicts;
 use everspan_shard::call::{Request, ShardCall};
 use everspan_types::{
     NamespaceId, Result, RunId, TaskKind,
@@ -16,8 +16,8 @@ use everspan_types::{
 use futures::future::join_all;
 use serde::Deserialize;
 
-use super::{Diagnosis, limits::LineState};
-use crate::lines;
+use super::{Diagnosis, limits::LimitQueueState};
+use crate::limit_queues;
 
 /// Longest wait for the description of the run.
 const DESCRIBE_WAIT: Duration = Duration::from_secs(8);
@@ -42,31 +42,31 @@ impl Diagnosis {
     ///
     /// # Errors
     /// `NOT_FOUND` if there is no such namespace or run, and `UNAVAILABLE` if its shard has no leader.
-    pub async fn run_line_verdicts(
+    pub async fn run_limit_verdicts(
         &self,
         namespace: &str,
         run: (&str, &str),
-    ) -> Result<LineVerdicts> {
+    ) -> Result<LimitVerdicts> {
         let id = self.meta.snapshot().namespace(namespace)?.id;
         let (waiters, queues) = self.first_waiters(id, namespace, run).await?;
-        let subjects: Vec<String> = waiters.keys().map(lines::subject).collect();
+        let subjects: Vec<String> = waiters.keys().map(limit_queues::subject).collect();
         let reads =
-            waiters.into_iter().map(|(gate, waiter)| self.line_state(id, gate, Some(waiter)));
+            waiters.into_iter().map(|(gate, waiter)| self.limit_state(id, gate, Some(waiter)));
         let (mut found, mut is_standing, mut is_unexplained) =
-            (LineVerdicts::default(), false, false);
+            (LimitVerdicts::default(), false, false);
         for state in join_all(reads).await {
             match state {
-                Ok(Some(LineState::RateLimited(delay))) => {
+                Ok(Some(LimitQueueState::RateLimited(delay))) => {
                     found.groups.push(StuckGroup { count: 1, ..delay })
                 }
-                Ok(Some(LineState::Standing(_))) => is_standing = true,
+                Ok(Some(LimitQueueState::Standing(_))) => is_standing = true,
                 Ok(None) => is_unexplained = true,
                 Err(_) => found.is_partial = true,
             }
         }
         if is_standing {
             // A deadlock can involve any queue of the namespace.
-            let all = self.judge_lines(id).await;
+            let all = self.judge_limits(id).await;
             let is_own =
                 |line: &StuckGroup| line.cause.is_stuck() && subjects.contains(&line.subject);
             found.groups.extend(all.groups.into_iter().filter(is_own));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use everspan_archive_format::names;
 use everspan_archiver::{ArchiveStores, WriteError, leave_note, newest_root};
-use everspan_meta::{ArchivalRequest, ArchiveChange, ArchivePlace, NamespaceArchive};
+use everspan_meta::{ArchivalRequest, ArchiveChange, ArchiveLocation, NamespaceArchive};
 use everspan_proto::{
     common::WorkflowExecution, namespace::NamespaceConfig, workflowservice as api,
 };
@@ -124,7 +124,7 @@ impl Frontend {
                 "Cannot update existing archival URI: {error}. Copy all of {from} to {to} first"
             ))
         })?;
-        let place = ArchivePlace {
+        let place = ArchiveLocation {
             history_uri: new.history_uri.clone(),
             visibility_uri: new.visibility_uri.clone(),
             root,

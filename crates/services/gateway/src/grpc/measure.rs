@@ -116,7 +116,7 @@ impl Frontend {
             let limited: Vec<NamespaceId> =
                 self.meta().snapshot().concurrency.values().map(|all| all.namespace).collect();
             for namespace in limited {
-                let lines = self.diagnosis().judge_lines(namespace).await;
+                let lines = self.diagnosis().judge_limits(namespace).await;
                 cut.extend(lines.is_partial.then_some(namespace));
                 for line in lines.groups.into_iter().filter(|line| line.cause.is_stuck()) {
                     *series.entry((namespace, line.cause)).or_default() += line.count;

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use everspan_clock::unskipped;
-use everspan_peers::{RawAnswer, Topic};
+use everspan_peers::{RawResponse, Topic};
 use everspan_proto::{
     enums::{TaskQueueType, WorkerStatus},
     worker::{WorkerHeartbeat, WorkerInfo, WorkerListInfo},
@@ -19,7 +19,7 @@ use futures::future::join_all;
 use prost::Message;
 
 use super::{CallContext, Frontend};
-use crate::{questions::Question, validate, workers::WorkerRegistry};
+use crate::{peer_requests::FrontendRequest, validate, workers::WorkerRegistry};
 
 /// Longest time for other nodes to receive a heartbeat.
 const HEARTBEAT_FORWARD_TIMEOUT: Duration = Duration::from_millis(500);
@@ -72,7 +72,7 @@ impl Frontend {
         if peers.is_alone() {
             return;
         }
-        let question = wire::to_bytes(&Question::Heartbeats(of, encoded));
+        let question = wire::to_bytes(&FrontendRequest::Heartbeats(of, encoded));
         let view = peers.view();
         let others = view.nodes().filter(|node| *node != peers.me()).map(|node| {
             peers.request(node, Topic::Frontend, question.clone(), HEARTBEAT_FORWARD_TIMEOUT)
@@ -85,12 +85,12 @@ impl Frontend {
     ///
     /// # Errors
     /// If the question is malformed.
-    pub fn answer(&self, question: &[u8]) -> RawAnswer {
+    pub fn answer(&self, question: &[u8]) -> RawResponse {
         let question = wire::from_bytes(question)?;
         let (of, heartbeats) = match question {
-            Question::Heartbeats(of, heartbeats) => (of, heartbeats),
-            Question::Calls(question) => return self.inner.calls.handle_question(question),
-            Question::Sightings(of) => {
+            FrontendRequest::Heartbeats(of, heartbeats) => (of, heartbeats),
+            FrontendRequest::Calls(question) => return self.inner.calls.handle_peer_request(question),
+            FrontendRequest::Sightings(of) => {
                 let sightings = self.diagnosis().sightings().of(everspan_clock::now(), of);
                 return Ok(wire::to_bytes(&sightings));
             }

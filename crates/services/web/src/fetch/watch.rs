@@ -10,7 +10,7 @@ use everspan_types::{rpc::RpcSubject, stuck::RunVerdict};
 use tonic::Status;
 
 use super::{
-    places::{self, WaitDetail},
+    permits::{self, WaitDetail},
     reader,
 };
 use crate::{
@@ -141,7 +141,7 @@ async fn open_workflow(
     let verdicts = verdicts(visit, run, described).await;
     let mut troubles = trouble::troubles(described, code_failure(&recent), &verdicts, visit.now);
     if troubles.is_empty() && state::working(described).is_none() {
-        troubles = places::troubles(visit, run, described, WaitDetail::Row).await;
+        troubles = permits::troubles(visit, run, described, WaitDetail::Row).await;
     }
     let mut lanes = RunSteps::default();
     recent.iter().rev().for_each(|event| lanes.fold_with(event, &WORDING));
@@ -157,7 +157,7 @@ async fn activity(
     let found = describe_activity(visit, run.clone(), false).await?;
     let info = found.info.unwrap_or_default();
     let state = standalone::activity(&info, found.outcome.as_ref(), visit.now);
-    let state = places::of_activity(visit, &run, info.search_attributes.as_ref(), state).await;
+    let state = permits::of_activity(visit, &run, info.search_attributes.as_ref(), state).await;
     let state = judged(visit, RpcSubject::Activity, &run, state).await;
     let status = listing::activity_status(info.status());
     let took = listing::took(info.schedule_time.as_ref(), info.close_time.as_ref());

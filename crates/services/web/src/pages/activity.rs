@@ -10,8 +10,8 @@ use super::{change, progress, question::back};
 use crate::{
     answer,
     extract::Change,
-    fetch::{places, watch},
-    frame::{Frame, Parts, Place, Screen},
+    fetch::{permits, watch},
+    frame::{Frame, Parts, Screen, SidebarEntry},
     listing::{ExecutionKind, activity_status},
     live::{self, View},
     paths::ROOT,
@@ -19,7 +19,7 @@ use crate::{
     problem::Problem,
     run::{
         RunName, failure,
-        places::is_attribute,
+        permits::is_attribute,
         progress::RunningActivity,
         standalone,
         state::{RunState, is_open},
@@ -55,12 +55,12 @@ impl View for Activity {
         let mut parts = Parts::default();
         let info = found.info.clone().unwrap_or_default();
         let state = standalone::activity(&info, found.outcome.as_ref(), visit.now);
-        let state = places::of_activity(visit, &run, info.search_attributes.as_ref(), state).await;
+        let state = permits::of_activity(visit, &run, info.search_attributes.as_ref(), state).await;
         let state = watch::judged(visit, RpcSubject::Activity, &run, state).await;
         let is_lost = state.mark == Mark::Stuck && is_worker_gone(visit, &run).await;
         let lost_start = time::read(info.last_started_time.as_ref()).filter(|_| is_lost);
         let page = parts.keep("page", draw(visit, &run, &found, &state, lost_start));
-        Ok(Screen::new(&run.id, Place::Executions, page).live(parts))
+        Ok(Screen::new(&run.id, SidebarEntry::Executions, page).live(parts))
     }
 }
 

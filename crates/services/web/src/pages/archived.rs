@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 use crate::{
     extract::Segments,
     filter::{PLACEHOLDER, STATES, Search, StateChoice},
-    frame::{Place, Screen},
+    frame::{Screen, SidebarEntry},
     listing::{ExecutionKind, Listed, ListedPage},
     live::{self, View},
     paths::{self, Address, ROOT},
@@ -99,7 +99,7 @@ impl View for ArchivedList {
             @if has_archive { (self.bar()) }
             (content)
         };
-        Ok(Screen::new("Archive", Place::Executions, main))
+        Ok(Screen::new("Archive", SidebarEntry::Executions, main))
     }
 
     async fn changed(&mut self, _: &Visit) {

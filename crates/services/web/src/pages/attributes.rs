@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     extract::Segments,
-    frame::{Parts, Place, Screen},
+    frame::{Parts, Screen, SidebarEntry},
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{
@@ -28,7 +28,7 @@ use crate::{
 
 const LIST: &str = "attributes";
 const COLLECTION: Collection =
-    Collection { segment: LIST, title: "Search attributes", place: Place::Attributes };
+    Collection { segment: LIST, title: "Search attributes", place: SidebarEntry::Attributes };
 /// The types with the words that commands know, and what each is for.
 const KINDS: [(Kind, &str, &str); 7] = [
     (Kind::Keyword, "Keyword", "Keyword: an ID or a name, matched exactly"),
@@ -87,7 +87,7 @@ impl View for AttributeList {
                 (self.table(&system, false))
             }
         };
-        Ok(Screen::new("Search attributes", Place::Attributes, main).live(parts))
+        Ok(Screen::new("Search attributes", SidebarEntry::Attributes, main).live(parts))
     }
 }
 

@@ -26,7 +26,7 @@ use crate::{
     extract::{Change, Segments},
     fetch::lists,
     filter::StateChoice,
-    frame::{Frame, Place},
+    frame::{Frame, SidebarEntry},
     listing::{ExecutionKind, KINDS},
     paths::{Address, ROOT},
     pieces::{
@@ -273,7 +273,7 @@ async fn question(
         button: &format!("{} {number} {many}", bulk.name()),
         weight: if bulk == Bulk::Terminate { Weight::Danger } else { Weight::Usual },
     };
-    answer::page(visit, &frame, &question.screen(visit, Place::Executions))
+    answer::page(visit, &frame, &question.screen(visit, SidebarEntry::Executions))
 }
 
 /// The operation of the request.

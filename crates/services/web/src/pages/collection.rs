@@ -10,7 +10,7 @@ use super::question::{ChangeQuestion, Weight};
 use crate::{
     answer,
     extract::{Change, Segments},
-    frame::Place,
+    frame::SidebarEntry,
     paths::Address,
     pieces::{
         form::{FieldErrors, FormFields},
@@ -25,7 +25,7 @@ pub(super) struct Collection {
     /// Segment of its address after the namespace.
     pub(super) segment: &'static str,
     pub(super) title: &'static str,
-    pub(super) place: Place,
+    pub(super) place: SidebarEntry,
 }
 
 /// A request for a form, or its submission.

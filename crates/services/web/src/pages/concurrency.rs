@@ -12,12 +12,12 @@ use tonic::Status;
 use super::collection;
 use crate::{
     extract::Segments,
-    frame::{Parts, Place, Screen},
+    frame::{Parts, Screen, SidebarEntry},
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{line::Sentence, mark::Mark, text},
     problem::Problem,
-    run::places,
+    run::permits,
     visit::Visit,
 };
 
@@ -140,7 +140,7 @@ impl View for LimitList {
             }
             (parts.keep("limits", self.table(&limits)))
         };
-        Ok(Screen::new(TITLE, Place::Concurrency, main).live(parts))
+        Ok(Screen::new(TITLE, SidebarEntry::Concurrency, main).live(parts))
     }
 }
 
@@ -174,7 +174,7 @@ impl LimitList {
         html! {
             tr {
                 td.icon { (mark(limit.usage.unwrap_or_default().holder_count).silent()) }
-                td.lead title=(name) { a href=(places::address(&self.namespace, limit.number, "")) { (name) } }
+                td.lead title=(name) { a href=(permits::address(&self.namespace, limit.number, "")) { (name) } }
                 td.sub title=(rule.text()) { (rule) }
                 (counts(limit.usage.map(|usage| (usage.holder_count, usage.waiter_count))))
             }

@@ -15,7 +15,7 @@ use maud::{Markup, html};
 use super::deployments::{routing, share};
 use crate::{
     extract::Segments,
-    frame::{Parts, Place, Screen},
+    frame::{Parts, Screen, SidebarEntry},
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{form, line::Sentence, mark::Mark, text, time},
@@ -123,7 +123,7 @@ impl DeploymentPage {
         let head = parts.keep("head", self.head(visit, info));
         let versions = parts.keep("versions", self.versions(visit, info, queues));
         let main = html! { (head) (versions) };
-        Screen::new(&self.name, Place::Deployments, main).live(parts)
+        Screen::new(&self.name, SidebarEntry::Deployments, main).live(parts)
     }
 
     fn head(&self, visit: &Visit, info: &WorkerDeploymentInfo) -> Markup {

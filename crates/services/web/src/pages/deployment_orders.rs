@@ -17,7 +17,7 @@ use super::{
 use crate::{
     answer,
     extract::{Change, Segments},
-    frame::{Frame, Place},
+    frame::{Frame, SidebarEntry},
     paths::{Address, ROOT},
     pieces::form::{self, Field, FieldErrors, FormFields},
     problem::{self, Problem},
@@ -179,7 +179,7 @@ impl RoutingQuestion {
             button,
             weight: if is_danger { Weight::Danger } else { Weight::Usual },
         };
-        answer::page(visit, &frame, &question.screen(visit, Place::Deployments))
+        answer::page(visit, &frame, &question.screen(visit, SidebarEntry::Deployments))
     }
 
     fn fields(&self, errors: &FieldErrors, routing: &RoutingConfig) -> Markup {

@@ -11,7 +11,7 @@ use maud::{Markup, html};
 
 use crate::{
     extract::Segments,
-    frame::{Parts, Place, Screen},
+    frame::{Parts, Screen, SidebarEntry},
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{
@@ -144,7 +144,7 @@ impl DeploymentList {
                 }
             }
         };
-        let screen = Screen::new("Deployments", Place::Deployments, main).live(parts);
+        let screen = Screen::new("Deployments", SidebarEntry::Deployments, main).live(parts);
         Screen { form: if is_empty { "empty" } else { "" }, ..screen }
     }
 

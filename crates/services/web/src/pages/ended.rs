@@ -9,7 +9,7 @@ use super::question::{ChangeQuestion, Weight, back};
 use crate::{
     answer,
     extract::Change,
-    frame::{Frame, Place},
+    frame::{Frame, SidebarEntry},
     listing::{ExecutionKind, KINDS},
     paths::ROOT,
     pieces::form::Field,
@@ -97,7 +97,7 @@ async fn question(
         button: &format!("{verb} this {}", kind.one()),
         weight: if danger { Weight::Danger } else { Weight::Usual },
     };
-    let screen = question.screen(visit, Place::Executions);
+    let screen = question.screen(visit, SidebarEntry::Executions);
     answer::page(visit, &Frame::read(visit, Some(&run.namespace)).await, &screen)
 }
 

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     extract::Segments,
-    frame::{Parts, Place, Screen, namespaces},
+    frame::{Parts, Screen, SidebarEntry, namespaces},
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{
@@ -33,7 +33,7 @@ use crate::{
 
 const LIST: &str = "endpoints";
 const COLLECTION: Collection =
-    Collection { segment: LIST, title: "Nexus endpoints", place: Place::Endpoints };
+    Collection { segment: LIST, title: "Nexus endpoints", place: SidebarEntry::Endpoints };
 /// Most endpoints of the list.
 const ROWS: i32 = 1_000;
 /// Segment of a new endpoint, in place of an ID.
@@ -91,7 +91,7 @@ impl View for EndpointList {
             }
             (parts.keep("endpoints", self.table(&endpoints, visit.now, may_change)))
         };
-        Ok(Screen::new("Nexus endpoints", Place::Endpoints, main).live(parts))
+        Ok(Screen::new("Nexus endpoints", SidebarEntry::Endpoints, main).live(parts))
     }
 }
 

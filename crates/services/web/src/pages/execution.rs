@@ -26,10 +26,10 @@ use super::{
 use crate::{
     fetch::{
         details::CurrentDetails,
-        places::{self, WaitDetail},
+        permits::{self, WaitDetail},
         reader, watch,
     },
-    frame::{Parts, Place, Screen},
+    frame::{Parts, Screen, SidebarEntry},
     live::{self, View},
     paths::{self, Address, ROOT},
     pieces::{form, mark::Mark, text, time},
@@ -140,7 +140,7 @@ impl View for Execution {
         let (shared, verdicts, mut waits) = futures::join!(
             reader::lanes(visit, &run, length),
             watch::verdicts(visit, &run, &described),
-            places::troubles(visit, &run, &described, WaitDetail::Page),
+            permits::troubles(visit, &run, &described, WaitDetail::Page),
         );
         let code = watch::code_failure(&seen.table.latest);
         let mut troubles = trouble::troubles(&described, code, &verdicts, visit.now);
@@ -229,7 +229,11 @@ impl Execution {
         let table = parts.keep("events", seen.table.draw(&self.params, shown.run, lanes));
         let archived = shown.archived(seen.source);
         if seen.source == reader::HistorySource::Missing {
-            return Screen::new(id, Place::Executions, html! { (head) (about) (archived) (facts) });
+            return Screen::new(
+                id,
+                SidebarEntry::Executions,
+                html! { (head) (about) (archived) (facts) },
+            );
         }
         let stream =
             stream::section(&mut parts, (shown.run, seen.length), lanes, &self.details.metadata);
@@ -251,7 +255,7 @@ impl Execution {
             (facts)
             (history::section(&self.params, &seen.table, shown.run, lanes, table))
         };
-        Screen::new(id, Place::Executions, main).live(parts)
+        Screen::new(id, SidebarEntry::Executions, main).live(parts)
     }
 
     fn timeline(&self, visit: &Visit, shown: &Shown<'_>, seen: &Seen, lanes: &RunSteps) -> Markup {

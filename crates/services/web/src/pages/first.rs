@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use crate::{
-    frame::{Parts, Place, Screen},
+    frame::{Parts, Screen, SidebarEntry},
     paths::Address,
     pieces::{mark::Mark, text},
     visit::Visit,
@@ -143,13 +143,13 @@ pub(super) fn worker(visit: &Visit, namespace: &str, sdk: &str) -> Screen {
             (steps(&visit.grpc_address(), namespace, "worker", sdk))
         }
     };
-    Screen::new("Start a worker", Place::Queues, main)
+    Screen::new("Start a worker", SidebarEntry::Queues, main)
 }
 
 /// The page. `sdk` is the key of the language that the reader chose.
 pub(super) fn screen(visit: &Visit, namespace: &str, sdk: &str) -> Screen {
     let main = draw(&visit.grpc_address(), namespace, sdk);
-    let screen = Screen::new("Executions", Place::Executions, main).live(Parts::default());
+    let screen = Screen::new("Executions", SidebarEntry::Executions, main).live(Parts::default());
     Screen { form: "first", ..screen }
 }
 

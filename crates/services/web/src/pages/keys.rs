@@ -21,7 +21,7 @@ use super::{
 use crate::{
     answer,
     extract::Segments,
-    frame::{Frame, Parts, Place, Screen, namespaces},
+    frame::{Frame, Parts, Screen, SidebarEntry, namespaces},
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{
@@ -34,7 +34,8 @@ use crate::{
 };
 
 const LIST: &str = "keys";
-const COLLECTION: Collection = Collection { segment: LIST, title: "API keys", place: Place::Keys };
+const COLLECTION: Collection =
+    Collection { segment: LIST, title: "API keys", place: SidebarEntry::Keys };
 /// Time before the end of a key in which somebody should replace it.
 const SOON: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long a key is valid unless the reader says otherwise.
@@ -106,7 +107,7 @@ impl View for KeyList {
             (parts.keep("why", why))
             (parts.keep("keys", self.table(&keys, visit.now)))
         };
-        Ok(Screen::new("API keys", Place::Keys, main).live(parts))
+        Ok(Screen::new("API keys", SidebarEntry::Keys, main).live(parts))
     }
 }
 
@@ -220,7 +221,8 @@ impl EntryForm for CreateKey {
         };
         let frame = Frame::read(visit, Some(namespace)).await;
         let main = secret(&created, &Address::within(namespace, &[LIST]).get());
-        let mut answer = answer::page(visit, &frame, &Screen::new("API key", Place::Keys, main));
+        let mut answer =
+            answer::page(visit, &frame, &Screen::new("API key", SidebarEntry::Keys, main));
         // The secret must not stay in the browser's files.
         answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         Ok(FormOutcome::Page(answer))

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     answer,
     extract::Segments,
-    frame::{Frame, Parts, Place, Screen},
+    frame::{Frame, Parts, Screen, SidebarEntry},
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{
@@ -35,7 +35,7 @@ use crate::{
 const LIST: &str = "notifications";
 const TITLE: &str = "Notifications";
 const COLLECTION: Collection =
-    Collection { segment: LIST, title: TITLE, place: Place::Notifications };
+    Collection { segment: LIST, title: TITLE, place: SidebarEntry::Notifications };
 const FORMATS: [(&str, &str); 3] = [
     ("", "Detect from the URL"),
     ("webhook", "Webhook: a signed request for each event"),
@@ -106,7 +106,7 @@ impl View for SubscriptionsView {
             }
             (parts.keep("subscriptions", sections))
         };
-        Ok(Screen::new(TITLE, Place::Notifications, main).live(parts))
+        Ok(Screen::new(TITLE, SidebarEntry::Notifications, main).live(parts))
     }
 }
 
@@ -216,7 +216,7 @@ impl EntryForm for AddSubscription {
         };
         let frame = Frame::read(visit, Some(namespace)).await;
         let mut answer =
-            answer::page(visit, &frame, &Screen::new(TITLE, Place::Notifications, main));
+            answer::page(visit, &frame, &Screen::new(TITLE, SidebarEntry::Notifications, main));
         answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         Ok(FormOutcome::Page(answer))
     }

@@ -10,7 +10,7 @@ use maud::{Markup, html};
 use super::question::back;
 use crate::{
     fetch::watch,
-    frame::{Parts, Place, Screen},
+    frame::{Parts, Screen, SidebarEntry},
     listing::{ExecutionKind, operation_status},
     live::{self, View},
     paths::ROOT,
@@ -50,7 +50,7 @@ impl View for Operation {
         let state = standalone::operation(&info, failure, visit.now);
         let state = watch::judged(visit, RpcSubject::Operation, &run, state).await;
         let page = parts.keep("page", draw(visit, &run, &found, &state));
-        Ok(Screen::new(&run.id, Place::Executions, page).live(parts))
+        Ok(Screen::new(&run.id, SidebarEntry::Executions, page).live(parts))
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
     answer,
     extract::Change,
     fetch::handlers,
-    frame::{Frame, Place, Screen},
+    frame::{Frame, Screen, SidebarEntry},
     listing::ExecutionKind,
     paths::ROOT,
     pieces::{
@@ -73,7 +73,7 @@ async fn screen(run: RunName, params: FormFields, visit: Visit) -> HttpResponse 
             }
         }
     };
-    answer::page(&visit, &frame, &Screen::new(title, Place::Executions, main))
+    answer::page(&visit, &frame, &Screen::new(title, SidebarEntry::Executions, main))
 }
 
 async fn result(visit: &Visit, run: &RunName, params: &FormFields) -> Markup {

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 
 use crate::{
     answer,
-    frame::{Frame, Place, Screen},
+    frame::{Frame, Screen, SidebarEntry},
     listing::ExecutionKind,
     paths::Address,
     pieces::form,
@@ -40,7 +40,7 @@ pub(super) struct ChangeQuestion<'q> {
 }
 
 impl ChangeQuestion<'_> {
-    pub(super) fn screen(&self, visit: &Visit, place: Place) -> Screen {
+    pub(super) fn screen(&self, visit: &Visit, place: SidebarEntry) -> Screen {
         let button = match self.weight {
             Weight::Usual => "button main",
             Weight::Danger => "button danger",
@@ -74,7 +74,7 @@ impl ChangeQuestion<'_> {
         &self,
         visit: &Visit,
         namespace: &str,
-        place: Place,
+        place: SidebarEntry,
     ) -> HttpResponse {
         let frame = Frame::read(visit, Some(namespace)).await;
         answer::page(visit, &frame, &self.screen(visit, place))

@@ -27,7 +27,7 @@ use super::{
 use crate::{
     extract::Segments,
     fetch::lists,
-    frame::{Parts, Place, Screen},
+    frame::{Parts, Screen, SidebarEntry},
     listing::{ExecutionKind, KINDS, Listed},
     live::{self, View},
     paths::{Address, ROOT},
@@ -235,7 +235,7 @@ impl QueuePage {
         let waiting = parts.keep("waiting", self.waiting(whole, visit.now));
         let limits = parts.keep("limits", self.limits(visit, kinds, concurrency));
         let main = html! { (head) (why) (tasks) (workers) (waiting) (limits) };
-        Screen::new(&self.name, Place::Queues, main).live(parts)
+        Screen::new(&self.name, SidebarEntry::Queues, main).live(parts)
     }
 
     fn head(&self, visit: &Visit, whole: &ListedQueue) -> Markup {
@@ -335,7 +335,7 @@ impl QueuePage {
             })
             .collect();
         for limit in concurrency {
-            let to = crate::run::places::address(&self.namespace, limit.number, "");
+            let to = crate::run::permits::address(&self.namespace, limit.number, "");
             let waiters = limit.usage.map(|usage| usage.waiter_count).filter(|count| *count > 0);
             let rule = html! {
                 a.link href=(to) { (super::concurrency::rule(limit)) }

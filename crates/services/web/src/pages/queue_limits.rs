@@ -19,7 +19,7 @@ use super::{
 use crate::{
     answer,
     extract::{Change, Segments},
-    frame::{Frame, Place},
+    frame::{Frame, SidebarEntry},
     paths::{Address, ROOT},
     pieces::form::{self, Field, FieldErrors, FormFields},
     problem::{self, Problem},
@@ -182,7 +182,7 @@ async fn question(
         weight: Weight::Usual,
     };
     let frame = Frame::read(visit, Some(namespace)).await;
-    answer::page(visit, &frame, &question.screen(visit, Place::Queues))
+    answer::page(visit, &frame, &question.screen(visit, SidebarEntry::Queues))
 }
 
 fn fields(kind: TaskKind, typed: &TypedLimits, errors: &FieldErrors) -> Markup {

@@ -14,7 +14,7 @@ use super::first;
 use crate::{
     answer,
     extract::Segments,
-    frame::{Frame, Parts, Place, Screen},
+    frame::{Frame, Parts, Screen, SidebarEntry},
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{
@@ -256,7 +256,7 @@ impl QueueList {
             (table)
             @if matches > ROWS { (self.pages(count, matches)) }
         };
-        let screen = Screen::new("Task queues", Place::Queues, main).live(parts);
+        let screen = Screen::new("Task queues", SidebarEntry::Queues, main).live(parts);
         // The first queue of a namespace loads the page again.
         Screen { form: if is_empty { "empty" } else { "" }, ..screen }
     }

@@ -22,7 +22,7 @@ use crate::{
     answer,
     extract::Change,
     fetch::{self, reader, reset::run_id, watch},
-    frame::{Frame, Place, Screen},
+    frame::{Frame, Screen, SidebarEntry},
     listing::ExecutionKind,
     paths::{self, ROOT},
     pieces::{form::Field, line::Sentence, mark::Mark, text},
@@ -333,7 +333,7 @@ impl ResetForm<'_> {
             button: if self.plan.is_some() { "Retry" } else { "Reset" },
             weight: Weight::Usual,
         };
-        let mut screen = question.screen(visit, Place::Executions);
+        let mut screen = question.screen(visit, SidebarEntry::Executions);
         screen.main = html! {
             (screen.main)
             form #step action=(to) data-auto {}

@@ -33,7 +33,7 @@ use crate::{
         reset::run_id,
         watch,
     },
-    frame::{Frame, Place, Screen},
+    frame::{Frame, Screen, SidebarEntry},
     paths::{self, Address, ROOT},
     pieces::{
         form::{self, Field, FormFields},
@@ -138,7 +138,7 @@ async fn screen(
         }
         div.causes { (failures::causes(visit, (namespace, &params.query), &scan, CAUSES_MAX)) }
     };
-    Ok(Screen::new("Failed workflows by cause", Place::Executions, main))
+    Ok(Screen::new("Failed workflows by cause", SidebarEntry::Executions, main))
 }
 
 /// Plans the retry of one run. `None` if it has no point to reset to.
@@ -281,7 +281,7 @@ async fn question(
         },
         weight: Weight::Usual,
     };
-    question.screen(visit, Place::Executions)
+    question.screen(visit, SidebarEntry::Executions)
 }
 
 /// What became of one run.
@@ -419,7 +419,7 @@ fn report(namespace: &str, sent: &FormFields, outcomes: &[(RunName, RetryOutcome
             }
         }
     };
-    Screen::new(&title, Place::Executions, main)
+    Screen::new(&title, SidebarEntry::Executions, main)
 }
 
 async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     extract::Segments,
-    frame::{Parts, Place, Screen},
+    frame::{Parts, Screen, SidebarEntry},
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{
@@ -33,7 +33,8 @@ use crate::{
 };
 
 const LIST: &str = "rules";
-const COLLECTION: Collection = Collection { segment: LIST, title: "Rules", place: Place::Rules };
+const COLLECTION: Collection =
+    Collection { segment: LIST, title: "Rules", place: SidebarEntry::Rules };
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let root = format!("{ROOT}/{{namespace}}/{LIST}");
@@ -92,7 +93,7 @@ impl View for RuleList {
             }
             (parts.keep("rules", self.table(&rules, visit.now, may_change)))
         };
-        Ok(Screen::new("Rules", Place::Rules, main).live(parts))
+        Ok(Screen::new("Rules", SidebarEntry::Rules, main).live(parts))
     }
 }
 

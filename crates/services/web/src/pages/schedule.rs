@@ -17,7 +17,7 @@ use super::schedules::{ahead, drawn, has_failed, mark, next_day, state_icon};
 use crate::{
     extract::Segments,
     fetch::watch,
-    frame::{Parts, Place, Screen},
+    frame::{Parts, Screen, SidebarEntry},
     listing::{ExecutionKind, Listed},
     live::{self, View},
     paths::{self, Address, ROOT},
@@ -137,7 +137,7 @@ impl SchedulePage {
         let times = parts.keep("times", self.times(shown, visit.now));
         let facts = parts.keep("facts", facts(&self.namespace, shown, visit.now));
         let main = html! { (head) (why) (running) (times) (facts) };
-        Screen::new(&self.id, Place::Schedules, main).live(parts)
+        Screen::new(&self.id, SidebarEntry::Schedules, main).live(parts)
     }
 
     fn head(&self, visit: &Visit, shown: &ShownSchedule<'_>) -> Markup {

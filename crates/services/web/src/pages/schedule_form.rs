@@ -20,7 +20,7 @@ use super::{
 use crate::{
     answer,
     extract::{Change, Segments},
-    frame::{Frame, Place},
+    frame::{Frame, SidebarEntry},
     paths::{Address, ROOT},
     pieces::{
         form::{self, Field, FieldErrors, FormFields},
@@ -263,7 +263,7 @@ impl ScheduleForm<'_> {
             weight: Weight::Usual,
         };
         let frame = Frame::read(visit, Some(self.namespace)).await;
-        answer::page(visit, &frame, &question.screen(visit, Place::Schedules))
+        answer::page(visit, &frame, &question.screen(visit, SidebarEntry::Schedules))
     }
 
     fn fields(&self, is_new: bool) -> Markup {

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     answer,
     extract::{Change, Segments},
-    frame::{Frame, Place},
+    frame::{Frame, SidebarEntry},
     paths::{Address, ROOT},
     pieces::{
         form::{self, Field, FieldErrors, FormFields},
@@ -220,7 +220,7 @@ impl ScheduleQuestion {
             button: &button,
             weight: if is_danger { Weight::Danger } else { Weight::Usual },
         };
-        answer::page(visit, &frame, &question.screen(visit, Place::Schedules))
+        answer::page(visit, &frame, &question.screen(visit, SidebarEntry::Schedules))
     }
 
     fn range_fields(

@@ -17,7 +17,7 @@ use crate::{
     counts::{self, CountQuery},
     extract::Segments,
     fetch::lists,
-    frame::{Parts, Place, Screen},
+    frame::{Parts, Screen, SidebarEntry},
     listing::ExecutionKind,
     live::{self, View},
     paths::{Address, ROOT},
@@ -274,7 +274,7 @@ impl ScheduleList {
             (table)
             @if !next.is_empty() || !self.params.after.is_empty() { (self.pages(next)) }
         };
-        let screen = Screen::new("Schedules", Place::Schedules, main).live(parts);
+        let screen = Screen::new("Schedules", SidebarEntry::Schedules, main).live(parts);
         Screen { form: if is_empty { "empty" } else { "" }, ..screen }
     }
 

@@ -4,7 +4,7 @@ use actix_web::http::StatusCode;
 use maud::{Markup, html};
 
 use crate::{
-    frame::{Place, Screen},
+    frame::{Screen, SidebarEntry},
     paths::{self, Address, SIGN_IN, SIGN_IN_START, SIGN_OUT},
     pieces::form,
     visit::Visit,
@@ -27,7 +27,7 @@ impl SignInPage<'_> {
         let title =
             if cluster.is_empty() { "Sign in".into() } else { format!("Sign in to {cluster}") };
         let main = self.draw(&title, options.provider.is_some(), &visit.form_token);
-        Screen { status, ..Screen::new(&title, Place::None, main) }
+        Screen { status, ..Screen::new(&title, SidebarEntry::None, main) }
     }
 
     fn draw(&self, title: &str, has_provider: bool, form_token: &form::FormToken) -> Markup {

@@ -17,7 +17,7 @@ use crate::{
     answer,
     extract::Change,
     fetch::handlers::{self, CodeMetadata},
-    frame::{Frame, Place},
+    frame::{Frame, SidebarEntry},
     listing::ExecutionKind,
     paths::{self, ROOT},
     pieces::{
@@ -78,7 +78,7 @@ async fn page(
         button: "Send",
         weight: Weight::Usual,
     };
-    answer::page(visit, &frame, &question.screen(visit, Place::Executions))
+    answer::page(visit, &frame, &question.screen(visit, SidebarEntry::Executions))
 }
 
 fn fields(message: &Message, known: &CodeMetadata) -> Markup {

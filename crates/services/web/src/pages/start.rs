@@ -19,7 +19,7 @@ use crate::{
     answer,
     extract::{Change, Segments},
     fetch::reader,
-    frame::{Frame, Place},
+    frame::{Frame, SidebarEntry},
     paths::{self, Address, ROOT},
     pieces::{
         form::{self, Field},
@@ -174,7 +174,7 @@ async fn page(
         weight: Weight::Usual,
     };
     let frame = Frame::read(visit, Some(namespace)).await;
-    answer::page(visit, &frame, &question.screen(visit, Place::Executions))
+    answer::page(visit, &frame, &question.screen(visit, SidebarEntry::Executions))
 }
 
 async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {

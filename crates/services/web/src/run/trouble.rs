@@ -12,7 +12,7 @@ use everspan_types::{
     stuck::{RunVerdict, StuckCause, StuckGroup},
 };
 
-use super::{RunName, failure, places::PlaceWait};
+use super::{RunName, failure, permits::PermitWait};
 use crate::{
     pieces::{line::Sentence, text, time},
     stuck,
@@ -56,7 +56,7 @@ pub(crate) enum Obstacle {
     /// A child is stuck: which, and why. Its parent only waits, and is not stuck itself.
     Child(RunName, Sentence),
     /// It, or some of its activities, wait for a place of a concurrency limit.
-    Place(Box<PlaceWait>),
+    SidebarEntry(Box<PermitWait>),
 }
 
 /// An obstacle, since when it is there, and whether somebody has to act.
@@ -92,7 +92,7 @@ impl Trouble {
             Obstacle::Operation(name, why) => {
                 Sentence::new("Nexus operation ").strong(name).plain(format!(" fails: {why}"))
             }
-            Obstacle::Place(wait) => wait.line(),
+            Obstacle::SidebarEntry(wait) => wait.line(),
             Obstacle::Child(RunName { id, .. }, why) => {
                 Sentence::new("Child ").strong(id).plain(" is stuck: ").and(why.clone())
             }
@@ -105,7 +105,10 @@ pub(crate) fn calm_heading(troubles: &[Trouble]) -> &'static str {
     let waits = |trouble: &Trouble| {
         matches!(
             trouble.obstacle,
-            Obstacle::Workers(_) | Obstacle::Polls(_) | Obstacle::Child(..) | Obstacle::Place(_)
+            Obstacle::Workers(_)
+                | Obstacle::Polls(_)
+                | Obstacle::Child(..)
+                | Obstacle::SidebarEntry(_)
         )
     };
     if troubles.iter().all(waits) { "Waiting for" } else { "Recent failures" }

@@ -100,7 +100,7 @@ fn activity<'t>(troubles: &'t [Trouble], lane: &RunStep) -> Option<(&'t FailingA
 
 fn waits_for_place(troubles: &[Trouble], lane: &RunStep) -> bool {
     troubles.iter().any(|trouble| match &trouble.obstacle {
-        Obstacle::Place(wait) => wait.activities.iter().any(|id| *id == *lane.id),
+        Obstacle::SidebarEntry(wait) => wait.activities.iter().any(|id| *id == *lane.id),
         _ => false,
     })
 }

@@ -111,7 +111,7 @@ pub(super) fn apply(
     let is_eager = a.request_eager_execution
         && *queue == tx.state.info.task_queue
         && tx.state.is_settled()
-        && tx.needs_no_place(id);
+        && tx.needs_no_permit(id);
     let is_paused = tx.state.is_paused();
     if is_eager && !is_paused {
         done.eager.push(id);

@@ -62,7 +62,7 @@ impl Transaction<'_> {
         if self.state.import.as_ref().is_some_and(|import| import.source.is_empty()) {
             self.restart_schedule_to_start();
         }
-        self.messages.extend(self.state.claim_imported_places(self.ctx.concurrency, keys));
+        self.messages.extend(self.state.claim_imported_permits(self.ctx.concurrency, keys));
         self.mark_begun();
         // From now on, others are notified when it closes.
         self.was_running = true;

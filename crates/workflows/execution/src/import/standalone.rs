@@ -31,7 +31,7 @@ pub fn copy_standalone(
     let mut tx = Transaction::new(&mut state, ctx);
     tx.events = events;
     if tx.state.is_running() {
-        tx.messages = tx.state.claim_started_places(ctx.concurrency, &FixedKeys::default());
+        tx.messages = tx.state.claim_started_permits(ctx.concurrency, &FixedKeys::default());
         tx.offer_activity(SCHEDULED_EVENT_ID);
         tx.review_permits();
     }

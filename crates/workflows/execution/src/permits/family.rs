@@ -7,7 +7,7 @@ use everspan_types::{RunId, concurrency::KnownLimits};
 
 use super::plan::has_started;
 use crate::{
-    gate::{GateCall, GateId, PermitId, PermitOwner, PlacePart},
+    gate::{GateCall, GateId, PermitId, PermitOwner, PermitPart},
     message::{Body, Message},
     state::{
         Parent, State,
@@ -18,7 +18,7 @@ use crate::{
 
 /// What a new run gets from the previous run of its workflow ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PassedPlaces {
+pub struct PassedPermits {
     held: Vec<(GateId, PermitId)>,
     inherited: Vec<GateId>,
     ancestors: Vec<u64>,
@@ -32,27 +32,27 @@ pub struct PassedPlaces {
 impl State {
     /// The places of the ancestors, for a later run of the same chain.
     #[must_use]
-    pub fn ancestors_places(&self) -> PassedPlaces {
-        let passed = PassedPlaces { ancestry: self.ancestry.to_vec(), ..PassedPlaces::default() };
+    pub fn ancestors_permits(&self) -> PassedPermits {
+        let passed = PassedPermits { ancestry: self.ancestry.to_vec(), ..PassedPermits::default() };
         let Some(own) = self.permits.get(&WORKFLOW) else { return passed };
         let (inherited, ancestors) = (own.inherited.clone(), own.standing.ancestors.clone());
-        PassedPlaces { inherited, ancestors, ..passed }
+        PassedPermits { inherited, ancestors, ..passed }
     }
 
-    /// `passed` with the workflow's own places. Call [`Transaction::forget_passed_places`] once a successor has them.
+    /// `passed` with the workflow's own places. Call [`Transaction::forget_passed_permits`] once a successor has them.
     #[must_use]
-    pub fn with_own_places(&self, passed: PassedPlaces) -> PassedPlaces {
+    pub fn with_own_permits(&self, passed: PassedPermits) -> PassedPermits {
         let run_id = self.info.run_id;
         let held =
             self.held_permits().map(|p| (p.gate.clone(), PermitId { run_id, number: p.number }));
-        PassedPlaces { held: held.collect(), ..passed }
+        PassedPermits { held: held.collect(), ..passed }
     }
 
-    /// Like [`Self::with_own_places`], for a reset to a point in this very run.
+    /// Like [`Self::with_own_permits`], for a reset to a point in this very run.
     #[must_use]
-    pub fn places_for_own_reset(&self) -> PassedPlaces {
+    pub fn permits_for_own_reset(&self) -> PassedPermits {
         let has_begun = has_started(self, WORKFLOW);
-        PassedPlaces { has_begun, ..self.with_own_places(self.ancestors_places()) }
+        PassedPermits { has_begun, ..self.with_own_permits(self.ancestors_permits()) }
     }
 
     /// True if `sender` started this run's chain. `first_run_id` is empty if the sender does not know it yet.
@@ -70,8 +70,8 @@ impl State {
             .is_some_and(|parent| parent.workflow_id == sender.workflow_id && is_its_run(parent))
     }
 
-    /// Only records the ancestors' gates. For an imported run that has not begun: others use [`Transaction::inherit_places`].
-    pub fn set_inherited_places(&mut self, gates: &[GateId]) {
+    /// Only records the ancestors' gates. For an imported run that has not begun: others use [`Transaction::inherit_permits`].
+    pub fn set_inherited_permits(&mut self, gates: &[GateId]) {
         let mut own = self.permits.remove(&WORKFLOW).unwrap_or_default();
         own.lost.append(&mut own.inherited);
         own.lost.retain(|gate| !gates.contains(gate));
@@ -81,7 +81,7 @@ impl State {
     /// The messages that divide a part of a place among the run's children. If it has none, or the part is too small,
     /// one message releases the part.
     #[must_use]
-    pub fn divide_place(&self, gate: &GateId, part: PlacePart) -> Vec<Message> {
+    pub fn divide_permit(&self, gate: &GateId, part: PermitPart) -> Vec<Message> {
         let (info, count) = (&self.info, self.children.iter().count() as u64);
         let Some(size) = part.size.checked_div(count).filter(|size| *size > 0) else {
             let call = GateCall::ReleasePart(part);
@@ -101,7 +101,7 @@ impl State {
             },
             body: Body::PassPlace {
                 gate: gate.clone(),
-                part: PlacePart { size: size + std::mem::take(&mut rest), ..part },
+                part: PermitPart { size: size + std::mem::take(&mut rest), ..part },
                 first_run_id: child.run_id.clone(),
             },
         });
@@ -117,7 +117,7 @@ impl State {
 
 impl Transaction<'_> {
     /// Drops the workflow's places without a release, because its successor has them. The run closes in this change.
-    pub fn forget_passed_places(&mut self) {
+    pub fn forget_passed_permits(&mut self) {
         if let Some(own) = self.state.permits.get_mut(&WORKFLOW)
             && own.reserved.is_empty()
         {
@@ -126,8 +126,8 @@ impl Transaction<'_> {
     }
 
     /// Takes over places in the first change of a run. Its end releases those that the run does not need.
-    pub(crate) fn take_passed_places(&mut self, passed: PassedPlaces, is_reset: bool) {
-        let PassedPlaces { held, inherited, ancestors, ancestry, has_begun, is_provisional } =
+    pub(crate) fn take_passed_permits(&mut self, passed: PassedPermits, is_reset: bool) {
+        let PassedPermits { held, inherited, ancestors, ancestry, has_begun, is_provisional } =
             passed;
         *self.state.ancestry = ancestry;
         if has_begun {
@@ -162,8 +162,8 @@ impl Transaction<'_> {
 
     /// Records the gates at which the ancestors now hold places. The workflow gives up its own places there. If it
     /// loses one, it claims or requests its own.
-    pub fn inherit_places(&mut self, gates: &[GateId]) {
-        self.state.set_inherited_places(gates);
+    pub fn inherit_permits(&mut self, gates: &[GateId]) {
+        self.state.set_inherited_permits(gates);
         self.review_permits();
     }
 
@@ -177,15 +177,15 @@ impl Transaction<'_> {
         let state = &*self.state;
         let messages = state.held_permits().flat_map(|Permit { gate, number, .. }| {
             let permit = PermitId { run_id: state.info.run_id, number: *number };
-            state.divide_place(gate, PlacePart { permit, size: PlacePart::WHOLE })
+            state.divide_permit(gate, PermitPart { permit, size: PermitPart::WHOLE })
         });
         self.messages.extend(messages);
-        self.forget_passed_places();
+        self.forget_passed_permits();
     }
 
     /// Shares the places again with a child whose start a reset run learns. The child has ignored this run so far, since
     /// an earlier run started it.
-    pub(crate) fn share_places_after_reset(&mut self, event_id: i64, child: &str, run_id: RunId) {
+    pub(crate) fn share_permits_after_reset(&mut self, event_id: i64, child: &str, run_id: RunId) {
         let own =
             self.state.permits.get(&WORKFLOW).filter(|own| !own.standing.sent_lineage.is_empty());
         if let Some(own) = own.filter(|_| self.state.info.original_start_time.is_some()) {
@@ -204,7 +204,7 @@ impl Transaction<'_> {
 
     /// Sends children the gates at which this workflow or its ancestors hold places: to all if those changed, and
     /// otherwise to the new ones. Such a message follows the child's start.
-    pub(super) fn share_places(&mut self) {
+    pub(super) fn share_permits(&mut self) {
         let state = &*self.state;
         let Some(own) = state.permits.get(&WORKFLOW).filter(|_| !state.children.is_empty()) else {
             return;

@@ -85,15 +85,15 @@ impl State {
     /// Claims the missing places of what a worker has started, if the run is ready to begin. Returns the messages to
     /// the gates.
     #[must_use]
-    pub fn claim_imported_places(
+    pub fn claim_imported_permits(
         &mut self,
         limits: &KnownLimits,
         keys: &FixedKeys,
     ) -> Vec<Message> {
-        if self.is_ready_to_begin() { self.claim_started_places(limits, keys) } else { Vec::new() }
+        if self.is_ready_to_begin() { self.claim_started_permits(limits, keys) } else { Vec::new() }
     }
 
-    pub(crate) fn claim_started_places(
+    pub(crate) fn claim_started_permits(
         &mut self,
         limits: &KnownLimits,
         keys: &FixedKeys,
@@ -125,7 +125,7 @@ impl State {
 
     /// Releases the places of a deleted run, or of an imported run that will not begin. Returns the messages to the gates.
     #[must_use]
-    pub fn release_all_places(&mut self) -> Vec<Message> {
+    pub fn release_all_permits(&mut self) -> Vec<Message> {
         let mut messages = self.set_debounce_gates(Vec::new());
         for owner in self.permits.iter().map(|(owner, _)| *owner).collect::<Vec<_>>() {
             let own = self.permits.remove(&owner).unwrap_or_default();

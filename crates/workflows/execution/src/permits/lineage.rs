@@ -48,7 +48,7 @@ impl State {
     /// A child's questions for its ancestors. A run forgets them when it closes, and only a parent
     /// that still waits for it tells it of a later limit.
     #[must_use]
-    pub fn lineage_questions(&self) -> Vec<Message> {
+    pub fn lineage_requests(&self) -> Vec<Message> {
         let info = &self.info;
         let Some(parent) = self.parent_in_namespace().filter(|_| self.is_running()) else {
             return Vec::new();
@@ -79,7 +79,7 @@ impl State {
     /// Questions on behalf of the children, if they can find some ancestors only through this run, since it has no
     /// ancestry. `known` are those of its ancestors that need no question.
     #[must_use]
-    pub fn questions_for_children(&self, known: &[u64]) -> Vec<Message> {
+    pub fn requests_for_children(&self, known: &[u64]) -> Vec<Message> {
         let info = &self.info;
         let is_only_link =
             self.lacks_ancestry() && self.mode().rules().advances && !known.contains(&self.chain());

@@ -12,7 +12,7 @@ use everspan_types::{
 
 use crate::{
     gate::{
-        Declaration, GateCall, GateId, PermitId, PermitIntent, PermitOwner, PlaceRequest,
+        Declaration, GateCall, GateId, PermitId, PermitIntent, PermitOwner, PermitRequest,
         ROUTE_MASK, fingerprint,
     },
     state::{
@@ -243,7 +243,7 @@ impl<'a> PermitPlan<'a> {
         if self.declares {
             self.declare(&permit, intent_of(&permit));
         } else {
-            let request = self.place_request(&permit);
+            let request = self.permit_request(&permit);
             let call = match permit.request {
                 Some(_) => GateCall::Request(request),
                 None => GateCall::Claim { owner: request.owner, replaces: None },
@@ -255,7 +255,7 @@ impl<'a> PermitPlan<'a> {
 
     pub(super) fn declare(&mut self, permit: &Permit, intent: PermitIntent) {
         let declaration = Declaration {
-            request: self.place_request(permit),
+            request: self.permit_request(permit),
             intent,
             chain: (self.owner == WORKFLOW).then(|| self.state.chain()),
             cohort: self.next.standing.cohort.unwrap_or_default(),
@@ -309,13 +309,13 @@ impl<'a> PermitPlan<'a> {
         PendingRequest { priority: priority(self.state, self.owner), time: self.now }
     }
 
-    fn place_request(&self, permit: &Permit) -> PlaceRequest {
+    fn permit_request(&self, permit: &Permit) -> PermitRequest {
         let (state, info) = (self.state, &self.state.info);
         let due = match stage(state, self.owner) {
             Stage::Due { since, .. } => state.wall_clock(since).min(self.now),
             Stage::Idle | Stage::Running { .. } => self.now,
         };
-        PlaceRequest {
+        PermitRequest {
             owner: PermitOwner {
                 permit: PermitId { run_id: info.run_id, number: permit.number },
                 workflow_id: info.workflow_id.clone(),

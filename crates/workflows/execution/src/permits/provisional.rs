@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use everspan_types::{
     TaskRef, Time,
-    concurrency::{ConcurrencyLimits, Places},
+    concurrency::{ConcurrencyLimits, PermitCount},
 };
 
 use super::{
@@ -115,11 +115,11 @@ impl PermitPlan<'_> {
         let waiting = self.next.waiting().cloned();
         self.next.standing.phase = match (phase, waiting) {
             (PermitPhase::Offered { .. }, None) => {
-                self.yield_places();
+                self.yield_permits();
                 PermitPhase::Standby
             }
             (PermitPhase::Queued { .. }, Some(_)) => {
-                self.yield_places();
+                self.yield_permits();
                 PermitPhase::Steady
             }
             (PermitPhase::Confirming { .. }, Some(_)) => {
@@ -149,7 +149,7 @@ impl PermitPlan<'_> {
             self.state.info.workflow_task.as_ref().is_some_and(|task| !task.is_speculative);
         let is_handed_over = own.is_successor && (own.admitted_time == Time::ZERO || !has_task);
         let is_closed =
-            |gate: &GateId| limits.and_then(|all| gate.places(all)) == Some(Places::AtMost(0));
+            |gate: &GateId| limits.and_then(|all| gate.places(all)) == Some(PermitCount::AtMost(0));
         own.standing.phase = if own.waiting().is_some() {
             match phase {
                 PermitPhase::Offered { .. } | PermitPhase::Standby => PermitPhase::Steady,
@@ -188,8 +188,8 @@ impl PermitPlan<'_> {
         let period_of = |gate: &GateId| Some(limits.limits.get(&gate.limit)?.rate?.period());
         let period = period_of(gate)?;
         let can_wait = |held: &GateId| {
-            let is_only_a_slower_rate =
-                held.places(limits) == Some(Places::Unlimited) && period_of(held) >= Some(period);
+            let is_only_a_slower_rate = held.places(limits) == Some(PermitCount::Unlimited)
+                && period_of(held) >= Some(period);
             held.rank() < gate.rank() && (period <= RATE_PATIENCE_MAX || is_only_a_slower_rate)
         };
         let held = &self.next.permits;
@@ -201,7 +201,7 @@ impl PermitPlan<'_> {
         if self.next.waiting().is_some() { PermitIntent::Yield } else { PermitIntent::Standby }
     }
 
-    fn yield_places(&mut self) {
+    fn yield_permits(&mut self) {
         let held: Vec<_> = self.next.permits.extract_if(.., |permit| permit.is_held()).collect();
         for permit in held {
             self.declare(&permit, self.yield_intent());

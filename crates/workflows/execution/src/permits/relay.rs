@@ -3,7 +3,7 @@
 //! If a shard on the relay's path has no leader, the remaining permits stay taken until it has one.
 
 use super::plan::PermitPlan;
-use crate::gate::{GateCall, PermitId, PlacePart, ReleaseRelay};
+use crate::gate::{GateCall, PermitId, PermitPart, ReleaseRelay};
 
 impl PermitPlan<'_> {
     /// Releases the places if there are several, and none is awaited.
@@ -24,7 +24,7 @@ impl PermitPlan<'_> {
         for later in &held[1..] {
             let permit = PermitId { run_id: info.run_id, number: later.number };
             self.calls
-                .push((later.gate.clone(), GateCall::ReleasePart(PlacePart { permit, size: 1 })));
+                .push((later.gate.clone(), GateCall::ReleasePart(PermitPart { permit, size: 1 })));
         }
         let relay = ReleaseRelay {
             workflow_id: info.workflow_id.clone(),

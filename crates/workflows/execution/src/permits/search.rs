@@ -9,7 +9,7 @@ use everspan_types::{RunId, concurrency::ConcurrencyScope};
 
 use super::lineage::ANCESTORS_MAX;
 use crate::{
-    gate::{Declaration, GateId, LenderQuestion, LenderSearch},
+    gate::{Declaration, GateId, LenderRequest, LenderSearch},
     message::{Body, Message},
     state::{State, permits::WORKFLOW},
     transaction::Transaction,
@@ -38,7 +38,7 @@ impl State {
     #[must_use]
     pub fn ask_for_lenders(&self, gate: &GateId, scope: &ConcurrencyScope) -> Option<Message> {
         let parent = self.parent_in_namespace()?;
-        let question = LenderQuestion {
+        let question = LenderRequest {
             gate: gate.clone(),
             scope: scope.clone(),
             asked: parent.run_id,
@@ -57,9 +57,9 @@ impl State {
         })
     }
 
-    /// Adds this run to a [`LenderQuestion`]. Returns the question to the next run, or else the answer.
+    /// Adds this run to a [`LenderRequest`]. Returns the question to the next run, or else the answer.
     #[must_use]
-    pub fn pass_lender_question(&self, mut message: Message) -> Option<Message> {
+    pub fn pass_lender_request(&self, mut message: Message) -> Option<Message> {
         let Body::LenderSearch(LenderSearch::Question(question)) = &mut message.body else {
             return None;
         };
@@ -77,7 +77,7 @@ impl State {
     }
 
     /// Returns the run to ask next.
-    fn add_to(&self, question: &mut LenderQuestion) -> Option<(&str, RunId)> {
+    fn add_to(&self, question: &mut LenderRequest) -> Option<(&str, RunId)> {
         if let Some(to) = &self.info.reset_to {
             return Some((&self.info.workflow_id, to.run_id));
         }

@@ -261,15 +261,15 @@ impl Transaction<'_> {
         let ctx = Ctx { now: self.wall_clock(), ..self.ctx };
         // A retry, a cron run and a delayed run queue again.
         let keeps_places = next.initiator == Initiator::Workflow && next.backoff.is_zero();
-        let mut places = self.state.ancestors_places();
+        let mut places = self.state.ancestors_permits();
         places.is_provisional = request
             .task_queue
             .as_ref()
             .is_some_and(|queue| queue.name != self.state.info.task_queue);
-        let places = if keeps_places { self.state.with_own_places(places) } else { places };
+        let places = if keeps_places { self.state.with_own_permits(places) } else { places };
         let (mut state, transition) = start_with_places(ctx, begin, places)?;
         if keeps_places {
-            self.forget_passed_places();
+            self.forget_passed_permits();
         }
         state.info.scheduled_by.clone_from(&self.state.info.scheduled_by);
         self.next = Some(Box::new(NextRun { state, transition }));

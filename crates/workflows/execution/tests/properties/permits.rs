@@ -3,13 +3,15 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use everspan_execution::{
-    gate::{GateCall, GateId, PermitId, PermitIntent, PlacePart},
+    gate::{GateCall, GateId, PermitId, PermitIntent, PermitPart},
     message::{Body, Message},
     state::permits::{PermitPhase, WORKFLOW},
 };
 use everspan_types::{
     NamespaceId, TaskRef, Time,
-    concurrency::{ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, KnownLimits, Places},
+    concurrency::{
+        ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, KnownLimits, PermitCount,
+    },
 };
 use proptest::prelude::*;
 
@@ -91,7 +93,7 @@ impl Gates {
             }
         }
         for (member, size) in parts {
-            assert_eq!((self.members.remove(&member), size), (Some(true), PlacePart::WHOLE));
+            assert_eq!((self.members.remove(&member), size), (Some(true), PermitPart::WHOLE));
         }
     }
 }
@@ -107,7 +109,7 @@ fn limits(count: usize) -> KnownLimits {
     let mut all = ConcurrencyLimits::new(NamespaceId(uuid::Uuid::nil()));
     for (number, scope) in (1..).zip(scopes).take(count) {
         all.limits
-            .insert(number, Arc::new(ConcurrencyLimit::new(number, scope, Places::AtMost(1))));
+            .insert(number, Arc::new(ConcurrencyLimit::new(number, scope, PermitCount::AtMost(1))));
         all.last_number = number;
     }
     KnownLimits::Some(Arc::new(all))

@@ -13,11 +13,11 @@ use tracing::{info, warn};
 
 use super::{
     AGAIN, CATCH_UP_MAX, OPTIONAL_READ_MAX, OUTCOME_MAX, STORE_WAIT_MAX, await_check,
-    despite_failures, fencing_head, moment_text, silence, with_open_outcome,
+    despite_failures, fencing_head, restore_point_text, silence, with_open_outcome,
 };
 use crate::{
-    moments::Timeline,
     ownership::{BackupOwner, GuardError, alive_refusal, check_archives_are_silent},
+    restore_points::Timeline,
     retry::retry_until,
     standby::{
         apply::try_update_role,
@@ -78,7 +78,7 @@ fn promoted(standby: &ClusterRole) -> Promoted {
         return Promoted::default();
     };
     Promoted {
-        moment: moment_text(*taken_at),
+        moment: restore_point_text(*taken_at),
         moment_age_seconds: now().since(*taken_at).as_secs(),
         manifest: *applied,
         old_primary: primary.name.clone(),
@@ -292,7 +292,7 @@ impl StandbyService {
             ended.take_over.zip(ended.previous)
         };
         if let Ok(Some((take_over, previous))) = timeout(OPTIONAL_READ_MAX, read).await {
-            reply.moment = moment_text(previous.taken_at);
+            reply.moment = restore_point_text(previous.taken_at);
             reply.moment_age_seconds = now().since(previous.taken_at).as_secs();
             reply.manifest = previous.number;
             reply.skipped_manifests = take_over.number.saturating_sub(previous.number + 1);

@@ -7,7 +7,7 @@ use everspan_types::Error;
 use futures::future::BoxFuture;
 use tokio::time::timeout;
 
-use super::{OPTIONAL_READ_MAX, moment_text, silence, unavailable};
+use super::{OPTIONAL_READ_MAX, restore_point_text, silence, unavailable};
 use crate::{
     ownership::BackupOwner,
     standby::{repair::known_damage, service::StandbyService},
@@ -66,7 +66,7 @@ impl StandbyService {
                 name: record.cluster.name,
                 address: record.cluster.address,
                 manifest: record.applied,
-                moment: moment_text(record.taken_at),
+                moment: restore_point_text(record.taken_at),
                 lag_seconds: (newest.as_ref())
                     .filter(|newest| record.timeline == Some(newest.timeline))
                     .map(|newest| {

@@ -16,7 +16,7 @@ use super::{
     fencing_head, unavailable, with_open_outcome,
 };
 use crate::{
-    moments::Timeline,
+    restore_points::Timeline,
     standby::{
         check::{CheckRecord, CommandCheck},
         orders::{SwitchOverOrder, named},

@@ -1,6 +1,6 @@
 //! Lets the messages of a namespace overtake the backlog of others, on their way to one shard.
 //!
-//! A delivery has the oldest letters, and then [`Letter::Early`] copies of later messages. The receiver marks each copy
+//! A delivery has the oldest letters, and then [`ShardMessage::Early`] copies of later messages. The receiver marks each copy
 //! that it takes. The rows stay here until their own delivery, which only removes the marks. So the sender stores
 //! nothing for this. No message overtakes one of its own namespace, or another kind of letter.
 
@@ -11,8 +11,8 @@ use everspan_types::{NamespaceId, ShardId};
 
 use super::DELIVERY_BYTES;
 use crate::{
-    rows::{ReadRows, keys, letter::Letter},
-    store::letters::DELIVERY_MAX,
+    rows::{ReadRows, keys, shard_message::ShardMessage},
+    store::shard_messages::DELIVERY_MAX,
 };
 
 /// A namespace gets early copies until it has so many messages in a delivery.
@@ -54,7 +54,7 @@ impl Overtaking {
         &mut self,
         table: &Table,
         (to, committed): (ShardId, u64),
-        letters: &mut Vec<(u64, Letter)>,
+        letters: &mut Vec<(u64, ShardMessage)>,
     ) {
         let Some(last) = letters.last().map(|(n, _)| *n).filter(|n| *n >= self.passed) else {
             return;
@@ -79,10 +79,10 @@ impl Overtaking {
             if *count < SHARE
                 && let Some(&sequence) = waiting.sequences.get(waiting.sent)
                 && let Ok(Some(raw)) = table.row(&keys::outbox_message(to, sequence))
-                && let Ok(Letter::Message(message)) = Letter::from_bytes(&raw)
+                && let Ok(ShardMessage::Message(message)) = ShardMessage::from_bytes(&raw)
             {
                 let after = waiting.sent.checked_sub(1).map_or(0, |at| waiting.sequences[at]);
-                letters.push((sequence, Letter::Early { after, message }));
+                letters.push((sequence, ShardMessage::Early { after, message }));
                 *count += 1;
                 bytes += raw.len();
                 waiting.sent += 1;
@@ -117,8 +117,8 @@ impl Overtaking {
             let [start, end] = [self.indexed, committed].map(|n| keys::outbox_message(to, n + 1));
             let Ok(part) = table.rows_part(&start, &end, DELIVERY_MAX) else { return };
             for (key, raw) in part.rows {
-                let (Some((_, sequence)), Ok(Letter::Message(message))) =
-                    (keys::parse_outbox(&key), Letter::from_bytes(&raw))
+                let (Some((_, sequence)), Ok(ShardMessage::Message(message))) =
+                    (keys::parse_outbox(&key), ShardMessage::from_bytes(&raw))
                 else {
                     return;
                 };

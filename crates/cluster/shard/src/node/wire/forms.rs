@@ -11,7 +11,7 @@ use crate::{
     call::{Call, Request},
     mail::outbox::Delivery,
     replica::request_types::{CountCall, ListCall},
-    rows::letter::Letter,
+    rows::shard_message::ShardMessage,
 };
 
 /// A [`Request`] in its wire format.
@@ -115,8 +115,9 @@ impl Serialize for Delivery {
 impl<'de> Deserialize<'de> for Delivery {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
         let (from, messages, cut): (_, Vec<(u64, Bytes)>, _) = Deserialize::deserialize(source)?;
-        let messages =
-            messages.iter().map(|(n, raw)| Letter::from_bytes(raw).map(|message| (*n, message)));
+        let messages = messages
+            .iter()
+            .map(|(n, raw)| ShardMessage::from_bytes(raw).map(|message| (*n, message)));
         Ok(Self {
             from,
             messages: messages.collect::<Result<_, _>>().map_err(D::Error::custom)?,

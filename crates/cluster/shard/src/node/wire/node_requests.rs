@@ -12,7 +12,7 @@ use crate::{
         entries::{MergedRows, RangeError},
         survey::NodeLogs,
     },
-    node::{cuts::HoldAnswer, members::ReplicaStatus},
+    node::{cuts::HoldResponse, members::ReplicaStatus},
     replica::request_types::{HoldStep, ListCall},
     usage::{
         load::{NodeSizes, ShardLoad},
@@ -67,7 +67,7 @@ node_requests! {
     /// Frees the entries before these indices, and reports the node's logs.
     SurveyLogs { kept: Vec<(ShardId, u64)> } -> NodeLogs;
     /// One step of a cut in each of these shards.
-    Hold { steps: Vec<(ShardId, HoldStep)> } -> Vec<HoldAnswer>;
+    Hold { steps: Vec<(ShardId, HoldStep)> } -> Vec<HoldResponse>;
     /// The first entries of `after + 1..=last`.
     LogRows { shard: ShardId, after: u64, last: u64 } -> Result<MergedRows, RangeError>;
 }

@@ -12,7 +12,7 @@ use everspan_execution::{
 use everspan_storage::Page;
 use everspan_types::{
     Error, NamespaceId, Offer, Poller, QueueKey, Result, RunId, Slots, StartedTask, Time,
-    notification::{NotificationAnswer, NotificationCall},
+    notification::{NotificationCall, NotificationResponse},
     wire,
 };
 use everspan_visibility as visibility;
@@ -37,7 +37,7 @@ use crate::{
         restore::Fill,
     },
     store::{
-        archive::calls::{ArchiveAnswer, ArchiveCall},
+        archive::calls::{ArchiveCall, ArchiveResponse},
         obstacles::ObstaclesCall,
         requests::RequestQuery,
     },
@@ -120,9 +120,9 @@ macros::shard_requests! {
         /// Transfers the leadership. The response comes once this node no longer leads.
         HandOver { to: u64 } -> Done;
         /// A request of the archive's writer.
-        Archive(ArchiveCall) -> Archive(ArchiveAnswer);
+        Archive(ArchiveCall) -> Archive(ArchiveResponse);
         /// A request of the sender of notifications.
-        Notifications(NotificationCall) -> Notifications(NotificationAnswer);
+        Notifications(NotificationCall) -> Notifications(NotificationResponse);
     }
 }
 
@@ -139,19 +139,19 @@ pub(crate) enum Consistency {
 #[derive(Debug)]
 pub struct TypedRequest<T> {
     pub(crate) request: ShardRequest,
-    pub(crate) unwrap: fn(Answer) -> Result<T>,
+    pub(crate) unwrap: fn(ShardResponse) -> Result<T>,
 }
 
-/// The type of a response that is no read's, for callers that have only an [`Answer`].
-pub trait FromAnswer: Sized {
+/// The type of a response that is no read's, for callers that have only an [`ShardResponse`].
+pub trait FromResponse: Sized {
     /// Unwraps the response.
     ///
     /// # Errors
     /// `INTERNAL` for a response of another kind (a bug).
-    fn from_answer(answer: Answer) -> Result<Self>;
+    fn from_response(answer: ShardResponse) -> Result<Self>;
 }
 
-fn unexpected(answer: &Answer) -> Error {
+fn unexpected(answer: &ShardResponse) -> Error {
     Error::internal(format!("the shard responded with {answer:?}"))
 }
 

@@ -12,27 +12,27 @@ use crate::rows::{history, list_record};
 /// A request about archives. Each may be repeated without harm.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ArchiveCall {
-    /// What waits in one namespace, or in all: [`ArchiveAnswer::Backlogs`].
+    /// What waits in one namespace, or in all: [`ArchiveResponse::Backlogs`].
     Survey(Option<NamespaceId>),
-    /// The pending runs that closed first: [`ArchiveAnswer::Runs`].
+    /// The pending runs that closed first: [`ArchiveResponse::Runs`].
     Fetch {
         namespace: NamespaceId,
         /// The `next` of the last page.
         from: Option<Bytes>,
     },
-    /// More rows of a closed run's history: [`ArchiveAnswer::History`].
+    /// More rows of a closed run's history: [`ArchiveResponse::History`].
     History { namespace: NamespaceId, run: RunName, first_event_id: i64 },
     /// This generation of the archive has these runs, which closed at these times.
     Acknowledge(NamespaceId, u32, Vec<(RunName, Time)>),
-    /// Marks some closed runs that this generation may lack, from a `next` on: [`ArchiveAnswer::Marked`].
+    /// Marks some closed runs that this generation may lack, from a `next` on: [`ArchiveResponse::Marked`].
     Mark(NamespaceId, u32, Option<Bytes>),
     /// Records that the archive must lose a run that is no longer here.
     Erase(NamespaceId, RunName),
-    /// Some runs that the archive must lose, after the last of a page: [`ArchiveAnswer::Erasures`].
+    /// Some runs that the archive must lose, after the last of a page: [`ArchiveResponse::Erasures`].
     Erasures(NamespaceId, Option<RunName>),
     /// The archive no longer has these runs.
     Erased(NamespaceId, Vec<RunName>),
-    /// This run if its erasure waits, or none: [`ArchiveAnswer::Erasures`].
+    /// This run if its erasure waits, or none: [`ArchiveResponse::Erasures`].
     FindErasure(NamespaceId, RunName),
 }
 
@@ -45,7 +45,7 @@ impl ArchiveCall {
 
 /// The reply to an [`ArchiveCall`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum ArchiveAnswer {
+pub enum ArchiveResponse {
     Done,
     /// Only namespaces in which something waits.
     Backlogs(Vec<(NamespaceId, ArchiveBacklog)>),

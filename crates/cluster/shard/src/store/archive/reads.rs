@@ -7,7 +7,7 @@ use everspan_execution::State;
 use everspan_types::{Error, NamespaceId, Result, RunId, Time};
 use tracing::error;
 
-use super::calls::{ArchiveAnswer, ArchiveBacklog, HistoryRows, PendingRun, RunName};
+use super::calls::{ArchiveBacklog, ArchiveResponse, HistoryRows, PendingRun, RunName};
 use crate::{
     rows::{archive, history, keys},
     run_key::RunKey,
@@ -32,7 +32,7 @@ fn bad_key() -> Error {
 }
 
 impl ShardStore {
-    pub(super) fn survey_archives(&self, only: Option<NamespaceId>) -> Result<ArchiveAnswer> {
+    pub(super) fn survey_archives(&self, only: Option<NamespaceId>) -> Result<ArchiveResponse> {
         let (mut found, mut read) = (BTreeMap::<_, ArchiveBacklog>::new(), 0);
         for prefix in [archive::PENDING, archive::ERASURES] {
             let mut next =
@@ -58,14 +58,14 @@ impl ShardStore {
                 next = only.map_or_else(|| self.next_namespace_with(prefix, next), |_| Ok(None))?;
             }
         }
-        Ok(ArchiveAnswer::Backlogs(found.into_iter().collect()))
+        Ok(ArchiveResponse::Backlogs(found.into_iter().collect()))
     }
 
     pub(super) fn pending_runs(
         &self,
         namespace: NamespaceId,
         from: Option<&[u8]>,
-    ) -> Result<ArchiveAnswer> {
+    ) -> Result<ArchiveResponse> {
         let prefix = keys::of_namespace(archive::PENDING, namespace);
         let start = from.unwrap_or_default().max(&prefix[..]);
         let marks = self.scan_part(start, &keys::past(&prefix), PAGE_RUNS)?;
@@ -74,7 +74,7 @@ impl ShardStore {
         let (mut runs, mut bytes) = (Vec::with_capacity(marks.rows.len()), 0);
         for (key, _) in marks.rows {
             if bytes >= PAGE_BYTES {
-                return Ok(ArchiveAnswer::Runs { runs, next: Some(key) });
+                return Ok(ArchiveResponse::Runs { runs, next: Some(key) });
             }
             let (closed, run) = archive::parse_pending(&key).ok_or_else(bad_key)?;
             match self.pending_run(namespace, closed, run, has_erasures) {
@@ -87,7 +87,7 @@ impl ShardStore {
                 Err(error) => error!(run_id = %run, %error, "a run cannot be read for the archive"),
             }
         }
-        Ok(ArchiveAnswer::Runs { runs, next: marks.next })
+        Ok(ArchiveResponse::Runs { runs, next: marks.next })
     }
 
     fn pending_run(
@@ -121,11 +121,11 @@ impl ShardStore {
         namespace: NamespaceId,
         RunName { workflow_id, run_id }: &RunName,
         first_event_id: i64,
-    ) -> Result<ArchiveAnswer> {
+    ) -> Result<ArchiveResponse> {
         let key = RunKey { namespace, workflow_id, run_id: *run_id };
         let is_here = self.owns(namespace, workflow_id) && self.head(key)?.is_some();
         let rows = is_here.then(|| self.history_rows(*run_id, first_event_id));
-        Ok(ArchiveAnswer::History(rows.transpose()?))
+        Ok(ArchiveResponse::History(rows.transpose()?))
     }
 
     fn history_rows(&self, run: RunId, first_event_id: i64) -> Result<HistoryRows> {
@@ -150,7 +150,7 @@ impl ShardStore {
         &self,
         namespace: NamespaceId,
         after: Option<&RunName>,
-    ) -> Result<ArchiveAnswer> {
+    ) -> Result<ArchiveResponse> {
         let prefix = keys::of_namespace(archive::ERASURES, namespace);
         let start = after.map_or(prefix.to_vec(), |run| {
             [archive::erasure(namespace, &run.workflow_id, run.run_id), vec![0]].concat()
@@ -162,6 +162,6 @@ impl ShardStore {
                 runs.push(RunName { workflow_id, run_id });
             }
         }
-        Ok(ArchiveAnswer::Erasures(runs))
+        Ok(ArchiveResponse::Erasures(runs))
     }
 }

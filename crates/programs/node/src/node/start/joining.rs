@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use everspan_meta::{GROUP as META_GROUP, MetaHandle};
-use everspan_peers::{LineRuntimes, PeerListener, Peers};
+use everspan_peers::{ConnectionRuntimes, PeerListener, Peers};
 use everspan_replication::{RaftNode as Log, Runner};
 use everspan_storage::Store;
 
@@ -74,7 +74,7 @@ impl StartContext<'_> {
             options.founded = None;
         }
         let questions = self.threads.calls.clone();
-        options.line_runtimes = Some(LineRuntimes { log: log.runtime(), questions });
+        options.line_runtimes = Some(ConnectionRuntimes { log: log.runtime(), questions });
         let (address, service) = (config.cluster.address.clone(), self.parts.clone());
         let started = run_on(&self.threads.peers, async move {
             let peers = Peers::start(options)?;

@@ -166,7 +166,11 @@ impl StartContext<'_> {
                     shards.check_structure(1).await;
                 });
             }
-            tasks.spawn(crate::patrol::run(placement.clone(), dir.clone(), patrol_interval));
+            tasks.spawn(crate::integrity_check::run(
+                placement.clone(),
+                dir.clone(),
+                patrol_interval,
+            ));
             tasks.spawn_loop("node usage", node_usage::follow(peers.clone(), dir.clone()));
             tasks.spawn_loop(
                 "disk space",

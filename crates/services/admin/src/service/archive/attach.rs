@@ -5,7 +5,7 @@ use std::sync::Arc;
 use everspan_admin_api::{ArchiveStatus, AttachArchiveRequest};
 use everspan_archiver::{ArchiveFolders, ArchiveStores, WriteError, newest_root};
 use everspan_backup::ownership::GuardError;
-use everspan_meta::{ArchiveChange, ArchivePlace, Snapshot};
+use everspan_meta::{ArchiveChange, ArchiveLocation, Snapshot};
 use everspan_types::{Error, NamespaceId, Result};
 
 use super::{AdminService, NAMED_MAX, STORE_MAX, TAKE_OVER_MAX, await_take_over, contents_of};
@@ -71,8 +71,11 @@ pub(in crate::service) async fn attach(
             ..ArchiveStatus::default()
         });
     }
-    let place =
-        ArchivePlace { history_uri: histories_url, visibility_uri: tables_url, root: root.number };
+    let place = ArchiveLocation {
+        history_uri: histories_url,
+        visibility_uri: tables_url,
+        root: root.number,
+    };
     let retention = root.settings.and_then(|stored| stored.retention());
     meta.change_archive(namespace.id, ArchiveChange::Attach { place, retention, former }).await?;
     let before = own.map_or(0, |own| own.generation);

@@ -12,7 +12,7 @@ use super::labels::{done, mark};
 use crate::{
     answer,
     extract::{Change, Segments},
-    frame::{Frame, Parts, Place, Screen},
+    frame::{Frame, Parts, Screen, SidebarEntry},
     live::View,
     paths::{self, Address},
     pieces::{form, mark::Tone, text, time},
@@ -41,7 +41,7 @@ impl View for BatchJob {
         let title = done(job.operation_type(), &self.job);
         let mut parts = Parts::default();
         let state = parts.keep("job", self.draw(visit, &job, title));
-        Ok(Screen::new(title, Place::Batches, state).live(parts))
+        Ok(Screen::new(title, SidebarEntry::Batches, state).live(parts))
     }
 
     async fn changed(&mut self, _: &Visit) {

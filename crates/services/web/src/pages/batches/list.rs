@@ -6,7 +6,7 @@ use maud::{Markup, html};
 
 use super::labels::{done, mark};
 use crate::{
-    frame::{Parts, Place, Screen},
+    frame::{Parts, Screen, SidebarEntry},
     live::View,
     paths::Address,
     pieces::{text, time},
@@ -47,7 +47,7 @@ impl View for BatchList {
             }
             (table)
         };
-        Ok(Screen::new("Batch jobs", Place::Batches, main).live(parts))
+        Ok(Screen::new("Batch jobs", SidebarEntry::Batches, main).live(parts))
     }
 }
 

@@ -10,7 +10,7 @@ use super::SEGMENT;
 use crate::{
     answer,
     extract::Segments,
-    frame::{Frame, Place, Screen},
+    frame::{Frame, Screen, SidebarEntry},
     paths::{Address, ROOT},
     pieces::{form::Field, text},
     visit::Visit,
@@ -89,7 +89,7 @@ async fn show(
         }
     };
     let frame = Frame::read(&visit, Some(&namespace)).await;
-    answer::page(&visit, &frame, &Screen::new("Add a node", Place::Cluster, main))
+    answer::page(&visit, &frame, &Screen::new("Add a node", SidebarEntry::Cluster, main))
 }
 
 fn file_name(new: &NewNode) -> String {

@@ -11,7 +11,7 @@ use super::SEGMENT;
 use crate::{
     answer,
     extract::{Change, Segments},
-    frame::Place,
+    frame::SidebarEntry,
     pages::question::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
     pieces::{text, time},
@@ -55,7 +55,7 @@ async fn show_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResp
         button: "Save a backup",
         weight: Weight::Usual,
     };
-    question.answer(&visit, &namespace, Place::Cluster).await
+    question.answer(&visit, &namespace, SidebarEntry::Cluster).await
 }
 
 fn name(cluster: &str, now: Time) -> String {

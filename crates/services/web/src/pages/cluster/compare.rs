@@ -14,7 +14,7 @@ use super::{SEGMENT, map::fetch_cluster};
 use crate::{
     answer,
     extract::{Change, Segments},
-    frame::{Frame, Place, Screen},
+    frame::{Frame, Screen, SidebarEntry},
     pages::question::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
     pieces::{
@@ -67,7 +67,7 @@ async fn show_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResp
         button: "Compare",
         weight: Weight::Usual,
     };
-    question.answer(&visit, &namespace, Place::Cluster).await
+    question.answer(&visit, &namespace, SidebarEntry::Cluster).await
 }
 
 /// What the comparison of a shard found.
@@ -173,7 +173,7 @@ async fn compare(Segments([namespace]): Segments<1>, Change { visit, .. }: Chang
     let frame = Frame::read(&visit, Some(&namespace)).await;
     let shards: Vec<u32> = cluster.shards.iter().map(|shard| shard.id).collect();
     let rows = stream::unfold((visit.clone(), shards.into_iter(), Some(0)), next_row);
-    answer::growing(&visit, &frame, &Screen::new("Compare", Place::Cluster, main), rows)
+    answer::growing(&visit, &frame, &Screen::new("Compare", SidebarEntry::Cluster, main), rows)
 }
 
 /// Compares the next shard. After the last one comes the summary.

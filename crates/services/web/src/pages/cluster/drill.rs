@@ -11,7 +11,7 @@ use crate::{
     answer,
     cluster::members,
     extract::{Change, Segments},
-    frame::Place,
+    frame::SidebarEntry,
     pages::question::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
     pieces::{form, text},
@@ -147,7 +147,7 @@ async fn question(
         button: "Start the drill",
         weight: Weight::Danger,
     };
-    question.answer(visit, namespace, Place::Cluster).await
+    question.answer(visit, namespace, SidebarEntry::Cluster).await
 }
 
 async fn begin(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     cluster::{self, ClusterHeadline, NextStep, members},
     extract::Segments,
-    frame::{self, Parts, Place, Screen},
+    frame::{self, Parts, Screen, SidebarEntry},
     live::{self, View},
     paths::ROOT,
     pieces::{mark::Mark, text},
@@ -97,7 +97,7 @@ impl View for ClusterMap {
             (parts.keep("memory", super::memory::section(&cluster)))
             @if cluster.is_single_node { (page.what_a_cluster_adds()) }
         };
-        Ok(Screen::new("Cluster", Place::Cluster, main).live(parts))
+        Ok(Screen::new("Cluster", SidebarEntry::Cluster, main).live(parts))
     }
 
     async fn changed(&mut self, _: &Visit) {

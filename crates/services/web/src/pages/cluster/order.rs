@@ -14,7 +14,7 @@ use crate::{
     answer,
     cluster::{members, needs},
     extract::{Change, Segments},
-    frame::Place,
+    frame::SidebarEntry,
     pages::question::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
     pieces::{form, text},
@@ -116,7 +116,7 @@ async fn question(
         button: &words.button,
         weight: words.weight,
     };
-    question.answer(visit, namespace, Place::Cluster).await
+    question.answer(visit, namespace, SidebarEntry::Cluster).await
 }
 
 /// The choice between all shards and one, the busiest first.
@@ -329,24 +329,24 @@ mod tests {
     use super::*;
     use crate::cluster::samples::{cluster, node};
 
-    fn question_for(order: ClusterOrder, node: u64, cluster: &Cluster) -> Option<(String, String)> {
+    fn request_for(order: ClusterOrder, node: u64, cluster: &Cluster) -> Option<(String, String)> {
         let words = words(order, &OrderSubject { node, shard: 0 }, cluster)?;
         Some((words.title, words.text.into_string()))
     }
 
     #[test]
-    fn a_question_says_how_much_moves() {
+    fn a_request_says_how_much_moves() {
         let mut one = cluster(17);
-        let (title, text) = question_for(ClusterOrder::Drain, 1, &one).unwrap_or_default();
+        let (title, text) = request_for(ClusterOrder::Drain, 1, &one).unwrap_or_default();
         assert_eq!(title, "Drain node 1?");
         assert!(text.contains("Its 17 replicas move") && text.contains("leadership of 17 shards"));
         assert!(text.contains("only two other nodes"), "{text}");
         one.nodes.push(node(4));
         assert!(
-            question_for(ClusterOrder::Drain, 1, &one)
+            request_for(ClusterOrder::Drain, 1, &one)
                 .is_some_and(|(_, text)| !text.contains("only"))
         );
-        let (_, text) = question_for(ClusterOrder::Split, 0, &one).unwrap_or_default();
+        let (_, text) = request_for(ClusterOrder::Split, 0, &one).unwrap_or_default();
         assert!(text.contains("If all 17 are split, there are 34 shards"), "{text}");
     }
 
@@ -354,8 +354,8 @@ mod tests {
     fn a_silent_node_may_only_sleep() {
         let mut one = cluster(1);
         one.nodes[2].is_there = false;
-        let (title, text) = question_for(ClusterOrder::Drain, 3, &one).unwrap_or_default();
+        let (title, text) = request_for(ClusterOrder::Drain, 3, &one).unwrap_or_default();
         assert!(title == "Replace node 3?" && text.contains("journalctl"), "{text}");
-        assert_eq!(question_for(ClusterOrder::Drain, 9, &one), None);
+        assert_eq!(request_for(ClusterOrder::Drain, 9, &one), None);
     }
 }

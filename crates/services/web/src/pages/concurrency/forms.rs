@@ -13,7 +13,7 @@ use tonic::Status;
 use super::{LIST, TITLE, all, number_in, rule};
 use crate::{
     answer,
-    frame::Place,
+    frame::SidebarEntry,
     pages::{
         collection::{Collection, EntryForm, FormContent, FormOutcome, FormRequest},
         question::Weight,
@@ -23,11 +23,11 @@ use crate::{
         form::{self, Field, FieldErrors},
         text,
     },
-    run::places,
+    run::permits,
 };
 
 const COLLECTION: Collection =
-    Collection { segment: LIST, title: TITLE, place: Place::Concurrency };
+    Collection { segment: LIST, title: TITLE, place: SidebarEntry::Concurrency };
 const UNLIMITED: &str = "unlimited";
 const KINDS: [(&str, &str); 3] = [
     ("activities", "Activities of a task queue"),
@@ -65,7 +65,7 @@ fn keep_field(chosen: &str) -> Markup {
 }
 
 /// Places as a reader types them. None stands for unlimited.
-fn read_places(text: &str) -> Result<Option<u32>, String> {
+fn read_permits(text: &str) -> Result<Option<u32>, String> {
     if text.eq_ignore_ascii_case(UNLIMITED) {
         return Ok(None);
     }
@@ -74,7 +74,7 @@ fn read_places(text: &str) -> Result<Option<u32>, String> {
         .map_err(|_| format!("“{text}” is neither a whole number nor “{UNLIMITED}”"))
 }
 
-fn typed_places(places: Option<u32>) -> String {
+fn typed_permits(places: Option<u32>) -> String {
     places.map_or_else(|| UNLIMITED.to_owned(), |places| places.to_string())
 }
 
@@ -86,7 +86,7 @@ fn read_overrides(text: &str) -> Result<BTreeMap<String, Option<u32>>, String> {
         let (key, places) = pair.ok_or_else(|| {
             format!("“{line}” is not a key and a number of permits, such as gold = 10")
         })?;
-        if all.insert(key.trim().to_owned(), read_places(places.trim())?).is_some() {
+        if all.insert(key.trim().to_owned(), read_permits(places.trim())?).is_some() {
             return Err(format!("“{}” is listed twice", key.trim()));
         }
     }
@@ -109,7 +109,7 @@ async fn save(request: &FormRequest, change: SetConcurrencyLimitRequest) -> Form
     };
     match visit.admin().set_concurrency_limit(change).await {
         Ok(limit) => {
-            let to = places::address(namespace, limit.get_ref().number, "");
+            let to = permits::address(namespace, limit.get_ref().number, "");
             FormOutcome::Page(answer::redirect(&to))
         }
         refused => FormOutcome::of_save(refused),
@@ -169,7 +169,7 @@ impl EntryForm for CreateLimit {
         let places = match sent.word("places") {
             "" if keeps_newest || rate != Ok(None) => Ok(None),
             "" => Err("A number of permits or a rate is required".to_owned()),
-            typed => read_places(typed),
+            typed => read_permits(typed),
         };
         let places = wrong.read_or_default("places", places);
         let rate = wrong.read_or_default("rate", rate);
@@ -226,13 +226,13 @@ impl EntryForm for ChangeLimit {
         let FormRequest { namespace, id, sent, is_submitted, .. } = request;
         let limit = named(request, false).await?;
         let line =
-            |own: &ConcurrencyOverride| format!("{} = {}", own.key, typed_places(own.places));
+            |own: &ConcurrencyOverride| format!("{} = {}", own.key, typed_permits(own.places));
         let lines: Vec<_> =
             limit.overrides.iter().filter(|own| is_typable(own)).map(line).collect();
         let omitted = limit.overrides.len() - lines.len();
         let value = |name, present: String| if *is_submitted { sent.lines(name) } else { present };
-        let places = value("places", typed_places(limit.places));
-        let places_before = value("places_before", typed_places(limit.places));
+        let places = value("places", typed_permits(limit.places));
+        let places_before = value("places_before", typed_permits(limit.places));
         let (overrides, before) =
             (value("overrides", lines.join("\n")), value("before", lines.join("\n")));
         let (rate, rate_before) =
@@ -280,7 +280,7 @@ impl EntryForm for ChangeLimit {
     async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
         let FormRequest { id, sent, .. } = request;
         let mut wrong = FieldErrors::default();
-        let places = wrong.read_or_default("places", read_places(sent.word("places")));
+        let places = wrong.read_or_default("places", read_permits(sent.word("places")));
         let after = wrong.read_or_default("overrides", read_overrides(sent.get("overrides")));
         let rate = wrong.read_or_default("rate", read_rate(sent.word("rate")));
         if !wrong.is_empty() {
@@ -289,7 +289,7 @@ impl EntryForm for ChangeLimit {
         // Only the reader's edits are sent, so that concurrent changes of other settings stay.
         let is_rate_edited = read_rate(sent.word("rate_before")) != Ok(rate);
         let keep = sent.get("keep");
-        let is_edited = read_places(sent.word("places_before")) != Ok(places);
+        let is_edited = read_permits(sent.word("places_before")) != Ok(places);
         let places = if is_edited { places } else { named(request, false).await?.places };
         let before = read_overrides(sent.get("before")).unwrap_or_default();
         let edited = after.iter().filter(|(key, places)| before.get(*key) != Some(places));

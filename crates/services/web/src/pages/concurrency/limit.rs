@@ -11,12 +11,12 @@ use maud::{Markup, html};
 
 use super::{LIST, TITLE, amount, counts, mark, number_in, rule};
 use crate::{
-    frame::{Parts, Place, Screen},
+    frame::{Parts, Screen, SidebarEntry},
     live::View,
     paths::Address,
     pieces::{mark::Mark, text, time},
     problem::Problem,
-    run::places::{self, WAITS_FOR},
+    run::permits::{self, WAITS_FOR},
     visit::Visit,
 };
 
@@ -71,7 +71,7 @@ impl View for LimitPage {
                 (parts.keep("overrides", self.overrides(&limit)))
             },
         };
-        Ok(Screen::new(&title, Place::Concurrency, main).live(parts))
+        Ok(Screen::new(&title, SidebarEntry::Concurrency, main).live(parts))
     }
 }
 
@@ -241,7 +241,7 @@ impl LimitPage {
                     }
                     tbody {
                         @for member in members {
-                            @let (name, to) = places::execution(&self.namespace, member);
+                            @let (name, to) = permits::execution(&self.namespace, member);
                             tr {
                                 td.icon { (mark.silent()) }
                                 td.lead { a href=(to) { (text::id(name)) } }

@@ -12,7 +12,7 @@ use crate::{
     pages::history,
     paths,
     pieces::{pane, payload, text, time},
-    run::{event::event_text, places},
+    run::{event::event_text, permits},
     visit::Visit,
 };
 
@@ -129,7 +129,7 @@ impl Shown<'_> {
 /// True for search attributes that the server and SDKs set for their own use.
 pub(in crate::pages) fn is_own(name: &str) -> bool {
     name.starts_with("Temporal")
-        || places::is_attribute(name)
+        || permits::is_attribute(name)
         || name == everspan_history::Standstill::ATTRIBUTE
         || matches!(name, "BuildIds" | "BinaryChecksums")
 }

@@ -9,7 +9,7 @@ use super::{BACK_MAX, Executions, FAILED, Found, KnownRow, ROWS, sort};
 use crate::{
     counts::StatusCounts,
     filter::{PLACEHOLDER, STARTED, STATES, StateChoice},
-    frame::{Parts, Place, Screen},
+    frame::{Parts, Screen, SidebarEntry},
     listing::{ExecutionKind, KINDS},
     pages::{archived, batch_form, remedy},
     paths::{self, Address},
@@ -85,7 +85,7 @@ impl Executions {
                 (pages)
             }
         };
-        Screen::new(title, Place::Executions, main).live(parts)
+        Screen::new(title, SidebarEntry::Executions, main).live(parts)
     }
 
     fn head(
@@ -354,6 +354,6 @@ impl Executions {
                 }
             }
         };
-        Screen::new("Search results", Place::Executions, main)
+        Screen::new("Search results", SidebarEntry::Executions, main)
     }
 }

@@ -11,7 +11,7 @@ use super::{SETTINGS, settings_of};
 use crate::{
     answer,
     extract::{Change, Segments},
-    frame::Place,
+    frame::SidebarEntry,
     pages::question::{ChangeQuestion, Weight},
     paths::ROOT,
     pieces::{
@@ -164,7 +164,7 @@ async fn page(
         button: "Save",
         weight: Weight::Usual,
     };
-    question.answer(visit, namespace, Place::Namespaces).await
+    question.answer(visit, namespace, SidebarEntry::Namespaces).await
 }
 
 async fn save(

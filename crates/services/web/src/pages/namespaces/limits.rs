@@ -9,7 +9,7 @@ use super::{SETTINGS, limits_of, settings_of};
 use crate::{
     answer,
     extract::{Change, Segments},
-    frame::Place,
+    frame::SidebarEntry,
     pages::question::{ChangeQuestion, Weight},
     paths::ROOT,
     pieces::{
@@ -152,7 +152,7 @@ async fn page(
         button: "Set the limits",
         weight: Weight::Usual,
     };
-    question.answer(visit, namespace, Place::Namespaces).await
+    question.answer(visit, namespace, SidebarEntry::Namespaces).await
 }
 
 async fn set(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {

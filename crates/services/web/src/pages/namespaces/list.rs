@@ -12,7 +12,7 @@ use maud::{Markup, html};
 use super::{LIST, limits_of, settings_of};
 use crate::{
     extract::Segments,
-    frame::{Parts, Place, Screen},
+    frame::{Parts, Screen, SidebarEntry},
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{
@@ -92,7 +92,7 @@ impl View for NamespaceList {
                 }
             }
         };
-        Ok(Screen::new("Namespaces", Place::Namespaces, main).live(parts))
+        Ok(Screen::new("Namespaces", SidebarEntry::Namespaces, main).live(parts))
     }
 }
 

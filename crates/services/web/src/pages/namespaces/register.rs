@@ -19,7 +19,7 @@ use crate::{
     answer,
     extract::{Change, Segments},
     fetch::lists,
-    frame::Place,
+    frame::SidebarEntry,
     listing::KINDS,
     pages::question::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
@@ -147,7 +147,7 @@ async fn new_page(
         button: "Register",
         weight: Weight::Usual,
     };
-    question.answer(visit, namespace, Place::Namespaces).await
+    question.answer(visit, namespace, SidebarEntry::Namespaces).await
 }
 
 async fn register(
@@ -224,7 +224,7 @@ async fn change_page(
         button: "Change",
         weight: Weight::Usual,
     };
-    question.answer(visit, namespace, Place::Namespaces).await
+    question.answer(visit, namespace, SidebarEntry::Namespaces).await
 }
 
 /// The executions of all kinds that a retention would delete now.
@@ -268,7 +268,7 @@ async fn shortening_page(visit: &Visit, words: &NamespaceWords, kept: Retention)
         button: "Shorten",
         weight: Weight::Danger,
     };
-    question.answer(visit, namespace, Place::Namespaces).await
+    question.answer(visit, namespace, SidebarEntry::Namespaces).await
 }
 
 async fn change(

@@ -20,7 +20,7 @@ use crate::{
     answer,
     extract::{Change, Segments},
     fetch::lists,
-    frame::{self, Parts, Place, Screen},
+    frame::{self, Parts, Screen, SidebarEntry},
     listing::ExecutionKind,
     live::{self, View},
     pages::question::{ChangeQuestion, Weight},
@@ -96,7 +96,7 @@ impl View for NamespaceSettings {
                 }
             }
         };
-        Ok(Screen::new(name, Place::Namespaces, main).live(parts))
+        Ok(Screen::new(name, SidebarEntry::Namespaces, main).live(parts))
     }
 }
 
@@ -270,7 +270,7 @@ async fn question(
         button: ending.verb(),
         weight: if is_delete { Weight::Danger } else { Weight::Usual },
     };
-    question.answer(visit, namespace, Place::Namespaces).await
+    question.answer(visit, namespace, SidebarEntry::Namespaces).await
 }
 
 async fn end(

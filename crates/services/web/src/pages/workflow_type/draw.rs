@@ -13,7 +13,7 @@ use super::{
     warning,
 };
 use crate::{
-    frame::{Place, Screen},
+    frame::{Screen, SidebarEntry},
     paths::{self, Address},
     pieces::{text, time},
     trends::{ActivityRanking, IntervalRuns, Intervals, Percentiles, RANGES, Trend},
@@ -90,7 +90,7 @@ impl TypePage {
                 }
             }
         };
-        Screen::new(&self.name, Place::Executions, main)
+        Screen::new(&self.name, SidebarEntry::Executions, main)
     }
 
     /// The address of some runs of these intervals.

@@ -12,7 +12,7 @@ use super::{archive_warning, chart::took, warning, with_or_without_archive};
 use crate::{
     extract::Segments,
     fetch::tables::{RunSources, TableScan, TypeRuns, time_in, within},
-    frame::{Place, Screen},
+    frame::{Screen, SidebarEntry},
     live::{self, View},
     paths::{self, Address},
     pieces::{mark::Mark, text, time},
@@ -242,7 +242,7 @@ impl RunsPage {
                 p.pages { span { (top.rows.len()) " of " (text::number(top.count)) @if top.is_cut { " or more" } } }
             }
         };
-        Screen::new(&title, Place::Executions, main)
+        Screen::new(&title, SidebarEntry::Executions, main)
     }
 
     fn row(&self, row: &RunRow, now: Time) -> Markup {

@@ -209,7 +209,7 @@ pub(crate) enum LegacyRequest {
     SurveyLogs {
         kept: Vec<(ShardId, u64)>,
     },
-    /// Does a step of a cut in shards that the node leads: a `HoldAnswer` for each. Since
+    /// Does a step of a cut in shards that the node leads: a `HoldResponse` for each. Since
     /// `CONTINUOUS_BACKUPS`.
     Hold {
         steps: Vec<(ShardId, HoldStep)>,
@@ -232,7 +232,7 @@ pub(crate) enum LegacyRequest {
         follower: u64,
         step: FollowStep,
     },
-    /// An `ArchiveAnswer`. Since `ARCHIVES`.
+    /// An `ArchiveResponse`. Since `ARCHIVES`.
     Archive {
         shard: ShardId,
         call: ArchiveCall,
@@ -277,7 +277,7 @@ pub(crate) enum LegacyRequest {
         shard: ShardId,
         namespace: Option<NamespaceId>,
     },
-    /// A `NotificationAnswer`. Since `NOTIFICATIONS`.
+    /// A `NotificationResponse`. Since `NOTIFICATIONS`.
     Notifications {
         shard: ShardId,
         call: NotificationCall,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::requests::LegacyRequest;
 use crate::{
     replica::message::{
-        Answer, ShardRequest,
+        ShardRequest, ShardResponse,
         request::{decode_result, encode_ok},
     },
     summaries::{
@@ -71,10 +71,10 @@ impl LegacyResponse {
         }
     }
 
-    pub(crate) fn encode(self, answer: Result<Answer>) -> Bytes {
+    pub(crate) fn encode(self, answer: Result<ShardResponse>) -> Bytes {
         match answer {
-            Ok(Answer::Stuck(facts)) => self.encode_facts(facts),
-            Ok(Answer::Backlogs(survey)) if self == Self::Queues => encode_ok(survey.queues),
+            Ok(ShardResponse::Stuck(facts)) => self.encode_facts(facts),
+            Ok(ShardResponse::Backlogs(survey)) if self == Self::Queues => encode_ok(survey.queues),
             Ok(answer) => answer.encode(),
             Err(Error::OutcomeUnknown) => self.encode(Err(Error::unavailable(OUTCOME_UNKNOWN))),
             Err(error) => wire::to_bytes(&Err::<(), _>(error)),
@@ -96,8 +96,8 @@ impl LegacyResponse {
         }
     }
 
-    pub(crate) fn decode(self, request: &ShardRequest, raw: &[u8]) -> Result<Answer> {
-        Ok(Answer::Stuck(match self {
+    pub(crate) fn decode(self, request: &ShardRequest, raw: &[u8]) -> Result<ShardResponse> {
+        Ok(ShardResponse::Stuck(match self {
             Self::Unchanged => {
                 return request.decode_response(raw).map_err(|error| match error {
                     Error::Unavailable(text) if text == OUTCOME_UNKNOWN => Error::OutcomeUnknown,
@@ -105,7 +105,9 @@ impl LegacyResponse {
                 });
             }
             Self::Queues => {
-                return Ok(Answer::Backlogs(decode_result::<Vec<QueueBacklog>>(raw)?.into()));
+                return Ok(ShardResponse::Backlogs(
+                    decode_result::<Vec<QueueBacklog>>(raw)?.into(),
+                ));
             }
             Self::Report => decode_result::<StuckReport>(raw)?.into(),
             Self::Survey => {

@@ -30,7 +30,7 @@ macro_rules! shard_requests {
 
         /// A shard's response.
         #[derive(Debug)]
-        pub enum Answer {
+        pub enum ShardResponse {
             /// The API's response to a call.
             Reply(Reply),
             $($read($result),)*
@@ -47,7 +47,7 @@ macro_rules! shard_requests {
             #[must_use]
             pub fn [<$read:snake>](query: $query) -> TypedRequest<$result> {
                 let unwrap = |answer| match answer {
-                    Answer::$read(value) => Ok(value),
+                    ShardResponse::$read(value) => Ok(value),
                     other => Err(unexpected(&other)),
                 };
                 TypedRequest { request: ShardRequest::Read(ShardRead::$read(query)), unwrap }
@@ -57,7 +57,7 @@ macro_rules! shard_requests {
             #[must_use]
             pub fn [<$name:snake>]($(only: $only)? $($($field: $kind),*)?) -> TypedRequest<[<$variant Value>]> {
                 let request = ShardRequest::$name $((std::convert::identity::<$only>(only)))? $({ $($field),* })?;
-                TypedRequest { request, unwrap: FromAnswer::from_answer }
+                TypedRequest { request, unwrap: FromResponse::from_response }
             })*
         }
 
@@ -66,10 +66,10 @@ macro_rules! shard_requests {
         }
 
         impl ShardRead {
-            pub(crate) fn handle(self, handlers: &impl ReadHandlers, now: Time) -> Result<(Answer, Consistency)> {
+            pub(crate) fn handle(self, handlers: &impl ReadHandlers, now: Time) -> Result<(ShardResponse, Consistency)> {
                 Ok(match self {
                     $(Self::$read(query) => {
-                        (Answer::$read(handlers.[<$read:snake>](now, query)?), Consistency::$consistency)
+                        (ShardResponse::$read(handlers.[<$read:snake>](now, query)?), Consistency::$consistency)
                     })*
                 })
             }
@@ -81,16 +81,16 @@ macro_rules! shard_requests {
         }
 
         impl ShardRequest {
-            pub(crate) fn decode_response(&self, raw: &[u8]) -> Result<Answer> {
+            pub(crate) fn decode_response(&self, raw: &[u8]) -> Result<ShardResponse> {
                 match self {
-                    Self::Call(request) => Reply::from_bytes(request.call.name(), decode_result(raw)?).map(Answer::Reply),
-                    $(Self::Read(ShardRead::$read(_)) => decode_result(raw).map(Answer::$read),)*
-                    $(Self::$name { .. } => decode_result(raw).map(Answer::$variant),)*
+                    Self::Call(request) => Reply::from_bytes(request.call.name(), decode_result(raw)?).map(ShardResponse::Reply),
+                    $(Self::Read(ShardRead::$read(_)) => decode_result(raw).map(ShardResponse::$read),)*
+                    $(Self::$name { .. } => decode_result(raw).map(ShardResponse::$variant),)*
                 }
             }
         }
 
-        impl Answer {
+        impl ShardResponse {
             pub(crate) fn encode(&self) -> Bytes {
                 match self {
                     Self::Reply(reply) => encode_ok(reply.to_bytes()),
@@ -100,17 +100,17 @@ macro_rules! shard_requests {
             }
         }
 
-        macros::from_answer!(Reply, Reply);
-        $($(macros::from_answer!($variant, $value);)?)*
+        macros::from_response!(Reply, Reply);
+        $($(macros::from_response!($variant, $value);)?)*
     }};
 }
 
-macro_rules! from_answer {
+macro_rules! from_response {
     ($variant:ident, $value:ty) => {
-        impl FromAnswer for $value {
-            fn from_answer(answer: Answer) -> Result<Self> {
+        impl FromResponse for $value {
+            fn from_response(answer: ShardResponse) -> Result<Self> {
                 match answer {
-                    Answer::$variant(value) => Ok(value),
+                    ShardResponse::$variant(value) => Ok(value),
                     other => Err(unexpected(&other)),
                 }
             }
@@ -118,4 +118,4 @@ macro_rules! from_answer {
     };
 }
 
-pub(super) use {from_answer, shard_requests};
+pub(super) use {from_response, shard_requests};

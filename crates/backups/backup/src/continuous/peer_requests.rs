@@ -1,0 +1,159 @@
+//! The questions between the nodes of a continuous backup, and their answers. Their encoding never changes: only
+//! append variants.
+
+use std::time::Duration;
+
+use everspan_admin_api::BackupStatus;
+use everspan_backup_format::{LogPosition, ShippedRange, SnapshotOrder, is_in_future};
+use everspan_types::{Error, ShardId, Time, golden::MessageSamples, wire};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::row_check::{CheckProgress, CheckReport};
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum BackupPeerRequest {
+    /// Starts an upload unless it runs, and waits a while. Answer: `Option<Result<Uploaded>>`, none while it runs.
+    Upload(UploadOrder),
+    /// Answer: [`NodeReport`].
+    Announce(Option<Freshness>),
+    /// Answer: the leader of the meta group, as far as the node knows.
+    Leader,
+    /// Answer: [`EncodedStatus`].
+    Status,
+    /// Answer: `Result<()>`.
+    TakeOver,
+    /// The node's log fills. Answer: `()`.
+    EarlyCut,
+    /// Like `TakeOver`, unless the store has a later epoch than this. Since [`everspan_types::wire::STORE_OWNERS`].
+    TakeOverEpoch(u64),
+    /// Begins a check of rows unless the node knows its ID. Answer: [`CheckReport`]. Since [`wire::STANDBY_CHECKS`].
+    CheckRows(Option<Uuid>),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct UploadOrder {
+    /// The node uploads only if its store has this timeline.
+    pub(super) timeline: Uuid,
+    /// The number of a manifest of that timeline.
+    pub(super) manifest: u64,
+    pub(super) work: UploadWork,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum UploadWork {
+    /// One segment, with as much of the ranges as fits. Each failure before has halved its size.
+    Segment {
+        name: String,
+        ranges: Vec<RangeOrder>,
+        halvings: u32,
+    },
+    ShardSnapshot(SnapshotOrder),
+}
+
+/// The entries of a shard's log after one entry, up to another.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct RangeOrder {
+    pub(super) shard: ShardId,
+    pub(super) after: LogPosition,
+    pub(super) last: LogPosition,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Uploaded {
+    /// The segment exists unless `shipped` is empty. The node's log does not continue the shards in `lacking`.
+    Segment {
+        shipped: Vec<ShippedRange>,
+        lacking: Vec<ShardId>,
+    },
+    ShardSnapshot(StoredParts),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct StoredParts {
+    pub(super) parts: u32,
+    /// Bytes of their rows.
+    pub(super) bytes: u64,
+}
+
+/// How much a restore would lose. All nodes know it, so it outlasts a change of the coordinator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Freshness {
+    /// Since when the cluster should have a moment.
+    pub(super) began_at: Time,
+    /// The newest moment has everything that was acknowledged before this time.
+    pub(super) whole_at: Option<Time>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct NodeReport {
+    pub(super) freshness: Option<Freshness>,
+    pub(super) kept_log_bytes: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct EncodedStatus(#[serde(with = "wire::message")] pub(super) BackupStatus);
+
+impl UploadOrder {
+    pub(super) fn name(&self) -> &str {
+        match &self.work {
+            UploadWork::Segment { name, .. }
+            | UploadWork::ShardSnapshot(SnapshotOrder { name, .. }) => name,
+        }
+    }
+}
+
+impl Freshness {
+    /// A time from a wrong clock counts as unknown. It would keep the age at 0.
+    pub(super) fn merge(self, other: Self, now: Time) -> Self {
+        let times = self.whole_at.into_iter().chain(other.whole_at);
+        Self {
+            began_at: self.began_at.min(other.began_at),
+            whole_at: times.filter(|time| !is_in_future(*time, now)).max(),
+        }
+    }
+
+    pub(super) fn age(self, now: Time) -> Duration {
+        now.since(self.whole_at.unwrap_or(self.began_at))
+    }
+}
+
+/// A sample of each question and of each answer, for their golden files.
+#[must_use]
+pub fn message_samples() -> (MessageSamples, MessageSamples) {
+    let (shard, name) = (ShardId(3), "name".to_owned());
+    let at = |index| LogPosition { index, fingerprint: index + 100 };
+    let upload = |work| {
+        BackupPeerRequest::Upload(UploadOrder { timeline: Uuid::from_u128(1), manifest: 2, work })
+    };
+    let ranges = vec![RangeOrder { shard, after: at(4), last: at(5) }];
+    let freshness =
+        Some(Freshness { began_at: Time::from_millis(6), whole_at: Some(Time::from_millis(7)) });
+    let questions = MessageSamples::default().and([
+        upload(UploadWork::Segment { name: name.clone(), ranges, halvings: 1 }),
+        upload(UploadWork::ShardSnapshot(SnapshotOrder { shard, name, index: 8 })),
+        BackupPeerRequest::Announce(freshness),
+        BackupPeerRequest::Leader,
+        BackupPeerRequest::Status,
+        BackupPeerRequest::TakeOver,
+        BackupPeerRequest::EarlyCut,
+        BackupPeerRequest::TakeOverEpoch(2),
+        BackupPeerRequest::CheckRows(Some(Uuid::from_u128(1))),
+    ]);
+    let shipped = vec![ShippedRange { shard, last: at(5), bytes: 9 }];
+    let checks =
+        [CheckProgress::Running, CheckProgress::Done, CheckProgress::Failed("full".into())];
+    let answers = MessageSamples::default()
+        .and([
+            None,
+            Some(Err(Error::unavailable("full"))),
+            Some(Ok(Uploaded::Segment { shipped, lacking: vec![ShardId(4)] })),
+            Some(Ok(Uploaded::ShardSnapshot(StoredParts { parts: 1, bytes: 2 }))),
+        ])
+        .and([NodeReport { freshness, kept_log_bytes: 10 }])
+        .and([2_u64])
+        .and([EncodedStatus(BackupStatus { state: "off".into(), ..BackupStatus::default() })])
+        .and([Ok::<(), Error>(())])
+        .and(checks.map(|progress| CheckReport { progress, repair_obstacle: Some("disk".into()) }));
+    (questions, answers)
+}

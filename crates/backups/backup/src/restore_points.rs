@@ -1,0 +1,22 @@
+//! Reads timelines: finds moments, checks their objects, and streams their rows.
+//!
+//! Nothing here writes to the store. A missing or damaged object is a [`Fault`]. A search that passes over one returns
+//! it with its result.
+
+mod error;
+mod fetch;
+mod lasting;
+mod pin;
+mod rows;
+mod search;
+mod survey;
+mod timeline;
+mod whole;
+
+pub use error::{Fault, RestorePointError};
+pub use lasting::LastingRows;
+pub use pin::RestorePointPin;
+pub use rows::ShardRows;
+pub use search::FoundManifest;
+pub use survey::{GAP_MIN, RefusedRange, Stretch, TimelineSurvey};
+pub use timeline::Timeline;

@@ -1,0 +1,64 @@
+//! Keeps a moment from expiry while a restore reads it. A pin's name has the moment and its own end, so that of a killed
+//! command lapses.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use everspan_backup_format::names;
+use everspan_clock::now;
+use everspan_objects::{ObjectStore, StoreError};
+use everspan_types::Time;
+use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
+
+/// How long a pin lasts.
+const LIFETIME: Duration = Duration::from_secs(30 * 60);
+/// Time between two renewals.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(5 * 60);
+
+/// A pin, which renews itself until it is released or dropped.
+#[derive(Debug)]
+pub struct RestorePointPin {
+    release: oneshot::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+async fn write(store: &ObjectStore, moment: u64) -> Result<String, StoreError> {
+    let name = format!("{}/{moment:012}-{}", names::PINS, (now() + LIFETIME).as_nanos());
+    store.put(&name, Bytes::new()).await.map(|_| name)
+}
+
+impl RestorePointPin {
+    /// Pins a moment.
+    ///
+    /// # Errors
+    /// If the store takes no write.
+    pub async fn place(store: ObjectStore, moment: u64) -> Result<Self, StoreError> {
+        let mut written = vec![write(&store, moment).await?];
+        let (release, mut released) = oneshot::channel();
+        let task = tokio::spawn(async move {
+            while timeout(RENEWAL_INTERVAL, &mut released).await.is_err() {
+                written.extend(write(&store, moment).await.ok());
+            }
+            // What stays behind lapses.
+            let _ = store.delete(written).await;
+        });
+        Ok(Self { release, task })
+    }
+
+    /// Deletes the pin.
+    pub async fn release(self) {
+        drop(self.release);
+        let _ = self.task.await;
+    }
+
+    /// The oldest pinned moment. Deletes the pins that have lapsed.
+    pub(crate) async fn oldest(store: &ObjectStore) -> Result<Option<u64>, StoreError> {
+        let end = |name: &str| name.rsplit_once('-')?.1.parse().ok().map(Time::from_nanos);
+        let pins = store.list(names::PINS).await?.into_iter().filter(|name| end(name).is_some());
+        let (held, lapsed): (Vec<_>, Vec<_>) = pins.partition(|name| end(name) > Some(now()));
+        if !lapsed.is_empty() {
+            store.delete(lapsed).await?;
+        }
+        Ok(held.iter().filter_map(|name| names::number(name)).min())
+    }
+}

@@ -1,0 +1,255 @@
+//! An overview of a timeline. It bisects, so it reads about one manifest in a hundred of a busy cluster.
+
+use std::time::Duration;
+
+use everspan_backup_format::{Manifest, Writer, names};
+use everspan_objects::StoreError;
+use everspan_types::Time;
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::{
+    error::{Fault, RestorePointError},
+    search::shares_a_gap,
+    timeline::{REQUESTS_MAX, Timeline},
+};
+
+/// A longer time between two manifests is a gap. An idle cluster writes one every five minutes.
+pub const GAP_MIN: Duration = Duration::from_secs(6 * 60);
+
+/// Manifests of one writer that follow one another without a gap, and of which all or none are moments.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stretch {
+    pub first: u64,
+    pub last: u64,
+    pub from: Time,
+    pub to: Time,
+    pub epoch: u64,
+    pub writer: Writer,
+    pub are_moments: bool,
+}
+
+/// Manifests that the reader refuses for one reason, mostly that it lacks their key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RefusedRange {
+    pub first: u64,
+    pub last: u64,
+    /// The last manifest that needs one of these for a restore. It is `last` if no later one does.
+    pub needed_until: u64,
+    /// The error of the first.
+    pub reason: String,
+}
+
+impl RefusedRange {
+    /// The reason without the name of its object.
+    fn cause(&self) -> String {
+        self.reason.replace(&names::manifest(self.first), "")
+    }
+}
+
+/// What a read of a manifest has found.
+enum Sample {
+    Read(Box<Manifest>),
+    Refused(RefusedRange),
+}
+
+impl Sample {
+    fn number(&self) -> u64 {
+        match self {
+            Self::Read(manifest) => manifest.number,
+            Self::Refused(range) => range.first,
+        }
+    }
+
+    /// True if the manifests between the two need not be read.
+    fn is_like(&self, later: &Self) -> bool {
+        match (self, later) {
+            (Self::Read(first), Self::Read(last)) => is_uniform(first, last),
+            (Self::Refused(first), Self::Refused(last)) => first.cause() == last.cause(),
+            _ => false,
+        }
+    }
+}
+
+/// What a timeline holds.
+#[derive(Clone, Debug, Default)]
+pub struct TimelineSurvey {
+    /// Oldest first. They leave out the manifests that need a refused one.
+    pub stretches: Vec<Stretch>,
+    /// All missing manifests, and the damaged ones among those that the survey read.
+    pub unreadable: Vec<Fault>,
+    /// Oldest first.
+    pub refused: Vec<RefusedRange>,
+}
+
+impl TimelineSurvey {
+    /// True if a refused range begins after the number `after` and before `before`.
+    #[must_use]
+    pub fn has_refused_between(&self, after: u64, before: u64) -> bool {
+        self.refused.iter().any(|range| after < range.first && range.first < before)
+    }
+
+    fn add_stretch(&mut self, next: Stretch) {
+        let end = self.stretches.last().map_or(0, |last| last.last);
+        let is_interrupted = self.has_refused_between(end, next.first);
+        match self.stretches.last_mut() {
+            Some(last)
+                if !is_interrupted
+                    && (last.epoch, last.are_moments) == (next.epoch, next.are_moments)
+                    && next.from.since(last.to) <= GAP_MIN =>
+            {
+                (last.last, last.to, last.writer) = (next.last, next.to, next.writer);
+            }
+            _ => self.stretches.push(next),
+        }
+    }
+}
+
+/// What the survey keeps of a manifest.
+fn stretch_of(manifest: &Manifest) -> Stretch {
+    let Manifest { number, taken_at, epoch, .. } = *manifest;
+    let (writer, are_moments) = (manifest.writer.clone(), manifest.is_moment());
+    Stretch {
+        first: number,
+        last: number,
+        from: taken_at,
+        to: taken_at,
+        epoch,
+        writer,
+        are_moments,
+    }
+}
+
+/// True if the two manifests and all between them belong to one stretch.
+fn is_uniform(first: &Manifest, last: &Manifest) -> bool {
+    let kept_its_bases = || {
+        let is_continuous = last.shards.iter().all(|s| s.continuous_since <= first.number);
+        first.is_moment()
+            && last.is_moment()
+            && first.shards.len() == last.shards.len()
+            && is_continuous
+    };
+    first.epoch == last.epoch
+        && last.taken_at.since(first.taken_at) <= GAP_MIN
+        && (kept_its_bases() || shares_a_gap(first, last))
+}
+
+impl Timeline {
+    /// Surveys the manifests that expiry keeps. It reads no segments or bases.
+    ///
+    /// # Errors
+    /// [`RestorePointError::Empty`]; [`RestorePointError::Store`], also if the reader refuses manifests and reads none.
+    pub async fn survey(&self) -> Result<TimelineSurvey, RestorePointError> {
+        let (oldest, newest) = self.kept_range().await?;
+        let groups = (oldest / names::GROUP..=newest / names::GROUP).map(|at| at * names::GROUP);
+        let group =
+            |at: u64| self.survey_group(at.max(oldest), (at + names::GROUP - 1).min(newest));
+        let mut groups = stream::iter(groups).map(group).buffered(REQUESTS_MAX);
+        let mut survey = TimelineSurvey::default();
+        while let Some(group) = groups.try_next().await? {
+            survey.unreadable.extend(group.unreadable);
+            survey.refused.extend(group.refused);
+            group.stretches.into_iter().for_each(|next| survey.add_stretch(next));
+        }
+        let TimelineSurvey { stretches, refused, .. } = &mut survey;
+        refused.dedup_by(|next, range| {
+            let is_between = |s: &Stretch| (range.last..next.first).contains(&s.first);
+            let is_same = range.cause() == next.cause() && !stretches.iter().any(is_between);
+            if is_same {
+                (range.last, range.needed_until) = (next.last, next.last);
+            }
+            is_same
+        });
+        if let Some(range) = refused.last().filter(|_| stretches.is_empty()) {
+            return Err(RestorePointError::Store(StoreError::Invalid(range.reason.clone())));
+        }
+        let mut high = newest;
+        for range in refused.iter_mut().rev() {
+            self.remove_dependents(range, high, stretches).await?;
+            high = range.first.saturating_sub(1);
+        }
+        Ok(survey)
+    }
+
+    /// Removes the manifests up to `high` that are readable, but whose bases began within `range` or before it.
+    async fn remove_dependents(
+        &self,
+        range: &mut RefusedRange,
+        high: u64,
+        stretches: &mut Vec<Stretch>,
+    ) -> Result<(), RestorePointError> {
+        let end = range.last;
+        // A refused manifest that the survey has skipped must not fail it.
+        let found = match self.last_where(end + 1, high, |m| m.first_needed() <= end).await {
+            Err(RestorePointError::Store(StoreError::Invalid(_))) => None,
+            other => other?.0,
+        };
+        let Some(Manifest { number, .. }) = found else { return Ok(()) };
+        range.needed_until = number;
+        stretches.retain(|stretch| stretch.first <= end || stretch.last > number);
+        let cut = stretches.iter_mut().find(|s| (end + 1..=number).contains(&s.first));
+        let Some(cut) = cut else { return Ok(()) };
+        // The manifests that wait for the new bases are no moments, and the samples may have missed them.
+        let mut low = number + 1;
+        if cut.are_moments {
+            let (waiting, _) = self.last_where(low, cut.last, |m| !m.is_moment()).await?;
+            low = waiting.map_or(low, |waiting| waiting.number + 1);
+        }
+        if let Some(next) = self.first_readable(low, cut.last, &mut Vec::new()).await? {
+            (cut.first, cut.from) = (next.number, next.taken_at);
+        }
+        Ok(())
+    }
+
+    async fn survey_group(&self, low: u64, high: u64) -> Result<TimelineSurvey, RestorePointError> {
+        let mut numbers = self.numbers(&names::group(names::MANIFESTS, low)).await?;
+        numbers.retain(|number| (low..=high).contains(number));
+        let mut survey = TimelineSurvey::default();
+        let mut expected = low;
+        for number in numbers.iter().copied().chain([high + 1]) {
+            if number > expected {
+                let missing = Fault::missing(names::manifest(number - 1));
+                survey.unreadable.push(Fault { more: number - expected - 1, ..missing });
+            }
+            expected = number + 1;
+        }
+        // `done` is the last manifest in `survey`. `ahead` holds later ones, the next at its end.
+        let (mut done, mut ahead): (Option<Sample>, Vec<Sample>) = (None, Vec::new());
+        loop {
+            let from =
+                done.as_ref().map_or(0, |done| numbers.partition_point(|n| *n <= done.number()));
+            let to = ahead
+                .last()
+                .map_or(numbers.len(), |m| numbers.partition_point(|n| *n < m.number()));
+            let is_known = done.as_ref().zip(ahead.last()).is_some_and(|(a, b)| a.is_like(b));
+            if from == to || is_known {
+                let Some(next) = ahead.pop() else { break };
+                match &next {
+                    Sample::Read(manifest) => survey.add_stretch(stretch_of(manifest)),
+                    Sample::Refused(range) => survey.refused.push(range.clone()),
+                }
+                done = Some(next);
+                continue;
+            }
+            let at = match (&done, ahead.is_empty()) {
+                (None, _) => from,
+                (_, true) => to - 1,
+                _ => usize::midpoint(from, to),
+            };
+            match self.manifest(numbers[at]).await {
+                Ok(manifest) => ahead.push(Sample::Read(Box::new(manifest))),
+                Err(RestorePointError::Store(StoreError::Invalid(reason))) => {
+                    let first = numbers[at];
+                    let range = RefusedRange { first, last: first, needed_until: first, reason };
+                    ahead.push(Sample::Refused(range));
+                }
+                Err(RestorePointError::Fault(fault)) => {
+                    survey.unreadable.push(fault);
+                    numbers.remove(at);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        survey.unreadable.sort_by_key(Fault::number);
+        Ok(survey)
+    }
+}

@@ -1,0 +1,168 @@
+//! Sends requests to the leader of a shard, or to any node, and waits for the reply.
+
+use std::time::Duration;
+
+use everspan_clock::now;
+use everspan_peers::{PeerRequestError, Topic};
+use everspan_types::{Error, Result, ShardId};
+use tokio::time::Instant;
+
+use crate::{
+    node::{
+        client::Shards,
+        wire::{
+            encode_for_node, encode_for_shard,
+            node_requests::{NodeCall, NodeRequest},
+        },
+    },
+    replica::message::{ShardRequest, ShardResponse, TypedRequest, request::decode_result},
+    routes::{
+        Routes,
+        leader_search::{LeaderSearch, SEARCH_MAX, SearchStep},
+    },
+};
+
+/// Timeout of a request without its own.
+pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+impl Routes {
+    /// Sends a request to the leader of a shard, and finds the leader if necessary. `send` sends it
+    /// to the given node. If the result of an attempt is unknown, the request is sent again only if
+    /// it `repeats` without harm.
+    ///
+    /// # Errors
+    /// The leader's error. `UNAVAILABLE` at once if most replicas cannot be reached. `UNAVAILABLE`
+    /// if there is still no leader [`SEARCH_MAX`] after the last one was lost, or at `until`.
+    pub(crate) async fn find<T, F: Future<Output = Result<T>>>(
+        &self,
+        shard: ShardId,
+        until: Instant,
+        repeats: bool,
+        send: impl Fn(u64) -> F,
+    ) -> Result<T> {
+        self.find_within(SEARCH_MAX, shard, until, repeats, send).await
+    }
+
+    /// Like `find`, but searches for a leader no longer than `leaderless_max`.
+    pub(crate) async fn find_within<T, F: Future<Output = Result<T>>>(
+        &self,
+        leaderless_max: Duration,
+        shard: ShardId,
+        until: Instant,
+        repeats: bool,
+        send: impl Fn(u64) -> F,
+    ) -> Result<T> {
+        if self.peers().is_alone() {
+            return send(self.peers().me()).await;
+        }
+        let mut search = LeaderSearch::new(Instant::now(), leaderless_max, until, repeats);
+        loop {
+            let outcome = match search.next_node(Instant::now(), self, shard) {
+                Some(node) => send(node).await,
+                None => Err(Error::Moved { shard, leader: 0 }),
+            };
+            match search.handle_reply(Instant::now(), self, shard, outcome) {
+                SearchStep::Done(answer) => return answer,
+                SearchStep::Retry(pause) => tokio::time::sleep(pause).await,
+            }
+        }
+    }
+
+    /// Sends one request to a shard's replica on another node, without retries.
+    pub(crate) async fn request(
+        &self,
+        node: u64,
+        shard: ShardId,
+        request: &ShardRequest,
+        wait: Duration,
+    ) -> Result<ShardResponse> {
+        let (raw, encoding) = encode_for_shard(shard, request, now(), self.peers().protocol())?;
+        let response = match request {
+            ShardRequest::Rows { .. } => {
+                self.peers().request_bulk(node, Topic::Shards, raw, wait).await
+            }
+            _ => self.peers().request(node, Topic::Shards, raw, wait).await,
+        };
+        encoding.decode(request, &response.map_err(|error| unanswered(shard, error))?)
+    }
+
+    /// Sends one request to another node, without retries.
+    pub(crate) async fn request_node<C: NodeCall>(
+        &self,
+        node: u64,
+        call: C,
+        wait: Duration,
+    ) -> Result<C::Response> {
+        let request = call.into();
+        let shard = match request {
+            NodeRequest::HandOver { shard, .. } | NodeRequest::LogRows { shard, .. } => shard,
+            _ => ShardId(0),
+        };
+        let raw = encode_for_node(request, self.peers().protocol());
+        let response = self.peers().request(node, Topic::Shards, raw, wait).await;
+        decode_result(&response.map_err(|error| unanswered(shard, error))?)
+    }
+}
+
+fn unanswered(shard: ShardId, error: PeerRequestError) -> Error {
+    match error {
+        PeerRequestError::NotSent(_) => Error::Moved { shard, leader: 0 },
+        PeerRequestError::Unknown(reason) => Error::unavailable(reason),
+    }
+}
+
+impl Shards {
+    /// Sends one request to a shard's replica on any node, without retries.
+    pub(super) async fn request_on<T>(
+        &self,
+        node: u64,
+        shard: ShardId,
+        typed: &TypedRequest<T>,
+        wait: Duration,
+    ) -> Result<T> {
+        (typed.unwrap)(match node == self.routes().peers().me() {
+            true => self.answer_of(shard, typed.request.clone()).await?,
+            false => self.routes().request(node, shard, &typed.request, wait).await?,
+        })
+    }
+
+    /// Sends a request that may be repeated to the leader of a shard.
+    pub(super) async fn request_leader<T>(
+        &self,
+        shard: ShardId,
+        typed: &TypedRequest<T>,
+        wait: Duration,
+    ) -> Result<T> {
+        if let ShardRequest::Read(read) = &typed.request {
+            let (since, lack) = read.since();
+            self.check_protocol(since, lack)?;
+        }
+        let send = |node| self.request_on(node, shard, typed, wait);
+        self.routes().find(shard, Instant::now() + wait, true, send).await
+    }
+
+    /// Refuses a request that nodes of earlier releases do not know.
+    pub(super) fn check_protocol(&self, since: u8, lack: &str) -> Result<()> {
+        if self.routes().peers().may_send(since) {
+            return Ok(());
+        }
+        Err(Error::FailedPrecondition(format!("some nodes run an earlier release, which {lack}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_node_that_is_alone_is_asked_once() {
+        let routes = Routes::alone(4);
+        let shard = ShardId(2);
+        let refused = || async { Err::<(), _>(routes.elsewhere(shard)) };
+        let far = Instant::now() + Duration::from_secs(60);
+        let answer = routes.find(shard, far, true, |_| refused()).await;
+        assert_eq!(answer, Err(Error::unavailable("shard 2 is starting")));
+        routes.learn(shard, 9);
+        assert_eq!(routes.leader(shard), 9);
+    }
+}

@@ -1,0 +1,87 @@
+//! What shards send each other: messages between executions, and slots with their rows.
+
+use bytes::Bytes;
+use everspan_execution::message::Message;
+use everspan_types::{EnvelopeError, ShardId, Slots, decode, encode};
+use serde::{Deserialize, Serialize};
+
+const VERSION: u8 = 1;
+
+/// A row of the outbox.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ShardMessage {
+    /// A message between executions.
+    Message(Message),
+    /// A forwarded message, for slots that this shard has given away, with the original sender.
+    Forwarded(ShardId, Message),
+    /// Rows of runs whose slots move to the receiver.
+    Rows {
+        /// An encoded batch.
+        rows: Bytes,
+        /// How many of the runs are open.
+        open_runs: i64,
+    },
+    /// The receiver owns these slots now: it has all their rows.
+    Slots(Slots),
+    /// Runs or messages were lost: the receiver's runs must check their waits. Since protocol 14, like the next.
+    CheckWaits,
+    /// Stands for a letter whose row is unreadable. It is never stored.
+    Unreadable,
+    /// A copy of a message that overtakes those of other namespaces. It is never stored. Since protocol 14.
+    Early {
+        /// The sequence of a message that the receiver must have taken before.
+        after: u64,
+        message: Message,
+    },
+    /// Answers [`ShardMessage::CheckWaits`]. Its sequence brings the receiver's count past the letters that were lost, which
+    /// the audit of a backup would report. Since protocol 14.
+    LossNoted,
+}
+
+impl ShardMessage {
+    /// Encodes the letter for storage.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        encode(VERSION, self)
+    }
+
+    /// Decodes a stored letter.
+    ///
+    /// # Errors
+    /// If the bytes are damaged or of a newer version.
+    pub fn from_bytes(raw: &[u8]) -> Result<Self, EnvelopeError> {
+        decode(VERSION, raw)
+    }
+
+    /// The message between executions that the letter carries.
+    pub(crate) fn message(&self) -> Option<&Message> {
+        match self {
+            ShardMessage::Message(message)
+            | ShardMessage::Forwarded(_, message)
+            | ShardMessage::Early { message, .. } => Some(message),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_early(&self) -> bool {
+        matches!(self, ShardMessage::Early { .. })
+    }
+
+    /// A short description for logs.
+    #[must_use]
+    pub fn name(&self) -> String {
+        match self {
+            ShardMessage::Message(m) | ShardMessage::Early { message: m, .. } => {
+                format!("{} to {}", m.name(), m.workflow_id)
+            }
+            ShardMessage::Forwarded(_, m) => {
+                format!("{} to {}, forwarded", m.name(), m.workflow_id)
+            }
+            ShardMessage::Rows { rows, .. } => format!("{} bytes of records", rows.len()),
+            ShardMessage::Slots(slots) => format!("slots {slots}"),
+            ShardMessage::CheckWaits => "a request to check pending work".into(),
+            ShardMessage::LossNoted => "a response to a report of lost data".into(),
+            ShardMessage::Unreadable => "an unreadable message".into(),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Messages between the frontends of different nodes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use everspan_diagnosis::{PeerSightings, sightings::NodeSightings};
+use everspan_peers::{Peers, Topic};
+use everspan_types::{NamespaceId, RunId, wire};
+use futures::future::{BoxFuture, join_all};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum FrontendRequest {
+    /// Heartbeats of a namespace's workers, encoded.
+    Heartbeats(NamespaceId, Vec<Bytes>),
+    /// A question about a Nexus call that waits on the other node.
+    Calls(NexusCallRequest),
+    /// What the node saw of a namespace's workers: `NodeSightings`. Since [`everspan_types::wire::VERDICTS`].
+    Sightings(NamespaceId),
+}
+
+/// Questions about waiting Nexus calls. Used since protocol 4: see [`everspan_types::wire::OUTBOUND`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum NexusCallRequest {
+    /// The poll with this request ID takes a call. The reply is the encoded task, or nothing.
+    Take(RunId, String),
+    /// A worker completed a call with this encoded response. The reply says whether the call was still waiting.
+    Completed(RunId, Bytes),
+    /// A worker failed a call with this encoded failure. The reply is as for `Completed`.
+    Failed(RunId, Bytes),
+}
+
+/// Longest wait for the sightings of another node.
+const SIGHTINGS_WAIT: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct OtherFrontends(pub(crate) Peers);
+
+impl PeerSightings for OtherFrontends {
+    fn fetch(&self, namespace: NamespaceId) -> BoxFuture<'_, Option<Vec<Option<NodeSightings>>>> {
+        let (peers, request) = (&self.0, wire::to_bytes(&FrontendRequest::Sightings(namespace)));
+        Box::pin(async move {
+            if !peers.may_send(wire::VERDICTS) {
+                return None;
+            }
+            let others: Vec<u64> =
+                peers.view().nodes().filter(|node| *node != peers.me()).collect();
+            let responses = others.into_iter().map(|node| {
+                let response =
+                    peers.request(node, Topic::Frontend, request.clone(), SIGHTINGS_WAIT);
+                async move { wire::from_bytes(&response.await.ok()?).ok() }
+            });
+            Some(join_all(responses).await)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use everspan_types::golden::MessageSamples;
+
+    use super::*;
+
+    /// The encoding that all releases use.
+    #[test]
+    fn golden_frontend_questions() {
+        let namespace = NamespaceId(uuid::Uuid::from_u128(1));
+        let (id, raw) = (RunId(uuid::Uuid::from_u128(2)), Bytes::from_static(b"message"));
+        MessageSamples::default()
+            .and([FrontendRequest::Heartbeats(namespace, vec![Bytes::from_static(b"heartbeat")])])
+            .and([
+                FrontendRequest::Calls(NexusCallRequest::Take(id, "poll".into())),
+                FrontendRequest::Calls(NexusCallRequest::Completed(id, raw.clone())),
+                FrontendRequest::Calls(NexusCallRequest::Failed(id, raw)),
+            ])
+            .and([FrontendRequest::Sightings(namespace)])
+            .check(env!("CARGO_MANIFEST_DIR"), "frontend-questions");
+    }
+
+    #[test]
+    fn golden_frontend_answers() {
+        use everspan_types::{TaskKind, Time};
+
+        use everspan_diagnosis::sightings::{PollState, WorkerSighting};
+
+        let poll = PollState { open: 2, changed: Time::from_millis(3), has_task: true };
+        let worker = WorkerSighting {
+            identity: "7@host".into(),
+            heartbeat: Some(Time::from_millis(2)),
+            polls: vec![(TaskKind::Activity, "mail".into(), poll)],
+        };
+        MessageSamples::default()
+            .and([NodeSightings {
+                since: Time::from_millis(1),
+                is_cut: true,
+                workers: vec![worker],
+            }])
+            .check(env!("CARGO_MANIFEST_DIR"), "frontend-answers");
+    }
+}

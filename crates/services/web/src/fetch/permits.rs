@@ -1,0 +1,112 @@
+//! Asks the gates at which an execution waits who holds their places.
+
+use std::time::Duration;
+
+use everspan_admin_api::DescribeConcurrencyLimitRequest;
+use everspan_proto::{common::SearchAttributes, workflowservice as api};
+use everspan_types::stuck::StuckGroup;
+use futures::future;
+
+use crate::{
+    pieces::mark::Mark,
+    run::{
+        RunName,
+        permits::{self, HOLDERS_NAMED, PermitWait},
+        state::RunState,
+        trouble::{Obstacle, Trouble},
+    },
+    stuck,
+    visit::Visit,
+};
+
+/// Most gates that the page of one execution asks.
+const GATES_MAX: usize = 10;
+/// How long a render waits for a gate.
+const GATE_WAIT: Duration = Duration::from_secs(1);
+
+/// How much a page shows of an execution's waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WaitDetail {
+    /// The holders of the first gate.
+    Row,
+    /// Those of each gate, and the position in line.
+    Page,
+}
+
+/// Adds what the gate knows, if it answers in time.
+async fn complete(visit: &Visit, wait: &mut PermitWait, position_of: &str) {
+    let request = DescribeConcurrencyLimitRequest {
+        namespace: wait.namespace.clone(),
+        scope: None,
+        number: wait.limit,
+        key: wait.key.clone(),
+        rows: HOLDERS_NAMED,
+        run_id: position_of.to_owned(),
+        activity_id: wait.activities.first().cloned().unwrap_or_default(),
+    };
+    let mut admin = visit.admin();
+    let found = tokio::time::timeout(GATE_WAIT, admin.describe_concurrency_limit(request)).await;
+    if let Ok(Ok(found)) = found {
+        wait.found = found.into_inner();
+    }
+}
+
+/// The verdicts on the stalled or deadlocked lines of these waits. It marks the other waits if the check fails or is late.
+async fn stuck_lines(visit: &Visit, waits: &mut [PermitWait]) -> Vec<StuckGroup> {
+    let Some(first) = waits.first() else { return Vec::new() };
+    let verdicts = tokio::time::timeout(GATE_WAIT, visit.limit_verdicts(&first.namespace)).await;
+    let (lines, is_partial) = match &verdicts {
+        Ok(found) => (found.groups.as_slice(), found.is_partial),
+        Err(_) => (&[][..], true),
+    };
+    for wait in &mut *waits {
+        wait.lacks_verdict = is_partial && !lines.iter().any(|line| wait.is_in(line));
+    }
+    lines.iter().filter(|line| waits.iter().any(|wait| wait.is_in(line))).cloned().collect()
+}
+
+/// The waits of a workflow and its activities, after the verdicts on their lines.
+pub(crate) async fn troubles(
+    visit: &Visit,
+    run: &RunName,
+    described: &api::DescribeWorkflowExecutionResponse,
+    detail: WaitDetail,
+) -> Vec<Trouble> {
+    let info = described.workflow_execution_info.as_ref();
+    let attributes = info.and_then(|info| info.search_attributes.as_ref());
+    let mut waits = permits::waits(&run.namespace, attributes, &described.pending_activities);
+    let (count, position_of) = match detail {
+        WaitDetail::Row => (1, ""),
+        WaitDetail::Page => (GATES_MAX, run.run.as_str()),
+    };
+    let completions = waits.iter_mut().take(count).map(|wait| complete(visit, wait, position_of));
+    future::join_all(completions).await;
+    let lines = stuck_lines(visit, &mut waits).await.into_iter().map(|line| Trouble {
+        since: line.since,
+        obstacle: Obstacle::Workers(line),
+        is_stuck: true,
+    });
+    let trouble = |wait| Trouble {
+        obstacle: Obstacle::SidebarEntry(Box::new(wait)),
+        since: visit.now,
+        is_stuck: false,
+    };
+    lines.chain(waits.into_iter().map(trouble)).collect()
+}
+
+/// The state of an activity without a workflow: `state`, unless it waits for a place.
+pub(crate) async fn of_activity(
+    visit: &Visit,
+    run: &RunName,
+    attributes: Option<&SearchAttributes>,
+    state: RunState,
+) -> RunState {
+    let Some(mut wait) = permits::waits(&run.namespace, attributes, &[]).pop() else {
+        return state;
+    };
+    if let Some(line) = stuck_lines(visit, std::slice::from_mut(&mut wait)).await.first() {
+        return RunState::new(Mark::Stuck, stuck::line(line, visit.now));
+    }
+    complete(visit, &mut wait, "").await;
+    RunState::new(Mark::Waits, wait.line())
+}

@@ -1,0 +1,250 @@
+//! Why an execution waits for a place of a concurrency limit, and who holds the places.
+
+use std::time::Duration;
+
+use everspan_admin_api::{ConcurrencyLimit, ConcurrencyLimitDescription, Gate, GateMember};
+use everspan_proto::{common::SearchAttributes, workflow::PendingActivityInfo};
+use everspan_types::stuck::{StuckCause, StuckGroup, rough};
+use serde::Deserialize;
+
+use crate::{
+    paths::{self, Address},
+    pieces::{line::Sentence, text},
+};
+
+/// The segment of the limits' addresses after the namespace.
+pub(crate) const SEGMENT: &str = "concurrency";
+/// The attribute by which filters find waiters. Its values are `LIMIT` and `LIMIT/KEY`.
+pub(crate) const WAITS_FOR: &str = "EverspanWaitsFor";
+/// The attribute of descriptions that has a JSON text for each waiter.
+const WAITERS: &str = "EverspanWaiters";
+/// Most waiters in that attribute.
+const WAITERS_MAX: usize = 100;
+/// Holders that a sentence names.
+pub(crate) const HOLDERS_NAMED: u32 = 3;
+
+#[derive(Deserialize)]
+struct Waiter {
+    limit: u64,
+    key: String,
+    activity: Option<String>,
+}
+
+/// An execution's wait at one gate.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct PermitWait {
+    pub(crate) namespace: String,
+    pub(crate) limit: u64,
+    pub(crate) key: String,
+    /// The IDs of the activities that wait; empty if the workflow itself does.
+    pub(crate) activities: Vec<String>,
+    /// The type of the first of them; empty for an activity without a workflow.
+    name: String,
+    /// True if more activities may wait than the description lists.
+    is_cut: bool,
+    /// True if the server failed to say, or to say in time, whether the line is stalled or deadlocked.
+    pub(crate) lacks_verdict: bool,
+    /// The limit and the gate, if the server described them.
+    pub(crate) found: ConcurrencyLimitDescription,
+}
+
+/// True for the attributes that tell what waits. Tables of attributes omit them.
+pub(crate) fn is_attribute(name: &str) -> bool {
+    matches!(name, WAITS_FOR | WAITERS)
+}
+
+/// The waits in a description, without what only their gates know.
+pub(crate) fn waits(
+    namespace: &str,
+    attributes: Option<&SearchAttributes>,
+    pending: &[PendingActivityInfo],
+) -> Vec<PermitWait> {
+    let Some(payload) = attributes.and_then(|all| all.indexed_fields.get(WAITERS)) else {
+        return Vec::new();
+    };
+    let texts: Vec<String> = serde_json::from_slice(&payload.data).unwrap_or_default();
+    let mut waits: Vec<PermitWait> = Vec::new();
+    for Waiter { limit, key, activity } in texts.iter().filter_map(|t| serde_json::from_str(t).ok())
+    {
+        if let Some(wait) = waits.iter_mut().find(|wait| wait.limit == limit && wait.key == key) {
+            wait.activities.extend(activity);
+            continue;
+        }
+        let info = pending.iter().find(|info| Some(&info.activity_id) == activity.as_ref());
+        let name = info.and_then(|info| info.activity_type.as_ref()).map(|t| t.name.clone());
+        waits.push(PermitWait {
+            namespace: namespace.to_owned(),
+            limit,
+            key,
+            activities: activity.into_iter().collect(),
+            name: name.unwrap_or_default(),
+            is_cut: texts.len() >= WAITERS_MAX,
+            lacks_verdict: false,
+            found: ConcurrencyLimitDescription::default(),
+        });
+    }
+    waits
+}
+
+/// The address of a limit, or of one of its keys.
+pub(crate) fn address(namespace: &str, limit: u64, key: &str) -> String {
+    Address::within(namespace, &[SEGMENT, &limit.to_string()]).with("key", key).get()
+}
+
+/// The name and the address of the execution that a holder or a waiter belongs to.
+pub(crate) fn execution<'m>(namespace: &str, member: &'m GateMember) -> (&'m str, String) {
+    let GateMember { workflow_id, activity_id, run_id, .. } = member;
+    if workflow_id.is_empty() {
+        (activity_id, Address::within(namespace, &["activities", activity_id, run_id]).get())
+    } else {
+        (workflow_id, paths::run(namespace, workflow_id, run_id, ""))
+    }
+}
+
+/// What has the places of a gate: its key, or else the limit's queue or type.
+fn owner(limit: &ConcurrencyLimit, key: &str) -> String {
+    match limit.scope.as_ref().filter(|_| key.is_empty()) {
+        Some(scope) if !scope.activity_type.is_empty() => format!("type {}", scope.activity_type),
+        Some(scope) if scope.task_queue.is_empty() => format!("type {}", scope.workflow_type),
+        Some(scope) => format!("queue {}", scope.task_queue),
+        None => key.to_owned(),
+    }
+}
+
+impl PermitWait {
+    /// True if a verdict is on its line.
+    pub(crate) fn is_in(&self, line: &StuckGroup) -> bool {
+        let (limit, key) = line.subject.split_once('/').unwrap_or((&line.subject, ""));
+        matches!(line.cause, StuckCause::Deadlock | StuckCause::LineStalled)
+            && limit.parse::<u64>() == Ok(self.limit)
+            && key == self.key
+    }
+
+    /// "Waits for one of 3 places of customer-42, held by order-1, order-2 and order-3".
+    pub(crate) fn line(&self) -> Sentence {
+        let line = self.awaited_permit();
+        if self.lacks_verdict {
+            line.plain(" (the server could not check whether the limit is stalled)")
+        } else {
+            line
+        }
+    }
+
+    fn awaited_permit(&self) -> Sentence {
+        let more = if self.is_cut { " or more" } else { "" };
+        let line = match (self.activities.len(), self.name.as_str()) {
+            (_, "") => Sentence::new("Waiting for "),
+            (1, name) => Sentence::default().strong(name).plain(" waits for "),
+            (count, _) => Sentence::new(format!("{count}{more} activities wait for ")),
+        };
+        let to = address(&self.namespace, self.limit, &self.key);
+        let (Some(limit), Some(gate)) = (&self.found.limit, &self.found.gate) else {
+            let limit = format!("limit {}", self.limit);
+            let owner = if self.key.is_empty() { &limit } else { &self.key };
+            return line.plain("a permit of ").link(owner, to);
+        };
+        // A child may wait for the rate with a borrowed permit, and then only the next start shows that.
+        let has_free_permit = gate.next_start_seconds.is_some()
+            || gate.places.is_none_or(|places| gate.holder_count < u64::from(places));
+        if let Some(rate) = limit.start_rate().filter(|_| has_free_permit && !limit.is_counting) {
+            let next = match gate.start_seconds.map(Duration::from_secs) {
+                Some(wait) => Some(format!(", starts in about {}", rough(wait))),
+                None => gate.next_start().map(|when| format!(", next start {when}")),
+            };
+            let what = if next.is_some() { "" } else { "a worker to start earlier work, under " };
+            let line =
+                line.plain(format!("{what}the rate limit of ")).link(owner(limit, &self.key), to);
+            return line.plain(format!(" ({}){}", rate.in_words(), next.unwrap_or_default()));
+        }
+        let line = match gate.places {
+            None | Some(0) => line.plain("a permit of "),
+            Some(1) => line.plain("the only permit of "),
+            Some(places) => line.plain(format!("one of {} permits of ", text::number(places))),
+        };
+        let line = line.link(owner(limit, &self.key), to);
+        match gate.places {
+            _ if limit.is_counting => {
+                line.plain(", whose new limit is still counting running work")
+            }
+            Some(0) => line.plain(", which has none"),
+            _ => line.and(self.holders(gate)),
+        }
+    }
+
+    fn holders(&self, gate: &Gate) -> Sentence {
+        let mut named: Vec<_> =
+            gate.holders.iter().map(|h| execution(&self.namespace, h)).collect();
+        let rest = gate.holder_count.saturating_sub(named.len() as u64);
+        // Activities of one workflow are neighbours.
+        named.dedup();
+        let (count, mut line) = (named.len(), Sentence::default());
+        for (n, (name, to)) in named.into_iter().enumerate() {
+            let before = match n {
+                0 => ", held by ",
+                _ if n + 1 == count && rest == 0 => " and ",
+                _ => ", ",
+            };
+            line = line.plain(before).link(name, to);
+        }
+        if count == 0 || rest == 0 {
+            return line;
+        }
+        line.plain(format!(" and {} more", text::number(rest)))
+    }
+
+    /// "Number 2 of 7 in line. The limit counts workflows of type Order, for each Customer".
+    pub(crate) fn hint(&self) -> Sentence {
+        let (Some(limit), Some(gate)) = (&self.found.limit, &self.found.gate) else {
+            return Sentence::default();
+        };
+        let waiters = text::number(gate.waiter_count);
+        let line = match gate.position {
+            Some(1) => format!("First of {waiters} in the queue. "),
+            Some(position) => {
+                format!("Number {} of {waiters} in the queue. ", text::number(position))
+            }
+            None if gate.waiter_count > 1 => format!("{waiters} are queued. "),
+            None => String::new(),
+        };
+        let to = address(&self.namespace, self.limit, "");
+        let line = Sentence::new(line).plain("The limit counts ").link(&limit.description, to);
+        if limit.reason.is_empty() { line } else { line.plain(format!(": {}", limit.reason)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use everspan_proto::common::Payload;
+
+    use super::*;
+
+    fn wait(places: u32, holders: &[&str], holder_count: u64) -> String {
+        let data = r#"["{\"limit\":7,\"key\":\"customer-42\",\"permit\":1}"]"#.into();
+        let indexed_fields = [(WAITERS.to_owned(), Payload { data, ..Payload::default() })].into();
+        let mut wait = waits("n", Some(&SearchAttributes { indexed_fields }), &[]).remove(0);
+        let holder = |id: &&str| GateMember { workflow_id: (*id).into(), ..GateMember::default() };
+        let holders = holders.iter().map(holder).collect();
+        wait.found.limit = Some(ConcurrencyLimit::default());
+        wait.found.gate =
+            Some(Gate { places: Some(places), holders, holder_count, ..Gate::default() });
+        wait.line().text()
+    }
+
+    #[test]
+    fn a_wait_without_a_verdict_says_so() {
+        let line = PermitWait { limit: 7, lacks_verdict: true, ..PermitWait::default() }.line();
+        assert_eq!(
+            line.text(),
+            "Waiting for a permit of limit 7 (the server could not check whether the limit is stalled)"
+        );
+    }
+
+    #[test]
+    fn a_wait_names_the_holders() {
+        let start = "Waiting for one of 3 permits of customer-42, held by ";
+        assert_eq!(wait(3, &["a", "b", "c"], 3), format!("{start}a, b and c"));
+        assert_eq!(wait(3, &["a", "a", "b"], 5), format!("{start}a, b and 2 more"));
+        assert_eq!(wait(1, &["a"], 1), "Waiting for the only permit of customer-42, held by a");
+        assert_eq!(wait(0, &[], 0), "Waiting for a permit of customer-42, which has none");
+    }
+}
