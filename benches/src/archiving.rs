@@ -1,5 +1,5 @@
-//! Measures the cost of writing an archive: the same echoes with archival and without. The runs alternate, because the
-//! load of a shared machine changes over time.
+//! Measures the cost of writing an archive: the same one-activity workflows with archival and without. The runs
+//! alternate, because the load of a shared machine changes over time.
 
 use std::{
     num::NonZeroU16,

@@ -1,5 +1,5 @@
-//! Measures the cost of a continuous backup: the same echoes with `backup.to` and without. The runs alternate,
-//! because the load of a shared machine changes over time.
+//! Measures the cost of a continuous backup: the same one-activity workflows with `backup.to` and without. The runs
+//! alternate, because the load of a shared machine changes over time.
 
 use std::{
     net::SocketAddr,

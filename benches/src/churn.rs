@@ -1,4 +1,4 @@
-//! Runs echo workflows for a while, and prints the server's disk and memory use over time.
+//! Runs one-activity workflows for a while, and prints the server's disk and memory use over time.
 
 use std::time::{Duration, Instant};
 

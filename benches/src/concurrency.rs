@@ -1,5 +1,5 @@
-//! Measures concurrency limits: how soon a freed place is taken, what very many waiting keys cost, and how much
-//! a change of their limit delays another namespace.
+//! Measures concurrency limits: how soon a released permit is granted again, the cost of many keys with queued work,
+//! and how much a change of their limit delays another namespace.
 
 use std::{
     process::{Command, Stdio},

@@ -1,4 +1,4 @@
-//! A gRPC client that costs little. Clients share the machine with the server, and tonic's took over a third of it.
+//! A low-overhead gRPC client. Clients share the machine with the server, and tonic's took over a third of it.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Measures many open workflows with random keys, and a neighbour's timers when all their deadlines come at once.
+//! Measures many open workflows with random keys, and another namespace's timer latency when all their deadlines fall
+//! at once.
 
 use std::{
     num::NonZeroU32,

@@ -1,4 +1,4 @@
-//! Measures lists, counts and the web page over many executions, and what indexed attributes cost a start.
+//! Measures lists, counts and the web UI over many executions, and what indexed attributes cost a start.
 
 use std::{
     collections::HashMap,

@@ -19,9 +19,9 @@
 //!   ├─▶ split: calls while shards split and merge
 //!   ├─▶ idle: idle shards, asleep and awake
 //!   ├─▶ waiting: the cost of each caller that waits for a result
-//!   ├─▶ concurrency: a freed place until the next start; very many waiting keys
+//!   ├─▶ concurrency: time from a permit's release to the next start; very many waiting keys
 //!   ├─▶ memory: the peak memory of a node with a budget
-//!   ├─▶ lists: lists, counts and the web page over many executions; the cost of indexes
+//!   ├─▶ lists: lists, counts and the web UI over many executions; the cost of indexes
 //!   ├─▶ list_shards: the first page of a list, with few shards and with many
 //!   ├─▶ neighbour: starts of a quiet namespace beside floods of another
 //!   ├─▶ crowd: many open workflows with random keys; a neighbour's timers behind theirs
@@ -33,7 +33,7 @@
 //!   ├─▶ archive: lookups and lists in a large archive; no server
 //!   ├─▶ churn: echo for minutes, disk and memory over time
 //!   ├─▶ instructions: instructions of the server, for CI
-//!   ├─▶ steady: echo on a server that a test breaks, and its answers (tests/chaos)
+//!   ├─▶ steady: echo on a server that a test breaks, and its responses (tests/chaos)
 //!   └─▶ storage: checkpoints to the database, writes of the log; no server
 //! ```
 

@@ -1,5 +1,5 @@
-//! Measures the cost of replicas: the same echoes on one node and on three. The runs alternate, because the
-//! load of a shared machine changes over time.
+//! Measures the cost of replicas: the same one-activity workflows on one node and on three. The runs alternate, because
+//! the load of a shared machine changes over time.
 
 use clap::Args;
 

@@ -1,4 +1,4 @@
-//! Measures how long the web page takes to answer.
+//! Measures how long the web UI takes to answer.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! Measures the time and memory of a restore from a continuous backup, and of a standby's first fill.
+//! Measures the time and memory of a restore from a continuous backup, and of a standby's initial load.
 
 use std::{
     num::NonZeroU16,

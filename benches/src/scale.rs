@@ -1,5 +1,5 @@
-//! Measures how work grows with nodes: the same echoes on clusters of several sizes, and what their nodes send while
-//! idle. The sizes alternate, because the load of a shared machine changes over time.
+//! Measures how work grows with nodes: the same one-activity workflows on clusters of several sizes, and what their
+//! nodes send while idle. The sizes alternate, because the load of a shared machine changes over time.
 
 use std::{
     num::NonZeroU32,

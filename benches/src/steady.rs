@@ -1,4 +1,4 @@
-//! Runs echo workflows on nodes that a test breaks. It retries everything, and prints each answer. It
+//! Runs one-activity workflows on nodes that a test breaks. It retries everything, and prints each response. It
 //! measures nothing: `tests/chaos` compares its output with the histories.
 
 use std::{

@@ -1,4 +1,4 @@
-//! Measures what each caller that waits for a result costs the server, in memory and processor time.
+//! Measures what each caller that waits for a result costs the server, in memory and CPU time.
 
 use std::{
     sync::{

@@ -1,4 +1,4 @@
-//! A finished server: how a release builds it, and which system it needs.
+//! The server binary: how a release builds it, and its system requirements.
 
 use std::{
     fs,

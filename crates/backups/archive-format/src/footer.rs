@@ -1,8 +1,8 @@
 //! Reads Parquet files in parts.
 //!
 //! The key-value metadata of each file lists its row groups, with their ranges of keys and a checksum of each column
-//! chunk. The catalogue has the place and the checksum of that list. So a reader parses nothing unverified, and needs
-//! none of Parquet's own metadata.
+//! chunk. The catalogue has the location and the checksum of that list. So a reader parses nothing unverified, and
+//! needs none of Parquet's own metadata.
 //!
 //! The metadata key is `everspan.footer`. Row groups have up to 2,048 rows, sorted by close time and run ID. Checksums
 //! are CRC-32, so they detect damage but not forgery.

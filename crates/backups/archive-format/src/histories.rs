@@ -1,6 +1,6 @@
-//! Objects of histories.
+//! Archive objects that store histories.
 //!
-//! An object is a row of blocks. A block is one Zstandard frame with its size and a checksum, and holds whole
+//! An object is a sequence of blocks. A block is one Zstandard frame with its size and a checksum, and holds whole
 //! histories as the message `temporal.api.export.v1.WorkflowExecutions`. Frames and protobuf messages both concatenate,
 //! so a whole object decompresses to one such message too.
 

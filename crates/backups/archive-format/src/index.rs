@@ -1,8 +1,8 @@
 //! The index, which finds the close times of a workflow ID's runs.
 //!
-//! A file is a row of pages. A page has up to [`PAGE_ENTRIES`] entries of 20 bytes, and then their CRC-32. The root
-//! has the first hash of each page, so a lookup reads one page of a file. Entries name no files, so merges of tables
-//! leave the index alone. A reader checks each hit against the table, so entries of erased runs do no harm.
+//! A file is a sequence of pages. A page has up to [`PAGE_ENTRIES`] entries of 20 bytes, and then their CRC-32. The
+//! root has the first hash of each page, so a lookup reads one page of a file. Entries name no files, so merges of
+//! tables leave the index alone. A reader checks each hit against the table, so entries of erased runs do no harm.
 //!
 //! An entry is big-endian: the `Fingerprint64` of the workflow ID, the close time in microseconds, and the CRC-32 of
 //! the run ID's 16 bytes. Entries are sorted by fingerprint, then latest close first. For IDs of 128, 192, 256… bytes,

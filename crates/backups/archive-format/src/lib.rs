@@ -1,11 +1,12 @@
-//! The format of the archive of closed runs. docs/operations/archive.md describes it for users, and it is a promise to them.
+//! The format of the archive of closed runs. docs/operations/archive.md describes it for users, and it must stay
+//! compatible.
 //!
 //! What lives here: the tables and their rows, Parquet files, objects of histories, the catalogue and the index. What
 //! may not: I/O, clocks, and decisions about when to write or merge.
 //!
 //! ```text
-//! Root ─┬─ DayEntry ─▶ DayCatalogue ─┬─ TableFile ─▶ Footer ─▶ RowGroup ─▶ Row ─ HistoryPlace ─┐
-//!       │                            └─ HistoriesObject ─▶ block ◀─────────────────────────────┘
+//! Root ─┬─ DayEntry ─▶ DayCatalogue ─┬─ TableFile ─▶ Footer ─▶ RowGroup ─▶ Row ─ HistoryLocation ─┐
+//!       │                            └─ HistoriesObject ─▶ block ◀────────────────────────────────┘
 //!       └─ IndexFile ─▶ page ─▶ IndexEntry (workflow ID ─▶ close time)
 //! ```
 //!

@@ -1,4 +1,4 @@
-//! The note in an archive's former folder. A cluster that is restored to a moment before the move follows it.
+//! The redirect left in an archive's former folder. A cluster restored to a point before the move follows it.
 
 use everspan_meta::NamespaceArchive;
 use everspan_objects::StoreError;

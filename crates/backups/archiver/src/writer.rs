@@ -1,7 +1,7 @@
-//! The writer of all archives. It works on the node that leads the meta group of a primary.
+//! The writer of all archives. It works on the metadata leader of a primary.
 //!
-//! Once an interval it surveys the shards, and gives each namespace passes until nothing is left. A deposed writer ends
-//! its passes under way: `session` makes that harmless.
+//! Once per interval it polls the shards, and runs passes for each namespace until nothing is pending. A deposed writer
+//! finishes its current passes: `session` makes that harmless.
 
 mod metrics;
 mod orders;

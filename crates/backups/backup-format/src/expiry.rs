@@ -1,4 +1,4 @@
-//! Which objects no kept moment needs.
+//! Finds the objects that no retained restore point needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,9 +6,9 @@
 //!  snapshots       shard 1 ▭▭▭▭▭▭                   a shard's rows, copied while they change
 //! ```
 //!
-//! A *timeline* is all objects below one URL. A shard's rows at a manifest are its snapshot (`base` in the code),
-//! followed by its part of each later segment. A manifest at which all shards have a snapshot is a *restore point*
-//! (`moment` in the code): a cluster can be restored to it.
+//! A *timeline* is all objects below one URL. A shard's rows at a manifest are its snapshot, followed by its part of
+//! each later segment. A manifest at which all shards have a snapshot is a *restore point*: a cluster can be restored
+//! to it.
 //!
 //! What lives here: manifests, segments, the names of objects, and which objects a restore point needs. What may not:
 //! I/O, clocks, and what rows mean.

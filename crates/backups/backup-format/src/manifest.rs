@@ -1,4 +1,4 @@
-//! The manifest, which commits a cut.
+//! The manifest, which lists the objects of one restore point.
 
 use std::time::Duration;
 

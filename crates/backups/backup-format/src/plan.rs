@@ -1,4 +1,4 @@
-//! Which objects a moment needs, and in which order.
+//! Which objects a restore point needs, and in which order.
 //!
 //! A [`Planner`] walks from a manifest back along `previous`. It keeps the names of the segments and a digest of the
 //! shards' indices for each manifest, so a plan does not grow with manifests times shards. A [`RangeCheck`] then walks

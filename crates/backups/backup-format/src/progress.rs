@@ -1,4 +1,4 @@
-//! A writer's way from one manifest to the next.
+//! Tracks a backup writer's progress from one manifest to the next.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

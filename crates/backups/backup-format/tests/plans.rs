@@ -1,4 +1,4 @@
-//! Plans over random timelines: with gaps, new bases, added shards, and take-overs that skip manifests.
+//! Plans over random timelines: with gaps, new snapshots, added shards, and take-overs that skip manifests.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;

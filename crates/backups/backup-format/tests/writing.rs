@@ -1,4 +1,4 @@
-//! Writers, faults and expiry against a model: every kept moment restores the rows of its cut.
+//! Model-based tests of writers, faults and expiry: every retained restore point yields the rows as of its cut.
 
 #![allow(clippy::unwrap_used)]
 

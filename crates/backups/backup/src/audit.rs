@@ -1,4 +1,4 @@
-//! Checks the parts of a restore as they pass.
+//! Validates the parts of a backup as they stream into a restore.
 
 use everspan_admin_api::{BackupInfo, BackupPart};
 use everspan_shard::{AuditFindings, BackupAudit};

@@ -3,9 +3,9 @@
 //! ```text
 //!  coordinator, where the meta group is led                      each node
 //!    round: check the store ─ survey ─ cut ─ ship ─ manifest ──▶ uploads segments of its logs
-//!    bases: chooses a replica for each copy ───────────────────▶ uploads the pages of its rows
+//!    snapshots: chooses a replica for each copy ───────────────▶ uploads the pages of its rows
 //!    upkeep: expiry, and checks of the stored objects
-//!    announces the time of the newest moment ──────────────────▶ metrics
+//!    announces the time of the newest restore point ───────────▶ metrics
 //! ```
 //!
 //! The newest manifest in the store is the coordinator's only state. `everspan_backup_format` makes its decisions.

@@ -1,4 +1,4 @@
-//! Adds the meta group's rows to a cut of all shards, for one-time and continuous backups.
+//! Adds the metadata Raft group's rows to a cut of all shards, for full and continuous backups.
 
 use std::{pin::Pin, sync::Arc};
 

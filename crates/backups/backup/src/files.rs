@@ -6,9 +6,9 @@
 //! DIR/shard-1 …    the rows of a shard
 //! ```
 //!
-//! All files but the first consist of [frames](everspan_admin_api::backup_frame), each with an encoded batch of rows. The
-//! batches, applied in order, give the rows.
-//! The writer uses a directory beside the final place, and renames it once everything is on disk.
+//! All files but the first consist of [frames](everspan_admin_api::backup_frame), each with an encoded batch of rows.
+//! The batches, applied in order, give the rows. The writer uses a directory beside the final path, and renames it once
+//! everything is on disk.
 
 mod one_file;
 

@@ -1,4 +1,4 @@
-//! Writes the moments of another cluster into the frozen shards and the meta group of a standby.
+//! Applies another cluster's restore points to the frozen shards and the metadata Raft group of a standby.
 
 use bytes::Bytes;
 use everspan_meta::ClusterRole;

@@ -1,7 +1,8 @@
-//! Fits the shards of a backup into a cluster that was founded with any number of shards.
+//! Fits the shards of a backup into a cluster that was created with any number of shards.
 //!
 //! Each shard keeps its number and its slots. Missing shards are added, and further ones get no slots. A shard without
-//! a row for its slots has those of its cluster's founding. So if the two foundings differ, each shard gets such a row.
+//! a row for its slots has the slots assigned when its cluster was created. So if the two initial layouts differ, each
+//! shard gets such a row.
 
 use std::collections::BTreeMap;
 

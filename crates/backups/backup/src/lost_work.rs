@@ -1,4 +1,5 @@
-//! Names the executions of which a backup has more than a cluster. Nobody can name those that never reached the store.
+//! Lists the executions for which a backup has changes that the cluster lacks. Changes that were never uploaded cannot
+//! be listed.
 //!
 //! `promote`, `renew` and `recover` print these lists. A search stops after 10 seconds or 256 MiB, and the list is then
 //! marked incomplete.

@@ -1,4 +1,4 @@
-//! A node's settings for its stores.
+//! A node's settings for backup and archive storage.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Who may write a store: that of the backup, or one of archives.
+//! Decides which cluster may write to a store (the storage of the backup, or of archives).
 //!
 //! A store's newest manifest, or an archive's newest root, names the owner's cluster ID. Heartbeats answer the two
 //! questions that this leaves open: whether the owner is alive, and which of two clusters with one ID is the copy.

@@ -1,7 +1,7 @@
-//! Writes the objects of a timeline again under the first key, so that older keys can go.
+//! Re-encrypts the objects of a timeline with the first key, so that older keys can be retired.
 //!
-//! Names and bodies stay, so primary and standbys go on meanwhile. If expiry deletes an object between its read and its
-//! write, the next expiry deletes it again.
+//! Names and bodies stay, so primary and standbys continue meanwhile. If expiry deletes an object between its read and
+//! its write, the next expiry deletes it again.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Reads timelines: finds moments, checks their objects, and streams their rows.
+//! Reads timelines: finds restore points, checks their objects, and streams their rows.
 //!
 //! Nothing here writes to the store. A missing or damaged object is a [`Fault`]. A search that passes over one returns
 //! it with its result.

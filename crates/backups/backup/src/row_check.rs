@@ -1,4 +1,4 @@
-//! One standby node's check of its pages and rows, and the pace of its repairs.
+//! Checks a standby node's database pages and rows, and limits how often it repairs them.
 
 use std::{collections::VecDeque, time::Duration};
 

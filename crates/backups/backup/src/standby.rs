@@ -10,7 +10,7 @@
 //!
 //! The clusters never talk to each other. They compete for the next manifest's number, and the store decides. Within a
 //! cluster, the stored role names a number before any node writes an offer or a take-over with it, and keeps naming it
-//! until a manifest has it. So the late write of a deposed meta leader is either still wanted, or fails.
+//! until a manifest has it. So the late write of a deposed metadata leader is either still wanted, or fails.
 
 mod apply;
 mod check;

@@ -1,4 +1,4 @@
-//! What a standby writes to the store about itself.
+//! The status record that a standby writes to the backup storage.
 
 use std::time::Duration;
 

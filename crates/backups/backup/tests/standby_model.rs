@@ -1,7 +1,7 @@
 //! Runs the decisions of standbys in a model of two or three clusters and one store.
 //!
-//! Each cluster has several would-be meta leaders. Any of them may act on an old role, stall before any request, crash,
-//! or miss a reply. Each request takes effect at once, at whatever time its leader gets to it.
+//! Each cluster has several would-be metadata leaders. Any of them may act on an old role, stall before any request,
+//! crash, or miss a reply. Each request takes effect at once, at whatever time its leader gets to it.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! Golden files of the questions between nodes about task queues, in the form of every release.
+//! Golden files of the requests between nodes about task queues, in the form of every release.
 
 use std::time::Duration;
 

@@ -16,7 +16,7 @@
 //!
 //! shard ─ reserve ─▶ Queue: a waiting poll, if no other task comes first; the shard commits task and start together
 //!
-//! Brokers on another node ─ Question ─▶ Brokers::answer: the owner of the queue
+//! Brokers on another node ─ BrokerRequest ─▶ Brokers::answer: the owner of the queue
 //!
 //! Queue = waiting (tasks in memory, in order) + unread (where the shards have more)
 //!       + pollers + config and rate (limits)
@@ -25,7 +25,7 @@
 //! ```
 //!
 //! Architecture invariants:
-//! - Each poll gets one answer.
+//! - Each poll gets one response.
 //! - The broker starts each offer once.
 //! - A task that could start and a poll never wait at the same time, except in three cases: a rate limit holds it
 //!   back, a task that comes first may be in flight from a shard, or the poll may be on its way from another

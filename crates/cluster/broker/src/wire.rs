@@ -1,4 +1,4 @@
-//! Questions between nodes about task queues. Each variant documents its answer.
+//! Requests between nodes about task queues. Each variant documents its response.
 
 mod legacy;
 

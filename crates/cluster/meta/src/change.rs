@@ -1,4 +1,4 @@
-//! Changes of the cluster's own state, as nodes send them to the leader.
+//! Changes of the cluster metadata, as nodes send them to the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Golden files of questions to the meta group, in the form of every release.
+//! Golden files of requests to the metadata Raft group, in the form of every release.
 
 use everspan_proto::{deployment::VersionMetadata, rules::WorkflowRule, workflowservice as api};
 use everspan_types::{

@@ -1,4 +1,4 @@
-//! The cluster's own state on this node. Reads use a snapshot; changes go to the leader.
+//! The cluster metadata on this node. Reads use a snapshot; changes go to the leader.
 
 mod api_keys;
 mod archive;

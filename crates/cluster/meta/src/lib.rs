@@ -1,6 +1,6 @@
-//! The cluster's own state: its nodes and what is placed on them, namespaces, search attributes,
-//! configuration of task queues, worker deployments, batch operations, Nexus endpoints,
-//! workflow rules, API keys, limits of namespaces, concurrency limits, subscriptions.
+//! The cluster metadata: its nodes and what is placed on them, namespaces, search attributes, configuration of task
+//! queues, worker deployments, batch operations, Nexus endpoints, workflow rules, API keys, limits of namespaces,
+//! concurrency limits, subscriptions.
 //!
 //! What lives here:
 //! - [`Meta`] holds the state and the rules for changing it. Pure.

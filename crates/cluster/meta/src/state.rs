@@ -1,4 +1,4 @@
-//! The cluster's own state, and the rules for changing it. Pure.
+//! The cluster metadata, and the rules for changing it. Pure.
 //!
 //! This file has the nodes, shards and slots. Each submodule has another part of the state: its records, its rows,
 //! and the methods of [`Snapshot`] and [`Meta`] that read and change it.

@@ -1,4 +1,4 @@
-//! Questions between nodes about the cluster's own state.
+//! Requests between nodes about the cluster metadata.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Claims to stores, and the modes that follow from them.
+//! Ownership claims on backup and archive storage, and the resulting cluster modes.
 
 use everspan_meta::{
     BeatId, BlockCause, ClusterMode, ClusterRole, Meta, StoreBlock, StoreClaim, StoreName,

@@ -1,4 +1,4 @@
-//! Concurrency limits in the meta group's state, and the gates that follow from them.
+//! Concurrency limits in the metadata Raft group's state, and the gates that follow from them.
 
 #![allow(clippy::unwrap_used)]
 

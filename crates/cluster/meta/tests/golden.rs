@@ -1,4 +1,4 @@
-//! Golden files of the meta group's rows, in the form of every release.
+//! Golden files of the metadata Raft group's rows, in the form of every release.
 
 #![allow(clippy::unwrap_used)]
 

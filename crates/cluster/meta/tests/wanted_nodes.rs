@@ -1,4 +1,4 @@
-//! Tests each order of a join and a reduction.
+//! Tests every ordering of a node joining and the cluster shrinking.
 
 #![allow(clippy::unwrap_used)]
 

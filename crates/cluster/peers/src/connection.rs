@@ -1,7 +1,7 @@
-//! Lines: connections between nodes that carry a single stream of messages, without HTTP/2.
+//! Raw connections between nodes that carry a single stream of messages, without HTTP/2.
 //!
-//! Log traffic and questions are thousands of short messages a second. The overhead of HTTP/2 and gRPC would exceed
-//! the cost of the messages.
+//! Log traffic and requests are thousands of short messages a second. The overhead of HTTP/2 and gRPC would exceed the
+//! cost of the messages.
 //!
 //! ```text
 //! the node that dials                 the node that listens
@@ -12,8 +12,9 @@
 //!   messages ◀──────────────────────▶ messages    an empty one is a keepalive
 //! ```
 //!
-//! Each message has a four-byte, big-endian length prefix. Lines share their port with HTTP/2, whose clients send
-//! another first byte. An earlier release ends the connection, and the dialing node then uses gRPC streams.
+//! Each message has a four-byte, big-endian length prefix. These connections share their port with HTTP/2, whose
+//! clients send another first byte. An earlier release ends the connection, and the dialing node then uses gRPC
+//! streams.
 
 use std::{
     io::{self, ErrorKind},

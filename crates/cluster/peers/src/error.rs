@@ -1,4 +1,4 @@
-//! Why a node cannot connect to the others, and why it gives one of them no answer.
+//! Errors in connecting to other nodes and in responding to them.
 
 use std::io;
 

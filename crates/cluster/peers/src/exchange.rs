@@ -1,5 +1,5 @@
-//! Multiplexes questions and answers on one stream. The overhead of a separate call for each question would
-//! exceed the cost of most answers.
+//! Multiplexes requests and responses on one stream. The overhead of a separate call for each request would exceed the
+//! cost of most responses.
 
 use std::{
     collections::VecDeque,

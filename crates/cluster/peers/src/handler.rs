@@ -1,4 +1,4 @@
-//! Serves the calls and the lines of other nodes.
+//! Serves gRPC calls and raw connections from other nodes.
 
 use std::{io, sync::Arc};
 

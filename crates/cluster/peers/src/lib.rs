@@ -12,15 +12,14 @@
 //!
 //! ```text
 //! log thread ─ batch ─▶ Peers::send ─ stream, lossy, in order ─▶ Service::log
-//! any caller ─ question ─▶ Peers::request ─ stream, multiplexed ─▶ Service::answer
+//! any caller ─ request ──▶ Peers::request ─ stream, multiplexed ─▶ Service::answer
 //! every 200 ms ───────▶ hello ─────── a heartbeat ─────────────▶ View, at both ends
 //! ```
 //!
 //! Each node has two long-lived streams to each other node. One carries the log, which must not wait behind large
-//! answers. The other carries requests to shards and brokers (*questions*) and their replies (*answers*), in any
-//! order. Each stream has its own connection (a *line*), which runs on the thread that uses it
-//! ([`ConnectionRuntimes`]). To a node of an earlier release, it is a gRPC stream. Heartbeats and the rare questions
-//! for the metadata Raft group are gRPC calls.
+//! responses. The other carries requests to shards and brokers and their responses, in any order. Each stream has its
+//! own connection, which runs on the thread that uses it ([`ConnectionRuntimes`]). To a node of an earlier release, it
+//! is a gRPC stream. Heartbeats and the rare requests for the metadata Raft group are gRPC calls.
 //!
 //! An idle node's traffic does not grow with the cluster. It sends frequent heartbeats to two nodes only
 //! (`view/rest.rs`). Its unused connections to the others close, and open again when a message needs them.

@@ -1,4 +1,4 @@
-//! A limit on the search for a node that can answer a question. Pure.
+//! A limit on the search for a node that can answer a request. Pure.
 
 use std::{ops::Add, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Establishes connections between nodes. With TLS, both sides present a certificate from the same authority.
+//! Establishes connections between nodes. With TLS, both sides present a certificate from the same CA.
 
 use std::{io, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Two nodes on real sockets, with and without lines.
+//! Two nodes on real sockets, with and without raw connections.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,5 @@
-//! Many nodes on real sockets, most of which rest for each other. One test, since the metrics are the process's.
+//! Many nodes on real sockets, most of which exchange only occasional heartbeats. It is a single test, because metrics
+//! are global to the process.
 
 #![allow(clippy::unwrap_used)]
 

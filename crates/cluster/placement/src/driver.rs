@@ -1,5 +1,5 @@
-//! The placement driver. On every node, it applies the placement that the meta group decided. On the meta
-//! group's leader, it also changes the placement, as [`crate::reconcile`] and [`crate::plan`] decide.
+//! The placement driver. On every node, it applies the placement that the metadata Raft group decided. On the metadata
+//! leader, it also changes the placement, as [`crate::reconcile`] and [`crate::plan`] decide.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! Turns the driver's view of the cluster into facts for the plan, and into updates for the meta group. Pure.
+//! Turns the driver's view of the cluster into facts for the plan, and into updates for the metadata Raft group. Pure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,7 @@
 //! Freezes and thaws the shards as the cluster's role says.
 //!
-//! The meta group's row decides. A node that changes it may wait for the shards, but the group's leader repeats the
-//! orders in any case. So all shards follow, even if that node dies.
+//! The metadata Raft group's row decides. A node that changes it may wait for the shards, but the group's leader
+//! repeats the orders in any case. So all shards follow, even if that node dies.
 
 use std::time::Duration;
 

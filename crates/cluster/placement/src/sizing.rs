@@ -1,4 +1,4 @@
-//! Decides when the cluster splits a shard by itself. Pure.
+//! Decides when the cluster splits a shard automatically. Pure.
 //!
 //! A shard splits if it is too large, or if the cluster has too few shards for its cores. Load is no reason: slots
 //! spread it evenly, so a single busy shard is usually a single busy workflow. Only operators merge.

@@ -1,4 +1,4 @@
-//! Where the log ended when it was last closed in order. Without that, a truncated log looks like a power cut.
+//! Where the log ended when it was last closed cleanly. Without that, a truncated log looks like a power cut.
 //!
 //! A log only grows, so the record stays true after later crashes, and under releases that ignore it.
 

@@ -1,7 +1,7 @@
 //! Paces the writes of a busy log, so that more proposals share a sync.
 //!
-//! A fast disk syncs before many proposals have gathered. Each sync then wakes all threads for a few of them, and
-//! takes more processor time than they do.
+//! A fast disk syncs before many proposals have gathered. Each sync then wakes all threads for a few of them, and takes
+//! more CPU time than they do.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a log remembers of the other nodes' logs, so that it can tell one that has gone back in time. Pure.
+//! Tracks the write counts of other nodes' logs, to detect a log that was rolled back. Pure.
 //!
 //! Each log counts its synced writes. Each Raft message has the sender's count, and the highest count that the sender
 //! has seen of the receiver. They travel in the two fields for election priorities. All replicas have priority 0, so

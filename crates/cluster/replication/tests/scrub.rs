@@ -1,4 +1,4 @@
-//! Old entries leave the log's files, and all others survive that.
+//! Secure deletion removes old entries from the log's files, and preserves all others.
 
 #![allow(clippy::unwrap_used)]
 

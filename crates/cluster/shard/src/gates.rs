@@ -1,5 +1,5 @@
-//! The gates of concurrency limits. A gate is only rows: see [`crate::rows::gate`]. The leader keeps in memory a few
-//! numbers for each limit, and nothing for a gate.
+//! Gates: each holds the state of one concurrency limit for one key. A gate is only rows: see [`crate::rows::gate`].
+//! The leader keeps in memory a few numbers for each limit, and nothing for a gate.
 
 mod audit;
 mod change;

@@ -1,4 +1,4 @@
-//! Messages between shards: numbers and stores those that a shard sends, and records those that it takes.
+//! Messages between shards: numbers and stores those that a shard sends, and records those that it receives.
 
 mod early_messages;
 mod forwarding;

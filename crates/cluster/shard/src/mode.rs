@@ -1,4 +1,4 @@
-//! Whether a shard works, is frozen, or is being filled with a backup.
+//! A shard's mode: active, frozen, or being restored from a backup.
 
 pub(crate) mod filling;
 pub(crate) mod freezing;

@@ -1,4 +1,4 @@
-//! What a leader adds up over its runs: usage, open runs, waiting tasks and stuck runs.
+//! A leader's aggregates over its runs: usage, open runs, waiting tasks and stuck runs.
 
 pub(crate) mod backlog;
 pub(crate) mod overlaps;

@@ -1,4 +1,4 @@
-//! Namespaces take turns on a node, so that a flood of one does not delay the others.
+//! Fair scheduling between the namespaces on a node, so that a flood of requests in one does not delay the others.
 //!
 //! ```text
 //! call ─▶ Turns ─▶ mailbox ─▶ log ─▶ reply      a flood queues up in front of the shards, not in them

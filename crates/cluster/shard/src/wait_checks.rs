@@ -1,4 +1,5 @@
-//! Has all open runs of a shard check their waits, after this shard or another went back in time or lost messages.
+//! Makes all open runs of a shard verify what they wait for, after this shard or another was rolled back or lost
+//! messages.
 //!
 //! A row records that a sweep is due. A new leader starts an unfinished one again.
 

@@ -1,7 +1,7 @@
 //! Wake-ups of runs. Each run has at most one wake-up row, for its earliest timer.
 //!
-//! Each namespace has a *lane* with a cursor of its own, and the lanes with due runs take turns. So a crowd of
-//! timers, schedules or expired runs delays only its own namespace.
+//! Each namespace has a *lane* with a cursor of its own, and the lanes with due runs take turns. So a burst of timers,
+//! schedules or expired runs delays only its own namespace.
 
 mod lane;
 mod overdue;

@@ -1,4 +1,4 @@
-//! After a rewind, a worker must drop a run from its cache before it gets a task of that run.
+//! After a rewind (a rollback of the shard), a worker must drop a run from its cache before it gets a task of that run.
 
 #![allow(clippy::unwrap_used)]
 

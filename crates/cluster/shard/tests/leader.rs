@@ -1,5 +1,5 @@
-//! A replica that leads alone, with the mailboxes of its runs. Its log commits every change at once.
-//! Its checkpoints and its deliveries wait for the test.
+//! A single-replica leader for tests, with the mailboxes of its runs. Its log commits every change at once. Its
+//! checkpoints and its deliveries wait for the test.
 
 #![allow(dead_code, clippy::unwrap_used, missing_docs)]
 

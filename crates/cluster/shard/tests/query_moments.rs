@@ -1,4 +1,4 @@
-//! The answer to a query shows a state that its workflow had while the caller waited.
+//! The response to a query shows a state that its workflow had while the caller waited.
 
 #![allow(clippy::unwrap_used)]
 

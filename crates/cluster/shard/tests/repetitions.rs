@@ -1,4 +1,4 @@
-//! A call that a node repeats gets its first answer, whatever has happened to its workflow ID since.
+//! A call that a node repeats gets its first response, whatever has happened to its workflow ID since.
 
 #![allow(clippy::unwrap_used)]
 

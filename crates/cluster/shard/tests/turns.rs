@@ -1,4 +1,4 @@
-//! Namespaces take turns with their wake-ups and their messages, and both wait for checkpoints.
+//! Wake-ups and messages are scheduled fairly between namespaces, and both wait for checkpoints.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! Where the settings say that the keys of tokens are.
+//! The configured sources of token verification keys.
 
 use std::{fmt, path::PathBuf, str::FromStr};
 

@@ -1,4 +1,4 @@
-//! The one budget of memory of a node.
+//! A node's memory budget.
 //!
 //! What lives here: the [`Pool`]s and their shares, the [`Budget`] that sums them, [`Reservation`]s for what clients
 //! send and receive, and the limit of the machine. What may not: knowledge of what a pool holds, or of how to free it.

@@ -1,4 +1,4 @@
-//! What can go wrong with a store.
+//! Object storage errors.
 
 /// A failed request to a store. No message contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,4 +1,4 @@
-//! Stores of objects: buckets and directories.
+//! Object storage in buckets and directories.
 //!
 //! What lives here: URLs and keys of stores, and the compression, checksums and encryption of objects. What may not:
 //! what objects mean.

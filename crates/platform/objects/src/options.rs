@@ -1,4 +1,4 @@
-//! How to reach a store.
+//! Connection options for object storage.
 
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 

@@ -1,4 +1,4 @@
-//! One sign-in, from the page to the provider and back.
+//! One sign-in, from the web UI to the provider and back.
 
 use std::fmt;
 

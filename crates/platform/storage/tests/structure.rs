@@ -1,4 +1,4 @@
-//! Damage to the structure of a page ends in right rows or reported damage, and never in absent rows.
+//! Damage to a page's structure yields either correct rows or an error, and never silently missing rows.
 #![allow(clippy::unwrap_used)]
 
 use std::{fs, path::Path};

@@ -1,4 +1,4 @@
-//! `everspan backup`: continuous backups, and the moments in their store.
+//! `everspan backup`: continuous backups, and their restore points.
 
 mod choice;
 mod executions;

@@ -1,4 +1,4 @@
-//! Says what a destructive command is about to do, and where, and asks for consent.
+//! Prints what a destructive command is about to do, and where, and asks for confirmation.
 
 use std::{
     io::{IsTerminal, Write},

@@ -1,4 +1,4 @@
-//! Finds out whether a cluster takes changes, for commands that must say so.
+//! Finds out whether a cluster accepts writes, for commands that must say so.
 
 use everspan_admin_api::{Cluster, GetClusterRequest};
 use everspan_client::{connect::Client, terminal::escape};

@@ -1,4 +1,4 @@
-//! Text for terminals: escapes what they would obey, and fits tables into their width.
+//! Terminal output: escapes control sequences, and fits tables to the terminal's width.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! The flags by which servers for tests inject faults into the calls and tasks of clients and workers.
+//! The flags by which test servers inject faults into the calls and tasks of clients and workers.
 
 use clap::Args;
 use everspan_worker_faults::{FaultPlan, FaultRule};

@@ -1,7 +1,7 @@
 //! `everspan server start-dev`: the flags of the `temporal` command of that name, which SDKs use to
 //! start a server for tests, and people type by hand.
 //!
-//! Each flag keeps its meaning. [`TranslatedSettings`] translates the real server's dynamic settings.
+//! Each flag keeps its meaning. [`TranslatedSettings`] translates Temporal's dynamic settings.
 
 use std::path::PathBuf;
 

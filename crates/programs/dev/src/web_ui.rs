@@ -1,5 +1,5 @@
-//! Runs Temporal's Web UI with a development server. It is a program of its own, `ui-server`, which this
-//! program starts if it is in the same folder. If not, the server's own page is served at its address.
+//! Runs Temporal's Web UI with a development server. It is a program of its own, `ui-server`, which this program starts
+//! if it is in the same folder. If not, the server's own web UI is served at its address.
 //!
 //! Between the two runs [`attend`], in a process of its own. It ends the Web UI when its standard input ends.
 //! So the Web UI never outlives the server, however that ends.

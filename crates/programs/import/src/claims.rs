@@ -1,4 +1,4 @@
-//! Lets the holders of concurrency limits be counted before their waiters begin. An imported run claims its places once
+//! Ensures that imported permit holders are counted before queued work starts. An imported run claims its permits once
 //! it is ready, and requests further ones when it begins.
 
 use std::time::Duration;

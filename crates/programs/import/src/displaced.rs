@@ -1,5 +1,5 @@
-//! Handles a twin that starts between the last check of an undo and its reset. The reset terminates that twin, so its
-//! signals have to be sent again.
+//! Handles a duplicate run that starts between the last check of an undo and its reset. The reset terminates that
+//! duplicate, so its signals have to be sent again.
 
 use everspan_proto::{
     history::{HistoryEvent, history_event::Attributes},

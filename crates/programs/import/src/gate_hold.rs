@@ -1,5 +1,5 @@
-//! Keeps the gates of a namespace from granting while runs arrive. So no new start takes the place of a holder that is
-//! still on its way, and all waiters are in line before the first one is served.
+//! Pauses a namespace's concurrency limits during an import. So no new start takes the permit of a holder that has not
+//! arrived yet, and all waiters are queued before the first one is served.
 //!
 //! If the command is interrupted, limits grant permits again after 30 s. No limit counts work on the other server, so a
 //! running workflow that arrives later can exceed the limit.

@@ -1,4 +1,4 @@
-//! Finds twins, and merges them with the workflows that have moved. [`crate::twins`] decides when.
+//! Finds duplicate runs, and merges them with the workflows that have moved. [`crate::twins`] decides when.
 
 use std::{collections::HashSet, time::Duration};
 

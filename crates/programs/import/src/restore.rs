@@ -8,7 +8,7 @@
 //! claim      register the new namespace, with a record of this restore in its data
 //! copy       the latest run of each workflow ID, the earlier ones, closed standalone runs; open runs stand still
 //! begin      only once all open runs are ready; from here on, no run is copied again
-//! finish     open standalone activities, places of concurrency limits, messages of closed senders, schedules, limits;
+//! finish     open standalone activities, permits of concurrency limits, messages of closed senders, schedules, limits;
 //!            the record says "done"
 //! ```
 //!

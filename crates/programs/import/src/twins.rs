@@ -1,4 +1,4 @@
-//! Decides what to do with a twin: a run on the old server whose workflow ID is in use on this server.
+//! Decides what to do with a duplicate run: a run on the old server whose workflow ID is in use on this server.
 //!
 //! Terminating a run frees its workflow ID on the old server. If a client then retries a start there, or sends a
 //! signal-with-start, it starts a second run instead of reaching the first. Histories do not record the client's ID

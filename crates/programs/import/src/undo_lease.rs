@@ -1,6 +1,6 @@
 //! Lets one undo at a time work on a namespace. A Temporal server may carry out both of two equal resets.
 //!
-//! The lease is an activity without a workflow on this server. Its ID is unique, and it ends without heartbeats.
+//! The lease is a standalone activity on this server. Its ID is unique, and it ends without heartbeats.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Compares both servers: each workflow is open on exactly one, or has closed by itself, and each signal is in one
-//! history that counts. The comparison changes nothing, and relies on no state of the move.
+//! history that counts. The comparison changes nothing, and relies on no state of the migration.
 //!
 //! A migration changes a workflow's status and close time. If the query filters on these, the comparison reads all
 //! migrated workflows of the namespace, and `--undo` rejects the query.

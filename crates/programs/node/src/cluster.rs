@@ -6,9 +6,9 @@
 //! - If one of them knows the cluster, the cluster records the new directory before the node takes part. A
 //!   second directory of the same node needs a [new incarnation](crate::reincarnation).
 //! - If one of them took part before but does not know the cluster's ID yet, the node waits for it.
-//! - Otherwise the founders create the cluster, once [all of them](crate::founders) answer.
+//! - Otherwise the initial members create the cluster, once [all of them](crate::founders) answer.
 //!
-//! A node that is not a founder only ever joins.
+//! A node that is not an initial member only ever joins.
 
 use std::{
     convert::Infallible,

@@ -1,7 +1,8 @@
 //! Keeps older releases away from compressed histories.
 //!
-//! In a cluster, the meta group records the protocol, and an older release refuses that record. A single node has no
-//! such record. It raises the format of its data directory instead, just before it stores the first compressed row.
+//! In a cluster, the metadata Raft group records the protocol, and an older release refuses that record. A single node
+//! has no such record. It raises the format of its data directory instead, just before it stores the first compressed
+//! row.
 
 use std::{
     sync::{Mutex, OnceLock, PoisonError},

@@ -1,4 +1,5 @@
-//! Creates the concurrency limits of the configuration, and has all limits count again after a recovery.
+//! Creates the concurrency limits of the configuration, and makes all limits recount their running work after a
+//! recovery.
 
 use std::time::Duration;
 

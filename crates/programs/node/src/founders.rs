@@ -1,7 +1,7 @@
-//! Decides whether the founders create a cluster.
+//! Decides whether the initial members create a cluster.
 //!
-//! All of them must answer, and the seeds too. A silent one may have the only data of a cluster that lost disks.
-//! One that listens and does not accept this node may serve it already, with other founders, shards or certificates.
+//! All of them must answer, and the seeds too. A silent one may have the only data of a cluster that lost disks. One
+//! that listens and does not accept this node may serve it already, with other initial members, shards or certificates.
 
 use std::{collections::BTreeSet, time::Duration};
 

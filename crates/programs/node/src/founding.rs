@@ -1,4 +1,4 @@
-//! The values with which a cluster was founded. Settings decide them only for a cluster that does not exist yet.
+//! The values with which a cluster was created. Settings decide them only for a cluster that does not exist yet.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Measures the delays of this node's disk and processor. [`HealthMonitor`] decides whether they make it slow.
+//! Measures the delays of this node's disk and CPU. [`HealthMonitor`] decides whether they make it slow.
 
 use std::{io::Write, path::PathBuf, sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! The patrol: a node slowly reads all rows of its replicas, so that they find damage while others can repair it.
-//! It also compares them with the other replicas, since no checksum shows that a row is missing.
+//! The background integrity check: a node slowly reads all rows of its replicas, so that they find damage while others
+//! can repair it. It also compares them with the other replicas, since no checksum shows that a row is missing.
 //!
 //! Records missing from intact pages are repaired only in shards with at least three replicas. With two replicas, and
 //! in the metadata Raft group, the check logs a warning. It misses corruption on disk while the operating system caches

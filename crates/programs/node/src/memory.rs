@@ -1,4 +1,4 @@
-//! Chooses the node's budget of memory, and measures the process against it.
+//! Chooses the node's memory budget, and measures the process against it.
 //!
 //! The node returns free pages to the operating system within seconds, and immediately above 68% of its budget. It does
 //! not use transparent huge pages. With large payloads and a budget of 256 MiB or less, a shard split can exceed the

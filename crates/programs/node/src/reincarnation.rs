@@ -1,7 +1,7 @@
 //! How a node returns to its cluster when its log is gone, damaged, or an older copy.
 //!
-//! It changes no file until a majority of the meta group has given it a new incarnation. Then it sets the old files
-//! aside, and starts again. `docs/internals/incarnations.md` says why this is safe.
+//! It changes no file until a majority of the metadata Raft group has given it a new incarnation. Then it sets the old
+//! files aside, and starts again. `docs/internals/incarnations.md` says why this is safe.
 
 use std::{convert::Infallible, time::Duration};
 

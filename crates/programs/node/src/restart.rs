@@ -1,4 +1,4 @@
-//! Starts this program again, in the place of this process.
+//! Restarts this program by replacing the current process.
 
 use std::{io, os::unix::process::CommandExt, process::Command};
 

@@ -1,6 +1,7 @@
 //! The thread that removes the bytes of deleted data from the node's files.
 //!
-//! Each node does that by itself, whatever its cluster's role. It needs no word of deletions, so calls pay nothing.
+//! Each node does that by itself, whatever its cluster's role. It is not notified of deletions, so requests have no
+//! overhead.
 //!
 //! A pass reads the database in 8 MiB steps, rests for nine tenths of the time, and is repeated ten minutes later.
 //! Checkpoints wait for a step, and requests wait while log entries are copied. A replica that is absent throughout

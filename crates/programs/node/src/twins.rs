@@ -1,4 +1,4 @@
-//! Ends a starting process that has the number of a running node.
+//! Exits a starting process if a running node already has its node number.
 
 use std::time::Duration;
 

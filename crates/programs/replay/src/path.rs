@@ -1,4 +1,4 @@
-//! What a history says about the code that wrote it.
+//! Derives from a history the code path that its workflow took.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! Gray faults: nodes and links that fail halfway. `world/healing.rs` has the cluster's reaction to them.
+//! Gray faults: nodes and links that fail partially. `world/healing.rs` has the cluster's reaction to them.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,5 +1,5 @@
-//! What clients and workers saw. The checker trusts only this and the committed runs. An answer counts once
-//! it leaves the node, even if it is lost, because the server has promised it then.
+//! What clients and workers saw. The checker trusts only this and the committed runs. A response counts once it leaves
+//! the node, even if it is lost, because the server has promised it then.
 
 mod attempts;
 mod backups;

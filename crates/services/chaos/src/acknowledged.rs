@@ -1,4 +1,4 @@
-//! Derives the server's promises from its responses.
+//! Derives from the server's responses which effects it has acknowledged.
 
 use everspan_proto::{
     common::WorkflowExecution,

@@ -1,4 +1,4 @@
-//! Measures for how long callers suffered from a fault.
+//! Measures how long requests failed or were slow because of a fault.
 
 use std::{collections::BTreeSet, time::Duration};
 

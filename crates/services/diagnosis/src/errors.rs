@@ -1,5 +1,5 @@
-//! Splits the executions in which one step keeps failing by their errors. People end or retry all that the filter of a
-//! line finds, so it must find only executions with the error that the line names.
+//! Groups the executions in which one step keeps failing by their error. Users terminate or retry everything that a
+//! report entry's filter matches, so it must match only executions with that entry's error.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 

@@ -1,4 +1,4 @@
-//! Judges the lines of concurrency limits that do not move, and finds the circles among them.
+//! Diagnoses stalled queues of concurrency limits, and detects deadlocks among them.
 //!
 //! Only cycles through child workflows in one namespace are detected as deadlocks, because the server cannot know who
 //! will send a signal or complete an activity. Other cycles are reported after `limits.line_stall_ms_max`.

@@ -1,4 +1,4 @@
-//! Which workers of a namespace are there, which are busy, and which are gone.
+//! Classifies a namespace's workers as present, busy or lost.
 //!
 //! A fully busy worker without heartbeats counts as lost after a server restart, until it polls. With newer SDKs, that
 //! also happens when a proxy closes its connection. A fully busy worker that dies before its first heartbeat still

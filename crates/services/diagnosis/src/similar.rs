@@ -1,4 +1,4 @@
-//! Finds the name that a mistyped one stands for.
+//! Suggests the intended name for a mistyped one.
 
 /// Longest name that is compared, in characters.
 const LENGTH_MAX: usize = 100;

@@ -1,4 +1,4 @@
-//! Counts stuck executions. One that several obstacles hold up counts once.
+//! Counts stuck executions. An execution with several causes counts once.
 //!
 //! A queue's count is an estimate above 256 waiting tasks in a shard. A total is an estimate if a shard has over 10,000
 //! executions to compare, or over 1,000 combinations of causes. The metric counts an execution once per cause.

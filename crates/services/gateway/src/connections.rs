@@ -1,7 +1,7 @@
 //! Accepts clients' gRPC connections, and limits what each of them costs.
 //!
 //! ```text
-//! accepted ─ a place? ─ TLS ─ GrpcConnection ─▶ Http2
+//! accepted ─ a permit? ─ TLS ─ GrpcConnection ─▶ Http2
 //! ```
 
 use std::{

@@ -1,4 +1,4 @@
-//! Cluster-wide figures for metrics: waiting tasks by queue, and stuck executions. Pure: it turns each round of the
+//! Cluster-wide statistics for metrics: waiting tasks by queue, and stuck executions. Pure: it turns each round of the
 //! shards' reports into series.
 
 use std::{

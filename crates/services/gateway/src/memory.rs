@@ -1,4 +1,4 @@
-//! What calls take of the node's budget of memory.
+//! Accounts for requests in the node's memory budget.
 //!
 //! Worker polls are admitted up to 85% of the memory budget, and connections with few requests up to 90%. Above that,
 //! new requests are admitted only while those in progress use about 5% of the budget or less.

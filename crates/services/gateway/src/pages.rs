@@ -1,4 +1,4 @@
-//! The gateway's backend for the web pages on the HTTP port.
+//! The gateway's backend for the web UI on the HTTP port.
 
 use std::{fmt, net::SocketAddr};
 

@@ -1,4 +1,5 @@
-//! Lets a response of a service beside the API's count in the node's budget, until its client has received it.
+//! Counts a response of a service outside Temporal's API against the node's memory budget, until the client has
+//! received it.
 
 use std::{fmt::Debug, sync::Arc};
 

@@ -1,9 +1,9 @@
 //! Batch operations: they apply one operation to many executions, at a limited rate.
 //!
-//! What lives here: [`BatchRunner`], which runs the jobs of all namespaces on the node that leads the meta group;
-//! [`job`], which decides the next step without a clock; [`targets`], which finds the executions; [`operation`], the
-//! calls for one execution. What may not: the storage of jobs, which is in the meta group, and the check of the
-//! requests that start them, which is the gateway's.
+//! What lives here: [`BatchRunner`], which runs the jobs of all namespaces on the metadata leader; [`job`], which
+//! decides the next step without a clock; [`targets`], which finds the executions; [`operation`], the calls for one
+//! execution. What may not: the storage of jobs, which is in the metadata Raft group, and the check of the requests
+//! that start them, which is the gateway's.
 //!
 //! ```text
 //! StartBatchOperation ─▶ MetaHandle ─ order ─▶ BatchRunner ─▶ Job ─ Find ─▶ a page of the list

@@ -1,5 +1,5 @@
-//! Follows changes of concurrency limits. Each node notifies its shards of them. The node that leads the meta group
-//! activates a new limit once all shards have counted their runs for it, and removes the holds of dead imports.
+//! Follows changes of concurrency limits. Each node notifies its shards of them. The metadata leader activates a new
+//! limit once all shards have counted their runs for it, and resumes limits that an interrupted import left paused.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,5 +1,5 @@
 //! Tracks whether old worker versions still have open runs that are pinned to them, so that operators know which
-//! workers they can stop. The node that leads the meta group counts these runs periodically.
+//! workers they can stop. The metadata leader counts these runs periodically.
 
 use std::time::Duration;
 

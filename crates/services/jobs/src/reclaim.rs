@@ -1,10 +1,9 @@
 //! Deletes the contents of deleted namespaces in the background, on all shards.
 //!
-//! The meta group records deleted namespaces, and its leader does the work. It uses ordinary calls: it lists a page
-//! of the namespace's runs, and deletes each of them. So it loses nothing if a node fails or slots move. Once the
-//! list is empty, it removes the namespace and its task queue configuration. The cluster remembers the namespace's
-//! ID for a day, because late runs may still arrive: a child from another shard, or a start through a node that
-//! lagged.
+//! The metadata Raft group records deleted namespaces, and its leader does the work. It uses ordinary calls: it lists a
+//! page of the namespace's runs, and deletes each of them. So it loses nothing if a node fails or slots move. Once the
+//! list is empty, it removes the namespace and its task queue configuration. The cluster remembers the namespace's ID
+//! for a day, because late runs may still arrive: a child from another shard, or a start through a node that lagged.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! An API with prepared answers, for the tests of jobs.
+//! A fake API with canned responses, for the tests of jobs.
 
 use std::{
     collections::VecDeque,

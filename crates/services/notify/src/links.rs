@@ -1,4 +1,4 @@
-//! Links to the web page.
+//! Links to the web UI.
 
 use everspan_types::notification::{Notification, NotificationSubject};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};

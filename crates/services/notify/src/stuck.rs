@@ -1,4 +1,4 @@
-//! Makes an event of each new line of `everspan stuck`.
+//! Emits an event for each new entry in the report of `everspan stuck`.
 //!
 //! No change of a run makes it stuck for lack of workers, so this polls. The shard records a cause in the change that
 //! queues its event: a failover neither loses nor repeats one.

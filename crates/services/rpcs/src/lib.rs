@@ -1,5 +1,5 @@
-//! The interface by which the web pages and the server's own jobs call the API within the process. The gateway
-//! implements it. So both compile in parallel with the gateway, and tests put a fake in its place.
+//! The interface by which the web UI and the server's own jobs call the API within the process. The gateway implements
+//! it. So both compile in parallel with the gateway, and tests put a fake in its place.
 //!
 //! What lives here: [`Rpcs`], [`PageBackend`], the caller's identity, and the plain data that both sides exchange. What
 //! may not: implementations of the RPCs.

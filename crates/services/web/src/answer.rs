@@ -1,4 +1,4 @@
-//! HTTP answers, with the headers that keep a page safe.
+//! HTTP responses and their security headers.
 
 use actix_web::{
     HttpResponse, HttpResponseBuilder,

@@ -1,4 +1,4 @@
-//! The status of the continuous backup. Each call for it reads the store, so readers share one.
+//! Caches the status of the continuous backup for all users, because each status request reads the backup storage.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The cluster, as its nodes report it: what each node has of a shard, what moves, and what waits for somebody. Pure.
+//! The web UI's model of the cluster, from the nodes' reports: replicas, moves in progress, and problems that need an
+//! operator. Pure.
 
 pub(crate) mod backup;
 pub(crate) mod drill;

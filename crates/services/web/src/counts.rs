@@ -1,5 +1,4 @@
-//! Counts of executions, which cost the server a walk through an index. So they are kept for a while: the longer a count
-//! took, the longer.
+//! Caches execution counts, which need an index scan. The longer a count took, the longer it is cached.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -1,4 +1,4 @@
-//! The faults of a server for tests: the banner of all pages, and their rows on a run's timeline.
+//! Shows a test server's injected faults: a banner on every page, and rows on a run's timeline.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Loads executions with RPCs on a reader's behalf. `run` and `listing` interpret the responses, and do no I/O.
+//! Loads executions with RPCs on a user's behalf. `run` and `listing` interpret the responses, and do no I/O.
 
 pub(crate) mod details;
 pub(crate) mod failed;

@@ -1,4 +1,4 @@
-//! What a reader looks for, as a filter of the API's lists.
+//! Converts a user's search to a list filter.
 
 use std::{collections::BTreeSet, time::Duration};
 

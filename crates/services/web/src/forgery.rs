@@ -1,7 +1,7 @@
-//! Protects forms against other sites, which can make a reader's browser send a form of theirs.
+//! Protects forms against cross-site request forgery (CSRF).
 //!
-//! Two things must hold. The browser says that a page of this server sent the form, if it says anything of that. And the
-//! form has the value of a cookie that other sites can neither read nor send.
+//! Two things must hold. If the browser reports the request's origin, it is this server. And the form has the value of
+//! a cookie that other sites can neither read nor send.
 
 use actix_web::{HttpRequest, http::header::ORIGIN};
 use url::Url;

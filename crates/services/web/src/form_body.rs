@@ -1,4 +1,4 @@
-//! Reads the bodies of forms. Only a reader with credentials can take the memory for a large one.
+//! Reads form bodies. Only authenticated users may send large ones, which take memory.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What all pages have around them: places, namespaces, and how the server is.
+//! The layout around every page: sidebar navigation, namespace selector and server status.
 
 use std::{collections::HashSet, time::Duration};
 

@@ -1,7 +1,7 @@
-//! Cookies that are too large for one answer, on their way to a browser.
+//! Delivers cookies that are too large for one response.
 //!
-//! nginx answers 502 if the headers of an answer exceed 4 kB, and the tokens of one sign-in often do. So the node keeps
-//! the cookies for a moment, and the browser fetches them by following redirects.
+//! nginx answers 502 if the headers of a response exceed 4 kB, and the tokens of one sign-in often do. So the node
+//! keeps the cookies for a moment, and the browser fetches them by following redirects.
 
 use std::{
     collections::VecDeque,

@@ -20,7 +20,7 @@
 //! pages                                      handlers and templates
 //! extract, form_body, live                   checks of requests; streams of changes
 //! answer, provider, problem, frame, rows     responses, and what all pages share
-//! faults, fetch, visit                       RPCs on a reader's behalf
+//! faults, fetch, visit                       RPCs on a user's behalf
 //! site, nodes, session, handover, forgery    options, shared state and cookies
 //! run, listing, counts, cluster, schedule …  what the API's messages mean; no I/O
 //! pieces, paths, assets                      HTML fragments and addresses

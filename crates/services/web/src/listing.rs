@@ -1,4 +1,4 @@
-//! The rows of lists, for each kind of execution: workflows, and activities and Nexus operations without a workflow.
+//! The rows of lists, for each kind of execution: workflows, and standalone activities and Nexus operations.
 
 use std::time::Duration;
 

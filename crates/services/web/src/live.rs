@@ -1,4 +1,4 @@
-//! Pages that follow changes, by one stream of server-sent events for each.
+//! Live page updates, with one stream of server-sent events per page.
 
 use std::{collections::HashMap, time::Duration};
 

@@ -1,4 +1,4 @@
-//! What the pages of a cluster's nodes ask each other, since each request of a browser may reach another node.
+//! The web UI's requests between nodes, needed because each browser request may reach a different node.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The pages, one in each file. `mount` of a file has its addresses.
+//! The pages, one per file. Each file's `mount` registers its routes.
 
 mod activity;
 mod archived;

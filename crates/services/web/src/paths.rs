@@ -1,6 +1,6 @@
-//! The page's addresses.
+//! The web UI's URLs.
 //!
-//! Routes begin with [`ROOT`]. Links and cookies begin with what a proxy puts before it, too; see [`seen`].
+//! Routes begin with [`ROOT`]. Links and cookies begin with a proxy's path prefix, too; see [`seen`].
 //!
 //! An address with one segment after [`ROOT`] is about the whole server, such as `/ui/sign-in`. Those with more
 //! begin with a namespace. So no name of a namespace can hide a page.

@@ -1,4 +1,4 @@
-//! Pieces that all pages share. They are pure: the caller passes the time.
+//! HTML components that all pages share. They are pure: the caller passes the time.
 
 pub(crate) mod encoded;
 pub(crate) mod form;

@@ -1,4 +1,4 @@
-//! What a page says when it cannot show what the reader wanted.
+//! Error pages.
 
 use std::time::Duration;
 

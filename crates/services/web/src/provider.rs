@@ -1,4 +1,4 @@
-//! Readers whose tokens end, and who sign in with an identity provider.
+//! Handles token expiry for users who sign in with an identity provider.
 
 use actix_web::{
     HttpRequest, HttpResponse,

@@ -1,4 +1,4 @@
-//! Lists whose rows keep their places while the page is open.
+//! Lists whose rows keep their order during live updates.
 
 use maud::{Markup, html};
 

@@ -1,4 +1,4 @@
-//! What the page knows about an execution. Nothing here does I/O: `fetch` calls the RPCs.
+//! The web UI's model of an execution. Nothing here does I/O: `fetch` calls the RPCs.
 
 pub(crate) mod cache;
 pub(crate) mod cause;

@@ -1,8 +1,8 @@
-//! Who reads: an API key or a token, in cookies.
+//! Web UI sessions, which store an API key or token in cookies.
 //!
-//! The cookies count for the page's own paths alone. So no other site can make a browser call the API with them.
+//! The cookies are scoped to the web UI's paths. So no other site can make a browser call the API with them.
 //!
-//! Somebody who signs in with an identity provider has more of them. Each is sent only to the one path that needs it.
+//! Sign-in with an identity provider adds more cookies. Each is sent only to the one path that needs it.
 //!
 //! A change of cluster membership can end a session, and the user must then sign in again.
 

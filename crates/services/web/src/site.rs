@@ -1,4 +1,4 @@
-//! The options of the page, and the state that all requests share.
+//! The options of the web UI, and the state that all requests share.
 
 use std::sync::{
     Arc,

@@ -1,4 +1,4 @@
-//! The forms that this node got last, for changes whose RPC has no request ID.
+//! Remembers this node's recent form submissions, to deduplicate changes whose RPC has no request ID.
 
 use std::{
     collections::VecDeque,

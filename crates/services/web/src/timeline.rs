@@ -1,8 +1,8 @@
-//! The timeline of a run. It is drawn without knowing its width: all positions are parts of it.
+//! The timeline of a run. It is drawn without knowing its width: all positions are fractions of it.
 //!
 //! ```text
-//! Lanes ─ group ─▶ Row ─┬─ scale ─▶ Scale (times to places, with folds) ─┐
-//!                       └────────────────── draw ◀───────────────────────┘
+//! Lanes ─ group ─▶ Row ─┬─ scale ─▶ Scale (times to positions, with folds) ─┐
+//!                       └────────────────── draw ◀──────────────────────────┘
 //! ```
 
 mod draw;

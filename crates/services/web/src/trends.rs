@@ -1,4 +1,4 @@
-//! The figures of a workflow type over time, and those of its activities.
+//! The statistics of a workflow type over time, and those of its activities.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 

@@ -1,4 +1,4 @@
-//! One request of a reader: who it is, and calls on their behalf.
+//! The context of one web UI request: the user's identity, and RPCs on their behalf.
 
 use std::{
     collections::HashMap,

@@ -1,4 +1,5 @@
-//! A stable hash in parts of randomness. It must not change with a release, or a seed would give other faults.
+//! A stable hash that serves as the source of randomness. It must not change with a release, or a seed would give other
+//! faults.
 
 use everspan_base::splitmix;
 

@@ -1,4 +1,4 @@
-//! Faults that a server for tests injects into workers and clients, so that their bugs show before production.
+//! Faults that a test server injects into workers and clients, so that their bugs show before production.
 //!
 //! What lives here: the names of the faults, the text form of [`FaultRule`], the [`FaultDecider`], and the
 //! [`FaultJournal`] with its report. What may not: clocks, randomness, I/O, and the API's messages. The gateway injects

@@ -1,4 +1,4 @@
-//! The status of an archive in words, for the command and the page.
+//! Describes the status of an archive, for the CLI and the web UI.
 
 use crate::ArchiveStatus;
 

@@ -1,7 +1,7 @@
 //! A backup in one file, as browsers save it.
 //!
-//! The file begins with [`BEGIN`]. [Frames](crate::backup_frame) follow, each with a [`BackupPart`]. The parts are those
-//! of the answer to `Backup`, in its order, so the last one has the description.
+//! The file begins with [`BEGIN`]. [Frames](crate::backup_frame) follow, each with a [`BackupPart`]. The parts are
+//! those of the response to `Backup`, in its order, so the last one has the description.
 
 use std::io::{self, Read};
 

@@ -1,4 +1,4 @@
-//! Values that both the commands and the web page derive from the responses.
+//! Values that both the commands and the web UI derive from the responses.
 
 use crate::{Cluster, NewNode, Node, Shard};
 

@@ -1,11 +1,10 @@
 //! The encoding of messages between nodes. The API's messages inside them are protobuf bytes, because bincode
 //! does not know their JSON form: use the modules below with `#[serde(with = …)]`.
 //!
-//! [`to_bytes`] encodes everything that nodes send each other. None of it is stored. Nodes of two releases
-//! work side by side, so an encoding never changes: each crate that asks questions has a golden test for it.
-//! An optional field goes into a [`Tagged`] member.
-//! Any other addition is a new variant at the end of an enumeration, or a new version of a row. It raises
-//! [`PROTOCOL`], and nodes use it only once all of them speak that protocol: see
+//! [`to_bytes`] encodes everything that nodes send each other. None of it is stored. Nodes of two releases work side by
+//! side, so an encoding never changes: each crate that sends requests has a golden test for it. An optional field goes
+//! into a [`Tagged`] member. Any other addition is a new variant at the end of an enumeration, or a new version of a
+//! row. It raises [`PROTOCOL`], and nodes use it only once all of them speak that protocol: see
 //! `everspan_peers::Peers::protocol`.
 //!
 //! | protocol | additions |
@@ -17,7 +16,7 @@
 //! | 6 | API keys, [`API_KEYS`]; the server has an endpoint of its own, [`SYSTEM_ENDPOINT`]; batch operations trigger workflow rules, [`RULE_JOBS`] |
 //! | 7 | limits of single namespaces, [`NAMESPACE_LIMITS`]; activities without a workflow note the SDK of their worker, [`WORKER_SDKS`] |
 //! | 8 | callbacks wait by their whole target, [`CALLBACK_TARGETS`]; runs come over from other servers, [`IMPORTS`]; shards report what is stuck, [`STUCK_REPORTS`], and how much they have to do, [`SHARD_LOADS`]; nodes list task queues, [`QUEUE_LISTS`]; requests that attached to a run have rows, [`ATTACHED_REQUESTS`]; streams between nodes need no HTTP/2, [`LINES`]; partitions of task queues go to the leaders of their shards, [`PARTITION_LAYOUTS`]; shards have sums of their lists, [`LIST_SUMS`] |
-//! | 9 | imports ask all shards for their run ID, [`UNIQUE_RUN_IDS`]; nodes tell shards that they repeat a call, [`ATTEMPTS`]; shards survey the queues of all namespaces, and say what they cut off, [`SURVEYS`]; the pages of nodes share renewals and cookies of sign-ins, [`SIGN_INS`]; tokens of readers say what they have seen, [`BOOKMARKS`]; shards index parents, roots and start times, [`EXTRA_INDEX`] |
+//! | 9 | imports ask all shards for their run ID, [`UNIQUE_RUN_IDS`]; nodes tell shards that they repeat a call, [`ATTEMPTS`]; shards survey the queues of all namespaces, and say what they cut off, [`SURVEYS`]; the web UIs of nodes share renewals and cookies of sign-ins, [`SIGN_INS`]; tokens of readers say what they have seen, [`BOOKMARKS`]; shards index parents, roots and start times, [`EXTRA_INDEX`] |
 //! | 10 | schedules come over from other servers with their state, [`SCHEDULE_IMPORTS`] |
 //! | 11 | runs have rows for failures in a row, shards report long attempts and what holds up a single run, and nodes report the polls of workers, [`VERDICTS`] |
 //! | 12 | rows of histories may be compressed, [`COMPRESSED_HISTORIES`]; a node merges the lists of its shards, [`MERGED_LISTS`]; nodes report the sizes of their shards, [`SHARD_SIZES`]; shards report the runs with several obstacles, [`STUCK_OVERLAPS`]; idle nodes send heartbeats and usage to few others, [`RESTING_PEERS`]; shards hold their replies for a cut, and nodes ship their logs, [`CONTINUOUS_BACKUPS`]; a cluster may be frozen or a standby, [`CLUSTER_ROLES`] |

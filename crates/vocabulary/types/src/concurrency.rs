@@ -1,7 +1,7 @@
 //! Limits on how many activities or workflows run at a time or start per period, and the gates that they must pass.
 //!
-//! The gates that an execution needs follow from the scopes of the limits alone, never from their places. So a key
-//! without a limit also passes its gate, which grants at once. A later limit on that key then counts what runs.
+//! The gates that an execution needs follow from the scopes of the limits alone, never from their permit counts. So a
+//! key without a limit also passes its gate, which grants at once. A later limit on that key then counts what runs.
 
 mod rate;
 

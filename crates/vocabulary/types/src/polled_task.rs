@@ -1,4 +1,4 @@
-//! The answer to a poll for workflow tasks, with a history that needs no decoding.
+//! The response to a poll for workflow tasks, with a history that needs no decoding.
 
 use bytes::{Buf, BufMut, Bytes};
 use everspan_proto::{history::History, workflowservice::PollWorkflowTaskQueueResponse};

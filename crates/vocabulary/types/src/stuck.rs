@@ -1,5 +1,5 @@
-//! The server's verdicts on executions that do not go on, and their wording. The gateway decides them. The page, the
-//! command line and the metrics only show them.
+//! The server's verdicts on stuck executions, and their wording. The gateway decides them. The web UI, the command line
+//! and the metrics only show them.
 
 use std::time::Duration;
 

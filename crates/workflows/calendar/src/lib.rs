@@ -20,10 +20,10 @@
 //! Cron strings of a Schedule differ from a workflow's. They may have seconds and years, and accept prefixes
 //! of names. A day must match both of its fields.
 //!
-//! A text means the same as in the Temporal server. For workflows, that server uses the library `robfig/cron`
-//! 3.0.1 (`ParseStandard`); for Schedules, code of its own. `tests/robfig.rs` and `tests/temporal.rs` compare
-//! with answers of both, so a migrated workflow keeps its times. There is one difference: around a change of
-//! the zone's offset, both skip some local times that do occur. This crate (`literal.rs`) skips none.
+//! A text means the same as in the Temporal server. For workflows, that server uses the library `robfig/cron` 3.0.1
+//! (`ParseStandard`); for Schedules, code of its own. `tests/robfig.rs` and `tests/temporal.rs` compare with the
+//! results of both, so a migrated workflow keeps its times. There is one difference: around a change of the zone's
+//! offset, both skip some local times that do occur. This crate (`literal.rs`) skips none.
 
 mod civil;
 mod cron;

@@ -1,4 +1,4 @@
-//! Compares with recorded answers of the Temporal server's cron library.
+//! Compares with recorded results of the Temporal server's cron library.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,4 @@
-//! Compares specs of Schedules, and the backoff of cron schedules, with recorded answers of the Temporal
-//! server's code.
+//! Compares specs of Schedules, and the backoff of cron schedules, with recorded results of the Temporal server's code.
 
 #![allow(clippy::unwrap_used)]
 

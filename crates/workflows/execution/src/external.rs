@@ -1,5 +1,4 @@
-//! Signals and cancel requests between workflows: the sender handles answers, and the receiver handles
-//! requests.
+//! Signals and cancel requests between workflows: the sender handles responses, and the receiver handles requests.
 
 // Events still carry the deprecated field `control`.
 #![allow(deprecated)]

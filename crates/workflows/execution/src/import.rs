@@ -11,7 +11,8 @@
 //! ```
 //!
 //! Workflows that are parent and child of each other begin only once all of them are ready. If one of them sends
-//! another a message first, that one begins with it. A run that is ready holds the places of what a worker has started.
+//! another a message first, that one begins with it. A run that is ready holds the permits for the work that a worker
+//! has started.
 
 mod begin;
 mod check;

@@ -1,4 +1,5 @@
-//! What holds of a run after every change. A check of a change reads only the head and the entries that it touched.
+//! The invariants of a run, which hold after every change. A check of a change reads only the head and the entries that
+//! it touched.
 
 use everspan_proto::enums::WorkflowExecutionStatus as Status;
 

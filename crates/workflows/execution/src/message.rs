@@ -1,5 +1,5 @@
-//! Messages between executions. The change that sends a message stores it as a row in the sender's shard. The
-//! row stays until the receiver's shard has accepted the message. An answer is a separate message.
+//! Messages between executions. The change that sends a message stores it as a row in the sender's shard. The row stays
+//! until the receiver's shard has accepted the message. A response is a separate message.
 
 use everspan_proto::{
     common::{Link, TimeSkippingStatePropagation},

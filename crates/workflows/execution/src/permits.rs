@@ -1,8 +1,8 @@
-//! Permits: the places that a run requests, holds and releases under concurrency limits.
+//! The permits that a run requests, holds and releases under concurrency limits.
 //!
-//! No feature releases a place itself. The last step of each change, [`Transaction::settle_permits`], derives the permits
-//! from the state and sends the difference to the gates. So no way to end can leak a place. A task that waits for a
-//! place has no offer and no row in the backlog.
+//! No feature releases a permit itself. The last step of each change, [`Transaction::settle_permits`], derives the
+//! permits from the state and sends the difference to the gates. So no way to end can leak a permit. A task that waits
+//! for a permit has no offer and no row in the backlog.
 
 mod audit;
 mod debounce;

@@ -1,6 +1,6 @@
-//! Resets: a new run starts from a point in another run's history. It drops what that run did after this
-//! point, but keeps outside events: signals, updates, and reports of children, Nexus operations and messages
-//! that were pending at that point. It sends signals and cancel requests again if they still lack an answer.
+//! Resets: a new run starts from a point in another run's history. It drops what that run did after this point, but
+//! keeps outside events: signals, updates, and reports of children, Nexus operations and messages that were pending at
+//! that point. It sends signals and cancel requests again if they still lack a response.
 //!
 //! Reapplied updates and signals keep their order, as in Temporal. If a signal follows a reapplied update before the
 //! next workflow task, the Python SDK runs the update first but replays the signal first. Where that order matters,

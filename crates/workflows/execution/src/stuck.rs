@@ -1,5 +1,5 @@
-//! What holds a run up, by its own state: what keeps failing, which tasks wait, and which attempts have run for long.
-//! Only the first makes it stuck for certain. The rest depends on its workers, which the gateway knows.
+//! Finds what blocks a run, from its own state: what keeps failing, which tasks wait, and which attempts have run for
+//! long. Only the first makes it stuck for certain. The rest depends on its workers, which the gateway knows.
 //!
 //! A failing activity counts as recovered once an attempt has sent heartbeats for 30 s and for twice the average time
 //! between its failures. Workflow task failures on a sticky queue, or caused by a pause or reset, do not count.

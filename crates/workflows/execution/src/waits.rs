@@ -1,13 +1,13 @@
-//! Checks what a run waits for, because an answer may be lost: after a reset, an import, a restore or a recovery.
+//! Checks what a run waits for, because a response may be lost: after a reset, an import, a restore or a recovery.
 //!
 //! | the run waits for | it sends | if that does not exist |
 //! |---|---|---|
 //! | a child's start | [`Body::CheckChild`] | it starts the child |
 //! | a child's end | the same | the child counts as terminated, like a deleted one |
-//! | the answer to a signal or a cancel request | the request, with its first ID | the request fails |
+//! | the response to a signal or a cancel request | the request, with its first ID | the request fails |
 //! | an operation's result | [`Body::CheckOperation`] | the operation fails, if its token names that execution, or after a loss |
 //!
-//! Every check is idempotent, and the answers are the usual messages.
+//! Every check is idempotent, and the responses are the usual messages.
 //!
 //! After a reset or a recovery, a run cannot retrieve the lost result of a Nexus operation whose handler linked no
 //! execution of this cluster. A reset run also keeps waiting if the linked execution was deleted and the handler made

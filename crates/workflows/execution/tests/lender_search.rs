@@ -1,4 +1,4 @@
-//! The way of a waiter's question through its ancestors.
+//! Tests how a waiter's request to borrow a permit passes through its ancestors.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,5 @@
-//! Random lives of a run. After every step, the history folds back to the state, the rows decode to the
-//! state, and the offers match the waiting tasks in the state. A refused input changes nothing.
+//! Property tests over random input sequences for a run. After every step, the history folds back to the state, the
+//! rows decode to the state, and the offers match the waiting tasks in the state. A refused input changes nothing.
 
 #![allow(clippy::unwrap_used, missing_docs)]
 

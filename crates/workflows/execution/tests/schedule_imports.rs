@@ -1,4 +1,4 @@
-//! A schedule from another server: its stages, the time in which it stood still, and its stored forms.
+//! A schedule from another server: its stages, the time in which it was suspended, and its stored forms.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,6 +1,6 @@
 //! What a reset would do, worked out from the history.
 //!
-//! This mirrors `ResetState::begin` of the crate `execution`. `tests/page/test_retry.py` holds the two together.
+//! This mirrors `ResetState::begin` of the crate `execution`. `tests/page/test_retry.py` checks that the two agree.
 
 mod retry;
 mod target;

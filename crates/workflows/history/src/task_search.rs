@@ -1,4 +1,4 @@
-//! Defines the first and the last workflow task for commands, jobs and the page.
+//! Defines the first and the last workflow task for commands, jobs and the web UI.
 
 use everspan_proto::{enums::EventType, history::HistoryEvent};
 

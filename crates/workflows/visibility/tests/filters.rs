@@ -1,4 +1,4 @@
-//! Tests the filter language against recorded answers of a Temporal server.
+//! Tests the filter language against recorded responses of a Temporal server.
 #![allow(clippy::unwrap_used)]
 
 use everspan_types::Error;

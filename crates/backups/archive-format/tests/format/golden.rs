@@ -1,4 +1,4 @@
-//! The format is a promise: archives of every released version read, and the manual has every column.
+//! Compatibility tests: archives of every released version stay readable, and the manual lists every column.
 
 use std::{fs, path::Path};
 

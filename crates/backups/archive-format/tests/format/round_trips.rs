@@ -1,4 +1,4 @@
-//! What is written comes back.
+//! Round-trip tests of writing and reading archives.
 
 use bytes::Bytes;
 use everspan_archive_format::*;

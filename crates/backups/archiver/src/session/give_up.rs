@@ -1,4 +1,4 @@
-//! Gives up the damaged parts of a day, and keeps each row group and each block of histories that still reads.
+//! Discards the damaged parts of an archived day, and keeps each row group and history block that is still readable.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 

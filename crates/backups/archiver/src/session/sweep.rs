@@ -1,4 +1,4 @@
-//! Deletes garbage, and whole archives. Other tools read the folders as they lie, and would count garbage twice.
+//! Deletes garbage, and whole archives. Other tools read all files in the folders, and would count garbage twice.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 

@@ -1,4 +1,4 @@
-//! Keeps an archive small and quick: it expires days, merges files and sweeps.
+//! Archive maintenance: expires days, merges files and deletes unreferenced objects.
 
 use bytes::Bytes;
 use everspan_archive_format::{

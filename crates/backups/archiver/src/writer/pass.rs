@@ -1,4 +1,4 @@
-//! One namespace's pass: a batch of runs, a batch of erasures, and some upkeep.
+//! One archiving pass over a namespace: a batch of runs, a batch of erasures, and some maintenance.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

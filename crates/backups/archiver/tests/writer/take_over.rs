@@ -1,4 +1,4 @@
-//! Take-overs of archives that another cluster writes, or whose store has gone back.
+//! Take-overs of archives that another cluster writes, or whose store was rolled back.
 
 use std::{
     pin::Pin,

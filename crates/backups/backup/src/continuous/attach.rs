@@ -1,4 +1,4 @@
-//! Finds out from the store whether this cluster may write there, and where it goes on.
+//! Reads the backup storage to decide whether this cluster may write to it, and where the backup resumes.
 
 use everspan_backup_format::{Manifest, ManifestKind, Progress, Writer, names};
 use everspan_meta::{StoreClaim, TimelineEpoch};

@@ -1,4 +1,4 @@
-//! The loop that writes manifests, on the node that leads the meta group.
+//! The loop that writes manifests, on the metadata leader.
 
 use std::{sync::Arc, time::Duration};
 

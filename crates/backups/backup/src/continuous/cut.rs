@@ -1,4 +1,4 @@
-//! Takes a cut of all shards, together with the meta group's rows.
+//! Takes a cut (a consistent log position in every shard), together with the metadata Raft group's rows.
 
 use std::time::Duration;
 

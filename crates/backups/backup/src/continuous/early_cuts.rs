@@ -1,4 +1,4 @@
-//! Requests cuts before their time. A burst of changes could otherwise fill a log between two cuts, and leave a gap
+//! Requests cuts ahead of schedule. A burst of changes could otherwise fill a log between two cuts, and leave a gap
 //! although the store works.
 
 use std::{sync::Arc, time::Duration};

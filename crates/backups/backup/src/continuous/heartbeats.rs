@@ -1,4 +1,4 @@
-//! Runs the keepers of all stores on the node that leads the meta group.
+//! Runs the tasks that write ownership heartbeats to backup and archive storage, on the metadata leader.
 
 use std::{sync::Arc, time::Duration};
 

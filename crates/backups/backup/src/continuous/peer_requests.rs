@@ -1,4 +1,4 @@
-//! The questions between the nodes of a continuous backup, and their answers. Their encoding never changes: only
+//! The requests between the nodes of a continuous backup, and their responses. Their encoding never changes: only
 //! append variants.
 
 use std::time::Duration;

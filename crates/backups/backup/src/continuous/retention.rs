@@ -1,4 +1,5 @@
-//! How long a store keeps moments. The store records it, so that a new owner's settings delete nothing.
+//! The retention period of restore points. It is recorded in the backup storage, so that a new owner's settings delete
+//! nothing.
 
 use std::time::Duration;
 

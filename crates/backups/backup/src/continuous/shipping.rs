@@ -1,4 +1,4 @@
-//! The coordinator lets the nodes ship their logs up to a cut, one segment at a time on each node.
+//! Directs the nodes to upload their logs up to a cut, one segment at a time on each node.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -1,4 +1,4 @@
-//! The coordinator lets nodes copy bases in the background.
+//! Directs the nodes to upload shard snapshots in the background.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Describes the state of the backup, and spreads the time of its newest moment to all nodes.
+//! Describes the state of the backup, and broadcasts the time of its newest restore point to all nodes.
 
 use std::{sync::Arc, time::Duration};
 

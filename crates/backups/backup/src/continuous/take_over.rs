@@ -1,4 +1,4 @@
-//! Makes a cluster that was no standby the owner of its backup's store.
+//! Makes a cluster that was not a standby the owner of its backup storage.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The coordinator's slow work on the store: expiry, and checks that the newest moment's objects are whole.
+//! Background maintenance of the backup storage: expiry, and integrity checks of the newest restore point's objects.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! A node uploads segments of its logs and bases of its replicas. An upload is a task of its own, which outlasts the
-//! timeouts of the questions that wait for it.
+//! A node uploads segments of its logs and snapshots of its replicas. An upload is a task of its own, which outlasts
+//! the timeouts of the requests that wait for it.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Reads a backup in one file, as the web page saves it. [`everspan_admin_api::backup_file`] has its form.
+//! Reads a backup in one file, as the web UI saves it. [`everspan_admin_api::backup_file`] has its form.
 
 use std::{collections::BTreeMap, fs::File, io::BufReader, path::Path};
 

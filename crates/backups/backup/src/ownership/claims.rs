@@ -1,4 +1,4 @@
-//! Changes of claims that no heartbeat causes: by an operator, by new settings, and by the end of a lease.
+//! Changes of ownership claims that come from an operator, new settings or an expired lease, and not from a heartbeat.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The check before a cluster takes a store from its owner: the owner must be silent.
+//! Checks that a store's owner has stopped writing heartbeats before another cluster takes the store over.
 //!
 //! The check watches heartbeats for at least 6 seconds, and covers only the locations in the promoted cluster's
 //! settings.

@@ -1,4 +1,4 @@
-//! What a cluster writes to each of its stores every few seconds.
+//! The ownership heartbeat that a cluster writes to its backup and archive storage every few seconds.
 
 use std::time::Duration;
 

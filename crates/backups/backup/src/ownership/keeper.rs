@@ -1,4 +1,5 @@
-//! Keeps the cluster's claim to one store: reads the store, and then writes a heartbeat or records a block.
+//! Maintains the cluster's ownership of one store: reads it, and then writes a heartbeat or records that the cluster is
+//! blocked.
 
 use std::{sync::Arc, time::Duration};
 

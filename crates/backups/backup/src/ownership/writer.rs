@@ -1,4 +1,4 @@
-//! Tells from a backup's newest manifest whose store it is.
+//! Determines the owner of the backup storage from its newest manifest.
 
 use everspan_backup_format::Manifest;
 use everspan_meta::TimelineEpoch;

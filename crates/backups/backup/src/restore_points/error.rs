@@ -1,4 +1,4 @@
-//! Why a moment cannot be read.
+//! Errors in reading a restore point.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Finds the changes after a moment that a restore must not undo.
+//! Finds the changes after a restore point that a restore must not undo.
 //!
 //! Erasures that the cluster has forgotten are recovered from intermediate restore points, up to 1,000,000 IDs. A
 //! remaining gap fails the restore, even if the archive records those runs.

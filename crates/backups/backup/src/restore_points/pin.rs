@@ -1,5 +1,5 @@
-//! Keeps a moment from expiry while a restore reads it. A pin's name has the moment and its own end, so that of a killed
-//! command lapses.
+//! Protects a restore point from expiry while a restore reads it. A pin's name contains the restore point and the pin's
+//! expiry time, so the pin of a killed command lapses.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Finds manifests and moments. The number of requests grows with the logarithm of the number of manifests.
+//! Finds manifests and restore points. The number of requests grows with the logarithm of the number of manifests.
 
 use everspan_backup_format::{Manifest, names};
 use everspan_types::Time;

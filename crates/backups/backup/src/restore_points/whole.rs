@@ -1,4 +1,4 @@
-//! Checks that a moment is whole, and finds an earlier one that is.
+//! Checks that a restore point is intact, and otherwise finds an earlier one that is.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Brings a standby's shards from one moment to a later one.
+//! Brings a standby's shards from one restore point to a later one.
 //!
-//! Between two moments the shards are torn, and the standby cannot be promoted. So it leaves a moment only once it has
-//! read all that the next one needs.
+//! Between two restore points the shards are inconsistent, and the standby cannot be promoted. So it leaves a restore
+//! point only once it has read all that the next one needs.
 //!
 //! A standby changes its only copy of the data. While it applies a restore point, lists may show some shards at the
 //! previous one, and a promotion needs the bucket.

@@ -9,8 +9,8 @@
 //!                                                                promote ─┘
 //! ```
 //!
-//! Each command has an ID, and all parties repeat their question until it has an outcome. So any of them may restart.
-//! Both clusters write the one object: if a late answer replaces a request, the primary writes that again.
+//! Each command has an ID, and all parties repeat their request until it has an outcome. So any of them may restart.
+//! Both clusters write the one object: if a late response replaces a request, the primary writes that again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,5 @@
 //! The admin service's side of promotions and switch-overs. Any node stores the role that begins one, and then waits
-//! for the meta leader. So a command goes on if its caller or its node fails.
+//! for the metadata leader. So a command continues if its caller or its node fails.
 
 mod promote;
 mod status;

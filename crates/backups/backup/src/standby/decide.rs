@@ -1,4 +1,4 @@
-//! The next step of a meta leader, from the stored role and the store.
+//! Decides the metadata leader's next step, from the cluster's recorded role and the backup storage.
 //!
 //! The caller reads the role first, and the store after it. Either may be outdated when the step takes effect: a role
 //! changes only from the value that was read, and a manifest is created only if its number is free.

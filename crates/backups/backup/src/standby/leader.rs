@@ -1,4 +1,4 @@
-//! Takes the steps of `decide` on the meta leader, and exchanges the standbys' records.
+//! Takes the steps of `decide` on the metadata leader, and exchanges the standbys' records.
 
 use std::{collections::BTreeMap, time::Duration};
 

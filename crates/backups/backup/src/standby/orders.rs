@@ -1,4 +1,4 @@
-//! Checks an operator's commands, and turns them into the role that begins them.
+//! Validates an operator's commands, and maps each to the cluster role that starts it.
 
 use std::time::Duration;
 

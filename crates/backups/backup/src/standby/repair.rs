@@ -1,4 +1,4 @@
-//! Repairs damaged rows of which a standby has no other replica, from the store.
+//! Repairs a standby's damaged rows from the backup when it has no other replica of them.
 //!
 //! A repair validates a whole restore point before deleting local data, and runs at most three times in 24 hours,
 //! unless the node restarts. It cannot recover the standby's own ID and role, or a shard with several replicas that are

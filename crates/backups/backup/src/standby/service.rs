@@ -1,4 +1,4 @@
-//! The state that a node's work for standbys shares, and its access to the cluster's role.
+//! The state that a node's standby tasks share, and their access to the cluster's role.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! What a starting node settles before it serves.
+//! Resolves the cluster's role when a node starts, before it serves requests.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Lists the executions that a fenced cluster changed after the moment from which the new primary went on.
+//! Lists the executions that a fenced cluster changed after the restore point from which the new primary continued.
 //!
 //! The list comes from the logs, and includes runs that only moved between shards or expired. If a log is too short,
 //! the shards are compared with the backup. If that is damaged or has over 250,000 runs, the list misses deletions, and

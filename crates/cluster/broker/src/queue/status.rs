@@ -1,4 +1,4 @@
-//! What a queue reports of itself.
+//! A task queue's status reports.
 
 use everspan_proto::enums::RateLimitSource;
 use everspan_types::{PRIORITY_LAST, Time, wire};

@@ -1,4 +1,5 @@
-//! Changes the claims to stores, and tells the writers on this node whether they may write.
+//! Updates the cluster's ownership claims on backup and archive storage, and tells this node's writers whether they may
+//! write.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Damaged rows in a standby's only replica. The primary's backup has all rows but those about this cluster itself.
-//! So the replica goes on without the damaged ones, until a follower replaces them.
+//! Damaged rows in a standby's only replica. The primary's backup has all rows but those about this cluster itself. So
+//! the replica continues without the damaged ones, until a follower replaces them.
 
 use bytes::Bytes;
 use everspan_storage::{Error as StoreError, Table};

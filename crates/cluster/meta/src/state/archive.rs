@@ -1,4 +1,4 @@
-//! The archives of namespaces: whether closed runs go there, where they lie, and which cluster writes them.
+//! The archives of namespaces: whether closed runs go there, where they are stored, and which cluster writes them.
 
 use std::{sync::Arc, time::Duration};
 

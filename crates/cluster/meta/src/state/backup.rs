@@ -1,5 +1,5 @@
-//! Selects the part of the cluster's own state that goes into backups, and restores it in another cluster.
-//! Backups have neither the cluster's ID nor anything about nodes.
+//! Selects the part of the cluster metadata that goes into backups, and restores it in another cluster. Backups have
+//! neither the cluster's ID nor anything about nodes.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 

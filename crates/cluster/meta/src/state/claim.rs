@@ -1,5 +1,5 @@
-//! The cluster's claims to the stores that it writes. A heartbeat is announced here before a store gets it, so a copy of
-//! the data directories finds heartbeats that it never announced.
+//! The cluster's ownership claims on its backup and archive storage. A heartbeat is announced here before a store gets
+//! it, so a copy of the data directories finds heartbeats that it never announced.
 
 use std::collections::BTreeMap;
 

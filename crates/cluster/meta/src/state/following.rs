@@ -1,4 +1,4 @@
-//! Replaces the rows that go into backups by those of another cluster, each time a standby applies a moment.
+//! Replaces the rows that go into backups by those of another cluster, each time a standby applies a restore point.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! The nodes that lost their logs and returned. Only the meta group counts incarnations, so none is used twice.
+//! The nodes that lost their logs and returned. Only the metadata Raft group counts incarnations, so none is used
+//! twice.
 
 use std::collections::BTreeMap;
 

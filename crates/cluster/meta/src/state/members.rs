@@ -1,4 +1,4 @@
-//! The nodes of the cluster, and the members of the meta group.
+//! The nodes of the cluster, and the members of the metadata Raft group.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The mode of a namespace, and the one table of what each mode permits to jobs, shards and the meta group.
+//! The mode of a namespace, and the one table of what each mode permits to jobs, shards and the metadata Raft group.
 
 use everspan_types::NamespaceId;
 

@@ -1,4 +1,4 @@
-//! The role of the cluster: whether it takes changes, and which timeline of backups it writes or follows.
+//! The role of the cluster: whether it accepts writes, and which timeline of backups it writes or follows.
 
 use std::{collections::BTreeSet, fmt};
 

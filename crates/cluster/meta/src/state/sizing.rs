@@ -1,4 +1,4 @@
-//! What the cluster remembers for splitting shards by itself. The placement driver decides.
+//! The stored state for automatic shard splits. The placement driver decides.
 
 use std::{collections::BTreeMap, fmt};
 

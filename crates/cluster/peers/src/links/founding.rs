@@ -1,4 +1,4 @@
-//! How a new node learns that its cluster was founded with other values than its settings have.
+//! Detects on a new node that its cluster was created with values that differ from the node's settings.
 
 use tonic::Status;
 

@@ -7,7 +7,7 @@
 //!   any connection ◀─────────────▶ copies bytes ◀──────────────▶ as if accepted from node 1
 //! ```
 //!
-//! So heartbeats, logs and questions work as before, and no leader moves. Each hop has its own TLS. A relay only uses
+//! So heartbeats, logs and requests work as before, and no leader moves. Each hop has its own TLS. A relay only uses
 //! direct links, so no loop can form.
 
 use std::{

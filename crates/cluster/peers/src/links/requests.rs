@@ -1,4 +1,4 @@
-//! Sends a question on the connection of its topic.
+//! Sends a request on the connection of its topic.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
-//! The two long-lived streams to another node: one for the log, and one for questions. Each is a line, or a
-//! gRPC stream if that node has no lines.
+//! The two long-lived streams to another node: one for the log, and one for requests. Each is a raw connection, or a
+//! gRPC stream if that node does not support those.
 //!
-//! An open line costs keepalives. So an unused line to a resting peer closes, and the next message opens it again.
+//! An open connection costs keepalives. So an unused connection to a resting peer (one that gets only occasional
+//! heartbeats) closes, and the next message opens it again.
 
 use std::{
     io,

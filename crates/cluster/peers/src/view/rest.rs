@@ -9,8 +9,8 @@
 //! 4, 5, … ────────────▶ 3        until it answers; without an answer, all drop it at about the same time
 //! ```
 //!
-//! No node relies on another's word: a report only makes it send heartbeats of its own. So does a broken line. A
-//! peer never rests while it is unreachable or slow, starts or stops, or while this node starts or stops.
+//! No node relies on another's report: a report only makes it send heartbeats of its own. So does a broken connection.
+//! A peer never rests while it is unreachable or slow, starts or stops, or while this node starts or stops.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -12,11 +12,10 @@
 //!                               ◀─Beat { cannot_sleep: 7 }─── cannot sleep in 7
 //! ```
 //!
-//! Why this is safe: sleep never votes, appends or commits. The lease of a leader
-//! (`shard/src/replica/lease.rs`) relies on one rule: a follower that answered the leader does not vote for
-//! another one within an election timeout. A sleeping follower votes later, never earlier, because its clock
-//! continues from the last beat, which came after that answer. A sleeping leader that gets a read first
-//! confirms its leadership, like any leader without a lease.
+//! Why this is safe: sleep never votes, appends or commits. The lease of a leader (`shard/src/replica/lease.rs`) relies
+//! on one rule: a follower that answered the leader does not vote for another one within an election timeout. A
+//! sleeping follower votes later, never earlier, because its clock continues from the last beat, which came after that
+//! response. A sleeping leader that gets a read first confirms its leadership, like any leader without a lease.
 //!
 //! Why the group always wakes again: each beat carries the complete list and depends on no earlier one. So
 //! the next beat corrects any loss or restart. A follower sleeps only while its leader repeats, several times

@@ -1,5 +1,5 @@
-//! Finds the runs that changed after a moment: exactly in the entries of logs or by a backup of the moment, or else by
-//! their times in a shard's rows.
+//! Finds the runs that changed after a restore point: exactly, from log entries or a backup of that point, or else from
+//! the timestamps in a shard's rows.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,5 @@
-//! Decides from the reports of the nodes' logs whether all shards have a leader, and how long shards may be held.
+//! Decides from the reports of the nodes' logs whether all shards have a leader, and how long shards may pause their
+//! commits for a cut.
 
 use std::{collections::BTreeMap, time::Duration};
 

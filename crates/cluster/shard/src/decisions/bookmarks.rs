@@ -1,4 +1,4 @@
-//! Issues bookmarks to readers, and validates returned bookmarks against the run.
+//! Issues bookmarks (tokens with a read position) to clients, and validates returned ones against the run.
 
 use bytes::Bytes;
 use everspan_storage::Batch;

@@ -1,4 +1,4 @@
-//! Keeps tasks without a place from workers, and handles the messages about a run's permits.
+//! Withholds tasks from workers until they have their permits, and handles the messages about a run's permits.
 
 use std::time::Duration;
 

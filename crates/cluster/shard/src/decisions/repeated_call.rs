@@ -1,4 +1,4 @@
-//! A run's part in recognizing repeated requests. [`crate::store::requests`] has the rule.
+//! Deduplicates requests within a run. [`crate::store::requests`] has the rule.
 
 use everspan_execution::{
     message::{Body, Message},

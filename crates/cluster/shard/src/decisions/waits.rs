@@ -1,4 +1,5 @@
-//! Checks a run's waits, and answers the checks of other runs. [`everspan_execution::waits`] has the rules.
+//! Verifies that what a run waits for is still pending, and responds to such checks from other runs.
+//! [`everspan_execution::waits`] has the rules.
 
 use std::collections::BTreeSet;
 

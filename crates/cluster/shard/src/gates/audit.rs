@@ -1,4 +1,4 @@
-//! Has runs check the permits that hold up a line, since no event of the run itself may come.
+//! Asks runs to verify the permits that block a limit's queue, because the run itself may never get another event.
 //!
 //! Each new leader and each change of a ramp begin an audit. It finds the holders of the previous protocol, which never
 //! yield, and the permits that have yielded, whose cohorts may be outdated. After a loss of messages it checks all holders.

@@ -1,11 +1,11 @@
-//! One change of one gate: who holds, who waits, and who is next.
+//! One change to a gate: updates its holders and waiters, and picks the next waiter.
 //!
 //! Where fairness keys take turns, each waiter gets a turn: that of its key's previous waiter or of the last grant,
 //! whichever is later, plus the inverse of its weight (self-clocked fair queuing). So a key earns nothing while it
 //! has no waiters, and keys with one waiter at a time cannot starve the others.
 //!
-//! A new limit and a restore send their requests in any order, while the gate has no places. Waiters without a fairness
-//! key then share one turn as long as no other key waits, so that their times decide.
+//! A new limit and a restore send their requests in any order, while the gate has no permits. Waiters without a
+//! fairness key then share one turn as long as no other key waits, so that their times decide.
 
 use std::{collections::BTreeMap, time::Duration};
 

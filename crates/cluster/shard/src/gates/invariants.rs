@@ -1,4 +1,4 @@
-//! What holds of a gate after every change. A change that would break it is refused before the leader's memory changes.
+//! The invariants of a gate. A change that would violate one is rejected before the leader's in-memory state changes.
 
 use everspan_types::{Error, Result};
 

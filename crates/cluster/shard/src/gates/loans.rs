@@ -1,5 +1,5 @@
-//! A workflow lends its place to one descendant at a time, which may lend it on. The holders of one place form a list,
-//! and the place is free when the last of them has left, in whatever order they do.
+//! A workflow lends its permit to one descendant at a time, which may lend it on. The holders of one permit form a
+//! list, and the permit is free when the last of them has left, in whatever order they do.
 
 use everspan_execution::gate::{PermitId, PermitOwner};
 use everspan_types::Result;

@@ -1,5 +1,6 @@
-//! Keeps a shard from going back to older concurrency limits. Its next leader may be on a node whose copy of the meta
-//! group's state lags. That leader would start tasks beyond a limit for which the shard has already counted its runs.
+//! Keeps a shard from going back to older concurrency limits. Its next leader may be on a node whose copy of the
+//! metadata Raft group's state lags. That leader would start tasks beyond a limit for which the shard has already
+//! counted its runs.
 
 use everspan_storage::Batch;
 use everspan_types::{

@@ -1,4 +1,5 @@
-//! Moves gates with their slots. Sums stay on their shards and follow the heads that leave or arrive.
+//! Moves gates with their slots. Totals stay on their shards, and are adjusted for the gate head records that leave or
+//! arrive.
 
 use std::collections::{BTreeMap, BTreeSet};
 

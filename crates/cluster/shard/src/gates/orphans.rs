@@ -1,4 +1,4 @@
-//! Frees the places of a deleted run's attempts when their workers reply, or when they time out. The rows stay in the
+//! Frees the permits of a deleted run's attempts when their workers reply, or when they time out. The rows stay in the
 //! run's slot, where those replies arrive.
 
 use bytes::Bytes;

@@ -1,5 +1,6 @@
-//! Counts what ran before a new limit: has the open runs of its namespace claim or request their places. The shard
-//! records the limit as counted once the gates have their messages. A new leader starts an unfinished review again.
+//! Counts the work that was running before a new limit, by making the namespace's open runs claim or request permits.
+//! The shard records the limit as counted once the gates have their messages. A new leader starts an unfinished review
+//! again.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! Keeps a gate's cohorts, indexes and counts in step with its entries. [`GateChange::set_entry`] writes them all.
 //!
-//! A permit that has yielded still counts against the places for its own cohort, whose other waiters would only yield
+//! A permit that has yielded still counts against the permits for its own cohort, whose other waiters would only yield
 //! too. Such a cohort is blocked, and the gate passes over its waiters without reading them.
 //!
 //! Under a rate, one yielded permit blocks its cohort. It has canceled its reservation, and later waiters must not use up

@@ -1,7 +1,8 @@
-//! A task on standby shows that its route lacks workers, or that a rate limit holds its cohort back. The gate hurries the
-//! next holders of that route or cohort, so that each does not keep other work waiting to learn the same.
+//! A task on standby shows that its route lacks workers, or that a rate limit holds its cohort back. The gate tells the
+//! next holders of that route or cohort to yield their permits sooner, so that each does not keep other work waiting to
+//! learn the same.
 //!
-//! It hurries nobody for waiters that would fare no better. They would only move from the line to the backlog.
+//! It does not do so for waiters that would fare no better. They would only move from the limit's queue to the backlog.
 
 use everspan_execution::gate::{PermitId, PermitOwner, ROUTE_MASK};
 use everspan_types::Result;

@@ -1,5 +1,5 @@
-//! Passes over the gates of a limit that has changed, and grants the places that are free now. The gates of a removed
-//! limit grant all and lose their rows. A new leader starts an unfinished sweep again.
+//! Iterates over the gates of a limit that has changed, and grants the permits that are free now. The gates of a
+//! removed limit grant all requests and lose their rows. A new leader starts an unfinished sweep again.
 //!
 //! A sweep also sets the timers of gates whose rate has changed, or that have arrived from another shard.
 

@@ -1,4 +1,4 @@
-//! Marks the messages that a shard has taken ahead of their sequence, so that each still takes effect once.
+//! Marks the messages that a shard has applied out of order, so that each still takes effect once.
 
 use bytes::Bytes;
 use everspan_storage::{Batch, Table};

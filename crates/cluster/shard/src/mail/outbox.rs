@@ -1,9 +1,9 @@
 //! Messages between executions, on this shard's side: outgoing rows and incoming messages.
 //!
 //! Shards send each other a [`ShardMessage`]: a message between executions, or a part of the shard's own slots
-//! ([`crate::shard::transfer`]). Letters are numbered per sending shard, and the receiver applies each
-//! sender's letters in order. It stores the last sequence in the same change that applies the message. So a
-//! message takes effect exactly once, whatever crashes. Behind a backlog, namespaces take turns: see [`overtaking`].
+//! ([`crate::shard::transfer`]). Messages are numbered per sending shard, and the receiver applies each sender's
+//! messages in order. It stores the last sequence in the same change that applies the message. So a message takes
+//! effect exactly once, whatever crashes. Behind a backlog, namespaces take turns: see [`overtaking`].
 
 mod overtaking;
 

@@ -1,4 +1,4 @@
-//! Whether a shard is being filled with the rows of a backup. Until it has them, it does no work.
+//! Tracks whether a shard is being restored from a backup. It does no work until it has all rows.
 
 use everspan_types::{EnvelopeError, Result, decode, encode};
 use serde::{Deserialize, Serialize};

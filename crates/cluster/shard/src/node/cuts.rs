@@ -1,4 +1,5 @@
-//! Surveys the logs of all shards, and takes a cut by holding them. Each step is one question to each node.
+//! Collects the log status of all shards, and takes a backup cut by briefly pausing their commits. Each step is one
+//! request to each node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

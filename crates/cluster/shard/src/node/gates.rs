@@ -1,4 +1,4 @@
-//! Sends questions about the gates of concurrency limits to the shards that have them.
+//! Sends requests about the gates of concurrency limits to the shards that have them.
 
 use everspan_execution::gate::GateId;
 use everspan_types::{Error, NamespaceId, Result, concurrency::GateName};

@@ -1,8 +1,8 @@
 //! Adds and removes the replicas on this node.
 //!
-//! The meta group assigns shards to nodes. [`Shards::reconcile_replicas`] opens missing replicas, sets their
-//! members in the log, and removes a replica once it is no longer a member. Before the removal the replica
-//! stays silent for a while, so that none of its messages is still in flight (`everspan_replication` says why).
+//! The metadata Raft group assigns shards to nodes. [`Shards::reconcile_replicas`] opens missing replicas, sets their
+//! members in the log, and removes a replica once it is no longer a member. Before the removal the replica stays silent
+//! for a while, so that none of its messages is still in flight (`everspan_replication` says why).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Asks a workflow's shard about the requests that it has taken.
+//! Asks a workflow's shard which requests it has already applied.
 
 use everspan_types::{Result, RunId};
 

@@ -1,4 +1,4 @@
-//! Asks all shards what waits in them: stuck runs, and tasks by queue.
+//! Collects stuck runs and task queue backlogs from all shards.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Sends a call to a replica on this node in its namespace's turn: see [`crate::turns`].
+//! Sends a call to a local replica, with fair scheduling between namespaces: see [`crate::turns`].
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Cuts, copies and fills a shard for backups. The decisions are in `backup`.
+//! Handles a shard's backup requests: cuts, copies of rows, and restores. The decisions are in `backup`.
 
 use everspan_types::{Error, Result};
 use tracing::info;

@@ -1,5 +1,5 @@
-//! Passes messages, questions and changes of concurrency limits to a shard's gates.
-//! The decisions are in [`crate::gates`].
+//! Passes messages, requests and changes of concurrency limits to a shard's gates. The decisions are in
+//! [`crate::gates`].
 
 use everspan_execution::{
     gate::{Declaration, GateCall, GateId, PermitIntent},

@@ -1,5 +1,5 @@
-//! Holds a shard for a cut. Its leader defers the commits that the log reports, as if the log were slow. So no later
-//! change becomes visible: no reply, task, read or message depends on one.
+//! Pauses a shard's commits (a *hold*) for a backup cut. Its leader defers the commits that the log reports, as if the
+//! log were slow. So no later change becomes visible: no reply, task, read or message depends on one.
 //!
 //! While all shards are held, their indices are a cut. It has everything that was visible, so it has the cause of each
 //! of its changes, even one that passed through a client. Each leader proves at the end that it has applied nothing

@@ -1,7 +1,7 @@
-//! Rations by bytes the work that can write much, though it has no large request that a pool would count.
+//! Throttles, by bytes, work that can write a lot but has no large request for a memory pool to count.
 //!
-//! Wake-ups, terminations and resets pay in advance, by the size of their run, and wait without loading it. Messages
-//! are handled one at a time, so their delivery pays for what each has written before it goes on.
+//! Wake-ups, terminations and resets are charged in advance, by the size of their run, and wait without loading it.
+//! Messages are handled one at a time, so their delivery is charged for what each has written before it continues.
 
 use std::{
     collections::{BTreeMap, VecDeque},

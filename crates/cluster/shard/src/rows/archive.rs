@@ -1,4 +1,4 @@
-//! The keys of the rows by which a shard follows its runs into the archive. Since protocol 13.
+//! The keys of the rows that track the archiving of a shard's runs. Since protocol 13.
 
 use everspan_types::{NamespaceId, RunId, Time, slot};
 use uuid::Uuid;

@@ -8,7 +8,7 @@
 //! | 3 | gate, [`QueuePosition`] | [`GateWaiter`], in the order of service |
 //! | 4 | gate, permit | the waiter's [`QueuePosition`] |
 //! | 5 | gate, priority, fairness key | [`KeyTurns`], while the key has waiters |
-//! | 6 | gate, permit | the sum of the released parts of a holder's place |
+//! | 6 | gate, permit | the sum of the released parts of a holder's permit |
 //! | 7 | gate, and see [`super::roster`] | cohorts and loans, since protocol 14 |
 //! | 8 | slot of the run, run, scheduled event | [`everspan_execution::OrphanedAttempt`], since protocol 14 |
 //! | 9 | gate, 0, permit | the time at which a holder reserved a start, since protocol 15 like the next two |

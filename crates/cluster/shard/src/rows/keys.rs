@@ -19,14 +19,14 @@
 //! | `O` | | sequence of the last message sent |
 //! | `i` | sending shard | sequence of the last message taken from it |
 //! | `I` | sending shard, sequence | nothing: a later message that was taken early; since protocol 14 |
-//! | `M` | | the slot map by which messages are posted, unless it is the founding one |
+//! | `M` | | the slot map by which messages are posted, unless it is the initial one |
 //! | `m` | | the last mark at which replicas compared their rows |
 //! | `g` | see [`super::gate`] | the gates of concurrency limits; like the next, since protocol 13 |
 //! | `G` | namespace | which of its concurrency limits the shard has seen, and has counted its runs for |
 //! | `n` | nothing | number of open runs, 64 bits |
 //! | `u` | namespace | its open executions and bytes of history; since protocol 7 |
 //! | `U` | | which runs these sums include |
-//! | `s` | | the shard's slots, unless they are the founding ones |
+//! | `s` | | the shard's slots, unless they are the initial ones |
 //! | `d` | slot | when a run of the slot was last deleted before its retention ended, in nanoseconds |
 //! | `D` | slot | the requests that created its recently deleted schedules; since protocol 14 |
 //! | `a` | namespace, close time, run | since when the run waits for the archive; like the next two, since protocol 13 |

@@ -1,4 +1,4 @@
-//! The index of the requests that earlier runs of a workflow ID have taken. Its rows have no value.
+//! The index of the requests that earlier runs of a workflow ID have applied. Its rows have no value.
 
 use everspan_execution::State;
 use everspan_types::RunId;

@@ -6,8 +6,8 @@
 //! Then the query waits for the next workflow task and goes with it.
 //!
 //! A worker that gets a query on its sticky queue gets no history with it. It answers from its cache, or reads the
-//! history itself. If the run has changed by then, the worker may mix two moments: the Go SDK applies later signals,
-//! and skips later updates. So such a result is valid only if the run is still at the same [`RunVersion`].
+//! history itself. If the run has changed by then, the worker may mix two states: the Go SDK applies later signals, and
+//! skips later updates. So such a result is valid only if the run is still at the same [`RunVersion`].
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Recreates a shard after all of its replicas were permanently lost.
 //!
-//! The meta group decides when, and on which nodes: [`Renewal`]. The new log starts at an index and
-//! a term derived from that time, and so do the sequences of messages. So every vote, entry and
-//! message of the old shard is older than those of the new one.
+//! The metadata Raft group decides when, and on which nodes: [`Renewal`]. The new log starts at an index and a term
+//! derived from that time, and so do the sequences of messages. So every vote, entry and message of the old shard is
+//! older than those of the new one.
 
 use bytes::Bytes;
 use everspan_replication::Trace;

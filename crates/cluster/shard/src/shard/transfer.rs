@@ -5,10 +5,10 @@
 //! 1. *Index.* Find the runs of the next slots. This reads all runs, a few at a time.
 //! 2. *Quiet.* Hold back calls and tasks for a few slots. Their runs leave memory, and the messages
 //!    that they sent arrive, so that later ones cannot overtake them.
-//! 3. *Giving.* One change removes the slots from the shard. The next changes delete their rows and put them
-//!    into letters to the other shard. Letters are applied in order and exactly once, whatever crashes. The
-//!    last letter makes the receiver the owner.
-//! 4. Once that letter is applied, waiting callers are redirected to the receiver.
+//! 3. *Giving.* One change removes the slots from the shard. The next changes delete their rows and put them into shard
+//!    messages to the other shard. These are applied in order and exactly once, whatever crashes. The last message
+//!    makes the receiver the owner.
+//! 4. Once that message is applied, waiting callers are redirected to the receiver.
 //!
 //! Messages that arrive for slots already given away are forwarded in the same way.
 

@@ -1,4 +1,4 @@
-//! Reads what holds up a single run.
+//! Reads what blocks a single run.
 
 use everspan_execution::{RunDependency, RunObstacles, State};
 use everspan_types::{

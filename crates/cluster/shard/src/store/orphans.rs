@@ -1,4 +1,4 @@
-//! Reads the attempts of deleted runs that still hold places at gates.
+//! Reads the attempts of deleted runs that still hold permits at gates.
 
 use everspan_execution::OrphanedAttempt;
 use everspan_types::Result;

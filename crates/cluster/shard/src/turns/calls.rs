@@ -1,8 +1,8 @@
 //! Decides when a call may go to its shard. Pure: the caller passes the time.
 //!
 //! Threads, the log and the kernel serve in order of arrival, so a call waits behind all calls in progress. While
-//! several namespaces are active, a *window* limits the cost of those. The other calls wait here, each namespace
-//! in its own queue. A free place goes to the namespace that has the least in progress.
+//! several namespaces are active, a *window* limits the cost of those. The other calls wait here, each namespace in its
+//! own queue. Free capacity goes to the namespace that has the least in progress.
 //!
 //! A quiet namespace's request waits behind 48 or more requests of a flood. Lowering `limits.calls_without_turn` can
 //! cost the busy namespace more than half of its peak throughput.

@@ -1,4 +1,4 @@
-//! Records that a shard went back in time. `decisions::eviction` then keeps workers from using their caches.
+//! Records that a shard was rolled back. `decisions::eviction` then keeps workers from using their caches.
 
 use std::time::Duration;
 

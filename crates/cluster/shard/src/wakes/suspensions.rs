@@ -1,7 +1,7 @@
-//! Namespaces whose runs stand still, because they are soft-deleted.
+//! Namespaces whose runs are suspended, because they are soft-deleted.
 //!
 //! A shard stores nothing for that. It skips their wake-ups and refuses to start their tasks, and the rows of both
-//! stay. Once a namespace of which it has skipped something goes on, it reads these rows again, as a new leader does.
+//! stay. Once a namespace of which it has skipped something continues, it reads these rows again, as a new leader does.
 //! Messages that are already on their way arrive, so that none is lost and none blocks those of other namespaces.
 
 use std::time::Duration;

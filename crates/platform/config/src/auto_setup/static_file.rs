@@ -1,5 +1,5 @@
-//! Finds what protects a Temporal server in its own configuration file. That file is a Go template, so no YAML parser
-//! reads it.
+//! Finds the security settings in a Temporal server's static configuration file. That file is a Go template, so no YAML
+//! parser reads it.
 
 /// What keeps strangers from using a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

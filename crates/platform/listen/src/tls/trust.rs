@@ -1,8 +1,7 @@
 //! Decides which of the other side's certificates to trust.
 //!
-//! An authority signs them. OpenSSL and Go also accept a self-signed certificate that is configured as its
-//! own authority, as `openssl req -x509` makes it. The library `webpki` refuses it, so this module accepts
-//! it.
+//! A CA signs them. OpenSSL and Go also accept a self-signed certificate that is configured as its own CA, as
+//! `openssl req -x509` makes it. The library `webpki` refuses it, so this module accepts it.
 
 use std::{slice, sync::Arc, time::Duration};
 

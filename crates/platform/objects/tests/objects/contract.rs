@@ -1,4 +1,4 @@
-//! What every store does.
+//! Contract tests that every storage backend must pass.
 
 use std::{
     collections::BTreeMap,

@@ -4,11 +4,11 @@
 //! file. After a power cut, SQLite keeps the transactions up to some point, including all flushed ones. One
 //! connection writes. Readers take other connections from a pool, so writes do not delay them.
 //!
-//! SQLite does not verify its pages, so each row has two checksums: one of its key, and one of key and value.
-//! A row with a damaged key is in the wrong place, right beside the place where a search for it ends. So a
-//! read also checks the neighbours of its result, and reports damage where a row would otherwise seem to be
-//! missing. If damage prevents writes, `repair.rs` copies all readable rows to a new database. A single
-//! node gets the others back from its spares and its parity.
+//! SQLite does not verify its pages, so each row has two checksums: one of its key, and one of key and value. A row
+//! with a damaged key is in the wrong place, right beside the place where a search for it ends. So a read also checks
+//! the neighbours of its result, and reports damage where a row would otherwise seem to be missing. If damage prevents
+//! writes, `repair.rs` copies all readable rows to a new database. A single node gets the others back from its
+//! redundant copies and its parity.
 
 mod key_ranges;
 mod large_leaves;

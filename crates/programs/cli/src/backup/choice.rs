@@ -1,4 +1,4 @@
-//! Chooses the moment that `--at` names, checks it, and explains why that fails.
+//! Chooses the restore point that `--at` names, checks it, and explains why that fails.
 
 use everspan_backup::restore_points::{Fault, FoundManifest, GAP_MIN, RestorePointError, Timeline};
 use everspan_backup_format::{Manifest, RestorePlan};

@@ -1,4 +1,5 @@
-//! Finds a moment at which no split or merge was moving workflows. Only the rows tell that, so each try reads them all.
+//! Finds a restore point at which no split or merge was moving workflows. Only the rows tell that, so each attempt
+//! reads them all.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a restore reads: a one-time backup, or a moment of a continuous one.
+//! What a restore reads: a full backup, or a restore point of a continuous one.
 
 use std::{
     path::{Path, PathBuf},

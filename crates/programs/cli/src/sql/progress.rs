@@ -1,4 +1,4 @@
-//! The line that shows how many rows have come, if standard error is a terminal.
+//! Shows the number of downloaded rows, if standard error is a terminal.
 
 use std::{
     io::{self, IsTerminal, Write},

@@ -1,4 +1,4 @@
-//! A result as a table for people.
+//! Formats a result as a human-readable table.
 
 use std::io::{self, Write};
 

@@ -1,4 +1,4 @@
-//! The API's values in words for people. The printer escapes them.
+//! Formats API values as human-readable text. The printer escapes them.
 
 use std::{collections::HashMap, time::SystemTime};
 

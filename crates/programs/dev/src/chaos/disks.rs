@@ -1,4 +1,4 @@
-//! Harms the data directory of a node that does not run.
+//! Corrupts the data directory of a stopped node.
 
 use std::{fs, io, path::Path};
 

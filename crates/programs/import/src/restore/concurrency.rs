@@ -1,4 +1,5 @@
-//! Copies concurrency limits. Runs begin in any order, so a limit has no places until all holders and waiters are there.
+//! Copies concurrency limits. Runs begin in any order, so a limit has no permits until all holders and waiters are
+//! there.
 
 use everspan_admin_api::{
     ConcurrencyLimit, ConcurrencyScope, ListConcurrencyLimitsRequest, SetConcurrencyLimitRequest,

@@ -1,4 +1,4 @@
-//! What was in transit to the namespace's runs at the moment of the backup.
+//! What was in transit to the namespace's runs at the time of the backup.
 //!
 //! | in transit | the restore |
 //! |---|---|

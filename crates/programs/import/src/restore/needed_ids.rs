@@ -1,5 +1,5 @@
-//! Finds the run IDs from which open workflows have built the IDs of their steps. With other run IDs, their replay would
-//! build other steps, and fail for good.
+//! Finds the run IDs from which open workflows have built the IDs of their steps. With other run IDs, their replay
+//! would build other steps, and fail permanently.
 //!
 //! The search misses IDs built from the namespace's name, or from a hash or part of a run ID. Such a workflow needs a
 //! reset if its replay fails.

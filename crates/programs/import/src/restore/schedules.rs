@@ -1,4 +1,5 @@
-//! Copies schedules, paused: the originals usually still act. The actions that were due or requested do run.
+//! Copies schedules in a paused state, because the originals are usually still active. Actions that were due or
+//! requested still run.
 
 use everspan_execution::{
     schedule::{ScheduleSnapshot, ScheduleStep, WORKFLOW_ID_PREFIX},

@@ -1,7 +1,7 @@
 //! Removes the triggered actions and backfills from a schedule on the old server.
 //!
-//! A paused schedule still runs them, and would start them when the move ends its workflow. No RPC removes them. So the
-//! migration deletes the schedule and creates it again, once its copy has them.
+//! A paused schedule still runs them, and would start them when the migration ends its workflow. No RPC removes them.
+//! So the migration deletes the schedule and creates it again, once its copy has them.
 //!
 //! The recreated schedule's counts start at zero. If the user then edits both its note and either definition, the
 //! command rejects the schedule and names the note to restore.

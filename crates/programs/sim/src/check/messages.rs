@@ -1,5 +1,5 @@
-//! Checks messages between executions by their histories. Each request gets one answer, each answer has a
-//! request, and what an answer reports did happen.
+//! Checks messages between executions by their histories. Each request gets one response, each response has a request,
+//! and what a response reports did happen.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Adds and removes replicas on a node, as the meta group wants them. Follows `Shards::reconcile_replicas` of
+//! Adds and removes replicas on a node, as the metadata Raft group wants them. Follows `Shards::reconcile_replicas` of
 //! `everspan-shard`.
 
 use std::{

@@ -1,5 +1,5 @@
-//! The meta group on a simulated node: the server's own [`Replica`], and the path from any node to the
-//! leader, as in `MetaHandle`.
+//! The metadata Raft group on a simulated node: the server's own [`Replica`], and the path from any node to the leader,
+//! as in `MetaHandle`.
 
 use std::{sync::Arc, time::Duration};
 

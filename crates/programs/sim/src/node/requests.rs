@@ -1,5 +1,5 @@
-//! Questions to shards, brokers and the meta group, on this node or another, and what follows an answer.
-//! The server's own types decide; this module gives them a network and a clock.
+//! Requests to shards, brokers and the metadata Raft group, on this node or another, and what follows a response. The
+//! server's own types decide; this module gives them a network and a clock.
 
 mod brokers;
 mod lost_tasks;

@@ -1,4 +1,4 @@
-//! A node's snapshot of the meta group's state, and the rerouting of its tasks when worker versions change.
+//! A node's snapshot of the metadata Raft group's state, and the rerouting of its tasks when worker versions change.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Planted bugs by which the log gets other rows than the leader has staged, or a gate other requests than a run sent.
+//! Planted bugs that alter the rows between a leader and its log, or the requests between a run and a gate.
 
 use bytes::Bytes;
 use everspan_execution::{

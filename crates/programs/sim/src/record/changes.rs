@@ -1,4 +1,4 @@
-//! Changes to the meta group's state that administrators request, their outcomes, and checks of both.
+//! Changes to the metadata Raft group's state that administrators request, their outcomes, and checks of both.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Checks the order in which gates grant. It takes each waiter's priority and time from the messages that its run has
-//! committed, and from a gate only who holds and who waits.
+//! Checks the order in which gates grant permits. It takes each waiter's priority and time from the messages that its
+//! run has committed, and from a gate only who holds and who waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 

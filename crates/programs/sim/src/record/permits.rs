@@ -1,6 +1,5 @@
 //! Checks that nothing starts beyond a concurrency limit. It follows the runs through the committed entries of all
-//! shards, and counts without gates. A workflow with a running descendant has lent its place, and does
-//! not count.
+//! shards, and counts without gates. A workflow with a running descendant has lent its permit, and does not count.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Calls of clients and workers: how they are made, sent, lost and retried, and what follows an answer.
+//! Calls of clients and workers: how they are made, sent, lost and retried, and what follows a response.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Administrators, who request changes of the meta group's state.
+//! Administrators, who request changes of the metadata Raft group's state.
 
 use bytes::Bytes;
 use everspan_meta::{Change, Meta};

@@ -1,4 +1,4 @@
-//! How the meta group learns of worker versions, and routes tasks to them.
+//! How the metadata Raft group learns of worker versions, and routes tasks to them.
 
 use std::{collections::VecDeque, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Disks that come back empty, damaged or old, and how nodes heal. Follows `reincarnation.rs` and `patrol.rs` of
-//! `everspan-node`.
+//! Disks that come back empty, damaged or old, and how nodes heal. Follows `reincarnation.rs` and `integrity_check.rs`
+//! of `everspan-node`.
 
 use std::time::Duration;
 

@@ -1,6 +1,5 @@
-//! The placement driver, like `Placement` in `everspan-placement`. It runs on the node that leads the meta
-//! group, and sees only the nodes that answer this one. [`plan`] decides, and the meta group stores the
-//! decisions.
+//! The placement driver, like `Placement` in `everspan-placement`. It runs on the metadata leader, and sees only the
+//! nodes that answer this one. [`plan`] decides, and the metadata Raft group stores the decisions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

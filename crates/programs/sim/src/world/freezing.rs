@@ -1,4 +1,4 @@
-//! Freezes all shards for some seconds, as a switch-over does that nobody takes.
+//! Freezes all shards for some seconds, like a switchover that no standby completes.
 
 use everspan_shard::{
     FreezeOrder,

@@ -1,4 +1,4 @@
-//! Moves slots between shards as the meta group decides, and finds the shards' leaders.
+//! Moves slots between shards as the metadata Raft group decides, and finds the shards' leaders.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Ships the shards' logs to a timeline, copies bases while rows change, and restores moments. [`Progress`] and
-//! [`Planner`] decide, as in the server.
+//! Ships the shards' logs to a timeline, copies snapshots while rows change, and restores restore points. [`Progress`]
+//! and [`Planner`] decide, as in the server.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Starves this process of processor time, for a drill.
+//! Starves this process of CPU time, for a drill.
 
 use std::{
     io,

@@ -1,6 +1,6 @@
 //! Computes the health verdict regularly, and passes it to the metric, the log and the gateway.
 //!
-//! That takes a request to each node. So only the leader of the meta group does it, and a node that may serve nothing.
+//! That takes a request to each node. So only the metadata leader does it, and a node that may serve nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! The commands by which a cluster takes charge. `promote` does all steps; the others do one, behind the same guards.
+//! The commands that make a cluster the primary. `promote` does all steps; the others do one, behind the same guards.
 
 use std::{fmt::Display, sync::Arc};
 

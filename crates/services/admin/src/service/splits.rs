@@ -1,4 +1,4 @@
-//! Describes the splits that the cluster starts by itself.
+//! Describes automatic shard splits.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Activities without a workflow. Operators' calls for them are in `operations.rs`.
+//! Standalone activities. Operators' calls for them are in `operations.rs`.
 
 use everspan_execution::{
     UNDO_LEASE_ID,

@@ -1,5 +1,5 @@
-//! Injects the faults of a server for tests, between the listeners and the API's methods. There a bad network,
-//! a dying worker or an impatient client would act, too. The API and the shards know nothing of it, and keep all their
+//! Injects the faults of a test server, between the listeners and the API's methods. There a bad network, a dying
+//! worker or an impatient client would act, too. The API and the shards know nothing of it, and keep all their
 //! promises.
 //!
 //! ```text

@@ -1,4 +1,5 @@
-//! Keeps the figures of the whole cluster up to date while this node leads the meta group. So one node reports them.
+//! Keeps the cluster-wide statistics up to date while this node leads the metadata Raft group. So one node reports
+//! them.
 //!
 //! They come from the shards' rows, not from what brokers have seen. A restart, a failover or a restore loses nothing.
 

@@ -1,7 +1,8 @@
 //! Task tokens of activities that began on another server, before their workflow moved here.
 //!
 //! A client may hold such a token for weeks before it completes the activity. The token names the run, the activity and
-//! the attempt, which a move keeps. Its namespace ID means nothing here, so the request has to name the namespace.
+//! the attempt, which a migration preserves. Its namespace ID means nothing here, so the request has to name the
+//! namespace.
 //!
 //! If the old server reset an activity during a retry, that attempt must be completed by ID, because no description
 //! contains the attempt number in its token.

@@ -1,4 +1,4 @@
-//! RPCs for Nexus operations without a workflow. Endpoints and handlers' tasks are in `nexus.rs`.
+//! RPCs for standalone Nexus operations. Endpoints and handlers' tasks are in `nexus.rs`.
 
 use everspan_execution::standalone::{
     StandaloneKind, id_of,

@@ -1,4 +1,5 @@
-//! What a cluster that is not a primary does with calls. The table of RPCs decides, so a new RPC needs nothing here.
+//! Decides how a cluster that is not a primary handles each RPC. The table of RPCs decides, so a new RPC needs nothing
+//! here.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Shared code of the RPCs for activities and Nexus operations without a workflow.
+//! Shared code of the RPCs for standalone activities and Nexus operations.
 
 use bytes::Bytes;
 use everspan_clock::now;

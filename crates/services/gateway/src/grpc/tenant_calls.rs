@@ -1,4 +1,4 @@
-//! Calls about one namespace to the services beside the API's.
+//! Namespace-scoped calls to the services outside Temporal's API.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Methods of the services beside the API's, as `POST /SERVICE/METHOD` with messages in JSON.
+//! Methods of the services outside Temporal's API, as `POST /SERVICE/METHOD` with messages in JSON.
 
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, http::StatusCode, web};
 use bytes::{BufMut, Bytes, BytesMut};

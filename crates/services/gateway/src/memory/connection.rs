@@ -1,4 +1,4 @@
-//! What a connection holds of the node's memory, and its windows of flow control.
+//! A connection's memory accounting and flow-control windows.
 //!
 //! A request that waits for memory fills its stream's window, and that much of its connection's. The connection's
 //! window is larger than that of all requests that may wait. So the admitted ones can always arrive.

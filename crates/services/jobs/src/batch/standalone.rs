@@ -1,4 +1,4 @@
-//! Batch operations on activities and Nexus operations without a workflow.
+//! Batch operations on standalone activities and Nexus operations.
 
 use everspan_meta::{BatchOrder, BatchTarget};
 use everspan_proto::workflowservice::{self as api, start_batch_operation_request::Operation};

@@ -1,4 +1,4 @@
-//! The continuous backup and the standbys, in words.
+//! Status texts for the continuous backup and the standbys.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a drill does, and what callers meet in it.
+//! Describes a drill and its effect on requests.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What of a cluster waits for somebody, and what moves by itself.
+//! Lists the cluster's problems that need an operator, and the changes that proceed automatically.
 
 use std::time::Duration;
 

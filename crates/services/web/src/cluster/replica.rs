@@ -1,4 +1,4 @@
-//! What nodes have of a shard.
+//! The state of a shard's replica on each node.
 
 use everspan_admin_api::{Cluster, Node, Shard};
 

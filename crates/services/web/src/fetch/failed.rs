@@ -1,4 +1,4 @@
-//! Sorts failed runs by the causes in the records of their failures.
+//! Groups failed runs by the cause in their failure records.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! What a workflow's code answers to: its queries, signals and updates, as its SDK tells.
+//! Fetches a workflow's query, signal and update handlers, as its SDK reports them.
 
 use std::time::Duration;
 

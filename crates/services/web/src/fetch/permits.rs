@@ -1,4 +1,4 @@
-//! Asks the gates at which an execution waits who holds their places.
+//! Fetches the permit holders of the concurrency limits for which an execution is queued.
 
 use std::time::Duration;
 

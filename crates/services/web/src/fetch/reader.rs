@@ -1,8 +1,8 @@
-//! Reads histories, and remembers their lanes.
+//! Reads histories, and caches their timeline lanes.
 //!
-//! A history may have 50,000 events, and the page renders an open run each second. So the lanes of the runs that
-//! people look at stay in memory, and only new events are read. Readers still need the permission to see the run:
-//! each render describes it first.
+//! A history may have 50,000 events, and the web UI renders an open run each second. So the lanes of the runs that
+//! people look at stay in memory, and only new events are read. Users still need the permission to see the run: each
+//! render describes it first.
 
 use std::time::Duration;
 

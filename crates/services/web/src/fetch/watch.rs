@@ -1,4 +1,4 @@
-//! Asks how executions are, for lists and for single pages.
+//! Fetches the state of executions, for lists and detail pages.
 
 use everspan_history::{RunSteps, Standstill};
 use everspan_proto::{

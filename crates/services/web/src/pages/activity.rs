@@ -1,4 +1,4 @@
-//! One activity without a workflow.
+//! One standalone activity.
 
 use actix_web::{HttpResponse, web};
 use everspan_proto::{activity::activity_execution_outcome::Value, workflowservice as api};

@@ -1,4 +1,4 @@
-//! The addresses of the pages about batch jobs.
+//! The routes of the batch job pages.
 
 mod job;
 mod labels;

@@ -1,4 +1,4 @@
-//! Buttons that change something at once: pauses, and tries of activities.
+//! Buttons that take effect immediately: pauses, and retries of activities.
 
 use actix_web::{HttpResponse, web};
 use everspan_proto::workflowservice::{

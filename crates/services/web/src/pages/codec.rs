@@ -1,4 +1,4 @@
-//! Gives the page's script the reader's token for the codec server, if the settings allow that.
+//! Gives the browser script the user's token for the codec server, if the settings allow that.
 //!
 //! With a codec, summaries of many runs omit encoded failure messages, and the names of Go and Java local activities.
 //! Downloaded histories stay encoded.

@@ -1,4 +1,5 @@
-//! Gives a browser its session, in as many answers as proxies need. Tokens reach a browser in no other way.
+//! Sets a browser's session cookies, split over several responses to fit the header limits of proxies. Tokens reach a
+//! browser in no other way.
 
 use actix_web::{HttpRequest, HttpResponse, http::StatusCode, web};
 use everspan_openid::SignInError;

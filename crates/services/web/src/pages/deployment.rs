@@ -1,4 +1,4 @@
-//! One worker deployment: its versions, what each gets, and which are needed no more.
+//! One worker deployment: its versions, the work routed to each, and which are no longer needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Changes of a worker deployment: which version is current, which ramps up, and which go away.
+//! Changes to a worker deployment: sets the current or ramping version, and deletes versions.
 
 use actix_web::{HttpResponse, web};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};

@@ -1,4 +1,4 @@
-//! Cancel or terminate an execution, with a question before.
+//! Cancels or terminates an execution, after confirmation.
 
 use actix_web::{HttpResponse, web};
 use everspan_proto::workflowservice as api;

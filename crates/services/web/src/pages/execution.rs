@@ -1,4 +1,4 @@
-//! One workflow: why it does not go on, what it did, and what to do about it.
+//! The page of one workflow: what blocks it, what it has done, and the available actions.
 
 mod facts;
 mod step;

@@ -1,4 +1,4 @@
-//! Failed runs by their causes, each cause with the way to its retry.
+//! Failed runs grouped by cause, with a retry link for each cause.
 
 use std::time::Duration;
 

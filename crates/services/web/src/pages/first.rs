@@ -1,4 +1,4 @@
-//! How to run a first workflow, in the reader's language. A namespace without workflows shows this.
+//! How to run a first workflow, in the user's programming language. A namespace without workflows shows this.
 
 use maud::{Markup, html};
 

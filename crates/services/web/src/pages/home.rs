@@ -1,4 +1,4 @@
-//! The first address, and the choice of a namespace.
+//! The root URL, and namespace selection.
 
 use actix_web::{HttpResponse, guard::Guard, http::header, web};
 

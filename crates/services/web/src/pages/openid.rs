@@ -1,4 +1,4 @@
-//! Signs a reader in with an identity provider, and gives them a new token when the former one ends.
+//! Signs a user in with an identity provider, and renews their token when it expires.
 
 use actix_web::{
     HttpRequest, HttpResponse,

@@ -1,4 +1,4 @@
-//! One Nexus operation without a workflow.
+//! One standalone Nexus operation.
 
 use actix_web::web;
 use everspan_proto::workflowservice::{

@@ -1,4 +1,4 @@
-//! Asks a workflow something: a query of its own, or where its code stands.
+//! Queries a workflow: with one of its own queries, or for its stack trace.
 
 use std::time::Duration;
 

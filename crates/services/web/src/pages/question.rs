@@ -1,4 +1,4 @@
-//! Questions before something changes, and the forms of what a reader starts or sends.
+//! Confirmation pages, and the forms for starting or sending something.
 
 use actix_web::HttpResponse;
 use maud::{Markup, html};

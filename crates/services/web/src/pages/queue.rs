@@ -1,4 +1,4 @@
-//! One task queue: how it does, who works for it, what limits it, and what waits there.
+//! One task queue: its status, workers, limits and backlog.
 
 use std::time::Duration;
 

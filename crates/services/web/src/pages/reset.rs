@@ -1,4 +1,4 @@
-//! Resets a workflow to an earlier step, after a look at what that will do. A failed run goes back to its failed step.
+//! Resets a workflow to an earlier step, after a preview of the effects. A failed run goes back to its failed step.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,4 +1,4 @@
-//! Workflow rules: they pause matching activities before they start, until somebody has looked.
+//! Workflow rules: they pause matching activities before they start, until an operator intervenes.
 
 use actix_web::web;
 use everspan_proto::{

@@ -1,4 +1,4 @@
-//! What readers order a schedule to do: start now, pause, go on, make up for past times, and go away.
+//! Actions on a schedule: trigger, pause, unpause, backfill and delete.
 
 use actix_web::{HttpResponse, web};
 use everspan_proto::{

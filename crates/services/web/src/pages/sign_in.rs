@@ -1,4 +1,4 @@
-//! Signs a reader in with an API key or a token, and out. `openid` has the other way in, by an identity provider.
+//! Sign-in with an API key or a token, and sign-out. `openid` handles sign-in with an identity provider.
 
 use actix_web::{HttpRequest, HttpResponse, http::StatusCode, web};
 

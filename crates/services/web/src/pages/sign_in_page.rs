@@ -1,4 +1,4 @@
-//! Draws the page on which a reader signs in.
+//! Draws the page on which a user signs in.
 
 use actix_web::http::StatusCode;
 use maud::{Markup, html};

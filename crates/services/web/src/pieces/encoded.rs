@@ -1,4 +1,4 @@
-//! Payloads that only a codec can read. The reader's browser decodes them, so the server never has their content.
+//! Payloads that only a codec can read. The user's browser decodes them, so the server never has their content.
 //!
 //! [`embed`] puts such a payload into an ordinary string, which may go wherever a text goes: into a sentence, a lane,
 //! an attribute or a field. Every response passes through [`resolve`], which leaves a fallback text in that place, and

@@ -1,4 +1,4 @@
-//! Forms: their fields, and the token that shows that this page made them.
+//! Form fields and the CSRF token.
 
 use everspan_proto::common::Payloads;
 use maud::{Markup, html};

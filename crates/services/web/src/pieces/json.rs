@@ -1,4 +1,4 @@
-//! Lays out JSON for people, without a change to what it says.
+//! Pretty-prints JSON without changing its content.
 //!
 //! Numbers stay as they are written, and keys stay in their order: a parser that makes values of them would lose
 //! both. Strings show their characters in place of `\u` escapes.

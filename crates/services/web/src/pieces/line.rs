@@ -1,4 +1,4 @@
-//! One sentence for a state. Some of its words are names, and some lead to other pages.
+//! A one-sentence status, which may contain names and links.
 
 use everspan_types::Time;
 use maud::{Markup, Render, html};

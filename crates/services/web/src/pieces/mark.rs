@@ -1,4 +1,4 @@
-//! Icons, and the marks that say how an execution is.
+//! Icons, and the status indicators of executions.
 
 use maud::{Markup, Render, html};
 

@@ -1,6 +1,6 @@
 //! Payloads: inputs, results, memos and failures' details.
 //!
-//! Texts for readers embed the payloads that only a codec can read; see [`super::encoded`].
+//! Texts for users embed the payloads that only a codec can read; see [`super::encoded`].
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Users' texts: IDs that give way in the middle, numbers, and buttons that copy.
+//! Renders user-supplied text: IDs truncated in the middle, numbers, and copy buttons.
 
 use maud::{Markup, html};
 

@@ -1,4 +1,4 @@
-//! Times and durations, as the pages write them.
+//! Formats times and durations.
 
 use std::time::Duration;
 

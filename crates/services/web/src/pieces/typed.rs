@@ -1,4 +1,4 @@
-//! Times, sizes and numbers as people type them.
+//! Parses the times, sizes and numbers that users enter.
 
 use std::time::Duration;
 

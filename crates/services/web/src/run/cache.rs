@@ -1,4 +1,4 @@
-//! The lanes of the runs that readers opened last.
+//! Caches the timeline lanes of recently viewed runs.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},

@@ -1,4 +1,4 @@
-//! Events of a history in words.
+//! Human-readable descriptions of history events.
 
 use everspan_history::{RunSteps, is_about_tasks};
 use everspan_proto::{

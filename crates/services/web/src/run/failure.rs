@@ -1,4 +1,4 @@
-//! Failures in a few words, and in full.
+//! Short and full descriptions of failures.
 
 use everspan_history::failure::chain;
 use everspan_proto::{

@@ -1,4 +1,4 @@
-//! The page's names for the steps of a run. Each step is a lane of the timeline.
+//! The web UI's names for the steps of a run. Each step is a lane of the timeline.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! Why an execution waits for a place of a concurrency limit, and who holds the places.
+//! Why an execution waits for a permit of a concurrency limit, and who holds the permits.
 
 use std::time::Duration;
 

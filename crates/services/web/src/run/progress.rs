@@ -1,4 +1,4 @@
-//! Activities that a worker has at this moment: who, how far they are, and until when they may take.
+//! Running activities: their workers, progress and deadlines.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a reset would do, in the page's words.
+//! Describes the effects of a reset for the web UI.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The state of activities and Nexus operations without a workflow.
+//! The state of standalone activities and Nexus operations.
 
 use everspan_proto::{
     activity::{

@@ -1,4 +1,5 @@
-//! Why a run does not go on, or what tries again. The server decides what is stuck; the description adds the details.
+//! Explains why a run is blocked, or what is being retried. The server decides what is stuck; the description adds the
+//! details.
 
 use everspan_proto::{
     enums::{PendingActivityState, PendingNexusOperationState},

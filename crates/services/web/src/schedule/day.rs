@@ -1,4 +1,4 @@
-//! The day ahead of a schedule, as a drawing.
+//! Draws a schedule's actions for the coming day.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a schedule does when its last run is still at work.
+//! Overlap policies: what a schedule does when its previous run is still open.
 
 use everspan_proto::enums::ScheduleOverlapPolicy as Overlap;
 

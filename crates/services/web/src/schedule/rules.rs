@@ -1,4 +1,4 @@
-//! The times of a schedule as lines that readers can type: cron expressions, and `@every 3h`. The server reads them.
+//! The times of a schedule as lines that users can type: cron expressions, and `@every 3h`. The server reads them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Durations as readers type them: "90s", "1h30m", "2d".
+//! Durations as users type them: "90s", "1h30m", "2d".
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The labels of the axis, for a width. No two of them touch.
+//! Lays out the axis labels for a given width, without overlap.
 
 use std::time::Duration;
 

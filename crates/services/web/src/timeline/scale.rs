@@ -1,4 +1,4 @@
-//! From times to places. The scale is even between folds.
+//! Maps times to positions. The scale is linear between folds, which are collapsed stretches of time.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The report of a server with faults, at its end and on a call.
+//! The report of injected faults, produced at shutdown and on request.
 
 use std::fmt::{self, Write};
 

@@ -1,4 +1,4 @@
-//! What a backup has for runs besides their histories, and the events that it becomes.
+//! Converts a backup's undelivered data for a run, which is outside its history, to events.
 
 use std::collections::{HashMap, HashSet};
 

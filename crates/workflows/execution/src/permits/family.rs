@@ -1,7 +1,7 @@
-//! Places among related runs. A run passes its places on to its successor.
+//! Permits among related runs. A run passes its permits on to its successor.
 //!
-//! Before [`everspan_types::wire::PROVISIONAL_PERMITS`], it also shares them with all of its descendants. Its first change
-//! under that protocol ends this, and the descendants claim or request places of their own.
+//! Before [`everspan_types::wire::PROVISIONAL_PERMITS`], it also shares them with all of its descendants. Its first
+//! change under that protocol ends this, and the descendants claim or request permits of their own.
 
 use everspan_types::{RunId, concurrency::KnownLimits};
 

@@ -1,4 +1,4 @@
-//! The places of imported runs. What ran on the other server claims its places as soon as the run is ready. So the
+//! The permits of imported runs. What ran on the other server claims its permits as soon as the run is ready. So the
 //! gates can know all holders before the first waiter begins.
 
 use everspan_proto::{

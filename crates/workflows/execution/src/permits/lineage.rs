@@ -1,4 +1,4 @@
-//! Tells a workflow which of its ancestors hold places. A gate lends each such place to one descendant at a time.
+//! Tells a workflow which of its ancestors hold permits. A gate lends each such permit to one descendant at a time.
 //!
 //! A permit is not lent through a workflow in another namespace. Relatives more than 32 levels apart that got their
 //! permits independently may count separately.

@@ -1,4 +1,4 @@
-//! An attempt keeps its places after its run has closed, until its worker replies or it times out.
+//! An attempt keeps its permits after its run has closed, until its worker replies or it times out.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Keeps the order of workflows that one change starts: the children of one task, or the starts of a backfill. They begin
-//! on different shards, so their requests reach a gate in any order. Each gets a ticket with its time in line.
+//! Keeps the order of workflows that one change starts: the children of one task, or the starts of a backfill. They
+//! begin on different shards, so their requests reach a gate in any order. Each gets a ticket with the time that orders
+//! it in the queue.
 
 use std::time::Duration;
 

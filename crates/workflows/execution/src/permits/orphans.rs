@@ -1,4 +1,4 @@
-//! An attempt also keeps its places after its run is deleted. Its shard then stores this record in place of the run.
+//! An attempt also keeps its permits after its run is deleted. Its shard then stores this record in place of the run.
 //!
 //! To release such a permit early, fail the activity by its workflow ID and activity ID. That request returns
 //! `NOT_FOUND`, but takes effect.

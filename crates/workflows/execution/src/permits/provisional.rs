@@ -1,12 +1,12 @@
-//! A permit is provisional until a worker starts. Work that waits for anything else yields its places, and asks for them
-//! again once that wait is over.
+//! A permit is provisional until a worker starts. Work that waits for anything else yields its permits, and asks for
+//! them again once that wait is over.
 //!
 //! After a period without workers, each fairness key can have as many tasks in the backlog as the limit has permits.
 //! Tasks that find the limit full queue again, which delays the first polls.
 //!
 //! ```text
 //! waits at a gate ──all granted──▶ Offered ──no worker──▶ Standby ──a worker asks──▶ Confirming ──granted──▶ starts
-//!   ▲       │ holds other places                                                         │ no place in time
+//!   ▲       │ holds other permits                                                        │ no permit in time
 //!   └yields─┴▶ Queued ◀──────────────────────────────────────────────────────────────────┘
 //! ```
 

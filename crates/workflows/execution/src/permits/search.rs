@@ -1,5 +1,5 @@
-//! Finds a waiter's lenders among more ancestors than its lineage holds. Only a workflow that a gate has put in line
-//! searches, so depth costs nothing while places are free.
+//! Finds a waiter's lenders among more ancestors than its lineage holds. Only a workflow that a gate has queued
+//! searches, so depth costs nothing while permits are free.
 //!
 //! An imported or restored workflow records only its parent and its root. If the runs that link it to another ancestor
 //! are deleted, it cannot borrow that ancestor's permit, because a guess could exceed the limit. `everspan stuck` then

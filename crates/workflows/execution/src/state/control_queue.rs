@@ -1,4 +1,4 @@
-//! Where the workers of started activities take commands.
+//! The control queues on which the workers of started activities receive commands.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! The namespaces of children, signals and cancel requests that leave the run's own.
 //!
 //! The command records them, not its event. An imported history names the namespaces of its source, and nobody has
-//! checked that its worker may write to those here. The rows outlast the answers, because a reset needs them.
+//! checked that its worker may write to those here. The rows outlast the responses, because a reset needs them.
 
 use everspan_types::NamespaceId;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The places that a run has requested or holds under concurrency limits, and the search attributes that show its
+//! The permits that a run has requested or holds under concurrency limits, and the search attributes that show its
 //! waiters. No event records them.
 
 use std::collections::BTreeSet;

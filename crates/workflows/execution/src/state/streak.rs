@@ -1,4 +1,4 @@
-//! Failures in a row: when they began, and how many there were. Only a run that fails has such rows.
+//! Consecutive failures: when they began, and how many there were. Only a run that fails has such rows.
 
 use std::collections::BTreeMap;
 

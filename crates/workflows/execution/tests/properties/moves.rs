@@ -1,4 +1,4 @@
-//! Moves of the run to another server. There it goes on like any other run.
+//! Migrations of the run to another server, where it continues like any other run.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Gates for the run. They grant late, also for permits that the run has released meanwhile.
+//! Fake concurrency limit gates for the run. They grant late, also for permits that the run has released meanwhile.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,8 +1,8 @@
 //! Lets the messages of a namespace overtake the backlog of others, on their way to one shard.
 //!
-//! A delivery has the oldest letters, and then [`ShardMessage::Early`] copies of later messages. The receiver marks each copy
-//! that it takes. The rows stay here until their own delivery, which only removes the marks. So the sender stores
-//! nothing for this. No message overtakes one of its own namespace, or another kind of letter.
+//! A delivery has the oldest messages, and then [`ShardMessage::Early`] copies of later messages. The receiver marks
+//! each copy that it takes. The rows stay here until their own delivery, which only removes the marks. So the sender
+//! stores nothing for this. No message overtakes one of its own namespace, or another kind of shard message.
 
 use std::collections::{BTreeMap, VecDeque};
 

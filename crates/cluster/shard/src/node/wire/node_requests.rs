@@ -1,5 +1,5 @@
-//! The table of requests that address a node instead of one shard. A row's position is its number between nodes, so
-//! **only append**. The handlers are in `node/answers.rs`.
+//! The table of requests that address a node instead of one shard. A row's position is its number between nodes,
+//! so **only append**. The handlers are in `node/responses.rs`.
 
 use std::time::Duration;
 

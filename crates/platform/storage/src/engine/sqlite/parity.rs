@@ -1,4 +1,4 @@
-//! The parity of a set of rows: from it and most of the rows, the others follow.
+//! Parity data for a set of rows, from which a few lost rows can be reconstructed.
 //!
 //! It is an invertible Bloom lookup table. A row is cut into chunks, and each chunk is XORed into one cell of each
 //! lane. Doing that again takes the row out. Once few rows are left, some cell holds a single chunk, and taking that

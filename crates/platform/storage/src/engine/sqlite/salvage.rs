@@ -1,4 +1,4 @@
-//! Fills a new database with the rows of a damaged one: from its pages, then its spares, then its parity.
+//! Fills a new database with the rows of a damaged one: from its pages, then its redundant copies, then its parity.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -3,7 +3,7 @@
 //! SQLite's `secure_delete` is not enough: it misses the copies that stay behind when rows move between pages, and all
 //! that an earlier release deleted. `VACUUM` stops all writes, and needs room for a second database.
 //!
-//! No byte that SQLite reads changes here, so readers go on, and a power cut needs no journal. But the file must be
+//! No byte that SQLite reads changes here, so readers continue, and a power cut needs no journal. But the file must be
 //! the whole database: the caller empties the write-ahead log, and keeps writers out.
 
 use std::{collections::BTreeSet, fs::File, io, ops::Range, os::unix::fs::FileExt};

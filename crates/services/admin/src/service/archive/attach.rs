@@ -1,4 +1,4 @@
-//! Attaches an archive that lies in a store to a namespace.
+//! Attaches an existing archive to a namespace.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Gives up the damaged parts of one day of an archive.
+//! Discards the damaged parts of one day of an archive.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Activities whose workers die, whose heartbeats are late, and whose answers are lost.
+//! Activities whose workers die, whose heartbeats are late, and whose responses are lost.
 //!
 //! Each of these faults ends an attempt, and must not change how the activity ends. So none fires unless another
 //! attempt follows within the first half of the activity's and the workflow's time. A fault of `all` only ends a

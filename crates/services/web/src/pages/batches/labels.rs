@@ -1,4 +1,4 @@
-//! The words for the kinds of batch jobs, and the marks for their states.
+//! Labels for the kinds of batch jobs, and icons for their states.
 
 use everspan_proto::enums::{BatchOperationState as State, BatchOperationType as Kind};
 

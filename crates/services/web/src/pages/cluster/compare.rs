@@ -1,5 +1,5 @@
-//! Compares the replicas of all shards. The page grows with the results, so it needs no script, and the work ends when
-//! the reader leaves.
+//! Compares the replicas of all shards. Results are streamed into the page, so it needs no script, and the work ends
+//! when the user leaves.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Begins a drill on a node or its zone. The map shows how it goes.
+//! Starts a drill on a node or its zone. The cluster map shows its progress.
 
 use actix_web::{HttpResponse, web};
 use everspan_admin_api::{Cluster, DrillAction, Node, StartDrillRequest};

@@ -1,4 +1,4 @@
-//! The page with the map: what needs somebody, the nodes and shards, and the way to all orders.
+//! The cluster map page: problems that need an operator, nodes and shards, and links to all operations.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Where the memory of each node is.
+//! The breakdown of each node's memory use.
 
 use everspan_admin_api::{Cluster, NodeMemory};
 use maud::{Markup, html};

@@ -1,4 +1,4 @@
-//! Orders to the cluster. Each asks first, and says how much it does.
+//! Operations on the cluster. Each shows its scope and asks for confirmation.
 
 use actix_web::{HttpResponse, web};
 use everspan_admin_api::{

@@ -1,4 +1,4 @@
-//! The table of facts on a workflow's page.
+//! The details table on a workflow's page.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! One trouble on a workflow's page, with its remedies.
+//! Shows one problem on a workflow's page, with suggested fixes.
 
 use everspan_types::{Time, lost_attempt, stuck::StuckCause};
 use maud::{Markup, html};

@@ -1,4 +1,4 @@
-//! The namespaces that a reader may see.
+//! The namespaces that a user may see.
 
 use std::collections::BTreeMap;
 

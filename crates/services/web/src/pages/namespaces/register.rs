@@ -1,4 +1,4 @@
-//! Registers a namespace, or changes what is written about one.
+//! Registers a namespace, or edits its details.
 
 use std::time::Duration;
 

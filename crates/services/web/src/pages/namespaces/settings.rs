@@ -1,4 +1,4 @@
-//! One namespace: what is written about it, its limits and their use, and its end.
+//! One namespace's settings: its details, its limits and usage, and its deletion.
 
 use actix_web::{HttpResponse, web};
 use everspan_proto::{
