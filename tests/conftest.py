@@ -15,6 +15,17 @@ from support import rpc_coverage, stores
 from support.harness import Process, Server, add_search_attributes, process
 from support.polling import PATIENCE
 
+# Failed assertions in these packages show their values, as they do in test files.
+pytest.register_assert_rewrite(
+    "support.benches",
+    "support.cluster",
+    "support.durability",
+    "support.moving",
+    "support.page",
+    "support.sdk",
+    "support.tenants",
+)
+
 # A shell starts a background job with SIGINT ignored. The commands that tests interrupt would
 # inherit that.
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:

@@ -11,10 +11,10 @@ import grpc
 import pytest
 import temporalio.api.workflowservice.v1 as api
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
-from test_failing_syncs import preloaded
 
 from nodes import Node, cluster
 from support import harness
+from support.cluster.failing_syncs import preloaded
 from support.polling import PATIENCE, until
 from support.rpcs import start_request
 

@@ -14,9 +14,9 @@ import grpc
 import pytest
 import temporalio.api.workflowservice.v1 as api
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
-from test_counts import proposed, run_workflow
 
 from nodes import Cluster, cluster
+from support.benches.proposals import proposed, run_workflow
 from support.polling import PATIENCE, retried
 from support.waiting_polls import ONE_THREAD
 

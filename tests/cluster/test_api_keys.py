@@ -10,10 +10,10 @@ import uuid
 import pytest
 from temporalio.client import Client
 from temporalio.service import RPCError
-from test_upgrade import again
 
 from nodes import PATIENCE, Cluster, Node
 from nodes import cluster as make
+from support.cluster.upgrades import again
 from support.harness import admin_key_setting, run_everspan
 from support.polling import eventually, until
 

@@ -16,6 +16,7 @@ from temporalio.service import RPCError
 from nodes import Cluster, Node
 from nodes import cluster as make
 from support import harness
+from support.cluster.admin import sees
 from support.polling import until
 
 pytestmark = pytest.mark.everspan
@@ -30,12 +31,6 @@ def breakable(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         node.arguments = ["--chaos", str(directory / f"node-{node.number}.acknowledged")]
     with own:
         yield own
-
-
-def sees(cluster: Cluster, node: Node, other: Node) -> bool:
-    """Whether a node says that another one answers."""
-    nodes = cluster.look(node)["nodes"]
-    return next(n["is_there"] for n in nodes if n["id"] == other.number)
 
 
 @contextlib.asynccontextmanager

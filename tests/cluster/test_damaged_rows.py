@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import pathlib
-import subprocess
 import time
 import uuid
 
 import pytest
-from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest, RegisterNamespaceRequest
+from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
 from temporalio.client import Client
 
 from nodes import PATIENCE, Cluster, Node
 from nodes import cluster as make
-from support import harness
+from support.cluster.disk_faults import damage, register
 from support.polling import until
 
 pytestmark = pytest.mark.everspan
@@ -25,28 +24,11 @@ HAND_OVER_MAX = 6.0
 HEALED = "all damaged records of the metadata Raft group are repaired"
 
 
-def damage(node: Node, text: str, *how: str) -> int:
-    """Damages the rows with a text on the disk of a node that does not run, and counts them."""
-    tool = harness.program("damage")
-    done = subprocess.run(
-        [tool, node.data / "store", text, *how], capture_output=True, text=True, check=True
-    )
-    return int(done.stdout)
-
-
 def lead_all(cluster: Cluster, node: Node) -> None:
     """Has a node lead each shard, once it has caught up with it."""
     for shard in cluster.look()["shards"]:
         command = ("transfer-leader", str(shard["id"]), str(node.number))
         until(lambda c=command: cluster.command(*c).returncode == 0, node.tail)
-
-
-async def register(at: Node, name: str) -> None:
-    """Adds a namespace."""
-    client = await Client.connect(at.address)
-    request = RegisterNamespaceRequest(namespace=name)
-    request.workflow_execution_retention_period.FromSeconds(86_400)
-    await client.workflow_service.register_namespace(request, retry=True)
 
 
 async def test_damaged_rows_are_answered_by_others_and_copied(tmp_path: pathlib.Path) -> None:

@@ -15,10 +15,10 @@ import pytest
 from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.service import RPCError
-from test_dev import is_open
 
 from helpers import working
 from support import harness
+from support.harness import is_open
 from support.polling import until
 
 pytestmark = pytest.mark.everspan

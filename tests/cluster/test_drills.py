@@ -12,11 +12,11 @@ from datetime import timedelta
 import pytest
 from temporalio.client import Client
 from temporalio.service import RPCError
-from test_broken_nodes import sees
 
 from nodes import Cluster
 from nodes import cluster as make
 from support import harness
+from support.cluster.admin import sees
 from support.polling import until
 
 pytestmark = pytest.mark.everspan

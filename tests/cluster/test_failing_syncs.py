@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import pathlib
-import subprocess
 
 import pytest
 import requests
@@ -14,20 +13,11 @@ from temporalio.client import Client
 from disks import no_panic
 from nodes import cluster as make
 from starts import Load
-from support import harness
+from support.cluster.failing_syncs import preloaded
 from support.polling import until
 from support.timing import sized
 
 pytestmark = pytest.mark.everspan
-
-SOURCE = harness.ROOT / "tests" / "durability" / "failing_syncs.c"
-
-
-def preloaded(directory: pathlib.Path, variable: str, flag: pathlib.Path) -> dict[str, str]:
-    """The environment of a node whose syncs go wrong while a file is there."""
-    library = directory / "failing_syncs.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", str(library), str(SOURCE)], check=True)
-    return {"LD_PRELOAD": str(library), variable: str(flag)}
 
 
 async def test_it_ends_and_begins_anew(tmp_path: pathlib.Path) -> None:

@@ -5,10 +5,8 @@ from __future__ import annotations
 import asyncio
 import uuid
 from collections.abc import Awaitable, Callable
-from datetime import timedelta
 
 import pytest
-from temporalio import activity, workflow
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.enums.v1 import HistoryEventFilterType as EventFilter
 from temporalio.api.workflowservice.v1 import (
@@ -18,14 +16,11 @@ from temporalio.api.workflowservice.v1 import (
     GetWorkflowExecutionHistoryRequest,
     UpdateWorkflowExecutionRequest,
 )
-from temporalio.client import Client
-from temporalio.common import RetryPolicy
 from temporalio.service import RPCStatusCode
-from temporalio.worker import Worker
 
-from helpers import working
 from nodes import Cluster, Node
 from support import harness
+from support.cluster.failover_workflow import Steps, connect, fresh, worker
 from support.rpcs import raises_status, register_namespace, start_request
 from support.timing import sized
 
@@ -33,62 +28,6 @@ pytestmark = pytest.mark.everspan
 
 # For how many seconds a node looks for the next leader.
 LEADER_SEARCH = 8
-
-
-@activity.defn
-async def add_one(number: int) -> int:
-    return number + 1
-
-
-@workflow.defn
-class Steps:
-    """Counts with activities and timers, and takes signals, updates and queries meanwhile."""
-
-    def __init__(self) -> None:
-        self.signals: list[str] = []
-        self.count = 0
-        self.is_done = False
-
-    @workflow.run
-    async def run(self, steps: int = 0) -> int:
-        for _ in range(steps):
-            self.count = await workflow.execute_activity(
-                add_one,
-                self.count,
-                start_to_close_timeout=timedelta(seconds=5),
-                retry_policy=RetryPolicy(initial_interval=timedelta(milliseconds=100)),
-            )
-            await workflow.sleep(0.05)
-        await workflow.wait_condition(lambda: self.is_done)
-        return self.count
-
-    @workflow.signal
-    async def note(self, text: str) -> None:
-        self.signals.append(text)
-
-    @workflow.signal
-    async def finish(self) -> None:
-        self.is_done = True
-
-    @workflow.query
-    def notes(self) -> list[str]:
-        return self.signals
-
-    @workflow.update
-    async def add(self, number: int) -> int:
-        return self.count + number
-
-
-def worker(client: Client, queue: str) -> Worker:
-    return working(client, queue, [Steps], [add_one], max_cached_workflows=50)
-
-
-def fresh(name: str) -> str:
-    return f"{name}-{uuid.uuid4()}"
-
-
-async def connect(node: Node) -> Client:
-    return await Client.connect(node.address)
 
 
 @pytest.mark.parametrize("how", ["kill9", "stop", "pause"])

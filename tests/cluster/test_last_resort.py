@@ -6,7 +6,6 @@ import asyncio
 import itertools
 import pathlib
 import shutil
-import subprocess
 
 import pytest
 import requests
@@ -19,6 +18,7 @@ from nodes import Node
 from nodes import cluster as make
 from starts import Load
 from support import harness
+from support.cluster.admin import recover
 from support.concurrency_limits import Limits
 from support.polling import until
 from support.timing import sized
@@ -29,11 +29,6 @@ ENVIRONMENT = {"EVERSPAN_CLUSTER_REPLACE_AFTER_MS": "1000"}
 KEYS = [f"customer-{n}" for n in range(16)]
 # So many that the lost shard has a child of another shard's parent.
 FAMILIES = 64
-
-
-def recover(node: Node, *arguments: str) -> subprocess.CompletedProcess:
-    """The command, for a node that is stopped."""
-    return harness.run_everspan("recover", "--config", str(node.config), *arguments)
 
 
 def await_healthy(*nodes: Node) -> None:

@@ -8,13 +8,13 @@ import pathlib
 
 import pytest
 from temporalio.client import Client
-from test_split import run
-from test_upgrade import again
 
 from ancestry import assert_found_by_ancestors_and_start, start_families
 from nodes import Cluster
 from nodes import cluster as make
 from support import harness
+from support.cluster.admin import run
+from support.cluster.upgrades import again
 from support.polling import until
 
 pytestmark = pytest.mark.everspan

@@ -7,17 +7,16 @@ import pathlib
 import re
 import secrets
 import shutil
-import uuid
 from collections.abc import Iterator
 
 import pytest
 import requests
-from test_damaged_rows import damage, register
-from test_last_resort import recover
 
 from nodes import Cluster, Node, make_node
 from nodes import cluster as make
 from support import harness
+from support.cluster.admin import recover
+from support.cluster.disk_faults import assert_kept, damage, empty, register, start_some, url
 from support.polling import becomes, until
 
 pytestmark = pytest.mark.everspan
@@ -34,29 +33,6 @@ def own(tmp_path: pathlib.Path) -> Iterator[Cluster]:
         yield cluster
 
 
-def url(node: Node, workflow_id: str) -> str:
-    return f"http://{node.http}/api/v1/namespaces/default/workflows/{workflow_id}"
-
-
-def start_some(node: Node) -> list[str]:
-    ids = [f"kept-{uuid.uuid4()}" for _ in range(24)]
-    for i in ids:
-        body = {"workflowType": {"name": "Kept"}, "taskQueue": {"name": "nobody"}, "requestId": i}
-        becomes(
-            lambda i=i, b=body: requests.post(url(node, i), json=b, timeout=30).status_code, 200
-        )
-    return ids
-
-
-def assert_kept(node: Node, ids: list[str]) -> None:
-    def is_there(workflow_id: str) -> bool:
-        status = requests.get(url(node, workflow_id), timeout=30).status_code
-        assert status != 404, f"{workflow_id} is lost"
-        return status == 200
-
-    until(lambda: all(map(is_there, ids)), node.tail)
-
-
 def incarnation(node: Node) -> int:
     return json.loads((node.data / "everspan.json").read_text()).get("incarnation", 0)
 
@@ -66,11 +42,6 @@ def heals(node: Node, number: int = 1) -> None:
         node.spawn()
     until(node.is_ready, node.tail)
     assert incarnation(node) == number, node.tail()
-
-
-def empty(node: Node) -> None:
-    node.kill9()
-    shutil.rmtree(node.data)
 
 
 def snapshot(node: Node) -> pathlib.Path:

@@ -9,9 +9,9 @@ import pathlib
 import pytest
 from temporalio.api.workflowservice.v1 import ListWorkflowExecutionsRequest
 from temporalio.client import Client
-from test_upgrade import protocol
 
 from nodes import cluster as make
+from support.cluster.upgrades import protocol
 from support.polling import until
 
 pytestmark = pytest.mark.everspan

@@ -9,9 +9,9 @@ import pathlib
 import pytest
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
-from test_upgrade import again, protocol
 
 from nodes import cluster as make
+from support.cluster.upgrades import again, protocol
 from support.polling import retried_async, until
 from support.rpcs import raises_status
 from support.sorted_runs import start_runs

@@ -7,13 +7,13 @@ import contextlib
 import pathlib
 
 import pytest
-from test_copies import FORGETFUL, fill, let_go, times
-from test_last_resort import recover
-from test_lost_disks import empty
 
 from nodes import Cluster
 from nodes import cluster as make
 from support.certificates import node_files
+from support.cluster.admin import recover
+from support.cluster.disk_faults import empty
+from support.cluster.log_truncation import FORGETFUL, fill, let_go, times
 from support.polling import until
 
 pytestmark = [pytest.mark.everspan, pytest.mark.long]

@@ -6,27 +6,20 @@ import asyncio
 import uuid
 from collections import Counter
 from collections.abc import Iterator
-from datetime import timedelta
 
 import pytest
-from temporalio import activity, workflow
 from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflowservice.v1 import (
     DescribeTaskQueueRequest,
     ListTaskQueuePartitionsRequest,
 )
 from temporalio.client import Client
-from temporalio.common import RetryPolicy
-from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from nodes import Cluster, Node
 from nodes import cluster as make
+from support.cluster.counting_workflow import BUSY, Count, ran, worker
 
 pytestmark = pytest.mark.everspan
-
-# Tasks a second that one partition is for: few enough for any machine, and more than one workflow
-# of one step has.
-BUSY = 2
 
 
 @pytest.fixture(scope="module")
@@ -35,44 +28,6 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     environment = {"EVERSPAN_QUEUES_PARTITION_TASKS_PER_SECOND": str(BUSY)}
     with make(tmp_path_factory.mktemp("cluster"), environment=environment) as own:
         yield own
-
-
-ran: list[tuple[str, int, int]] = []
-
-
-@activity.defn
-async def note(number: int) -> int:
-    info = activity.info()
-    ran.append((info.workflow_id or "", number, info.attempt))
-    return number + 1
-
-
-@workflow.defn
-class Count:
-    @workflow.run
-    async def run(self, steps: int) -> int:
-        count = 0
-        for _ in range(steps):
-            count = await workflow.execute_activity(
-                note,
-                count,
-                start_to_close_timeout=timedelta(seconds=5),
-                retry_policy=RetryPolicy(initial_interval=timedelta(milliseconds=100)),
-            )
-        return count
-
-
-def worker(client: Client, queue: str) -> Worker:
-    return Worker(
-        client,
-        task_queue=queue,
-        workflows=[Count],
-        activities=[note],
-        identity=str(uuid.uuid4()),
-        # Those would not come by the queue.
-        disable_eager_activity_execution=True,
-        workflow_runner=UnsandboxedWorkflowRunner(),
-    )
 
 
 async def partitions(client: Client, queue: str) -> list[tuple[str, str]]:

@@ -17,16 +17,17 @@ import pytest
 from temporalio.api.workflowservice.v1 import SignalWithStartWorkflowExecutionRequest
 from temporalio.client import Client
 from temporalio.worker import Worker
-from test_copies import FORGETFUL, fill, let_go, times
-from test_partitions import BUSY, Count, worker
-from test_restarts import roll, stop_together
-from test_split import Talk, run
-from test_upgrade import again, protocol
 
 from nodes import Cluster
 from nodes import cluster as make
 from starts import Load
 from support import harness
+from support.cluster.admin import run
+from support.cluster.counting_workflow import BUSY, Count, worker
+from support.cluster.log_truncation import FORGETFUL, fill, let_go, times
+from support.cluster.restarts import roll, stop_together
+from support.cluster.signal_workflow import Talk
+from support.cluster.upgrades import again, protocol
 from support.concurrency_limits import Limits
 from support.polling import until
 from support.timing import long_case, sized

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pathlib
 
 import pytest
-from test_lost_disks import assert_kept, start_some
 
 from nodes import Cluster, Node
 from nodes import cluster as make
 from support import harness
+from support.cluster.disk_faults import assert_kept, start_some
 from support.polling import until
 from support.timing import long_case
 

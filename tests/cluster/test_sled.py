@@ -7,11 +7,11 @@ import json
 import pathlib
 
 import pytest
-from test_copies import FORGETFUL, fill, let_go, times
-from test_failover import Steps, connect, fresh, worker
-from test_split import run
 
 from nodes import cluster as make
+from support.cluster.admin import run
+from support.cluster.failover_workflow import Steps, connect, fresh, worker
+from support.cluster.log_truncation import FORGETFUL, fill, let_go, times
 
 pytestmark = pytest.mark.everspan
 

@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 import json
 import pathlib
 import uuid
 
 import pytest
-from temporalio import workflow
 from temporalio.client import Client
-from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
 from nodes import Cluster
 from nodes import cluster as make
 from starts import Load
+from support.cluster.admin import run
+from support.cluster.signal_workflow import Talk
 from support.polling import until
 from support.timing import sized
 
@@ -27,47 +26,10 @@ SLOTS = 16_384
 PAIRS = sized(6, 20)
 
 
-@workflow.defn(sandboxed=False)
-class Talk:
-    """Answers each number from its peer with the next one, and says the last it heard."""
-
-    def __init__(self) -> None:
-        self.heard: list[int] = []
-        self.is_over = False
-
-    @workflow.run
-    async def run(self, peer: str) -> int:
-        done = 0
-        while not self.is_over:
-            await workflow.wait_condition(lambda: self.is_over or len(self.heard) > done)
-            for number in self.heard[done:]:
-                assert done == 0 or number == self.heard[done - 1] + 2, self.heard
-                done += 1
-                # A peer may have ended before this one.
-                with contextlib.suppress(ApplicationError):
-                    await workflow.get_external_workflow_handle(peer).signal("say", number + 1)
-        return self.heard[-1]
-
-    @workflow.signal
-    def say(self, number: int) -> None:
-        self.heard.append(number)
-
-    @workflow.signal
-    def end(self) -> None:
-        self.is_over = True
-
-
 def holders(cluster: Cluster) -> dict[int, tuple[int, int]]:
     """First slot and number of slots, by shard."""
     shards = cluster.look()["shards"]
     return {s["id"]: (s["first_slot"], s["slots"]) for s in shards if s["slots"]}
-
-
-def run(cluster: Cluster, *arguments: str) -> str:
-    """What a command says that is done."""
-    done = cluster.command(*arguments)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 @pytest.mark.alone

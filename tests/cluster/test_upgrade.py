@@ -11,9 +11,10 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 from temporalio.testing import TimeSkipper
 
-from nodes import Cluster, Node
+from nodes import Node
 from nodes import cluster as make
 from starts import Load
+from support.cluster.upgrades import again, protocol
 from support.polling import until
 
 pytestmark = pytest.mark.everspan
@@ -21,21 +22,6 @@ pytestmark = pytest.mark.everspan
 # What an older release speaks.
 OLD = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "2"}
 YEAR = timedelta(days=365)
-
-
-def protocol(cluster: Cluster) -> tuple[int, list[int]]:
-    """The one that is spoken, and the newest of each node."""
-    seen = cluster.look()
-    return seen["protocol"], [node["protocol"] for node in seen["nodes"]]
-
-
-def again(cluster: Cluster, node: Node, environment: dict[str, str]) -> None:
-    """Has a node stop in order and start anew, and waits until it has its part."""
-    node.stop()
-    node.environment = environment
-    node.spawn()
-    node.await_serving()
-    cluster.await_settled({1: 4, 2: 4, 3: 4})
 
 
 async def skip_a_year(node: Node) -> None:

@@ -8,10 +8,10 @@ import pathlib
 import pytest
 from temporalio.client import Client
 from temporalio.service import RPCStatusCode
-from test_upgrade import again, protocol
 
 from nodes import Cluster, Node
 from nodes import cluster as make
+from support.cluster.upgrades import again, protocol
 from support.polling import until
 from support.rollout import Rollout, roll_out
 from support.rpcs import raises_status

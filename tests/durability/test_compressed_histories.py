@@ -7,18 +7,18 @@ import asyncio
 import json
 import pathlib
 import random
-import subprocess
 from collections.abc import Iterator
 from datetime import timedelta
 
 import pytest
-from temporalio import activity, workflow
+from temporalio import workflow
 from temporalio.client import Client
-from test_upgrade import again, protocol
 
 from helpers import working
 from nodes import cluster as make
 from support import harness
+from support.cluster.upgrades import again, protocol
+from support.durability.histories import checked_history, command, shout
 from support.polling import until
 from support.rpcs import reset_request
 from support.tools import release_0_4
@@ -43,11 +43,6 @@ def is_plain(directory: pathlib.Path, name: str) -> bool:
 
 def format_of(directory: pathlib.Path) -> int:
     return json.loads((directory / "everspan.json").read_text())["format"]
-
-
-@activity.defn
-async def shout(words: str) -> str:
-    return words.upper()
 
 
 @workflow.defn
@@ -93,24 +88,6 @@ async def finish(address: str, workflow_id: str) -> list[str]:
     client = await Client.connect(address)
     async with working(client, "shouts", [Shouts], [shout], max_cached_workflows=0):
         return await asyncio.wait_for(client.get_workflow_handle(workflow_id).result(), 60)
-
-
-async def checked_history(address: str, workflow_id: str) -> list[bytes]:
-    """The events, if small pages give the same and the reported size counts plain bytes."""
-    handle = (await Client.connect(address)).get_workflow_handle(workflow_id)
-    events = list((await handle.fetch_history()).events)
-    assert [event async for event in handle.fetch_history_events(page_size=2)] == events
-    size = sum(event.ByteSize() for event in events)
-    reported = (await handle.describe()).raw_info.history_size_bytes
-    assert size <= reported <= size + 4 * len(events)
-    return [event.SerializeToString(deterministic=True) for event in events]
-
-
-def command(server: harness.Process, *arguments: str) -> None:
-    binary = str(server.release or harness.binary())
-    line = [binary, "cluster", "--address", server.address, *arguments]
-    done = subprocess.run(line, capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 0, done.stderr
 
 
 @pytest.fixture

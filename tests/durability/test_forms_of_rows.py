@@ -13,10 +13,10 @@ import pytest
 from temporalio import workflow
 from temporalio.client import Client
 from temporalio.common import SearchAttributeKey
-from test_compressed_histories import checked_history, command, shout
 
 from helpers import working
 from support import harness
+from support.durability.histories import checked_history, command, shout
 from support.polling import until
 from support.rpcs import reset_request
 

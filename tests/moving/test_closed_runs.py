@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from test_moved_schedules import moving
-
 from pair import Pair
+from support.moving.schedules import moving
 from support.rpcs import start_request
 
 

@@ -18,11 +18,11 @@ from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice import v1 as api
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowUpdateStage
 from temporalio.service import RPCError, RPCStatusCode
-from test_moving import only, settled
 
 from deployments import Pinned, Shop
 from helpers import PATIENCE, kind, kinds
 from pair import Pair
+from support.moving.clients import only, settled
 from support.polling import eventually
 from support.timing import sized
 from travellers import (

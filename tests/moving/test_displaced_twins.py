@@ -6,12 +6,11 @@ import asyncio
 import threading
 from contextlib import suppress
 
-from test_files import everspan
-from test_moved_schedules import Move, always_from_both, move, quickly_from_both, temporal  # noqa: F401
-from test_moving import workers
-from test_twins import finish, signal_with_start
-
 from helpers import await_event
+from support.moving.clients import workers
+from support.moving.duplicate_runs import finish, signal_with_start
+from support.moving.history_files import everspan
+from support.moving.schedules import Move, always_from_both, move, quickly_from_both, temporal  # noqa: F401
 from support.polling import eventually
 
 

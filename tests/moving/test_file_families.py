@@ -6,11 +6,10 @@ import pathlib
 
 import pytest
 from families import FAMILY, Ward, family, result
-from test_file_runs import export
-from test_files import bring, namespace
 
 from helpers import working
 from support.harness import Server
+from support.moving.history_files import bring, export, namespace
 
 pytestmark = pytest.mark.everspan
 

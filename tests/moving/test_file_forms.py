@@ -11,12 +11,11 @@ from typing import Any, Callable
 
 import pytest
 from temporalio.client import WorkflowHistory
-from test_files import bring, namespace
-from test_recorded import RECORDED
 
 from helpers import events
 from pair import Pair
 from support.harness import binary
+from support.moving.history_files import RECORDED, bring, namespace
 
 Form = Callable[[Any], bytes]
 

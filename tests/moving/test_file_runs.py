@@ -10,16 +10,15 @@ from typing import Any
 
 import pytest
 from temporalio.client import Client
-from test_files import bring, everspan, namespace
-from test_moving import workers
 
 from helpers import await_event, events
 from movable import QUEUE, Chain, Waits
 from pair import Pair
+from support.moving.clients import workers
+from support.moving.history_files import MODES, bring, export, namespace
 from support.polling import eventually
 from support.rpcs import reset_request
 
-MODES = pytest.mark.parametrize("flags", [[], ["--begin"]], ids=["copy", "begin"])
 # The first event that a run of `signaled` has for a signal.
 SIGNAL = 3
 
@@ -34,12 +33,6 @@ async def runs(client: Client) -> list[tuple[str, int, bool]]:
             assert own.status is not None
             found.append((own.status.name, own.history_length, latest.run_id == run.run_id))
     return sorted(found)
-
-
-def export(client: Client, to: pathlib.Path, *flags: str) -> pathlib.Path:
-    address = client.service_client.config.target_host
-    everspan("export", "--address", address, "-n", client.namespace, to, *flags)
-    return to
 
 
 async def signaled(pair: Pair, folder: pathlib.Path, word: str = "word") -> list[pathlib.Path]:

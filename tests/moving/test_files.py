@@ -4,44 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import pathlib
-import uuid
 
 import pytest
 import requests
 from temporalio.api.workflowservice.v1 import (
     DeleteWorkflowExecutionRequest,
 )
-from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHistory
+from temporalio.client import WorkflowExecutionStatus, WorkflowHistory
 from temporalio.service import RPCError
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
-from test_moving import clients, workers
 
 from helpers import await_event, events
 from movable import QUEUE, WORKFLOWS, Acts, Waits
 from pair import Pair
-from support.harness import Server, run_everspan
+from support.moving.clients import clients, workers
+from support.moving.history_files import bring, everspan, namespace
 from support.polling import eventually, until
-from support.rpcs import register_namespace
-
-
-def everspan(*arguments: str | pathlib.Path, fails: bool = False) -> str:
-    """Runs a command, and returns what it prints."""
-    done = run_everspan(*arguments)
-    assert done.returncode == int(fails), done.stderr
-    return done.stdout + done.stderr
-
-
-def bring(to: Client, *arguments: str | pathlib.Path, fails: bool = False) -> str:
-    """Imports files to a client's namespace."""
-    address = to.service_client.config.target_host
-    return everspan("import", *arguments, "--to", address, "-n", to.namespace, fails=fails)
-
-
-async def namespace(server: Server) -> Client:
-    """The client of a new namespace."""
-    client = await Client.connect(server.address, namespace=f"files-{uuid.uuid4()}")
-    await register_namespace(client, client.namespace)
-    return client
 
 
 async def test_a_file_is_replayed_and_looked_at(

@@ -10,25 +10,19 @@ from families import FAMILY, family
 from temporalio.api.workflowservice.v1 import DeleteWorkflowExecutionRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
-from test_file_runs import MODES, export
-from test_files import bring, everspan, namespace
-from test_moving import workers
 
 from helpers import working
 from movable import QUEUE, Chain, Waits
 from pair import Pair
 from support.harness import Server, process
+from support.moving.clients import workers
+from support.moving.history_files import MODES, bring, command, export, namespace
 from support.polling import eventually
 from support.tools import release_0_4
 
 pytestmark = pytest.mark.everspan
 
 COPIES = "EverspanRunMode = 'InactiveCopy'"
-
-
-def command(client: Client, *words: str) -> str:
-    address = client.service_client.config.target_host
-    return everspan(*words, "--address", address, "-n", client.namespace)
 
 
 async def copy_beside_its_original(server: Server, folder: pathlib.Path) -> tuple[Client, str]:

@@ -7,12 +7,12 @@ import itertools
 
 import pytest
 from temporalio.api.workflowservice.v1 import ListWorkflowExecutionsResponse
-from test_moving import clients, only
 
 from movable import QUEUE, Waits
 from pair import Pair
 from relay import relay
 from support.harness import Server
+from support.moving.clients import clients, only
 from support.polling import eventually
 
 # A Temporal server lists a new workflow only after a while.

@@ -14,13 +14,13 @@ from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.client import Client, WorkflowHandle
 from temporalio.common import Priority
 from temporalio.workflow import ParentClosePolicy
-from test_files import bring, everspan
-from test_moved_schedules import Move, moving
 
 from helpers import await_event, working
 from pair import Pair
 from permit_holders import CUSTOMER, Gate, Holder, begins, of_customer, order
 from support.concurrency_limits import Limits, Refused
+from support.moving.history_files import bring, everspan
+from support.moving.schedules import Move, moving
 from support.polling import eventually
 from support.rpcs import reset_request
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from temporalio.api.enums.v1 import CommandType, TaskQueueType
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
-from test_moved_schedules import Move, move, temporal  # noqa: F401
 
+from support.moving.schedules import Move, move, temporal  # noqa: F401
 from support.polling import eventually
 
 ACTIVITY = TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY

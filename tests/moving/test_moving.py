@@ -3,55 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager
 from datetime import timedelta
-from typing import Any, AsyncIterator
+from typing import Any
 
 import pytest
-from temporalio.api.history.v1 import HistoryEvent
 from temporalio.api.workflowservice.v1 import PauseActivityRequest
-from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHandle, WorkflowUpdateStage
-from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSearchAttributes
+from temporalio.client import WorkflowExecutionStatus, WorkflowUpdateStage
+from temporalio.common import SearchAttributePair, TypedSearchAttributes
 from temporalio.service import RPCError, RPCStatusCode
 
-from helpers import PATIENCE, await_event, events, kind, kinds, working
-from movable import ACTIVITIES, QUEUE, WORKFLOWS, Acts, Chain, Parent, Sleeps, Waits
+from helpers import PATIENCE, await_event, events, kind, kinds
+from movable import QUEUE, Acts, Chain, Parent, Sleeps, Waits
 from pair import Pair
+from support.moving.clients import WORD, clients, only, same, settled, workers
 from support.polling import eventually
 from support.rpcs import reset_request
-
-WORD = SearchAttributeKey.for_keyword("EverspanKeyword")
-
-
-@asynccontextmanager
-async def workers(client: Client) -> AsyncIterator[None]:
-    """A worker for all workflows, which ends at once."""
-    async with working(client, QUEUE, WORKFLOWS, ACTIVITIES):
-        yield
-
-
-async def clients(pair: Pair) -> tuple[Client, Client]:
-    """The clients of the old server and of the new one."""
-    return await Client.connect(pair.old.address), await Client.connect(pair.new.address)
-
-
-def only(name: str) -> tuple[str, str]:
-    """The flags that select the workflows of a test."""
-    return "--query", f"WorkflowId STARTS_WITH '{name}'"
-
-
-async def same(handle: WorkflowHandle, before: list[HistoryEvent]) -> None:
-    """Checks that a history begins with these events, each as it was."""
-    after = await events(handle)
-    for old, new in zip(before, after, strict=False):
-        assert old == new
-    assert len(after) >= len(before)
-
-
-async def settled(handle: WorkflowHandle) -> list[HistoryEvent]:
-    """The events of a run that are in its history for good."""
-    found = await events(handle)
-    return [event for event in found if event.task_id > 0]
 
 
 async def test_a_waiting_workflow_goes_on(pair: Pair, name: str) -> None:

@@ -21,13 +21,13 @@ from temporalio.api.workflowservice.v1 import (
 from temporalio.client import Client
 from temporalio.exceptions import FailureError
 from temporalio.service import RPCError, RPCStatusCode
-from test_moving import clients, only, workers
 
 from helpers import working
 from movable import QUEUE, Parent, Waits
 from pair import Pair
 from relay import relay
 from support.harness import Server, process
+from support.moving.clients import clients, only, workers
 from support.polling import eventually
 from support.timing import long_case
 from temporal_server import TemporalServer

@@ -14,12 +14,11 @@ from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError
-from test_file_runs import export
-from test_files import bring, everspan, namespace
 
 from helpers import await_event, events, kinds, working
 from pair import Pair
 from support.harness import Server
+from support.moving.history_files import bring, everspan, export, namespace
 from support.rpcs import reset_request
 
 pytestmark = pytest.mark.everspan

@@ -11,13 +11,11 @@ import pathlib
 
 import pytest
 from temporalio.client import WorkflowHistory
-from test_files import everspan
-from test_moving import clients
 
 from helpers import events
 from pair import Pair
-
-RECORDED = sorted((pathlib.Path(__file__).parent / "recorded").glob("*.json"))
+from support.moving.clients import clients
+from support.moving.history_files import RECORDED, everspan
 
 
 @pytest.mark.parametrize("file", RECORDED, ids=lambda file: file.stem)

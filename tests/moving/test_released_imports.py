@@ -13,11 +13,10 @@ from temporalio.api.workflowservice.v1 import (
     RespondWorkflowTaskCompletedRequest,
 )
 from temporalio.client import Client
-from test_files import bring, namespace
-from test_inactive_copies import command
 
 from pair import Pair
 from support.harness import Process, process, run_everspan
+from support.moving.history_files import bring, command, namespace
 from support.polling import eventually
 from support.tools import release_0_4
 

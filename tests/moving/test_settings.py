@@ -22,32 +22,17 @@ from temporalio.client import (
     ScheduleState,
 )
 from temporalio.common import SearchAttributePair, TypedSearchAttributes
-from temporalio.service import RPCError
-from test_moving import WORD, clients
 
 from movable import Waits
 from pair import Pair
 from relay import Unauthorized, relay
 from support.harness import Server
+from support.moving.clients import WORD, clients, connect
 from support.newer_api import Api
 from support.polling import eventually
 from support.rpcs import register_namespace
 
 KEYWORD = IndexedValueType.INDEXED_VALUE_TYPE_KEYWORD
-
-
-async def connect(address: str, namespace: str) -> Client:
-    """A client, once the server knows the namespace."""
-
-    async def known() -> Client | None:
-        client = await Client.connect(address, namespace=namespace)
-        try:
-            [_ async for _ in client.list_workflows("WorkflowId = 'x'")]
-        except RPCError:
-            return None
-        return client
-
-    return await eventually(known, f"namespace {namespace}")
 
 
 async def test_a_namespace_comes_over_whole(pair: Pair, name: str) -> None:

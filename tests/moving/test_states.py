@@ -17,8 +17,6 @@ from temporalio.api.workflowservice.v1 import (
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHandle
 from temporalio.common import RetryPolicy
 from temporalio.service import RPCError, RPCStatusCode
-from test_moving import clients, only, same, settled, workers
-from test_twins import delete
 
 from deployments import Pinned, Shop
 from helpers import await_event, events, kinds
@@ -26,6 +24,8 @@ from movable import QUEUE, Breeds, Broken, Busy, Waits
 from pair import Pair
 from relay import Answered, relay
 from support.harness import Server
+from support.moving.clients import clients, only, same, settled, workers
+from support.moving.duplicate_runs import delete
 from support.polling import PATIENCE, eventually
 from support.rpcs import reset_request
 

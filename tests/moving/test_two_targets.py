@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterator
 
 import pytest
 from temporalio.client import ScheduleOverlapPolicy as Overlap
-from test_moved_schedules import DAY, Move, moving
-from test_settings import connect
-from test_twins import delete, moved
 
 from pair import Pair
 from relay import Answered, relay
 from support.harness import Server, process
+from support.moving.clients import connect
+from support.moving.duplicate_runs import delete, moved
+from support.moving.schedules import DAY, Move, moving
 
 # Field 1 of `ImportedRun`, set to true.
 IS_HERE = b"\x08\x01"

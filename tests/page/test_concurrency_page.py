@@ -11,7 +11,6 @@ import pytest
 import requests
 from playwright.sync_api import Page, expect
 from temporalio.common import Priority
-from test_page import HOSTILE
 
 from nodes import cluster
 from orders import QUEUE
@@ -19,6 +18,7 @@ from shop import Shop
 from steps import Steps, act
 from support.concurrency_limits import Limits
 from support.harness import Process, process, run_everspan
+from support.page.inputs import HOSTILE
 from support.polling import until
 from tabs import field, press
 

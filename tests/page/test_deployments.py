@@ -7,11 +7,12 @@ import asyncio
 from playwright.sync_api import Browser, Page, expect
 from temporalio.common import VersioningBehavior, WorkerDeploymentVersion
 from temporalio.worker import Worker, WorkerDeploymentConfig
-from test_page import PHONE, field, new
 
 from orders import Order
 from shop import Shop
 from support.harness import Process
+from support.page.inputs import PHONE, new
+from tabs import field
 
 DEPLOYMENTS = "/ui/default/deployments"
 

@@ -7,10 +7,10 @@ from typing import Iterator
 import pytest
 from faulty_server import call
 from playwright.sync_api import Page, expect
-from test_page import HOSTILE, PHONE, new
 
 from shop import Shop
 from support.harness import Process, process
+from support.page.inputs import HOSTILE, PHONE, new
 
 
 @pytest.fixture(scope="module")

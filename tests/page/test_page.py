@@ -6,7 +6,6 @@ import json
 import re
 import subprocess
 import sys
-import uuid
 from datetime import timedelta
 from pathlib import Path
 
@@ -17,28 +16,16 @@ from playwright.sync_api import Browser, Page, expect
 from orders import QUEUE
 from shop import Shop
 from support.harness import Process, admin_key_setting, process
+from support.page.inputs import HOSTILE, PHONE, menu, new
 from tabs import field
 
 LIST = "/ui/default/workflows"
-HOSTILE = "<script>alert(1)</script>"
 HOUR = timedelta(hours=1)
-PHONE = {"width": 390, "height": 844}
 
 
 def address(order: str, page: str = "") -> str:
     """Of a workflow's page."""
     return f"{LIST}/{order}{page}"
-
-
-def new(name: str) -> str:
-    """An ID that no other test uses."""
-    return f"{name}-{uuid.uuid4().hex[:8]}"
-
-
-def menu(tab: Page, item: str) -> None:
-    """Chooses in the menu of an execution."""
-    tab.get_by_text("More", exact=True).locator("visible=true").last.click()
-    tab.get_by_role("link", name=item).click()
 
 
 def state(tab: Page, label: str) -> None:

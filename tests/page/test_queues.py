@@ -8,11 +8,12 @@ from typing import Iterator
 import pytest
 import requests
 from playwright.sync_api import Browser, Page, expect
-from test_page import HOSTILE, PHONE, field, new
 
 from orders import QUEUE
 from shop import Shop
 from support.harness import Process, admin_key_setting, process
+from support.page.inputs import HOSTILE, PHONE, new
+from tabs import field
 
 QUEUES = "/ui/default/queues"
 

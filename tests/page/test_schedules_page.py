@@ -6,11 +6,12 @@ import re
 from datetime import datetime, timedelta, timezone
 
 from playwright.sync_api import Browser, Page, expect
-from test_page import HOSTILE, PHONE, field, menu, new
 
 from orders import QUEUE
 from shop import Shop
 from support.harness import Process
+from support.page.inputs import HOSTILE, PHONE, menu, new
+from tabs import field
 
 SCHEDULES = "/ui/default/schedules"
 

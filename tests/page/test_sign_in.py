@@ -13,17 +13,15 @@ import pytest
 import requests
 from balancer import proxy
 from issuer import CLIENT, LIFETIME, SECRET, Issuer
-from playwright.sync_api import Browser, BrowserContext, Page, expect
+from playwright.sync_api import Browser, BrowserContext, expect
 
 from support.builds import build_npm
 from support.harness import Process, admin_key_setting, free_port, is_open, process
 from support.log_files import complete_lines
+from support.page.sign_in import CONTINUE, LIST, START, cookies, enter
 from support.polling import until
 
 HERE = Path(__file__).parent
-LIST = "/ui/default/workflows"
-START = "/ui/default/start"
-CONTINUE = "Continue with your organisation"
 # Tokens that ended 20 s ago count for 10 s more.
 NEARLY_OVER = -20
 # Browsers of these tests load nothing from other machines.
@@ -66,20 +64,6 @@ def context(issuer: Issuer, guarded: Process, browser: Browser) -> Iterator[Brow
     own.close()
     issuer.identity, issuer.access, issuer.refusal, issuer.lifetime = {}, {}, None, LIFETIME
     issuer.sessions.clear()
-
-
-def enter(tab: Page, account: str, page: str = LIST) -> None:
-    """Goes to a page, and signs in on the way."""
-    tab.goto(page)
-    tab.get_by_role("link", name=CONTINUE).click()
-    expect(tab.get_by_role("heading", name="Who are you?")).to_be_visible()
-    tab.get_by_role("link", name=account, exact=True).click()
-
-
-def cookies(context: BrowserContext, start: str) -> dict[str, Any]:
-    """Those of the page whose names begin so."""
-    found = {str(cookie.get("name")): cookie for cookie in context.cookies()}
-    return {name: cookie for name, cookie in found.items() if name.startswith(start)}
 
 
 def spoil(context: BrowserContext) -> None:

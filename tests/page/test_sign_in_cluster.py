@@ -11,9 +11,9 @@ import requests
 from balancer import proxy
 from issuer import Issuer
 from playwright.sync_api import Browser, expect
-from test_sign_in import CONTINUE, LIST, START, cookies, enter
 
 from nodes import Cluster, Node, cluster
+from support.page.sign_in import CONTINUE, LIST, START, cookies, enter
 from support.polling import until
 
 RENEW = "/ui/sign-in-renew"

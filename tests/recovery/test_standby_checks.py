@@ -15,10 +15,10 @@ from collections.abc import Callable, Iterator
 
 import pytest
 from temporalio.client import Client
-from test_failing_syncs import preloaded
 
 from sites import QUEUE, Collector, Site, Sites, await_listed, begin, listed
 from support import harness
+from support.cluster.failing_syncs import preloaded
 from support.polling import until
 from support.timing import long_case
 from support.tools import release_0_4

@@ -8,7 +8,8 @@ from datetime import timedelta
 
 from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
-from test_workflow_tasks import Steps, note
+
+from support.sdk.stepping_workflow import Steps, note
 
 
 async def main(address: str, queue: str) -> None:

@@ -15,7 +15,6 @@ from temporalio.api.batch.v1 import (
     BatchOperationDeletion,
     BatchOperationReset,
     BatchOperationResetActivities,
-    BatchOperationSignal,
     BatchOperationTermination,
     BatchOperationUnpauseActivities,
     BatchOperationUpdateActivityOptions,
@@ -30,25 +29,28 @@ from temporalio.api.enums.v1 import (
 )
 from temporalio.api.workflow.v1 import WorkflowExecutionOptions
 from temporalio.api.workflowservice.v1 import (
-    DescribeBatchOperationRequest,
-    DescribeBatchOperationResponse,
     ListBatchOperationsRequest,
     PauseActivityRequest,
-    StartBatchOperationRequest,
     StopBatchOperationRequest,
 )
-from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHandle
+from temporalio.client import Client, WorkflowExecutionStatus
 from temporalio.common import RetryPolicy
 from temporalio.service import RPCStatusCode
 
-from helpers import await_event, execution, kinds, working
+from helpers import await_event, execution, working
 from support.polling import eventually
 from support.rpcs import raises_status
+from support.sdk.batch_operations import (
+    COMPLETED,
+    SIGNAL,
+    counted,
+    described,
+    done,
+    ended,
+    start,
+)
 
-RUNNING = BatchOperationState.BATCH_OPERATION_STATE_RUNNING
-COMPLETED = BatchOperationState.BATCH_OPERATION_STATE_COMPLETED
 FAILED = BatchOperationState.BATCH_OPERATION_STATE_FAILED
-SIGNAL = BatchOperationSignal(signal="add", identity="tester")
 DOZENS = 30
 
 
@@ -101,50 +103,10 @@ async def started(client: Client, name: str, count: int, kind: Any = Gathers) ->
     )
 
 
-async def start(client: Client, name: str, job: str, **fields: Any) -> str:
-    """Starts a job over the runs of a name, unless the fields name others."""
-    job_id = f"{name}-{job}"
-    if not {"executions", "target_executions"} & fields.keys():
-        fields.setdefault("visibility_query", f"WorkflowId STARTS_WITH '{name}'")
-    request = StartBatchOperationRequest(
-        namespace=client.namespace, job_id=job_id, reason="tested", **fields
-    )
-    await client.workflow_service.start_batch_operation(request)
-    return job_id
-
-
-async def described(client: Client, job_id: str) -> DescribeBatchOperationResponse:
-    """A job as it stands."""
-    request = DescribeBatchOperationRequest(namespace=client.namespace, job_id=job_id)
-    return await client.workflow_service.describe_batch_operation(request)
-
-
-async def ended(client: Client, job_id: str) -> DescribeBatchOperationResponse:
-    """A job once it is over."""
-
-    async def over() -> DescribeBatchOperationResponse | None:
-        job = await described(client, job_id)
-        return job if job.state != RUNNING else None
-
-    return await eventually(over, f"the end of {job_id}", timeout=60)
-
-
-async def done(client: Client, name: str, job: str, count: int, **fields: Any) -> None:
-    """Runs a job to its end, which must have worked for so many executions."""
-    over = await ended(client, await start(client, name, job, **fields))
-    counts = (over.total_operation_count, over.complete_operation_count)
-    assert (over.state, *counts, over.failure_operation_count) == (COMPLETED, count, count, 0)
-
-
 async def stop(client: Client, job_id: str) -> None:
     """Stops a job."""
     request = StopBatchOperationRequest(namespace=client.namespace, job_id=job_id, reason="enough")
     await client.workflow_service.stop_batch_operation(request)
-
-
-async def counted(handles: list[WorkflowHandle], kind: str) -> list[int]:
-    """How many events of a type each run has."""
-    return [each.count(kind) for each in await asyncio.gather(*map(kinds, handles))]
 
 
 async def test_signal_cancel_update_terminate_delete(client: Client, name: str) -> None:

@@ -18,12 +18,12 @@ from temporalio.api.workflowservice.v1 import SignalWorkflowExecutionRequest
 from temporalio.client import Client
 from temporalio.common import WorkflowIDConflictPolicy
 from temporalio.service import RPCStatusCode
-from test_batch import SIGNAL, counted, described, done, ended, start
 
 from helpers import await_event, working
 from support.harness import process
 from support.polling import eventually
 from support.rpcs import raises_status
+from support.sdk.batch_operations import SIGNAL, counted, described, done, ended, start
 
 pytestmark = pytest.mark.everspan
 

@@ -7,31 +7,19 @@ from typing import Iterator
 
 import pytest
 import requests
-from google.api import annotations_pb2
 from google.protobuf.descriptor import MethodDescriptor
 from temporalio.api.operatorservice.v1 import service_pb2 as operator
 from temporalio.api.workflowservice.v1 import service_pb2 as workflow
 
+from support.sdk.http_routes import routes
+
 TIMEOUT = 20
-METHODS = ("get", "put", "post", "delete", "patch")
 
 
 def rpcs() -> Iterator[MethodDescriptor]:
     """The RPCs of both services."""
     for file, service in ((workflow, "WorkflowService"), (operator, "OperatorService")):
         yield from file.DESCRIPTOR.services_by_name[service].methods
-
-
-def routes(rpc: MethodDescriptor) -> list[tuple[str, str, str]]:
-    """Method, path and body of each of an RPC's routes."""
-    rule = rpc.GetOptions().Extensions[annotations_pb2.http]
-    found = []
-    for binding in (rule, *rule.additional_bindings):
-        pattern = binding.WhichOneof("pattern")
-        if pattern:
-            assert pattern in METHODS
-            found.append((pattern.upper(), getattr(binding, pattern), binding.body))
-    return found
 
 
 ROUTED = [rpc for rpc in rpcs() if routes(rpc)]

@@ -12,11 +12,11 @@ from temporalio import workflow
 from temporalio.client import Client
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
-from test_reset_delete import Collect
 
 from helpers import await_event, working
 from support.newer_api import Api
 from support.rpcs import reset_request
+from support.sdk.collecting_workflow import Collect
 from support.timing import sized
 
 pytestmark = pytest.mark.everspan

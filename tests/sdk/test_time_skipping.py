@@ -16,7 +16,6 @@ from typing import Any
 
 import grpc
 import pytest
-import test_list_pages as lists
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.empty_pb2 import Empty
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -48,6 +47,7 @@ from temporalio.worker import Worker
 from helpers import working
 from support import harness
 from support.polling import eventually
+from support.sdk import pagination as lists
 
 pytestmark = pytest.mark.everspan
 

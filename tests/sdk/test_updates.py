@@ -10,7 +10,7 @@ import sys
 from datetime import timedelta
 
 import pytest
-from temporalio import activity, workflow
+from temporalio import workflow
 from temporalio.api.enums.v1 import UpdateWorkflowExecutionLifecycleStage as Stage
 from temporalio.api.workflowservice.v1 import UpdateWorkflowExecutionRequest
 from temporalio.client import (
@@ -27,72 +27,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from helpers import await_event, events, execution, kind, kinds, working
 from support.polling import eventually
 from support.rpcs import raises_status
-
-
-@activity.defn
-async def double(number: int) -> int:
-    """Work that takes a task of its own."""
-    return number * 2
-
-
-@workflow.defn
-class Desk:
-    """Adds up; takes updates of every kind."""
-
-    def __init__(self) -> None:
-        self.total = 0
-        self.open = False
-        self.done = False
-
-    @workflow.run
-    async def run(self) -> int:
-        await workflow.wait_condition(lambda: self.done)
-        await workflow.wait_condition(workflow.all_handlers_finished)
-        return self.total
-
-    @workflow.update
-    def add(self, number: int) -> int:
-        self.total += number
-        return self.total
-
-    @add.validator
-    def check_add(self, number: int) -> None:
-        if number < 0:
-            raise ValueError("no negative numbers")
-
-    @workflow.update
-    async def add_later(self, number: int) -> int:
-        await workflow.wait_condition(lambda: self.open)
-        self.total += number
-        return self.total
-
-    @workflow.update
-    async def add_double(self, number: int) -> int:
-        self.total += await workflow.execute_activity(
-            double, number, start_to_close_timeout=timedelta(seconds=10)
-        )
-        return self.total
-
-    @workflow.update
-    async def fail(self) -> None:
-        raise ApplicationError("cannot", type="Cannot")
-
-    @workflow.update
-    async def close(self) -> int:
-        self.done = True
-        return self.total
-
-    @workflow.signal
-    def let_go(self) -> None:
-        self.open = True
-
-    @workflow.signal
-    def finish(self) -> None:
-        self.done = True
-
-    @workflow.query
-    def current(self) -> int:
-        return self.total
+from support.sdk.update_workflow import Desk, double
 
 
 @workflow.defn
@@ -274,7 +209,7 @@ async def test_worker_dies(client: Client, server, name: str, tmp_path: pathlib.
         f"sys.path[:0] = [{str(here)!r}, {str(here.parent)!r}]\n"
         "from temporalio.client import Client\n"
         "from temporalio.worker import UnsandboxedWorkflowRunner, Worker\n"
-        "from test_updates import Desk\n"
+        "from support.sdk.update_workflow import Desk\n"
         "from datetime import timedelta\n"
         "async def main():\n"
         "    client = await Client.connect(sys.argv[1])\n"

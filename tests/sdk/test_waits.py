@@ -11,12 +11,12 @@ from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import DeleteWorkflowExecutionRequest
 from temporalio.client import Client, WorkflowHandle
 from temporalio.workflow import ParentClosePolicy
-from test_nexus import Place, Transfer
 
 from helpers import await_event, working
 from support import harness
 from support.polling import eventually
 from support.rpcs import reset_request
+from support.sdk.nexus_bank import Place, Transfer
 from support.tools import release_0_4
 
 pytestmark = pytest.mark.everspan

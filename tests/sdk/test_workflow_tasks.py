@@ -11,7 +11,7 @@ from datetime import timedelta
 
 import grpc
 import pytest
-from temporalio import activity, workflow
+from temporalio import workflow
 from temporalio.api.enums.v1 import CommandType, TaskQueueKind, WorkflowTaskFailedCause
 from temporalio.api.taskqueue.v1 import TaskQueue
 from temporalio.api.workflowservice.v1 import (
@@ -27,36 +27,9 @@ from temporalio.service import RPCError, RPCStatusCode
 from helpers import await_event, events, execution, kind, kinds, working
 from support.polling import eventually
 from support.rpcs import raises_status
+from support.sdk.stepping_workflow import TIMEOUT, Steps, note
 
 HERE = pathlib.Path(__file__).parent
-TIMEOUT = timedelta(seconds=20)
-
-
-@activity.defn
-async def note(word: str) -> str:
-    return word.upper()
-
-
-@workflow.defn
-class Steps:
-    """One activity a signal."""
-
-    def __init__(self) -> None:
-        self.words: list[str] = []
-
-    @workflow.run
-    async def run(self, count: int) -> list[str]:
-        said = []
-        for n in range(count):
-            await workflow.wait_condition(lambda: len(self.words) > n)
-            said.append(
-                await workflow.execute_activity(note, self.words[n], start_to_close_timeout=TIMEOUT)
-            )
-        return said
-
-    @workflow.signal
-    def word(self, word: str) -> None:
-        self.words.append(word)
 
 
 @workflow.defn(name="Changing")

@@ -9,8 +9,7 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import Any, Callable, Iterator
 
-from test_http_routes import routes
-
+from support.sdk.http_routes import routes
 from surface import RPCS, Rpc
 from tenant import DAY, SERVED, TIMEOUT, Answer, Tenant
 from things import (

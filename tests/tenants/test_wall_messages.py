@@ -8,11 +8,12 @@ from typing import Any, Callable, Iterator
 import grpc
 import pytest
 from temporalio.api.command.v1 import Command
-from temporalio.api.enums.v1 import BatchOperationState, CallbackState, EventType
+from temporalio.api.enums.v1 import BatchOperationState, EventType
 from temporalio.api.workflowservice.v1 import SignalWithStartWorkflowExecutionRequest
 
 from rpc_cases import KINDS, MESSAGES, PLAIN, execution
 from support.polling import until
+from support.tenants.callbacks import by_callback
 from surface import RPCS
 from tenant import Answer, Tenant, World, as_text, new_tag
 from things import CALLBACK_HEADER, OPTIONS, Ids, Things, command
@@ -87,21 +88,6 @@ def command_cases() -> Iterator[Case]:
     for name, build in builds.items():
         ways = {"a workflow": partial(by_command, build)}
         yield Case(name, kinds_in(build) - {"task_queue"}, Things.workflow, ways, acts_later=True)
-
-
-def by_callback(tenant: Tenant, ids: Ids) -> Answer:
-    """A workflow that has the token in a callback closes."""
-    sender = Things(tenant)
-    header = {CALLBACK_HEADER: as_text(ids["callback_token"])}
-    sender.started(completion_callbacks=[{"nexus": {"url": "temporal://system", "header": header}}])
-    sender.respond(command("complete_workflow_execution", result=tenant.payloads))
-    ended = (CallbackState.CALLBACK_STATE_SUCCEEDED, CallbackState.CALLBACK_STATE_FAILED)
-    [callback] = until(
-        lambda: [c for c in sender.describe().callbacks if c.state in ended], "the callback"
-    )
-    return Answer(
-        "OK" if callback.state == ended[0] else "FAILED", str(callback.last_attempt_failure)
-    )
 
 
 def by_completion(path: str, tenant: Tenant, ids: Ids) -> Answer | None:

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from failing_runs import LATE_ATTEMPT, failing_task, task_attempt
 from temporalio.api.history.v1 import History
-from test_wall_messages import by_callback
 
 from rpc_cases import CASES, DENIED, KINDS
 from support.newer_api import Api
+from support.tenants.callbacks import by_callback
 from surface import ADMIN_COMMANDS, admin_methods
 from tenant import Answer, Client, Tenant, World
 from things import Ids, Things
