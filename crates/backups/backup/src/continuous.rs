@@ -130,15 +130,21 @@ impl ContinuousBackup {
     /// # Errors
     /// `UNAVAILABLE` if the meta group has no leader.
     pub async fn status(&self) -> Result<BackupStatus> {
-        let Placement { meta, shards, .. } = &self.context.placement;
-        if !shards.can_hold() || meta.leads() {
+        let Placement { meta, peers, shards, .. } = &self.context.placement;
+        if !shards.can_hold() {
             return Ok(status::describe(&self.context).await);
         }
+        // This node may win the election that it waits for.
         meta.snapshot_if_led().await?;
-        let request = self.context.request(meta.leader(), &BackupPeerRequest::Status, STATUS_MAX);
+        let leader = meta.leader();
+        if leader == peers.me() {
+            return Ok(status::describe(&self.context).await);
+        }
+        let request = self.context.request(leader, &BackupPeerRequest::Status, STATUS_MAX);
         let EncodedStatus(mut status) = request.await?;
         if let Some(store) = self.store().filter(|_| status.store.is_empty()) {
             status.store = store.url().to_owned();
+            status.keep_seconds = self.context.options.keep.as_secs();
             status.detail =
                 format!("node {} coordinates the backup, but {NO_STORE}", status.coordinator);
             status.is_healthy = false;

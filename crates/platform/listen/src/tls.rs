@@ -150,7 +150,13 @@ impl Tls {
             report.add_authorities(&AuthorityExpiry::new(path, &loaded.authorities));
         }
         if let Some(reason) = self.rejected.load().as_deref() {
-            report.warnings.push(format!("cannot use the new certificate {}, and keeps the previous one until it restarts: {reason}", path.display()));
+            let authority = self.files.authority.as_ref();
+            let authority = authority.map(|path| format!(" with {}", path.display()));
+            report.warnings.push(format!(
+                "still uses its previous TLS files, because it cannot use {}{}: {reason}",
+                path.display(),
+                authority.unwrap_or_default()
+            ));
         }
     }
 

@@ -95,7 +95,7 @@ impl WarningFacts<'_> {
     }
 
     fn certificates(&self) -> Vec<HealthFinding> {
-        let next = "replace the files; see docs/operations/security.md";
+        let next = "replace the files before you restart the node; see docs/operations/security.md";
         let mut all = Vec::new();
         for (&node, report) in &self.health.reports {
             for text in report.setup.iter().flat_map(|setup| &setup.certificate_warnings) {
@@ -108,13 +108,14 @@ impl WarningFacts<'_> {
     fn api_keys(&self) -> Vec<HealthFinding> {
         let keys = self.metadata.api_keys.values();
         let mut keys: Vec<_> =
-            keys.filter_map(|key| Some((expires_soon(key, self.now)?, &key.id))).collect();
+            keys.filter_map(|key| Some((expires_soon(key, self.now)?, &key.id, &key.role))).collect();
         keys.sort_unstable();
-        let named = keys.iter().take(KEYS_MAX).map(|(at, id)| {
-            format!("API key {id} expires in {}", everspan_types::stuck::rough(at.since(self.now)))
+        let named = keys.iter().take(KEYS_MAX).map(|(at, id, role)| {
+            let left = everspan_types::stuck::rough(at.since(self.now));
+            format!("API key {id} (role {role}) expires in {left}")
         });
         let total = (keys.len() > KEYS_MAX).then(|| format!("{} API keys expire soon", keys.len()));
-        let next = "give its clients a new key, and revoke the old one";
+        let next = "find it with `everspan keys list`, give its clients a new key, and revoke the old one";
         named.chain(total).map(|summary| warning("api_key", 0, summary, next)).collect()
     }
 
@@ -132,14 +133,15 @@ impl WarningFacts<'_> {
         let zone = groups
             .find_map(|nodes| critical_zone(&nodes.iter().map(zone_of).collect::<Vec<_>>()))?;
         let summary = format!(
-            "zone {zone} holds a majority of some replicas, so its loss would be an outage"
+            "losing zone {zone} would cause an outage, because it holds a majority of replicas"
         );
         Some(warning("zone_majority", 0, summary, "spread the nodes over three zones"))
     }
 
     fn settings(&self) -> Vec<HealthFinding> {
         let reports = self.health.reports.iter().filter(|(node, _)| self.is_member(**node));
-        let mut differing: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
+        let mut differing: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+        let unset = everspan_types::checksum(&String::new());
         for (index, (_, name)) in SharedSetting::ALL.into_iter().enumerate() {
             let mut by_value: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
             for (node, report) in reports.clone() {
@@ -150,8 +152,11 @@ impl WarningFacts<'_> {
                 }
             }
             let total: usize = by_value.values().map(Vec::len).sum();
-            for node in by_value.into_values().filter(|nodes| nodes.len() * 2 <= total).flatten() {
-                differing.entry(node).or_default().push(name);
+            for (value, nodes) in by_value.iter().filter(|(_, nodes)| nodes.len() * 2 <= total) {
+                let note = if *value == unset { " (not set)" } else { "" };
+                for node in nodes {
+                    differing.entry(*node).or_default().push(format!("{name}{note}"));
+                }
             }
         }
         let warnings = differing.into_iter().map(|(node, names)| {
