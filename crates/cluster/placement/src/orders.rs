@@ -212,6 +212,7 @@ mod tests {
             can_write: true,
             is_damaged: false,
             slots: None,
+            details: everspan_shard::ReplicaDetails::default(),
         }
     }
 

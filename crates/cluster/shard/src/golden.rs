@@ -567,6 +567,7 @@ fn golden_shard_answers() {
         can_write: true,
         is_damaged: false,
         slots: Some(Slots { start: 5, end: 90 }),
+        details: crate::ReplicaDetails::default(),
     };
     let page = BacklogPage { offers: offers(), more: Vec::new(), survey: None };
     let sum = RowSum { index: 1, rows: 2, sum: (3, 4), next: None };

@@ -110,7 +110,7 @@ pub use node::{
     archive::ArchiveSurvey,
     client::Shards,
     cuts::CutPosition,
-    members::ReplicaStatus,
+    members::{ReplicaDetails, ReplicaStatus},
     opening::{ReplicaServices, ShardOptions},
     tasks::ShardTasks,
     wire::{ResponseEncoding, request_len, response_len, transmit_request},

@@ -112,7 +112,13 @@ impl HealthFacts {
         for (&node, &state) in &self.members {
             let own = self.of_node(node, state, has_majority);
             if own.is_empty() && self.view.has(node) && behind.contains(&node) {
-                let what = format!("node {node} responds, but its replicas lag");
+                let replicas = self.replicas_of(node);
+                let what = match replicas.iter().filter(|own| own.details.is_copying).count() {
+                    0 => format!("node {node} responds, but its replicas lag"),
+                    count => {
+                        format!("node {node} is copying {count} of its {} shards", replicas.len())
+                    }
+                };
                 let next = "wait while it copies data, and stop no other node; otherwise check its disk and its \
                     network";
                 findings.push(finding(Degraded, "replica_lags", node, what, next));
@@ -152,12 +158,17 @@ impl HealthFacts {
             let Some(wanted) = self.wanted.get(&shard) else { continue };
             // A leader forgets once a second which replicas have caught up.
             let follows = |own: &ReplicaStatus| {
+                // Until it hears from the leader, a replica does not know whether it needs a copy.
+                let lag_max = if own.leader == 0 { 0 } else { LAG_MAX };
                 own.shard == shard
                     && own.committed > 0
-                    && own.committed + LAG_MAX >= leader.committed
+                    && own.committed + lag_max >= leader.committed
             };
+            // The log is trimmed by bytes, so a replica may need a copy although it lacks few entries.
+            let copies = |own: &ReplicaStatus| own.shard == shard && own.details.is_copying;
             let counts = |node: &&u64| {
                 leader.voters.contains(node)
+                    && !self.replicas_of(**node).iter().any(copies)
                     && (leader.caught_up.contains(node)
                         || self.replicas_of(**node).iter().any(follows))
             };

@@ -107,15 +107,17 @@ impl WarningFacts<'_> {
 
     fn api_keys(&self) -> Vec<HealthFinding> {
         let keys = self.metadata.api_keys.values();
-        let mut keys: Vec<_> =
-            keys.filter_map(|key| Some((expires_soon(key, self.now)?, &key.id, &key.role))).collect();
+        let mut keys: Vec<_> = keys
+            .filter_map(|key| Some((expires_soon(key, self.now)?, &key.id, &key.role)))
+            .collect();
         keys.sort_unstable();
         let named = keys.iter().take(KEYS_MAX).map(|(at, id, role)| {
             let left = everspan_types::stuck::rough(at.since(self.now));
             format!("API key {id} (role {role}) expires in {left}")
         });
         let total = (keys.len() > KEYS_MAX).then(|| format!("{} API keys expire soon", keys.len()));
-        let next = "find it with `everspan keys list`, give its clients a new key, and revoke the old one";
+        let next =
+            "find it with `everspan keys list`, give its clients a new key, and revoke the old one";
         named.chain(total).map(|summary| warning("api_key", 0, summary, next)).collect()
     }
 

@@ -35,6 +35,7 @@ fn report(me: u64, states: &[State]) -> RestartReport {
             can_write: true,
             is_damaged: false,
             slots: None,
+            details: everspan_shard::ReplicaDetails::default(),
         };
         report.statuses.insert(node, vec![status]);
         let stop = match state {

@@ -57,6 +57,17 @@ pub struct ReplicaStatus {
     pub is_damaged: bool,
     /// The shard's slots, if some are to move; only a leader knows.
     pub slots: Option<Slots>,
+    /// Empty for other nodes while the cluster has nodes of 0.6.0 or earlier.
+    #[serde(skip)]
+    pub details: ReplicaDetails,
+}
+
+/// The part of a [`ReplicaStatus`] that can grow. Give a new field the next tag.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct ReplicaDetails {
+    /// The replica copies its shard from another node.
+    #[prost(bool, tag = "1")]
+    pub is_copying: bool,
 }
 
 impl ReplicaStatus {
@@ -73,6 +84,7 @@ impl ReplicaStatus {
             can_write,
             is_damaged: s.is_damaged,
             slots: None,
+            details: ReplicaDetails { is_copying: s.is_copying },
         })
     }
 
@@ -141,11 +153,23 @@ impl Shards {
             if node == me {
                 return Some((node, self.local_statuses().await));
             }
-            let request = node_requests::Statuses {};
-            let answer = self.routes().request_node(node, request, STANDINGS_MAX).await;
-            answer.ok().map(|statuses| (node, statuses))
+            Some((node, self.statuses_of(node).await?))
         });
         futures::future::join_all(requests).await.into_iter().flatten().collect()
+    }
+
+    async fn statuses_of(&self, node: u64) -> Option<Vec<ReplicaStatus>> {
+        let routes = self.routes();
+        if !routes.peers().may_send(everspan_types::wire::TAGGED_OPTIONS) {
+            return routes.request_node(node, node_requests::Statuses {}, STANDINGS_MAX).await.ok();
+        }
+        let request = node_requests::DetailedStatuses {};
+        let statuses = routes.request_node(node, request, STANDINGS_MAX).await.ok()?.into_iter();
+        Some(
+            statuses
+                .map(|(status, details)| ReplicaStatus { details: details.0, ..status })
+                .collect(),
+        )
     }
 
     /// True if this node reaches the leader of at least one shard. It asks others only if no replica here knows one.

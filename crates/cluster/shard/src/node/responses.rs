@@ -84,6 +84,13 @@ impl Shards {
                 self.on_usage_changed(node).await;
                 respond::<to::UsageChanged>(Ok(()))
             }
+            NodeRequest::DetailedStatuses {} => {
+                let statuses = self.local_statuses().await.into_iter().map(|status| {
+                    let details = everspan_types::wire::Tagged(status.details);
+                    (status, details)
+                });
+                respond::<to::DetailedStatuses>(Ok(statuses.collect()))
+            }
             NodeRequest::HandOver { shard, to } => {
                 respond::<to::HandOver>(self.hand_over_one(shard, to).await)
             }

@@ -17,6 +17,7 @@ fn cluster(count: u64) -> HealthFacts {
         can_write: true,
         is_damaged: false,
         slots: None,
+        details: everspan_shard::ReplicaDetails::default(),
     };
     HealthFacts {
         members: nodes().map(|node| (node, MemberState::Up)).collect(),
@@ -58,6 +59,18 @@ fn a_missing_replica_degrades_the_cluster() {
     assert_eq!(cluster(3).with(2, |r| r.committed = 7).summary(), "degraded replica_lags:2");
     assert_eq!(cluster(3).with(2, |r| r.can_write = false).summary(), "degraded disk_fails:2");
     assert_eq!(cluster(3).with(2, |r| r.is_damaged = true).summary(), "degraded damaged_rows:2");
+}
+
+#[test]
+fn a_small_lag_is_healthy_unless_it_may_need_a_copy() {
+    let lagging = || cluster(3).with(2, |r| r.committed -= 5);
+    assert_eq!(lagging().summary(), "healthy");
+    assert_eq!(cluster(3).with(2, |r| r.leader = 0).summary(), "healthy");
+    assert_eq!(lagging().with(2, |r| r.leader = 0).summary(), "degraded replica_lags:2");
+    let copying = lagging().with(2, |r| r.details.is_copying = true);
+    let copying = copying.with(1, |r| r.caught_up = [1, 2, 3].into());
+    assert_eq!(copying.summary(), "degraded replica_lags:2");
+    assert_eq!(copying.assess().findings[0].summary, "node 2 is copying 1 of its 1 shards");
 }
 
 #[test]

@@ -89,7 +89,9 @@ impl Frontend {
         let question = wire::from_bytes(question)?;
         let (of, heartbeats) = match question {
             FrontendRequest::Heartbeats(of, heartbeats) => (of, heartbeats),
-            FrontendRequest::Calls(question) => return self.inner.calls.handle_peer_request(question),
+            FrontendRequest::Calls(question) => {
+                return self.inner.calls.handle_peer_request(question);
+            }
             FrontendRequest::Sightings(of) => {
                 let sightings = self.diagnosis().sightings().of(everspan_clock::now(), of);
                 return Ok(wire::to_bytes(&sightings));

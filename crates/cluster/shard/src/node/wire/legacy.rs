@@ -98,7 +98,10 @@ pub(crate) fn for_shard(
 
 /// The same for a request to a node.
 pub(crate) fn for_node(request: &Node, protocol: u8) -> Option<Old> {
-    (protocol < TAGGED_OPTIONS).then(|| match request.clone() {
+    if protocol >= TAGGED_OPTIONS {
+        return None;
+    }
+    Some(match request.clone() {
         Node::MergedList { shards, list } => {
             let SentList { namespace, query, after, limit, .. } = SentList::from(&list);
             Old::MergedList { shards, namespace, query, after, limit }.with_list_order()
@@ -113,6 +116,8 @@ pub(crate) fn for_node(request: &Node, protocol: u8) -> Option<Old> {
         Node::Loads {} => Old::Loads,
         Node::Sizes {} => Old::Sizes,
         Node::Usage { position } => Old::Usage { position },
+        // The sender of a later request checks the protocol.
+        Node::DetailedStatuses {} => return None,
     })
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use everspan_types::{Offer, ShardId, Slots};
+use everspan_types::{Offer, ShardId, Slots, wire::Tagged};
 use everspan_visibility::ListPage;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -12,7 +12,10 @@ use crate::{
         entries::{MergedRows, RangeError},
         survey::NodeLogs,
     },
-    node::{cuts::HoldResponse, members::ReplicaStatus},
+    node::{
+        cuts::HoldResponse,
+        members::{ReplicaDetails, ReplicaStatus},
+    },
     replica::request_types::{HoldStep, ListCall},
     usage::{
         load::{NodeSizes, ShardLoad},
@@ -70,4 +73,6 @@ node_requests! {
     Hold { steps: Vec<(ShardId, HoldStep)> } -> Vec<HoldResponse>;
     /// The first entries of `after + 1..=last`.
     LogRows { shard: ShardId, after: u64, last: u64 } -> Result<MergedRows, RangeError>;
+    /// Like `Statuses`, with the details.
+    DetailedStatuses {} -> Vec<(ReplicaStatus, Tagged<ReplicaDetails>)>;
 }
