@@ -29,6 +29,7 @@ mod structure;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod vacuum;
 
 use std::{
     fs::{self, File},
@@ -37,7 +38,7 @@ use std::{
         OnceLock,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -51,8 +52,12 @@ pub(super) use self::{
     new_database::NewDatabase,
 };
 use self::{
-    open::reader, repair::RepairBackoff, salvage::SalvageReport, scrub::ScrubStep,
+    open::reader,
+    repair::RepairBackoff,
+    salvage::SalvageReport,
+    scrub::ScrubStep,
     structure::PageReader,
+    vacuum::{PageCounts, VacuumPace},
 };
 use super::unsynced;
 use crate::{Error, Ops, Result, Store};
@@ -76,10 +81,6 @@ const TRANSACTION_ROWS: usize = 2_000;
 /// help. The page cache of the operating system is behind it.
 const READERS: usize = 16;
 const READER_CACHE: u64 = 1 << 20;
-/// Most pages that one call of [`Store::tidy`] frees.
-const TIDY_PAGES: i64 = 1024;
-/// Free pages kept for new rows: one in this many pages, and at least the second number.
-const SPARE: (i64, i64) = (8, 256);
 /// Bytes behind the database's last page at which [`Store::tidy`] shortens the file.
 const EXCESS_BYTES: i64 = 1 << 20;
 /// Limit for waiting while another connection recovers the write-ahead log.
@@ -116,6 +117,7 @@ pub struct SqliteStore {
     spare_kinds: OnceLock<&'static [u8]>,
     /// The next write renews the spares first.
     are_spares_due: AtomicBool,
+    vacuum: Mutex<VacuumPace>,
 }
 
 #[derive(Debug)]
@@ -159,6 +161,7 @@ impl SqliteStore {
             changes: Mutex::default(),
             spare_kinds: OnceLock::new(),
             are_spares_due: AtomicBool::new(false),
+            vacuum: Mutex::default(),
         })
     }
 
@@ -436,18 +439,18 @@ impl Store for SqliteStore {
                 writer.query_row(pragma, [], |row| row.get(0)).map_err(|e| self.failed(&e))
             };
             let (free, all) = (count("PRAGMA freelist_count")?, count("PRAGMA page_count")?);
-            // On a full disk, deletions must free space that the log can use too.
             let room =
                 repair::free_bytes(&self.path).ok().and_then(|bytes| i64::try_from(bytes).ok());
-            let spare = (all.min(room.map_or(all, |bytes| bytes / PAGE)) / SPARE.0).max(SPARE.1);
-            let pages = (free - spare).clamp(0, TIDY_PAGES);
+            let counts =
+                PageCounts { all, free, available: room.map_or(all, |bytes| bytes / PAGE) };
+            let pages = self.vacuum.lock().step(Instant::now(), counts);
             if pages > 0 {
                 sql::give_back(&writer, pages).map_err(|e| self.failed(&e))?;
             }
             drop(writer);
             self.shorten_file(db)?;
             self.empty_wal(db)?;
-            Ok(lacks_parity || free - pages > spare)
+            Ok(lacks_parity || counts.excess() > pages)
         })
     }
 

@@ -85,7 +85,7 @@ fn large_values_come_and_go() {
     while store.tidy().unwrap() {}
     drop(store);
     let left = fs::metadata(dir.path().join(FILE)).unwrap().len();
-    assert!(left < ((SPARE.1 + 16) * PAGE) as u64, "{left} bytes are left");
+    assert!(left < ((vacuum::SPARE.1 + 16) * PAGE) as u64, "{left} bytes are left");
 }
 
 #[test]
