@@ -19,6 +19,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner, Worker
 
 from command import Cli
+from support import harness
 from support.harness import binary, run_everspan
 from support.polling import until
 from work import CliTalk, started, status, working
@@ -345,6 +346,14 @@ async def test_a_reset_checks_more_than_a_page_of_runs(own: Cli, name: str) -> N
     point = ["-t", "BuildId", "--build-id", "none"]
     asked = run_everspan(*batch, *point, "--address", own.address, input="")
     assert "105 of 105 runs" in asked.stderr and "were checked" not in asked.stderr, asked.stderr
+
+
+def test_a_high_batch_rate_names_its_cap(own: Cli, name: str) -> None:
+    for rate, is_capped in [("50", False), ("5000", True)]:
+        these = ("-q", f"TaskQueue = '{name}'", "--yes", "--address", own.address)
+        done = harness.run_everspan("workflow", "cancel", *these, "--rps", rate)
+        assert done.returncode == 0
+        assert ("limits.batch_executions_per_second_max" in done.stderr) == is_capped
 
 
 async def test_batch_jobs(own: Cli, cli: Cli, name: str) -> None:

@@ -205,6 +205,14 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         let mut calls: JoinSet<AttemptReport> = JoinSet::new();
         let job_id = name.job_id.as_str();
         info!(job_id, done = progress.done, "a batch operation starts or continues");
+        if requested > most {
+            warn!(
+                job_id,
+                requested,
+                per_second,
+                "limits.batch_executions_per_second_max caps the rate of a batch operation"
+            );
+        }
         loop {
             while let Some(answer) = calls.try_join_next() {
                 answered(&mut job, &order, &mut seen, &mut failures, answer);

@@ -52,6 +52,7 @@ pub(super) async fn start_with_preview(
     }
     let action = action(session, &request, target.yes).await?;
     preview.await;
+    warn_about_rate(target.rps.unwrap_or_default());
     session.confirm(&action, target.yes).await?;
     // The server would run a finished job again under the same ID.
     let describe = api::DescribeBatchOperationRequest {
@@ -66,6 +67,16 @@ pub(super) async fn start_with_preview(
     out.line(&format!("Started batch job {job_id}"))?;
     out.line("The web UI and `temporal batch describe` show its progress")?;
     out.json(&JsonObject::default().text("batchJobId", &job_id).finish())
+}
+
+/// The API does not report the server's limit, so this compares with its default.
+fn warn_about_rate(requested: f32) {
+    let default = everspan_types::Limits::default().batch_executions_per_second_max;
+    if f64::from(requested) > default as f64 {
+        printer::warn(&format!(
+            "the server caps --rps at limits.batch_executions_per_second_max, which is {default} by default"
+        ));
+    }
 }
 
 /// What the job does, and to how many. With `--yes`, a count that fails does not stop the job.
