@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import os
 import pathlib
 import uuid
 
@@ -16,7 +17,9 @@ from nodes import Cluster
 from nodes import cluster as make
 from starts import Load
 from support.cluster.admin import run
+from support.cluster.log_truncation import times
 from support.cluster.signal_workflow import Talk
+from support.newer_api import Api
 from support.polling import until
 from support.timing import sized
 
@@ -115,6 +118,36 @@ async def test_workflows_talk_while_slots_go_back_and_forth(tmp_path: pathlib.Pa
             heard = [[await handle.result() for handle in pair] for pair in pairs]
         assert all(abs(first - second) == 1 for first, second in heard), heard
         assert min(map(min, heard)) > 10, heard
+
+
+async def test_lists_and_counts_succeed_while_full_shards_split(tmp_path: pathlib.Path) -> None:
+    with make(tmp_path) as cluster:
+        client, total = await Client.connect(cluster.nodes[0].address), sized(2_000, 20_000)
+        for first in range(0, total, 100):
+            await asyncio.gather(
+                *(
+                    client.start_workflow("Order", os.urandom(4_000), id=str(n), task_queue="q")
+                    for n in range(first, first + 100)
+                )
+            )
+        # Unlike the SDK, this client does not retry.
+        api = Api(cluster.nodes[1].address)
+        split = asyncio.create_task(asyncio.to_thread(run, cluster, "split"))
+
+        def read() -> None:
+            assert api.call("CountWorkflowExecutions", query="WorkflowId != 'x'").count == total
+            assert len(api.call("ListWorkflowExecutions", page_size=20).executions) == 20
+
+        def transfers() -> int:
+            return sum(times(node, "moving hash slots to another shard") for node in cluster.nodes)
+
+        progress = set()
+        while not split.done():
+            await asyncio.to_thread(read)
+            progress.add(transfers())
+            await asyncio.wait([split], timeout=0.5)
+        assert "8 shards have slots" in split.result()
+        assert len(progress - {0, transfers()}) >= 2, "the reads waited for the end of the split"
 
 
 async def test_what_cannot_split_is_refused(tmp_path: pathlib.Path) -> None:

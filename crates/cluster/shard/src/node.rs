@@ -24,6 +24,7 @@ pub(crate) mod started_tasks;
 mod stuck;
 pub(crate) mod successors;
 pub(crate) mod tasks;
+mod transfer_pauses;
 mod turns;
 mod usage;
 pub(crate) mod wire;

@@ -39,6 +39,7 @@ mod scans;
 mod skipping;
 mod slot_transfer;
 mod supervision;
+pub(crate) mod transfer_pause;
 pub(crate) mod verify;
 mod wakes;
 
@@ -299,6 +300,10 @@ impl<D: Driver> Replica<D> {
             ShardRequest::Archive(call) => return self.archive(at, &call, caller),
             ShardRequest::Notifications(call) => return self.notifications(at, &call, caller),
             ShardRequest::HandOver { to } => return self.hand_over(to, caller),
+            ShardRequest::PauseTransfer => self.readable(at).map(|()| {
+                self.giver.pause.request(at.counted);
+                ShardResponse::Done(())
+            }),
         };
         self.act(Action::Answer(caller, answer));
     }

@@ -3,15 +3,16 @@
 use everspan_types::{
     Error, ShardId, Time,
     golden::{MessageSamples, from_text},
-    wire::{PROTOCOL, PROTOCOL_OLDEST, TAGGED_OPTIONS},
+    wire::{PROTOCOL, PROTOCOL_OLDEST, TAGGED_OPTIONS, Tagged},
 };
 
 use super::{NAMESPACE, RUN};
 use crate::{
+    ReplicaDetails,
     call::{Request, ShardCall, signal_guard},
     node::wire::{
         ReceivedRequest, SentRequest, decode_request, encode_for_node, encode_for_shard,
-        transmit_request,
+        node_requests::NodeRequest, transmit_request,
     },
     replica::message::{FromResponse, ShardRequest, ShardResponse},
     summaries::{overlaps::RunOverlaps, stuck::StuckFacts},
@@ -61,6 +62,11 @@ fn golden_shard_requests() {
     MessageSamples::default()
         .and(sent)
         .and([StuckFacts::default()])
+        .and([
+            SentRequest::Node(NodeRequest::DetailedStatuses {}),
+            SentRequest::new(ShardId(7), &ShardRequest::PauseTransfer, Time::ZERO),
+        ])
+        .and([Tagged(ReplicaDetails { is_copying: true })])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-requests");
 }
 

@@ -187,6 +187,16 @@ impl Shards {
         after: &mut Option<Cursor>,
         limit: usize,
     ) -> Result<ListPage> {
+        self.with_transfers_paused(self.search_all_slots(namespace, query, after, limit)).await
+    }
+
+    async fn search_all_slots(
+        &self,
+        namespace: NamespaceId,
+        query: Arc<Query>,
+        after: &mut Option<Cursor>,
+        limit: usize,
+    ) -> Result<ListPage> {
         let mut merges_on_nodes = self.routes().peers().protocol() >= MERGED_LISTS;
         let mut moving_since = None;
         loop {
@@ -270,6 +280,13 @@ impl Shards {
     /// Sends a request to all shards, and returns each one's slots and reply. Retries if slots moved
     /// meanwhile, since two shards or none may have reported them.
     pub(super) async fn request_from_all_slots<T, F: Future<Output = Result<(Slots, T)>>>(
+        &self,
+        send: impl Fn(ShardId) -> F,
+    ) -> Result<(Vec<(ShardId, Slots)>, Vec<T>)> {
+        self.with_transfers_paused(self.retry_until_all_slots(send)).await
+    }
+
+    async fn retry_until_all_slots<T, F: Future<Output = Result<(Slots, T)>>>(
         &self,
         send: impl Fn(ShardId) -> F,
     ) -> Result<(Vec<(ShardId, Slots)>, Vec<T>)> {

@@ -11,6 +11,7 @@ use crate::{
     replica::{
         Replica,
         message::{Action, Driver, ReplicaContext, RunInput, SelfMessage},
+        transfer_pause::TransferPause,
     },
     store::transfer::TransferStep,
 };
@@ -21,6 +22,8 @@ const SOON: Duration = Duration::from_millis(1);
 const LATER: Duration = Duration::from_millis(3);
 /// Delay before the eviction of runs is retried.
 const EVICT_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a paused transfer checks whether it may continue.
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Longest quiet period before slots are given. Calls wait meanwhile.
 const QUIET_MAX: Duration = Duration::from_millis(200);
 /// How long an order is valid unless it is repeated. The receiver may have failed since.
@@ -42,6 +45,7 @@ pub(crate) struct SlotGiver {
     /// How many runs are being given, and since when their calls wait.
     given: Option<(usize, Duration)>,
     waiting: Vec<(CallId, Request)>,
+    pub(super) pause: TransferPause,
 }
 
 /// An order to give slots. `at` is when the receiver last responded.
@@ -118,6 +122,9 @@ impl<D: Driver> Replica<D> {
         let is_fresh = |order: &TransferOrder| at.counted.saturating_sub(order.at) < ORDER_MAX;
         let order = self.giver.order.filter(|order| is_quiet || is_fresh(order));
         let (slots, to) = begun.or(order.map(|order| (order.slots, order.to)))?;
+        if begun.is_none() && !is_quiet && self.giver.pause.is_active(at.counted) {
+            return Some(PAUSE_CHECK_INTERVAL);
+        }
         match self.shard.give(slots, to) {
             Ok(TransferStep::Done) => {
                 self.giver.order = None;

@@ -123,6 +123,8 @@ macros::shard_requests! {
         Archive(ArchiveCall) -> Archive(ArchiveResponse);
         /// A request of the sender of notifications.
         Notifications(NotificationCall) -> Notifications(NotificationResponse);
+        /// Briefly delays the next transfer of slots, for a read that spans all shards.
+        PauseTransfer -> Done;
     }
 }
 
@@ -142,7 +144,7 @@ pub struct TypedRequest<T> {
     pub(crate) unwrap: fn(ShardResponse) -> Result<T>,
 }
 
-/// The type of a response that is no read's, for callers that have only an [`ShardResponse`].
+/// The type of a response that is no read's, for callers that have only a [`ShardResponse`].
 pub trait FromResponse: Sized {
     /// Unwraps the response.
     ///
