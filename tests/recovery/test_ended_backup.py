@@ -24,8 +24,8 @@ def test_a_restore_without_backup_storage_is_not_promoted_silently(sites: Sites)
     new.start()
     assert warnings(new) == []
     new.does("cluster", "restore", "--from", str(sites.store), "--frozen")
-    assert "backup.to is not set" in new.refuses("cluster", "promote")
-    new.does("cluster", "promote", "--without-fencing")
+    promoted = new.command("cluster", "promote")
+    assert promoted.returncode == 0 and "backup.to is not set" in promoted.stderr
     assert warnings(new) == ["backup_ended"]
 
     [node] = old.members
@@ -36,3 +36,10 @@ def test_a_restore_without_backup_storage_is_not_promoted_silently(sites: Sites)
     node.environment["EVERSPAN_BACKUP_WARN_IF_ENDED"] = "false"
     node.restart()
     assert warnings(old) == []
+
+    old.kill()
+    new.members[0].environment["EVERSPAN_BACKUP_TO"] = str(sites.store)
+    new.members[0].restart()
+    assert new.does("cluster", "promote")["took_backup"]
+    new.await_state("working")
+    assert warnings(new) == []

@@ -110,6 +110,13 @@ async fn count_open(node: &NodeArgs) -> Option<i64> {
     }
 }
 
+async fn has_backup_ended(client: &mut Client) -> bool {
+    let request = everspan_admin_api::GetClusterRequest { allow_single_node: true };
+    let cluster = client.get_cluster(request).await;
+    let health = cluster.ok().and_then(|cluster| cluster.into_inner().health);
+    health.is_some_and(|health| health.warnings.iter().any(|one| one.cause == "backup_ended"))
+}
+
 pub(super) async fn promote(
     client: &mut Client,
     args: &PromoteArgs,
@@ -125,6 +132,12 @@ pub(super) async fn promote(
         }
         progress.say(format!("waiting for this standby: {}\n", escape(&reply.waits_for)));
     };
+    if !reply.former_mode.is_empty() && !reply.took_backup && has_backup_ended(client).await {
+        eprintln!(
+            "warning: backup.to is not set, so this cluster has no backup, and has not fenced the old primary. Keep \
+             that stopped. Set backup.to on all nodes, restart them, and repeat this command"
+        );
+    }
     let mut lost = None;
     let since_nanos = from_rfc3339(&reply.moment).map(Time::as_nanos);
     if since_nanos.is_some() && (reply.took_backup || reply.skipped_manifests > 0) {

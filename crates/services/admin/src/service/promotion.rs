@@ -86,12 +86,6 @@ async fn take_stores(
     mode: ClusterMode,
     accepts_loss: bool,
 ) -> Result<Promoted, GuardError> {
-    if mode == ClusterMode::Frozen && !accepts_loss && service.backup.has_ended() {
-        return Err(refused(
-            "backup.to is not set, so this cluster can neither fence the old primary nor continue its backup. Set \
-             it on all nodes, restart them, and repeat the command. To run without both, add --without-fencing",
-).into());
-    }
     let check_archives = async {
         let archives = if accepts_loss { Vec::new() } else { WantedArchive::all(service, false) };
         for some in archives.chunks(ARCHIVES_AT_ONCE) {
