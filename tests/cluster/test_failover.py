@@ -110,6 +110,9 @@ async def test_callers_who_waited_long_outlive_the_leader(cluster: Cluster) -> N
         for _ in range(12)
     ]
 
+    # The server ends the Python SDK's waits before they get that old.
+    as_go = {"client-name": "temporal-go"}
+
     async def update(workflow_id: str) -> str:
         request = UpdateWorkflowExecutionRequest(namespace="default")
         request.workflow_execution.workflow_id = workflow_id
@@ -117,7 +120,9 @@ async def test_callers_who_waited_long_outlive_the_leader(cluster: Cluster) -> N
         request.request.input.name = "add"
         request.request.input.args.payloads.add(metadata={"encoding": b"json/plain"}, data=b"3")
         # No retry of the SDK's.
-        answer = await client.workflow_service.update_workflow_execution(request, retry=False)
+        answer = await client.workflow_service.update_workflow_execution(
+            request, retry=False, metadata=as_go
+        )
         return answer.outcome.success.payloads[0].data.decode()
 
     async def last_event(workflow_id: str) -> int:
@@ -128,7 +133,7 @@ async def test_callers_who_waited_long_outlive_the_leader(cluster: Cluster) -> N
         )
         request.execution.workflow_id = workflow_id
         service = client.workflow_service
-        answer = await service.get_workflow_execution_history(request, retry=False)
+        answer = await service.get_workflow_execution_history(request, retry=False, metadata=as_go)
         return len(answer.history.events)
 
     updates = [asyncio.create_task(update(handle.id)) for handle in handles]
