@@ -47,7 +47,7 @@ async def same(handle: WorkflowHandle, before: list[HistoryEvent]) -> None:
 
 
 async def settled(handle: WorkflowHandle) -> list[HistoryEvent]:
-    """The events of a run that are in its history for good."""
+    """The events of a run that are permanently in its history."""
     found = await events(handle)
     return [event for event in found if event.task_id > 0]
 
