@@ -15,6 +15,7 @@ from support.polling import eventually
 LAG_BYTES_MAX = 1 << 20
 FORGETFUL = {
     "EVERSPAN_CLUSTER_LAG_BYTES_MAX": str(LAG_BYTES_MAX),
+    "EVERSPAN_CLUSTER_LAG_DISK_BYTES_MAX": "0",
     "EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "200",
 }
 # Does not compress, so it fills the log.

@@ -109,7 +109,7 @@ pub(crate) struct RaftGroup {
     pub(crate) is_fenced: bool,
     /// Leader in the last reported `Follows`; 0 if there is none.
     pub(crate) reported_leader: u64,
-    /// Index up to which every replica has the entries, as the leader reported.
+    /// Index up to which no replica needs the entries, as any leader reported.
     pub(crate) announced_shared: u64,
     /// Ticks since the group was opened, at most [`ELECTION_TICKS`].
     pub(crate) age: usize,
@@ -119,6 +119,14 @@ pub(crate) struct RaftGroup {
     pub(crate) behind: Option<Snapshot>,
     /// Replicas that fetch rows: the index of the rows, and ticks since the last sign.
     pub(crate) fetching: BTreeMap<u64, (u64, usize)>,
+    /// The leader's latest offer of rows, while other groups take this node's turns to copy.
+    pub(crate) deferred_offer: Option<Box<Message>>,
+    /// Those of `fetching` that have begun, with the index of the rows that each has chosen.
+    pub(crate) copying: BTreeMap<u64, u64>,
+    /// Nothing is retained on disk for a replica that lacks this entry.
+    pub(crate) given_up_at: u64,
+    /// For each replica, the first index of the latest retained entries sent to it, and the node's tick then.
+    pub(crate) sent_retained: BTreeMap<u64, (u64, usize)>,
     /// Replicas that answered a heartbeat within [`COUNTED_TICKS`], and the ticks since. raft-rs forgets all answers at
     /// each quorum check.
     pub(crate) answered: BTreeMap<u64, usize>,
@@ -225,6 +233,10 @@ impl RaftGroup {
             is_old: !is_new,
             behind: None,
             fetching: BTreeMap::new(),
+            deferred_offer: None,
+            copying: BTreeMap::new(),
+            given_up_at: 0,
+            sent_retained: BTreeMap::new(),
             answered: BTreeMap::new(),
             is_silent: false,
             is_damaged: false,
@@ -239,7 +251,7 @@ impl RaftGroup {
 
     /// Returns the index up to which the log can be compacted, given that the rows have everything up to
     /// `index`. Normally that is what every replica is known to have. If lagging replicas keep more than
-    /// `bytes_max` of entries, it is more, and those replicas then fetch rows. Entries that a fetching
+    /// `bytes_max` of entries, it is more, and the older ones move to disk. Entries that a fetching
     /// replica needs afterwards are kept while there `is_room`.
     pub(crate) fn compact_index(&self, index: u64, bytes_max: usize, is_room: bool) -> u64 {
         let kept = self.shared_index().max(self.raw.store().index_with(bytes_max));
@@ -247,7 +259,7 @@ impl RaftGroup {
         index.min(kept).min(fetched.unwrap_or(u64::MAX))
     }
 
-    /// Index of the last entry that every replica is known to have.
+    /// Index of the last entry that every replica is known to have, or to get with the rows that it copies.
     pub(crate) fn shared_index(&self) -> u64 {
         if !self.has_peers() {
             return u64::MAX;
@@ -255,7 +267,14 @@ impl RaftGroup {
         if self.raw.raft.state != StateRole::Leader {
             return self.announced_shared;
         }
-        self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0)
+        let copied = |id: &u64| self.copying.get(id).copied().unwrap_or(0);
+        self.raw
+            .raft
+            .prs()
+            .iter()
+            .map(|(id, progress)| progress.matched.max(copied(id)))
+            .min()
+            .unwrap_or(0)
     }
 
     /// Records which replicas are offered rows. The log keeps the entries after these rows. A replica that is
@@ -271,8 +290,16 @@ impl RaftGroup {
     /// Records a sign that a replica is fetching rows. If another leader offered them, their index is
     /// unknown, so the log keeps all entries that it has.
     pub(crate) fn record_fetch_progress(&mut self, node: u64) {
-        let oldest = self.raw.store().before.0;
+        let oldest = self.raw.store().start().0;
         self.fetching.entry(node).or_insert((oldest, 0)).1 = 0;
+    }
+
+    /// Records the index of the rows that a replica copies. It may have accepted an earlier offer than the latest.
+    pub(crate) fn record_copying(&mut self, node: u64, index: u64) {
+        if let Some((at, _)) = self.fetching.get_mut(&node) {
+            *at = index.min(*at);
+            self.copying.insert(node, index);
+        }
     }
 
     /// Counts a tick for replicas that fetch rows. Forgets those that have the rows and most entries since.
@@ -298,6 +325,7 @@ impl RaftGroup {
             let is_close = has_them && !is_offered && progress.matched + CLOSE >= committed;
             !is_late && !is_close
         });
+        self.copying.retain(|node, _| self.fetching.contains_key(node));
         for node in offered {
             self.raw.report_snapshot(node, SnapshotStatus::Failure);
         }
@@ -584,6 +612,16 @@ fn read<F: FileSystem>(
     hard_state.commit = hard_state.commit.max(applied).max(before.0).max(changed);
     let bytes = entries.iter().map(cost).sum();
     let reported = applied;
-    let log = Log { hard_state, conf_state, conf_index, floor, before, entries, bytes, reported };
+    let log = Log {
+        hard_state,
+        conf_state,
+        conf_index,
+        floor,
+        before,
+        entries,
+        bytes,
+        reported,
+        ..Log::default()
+    };
     Ok((log, false))
 }

@@ -117,6 +117,7 @@ pub(crate) enum LogCall {
         group: u64,
         index: u64,
     },
+    SetRetainedBytesMax(u64),
     KeptBytes(oneshot::Sender<usize>),
     Extents {
         kept: Vec<(u64, u64)>,
@@ -163,6 +164,7 @@ pub(crate) struct LogStatus {
     pub(crate) restart_reason: watch::Sender<Option<String>>,
     /// In a cluster, when the current disk operation began; 0 if there is none. See [`moment`].
     pub(crate) at_disk: AtomicU64,
+    pub(crate) retained_bytes: AtomicU64,
 }
 
 /// Milliseconds on a clock of this process, at least 1.
@@ -289,6 +291,17 @@ impl Handle {
             0 => Duration::ZERO,
             since => Duration::from_millis(moment().saturating_sub(since)),
         }
+    }
+
+    /// See [`crate::RaftNode::set_retained_bytes_max`].
+    pub fn set_retained_bytes_max(&self, bytes: u64) {
+        let _ = self.tx.send(LogCall::SetRetainedBytesMax(bytes));
+    }
+
+    /// [`crate::RaftNode::retained_bytes`], up to a second ago.
+    #[must_use]
+    pub fn retained_bytes(&self) -> u64 {
+        self.shared.retained_bytes.load(Ordering::Relaxed)
     }
 
     /// See [`crate::RaftNode::kept_bytes`]. 0 if the log's thread has ended.

@@ -20,8 +20,9 @@
 //! messages from other nodes, and [`RaftNode::take_messages`] returns messages for them. The caller delivers
 //! messages, and may lose some.
 //!
-//! A replica may lack entries that the leader no longer has. It then gets [`LogEvent::Behind`], and the
-//! caller fetches rows from another replica and reports them with [`RaftNode::restored`].
+//! Entries that a replica has missed wait in memory, and then on disk (`node/retention.rs`). If the leader no longer
+//! has them, the replica gets [`LogEvent::Behind`] in its turn (`node/copies.rs`). The caller then fetches rows from
+//! another replica, and reports them with [`RaftNode::restored`].
 //! [`RaftNode::set_members`] sets the wanted members, and the leader changes the membership step by step
 //! (`members.rs`). An idle group sleeps and sends nothing (`node/sleep.rs`). The log keeps entries for a
 //! continuous backup (`node/keeping.rs`). `tests/replicas/` runs three to five replicas under faults.
@@ -57,6 +58,7 @@ mod node;
 mod notes;
 mod outbox;
 mod pace;
+mod retained;
 mod runner;
 mod sinks;
 mod wire;
@@ -76,6 +78,7 @@ pub use node::{
     keeping::{EntryRange, LogExtent, MissingEntries},
     poll::BeforeWrite,
     recover::{OrphanedGroup, SUPERSEDED},
+    retention::RetentionBug,
     write::{LogWrite, WriteOutcome},
 };
 pub use notes::EntryNote;

@@ -8,10 +8,12 @@ use raft::{
     eraftpb::{ConfState, Entry, HardState, Snapshot},
 };
 
+use crate::{group::APPEND_BYTES, retained::RetainedChunk};
+
 /// Approximate memory overhead of a proposal, in bytes.
 pub(crate) const PROPOSAL_OVERHEAD: usize = 128;
 /// Storage for raft-rs. It keeps all entries since the last compaction in memory. The shard's checkpoints
-/// bound them, and so do the limits for lagging replicas and for backups.
+/// bound them, and so do the limits for lagging replicas and for backups. Older entries may be retained on disk.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
     pub(crate) hard_state: HardState,
@@ -27,6 +29,10 @@ pub(crate) struct Log {
     pub(crate) floor: u64,
     /// Index of the last reported entry. The rows include it, or will in a moment.
     pub(crate) reported: u64,
+    /// Compacted entries for lagging replicas. They have no gap, and end at `before`.
+    pub(crate) retained: VecDeque<RetainedChunk>,
+    /// The retained entries that the leader is sending right now.
+    pub(crate) sending: Vec<Entry>,
 }
 
 /// Approximate memory use of an entry, in bytes.
@@ -60,8 +66,48 @@ impl Log {
         self.hard_state.commit = commit;
     }
 
-    /// Drops entries up to `index`.
+    /// Index and term after which the log has all entries, in memory or retained.
+    pub(crate) fn start(&self) -> (u64, u64) {
+        self.retained.front().map_or(self.before, |chunk| chunk.before)
+    }
+
+    pub(crate) fn chunk_with(&self, index: u64) -> Option<&RetainedChunk> {
+        let chunk = self.retained.get(self.retained.partition_point(|chunk| chunk.last.0 < index));
+        chunk.filter(|chunk| chunk.before.0 < index)
+    }
+
+    /// The oldest entries in memory, up to `index`, that have one term and fit into one message.
+    pub(crate) fn next_chunk(&self, index: u64) -> Vec<Entry> {
+        let (term, mut bytes) = (self.entries.front().map(|entry| entry.term), 0);
+        let fits = |entry: &&Entry| {
+            let is_first = bytes == 0;
+            bytes += cost(entry);
+            entry.index <= index && Some(entry.term) == term && (is_first || bytes <= APPEND_BYTES)
+        };
+        self.entries.iter().take_while(fits).cloned().collect()
+    }
+
+    /// Replaces the oldest entries in memory with their copy on disk.
+    pub(crate) fn retain(&mut self, chunk: RetainedChunk) {
+        self.drop_from_memory(chunk.last.0);
+        self.retained.push_back(chunk);
+    }
+
+    /// Drops the retained chunks that end at `index` or earlier.
+    pub(crate) fn release(&mut self, index: u64) {
+        let count = self.retained.partition_point(|chunk| chunk.last.0 <= index);
+        self.retained.drain(..count);
+    }
+
+    /// Drops entries up to `index`. If there are any in memory, it also drops the retained ones.
     pub(crate) fn compact(&mut self, index: u64) {
+        if index > self.before.0 {
+            self.retained.clear();
+        }
+        self.drop_from_memory(index);
+    }
+
+    fn drop_from_memory(&mut self, index: u64) {
         while self.entries.front().is_some_and(|e| e.index <= index) {
             if let Some(e) = self.entries.pop_front() {
                 self.bytes -= cost(&e);
@@ -111,6 +157,7 @@ impl Log {
     pub(crate) fn restore(&mut self, index: u64, term: u64, conf_state: ConfState) {
         self.set_members(conf_state, index);
         self.entries.clear();
+        self.retained.clear();
         self.bytes = 0;
         self.before = (index, term);
         self.reported = index;
@@ -141,8 +188,18 @@ impl Storage for Log {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
+        if self.start().0 < low && low <= self.before.0 && context.can_async() {
+            // `node/retention.rs` decides when to read the disk. Until then, the follower gets empty appends, whose
+            // replies show where its log ends.
+            return Ok(self
+                .sending
+                .iter()
+                .filter(|e| (low..high).contains(&e.index))
+                .cloned()
+                .collect());
+        }
         if low <= self.before.0 {
             return Err(StorageError::Compacted.into());
         }
@@ -165,17 +222,18 @@ impl Storage for Log {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index == self.before.0 {
-            return Ok(self.before.1);
+        if index == self.start().0 {
+            return Ok(self.start().1);
         }
-        if index < self.before.0 {
-            return Err(StorageError::Compacted.into());
+        if index <= self.before.0 {
+            let term = self.chunk_with(index).map(|chunk| chunk.last.1);
+            return term.ok_or_else(|| StorageError::Compacted.into());
         }
         self.at(index).map(|e| e.term).ok_or_else(|| StorageError::Unavailable.into())
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.before.0 + 1)
+        Ok(self.start().0 + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {

@@ -126,7 +126,7 @@ pub struct GroupStatus {
     pub caught_up: BTreeSet<u64>,
     /// True if rows of the replica are damaged; see [`crate::RaftNode::set_damaged`].
     pub is_damaged: bool,
-    /// True while the replica copies rows, because the log no longer has the entries that it lacks.
+    /// True while the replica copies rows or waits to, because the log no longer has the entries that it lacks.
     pub is_copying: bool,
 }
 

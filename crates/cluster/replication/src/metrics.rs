@@ -53,6 +53,17 @@ pub(crate) fn set_memory_bytes(bytes: usize) {
     }
 }
 
+static RETAINED_BYTES: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
+    let help = "Disk space of log entries that are retained for lagging replicas";
+    register_int_gauge!("everspan_log_retained_bytes", help).ok()
+});
+
+pub(crate) fn set_retained_bytes(bytes: u64) {
+    if let Some(gauge) = RETAINED_BYTES.as_ref() {
+        gauge.set(i64::try_from(bytes).unwrap_or(i64::MAX));
+    }
+}
+
 /// Bytes sent to other nodes.
 static SENT_BYTES: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
     let help = "Bytes that the log sent to other nodes, without copies of shards";
@@ -103,6 +114,7 @@ pub(crate) fn register() {
     LazyLock::force(&BATCH_ENTRIES);
     set_stalled(false);
     set_memory_bytes(0);
+    set_retained_bytes(0);
     set_asleep(0);
     add_sent_bytes(0);
 }

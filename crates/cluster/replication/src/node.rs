@@ -1,5 +1,6 @@
 //! The Raft groups of one node, over one log.
 
+mod copies;
 mod incarnations;
 pub(crate) mod keeping;
 mod members;
@@ -7,6 +8,7 @@ mod overlap;
 pub(crate) mod poll;
 pub(crate) mod recover;
 mod replicas;
+pub(crate) mod retention;
 mod scrub;
 mod sleep;
 pub(crate) mod write;
@@ -47,6 +49,7 @@ use crate::{
     log::PROPOSAL_OVERHEAD,
     metrics,
     notes::{EntryNote, EntryNotes},
+    retained::RetainedFiles,
     witness::Witness,
 };
 
@@ -60,7 +63,7 @@ const LAG_BYTES_MAX: usize = 256 << 20;
 /// Smallest share of that limit for one group, in bytes.
 const LAG_BYTES_MIN: usize = 64 << 10;
 /// Factor on that limit while replicas fetch rows, so the log still has the entries that they need
-/// afterwards.
+/// afterwards. It applies only if the disk has less room for them.
 const FETCH_SHARE: usize = 4;
 /// Default number of idle ticks before a group sleeps.
 const SLEEP_TICKS: usize = 20;
@@ -78,8 +81,8 @@ pub struct Config {
     pub file_bytes: u64,
     /// Total size above which the log deletes old files, in bytes; at least `file_bytes`.
     pub purge_bytes: u64,
-    /// Most bytes of entries of all groups kept in memory for lagging replicas. A replica that lacks older
-    /// entries fetches rows. Meanwhile the log keeps up to four times as many bytes.
+    /// Most bytes of entries of all groups kept in memory for lagging replicas. Older entries go to disk: see
+    /// [`RaftNode::set_retained_bytes_max`].
     pub lag_bytes_max: usize,
     /// Most bytes of entries of all groups kept in memory for a continuous backup; 0: none.
     pub kept_bytes_max: usize,
@@ -141,6 +144,8 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     pub(crate) file_bytes: u64,
     pub(crate) lag_bytes_max: usize,
     pub(crate) kept: KeptEntries,
+    retained: RetainedFiles,
+    bug: Option<retention::RetentionBug>,
     pub(crate) notes: EntryNotes,
     /// Bytes of entries in memory at the last [`RaftNode::measure`].
     pub(crate) measured_bytes: usize,
@@ -254,6 +259,8 @@ impl<F: FileSystem> RaftNode<F> {
             file_bytes: config.file_bytes,
             lag_bytes_max: config.lag_bytes_max,
             kept: KeptEntries::new(config.kept_bytes_max),
+            retained: RetainedFiles::new(config.dir.clone()),
+            bug: None,
             notes: EntryNotes::default(),
             measured_bytes: 0,
             groups: BTreeMap::new(),
@@ -472,13 +479,8 @@ impl<F: FileSystem> RaftNode<F> {
                 "group {group} is at entry {reported}, and cannot be compacted up to {index}"
             )));
         }
-        let shared = opened.shared_index();
         opened.checkpointed = index;
-        if opened.has_peers() && opened.raw.raft.state == StateRole::Leader {
-            let others = opened.raw.raft.prs().iter().map(|(node, _)| *node);
-            let others = others.filter(|node| *node != self.id);
-            self.shared_indexes.extend(others.map(|id| (node_of(id), group, shared)));
-        }
+        self.announce_shared_index(group);
         self.compact_within_limit(group);
         Ok(())
     }
@@ -487,7 +489,9 @@ impl<F: FileSystem> RaftNode<F> {
     fn lag_share(&self) -> (usize, bool) {
         let share = self.lag_bytes_max / self.groups.len().max(1);
         let lag_bytes = self.measured_bytes.saturating_sub(self.kept_bytes());
-        let is_room = lag_bytes <= self.lag_bytes_max.saturating_mul(FETCH_SHARE);
+        let fetch_bytes_max = self.lag_bytes_max.saturating_mul(FETCH_SHARE);
+        let is_room =
+            lag_bytes <= fetch_bytes_max && self.retained.bytes_max < fetch_bytes_max as u64;
         (share.max(LAG_BYTES_MIN.min(self.lag_bytes_max)), is_room)
     }
 

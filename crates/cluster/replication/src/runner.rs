@@ -123,6 +123,14 @@ impl Drop for Runner {
     }
 }
 
+/// True if this node's checkpoints lag too far for more entries. The leader sends them again. No commit waits for entries
+/// that are committed already, so they yield first, before this node's own leaders must reject calls.
+fn lacks_room_for(message: &crate::Message, tables: Fill) -> bool {
+    message.entries.last().is_some_and(|last| {
+        tables >= if last.index < message.commit { Fill::Full } else { Fill::Double }
+    })
+}
+
 struct LogDriver<F: FileSystem> {
     node: RaftNode<F>,
     outbox: LogOutbox,
@@ -312,6 +320,7 @@ impl<F: FileSystem + 'static> LogDriver<F> {
                         warn!(group, index, %error, "the log cannot be compacted");
                     }
                 }
+                LogCall::SetRetainedBytesMax(bytes) => self.node.set_retained_bytes_max(bytes),
                 LogCall::KeptBytes(done) => drop(done.send(self.node.kept_bytes())),
                 LogCall::Extents { kept, done } => {
                     kept.into_iter().for_each(|(group, index)| self.node.keep_from(group, index));
@@ -359,6 +368,8 @@ impl<F: FileSystem + 'static> LogDriver<F> {
         let bytes = self.node.measure();
         metrics::set_memory_bytes(bytes);
         self.memory.set(bytes);
+        metrics::set_retained_bytes(self.node.retained_bytes());
+        self.shared.retained_bytes.store(self.node.retained_bytes(), Ordering::Relaxed);
     }
 
     fn receive(&mut self, batch: Bytes) {
@@ -368,11 +379,10 @@ impl<F: FileSystem + 'static> LogDriver<F> {
             Ok(received) => received,
             Err(error) => return warn!(%error, "messages from another node were dropped"),
         };
-        // This node's disk is slower than those of the leaders. They send the entries again.
-        let is_full = budget().fill(Pool::Tables) >= Fill::Double;
+        let fill = budget().fill(Pool::Tables);
         for received in received {
             match received {
-                PeerMessage::Message(_, message) if is_full && !message.entries.is_empty() => {}
+                PeerMessage::Message(_, message) if lacks_room_for(&message, fill) => {}
                 PeerMessage::SharedIndex(group, index) => {
                     self.node.receive_shared_index(group, index)
                 }

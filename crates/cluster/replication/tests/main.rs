@@ -7,5 +7,6 @@ mod keeping;
 mod node;
 mod overlap;
 mod replicas;
+mod retention;
 mod runner;
 mod scrub;

@@ -97,6 +97,8 @@ struct World {
     beats: Vec<(u64, u64, u64, Beat)>,
     /// There are no proposals or other requests.
     is_calm: bool,
+    /// Disk space for the entries of lagging replicas.
+    retained_bytes_max: u64,
     /// Total ticks for which replicas slept.
     slept: u64,
     /// The leader with a lease, and the tick at which it ends.
@@ -152,6 +154,7 @@ impl World {
             network: Vec::new(),
             beats: Vec::new(),
             is_calm: false,
+            retained_bytes_max: [0, 0, 600, 1 << 20][seed as usize % 4],
             slept: 0,
             lease: None,
             transferred_at: 0,

@@ -325,9 +325,12 @@ settings! {
         /// 3 replicas tolerate one failure and 5 tolerate two. 5 needs five nodes, and writes each change to two more
         /// nodes. Use the same value on all nodes. You may change it later.
         replicas: usize = REPLICAS, in 3..=7;
-        /// Memory for changes that offline or slow replicas have not received, in bytes, for all shards together. A
-        /// replica that falls further behind copies its whole shard. Capped at 1/24 of node.memory_bytes.
+        /// Memory for changes that offline or slow replicas have not received, in bytes, for all shards together.
+        /// Older changes move to disk. Capped at 1/24 of node.memory_bytes.
         lag_bytes_max: usize = 256 << 20, in MIB..=64 * GIB;
+        /// Disk space for those older changes, in bytes. A replica that falls further behind copies its whole shard.
+        /// Capped at a tenth of the disk, and at half of the free space above its reserve. 0 uses no disk.
+        lag_disk_bytes_max: u64 = 64 << 30, in 0..=1024 * GIB;
         /// How long a node may be offline, in milliseconds, before the cluster copies its replicas to other nodes, if
         /// there are enough.
         replace_after_ms: Duration = Duration::from_secs(600), in 1_000..=24 * HOUR_MS;

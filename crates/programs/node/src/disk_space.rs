@@ -49,6 +49,11 @@ impl DiskSpace {
         self.free < (self.size / 10).clamp(2 * self.reserve, 20 * self.reserve)
     }
 
+    /// The space that the log may use for lagging replicas, if it uses `retained` bytes now.
+    fn room_to_retain(self, retained: u64) -> u64 {
+        ((self.free + retained).saturating_sub(self.reserve) / 2).min(self.size / 10)
+    }
+
     fn next_check(self) -> Duration {
         let millis = self.free.saturating_sub(self.reserve) / FILL_RATE;
         Duration::from_millis(millis.clamp(CHECK_INTERVAL_MS.0, CHECK_INTERVAL_MS.1))
@@ -80,8 +85,15 @@ async fn has_healthy_majority(placement: &Placement) -> bool {
         && placement.check_spare(me).await.is_ok()
 }
 
-/// Keeps what this node reports about its disk up to date, and never returns. `dir` has the node's data.
-pub(crate) async fn follow(placement: Placement, dir: PathBuf, reserve_setting: u64) {
+/// Keeps what this node reports about its disk up to date, and the limit for retained log entries. It never returns.
+/// `dir` has the node's data.
+pub(crate) async fn follow(
+    placement: Placement,
+    log: everspan_replication::Handle,
+    dir: PathBuf,
+    reserve_setting: u64,
+    retained_bytes_max: u64,
+) {
     let longest = Duration::from_millis(CHECK_INTERVAL_MS.1);
     loop {
         let measured = dir.clone();
@@ -95,6 +107,9 @@ pub(crate) async fn follow(placement: Placement, dir: PathBuf, reserve_setting: 
             sleep(longest).await;
             continue;
         };
+        log.set_retained_bytes_max(
+            space.room_to_retain(log.retained_bytes()).min(retained_bytes_max),
+        );
         placement.peers.set_problem(NodeProblem::DiskFull, space.is_in_reserve());
         placement.peers.set_problem(NodeProblem::DiskLow, space.is_low() && !space.is_in_reserve());
         if can_free && has_healthy_majority(&placement).await {
@@ -108,6 +123,13 @@ pub(crate) async fn follow(placement: Placement, dir: PathBuf, reserve_setting: 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn retained_entries_never_reach_the_reserve() {
+        let room = |free, retained| DiskSpace::new(100_000, free, 1_000).room_to_retain(retained);
+        assert_eq!([room(90_000, 0), room(5_000, 0), room(3_000, 2_000)], [10_000, 2_000, 2_000]);
+        assert_eq!([room(1_000, 2_000), room(900, 0)], [1_000, 0]);
+    }
 
     #[test]
     fn the_warning_comes_well_before_the_reserve() {

@@ -143,11 +143,12 @@ impl<F: FileSystem> RaftNode<F> {
             return self.kept.record_bytes(group, 0);
         };
         let unneeded = opened.compact_index(opened.checkpointed, share, is_room);
-        let (index, log) = (unneeded.min(limit), opened.raw.mut_store());
-        if index > 0 && index >= log.before.0 {
-            log.compact(index);
+        let index = unneeded.min(limit);
+        if index > 0 && index >= opened.raw.store().before.0 {
+            self.evict_entries(group, index);
             self.compactions.insert(group, index);
         }
+        let Some(log) = self.groups.get(&group).map(|opened| opened.raw.store()) else { return };
         let needed = log.entries.iter().rev().take_while(|entry| entry.index > unneeded);
         let kept = if index < unneeded { log.bytes - needed.map(cost).sum::<usize>() } else { 0 };
         self.kept.record_bytes(group, kept);

@@ -112,7 +112,7 @@ impl<F: FileSystem> RaftNode<F> {
                     .filter_map(node)
                     .collect(),
                 is_damaged: group.is_damaged,
-                is_copying: group.behind.is_some(),
+                is_copying: group.behind.is_some() || group.deferred_offer.is_some(),
             }
         };
         self.groups.iter().map(status).collect()

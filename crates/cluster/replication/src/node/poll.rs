@@ -94,6 +94,7 @@ impl<F: FileSystem> RaftNode<F> {
 
     /// Collects the `Ready` of all touched groups; during a write, only of those that lead.
     pub(super) fn collect(&mut self, reported: &mut Vec<(u64, LogEvent)>) {
+        self.send_retained();
         for id in std::mem::take(&mut self.touched) {
             if self.writing.is_some() && !self.is_leading(id) {
                 self.touched.insert(id);

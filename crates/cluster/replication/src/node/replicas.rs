@@ -1,5 +1,5 @@
-//! The part of a [`RaftNode`] that deals with other replicas: Raft messages, the Raft clock, lagging
-//! replicas, and leadership checks.
+//! The part of a [`RaftNode`] that deals with other replicas: Raft messages, the Raft clock, and
+//! leadership checks.
 
 use std::{
     collections::HashMap,
@@ -9,7 +9,7 @@ use std::{
 use everspan_base::incarnation::node_of;
 use raft::{
     StateRole,
-    eraftpb::{Message, MessageType, Snapshot},
+    eraftpb::{Message, MessageType},
 };
 use raft_engine::env::FileSystem;
 
@@ -17,7 +17,6 @@ use super::{PendingInput, RaftNode, members, recover::SUPERSEDED};
 use crate::{
     divergence,
     error::{Error, Result},
-    event::LogEvent,
     group::{APPEND_BYTES, ELECTION_TICKS, RaftGroup},
     log::PROPOSAL_OVERHEAD,
 };
@@ -89,58 +88,6 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(())
     }
 
-    /// Reports `Behind` with the offered rows, unless this replica already has the entries of the snapshot.
-    fn receive_snapshot(&mut self, group: u64, message: Message) -> Result<()> {
-        // The sender leads. Handle its term first, as with a heartbeat.
-        let mut heartbeat = Message { from: message.from, to: message.to, ..Message::default() };
-        heartbeat.set_msg_type(MessageType::MsgHeartbeat);
-        heartbeat.term = message.term;
-        self.step(group, heartbeat)?;
-        let Some(found) = self.groups.get_mut(&group) else { return Ok(()) };
-        let meta = message.get_snapshot().get_metadata();
-        let (index, term, from) = (meta.index, meta.term, node_of(message.from));
-        let log = &found.raw.raft.raft_log;
-        if index <= log.committed || log.match_term(index, term) {
-            // raft-rs answers that it already has these entries.
-            return self.step(group, message);
-        }
-        if message.term == found.raw.raft.term && found.behind.is_none() {
-            found.behind = Some(message.get_snapshot().clone());
-            self.offered.push((group, LogEvent::Behind { index, term, from }));
-        }
-        Ok(())
-    }
-
-    /// Reports that the rows have been copied from another replica as of `index`, as `Behind` requested, and
-    /// are on disk. The group then accepts the entries that follow.
-    pub fn restored(&mut self, group: u64, index: u64) {
-        if self.awaits_write() {
-            return self.waiting.push_back(PendingInput::Restored { group, index });
-        }
-        let Some(found) = self.groups.get_mut(&group) else { return };
-        let is_meant = |s: &mut Snapshot| s.get_metadata().index == index;
-        let Some(snapshot) = found.behind.take_if(is_meant) else { return };
-        if found.broken.is_none() {
-            found.idle_ticks = 0;
-            // A candidate ignores snapshots, so become a follower first.
-            let (term, leader) = (found.raw.raft.term, found.raw.raft.leader_id);
-            if found.raw.raft.state != StateRole::Follower {
-                found.raw.raft.become_follower(term, leader);
-            }
-            found.raw.raft.restore(snapshot);
-            self.touched.insert(group);
-        }
-    }
-
-    /// Records that the replica on another node is still fetching rows.
-    pub fn receive_fetching(&mut self, group: u64, node: u64) {
-        if let Some(found) = self.groups.get_mut(&group)
-            && found.raw.raft.state == StateRole::Leader
-        {
-            found.record_fetch_progress(self.witness.id_of(node));
-        }
-    }
-
     /// The leader of a group, if it is known and another node.
     #[must_use]
     pub fn leader(&self, group: u64) -> Option<u64> {
@@ -157,7 +104,7 @@ impl<F: FileSystem> RaftNode<F> {
     }
 
     /// Passes a peer's message to its group.
-    fn step(&mut self, id: u64, message: Message) -> Result<()> {
+    pub(super) fn step(&mut self, id: u64, message: Message) -> Result<()> {
         self.keep_awake_for(id, &message);
         let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
         let (from, kind) = (message.from, message.get_msg_type());
@@ -180,6 +127,7 @@ impl<F: FileSystem> RaftNode<F> {
         let names_entry = kind == MessageType::MsgHeartbeatResponse && message.log_term > 0;
         if names_entry && group.raw.raft.state == StateRole::Leader {
             group.raw.raft.raft_log.maybe_commit(message.index, message.log_term);
+            group.record_copying(from, message.index);
         }
         // raft-rs panics if a leader does not know what this replica has acknowledged.
         let stepped = catch_unwind(AssertUnwindSafe(|| group.raw.step(message)));
@@ -276,6 +224,7 @@ impl<F: FileSystem> RaftNode<F> {
     pub fn receive_shared_index(&mut self, group: u64, index: u64) {
         if let Some(found) = self.groups.get_mut(&group) {
             found.announced_shared = found.announced_shared.max(index);
+            found.raw.mut_store().release(index);
         }
     }
 
@@ -306,6 +255,8 @@ impl<F: FileSystem> RaftNode<F> {
                     self.touched.insert(*id);
                 }
             }
+            self.admit_copies();
+            self.release_received_entries();
             self.inquire();
             self.lull();
             self.beat();

@@ -33,6 +33,7 @@ impl<F: FileSystem> RaftNode<F> {
         // This write is never empty, so a disk that refuses writes gives an error before the copy.
         self.compactions.entry(0).or_default();
         self.write()?;
+        let mut late = self.drop_expired_chunks();
         self.drop_marked_entries()?;
         // A new thread has no cached block of another log: see `RaftGroup::open`.
         self.guarded(|engine| {
@@ -45,11 +46,10 @@ impl<F: FileSystem> RaftNode<F> {
                 Ok(())
             })
         })?;
-        let mut late = Vec::new();
         for (id, group) in &mut self.groups {
             let mark = std::mem::replace(&mut group.scrub_mark, group.reported_index);
             let mut old = group.raw.store().entries.iter().take_while(|entry| entry.index <= mark);
-            if old.any(|entry| super::keeping::data_of(entry).is_some()) {
+            if old.any(|entry| super::keeping::data_of(entry).is_some()) && !late.contains(id) {
                 late.push(*id);
             }
         }

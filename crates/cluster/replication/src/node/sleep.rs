@@ -126,6 +126,7 @@ impl RaftGroup {
             && self.broken.is_none()
             && !self.is_silent
             && self.behind.is_none()
+            && self.deferred_offer.is_none()
             && self.fetching.is_empty()
             && self.age >= ELECTION_TICKS
     }

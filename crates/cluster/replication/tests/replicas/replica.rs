@@ -17,6 +17,7 @@ impl World {
         let opened = RaftNode::open_with(&config, replica.disk.fs.clone()).and_then(|mut node| {
             let is_removed = matches!(node.trace(GROUP)?, Trace::Removed(_));
             assert!(!is_removed || rows.applied == 0);
+            node.set_retained_bytes_max(self.retained_bytes_max);
             node.add_replica(GROUP, rows, self.founders)?;
             Ok(node)
         });

@@ -43,7 +43,7 @@ impl<D: Driver> Replica<D> {
         let (shard, index) = (self.shard.id, copying.index());
         if self.repair.copy.is_some() {
             warn!(%shard, "the copy of the shard starts again: its source no longer has the log entries written \
-                since. If this repeats, raise node.memory_bytes and cluster.lag_bytes_max");
+                since. If this repeats, check free disk space and cluster.lag_disk_bytes_max on the other nodes");
         }
         info!(%shard, index, from, "copying data from another node");
         self.feeds.clear();

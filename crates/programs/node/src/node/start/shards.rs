@@ -153,11 +153,18 @@ impl StartContext<'_> {
         let oversleep =
             is_cluster.then(crate::health::watch_scheduler).transpose().map_err(no_thread)?;
         let health = oversleep.map(|oversleep| {
-            crate::health::follow(peers.clone(), log, self.data.log_path(), slow_delay, oversleep)
+            crate::health::follow(
+                peers.clone(),
+                log.clone(),
+                self.data.log_path(),
+                slow_delay,
+                oversleep,
+            )
         });
         let (tasks, heartbeats) = (self.tasks.clone(), self.tasks.on(&self.threads.peers));
         let patrol_interval = self.config.storage.patrol_interval_ms;
         let reserve = self.config.storage.reserve_bytes;
+        let retained_bytes_max = self.config.cluster.lag_disk_bytes_max;
         let is_alone = !crate::cluster::names_others(self.config);
         let following = async move {
             if is_alone {
@@ -174,7 +181,13 @@ impl StartContext<'_> {
             tasks.spawn_loop("node usage", node_usage::follow(peers.clone(), dir.clone()));
             tasks.spawn_loop(
                 "disk space",
-                crate::disk_space::follow(placement.clone(), dir.clone(), reserve),
+                crate::disk_space::follow(
+                    placement.clone(),
+                    log,
+                    dir.clone(),
+                    reserve,
+                    retained_bytes_max,
+                ),
             );
             tasks.spawn_loop("worker versions", versions::follow(meta.clone(), shards.clone()));
             tasks.spawn_loop("clock jumps", shards.clone().follow_clock());

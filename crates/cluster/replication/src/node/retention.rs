@@ -1,0 +1,219 @@
+//! Retains on disk the entries that lagging replicas need and that do not fit into memory, and sends them.
+//!
+//! Followers retain them too, so a new leader can send them. A group gives up its lagging replicas when the files reach
+//! their limit, or at a secure deletion. Those replicas copy rows when they return.
+
+use std::collections::BTreeMap;
+
+use everspan_base::incarnation::node_of;
+use raft::{ProgressState, StateRole};
+use raft_engine::env::FileSystem;
+use tracing::warn;
+
+use super::RaftNode;
+use crate::{group::RaftGroup, retained::RetainedChunk};
+
+/// Most chunks on their way to one node. This bounds the memory of a catch-up, and the reads of one poll.
+const CHUNKS_IN_FLIGHT: usize = 4;
+/// Ticks before a lost chunk is sent again. A node drops chunks while its checkpoints lag.
+const RESEND_TICKS: usize = 5;
+/// Ticks between two reports of how far the lagging replicas have come.
+const ANNOUNCE_TICKS: usize = 10;
+
+/// A deliberate bug. Only the simulator plants one, to prove that its checks find it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RetentionBug {
+    /// Retained entries lose their data.
+    LoseData,
+    /// Retained entries are never sent.
+    NeverSend,
+    /// A copy that had to wait never begins.
+    NeverAdmit,
+}
+
+impl RaftGroup {
+    /// No replica needs the entries up to this index. A new leader knows absent ones only from its predecessor.
+    fn unneeded_index(&self) -> u64 {
+        self.shared_index().max(self.announced_shared)
+    }
+
+    fn give_up_lagging(&mut self, group: u64, reason: &str) {
+        warn!(
+            group,
+            reason, "log entries for a lagging replica were dropped, so it must copy its shard"
+        );
+        self.given_up_at = self.raw.store().before.0.max(self.unneeded_index().saturating_add(1));
+        self.raw.mut_store().retained.clear();
+    }
+}
+
+impl<F: FileSystem> RaftNode<F> {
+    /// Sets how much disk space the retained entries may take, in bytes. It is 0 at first.
+    pub fn set_retained_bytes_max(&mut self, bytes: u64) {
+        self.retained.bytes_max = bytes;
+        self.enforce_retention_limit();
+    }
+
+    /// The disk space that retained entries take, in bytes.
+    #[must_use]
+    pub fn retained_bytes(&self) -> u64 {
+        self.retained.bytes()
+    }
+
+    /// For the simulator.
+    pub fn plant_bug(&mut self, bug: RetentionBug) {
+        self.bug = Some(bug);
+    }
+
+    /// Removes a group's entries up to `index` from memory, and retains those that a replica needs.
+    pub(super) fn evict_entries(&mut self, id: u64, index: u64) {
+        while let Some(group) = self.groups.get_mut(&id) {
+            let unneeded = group.unneeded_index();
+            let is_awaited = unneeded >= group.given_up_at || !group.fetching.is_empty();
+            let retains = is_awaited && self.retained.bytes_max > 0;
+            let log = group.raw.mut_store();
+            log.release(unneeded);
+            log.compact(if retains { index.min(unneeded) } else { index });
+            let entries = log.next_chunk(index);
+            let Some(first) = entries.first().map(|entry| entry.index) else { return };
+            match self.retained.write(log.before, entries) {
+                Ok(chunk) => {
+                    if first <= group.scrub_mark {
+                        chunk.set_expiring();
+                    }
+                    log.retain(chunk);
+                }
+                Err(error) => {
+                    log.compact(index);
+                    group.give_up_lagging(id, &error.to_string());
+                }
+            }
+            self.enforce_retention_limit();
+        }
+    }
+
+    /// Running copies lose their entries last, because they would start again.
+    fn enforce_retention_limit(&mut self) {
+        while self.retained.bytes() > self.retained.bytes_max {
+            let ranked = self.groups.iter_mut().filter_map(|(id, group)| {
+                let oldest = group.raw.store().retained.front()?.file_number();
+                Some(((!group.copying.is_empty(), oldest), *id, group))
+            });
+            let Some((_, id, group)) = ranked.min_by_key(|(rank, ..)| *rank) else { return };
+            group.give_up_lagging(
+                id,
+                "they exceed cluster.lag_disk_bytes_max, or their share of the disk",
+            );
+        }
+    }
+
+    /// Drops the files with entries that were committed at the previous secure deletion. Returns the groups that keep
+    /// such files for a copy.
+    pub(super) fn drop_expired_chunks(&mut self) -> Vec<u64> {
+        let mut late = Vec::new();
+        for (id, group) in &mut self.groups {
+            if !group.raw.store().retained.iter().any(RetainedChunk::is_expiring) {
+                continue;
+            }
+            if group.fetching.is_empty() {
+                group.give_up_lagging(*id, "the replica lagged throughout a secure deletion");
+            } else {
+                late.push(*id);
+            }
+        }
+        let chunks = self.groups.values().flat_map(|group| &group.raw.store().retained);
+        chunks.for_each(RetainedChunk::set_expiring);
+        late
+    }
+
+    /// If this replica leads, tells the followers which entries no replica needs.
+    pub(super) fn announce_shared_index(&mut self, id: u64) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        if group.has_peers() && group.raw.raft.state == StateRole::Leader {
+            let shared = group.shared_index();
+            let others = group.raw.raft.prs().iter().filter(|(other, _)| **other != self.id);
+            self.shared_indexes.extend(others.map(|(other, _)| (node_of(*other), id, shared)));
+            self.receive_shared_index(id, shared);
+        }
+    }
+
+    /// Frees the entries that lagging replicas have received. An idle group has no checkpoint that would do it.
+    pub(super) fn release_received_entries(&mut self) {
+        if !self.ticks.is_multiple_of(ANNOUNCE_TICKS) {
+            return;
+        }
+        let (share, _) = self.lag_share();
+        let has_advanced = |group: &RaftGroup| {
+            // Without news, the followers of a busy group would retain entries that all replicas have.
+            let is_useful =
+                group.announced_shared < group.checkpointed || group.raw.store().bytes() > share;
+            is_useful && group.announced_shared < group.shared_index()
+        };
+        let advanced = self.awake.iter().filter(|id| self.groups.get(id).is_some_and(has_advanced));
+        for id in advanced.copied().collect::<Vec<_>>() {
+            self.announce_shared_index(id);
+        }
+    }
+
+    /// Sends the next chunk to followers that have acknowledged all before it.
+    pub(super) fn send_retained(&mut self) {
+        if self.retained.bytes() == 0 || self.bug == Some(RetentionBug::NeverSend) {
+            return;
+        }
+        let (mut in_flight, mut ready) = (BTreeMap::<u64, usize>::new(), Vec::new());
+        for id in &self.awake {
+            let Some(group) = self.groups.get(id) else { continue };
+            let (raft, log) = (&group.raw.raft, group.raw.store());
+            // A new leader may need this follower to commit its first entry.
+            let may_send =
+                raft.state == StateRole::Leader && (self.writing.is_none() || group.leads());
+            if !may_send || group.broken.is_some() || group.is_silent {
+                continue;
+            }
+            for to in group.answered.keys() {
+                let Some(progress) = raft.prs().get(*to) else { continue };
+                let next = progress.matched + 1;
+                if progress.state == ProgressState::Snapshot || log.chunk_with(next).is_none() {
+                    continue;
+                }
+                let (sent, sent_at) = group.sent_retained.get(to).copied().unwrap_or_default();
+                if progress.next_idx == next
+                    && (sent != next || self.ticks >= sent_at + RESEND_TICKS)
+                {
+                    ready.push((sent_at, *id, *to, next));
+                } else if sent == next {
+                    *in_flight.entry(*to).or_default() += 1;
+                }
+            }
+        }
+        ready.sort_unstable();
+        for (_, id, to, next) in ready {
+            let count = in_flight.entry(to).or_default();
+            if *count < CHUNKS_IN_FLIGHT {
+                *count += 1;
+                self.send_chunk(id, to, next);
+            }
+        }
+    }
+
+    fn send_chunk(&mut self, id: u64, to: u64, next: u64) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        let mut entries = match group.raw.store().chunk_with(next).map(RetainedChunk::read) {
+            Some(Ok(entries)) => entries,
+            Some(Err(error)) => return group.give_up_lagging(id, &error.to_string()),
+            None => return,
+        };
+        if self.bug == Some(RetentionBug::LoseData) {
+            entries.iter_mut().for_each(|entry| entry.data.clear());
+        }
+        // While it probes, raft-rs does not record what it has sent.
+        if let Some(progress) = group.raw.raft.mut_prs().get_mut(to) {
+            progress.become_replicate();
+        }
+        group.raw.mut_store().sending = entries;
+        group.raw.raft.send_append(to);
+        group.raw.mut_store().sending = Vec::new();
+        group.sent_retained.insert(to, (next, self.ticks));
+        self.touched.insert(id);
+    }
+}

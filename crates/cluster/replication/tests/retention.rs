@@ -1,0 +1,253 @@
+//! A node that was away gets what it missed from the others' disks, or else copies a few shards at a time.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use everspan_replication::{Config, LogEvent, RaftNode, RowsAt, faulty::FaultyFs, message_len};
+
+use crate::common::{Disk, noise};
+
+const MEMORY_BYTES: usize = 20_000;
+const ENTRY_BYTES: usize = 9_000;
+const AMPLE: u64 = 1 << 30;
+
+struct Member {
+    log: RaftNode<FaultyFs>,
+    /// The committed data of each group.
+    data: BTreeMap<u64, Vec<Bytes>>,
+    /// The index of each group's copy.
+    copies: BTreeMap<u64, u64>,
+    received_bytes: usize,
+    disk: Disk,
+}
+
+struct Cluster {
+    nodes: [Member; 3],
+    groups: u64,
+    /// The node that is cut off, or 0.
+    absent: u64,
+    /// So many of the next messages with entries get lost.
+    losses: usize,
+    seq: u64,
+}
+
+impl Cluster {
+    /// Node 1 leads all groups, and node 3 has just left.
+    fn new(groups: u64, retained_bytes_max: u64) -> Self {
+        let nodes = [1, 2, 3].map(|node_id| {
+            let disk = Disk::new();
+            let config = Config { node_id, lag_bytes_max: MEMORY_BYTES, ..disk.config() };
+            let mut log = RaftNode::open_with(&config, disk.fs.clone()).unwrap();
+            log.set_retained_bytes_max(retained_bytes_max);
+            (1..=groups)
+                .for_each(|group| log.add_replica(group, RowsAt::default(), &[1, 2, 3]).unwrap());
+            Member { log, data: BTreeMap::new(), copies: BTreeMap::new(), received_bytes: 0, disk }
+        });
+        let mut cluster = Self { nodes, groups, absent: 0, losses: 0, seq: 0 };
+        cluster.tick(15);
+        cluster.absent = 3;
+        cluster
+    }
+
+    fn tick(&mut self, ticks: usize) {
+        for _ in 0..ticks {
+            for group in self.copies() {
+                self.nodes.iter_mut().for_each(|node| node.log.receive_fetching(group, 3));
+            }
+            self.nodes.iter_mut().for_each(|node| node.log.tick());
+            while (1..=3).map(|node| self.poll(node)).sum::<usize>() > 0 {}
+        }
+    }
+
+    /// Writes a checkpoint of each commit. Returns the number of messages.
+    fn poll(&mut self, from: u64) -> usize {
+        let node = &mut self.nodes[from as usize - 1];
+        for (group, event) in node.log.poll().unwrap() {
+            match event {
+                LogEvent::Committed { index, data, .. } => {
+                    node.data.entry(group).or_default().push(data);
+                    node.log.compact(group, index).unwrap();
+                }
+                LogEvent::Behind { index, .. } => {
+                    assert_eq!(node.copies.insert(group, index), None)
+                }
+                _ => {}
+            }
+        }
+        let (messages, shared, beats) =
+            (node.log.take_messages(), node.log.take_shared_indexes(), node.log.take_beats());
+        let (count, absent) = (messages.len(), self.absent);
+        let arrives = |to: u64| from != absent && to != absent;
+        for (group, message) in messages.into_iter().filter(|(_, message)| arrives(message.to)) {
+            if self.losses > 0 && !message.entries.is_empty() {
+                self.losses -= 1;
+                continue;
+            }
+            let node = &mut self.nodes[message.to as usize - 1];
+            node.received_bytes += message_len(&message);
+            node.log.receive(group, message).unwrap();
+        }
+        for (to, group, index) in shared.into_iter().filter(|(to, ..)| arrives(*to)) {
+            self.nodes[to as usize - 1].log.receive_shared_index(group, index);
+        }
+        for (to, beat) in beats.into_iter().filter(|(to, _)| arrives(*to)) {
+            self.nodes[to as usize - 1].log.receive_beat(from, &beat);
+        }
+        count
+    }
+
+    fn write(&mut self, leader: usize, entries: usize) {
+        for _ in 0..entries {
+            for group in 1..=self.groups {
+                self.seq += 1;
+                self.nodes[leader - 1].log.propose(group, self.seq, noise(self.seq)).unwrap();
+            }
+            self.tick(1);
+        }
+    }
+
+    fn reconnect(&mut self) {
+        self.absent = 0;
+        self.tick(60);
+    }
+
+    /// The groups that node 3 copies.
+    fn copies(&self) -> Vec<u64> {
+        self.nodes[2].copies.keys().copied().collect()
+    }
+
+    fn finish_copy(&mut self, group: u64) {
+        let index = self.nodes[2].copies.remove(&group).unwrap();
+        let rows = self.nodes[0].data[&group][..index as usize].to_vec();
+        self.nodes[2].data.insert(group, rows);
+        self.nodes[2].log.restored(group, index);
+        self.tick(30);
+    }
+
+    fn retained(&self) -> [u64; 3] {
+        self.nodes.each_ref().map(|node| node.log.retained_bytes())
+    }
+
+    fn assert_caught_up(&self) {
+        assert_eq!((self.copies(), self.retained()), (vec![], [0; 3]));
+        assert!(self.nodes[2].data == self.nodes[1].data);
+    }
+}
+
+#[test]
+fn catching_up_costs_what_was_missed_even_if_messages_get_lost() {
+    for losses in [0, 7] {
+        let mut cluster = Cluster::new(6, AMPLE);
+        cluster.write(1, 50);
+        assert!(cluster.nodes.iter().all(|node| node.log.memory_bytes() <= 6 * MEMORY_BYTES));
+        cluster.losses = losses;
+        cluster.reconnect();
+        cluster.assert_caught_up();
+        let missed = 6 * 50 * ENTRY_BYTES;
+        assert!((missed..missed * 11 / 10).contains(&cluster.nodes[2].received_bytes));
+    }
+}
+
+#[test]
+fn a_new_leader_sends_the_entries_of_several_terms() {
+    let mut cluster = Cluster::new(1, AMPLE);
+    for (leader, next) in [(1, 2), (2, 1)] {
+        cluster.write(leader, 20);
+        cluster.nodes[leader - 1].log.transfer(1, next);
+        cluster.tick(5);
+    }
+    // Node 2 commits nothing until node 3 has caught up.
+    cluster.absent = 1;
+    cluster.tick(60);
+    cluster.write(2, 1);
+    cluster.reconnect();
+    cluster.assert_caught_up();
+}
+
+#[test]
+fn nothing_is_retained_while_all_replicas_keep_up() {
+    let mut cluster = Cluster::new(1, AMPLE);
+    cluster.reconnect();
+    for _ in 0..30 {
+        cluster.write(1, 1);
+        assert_eq!(cluster.retained(), [0; 3]);
+    }
+}
+
+#[test]
+fn a_node_that_stays_away_is_given_up_and_copies_once() {
+    let limit = 40 * ENTRY_BYTES as u64;
+    let mut cluster = Cluster::new(1, limit);
+    for _ in 0..60 {
+        cluster.write(1, 1);
+        assert!(cluster.retained().iter().all(|bytes| *bytes <= limit));
+    }
+    assert_eq!(cluster.retained(), [0; 3]);
+    cluster.reconnect();
+    // Far more than memory holds, and the leader changes during the copy.
+    cluster.write(1, 15);
+    cluster.nodes[0].log.transfer(1, 2);
+    cluster.tick(5);
+    cluster.write(2, 15);
+    cluster.finish_copy(1);
+    cluster.assert_caught_up();
+}
+
+#[test]
+fn a_node_copies_three_shards_at_a_time_and_each_from_a_recent_index() {
+    let mut cluster = Cluster::new(4, 0);
+    cluster.write(1, 10);
+    cluster.nodes.iter_mut().for_each(|node| node.log.set_retained_bytes_max(AMPLE));
+    cluster.reconnect();
+    cluster.write(1, 120);
+    assert_eq!(cluster.copies(), [1, 2, 3]);
+    assert!(cluster.nodes[2].log.statuses().iter().all(|status| status.is_copying));
+    cluster.finish_copy(2);
+    assert!(cluster.nodes[2].copies[&4] > cluster.nodes[2].copies[&1] + 60);
+    [1, 3, 4].into_iter().for_each(|group| cluster.finish_copy(group));
+    cluster.assert_caught_up();
+}
+
+#[test]
+fn only_the_second_secure_deletion_drops_retained_entries() {
+    for scrubs in [1, 2] {
+        let mut cluster = Cluster::new(1, AMPLE);
+        for _ in 0..scrubs {
+            cluster.write(1, 20);
+            assert!(cluster.nodes[0].log.scrub().unwrap().is_empty());
+        }
+        assert_eq!(cluster.retained()[0] == 0, scrubs == 2);
+        cluster.reconnect();
+        assert_eq!(cluster.copies().len(), scrubs - 1);
+    }
+}
+
+#[test]
+fn a_secure_deletion_spares_a_copy_and_reports_that() {
+    let mut cluster = Cluster::new(1, AMPLE);
+    cluster.write(1, 10);
+    cluster.nodes[0].log.set_retained_bytes_max(0);
+    assert_eq!(cluster.retained()[0], 0, "a full disk gets its space back at once");
+    cluster.nodes[0].log.set_retained_bytes_max(AMPLE);
+    cluster.reconnect();
+    for late in [vec![], vec![1]] {
+        cluster.write(1, 20);
+        assert_eq!(cluster.nodes[0].log.scrub().unwrap(), late);
+    }
+    cluster.finish_copy(1);
+    cluster.assert_caught_up();
+}
+
+#[test]
+fn a_file_that_cannot_be_created_costs_only_a_copy() {
+    let mut cluster = Cluster::new(1, AMPLE);
+    let dir = cluster.nodes[0].disk.config().dir;
+    std::fs::rename(&dir, dir.with_extension("moved")).unwrap();
+    cluster.write(1, 4);
+    std::fs::rename(dir.with_extension("moved"), &dir).unwrap();
+    cluster.reconnect();
+    cluster.finish_copy(1);
+    cluster.assert_caught_up();
+}
