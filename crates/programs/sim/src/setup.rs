@@ -50,6 +50,8 @@ pub(crate) struct Setup {
     pub(crate) skew: Duration,
     /// Bytes of log entries that are kept for slow replicas.
     pub(crate) lag_bytes_max: usize,
+    /// Bytes of older entries that are retained for them on disk.
+    pub(crate) retained_bytes_max: u64,
     /// Lost messages between nodes, of a thousand.
     pub(crate) link_loss: u32,
     /// Answers to clients' calls that are lost between nodes besides, of a hundred.
@@ -212,6 +214,7 @@ impl Setup {
             skew: [Duration::ZERO, Duration::from_millis(300)]
                 [usize::from(nodes > 1 && rng.chance(25))],
             lag_bytes_max: [4 << 10, 64 << 10, 256 << 20][rng.below(3)],
+            retained_bytes_max: [0, 32 << 10, 64 << 20][rng.below(3)],
             link_loss: [0, 0, 1, 20][rng.below(4)],
             answer_loss: [0, 0, 20][rng.below(3)],
             link_duplication: [0, 5][rng.below(2)],

@@ -171,6 +171,9 @@ fn simulate(seed: u64, mutation: Option<Mutation>, keeps_lines: bool) -> Report 
     if mutation.is_none() && seed % 16 == 10 {
         setup.lose_disks();
     }
+    if mutation.is_none() && seed % 16 == 12 {
+        setup.any_lag();
+    }
     if mutation.is_none() && seed % 8 == 1 {
         setup.contend(&mut rng);
     }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use everspan_peers::Nodes;
-use everspan_replication::{Config, RaftNode as Log, faulty::FaultyFs};
+use everspan_replication::{Config, RaftNode as Log, RetentionBug, faulty::FaultyFs};
 use everspan_types::{Time, incarnation::replica_id};
 
 use super::{
@@ -103,7 +103,15 @@ impl Machine {
             },
             ..Config::new(self.dir.path().join("log"))
         };
-        Log::open_with(&config, self.fs.clone())
+        let mut log = Log::open_with(&config, self.fs.clone())?;
+        log.set_retained_bytes_max(setup.retained_bytes_max);
+        match setup.mutation {
+            Some(Mutation::LoseRetainedData) => log.plant_bug(RetentionBug::LoseData),
+            Some(Mutation::NeverSendRetained) => log.plant_bug(RetentionBug::NeverSend),
+            Some(Mutation::NeverAdmitCopies) => log.plant_bug(RetentionBug::NeverAdmit),
+            _ => {}
+        }
+        Ok(log)
     }
 
     /// Starts the server with the data on disk.

@@ -168,6 +168,14 @@ mutations! {
     /// Nobody reads the rows that no call needs.
     SkipPatrol: [Redundancy], |s| s.cluster().faults(1_000, &["rows are damaged"]);
 
+    // Lagging replicas.
+    /// Entries that were retained on disk arrive without their data.
+    LoseRetainedData: [EqualReplicas], |s| s.lagging(64 << 20);
+    /// A leader never sends the entries that it has retained on disk.
+    NeverSendRetained: [Progress], |s| s.lagging(64 << 20);
+    /// A copy that had to wait for its turn never begins.
+    NeverAdmitCopies: [Progress], |s| s.lagging(0).many_copies();
+
     // Gray faults.
     /// A dead link gets no relay.
     NeverRelay: [Healing], |s| s.lone_fault(&["a link is down"]);

@@ -81,6 +81,26 @@ impl Setup {
         self.cluster().faults(200, &["rows are damaged"])
     }
 
+    /// A node misses more entries than the others keep in memory.
+    pub(super) fn lagging(&mut self, retained_bytes_max: u64) -> &mut Self {
+        (self.lag_bytes_max, self.retained_bytes_max, self.faults_max) = (1, retained_bytes_max, 1);
+        self.checkpoint_every = Duration::from_millis(200);
+        self.cluster().faults(2_000, &["a node is cut off"])
+    }
+
+    /// More copies overlap than a node runs at a time.
+    pub(super) fn many_copies(&mut self) -> &mut Self {
+        (self.shards, self.workflow_ids) = (12, 50);
+        self.slow_steps()
+    }
+
+    /// Replicas catch up from retained entries or by copies, while leaders change and nodes crash.
+    pub(crate) fn any_lag(&mut self) {
+        let retained_bytes_max = self.retained_bytes_max;
+        self.plain().lagging(retained_bytes_max).many_copies().seconds(20).faults_max = 6;
+        self.faults(3_000, &["a node is cut off", "leaders move", "crash"]);
+    }
+
     pub(super) fn crashes(&mut self) -> &mut Self {
         self.seconds(20).faults(6_000, &["crash", "crash while the log is written"])
     }

@@ -51,6 +51,7 @@ impl Simulation {
         let is_done = is_done && !self.shells().any(|(_, shell)| shell.replica.is_damaged());
         let is_done = is_done && self.driver.is_quiet && self.has_counted_all();
         let is_done = is_done && self.meta_rests() && !self.has_moving_replicas();
+        let is_done = is_done && self.lagging_voters().is_empty();
         if self.setup.has_concurrency_limits
             && let Some(open) =
                 open.as_ref().filter(|_| !self.has_proposals() && !self.has_messages())
@@ -109,8 +110,9 @@ impl Simulation {
                     Check::Progress,
                     format!(
                         "the nodes do not come to rest: calls {calls}, proposals {proposals}, \
-                     messages {messages}, all in its place {}",
-                        self.driver.is_quiet
+                     messages {messages}, all in its place {}, lagging {:?}",
+                        self.driver.is_quiet,
+                        self.lagging_voters()
                     ),
                 );
             }
@@ -138,6 +140,24 @@ impl Simulation {
     /// True if a shard has uncommitted changes, which may still fail.
     fn has_proposals(&self) -> bool {
         self.leaders().is_none_or(|all| all.iter().any(|shell| !shell.replica.is_settled()))
+    }
+
+    /// The shard and the node of each voting replica that runs and lacks committed entries.
+    fn lagging_voters(&self) -> Vec<(u32, u64)> {
+        let statuses = self.machines.iter().flat_map(|machine| {
+            let own = machine.up.iter().flat_map(|up| up.log.statuses());
+            own.filter(|status| status.leader == machine.id)
+        });
+        let leaders: Vec<_> = statuses.collect();
+        let lagging = self.shells().filter(|(machine, shell)| {
+            let applied = shell.replica.shard.store.table.applied();
+            leaders.iter().any(|led| {
+                led.group == u64::from(shell.id)
+                    && led.voters.contains(&machine.id)
+                    && applied < led.committed
+            })
+        });
+        lagging.map(|(machine, shell)| (shell.id, machine.id)).collect()
     }
 
     /// True until the meta group has recorded the end of each move. The last restart must find its rows unchanged.
