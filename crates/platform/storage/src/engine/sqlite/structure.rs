@@ -21,12 +21,16 @@ use super::{
     scrub::{BTREE, FIRST_PAGE, FREE, MAP_ENTRY, ROOT},
 };
 
-/// Most pages of one step.
+/// Most pointer maps that one step searches for pages of trees.
+const STEP_MAPS: usize = 16;
+/// Most pages that one step checks.
 const STEP_PAGES: usize = 128;
 /// SQLite allows no deeper tree.
 const DEPTH_MAX: usize = 20;
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
 const PAGE_BYTES: usize = PAGE as usize;
+/// Pages that one pointer map describes.
+const MAP_PAGES: usize = PAGE_BYTES / MAP_ENTRY;
 /// Bytes of the headers of the write-ahead log, and of each of its frames.
 const WAL_HEADER: u64 = 32;
 const FRAME_HEADER: u64 = 24;
@@ -154,13 +158,31 @@ impl<'a> PageReader<'a> {
         Ok(pages)
     }
 
+    /// The pointer map that describes a page, and the number of its entry there.
+    fn place_in_map(&self, page: usize) -> Option<(usize, usize)> {
+        let after_map = page.saturating_sub(2) % (MAP_PAGES + 1);
+        (after_map > 0 && page <= self.page_count).then(|| (page - after_map, after_map - 1))
+    }
+
+    /// The pages of trees in a range, backwards. It reads each pointer map once.
+    fn tree_pages(&self, pages: std::ops::Range<usize>) -> impl Iterator<Item = io::Result<usize>> {
+        let mut cached = (0, Vec::new());
+        pages.rev().filter_map(move |page| {
+            let (map, at) = self.place_in_map(page)?;
+            if cached.0 != map {
+                match self.read(map) {
+                    Ok(bytes) => cached = (map, bytes),
+                    Err(error) => return Some(Err(error)),
+                }
+            }
+            matches!(cached.1[at * MAP_ENTRY], ROOT | BTREE).then_some(Ok(page))
+        })
+    }
+
     /// The kind and the parent of a page. Zeros for a pointer map, and outside the database.
     fn map_entry(&self, page: usize) -> io::Result<(u8, usize)> {
-        let after_map = page.saturating_sub(2) % (PAGE_BYTES / MAP_ENTRY + 1);
-        if after_map == 0 || page > self.page_count {
-            return Ok((0, 0));
-        }
-        let entry = self.read_part(page - after_map, (after_map - 1) * MAP_ENTRY, MAP_ENTRY)?;
+        let Some((map, at)) = self.place_in_map(page) else { return Ok((0, 0)) };
+        let entry = self.read_part(map, at * MAP_ENTRY, MAP_ENTRY)?;
         Ok((entry[0], number(&entry, 1, WORD).unwrap_or(0)))
     }
 
@@ -181,28 +203,44 @@ impl<'a> PageReader<'a> {
             return Ok((Some(trunk), None));
         }
         let end = end.unwrap_or(usize::MAX).min(self.page_count + 1);
-        let start = end.saturating_sub(STEP_PAGES).max(FIRST_PAGE);
-        for page in start..end {
-            if matches!(self.map_entry(page)?, (ROOT | BTREE, _)) && !self.is_sound(page)? {
+        let start = end.saturating_sub(STEP_MAPS * MAP_PAGES).max(FIRST_PAGE);
+        for (checked, page) in self.tree_pages(start..end).enumerate() {
+            let page = page?;
+            if checked == STEP_PAGES {
+                return Ok((None, Some(page + 1)));
+            }
+            if !self.is_sound(page)? {
                 return Ok((Some(page), None));
             }
         }
         Ok((None, (start > FIRST_PAGE).then_some(start)))
     }
 
-    /// A page of the free list that names a page in use, or one twice. SQLite would write over its rows.
+    /// A page that the free list names twice, or although it is in use. SQLite would write over its rows.
     fn damaged_free_list(&self) -> io::Result<Option<usize>> {
         let word = |bytes: &[u8], index: usize| number(bytes, index * WORD, WORD).unwrap_or(0);
-        let (mut trunk, mut seen) = (word(&self.read(1)?, 8), BTreeSet::new());
+        // The list is in no order. So collect its pages by their pointer maps, and read each map once.
+        let mut listed = BTreeMap::<usize, [u64; MAP_PAGES.div_ceil(64)]>::new();
+        let mut trunk = word(&self.read(1)?, 8);
         while trunk != 0 {
             let bytes = self.read(trunk)?;
             let leaves = (2..).take(word(&bytes, 1)).map(|index| word(&bytes, index));
             for page in [trunk].into_iter().chain(leaves) {
-                if !seen.insert(page) || self.map_entry(page)? != (FREE, 0) {
+                let Some((map, at)) = self.place_in_map(page) else { return Ok(Some(trunk)) };
+                let bits = &mut listed.entry(map).or_default()[at / 64];
+                if *bits >> (at % 64) & 1 == 1 {
                     return Ok(Some(trunk));
                 }
+                *bits |= 1 << (at % 64);
             }
             trunk = word(&bytes, 0);
+        }
+        for (map, bits) in listed {
+            for (at, entry) in self.read(map)?.chunks_exact(MAP_ENTRY).enumerate() {
+                if bits[at / 64] >> (at % 64) & 1 == 1 && entry != [FREE, 0, 0, 0, 0] {
+                    return Ok(Some(map + 1 + at));
+                }
+            }
         }
         Ok(None)
     }
