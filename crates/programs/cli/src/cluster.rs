@@ -12,18 +12,14 @@ mod set_nodes;
 mod slot_progress;
 mod standby;
 mod tables;
+mod verify;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io::Write,
-    process::ExitCode,
-    time::Duration,
-};
+use std::{collections::BTreeMap, io::Write, process::ExitCode, time::Duration};
 
 use everspan_admin_api::{
     Cluster, DrainNodeRequest, GetClusterRequest, GetNewNodeRequest, HealthState,
     ListUnshippedRequest, MergeShardsRequest, NO_CLUSTER, RebalanceRequest, RemoveNodeRequest,
-    RenewShardRequest, Shard, SplitShardsRequest, TransferLeaderRequest, VerifyRowsRequest,
+    RenewShardRequest, Shard, SplitShardsRequest, TransferLeaderRequest,
 };
 use everspan_types::SLOTS;
 use tonic::{Code, Status};
@@ -152,7 +148,7 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
                 .show(&last, || format!("the drill is over: {}\n", drill::described(&last)))?;
             drill::outcome(&last)
         }
-        ClusterCommand::Verify { shard } => verified(args, &mut client, *shard).await,
+        ClusterCommand::Verify { shard } => verify::verified(args, &mut client, *shard).await,
         ClusterCommand::Backup { to } => {
             let manifest = backup::backup(client, to, args.output.is_json()).await?;
             args.output.show(&manifest.info, || backup::described(to, &manifest))
@@ -408,72 +404,6 @@ async fn drained(
         );
         progress.say(line);
         tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// The result of comparing a shard's replicas.
-#[derive(Default, serde::Serialize)]
-struct ReplicaComparison {
-    shard: u32,
-    rows: u64,
-    /// Nodes whose rows are all the same.
-    same: BTreeSet<u64>,
-    /// Nodes with different rows.
-    differ: BTreeSet<u64>,
-    /// Nodes that did not answer for some rows.
-    silent: BTreeSet<u64>,
-}
-
-/// Compares the rows of replicas; an error if some differ.
-async fn verified(
-    args: &ClusterArgs,
-    client: &mut Client,
-    only: Option<u32>,
-) -> Result<(), String> {
-    let cluster = fetch_cluster(client).await?;
-    let shards = cluster.shards.iter().map(|s| s.id).filter(|id| only.is_none_or(|o| o == *id));
-    let shards: Vec<u32> = shards.collect();
-    if shards.is_empty() {
-        return Err(format!("there is no shard {}", only.unwrap_or_default()));
-    }
-    let mut all = Vec::new();
-    for shard in shards {
-        let mut compared = ReplicaComparison { shard, ..ReplicaComparison::default() };
-        let mut from = Vec::new();
-        loop {
-            let skipped = compared.silent.iter().copied().collect();
-            let request = VerifyRowsRequest { shard, from, skipped };
-            let page = client.verify_rows(request).await.map_err(user_message)?.into_inner();
-            compared.rows += page.rows;
-            compared.same.extend(page.same);
-            compared.differ.extend(page.differ);
-            compared.silent.extend(page.silent);
-            if page.next.is_empty() {
-                break;
-            }
-            from = page.next;
-        }
-        compared.same.retain(|n| !compared.differ.contains(n) && !compared.silent.contains(n));
-        if args.output.is_text() {
-            let nodes = |nodes: &BTreeSet<u64>| list(&nodes.iter().copied().collect::<Vec<_>>());
-            let mut line = format!("shard {shard}: {}", counted(compared.rows, "row"));
-            for (what, nodes) in [
-                ("the same on", nodes(&compared.same)),
-                ("OTHERS ON", nodes(&compared.differ)),
-                ("not compared on", nodes(&compared.silent)),
-            ] {
-                if !nodes.is_empty() {
-                    line += &format!(", {what} {nodes}");
-                }
-            }
-            say(&(line + "\n"));
-        }
-        all.push(compared);
-    }
-    args.output.show(&all, String::new)?;
-    match all.iter().filter(|compared| !compared.differ.is_empty()).count() {
-        0 => Ok(()),
-        count => Err(format!("replicas of {} differ", counted(count, "shard"))),
     }
 }
 
