@@ -459,6 +459,11 @@ impl<D: Driver> Replica<D> {
         self.repair.copy.is_some()
     }
 
+    /// Bytes that the running copy has received.
+    pub(crate) fn copied_bytes(&self) -> Option<u64> {
+        self.repair.copy.as_ref().map(everspan_storage::RowCopy::bytes)
+    }
+
     /// True while a checkpoint is being written.
     #[must_use]
     pub fn is_writing(&self) -> bool {

@@ -43,4 +43,6 @@ pub use engine::{
 pub use mem::MemStore;
 pub use row_copy::{Fetch, PageOutcome, RowCopy};
 pub use store::{Error, Ops, Result, Store, conformance};
-pub use table::{Checkpoint, GroupLength, LARGE_ROW_BYTES, ScanPart, Table, past, remove_rows};
+pub use table::{
+    Checkpoint, GroupLength, LARGE_ROW_BYTES, ScanPart, Table, past, remove_rows, remove_some_rows,
+};

@@ -77,24 +77,33 @@ const REMOVE_BATCH: usize = 1_000;
 /// # Errors
 /// If the rows cannot be read or written. Some may be deleted by then; the call can be repeated.
 pub fn remove_rows(store: &dyn Store, shard: ShardId) -> Result<()> {
+    while remove_some_rows(store, shard)? {}
+    Ok(())
+}
+
+/// One step of [`remove_rows`]. Returns true if another must follow.
+///
+/// # Errors
+/// See [`remove_rows`].
+pub fn remove_some_rows(store: &dyn Store, shard: ShardId) -> Result<bool> {
     let (start, end) = (prefixed(shard, &[]), prefixed(ShardId(shard.0.saturating_add(1)), &[]));
     // In descending order, because the applied index has the lowest key.
-    loop {
-        let keys = match store.keys(&start, &end, REMOVE_BATCH, true) {
-            Err(Error::Corrupt(_)) => {
-                store.request_rebuild();
-                store.write(&[])?;
-                store.keys(&start, &end, REMOVE_BATCH, true)?
-            }
-            keys => keys?,
-        };
-        if keys.is_empty() {
-            store.flush()?;
-            return store.restored(&start, &end);
+    let keys = match store.keys(&start, &end, REMOVE_BATCH, true) {
+        Err(Error::Corrupt(_)) => {
+            store.request_rebuild();
+            store.write(&[])?;
+            store.keys(&start, &end, REMOVE_BATCH, true)?
         }
-        let ops: Vec<_> = keys.into_iter().map(|key| (key, None)).collect();
-        store.write(&ops)?;
+        keys => keys?,
+    };
+    if keys.is_empty() {
+        store.flush()?;
+        return store.restored(&start, &end).map(|()| false);
     }
+    let ops: Vec<_> = keys.into_iter().map(|key| (key, None)).collect();
+    store.write(&ops)?;
+    // One large sync at the end would hold up the syncs of the log.
+    store.flush().map(|()| true)
 }
 
 impl Table {
@@ -227,6 +236,12 @@ impl Table {
     #[must_use]
     pub fn changed_bytes(&self) -> usize {
         self.committed_size.added_bytes
+    }
+
+    /// True if a committed change of this row waits for the next checkpoint.
+    #[must_use]
+    pub fn has_changed(&self, key: &[u8]) -> bool {
+        self.committed.contains_key(key)
     }
 
     /// The part of [`Table::memory_bytes`] in rows of [`LARGE_ROW_BYTES`] or more.

@@ -210,6 +210,7 @@ impl Host {
         self.runs_memory.set(replica.runs_bytes());
         self.table_memory.set(replica.shard.store.table.memory_bytes());
         self.feeds_memory.set(replica.feeds_bytes());
+        self.load.record_copy(at.counted, replica.copied_bytes());
         self.act(shared, actions);
     }
 

@@ -66,7 +66,12 @@ fn golden_shard_requests() {
             SentRequest::Node(NodeRequest::DetailedStatuses {}),
             SentRequest::new(ShardId(7), &ShardRequest::PauseTransfer, Time::ZERO),
         ])
-        .and([Tagged(ReplicaDetails { is_copying: true })])
+        .and([Tagged(ReplicaDetails {
+            is_copying: true,
+            copied_bytes: 2,
+            copied_bytes_per_second: 3,
+            stored_bytes: 4,
+        })])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-requests");
 }
 

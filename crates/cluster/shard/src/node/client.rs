@@ -178,7 +178,7 @@ impl Shards {
 
     /// Opens a replica unless this node has it. Returns true if it did.
     pub(super) async fn ensure_replica(&self, id: ShardId) -> Result<bool> {
-        let _alone = self.inner.opening.lock().await;
+        let _alone = self.lock_opening().await;
         if self.addr(id).is_some() {
             return Ok(false);
         }
@@ -238,11 +238,22 @@ impl Shards {
     /// Checks all pages of the node's database, so that rows which damage hides read as damaged. Each pause is
     /// `rest_factor` times as long as the step before it. Returns false if the check or a rebuild fails.
     pub async fn check_structure(&self, rest_factor: u32) -> bool {
+        self.check_structure_from(None, rest_factor, |_| {}).await
+    }
+
+    /// Like [`Shards::check_structure`], but continues at a position that an earlier call passed to `record`, which may block.
+    pub async fn check_structure_from(
+        &self,
+        mut position: Option<usize>,
+        rest_factor: u32,
+        record: impl Fn(Option<usize>) + Clone + Send + 'static,
+    ) -> bool {
         const REST_MAX: Duration = Duration::from_secs(2);
-        let mut position = None;
         loop {
             let (store, began) = (self.store(), tokio::time::Instant::now());
-            match tokio::task::spawn_blocking(move || store.check_structure(position)).await {
+            let record = record.clone();
+            let step = move || store.check_structure(position).inspect(|next| record(*next));
+            match tokio::task::spawn_blocking(step).await {
                 Ok(Ok(None)) => return true,
                 Ok(Ok(next)) => position = next,
                 Ok(Err(error)) => {
@@ -265,6 +276,10 @@ impl Shards {
             Ok(done) => done.map_err(|error| Error::unavailable(error.to_string())),
             Err(_) => Err(Error::unavailable("the node is stopping")),
         }
+    }
+
+    pub(super) async fn lock_opening(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.inner.opening.lock().await
     }
 
     pub(crate) fn sent_members(&self) -> &Mutex<BTreeMap<ShardId, Vec<u64>>> {

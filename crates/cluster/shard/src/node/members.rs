@@ -10,7 +10,7 @@ use std::{
 };
 
 use everspan_replication::{GroupStatus, Members};
-use everspan_storage::{Page, remove_rows};
+use everspan_storage::Page;
 use everspan_types::{Result, ShardId, SlotMove, Slots};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ use tracing::{info, warn};
 
 use crate::{
     actors::Caller,
-    node::{client::Shards, wire::node_requests},
+    node::{client::Shards, transfer_turns::transfers_in_turn, wire::node_requests},
     replica::message::{Input, ShardRequest, requests},
 };
 
@@ -65,9 +65,19 @@ pub struct ReplicaStatus {
 /// The part of a [`ReplicaStatus`] that can grow. Give a new field the next tag.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct ReplicaDetails {
-    /// The replica copies its shard from another node.
+    /// The replica copies its shard from another node, or waits for its turn to.
     #[prost(bool, tag = "1")]
     pub is_copying: bool,
+    /// Bytes that the copy has received.
+    #[prost(uint64, tag = "2")]
+    pub copied_bytes: u64,
+    /// The copy's average speed.
+    #[prost(uint64, tag = "3")]
+    pub copied_bytes_per_second: u64,
+    /// The shard's share of the node's database, estimated from its hash slots; 0 unless the node leads a shard with a
+    /// lagging replica.
+    #[prost(uint64, tag = "4")]
+    pub stored_bytes: u64,
 }
 
 impl ReplicaStatus {
@@ -84,7 +94,7 @@ impl ReplicaStatus {
             can_write,
             is_damaged: s.is_damaged,
             slots: None,
-            details: ReplicaDetails { is_copying: s.is_copying },
+            details: ReplicaDetails { is_copying: s.is_copying, ..ReplicaDetails::default() },
         })
     }
 
@@ -122,6 +132,7 @@ impl Shards {
         let statuses = statuses.into_iter();
         let mut statuses: Vec<ReplicaStatus> =
             statuses.filter_map(|s| ReplicaStatus::new(s, can_write)).collect();
+        self.add_copy_details(&mut statuses);
         // For other shards the map is right, and a request would wake them.
         let moving: BTreeSet<ShardId> = self.moves().iter().flat_map(|m| [m.from, m.to]).collect();
         let requests = statuses.iter_mut().filter(|s| s.leader == me && moving.contains(&s.shard));
@@ -133,6 +144,29 @@ impl Shards {
         });
         futures::future::join_all(requests).await;
         statuses
+    }
+
+    fn add_copy_details(&self, statuses: &mut [ReplicaStatus]) {
+        for ReplicaStatus { shard, details, .. } in
+            statuses.iter_mut().filter(|s| s.details.is_copying)
+        {
+            if let Some(meter) = self.meters().lock().get(shard) {
+                (details.copied_bytes, details.copied_bytes_per_second) =
+                    meter.copy_progress(everspan_clock::counted());
+            }
+        }
+        let me = self.routes().peers().me();
+        if statuses
+            .iter()
+            .any(|s| s.leader == me && s.caught_up.len() < s.voters.len() + s.learners.len())
+        {
+            let (map, bytes) = (self.map().latest().by_shard(), self.store().size_on_disk());
+            let slots = |shard: ShardId| map.get(&shard).map_or(0, |slots| u64::from(slots.len()));
+            let all: u64 = statuses.iter().map(|s| slots(s.shard)).sum();
+            statuses
+                .iter_mut()
+                .for_each(|s| s.details.stored_bytes = bytes * slots(s.shard) / all.max(1));
+        }
     }
 
     /// A page of the rows of this node's replica, whether it leads or not.
@@ -287,10 +321,13 @@ impl Shards {
                 info!(%from, %to, %error, "a transfer of hash slots is waiting for the target shard");
                 return None;
             }
-            addr.do_send(Input::Give { slots, to });
-            Some(())
-        });
-        futures::future::join_all(given).await;
+let bytes = self.meters().lock().get(&from).map_or(0, |meter| meter.bytes());
+Some((bytes, (addr, Input::Give { slots, to })))
+});
+        let ready = futures::future::join_all(given).await.into_iter().flatten().collect();
+        for (addr, order) in transfers_in_turn(ready, everspan_clock::counted()) {
+            addr.do_send(order);
+        }
     }
 
     /// Removes a replica after it was silent for a while.
@@ -312,17 +349,11 @@ impl Shards {
             addr.do_send(Input::Close(Caller::Channel(tx)));
             let _ = rx.await;
         }
-        let store = self.store();
-        let removed = tokio::task::spawn_blocking(move || remove_rows(&*store, id)).await;
-        match removed {
-            Ok(Ok(())) => info!(shard = %id, "removed the replica"),
-            // The rows are removed before the replica is opened again.
-            Ok(Err(error)) => {
-                info!(shard = %id, %error, "records of a removed replica cannot be deleted")
+        let deleted = self.clone().delete_removed_rows(id);
+        tokio::spawn(async move {
+            if deleted.await {
+                info!(shard = %id, "removed the replica");
             }
-            Err(error) => {
-                info!(shard = %id, %error, "records of a removed replica cannot be deleted")
-            }
-        }
+        });
     }
 }

@@ -117,8 +117,7 @@ impl Shards {
             if trace != Trace::Replica && !routes.wanted(id).contains(&me) {
                 if let Trace::Removed(_) = trace {
                     // A crash may have left rows of a removed replica.
-                    remove_rows(&*shards.store(), id)
-                        .map_err(|e| Error::internal(format!("shard {id}: {e}")))?;
+                    tokio::spawn(shards.clone().delete_removed_rows(id));
                 }
                 continue;
             }

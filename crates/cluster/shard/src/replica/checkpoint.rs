@@ -15,10 +15,14 @@ use crate::{
         checkpoint_timer::CheckpointTimer,
         message::{Action, Driver, ReplicaBug, ReplicaContext, ShardResponse},
     },
+    rows::keys,
 };
 
 /// Fewest bytes of rows that are worth an early checkpoint when the node is short of memory.
 pub(super) const EARLY_BYTES_MIN: usize = 128 << 10;
+
+/// How many times larger a checkpoint may be while slots move. A copy pauses at twice the usual size, so not more.
+const TRANSFER_FACTOR: usize = 2;
 
 /// The checkpoints of a replica, and the callers that wait for the last one.
 #[derive(Debug)]
@@ -55,6 +59,9 @@ impl<D: Driver> Replica<D> {
     pub(super) fn checkpoint_if_due(&mut self, at: &ReplicaContext<'_, D>) {
         let bytes = self.shard.store.table.memory_bytes();
         self.checkpoints.timer.observe(at.counted, self.shard.store.table.changed_bytes());
+        if self.shard.store.table.has_changed(keys::SLOT_RECORD) {
+            self.checkpoints.timer.record_transfer();
+        }
         let is_short = |pool| at.driver.fill(pool) >= Fill::Half;
         let is_urgent =
             self.checkpoints.has_failed || is_short(Pool::Tables) || is_short(Pool::Log);
@@ -112,7 +119,9 @@ impl<D: Driver> Replica<D> {
     }
 
     fn is_table_large(&self, at: &ReplicaContext<'_, D>) -> bool {
-        self.shard.store.table.memory_bytes() >= self.options.checkpoint_bytes
+        let factor = if self.checkpoints.timer.is_transferring() { TRANSFER_FACTOR } else { 1 };
+        self.shard.store.table.memory_bytes()
+            >= self.options.checkpoint_bytes.saturating_mul(factor)
             || self.awaits_checkpoint(at)
     }
 

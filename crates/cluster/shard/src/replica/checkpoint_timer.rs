@@ -23,12 +23,13 @@ pub(super) struct CheckpointTimer {
     longest: Duration,
     last_change: Duration,
     changed_bytes: usize,
+    is_transferring: bool,
 }
 
 impl CheckpointTimer {
     /// Starts after a checkpoint, with the longest interval of a leader.
     pub(super) fn new(now: Duration, longest: Duration) -> Self {
-        Self { longest, last_change: now, changed_bytes: 0 }
+        Self { longest, last_change: now, changed_bytes: 0, is_transferring: false }
     }
 
     /// Records the size of all changes since the last checkpoint.
@@ -36,6 +37,16 @@ impl CheckpointTimer {
         if changed_bytes != self.changed_bytes {
             (self.last_change, self.changed_bytes) = (now, changed_bytes);
         }
+    }
+
+    /// Records that slots move to or from the shard. A slot's rows lie all over the table, so each checkpoint would
+    /// rewrite most of its pages.
+    pub(super) fn record_transfer(&mut self) {
+        self.is_transferring = true;
+    }
+
+    pub(super) fn is_transferring(&self) -> bool {
+        self.is_transferring
     }
 
     /// An urgent checkpoint waits only for the shortest interval.
@@ -47,12 +58,28 @@ impl CheckpointTimer {
         is_urgent: bool,
     ) -> bool {
         let is_quiet = now.saturating_sub(self.last_change) >= self.longest / QUIET_DIVISOR;
-        let interval = if is_urgent || is_quiet || self.changed_bytes >= WORTHWHILE_BYTES {
+        let is_worthwhile = self.changed_bytes >= WORTHWHILE_BYTES && !self.is_transferring;
+        let interval = if is_urgent || is_quiet || is_worthwhile {
             (self.longest / SHORTEST_DIVISOR).max(SHORTEST_MIN).min(self.longest)
         } else {
             self.longest
         };
         let factor = if is_leader { 1 } else { FOLLOWER_FACTOR };
         now.saturating_sub(last_checkpoint) >= interval * factor
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_postpones_checkpoints_unless_they_are_urgent() {
+        let (start, now) = (Duration::ZERO, Duration::from_secs(3));
+        let mut timer = CheckpointTimer::new(start, Duration::from_secs(30));
+        timer.observe(now, WORTHWHILE_BYTES);
+        assert!(timer.is_due(now, start, true, false));
+        timer.record_transfer();
+        assert!(!timer.is_due(now, start, true, false) && timer.is_due(now, start, true, true));
     }
 }

@@ -66,12 +66,14 @@ impl CallCounts {
     }
 }
 
-/// Measures the load of a shard on its leader.
+/// Measures the load of a shard on its leader, and the progress of a replica that copies it.
 #[derive(Debug, Default)]
 pub(crate) struct LoadMeter {
     calls: Mutex<CallCounts>,
     open: AtomicI64,
     bytes: AtomicI64,
+    /// When the running copy began, and the bytes that it has received.
+    copy: Mutex<Option<(Duration, u64)>>,
 }
 
 impl LoadMeter {
@@ -80,6 +82,18 @@ impl LoadMeter {
         let mut calls = self.calls.lock();
         calls.advance_to(at);
         calls.now += 1;
+    }
+
+    /// Records the bytes of the running copy, if there is one.
+    pub(crate) fn record_copy(&self, at: Duration, bytes: Option<u64>) {
+        let mut copy = self.copy.lock();
+        *copy = bytes.map(|bytes| (copy.map_or(at, |(began, _)| began), bytes));
+    }
+
+    /// The bytes of the running copy, in total and per second.
+    pub(crate) fn copy_progress(&self, at: Duration) -> (u64, u64) {
+        let (began, bytes) = self.copy.lock().unwrap_or_default();
+        (bytes, (bytes as f64 / at.saturating_sub(began).as_secs_f64().max(0.1)) as u64)
     }
 
     /// Records the number of open executions.
