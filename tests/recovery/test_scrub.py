@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pathlib
+import re
 import secrets
 
 import pytest
@@ -96,3 +97,20 @@ async def test_an_overdue_scrub_removes_what_the_released_server_left(sites: Sit
     node.release, node.environment = release_0_4(), {}
     node.restart()
     await await_listed(site, {"kept", "later"})
+
+
+async def test_an_interrupted_scrub_continues(sites: Sites) -> None:
+    site = sites.site("one", 1, **OFTEN)
+    [node] = site.members
+    site.start()
+    node.stop()
+    assert node.data_dir
+    progress = node.data_dir / "everspan.scrubbing"
+    (node.data_dir / "everspan.scrubbed").write_text("1000\n")
+    # It began in 1970, and has reached page 5 of its second pass.
+    progress.write_text("2 2 5\n")
+    node.environment["EVERSPAN_LOG_LEVEL"] = "info"
+    site.start()
+    took_decades = r"finished secure deletion.*seconds\D+\d{10}"
+    until(lambda: re.search(took_decades, node.log.read_text()), node.tail)
+    until(lambda: not progress.exists(), node.tail)

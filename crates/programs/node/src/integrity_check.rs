@@ -18,6 +18,10 @@ use everspan_types::ShardId;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
+use crate::progress_file::ProgressFile;
+
+/// The file with the position of a running check of pages.
+const PAGE_POSITION: &str = "everspan.checking";
 /// The file with the [`IntegrityCheckPosition`], so that restarts neither postpone a patrol nor begin it again.
 const POSITION: &str = "everspan.patrolled";
 /// Length of a pause, as a multiple of the read before it. A busy shard answers late, and so gets longer pauses.
@@ -68,7 +72,9 @@ pub(crate) async fn run(placement: Placement, dir: PathBuf, interval: Duration) 
     loop {
         position.write(file.clone()).await;
         sleep(interval.saturating_sub(wall().saturating_sub(position.ended))).await;
-        placement.shards.check_structure(REST_FACTOR).await;
+        if position.next == 0 {
+            check_pages(&placement, ProgressFile::new(dir.join(PAGE_POSITION))).await;
+        }
         let mut bytes = 0;
         let last = placement.routes.shards().last().map_or(0, |shard| shard.0);
         for next in position.next..=last {
@@ -86,6 +92,15 @@ pub(crate) async fn run(placement: Placement, dir: PathBuf, interval: Duration) 
         info!(bytes, "the integrity check has ended");
         position = rested();
     }
+}
+
+async fn check_pages(placement: &Placement, progress: ProgressFile) {
+    let from = progress.read().map(|[page]| page);
+    let record = move |next: Option<usize>| match next {
+        Some(page) => progress.record(std::time::Instant::now(), &[page]),
+        None => progress.remove(),
+    };
+    placement.shards.check_structure_from(from, REST_FACTOR, record).await;
 }
 
 /// Returns the bytes that it read.

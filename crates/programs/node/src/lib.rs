@@ -35,6 +35,7 @@ mod node;
 mod node_usage;
 pub mod panics;
 pub mod privacy;
+mod progress_file;
 mod recover;
 mod reincarnation;
 mod restart;

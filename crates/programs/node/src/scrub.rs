@@ -23,10 +23,12 @@ use everspan_replication::Handle;
 use everspan_storage::Store;
 use tracing::{info, warn};
 
-use crate::node_usage;
+use crate::{node_usage, progress_file::ProgressFile};
 
 /// The file with the start of the last complete scrub, in milliseconds since 1970. Restarts postpone none.
 const STAMP: &str = "everspan.scrubbed";
+/// The file with the start of a running scrub in seconds since 1970, its pass, and its position.
+const PROGRESS: &str = "everspan.scrubbing";
 /// Time for checkpoints, replicas and the backup to take old entries. Also the delay after a failure.
 const GRACE_MAX: Duration = Duration::from_secs(600);
 /// Length of a pause, as a multiple of the step before it.
@@ -101,12 +103,25 @@ impl Scrubber {
         while wall().checked_sub(last).is_some_and(|age| age < self.interval) {
             self.pause(self.grace())?;
         }
-        let began = wall();
-        self.scrub_files()?;
+        let progress = ProgressFile::new(self.dir.join(PROGRESS));
+        let saved = progress
+            .read()
+            .map(|[began, pass, page]| (Duration::from_secs(began as u64), pass, Some(page)));
+        let saved = saved.filter(|(began, ..)| (last..=wall()).contains(began));
+        let (began, pass, position) = saved.unwrap_or((wall(), 1, None));
+        let record =
+            |pass, page| progress.record(Instant::now(), &[began.as_secs() as usize, pass, page]);
+        // A restart makes the log forget its first pass.
+        self.step(|| self.scrub_log())?;
+        if pass == 1 {
+            self.scrub_database(position, |page| record(1, page))?;
+        }
         self.pause(self.grace())?;
         // Now the log drops what was committed at the first pass. In the database, a write between two steps may have
         // moved old bytes to a page that was done.
-        let groups = self.scrub_files()?;
+        let groups = self.step(|| self.scrub_log())?;
+        self.scrub_database(position.filter(|_| pass == 2), |page| record(2, page))?;
+        progress.remove();
         if groups.is_empty() {
             info!(
                 seconds = wall().saturating_sub(began).as_secs(),
@@ -121,18 +136,15 @@ impl Scrubber {
         Some(began)
     }
 
-    /// Returns the groups that keep old entries.
-    fn scrub_files(&self) -> Option<Vec<u64>> {
-        let groups = self.step(|| self.scrub_log())?;
-        let mut position = None;
+    fn scrub_database(&self, mut position: Option<usize>, record: impl Fn(usize)) -> Option<()> {
         loop {
             position = self.step(|| self.database.scrub(position).map_err(|e| e.to_string()))?;
-            if position.is_none() {
-                return Some(groups);
-            }
+            let Some(page) = position else { return Some(()) };
+            record(page);
         }
     }
 
+    /// Returns the groups that keep old entries.
     fn scrub_log(&self) -> Result<Vec<u64>, String> {
         let needed = 2 * budget().used(Pool::Log) as u64 + SPARE_BYTES;
         if node_usage::disk(&self.dir).is_some_and(|(_, free)| free < needed) {
