@@ -4,15 +4,20 @@ and is then as good as any other."""
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import pathlib
+import re
 from collections.abc import Iterator
 
 import pytest
+import requests
 from temporalio.client import Client
 
 from nodes import Cluster
 from nodes import cluster as make
+from support.cluster.disk_faults import empty
 from support.cluster.log_truncation import FORGETFUL, fill, let_go, times
+from support.cluster.narrow_links import spawn_narrow
 from support.polling import until
 from support.timing import long_case
 
@@ -60,3 +65,38 @@ async def test_a_node_that_was_away_copies_rows(forgetful: Cluster, crash: bool)
         assert description.id == i
     found = {w.id async for w in client.list_workflows("WorkflowType = 'Kept'")}
     assert found == set(ids)
+
+
+async def test_a_slow_copy_shows_its_progress_and_outlasts_the_writes(
+    tmp_path: pathlib.Path,
+) -> None:
+    retaining = FORGETFUL | {"EVERSPAN_CLUSTER_LAG_DISK_BYTES_MAX": str(1 << 30)}
+    progress = re.compile(
+        r"ode 3 is copying .*: it has [\d.]+ MB of about [\d.]+ MB, about .* left"
+    )
+    with make(tmp_path, environment=retaining) as cluster, contextlib.ExitStack() as proxies:
+        one, two, three = cluster.nodes
+        await fill(one, 2_000)
+        empty(three)
+        await spawn_narrow(cluster, proxies, 700_000)
+
+        def status() -> str:
+            return cluster.command("status").stdout
+
+        def page() -> str:
+            html = {"Accept": "text/html"}
+            return requests.get(
+                f"http://{one.http}/ui/default/cluster", headers=html, timeout=30
+            ).text
+
+        def retained() -> list[float]:
+            return [node.metric("everspan_log_retained_bytes") for node in (one, two)]
+
+        await asyncio.to_thread(until, lambda: progress.search(status()), status)
+        await asyncio.to_thread(until, lambda: progress.search(page()), page)
+        # Memory holds 1 MB of these 6.
+        await fill(one, 1_200)
+        await asyncio.to_thread(until, three.is_ready, three.tail)
+        await asyncio.to_thread(until, lambda: retained() == [0, 0], status)
+        assert times(three, "copying data from another node") <= cluster.shards
+        (await asyncio.to_thread(cluster.command, "verify")).check_returncode()

@@ -10,7 +10,7 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 38] = [
+const SHOWN: [&str; 39] = [
     "AddedSubscription",
     "ApiKey",
     "ArchiveContents",
@@ -33,6 +33,7 @@ const SHOWN: [&str; 38] = [
     "HealthFinding",
     "KnownDrill",
     "Limits",
+    "NamespaceDeletion",
     "NamespaceLimits",
     "NewNode",
     "Node",

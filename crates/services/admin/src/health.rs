@@ -2,6 +2,7 @@
 //!
 //! `everspan cluster status`, the web UI, the metric, the log and the shedding of connections all use this one result.
 
+mod copies;
 #[cfg(test)]
 mod tests;
 
@@ -112,13 +113,7 @@ impl HealthFacts {
         for (&node, &state) in &self.members {
             let own = self.of_node(node, state, has_majority);
             if own.is_empty() && self.view.has(node) && behind.contains(&node) {
-                let replicas = self.replicas_of(node);
-                let what = match replicas.iter().filter(|own| own.details.is_copying).count() {
-                    0 => format!("node {node} responds, but its replicas lag"),
-                    count => {
-                        format!("node {node} is copying {count} of its {} shards", replicas.len())
-                    }
-                };
+                let what = copies::describe_lag(node, &self.replicas);
                 let next = "wait while it copies data, and stop no other node; otherwise check its disk and its \
                     network";
                 findings.push(finding(Degraded, "replica_lags", node, what, next));

@@ -17,6 +17,7 @@ mod archive_owner;
 mod backup_status;
 mod cluster_status;
 mod concurrency;
+mod deletions;
 mod drill;
 mod health_watch;
 mod import;

@@ -72,6 +72,13 @@ pub(super) fn status(cluster: &Cluster) -> String {
         rows.insert(0, cells(["cluster", &format!("a single node ({})", cluster.id)]));
     }
     rows.splice(0..0, health(cluster));
+    for deletion in &cluster.namespace_deletions {
+        let left = deletion.runs_left.map(|runs| format!(": {} left", counted(runs, "run")));
+        rows.push(cells([
+            "deleting",
+            &format!("namespace {}{}", deletion.namespace, left.unwrap_or_default()),
+        ]));
+    }
     if !cluster.faults.is_empty() {
         rows.push(cells(["faults", &cluster.faults]));
     }

@@ -71,6 +71,13 @@ fn a_small_lag_is_healthy_unless_it_may_need_a_copy() {
     let copying = copying.with(1, |r| r.caught_up = [1, 2, 3].into());
     assert_eq!(copying.summary(), "degraded replica_lags:2");
     assert_eq!(copying.assess().findings[0].summary, "node 2 is copying 1 of its 1 shards");
+    let sized = copying.with(1, |r| r.details.stored_bytes = 2_000_000_000).with(2, |r| {
+        (r.details.copied_bytes, r.details.copied_bytes_per_second) = (500_000_000, 50_000_000);
+    });
+    assert_eq!(
+        sized.assess().findings[0].summary,
+        "node 2 is copying 1 of its 1 shards: it has 500.0 MB of about 2.0 GB, about 30 s left"
+    );
 }
 
 #[test]

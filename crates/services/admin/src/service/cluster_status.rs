@@ -12,7 +12,7 @@ use everspan_replication::Votes;
 use everspan_shard::{NodeSizes, ReplicaStatus, ShardLoad};
 use everspan_types::{ShardId, SlotMove, Slots};
 
-use super::{AdminService, splits};
+use super::{AdminService, deletions, splits};
 
 impl AdminService {
     fn nodes(
@@ -114,10 +114,11 @@ impl AdminService {
         let Placement { meta, routes, shards, peers, .. } = &self.placement;
         peers.refresh().await;
         let view = peers.view();
-        let (statuses, loads, sizes) = futures::join!(
+        let (statuses, loads, sizes, namespace_deletions) = futures::join!(
             self.placement.statuses(),
             shards.loads(view.nodes()),
-            shards.sizes(view.nodes())
+            shards.sizes(view.nodes()),
+            deletions::in_progress(&self.placement)
         );
         let (leaders, slots) = (leaders(&statuses), self.placement.slot_map().by_shard());
         let shard = |id: ShardId| {
@@ -149,6 +150,7 @@ impl AdminService {
             automatic_splits: splits::message(&self.placement, &sizes, is_settled),
             role: self.frontend.mode().name().to_owned(),
             role_detail: self.frontend.mode_reason().unwrap_or_default(),
+            namespace_deletions,
             health: Some(self.health(statuses, votes)),
         }
     }

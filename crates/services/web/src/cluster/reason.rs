@@ -77,7 +77,9 @@ pub(crate) fn reasons(cluster: &Cluster, backup: Option<&BackupStatus>) -> Vec<C
         open_nodes,
         drains,
         slot_moves,
+        lagging_nodes,
         copied_shards,
+        namespace_deletions,
         older_releases,
     ];
     let mut reasons: Vec<_> = find.iter().flat_map(|find| find(cluster)).collect();
@@ -354,6 +356,26 @@ fn slot_moves(cluster: &Cluster) -> Vec<ClusterReason> {
         ClusterReason { much, ..ClusterReason::new(Mark::Works, line).next(NextStep::Shards) }
     };
     cluster.moves.iter().map(line).collect()
+}
+
+fn lagging_nodes(cluster: &Cluster) -> Vec<ClusterReason> {
+    let findings = cluster.health.iter().flat_map(|health| &health.findings);
+    let line = |found: &HealthFinding| {
+        ClusterReason::new(Mark::Works, Sentence::new(text::capital(&found.summary)))
+            .next(NextStep::Shards)
+    };
+    findings.filter(|found| found.cause == "replica_lags").map(line).collect()
+}
+
+fn namespace_deletions(cluster: &Cluster) -> Vec<ClusterReason> {
+    let lines = cluster.namespace_deletions.iter().map(|deletion| {
+        let line = Sentence::new("Namespace ")
+            .strong(deletion.namespace.clone())
+            .plain(" is being deleted");
+        let left = deletion.runs_left.map(|runs| format!("{} left", text::many(runs, "run")));
+        ClusterReason { time: left.unwrap_or_default(), ..ClusterReason::new(Mark::Works, line) }
+    });
+    lines.collect()
 }
 
 /// Shards whose replicas are on their way, although all nodes answer.
