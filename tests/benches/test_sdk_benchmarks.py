@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import time
+from contextlib import closing
 from types import ModuleType
 from typing import Any
 
@@ -53,6 +54,32 @@ async def test_the_driver_reports_each_workflow(
     assert ["deadline" in one["error"] for one in late] == [True] * 3
     client = await Client.connect(durable_server.address)
     assert [one.status.name async for one in client.list_workflows()] == ["COMPLETED"] * 6
+
+
+async def test_a_cluster_with_data_copies_only_what_it_must(
+    driver: pathlib.Path, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`large_cluster.py`, scaled down: the absent node misses ten times what memory holds."""
+    benchmark, server = module("large_cluster"), str(harness.program("everspan"))
+    monkeypatch.setattr(benchmark.go_driver, "PROGRAM", driver)
+    sizes = "--workflows 3000 --shards 4 --absence 2 --missed-mb 14 --signals 100 --rate 3"
+    options = benchmark.parser().parse_args(["--server", server, *sizes.split()])
+    settings = {
+        "CLUSTER_LAG_BYTES_MAX": 1 << 20,
+        "STORAGE_CHECKPOINT_BYTES": 1 << 20,
+        "STORAGE_CHECKPOINT_INTERVAL_MS": 500,
+        "CLUSTER_SLOW_DELAY_MS": 0,
+    }
+    ports = [harness.free_port() for _ in range(12)]
+    with closing(benchmark.LocalCluster(server, tmp_path, ports, settings)) as cluster:
+        steps = {step.name: step async for step in benchmark.run(options, cluster)}
+    assert [error for step in steps.values() for error in step.errors] == []
+    assert steps["Signals"].completed >= 100
+    assert [steps[name].used["copies"] for name in ("Catch-up", "Rolling restart")] == [0, 0]
+    # 3,000 workflows of under 3 kB, and the payloads.
+    replaced, added = (steps[name].used["copied"] for name in ("Disk replacement", "Fourth node"))
+    assert 12e6 < replaced < 24e6
+    assert replaced / 4 < added < replaced
 
 
 def test_the_relay_delays_both_directions(driver: pathlib.Path) -> None:

@@ -2,8 +2,9 @@
 //
 //	driver work -text FILE [-pollers N] ADDRESS...
 //	driver relay -delay 500us LISTEN=TARGET...
+//	driver shop [-interval 100ms] ADDRESS...
 //
-// Both commands print a line when they are ready. Then they answer each line of JSON on standard
+// All commands print a line when they are ready. Then they answer each line of JSON on standard
 // input with one on standard output, until the input ends.
 package main
 
@@ -16,9 +17,9 @@ import (
 )
 
 func main() {
-	commands := map[string]func([]string) error{"work": work, "relay": relay}
+	commands := map[string]func([]string) error{"work": work, "relay": relay, "shop": runShop}
 	if len(os.Args) < 2 || commands[os.Args[1]] == nil {
-		log.Fatal("expected the command work or relay")
+		log.Fatal("expected the command work, relay or shop")
 	}
 	if err := commands[os.Args[1]](os.Args[2:]); err != nil {
 		log.Fatal(err)

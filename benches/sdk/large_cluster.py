@@ -1,0 +1,268 @@
+"""Takes a cluster with many open workflows through a reboot, a new disk, a new node and a split.
+
+It prints one table row for each step. It exits with 1 if a workflow is lost, a call fails, replicas
+differ, or a node exceeds its memory budget. It needs Linux and Go.
+"""
+
+import argparse
+import asyncio
+import random
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import go_driver
+from local_cluster import INITIAL_NODES, LocalCluster
+
+FILL_BATCH = 10_000
+# Disk space of all four nodes together.
+BYTES_PER_WORKFLOW, BYTES_FIXED = 10_000, 4 << 30
+# How long the cluster's status may stay the same while a step waits.
+STALL_SECONDS_MAX = 900
+HEADER = (
+    "| Step | Time, s | CPU time, s | Written, MB | Read from disk, MB | Copied, MB "
+    "| Slowest workflow, s | Failed | Peak memory, MiB |\n" + "|---" * 9 + "|"
+)
+
+
+@dataclass(frozen=True)
+class StepResult:
+    name: str
+    seconds: float
+    used: Counter[str]
+    peak_bytes: int
+    completed: int
+    slowest_seconds: float
+    errors: list[str]
+
+    def row(self) -> str:
+        megabytes = [self.used[name] / 1e6 for name in ("written", "read", "copied")]
+        cells = [f"{value:,.0f}" for value in (self.seconds, self.used["cpu_ms"] / 1e3, *megabytes)]
+        cells += [
+            f"{self.slowest_seconds:.1f}",
+            str(len(self.errors)),
+            f"{self.peak_bytes >> 20:,}",
+        ]
+        return f"| {self.name} | {' | '.join(cells)} |"
+
+
+def pending_change(status: dict[str, Any], nodes: int) -> str:
+    """What keeps the cluster from being healthy and balanced; empty if nothing does."""
+    if len(status.get("nodes", [])) < nodes:
+        return "waiting for nodes"
+    if findings := status["health"]["findings"]:
+        return str(findings[0]["summary"])
+    if status["moves"]:
+        return f"{sum(move['left'] for move in status['moves'])} slots to move"
+    shards = status["shards"]
+    replicas, leads = ([node[name] for node in status["nodes"]] for name in ("replicas", "leads"))
+    has_shares = min(replicas) >= 3 * len(shards) // nodes and min(leads) >= len(shards) // nodes
+    is_settled = sum(replicas) == 3 * len(shards) and all(shard["is_settled"] for shard in shards)
+    return "" if has_shares and is_settled else f"the nodes have {replicas} shards and lead {leads}"
+
+
+@dataclass
+class Scenario:
+    options: argparse.Namespace
+    cluster: LocalCluster
+    shop: go_driver.Request
+    open_orders: int = 0
+    step: str = "Start"
+    shown_at: float = 0
+
+    def show(self, text: str) -> None:
+        if sys.stderr.isatty():
+            line = f"{self.step}: {text}"[: shutil.get_terminal_size().columns - 1]
+            print(f"\x1b[K{line if text else ''}", end="\r", file=sys.stderr)
+        elif text and time.monotonic() > self.shown_at + 10:
+            self.shown_at = time.monotonic()
+            print(f"{self.step}: {text}", file=sys.stderr)
+
+    async def settle(self) -> None:
+        last, changed_at, nodes = "", time.monotonic(), self.cluster.running
+        while True:
+            unready = [f"node {n} is not ready" for n in nodes if not self.cluster.is_ready(n)]
+            pending = pending_change(self.cluster.status(), len(nodes)) or ", ".join(unready)
+            if not pending:
+                return
+            if pending != last:
+                last, changed_at = pending, time.monotonic()
+            if time.monotonic() > changed_at + STALL_SECONDS_MAX:
+                raise RuntimeError(f"{self.step} makes no progress: {pending}")
+            self.show(pending)
+            await asyncio.sleep(0.5)
+
+    async def fill(self) -> None:
+        began, total = time.monotonic(), self.options.workflows
+        for first in range(0, total, FILL_BATCH):
+            done = self.open_orders = min(first + FILL_BATCH, total)
+            await self.shop({"open": list(range(first, done))})
+            left = (time.monotonic() - began) * (total - done) / done
+            self.show(f"{done:,} of {total:,} workflows, about {left / 60:.0f} min left")
+
+    async def kill(self) -> None:
+        await self.cluster.stop(3, signal.SIGKILL)
+        began, total = time.monotonic(), self.options.missed_mb
+        for done in range(1, total + 1):
+            await self.shop({"write_mb": 1})
+            self.show(f"node 3 has missed {done} of {total} MB")
+            await asyncio.sleep(began + self.options.absence * done / total - time.monotonic())
+
+    async def catch_up(self) -> None:
+        self.cluster.start(3)
+        await self.settle()
+
+    async def restart_all(self) -> None:
+        for node in INITIAL_NODES:
+            await self.cluster.stop(node, signal.SIGTERM)
+            self.cluster.start(node)
+            await self.settle()
+
+    async def replace_disk(self) -> None:
+        await self.cluster.stop(2, signal.SIGKILL)
+        shutil.rmtree(self.cluster.data(2))
+        self.cluster.start(2)
+        await self.settle()
+
+    async def add_node(self) -> None:
+        self.cluster.start(4)
+        await self.settle()
+
+    async def split(self) -> None:
+        self.run_command("split", "--no-wait", *([] if self.options.split_all else ["--shard=1"]))
+        await self.settle()
+
+    async def signal_old(self) -> None:
+        count = min(self.options.signals, self.open_orders)
+        # Order 0 has a long history.
+        numbers = [0, *random.Random(1).sample(range(1, self.open_orders), count - 1)]
+        self.show(f"waking {count:,} workflows")
+        await self.shop({"pay": numbers})
+        self.open_orders -= count
+
+    async def verify(self) -> None:
+        self.show("comparing all replicas")
+        self.run_command("verify")
+
+    def run_command(self, *arguments: str) -> None:
+        if (done := self.cluster.command(*arguments)).returncode:
+            raise RuntimeError(f"cluster {arguments[0]} failed: {done.stdout}{done.stderr}")
+
+    async def measure(self, name: str, step: Callable[[], Awaitable[None]]) -> StepResult:
+        self.step = name
+        self.cluster.drop_cached_pages()
+        before, began = self.cluster.totals(), time.monotonic()
+        await step()
+        seconds, used = time.monotonic() - began, self.cluster.totals() - before
+        tally, peak = await self.shop({"report": True}), self.cluster.take_peak_bytes()
+        errors = tally["errors"] or []
+        if tally["open_orders"] != self.open_orders:
+            errors.append(f"{tally['open_orders']} workflows are open, not {self.open_orders}")
+        if peak > self.options.memory_mib << 20:
+            errors.append("a node exceeded its memory budget")
+        self.show("")
+        slowest = tally["slowest_ms"] / 1000
+        return StepResult(name, seconds, used, peak, tally["completed"], slowest, errors)
+
+
+async def run(options: argparse.Namespace, cluster: LocalCluster) -> AsyncIterator[StepResult]:
+    cluster.settings |= {
+        "SHARDS_COUNT": options.shards,
+        "NODE_MEMORY_BYTES": options.memory_mib << 20,
+    }
+    for node in INITIAL_NODES:
+        cluster.start(node)
+    async with asyncio.timeout(STALL_SECONDS_MAX):
+        while not all([cluster.is_ready(node) for node in INITIAL_NODES]):
+            await asyncio.sleep(0.2)
+    addresses = map(cluster.address, (*INITIAL_NODES, 4))
+    async with go_driver.running("shop", f"-interval={1 / options.rate:f}s", *addresses) as shop:
+        scenario = Scenario(options, cluster, shop)
+        await scenario.settle()
+        for name, step in {
+            "Fill": scenario.fill,
+            "Kill and absence": scenario.kill,
+            "Catch-up": scenario.catch_up,
+            "Rolling restart": scenario.restart_all,
+            "Disk replacement": scenario.replace_disk,
+            "Fourth node": scenario.add_node,
+            "Split": scenario.split,
+            "Signals": scenario.signal_old,
+            "Verification": scenario.verify,
+        }.items():
+            yield await scenario.measure(name, step)
+
+
+def positive(text: str) -> int:
+    if int(text) < 1:
+        raise argparse.ArgumentTypeError("must be at least 1")
+    return int(text)
+
+
+def parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--server", required=True, help="the everspan binary")
+    parser.add_argument("--dir", type=Path, default=Path(), help="a directory on the disk to test")
+    parser.add_argument("--split-all", action="store_true", help="split all shards instead of one")
+    parser.add_argument("--keep", action="store_true", help="keep the nodes' data")
+    for flag, default, meaning in [
+        ("--workflows", 500_000, "open workflows"),
+        ("--shards", 12, "shards before the split"),
+        ("--memory-mib", 2048, "each node's memory budget"),
+        ("--rate", 10, "workflows per second of the steady load"),
+        ("--absence", 120, "seconds for which the killed node stays away"),
+        ("--missed-mb", 200, "payloads that are written meanwhile"),
+        ("--signals", 2000, "old workflows to wake"),
+        ("--first-port", 17500, "the first of twelve free ports on 127.0.0.1"),
+    ]:
+        parser.add_argument(flag, type=positive, default=default, help=f"{meaning} ({default})")
+    return parser
+
+
+async def report(options: argparse.Namespace, cluster: LocalCluster) -> bool:
+    """Returns true if nothing failed."""
+    print(HEADER, flush=True)
+    errors, largest = Counter[str](), 0
+    async for result in run(options, cluster):
+        print(result.row(), flush=True)
+        errors.update(f"{result.name}: {error}" for error in result.errors)
+        largest = max(largest, *(path.stat().st_size for path in cluster.databases()))
+    print(f"\nThe largest database had {largest / 1e9:.1f} GB.")
+    for error, count in errors.items():
+        print(f"{error} ({count} times)", file=sys.stderr)
+    return not errors
+
+
+def main() -> None:
+    options = parser().parse_args()
+    for program in (options.server, "go"):
+        if not shutil.which(program):
+            parser().error(f"{program} is missing")
+    needed = options.workflows * BYTES_PER_WORKFLOW + BYTES_FIXED
+    if not options.dir.is_dir() or shutil.disk_usage(options.dir).free < needed:
+        parser().error(f"--dir must be a directory with {needed / 1e9:.0f} GB of free space")
+    go_driver.build()
+    directory = Path(tempfile.mkdtemp(prefix="large-cluster-", dir=options.dir)).resolve()
+    print(f"The nodes' logs are in {directory}", file=sys.stderr)
+    ports = list(range(options.first_port, options.first_port + 12))
+    cluster = LocalCluster(str(shutil.which(options.server)), directory, ports, {})
+    try:
+        with closing(cluster):
+            sys.exit(0 if asyncio.run(report(options, cluster)) else 1)
+    except RuntimeError as error:
+        sys.exit(str(error))
+    finally:
+        for node in () if options.keep else (*INITIAL_NODES, 4):
+            shutil.rmtree(cluster.data(node), ignore_errors=True)
+
+
+if __name__ == "__main__":
+    main()
