@@ -11,7 +11,7 @@ use raft_engine::{Command, Engine, LogBatch, MessageExt, env::FileSystem};
 
 use crate::{
     error::{Error, Result},
-    log::{Log, cost},
+    log::{APPEND_BYTES, Log, cost},
     members::{self, CLOSE, Members, Trace},
 };
 
@@ -37,8 +37,6 @@ impl MessageExt for EntryExt {
     }
 }
 
-/// Most bytes of entries in one append message. A single entry may be larger.
-pub(crate) const APPEND_BYTES: usize = 1 << 20;
 /// Ticks without a message of a leader after which a replica starts an election. Each replica of a group
 /// waits [`ELECTION_STEP`] longer than the one before it.
 pub(crate) const ELECTION_TICKS: usize = 10;

@@ -8,8 +8,10 @@ use raft::{
     eraftpb::{ConfState, Entry, HardState, Snapshot},
 };
 
-use crate::{group::APPEND_BYTES, retained::RetainedChunk};
+use crate::retained::RetainedChunk;
 
+/// Most bytes of entries in one append message. A single entry may be larger.
+pub(crate) const APPEND_BYTES: usize = 1 << 20;
 /// Approximate memory overhead of a proposal, in bytes.
 pub(crate) const PROPOSAL_OVERHEAD: usize = 128;
 /// Storage for raft-rs. It keeps all entries since the last compaction in memory. The shard's checkpoints

@@ -17,8 +17,8 @@ use super::{PendingInput, RaftNode, members, recover::SUPERSEDED};
 use crate::{
     divergence,
     error::{Error, Result},
-    group::{APPEND_BYTES, ELECTION_TICKS, RaftGroup},
-    log::PROPOSAL_OVERHEAD,
+    group::{ELECTION_TICKS, RaftGroup},
+    log::{APPEND_BYTES, PROPOSAL_OVERHEAD},
 };
 
 impl<F: FileSystem> RaftNode<F> {
