@@ -73,7 +73,7 @@ async def test_a_cluster_with_data_copies_only_what_it_must(
     ports = [harness.free_port() for _ in range(12)]
     with closing(benchmark.LocalCluster(server, tmp_path, ports, settings)) as cluster:
         steps = {step.name: step async for step in benchmark.run(options, cluster)}
-    assert [error for step in steps.values() for error in step.errors] == []
+    assert {name: step.errors for name, step in steps.items() if step.errors} == {}
     assert steps["Signals"].completed >= 100
     assert [steps[name].used["copies"] for name in ("Catch-up", "Rolling restart")] == [0, 0]
     # 3,000 workflows of under 3 kB, and the payloads.

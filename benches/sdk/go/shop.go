@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"encoding/base64"
 	"flag"
+	"fmt"
 	"log/slog"
 	"os"
 	"sync"
@@ -146,8 +147,12 @@ func (s *shop) answer(request shopRequest) (*tally, error) {
 	s.period = &period{}
 	s.Unlock()
 	ended.running.Wait()
-	return &ended.tally, withTimeout(func(ctx context.Context) (err error) {
+	began := time.Now()
+	if err := withTimeout(func(ctx context.Context) (err error) {
 		ended.OpenOrders, err = countOpenOrders(ctx, s.client)
 		return err
-	})
+	}); err != nil {
+		ended.Errors = append(ended.Errors, fmt.Sprintf("the count failed after %s: %v", time.Since(began), err))
+	}
+	return &ended.tally, nil
 }
