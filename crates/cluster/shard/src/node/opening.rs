@@ -6,7 +6,7 @@ use actix::{Actor, Addr, ArbiterHandle};
 use everspan_broker::Brokers;
 use everspan_execution::nexus::Endpoints;
 use everspan_replication::{Handle, RowsAt, Trace};
-use everspan_storage::{Store, Table, remove_rows};
+use everspan_storage::{Store, Table, remove_some_rows};
 use everspan_types::{Error, Limits, Result, Routing, ShardId, concurrency::ConcurrencyLookup};
 use tokio::sync::oneshot;
 use tracing::info;
@@ -143,8 +143,11 @@ impl Shards {
         let group = u64::from(id.0);
         let trace = log.trace(group).map_err(|e| failed(e.to_string()))?;
         if let Trace::Removed(_) = trace {
-            // A crash may have interrupted the removal of an earlier replica.
-            remove_rows(&**store, id).map_err(|e| failed(e.to_string()))?;
+            // An earlier replica may have left gigabytes. No step may run on another thread, where it could outlive a
+            // canceled call and delete new rows.
+            while remove_some_rows(&**store, id).map_err(|e| failed(e.to_string()))? {
+                tokio::task::yield_now().await;
+            }
         }
         let mut table = Table::open(id, store.clone()).map_err(|e| failed(e.to_string()))?;
         if table.is_index_lost() {
