@@ -6,6 +6,7 @@ differ, or a node exceeds its memory budget. It needs Linux and Go.
 
 import argparse
 import asyncio
+import json
 import random
 import shutil
 import signal
@@ -150,11 +151,14 @@ class Scenario:
 
     async def verify(self) -> None:
         self.show("comparing all replicas")
-        self.run_command("verify")
+        for shard in json.loads(self.run_command("verify", "--json")):
+            if len(shard["same"]) < len(INITIAL_NODES):
+                raise RuntimeError(f"not all replicas were compared: {shard}")
 
-    def run_command(self, *arguments: str) -> None:
+    def run_command(self, *arguments: str) -> str:
         if (done := self.cluster.command(*arguments)).returncode:
             raise RuntimeError(f"cluster {arguments[0]} failed: {done.stdout}{done.stderr}")
+        return done.stdout
 
     async def measure(self, name: str, step: Callable[[], Awaitable[None]]) -> StepResult:
         self.step = name
