@@ -321,9 +321,9 @@ impl Shards {
                 info!(%from, %to, %error, "a transfer of hash slots is waiting for the target shard");
                 return None;
             }
-let bytes = self.meters().lock().get(&from).map_or(0, |meter| meter.bytes());
-Some((bytes, (addr, Input::Give { slots, to })))
-});
+            let bytes = self.meters().lock().get(&from).map_or(0, |meter| meter.bytes());
+            Some((bytes, (addr, Input::Give { slots, to })))
+        });
         let ready = futures::future::join_all(given).await.into_iter().flatten().collect();
         for (addr, order) in transfers_in_turn(ready, everspan_clock::counted()) {
             addr.do_send(order);

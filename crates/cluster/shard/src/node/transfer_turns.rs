@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-/// A shard with fewer bytes of history is done in moments, and needs no turn.
+/// A shard with fewer bytes of history finishes quickly, and needs no turn.
 const LARGE_BYTES: u64 = 512 << 10;
 /// A turn ends even if its transfer has not, because that one may be blocked.
 const TURN: Duration = Duration::from_secs(30);

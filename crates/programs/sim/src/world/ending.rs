@@ -110,7 +110,7 @@ impl Simulation {
                     Check::Progress,
                     format!(
                         "the nodes do not come to rest: calls {calls}, proposals {proposals}, \
-                     messages {messages}, all in its place {}, lagging {:?}",
+                     messages {messages}, placement settled {}, lagging {:?}",
                         self.driver.is_quiet,
                         self.lagging_voters()
                     ),
