@@ -179,17 +179,21 @@ async def test_damage_while_the_node_runs(tmp_path: pathlib.Path) -> None:
     repair_receivers = await hold_messages(server, file)
     server.environment["EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS"] = "50"
 
+    looks = itertools.count()
+
     async def is_restored() -> bool:
+        # Readers use their cached pages until the next write. That write may also renew the damaged
+        # page from the writer's cache, so the damage is repeated far more often.
+        if next(looks) % 50 == 0:
+            await client.start_workflow(Ward.run, id=str(uuid.uuid4()), task_queue="idle")
         # This also hits the sender's history.
         overwrite(file, b"farewell", 0, PAGE)
         overwrite(file.with_name("rows.db-wal"), b"farewell", WAL_HEADER + FRAME, FRAME + PAGE)
-        # Readers use their cached pages until the next write.
-        await client.start_workflow(Ward.run, id=str(uuid.uuid4()), task_queue="idle")
         return RESTORED in server.log.read_text()
 
     with server:
         client = await Client.connect(server.address)
-        await eventually(is_restored, "no spare is used", every=0.5)
+        await eventually(is_restored, "no spare is used", timeout=120, every=0.02)
     repair_receivers()
     with server:
         await assert_delivered_once(server)
