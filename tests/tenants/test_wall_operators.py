@@ -84,7 +84,7 @@ def test_an_immediate_retry_needs_the_write_role(world: World) -> None:
         assert "everspan replay" in page.text and ("/retry-now" in page.text) == may_retry
         done = world.run("workflow", "retry", "--now", *flags)
         assert (done.returncode == 0) == may_retry, done.stderr
-        assert task_attempt(api, "order") == LATE_ATTEMPT + may_retry
+        assert task_attempt(api, "order") == (1 if may_retry else LATE_ATTEMPT)
 
 
 @pytest.mark.parametrize("flags", [[], ["--begin"]], ids=["copy", "begun"])

@@ -8,7 +8,7 @@ use everspan_proto::{
 };
 use everspan_types::{
     Error, NamespaceId, Result, Time,
-    retention::{COMPLETED_KEY, RETENTION_MIN, Retention},
+    retention::{COMPLETED_KEY, RETENTION_HINT, RETENTION_MAX, RETENTION_MIN, Retention},
 };
 use serde::{Deserialize, Serialize};
 
@@ -135,7 +135,7 @@ impl Namespace {
     /// Applies an update.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`, or `UNIMPLEMENTED` for features that need several clusters.
+    /// `INVALID_ARGUMENT`, or `UNIMPLEMENTED` for bad binaries and for features that need several clusters.
     pub(crate) fn updated(&self, r: &api::UpdateNamespaceRequest) -> Result<Namespace> {
         if r.promote_namespace
             || r.replication_config.as_ref().is_some_and(|c| !c.clusters.is_empty())
@@ -146,6 +146,14 @@ impl Namespace {
         }
         if r.replication_config.as_ref().is_some_and(|c| c.state() == ReplicationState::Handover) {
             return Err(Error::invalid("Handover can only be set for global namespace"));
+        }
+        let bad_binaries = r.config.as_ref().and_then(|config| config.bad_binaries.as_ref());
+        if bad_binaries.is_some_and(|bad| !bad.binaries.is_empty()) {
+            return Err(Error::Unimplemented(
+                "bad binaries are not implemented by Everspan: roll back the worker deployment, and reset the \
+                 workflows by build ID"
+                    .into(),
+            ));
         }
         let mut new = self.clone();
         if let Some(info) = &r.update_info {
@@ -216,7 +224,8 @@ impl Namespace {
     pub(crate) fn config(&self) -> NamespaceConfig {
         NamespaceConfig {
             workflow_execution_retention_ttl: Some(prost_types::Duration {
-                seconds: i64::try_from(self.retention.as_secs()).unwrap_or(i64::MAX),
+                // Earlier releases stored longer ones, which clients cannot decode.
+                seconds: self.retention.min(RETENTION_MAX).as_secs().cast_signed(),
                 nanos: 0,
             }),
             history_archival_state: ArchivalState::Disabled as i32,
@@ -260,8 +269,10 @@ fn replication() -> NamespaceReplicationConfig {
 }
 
 fn retention(d: Option<&prost_types::Duration>) -> Result<Duration> {
-    let bad = || Error::invalid("A valid retention period is not set on request.");
+    let bad = || {
+        Error::invalid(format!("A valid retention period is not set on request. {RETENTION_HINT}."))
+    };
     let seconds = d.ok_or_else(bad)?.seconds;
     let retention = Duration::from_secs(u64::try_from(seconds).map_err(|_| bad())?);
-    if retention < RETENTION_MIN { Err(bad()) } else { Ok(retention) }
+    if (RETENTION_MIN..=RETENTION_MAX).contains(&retention) { Ok(retention) } else { Err(bad()) }
 }

@@ -9,7 +9,7 @@ use everspan_access::Grant;
 use everspan_access::KeySource;
 use everspan_listen::Address;
 use everspan_outbound::AddressRule;
-use everspan_types::{Limits, REPLICAS, wire::PROTOCOL};
+use everspan_types::{Limits, REPLICAS, amount, wire::PROTOCOL};
 use toml_edit::Value as Toml;
 
 use super::backup_values::{GracePeriod, StoreUrl, TextDuration};
@@ -52,7 +52,26 @@ impl Setting {
     }
 
     pub(crate) fn apply(&self, config: &mut Config, given: RawSetting<'_>) -> Result<(), String> {
-        (self.set)(config, given, self.range.as_ref())
+        let text = match given {
+            RawSetting::Toml(value) => value.as_str(),
+            RawSetting::Env(text) => Some(text),
+        };
+        let number = text.map(|text| self.number_in(text)).transpose()?.flatten();
+        let number = number.map(|number| number.to_string());
+        (self.set)(config, number.as_deref().map_or(given, RawSetting::Env), self.range.as_ref())
+    }
+
+    /// The number that a size or a word such as "unlimited" stands for, if this setting takes one.
+    fn number_in(&self, text: &str) -> Result<Option<u64>, String> {
+        if amount::is_unlimited(text) && self.doc.concat().contains("0: no limit") {
+            return Ok(Some(0));
+        }
+        if !self.key.split('_').any(|word| word == "bytes") {
+            return Ok(None);
+        }
+        let invalid =
+            || format!("expected a number of bytes or a size such as 64MiB, found {text:?}");
+        amount::size(text).map(Some).ok_or_else(invalid)
     }
 }
 
@@ -571,6 +590,10 @@ settings! {
         /// The results of asynchronous operations come back there. Without it, such operations fail. That port has no
         /// authentication: let a proxy pass only paths that end in /nexus/callback.
         public_url: WebUrl = WebUrl::default();
+        /// Whether handlers on workers get the callback URL "temporal://system", which only this cluster can call.
+        /// Otherwise they get one under public_url, which they can pass to another system. For operations that start a
+        /// workflow, allowed_addresses must then include that URL.
+        use_system_callback_url: bool = true;
     }
 
     /// Webhooks and Slack messages; see docs/guides/notify.md.

@@ -56,7 +56,7 @@ fn errors_name_key_and_line() {
         ),
         (
             "[storage]\n\ncache_bytes = 'much'\n",
-            "e.toml:3: `storage.cache_bytes`: expected an integer, found string",
+            "e.toml:3: `storage.cache_bytes`: expected a number of bytes or a size such as 64MiB, found \"much\"",
         ),
         (
             "[storage]\ncheckpoint_interval_ms = 0\n",
@@ -95,11 +95,28 @@ fn a_missing_file_is_named() {
 }
 
 #[test]
+fn sizes_and_durations_may_have_units() {
+    let pairs = [
+        ("EVERSPAN_STORAGE_CACHE_BYTES", "1.5Gi"),
+        ("EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS", "2 min"),
+        ("EVERSPAN_GRPC_CONNECTION_AGE_MS_MAX", "unlimited"),
+        ("EVERSPAN_LIMITS_STORED_BYTES_MAX", "off"),
+    ];
+    let config = Config::load(None, env(&pairs)).unwrap();
+    assert_eq!((config.storage.cache_bytes, config.limits.stored_bytes_max), (3 << 29, 0));
+    let times = [config.storage.checkpoint_interval_ms, config.grpc.connection_age_ms_max];
+    assert_eq!(times.map(|time| time.as_secs()), [120, 0]);
+    let no_reserve = [("EVERSPAN_STORAGE_RESERVE_BYTES", "unlimited")];
+    assert!(Config::load(None, env(&no_reserve)).is_err(), "0 does not mean unlimited here");
+}
+
+#[test]
 fn a_bad_variable_is_named_and_a_foreign_one_left_alone() {
     let bad = |pairs: &[(&str, &str)]| Config::load(None, env(pairs)).unwrap_err().to_string();
     assert_eq!(
-        bad(&[("EVERSPAN_STORAGE_CACHE_BYTES", "1 GB")]),
-        "environment variable EVERSPAN_STORAGE_CACHE_BYTES: expected an integer, found \"1 GB\""
+        bad(&[("EVERSPAN_STORAGE_CACHE_BYTES", "1,5 GB")]),
+        "environment variable EVERSPAN_STORAGE_CACHE_BYTES: expected a number of bytes or a size such as \
+         64MiB, found \"1,5 GB\""
     );
     assert_eq!(
         bad(&[("EVERSPAN_STORAGE_CASHE_BYTES", "1")]),

@@ -103,16 +103,21 @@ impl Value for bool {
 
 integers!(i64, u8, u32, u64, usize);
 
-/// A duration. In the file it is a number of milliseconds, and the key ends in `_ms` or contains `_ms_`.
+/// A duration. In the file it is a number of milliseconds or a text with units. The key ends in `_ms` or contains `_ms_`.
 impl Value for Duration {
-    const EXPECTED: &'static str = "an integer of milliseconds";
+    const EXPECTED: &'static str = "an integer of milliseconds or a duration such as \"30s\"";
     fn from_toml(value: &Toml) -> Result<Self, String> {
+        if let Some(text) = value.as_str() {
+            return Self::from_env(text);
+        }
         let number = value.as_integer().ok_or_else(|| wrong::<Self>(value))?;
         let ms = u64::try_from(number).map_err(|_| format!("{number} is negative"))?;
         Ok(Duration::from_millis(ms))
     }
     fn from_env(text: &str) -> Result<Self, String> {
-        u64::from_env(text).map(Duration::from_millis)
+        let typed = |_| everspan_types::duration::parse(text);
+        let parsed = text.parse().map(Duration::from_millis).or_else(typed);
+        parsed.map_err(|_| format!("expected {}, found {text:?}", Self::EXPECTED))
     }
     fn to_toml(&self) -> Toml {
         i64::try_from(self.as_millis()).unwrap_or(i64::MAX).into()

@@ -130,7 +130,7 @@ impl std::str::FromStr for Lifetime {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text == "never" {
+        if text == "never" || everspan_types::amount::is_unlimited(text) {
             return Ok(Self(None));
         }
         match everspan_types::duration::parse(text) {

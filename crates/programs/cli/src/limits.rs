@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use everspan_admin_api::{
     Limits, ListNamespaceLimitsRequest, NamespaceLimits, SetNamespaceLimitsRequest,
 };
+use everspan_types::amount;
 
 use everspan_client::connect::{NodeArgs, user_message};
 use everspan_client::output::{cells, table};
@@ -190,21 +191,13 @@ fn listed(namespaces: &[NamespaceLimits]) -> String {
     table(&rows)
 }
 
-/// Units of sizes, largest first.
-const UNITS: [(&str, u64); 8] = [
-    ("TIB", 1 << 40),
-    ("GIB", 1 << 30),
-    ("MIB", 1 << 20),
-    ("KIB", 1 << 10),
-    ("TB", 1_000_000_000_000),
-    ("GB", 1_000_000_000),
-    ("MB", 1_000_000),
-    ("KB", 1_000),
-];
+/// Units of printed sizes, largest first.
+const UNITS: [(&str, u64); 4] =
+    [("TB", 1_000_000_000_000), ("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1_000)];
 
 /// Formats a size for people, rounded.
 fn size(bytes: u64) -> String {
-    let decimal = UNITS.iter().skip(4).find(|(_, unit)| bytes >= *unit);
+    let decimal = UNITS.iter().find(|(_, unit)| bytes >= *unit);
     let Some((name, unit)) = decimal else { return format!("{bytes} B") };
     let tenths = bytes.saturating_mul(10) / unit;
     match tenths % 10 {
@@ -226,7 +219,7 @@ impl Amount {
     fn read(text: &str, number: impl FnOnce(&str) -> Option<u64>) -> Option<Self> {
         match text {
             "default" => Some(Self::Default),
-            "none" => Some(Self::Number(0)),
+            text if amount::is_unlimited(text) => Some(Self::Number(0)),
             // Reject 0: most people would read it as the opposite of what the server does.
             text => number(text).filter(|number| *number > 0).map(Self::Number),
         }
@@ -237,7 +230,7 @@ impl FromStr for Amount {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Self::read(text, |text| text.parse().ok()).ok_or_else(|| {
+        Self::read(text, amount::count).ok_or_else(|| {
             format!("{text:?} is neither a whole number above 0, nor \"none\" or \"default\"")
         })
     }
@@ -251,16 +244,8 @@ impl FromStr for Size {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let number = |text: &str| {
-            let text = text.trim().to_ascii_uppercase();
-            let unit =
-                UNITS.iter().find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit)));
-            let (number, unit) =
-                unit.unwrap_or_else(|| (text.strip_suffix('B').unwrap_or(&text), 1));
-            number.trim().parse::<u64>().ok()?.checked_mul(unit)
-        };
-        Amount::read(text, number).map(Self).ok_or_else(|| {
-            format!("{text:?} is neither a size such as 500MB or 10GB, nor \"none\" or \"default\"")
+        Amount::read(text, amount::size).map(Self).ok_or_else(|| {
+            format!("{text:?} is neither a size such as 500MB, 1.5GB or 10Gi, nor \"none\" or \"default\"")
         })
     }
 }
@@ -280,11 +265,12 @@ mod tests {
             ("7", 7),
             ("7B", 7),
             ("none", 0),
+            ("unlimited", 0),
         ] {
             assert_eq!(text.parse(), Ok(Size(Amount::Number(bytes))), "{text}");
         }
         assert_eq!("default".parse(), Ok(Size(Amount::Default)));
-        for bad in ["", "0", "0GB", "GB", "-1", "1.5GB", "10XB", "99999999999TB", "ten", "1G"] {
+        for bad in ["", "0", "0GB", "GB", "-1", "1,5GB", "10XB", "99999999999TB", "ten", "1G"] {
             assert!(bad.parse::<Size>().is_err(), "{bad}");
         }
         let shown = [999, 1_000, 1_550_000, 10_000_000_000, 3 << 40].map(size);

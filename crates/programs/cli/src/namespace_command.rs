@@ -17,7 +17,10 @@ use everspan_proto::{
 };
 use everspan_types::{
     duration,
-    retention::{COMPLETED_KEY, COMPLETED_OFF, NEEDS_UPGRADE, Retention, parse_completed, period},
+    retention::{
+        COMPLETED_KEY, COMPLETED_OFF, NEEDS_UPGRADE, RETENTION_HINT, Retention, parse_completed,
+        period,
+    },
     wire,
 };
 use tonic::Code;
@@ -97,7 +100,7 @@ impl NamespaceTarget {
 #[group(id = "settings", multiple = true)]
 struct SettingFlags {
     /// How long to keep closed runs, with a unit, such as 36h or 30d. A new namespace's default is 3d
-    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    #[arg(long, value_name = "TIME", value_parser = retention_flag)]
     retention: Option<Duration>,
     /// A shorter retention for runs that completed or continued as new. `off` removes it
     #[arg(long, value_name = "TIME", value_parser = completed_entry)]
@@ -131,8 +134,17 @@ enum ArchivalSwitch {
     Disabled,
 }
 
+fn retention_flag(text: &str) -> Result<Duration, String> {
+    duration::parse(text).map_err(|_| RETENTION_HINT.to_owned())
+}
+
+/// The entry is stored as text, so it must be in a form that earlier releases read too.
 fn completed_entry(text: &str) -> Result<String, String> {
-    parse_completed(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
+    let completed = parse_completed(text).map_err(|error| error.to_string())?;
+    Ok(match duration::nanos(text, duration::DurationSyntax::Days) {
+        Ok(_) => text.to_owned(),
+        Err(_) => Retention { completed, ..Retention::default() }.completed_entry(),
+    })
 }
 
 impl SettingFlags {

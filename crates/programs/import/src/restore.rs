@@ -203,7 +203,7 @@ impl NamespaceRestore {
             progress,
         };
         if !copying.has_begun {
-            copying.copy_settings(&original).await?;
+            copying.copy_settings().await?;
         }
         if copying.copy_runs(&selected).await? {
             if selected.is_whole() {

@@ -6,6 +6,15 @@ use std::time::Duration;
 pub const PROTOBUF_SECONDS_MAX: i64 = 315_576_000_000;
 /// The largest number in front of a unit.
 const LIMIT: u64 = 1 << 63;
+/// The units that people type, and their milliseconds. Months and years have no fixed length.
+const TYPED_UNITS: [(&[&str], u64); 6] = [
+    (&["ms", "millisecond", "milliseconds"], 1),
+    (&["s", "sec", "secs", "second", "seconds"], 1_000),
+    (&["m", "min", "mins", "minute", "minutes"], 60_000),
+    (&["h", "hr", "hrs", "hour", "hours"], 3_600_000),
+    (&["d", "day", "days"], 86_400_000),
+    (&["w", "week", "weeks"], 604_800_000),
+];
 
 /// Which texts are durations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,7 +23,7 @@ pub enum DurationSyntax {
     Go,
     /// Also `d`, for days of 24 hours.
     Days,
-    /// Also spaces around numbers and units.
+    /// Also weeks, units as words in any case, and spaces and commas between the parts.
     Typed,
 }
 
@@ -31,7 +40,7 @@ pub enum DurationError {
 
 /// A text that a person typed, and that is no duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a duration such as 10s, 1m30s or 250ms")]
+#[error("{0:?} is not a duration such as 90s, 1h30m or 7d")]
 pub struct NoDuration(String);
 
 /// Parses a duration that a person typed.
@@ -101,6 +110,8 @@ pub fn nanos(text: &str, syntax: DurationSyntax) -> Result<i128, DurationError> 
         let end = after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len());
         let (name, after) = after.split_at(end);
         let name = name.trim_matches(is_space);
+        let is_separated = syntax == DurationSyntax::Typed && !after.is_empty();
+        let name = name.strip_suffix(',').filter(|_| is_separated).unwrap_or(name);
         rest = after;
         if name.is_empty() {
             return Err(DurationError::NoUnit(text.to_owned()));
@@ -127,6 +138,11 @@ fn unit(name: &str, syntax: DurationSyntax) -> Option<u64> {
         "m" => 60_000_000_000,
         "h" => 3_600_000_000_000,
         "d" if syntax != DurationSyntax::Go => 86_400_000_000_000,
+        // A capital M could mean months.
+        _ if syntax == DurationSyntax::Typed && name != "M" => {
+            let is_named = |names: &[&str]| names.iter().any(|own| own.eq_ignore_ascii_case(name));
+            TYPED_UNITS.iter().find(|(names, _)| is_named(names))?.1 * 1_000_000
+        }
         _ => return None,
     })
 }
@@ -213,11 +229,17 @@ mod tests {
             (" 1 h 30m ", 5_400_000),
             ("2d", 172_800_000),
             ("365000d", 31_536_000_000_000),
+            ("30 days", 2_592_000_000),
+            ("2w", 1_209_600_000),
+            ("1 Hour, 30 min", 5_400_000),
         ] {
             assert_eq!(parse(text), Ok(Duration::from_millis(millis)), "{text}");
         }
         for text in ["", "5", "s", "1x", "-1s", "1m30", "1 5s", "1..5s", "99999999999999999999d"] {
             assert!(parse(text).is_err(), "{text}");
+        }
+        for ambiguous in ["1M", "1 month", "1y", "1,5h", "1h,"] {
+            assert!(parse(ambiguous).is_err(), "{ambiguous}");
         }
     }
 

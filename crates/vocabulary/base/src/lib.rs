@@ -1,10 +1,11 @@
 //! Basic types that need none of the API's messages. Crates that need only these compile in parallel with
 //! `everspan-proto`. All others use them through `everspan-types`.
 //!
-//! What lives here: time and durations, identifiers, the versioned envelope around stored and sent bytes, the
+//! What lives here: time, durations and sizes, identifiers, the versioned envelope around stored and sent bytes, the
 //! protocols between nodes, the roles that calls need, back-offs and rate limiters. What may not: I/O, clocks, unseeded
 //! randomness, decisions. The exception is [`golden`], a test helper that reads and writes files.
 
+pub mod amount;
 mod backoff;
 pub mod duration;
 mod envelope;

@@ -41,8 +41,8 @@ pub const STREAM_POLL: &str = "__temporal_workflow_stream_poll";
 pub use error::{Error, Result};
 pub use everspan_base::{
     AllowedRate, Backoff, EnvelopeError, NamespaceId, OWN_NAMESPACE, PerNamespace, RateLimiter,
-    RunId, SLOTS, ShardId, Time, checksum, decode, duration, encode, golden, incarnation, panics,
-    slot, splitmix, text, wire,
+    RunId, SLOTS, ShardId, Time, amount, checksum, decode, duration, encode, golden, incarnation,
+    panics, slot, splitmix, text, wire,
 };
 pub use fair::FairShare;
 pub use limits::{LimitKind, Limits};

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use everspan_base::{Time, duration};
+use everspan_base::{Time, amount, duration};
 use everspan_proto::{
     enums::WorkflowExecutionStatus as Status, workflowservice::DescribeNamespaceResponse,
 };
@@ -14,6 +14,11 @@ use crate::error::{Error, Result};
 
 /// Shortest retention. Measured on a Temporal server.
 pub const RETENTION_MIN: Duration = Duration::from_secs(3_600);
+/// Longest retention: the API's durations end at 10,000 years.
+pub const RETENTION_MAX: Duration =
+    Duration::from_secs(duration::PROTOBUF_SECONDS_MAX.unsigned_abs());
+/// The valid retentions, for error messages.
+pub const RETENTION_HINT: &str = "Use a duration between 1h and 10,000 years, such as 36h or 30d";
 /// The key in a namespace's data whose value is the retention of completed runs, such as `1d`.
 pub const COMPLETED_KEY: &str = "everspan.retention.completed";
 /// The value that removes the entry.
@@ -106,12 +111,12 @@ impl Retention {
     }
 }
 
-/// Parses a value of [`COMPLETED_KEY`] into whole seconds. None for [`COMPLETED_OFF`].
+/// Parses a value of [`COMPLETED_KEY`] into whole seconds. None for [`COMPLETED_OFF`] and its synonyms.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT` if it is not a duration, or is too short.
 pub fn parse_completed(text: &str) -> Result<Option<Duration>> {
-    if text == COMPLETED_OFF {
+    if amount::is_unlimited(text) {
         return Ok(None);
     }
     match duration::parse(text) {

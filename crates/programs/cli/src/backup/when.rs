@@ -81,30 +81,12 @@ pub(crate) fn from_rfc3339(text: &str) -> Option<Time> {
 
 /// Reads "90s", "10 minutes", "an hour" or "1h 30m".
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let read = || {
-        let text = text.trim().to_ascii_lowercase();
-        let one = text.strip_prefix("an ").or_else(|| text.strip_prefix("a "));
-        let text = one.map_or_else(|| text.clone(), |unit| format!("1{unit}"));
-        let (mut rest, mut sum) = (text.as_str(), None);
-        while !rest.is_empty() {
-            let (number, tail) =
-                rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-            let tail = tail.trim_start();
-            let end = tail.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(tail.len());
-            let seconds = match &tail[..end] {
-                "s" | "sec" | "secs" | "second" | "seconds" => 1.0,
-                "m" | "min" | "mins" | "minute" | "minutes" => 60.0,
-                "h" | "hr" | "hrs" | "hour" | "hours" => 3_600.0,
-                "d" | "day" | "days" => 86_400.0,
-                "w" | "week" | "weeks" => 604_800.0,
-                _ => return None,
-            };
-            sum = Some(sum.unwrap_or(0.0) + number.parse::<f64>().ok()? * seconds);
-            rest = tail[end..].trim_start_matches([' ', ',']);
-        }
-        Duration::try_from_secs_f64(sum?).ok()
-    };
-    read().ok_or_else(|| "write a duration as 90s, \"10 minutes\" or \"1h 30m\"".into())
+    let text = text.trim().to_ascii_lowercase();
+    let one = text.strip_prefix("an ").or_else(|| text.strip_prefix("a "));
+    let text = one.map_or_else(|| text.clone(), |unit| format!("1{unit}"));
+    // A bare 0 is more likely an unset variable than a duration.
+    let parsed = everspan_types::duration::parse(&text).ok().filter(|_| text != "0");
+    parsed.ok_or_else(|| "write a duration as 90s, \"10 minutes\" or \"1h 30m\"".into())
 }
 
 /// Reads the value of `--at`.

@@ -3,8 +3,7 @@
 use bytes::Bytes;
 use everspan_admin_api::{ListNamespaceLimitsRequest, SetNamespaceLimitsRequest};
 use everspan_proto::{
-    namespace::NamespaceConfig, nexus_api::endpoint_target::Variant, operatorservice as operator,
-    workflowservice as api,
+    nexus_api::endpoint_target::Variant, operatorservice as operator, workflowservice as api,
 };
 
 use super::{Copying, ReportItem, selection::Selected};
@@ -22,11 +21,8 @@ pub(super) async fn pages(page: impl AsyncFn(Bytes) -> Result<Bytes>) -> Result<
 }
 
 impl Copying<'_> {
-    /// Copies what runs depend on: search attributes, bad binaries and concurrency limits.
-    pub(super) async fn copy_settings(
-        &self,
-        original: &api::DescribeNamespaceResponse,
-    ) -> Result<()> {
+    /// Copies what runs depend on: search attributes and concurrency limits.
+    pub(super) async fn copy_settings(&self) -> Result<()> {
         let (from, to) = (self.from, self.to);
         let attributes = async |remote: &Remote, namespace: &str| {
             let request = operator::ListSearchAttributesRequest { namespace: namespace.into() };
@@ -39,15 +35,6 @@ impl Copying<'_> {
             let namespace = to.namespace.into();
             let request = operator::AddSearchAttributesRequest { search_attributes, namespace };
             to.remote.add_search_attributes(request).await?;
-        }
-        let bad_binaries = original.config.as_ref().and_then(|config| config.bad_binaries.clone());
-        if bad_binaries.as_ref().is_some_and(|bad| !bad.binaries.is_empty()) {
-            let request = api::UpdateNamespaceRequest {
-                namespace: to.namespace.into(),
-                config: Some(NamespaceConfig { bad_binaries, ..Default::default() }),
-                ..Default::default()
-            };
-            to.remote.update_namespace(request).await?;
         }
         self.copy_limits_without_permits().await
     }

@@ -94,7 +94,7 @@ pub(super) fn table(limits: &NamespaceLimits) -> Markup {
 fn typed_limit(name: &str, text: &str) -> Result<Option<u64>, String> {
     match text {
         "" => Ok(None),
-        text if text.eq_ignore_ascii_case(NONE) => Ok(Some(0)),
+        text if everspan_types::amount::is_unlimited(text) => Ok(Some(0)),
         text if name == BYTES => typed::size(text).map(Some),
         text => typed::number(text).map(Some),
     }
@@ -123,7 +123,7 @@ async fn page(
         let now = match *field(&mut own) {
             None => String::new(),
             Some(0) => NONE.into(),
-            Some(bytes) if name == BYTES => typed::exact_size(bytes),
+            Some(bytes) if name == BYTES => everspan_types::amount::exact_size(bytes),
             Some(number) => text::number(number),
         };
         let value = sent.map_or(now, |sent| sent.word(name).to_owned());

@@ -75,7 +75,7 @@ impl NamespaceWords {
     fn kept(&self, wrong: &mut FieldErrors) -> Retention {
         let closed = wrong.read("kept", typed_retention(&self.kept));
         let completed = match self.kept_completed.as_str() {
-            "" => None,
+            text if text.is_empty() || everspan_types::amount::is_unlimited(text) => None,
             text => wrong.read("kept_completed", typed_retention(text)),
         };
         if closed.is_some() && completed > closed {
