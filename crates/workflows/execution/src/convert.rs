@@ -177,7 +177,7 @@ pub fn sticky_queue(name: &str, normal: &str) -> TaskQueue {
 
 /// Longest chain of causes in a failure. Messages can only be decoded to a depth of 100, and each message
 /// around the failure adds to it.
-const CAUSES_MAX: usize = 50;
+pub const CAUSES_MAX: usize = 50;
 
 /// Drops causes that are too deeply nested to be decoded later.
 pub fn cut_causes(failure: Option<&mut Failure>) {

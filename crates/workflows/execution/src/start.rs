@@ -171,9 +171,12 @@ fn start_with_places(
             .map(|c| c.continued_run_id.to_string())
             .unwrap_or_default(),
         initiator: initiator as i32,
-        continued_failure: chain
-            .as_ref()
-            .map_or_else(|| request.continued_failure.clone(), |c| c.continued_failure.clone()),
+        continued_failure: {
+            let mut failure =
+                chain.as_ref().map_or(&request.continued_failure, |c| &c.continued_failure).clone();
+            crate::convert::cut_causes(failure.as_mut());
+            failure
+        },
         last_completion_result: chain.as_ref().map_or_else(
             || request.last_completion_result.clone(),
             |c| c.last_completion_result.clone(),

@@ -1,6 +1,7 @@
 //! Reads a run's history from its rows. A stored row may be compressed, so only this module reads its content.
 
 mod compression;
+mod deep_failures;
 mod sealed;
 
 use std::ops::Range;
@@ -213,7 +214,7 @@ fn next_event(rest: &mut Bytes) -> Result<Bytes> {
 }
 
 fn decode_event(raw: Bytes) -> Result<HistoryEvent> {
-    HistoryEvent::decode(raw).map_err(|e| damaged(&e.to_string()))
+    deep_failures::decode_event(raw).map_err(|e| damaged(&e.to_string()))
 }
 
 fn damaged(what: &str) -> Error {
@@ -295,9 +296,10 @@ pub fn decompressed(key: &[u8], value: &Bytes) -> Result<Bytes> {
 
 /// The events of an encoded `History`, which is never compressed. For stored rows, see [`decode_row`].
 pub(crate) fn decode_batch(raw: &Bytes) -> Result<Vec<HistoryEvent>> {
-    History::decode(raw.clone())
-        .map(|h| h.events)
-        .map_err(|e| Error::internal(format!("cannot decode the history: {e}")))
+    match History::decode(raw.clone()) {
+        Ok(history) => Ok(history.events),
+        Err(_) => events_in(0, raw).map(|event| decode_event(event?.1)).collect(),
+    }
 }
 
 #[cfg(test)]
