@@ -71,6 +71,7 @@ const ZERO_IS_UNLIMITED: [&str; 4] = [
 
 /// Switches with the same meaning in both servers. If two map to one here, neither may be off.
 const SWITCHES: &[(&str, &str)] = &[
+    ("component.nexusoperations.usesystemcallbackurl", "NEXUS_USE_SYSTEM_CALLBACK_URL"),
     ("frontend.workercommandsenabled", "QUEUES_WORKER_COMMANDS"),
     ("system.enablecancelactivityworkercommand", "QUEUES_WORKER_COMMANDS"),
     ("system.enablecrossnamespacecommands", "NAMESPACES_CROSS_COMMANDS"),
@@ -163,7 +164,6 @@ const ALWAYS_ON: &[&str] = &[
 /// caches and delays that do not exist here.
 const INTERNAL: &[&str] = &[
     "component.nexusoperations.metrics",
-    "component.nexusoperations.usesystemcallbackurl",
     "dynamicconfig.",
     "frontend.enablematchingfanoutforpollcancellation",
     "frontend.enableserverversioncheck",

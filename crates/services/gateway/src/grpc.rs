@@ -117,6 +117,7 @@ pub(crate) struct FrontendState {
     policy: Policy,
     /// Nexus calls from outside the cluster that wait for a worker.
     calls: Calls,
+    callback_base: Option<url::Url>,
     /// Longest wait of a worker's poll.
     poll_max: Duration,
     /// Makes the spans of traces.
@@ -161,6 +162,8 @@ pub struct Backend {
     pub policy: Policy,
     /// Nexus calls from outside the cluster that wait for a worker.
     pub calls: Calls,
+    /// The URL under which Nexus handlers on workers get their callback URLs. None for the system's URL.
+    pub callback_base: Option<url::Url>,
     /// Longest wait of a worker's poll.
     pub poll_max: Duration,
     /// Makes the spans of traces.
@@ -184,6 +187,7 @@ impl Frontend {
             shard_count,
             policy,
             calls,
+            callback_base,
             poll_max,
             spans,
             observer,
@@ -212,6 +216,7 @@ impl Frontend {
             quotas: Quotas::default(),
             policy,
             calls,
+            callback_base,
             poll_max,
             spans,
             workers: Mutex::default(),

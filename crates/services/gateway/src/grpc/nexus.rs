@@ -1,6 +1,12 @@
 //! RPCs for Nexus endpoints, and for the tasks of their workers.
 
-use everspan_execution::{convert::cut_causes, nexus::task_not_found};
+use everspan_execution::{
+    convert::cut_causes,
+    nexus::{
+        callback::{SYSTEM_URL, callback_url},
+        task_not_found,
+    },
+};
 use everspan_meta::{Endpoint, EndpointSpec, Snapshot};
 use everspan_nexus_http::{failure, protocol::OPERATION_TOKEN_MAX};
 use everspan_outbound::PolicyError;
@@ -278,8 +284,24 @@ impl Frontend {
         };
         let queue = r.task_queue.as_ref();
         match self.poll(&cx, &namespace, TaskKind::Nexus, queue, poller).await? {
-            Some(StartedTask::Nexus(task)) => Ok(*task),
+            Some(StartedTask::Nexus(mut task)) => {
+                self.use_public_callback(&mut task);
+                Ok(*task)
+            }
             _ => Ok(api::PollNexusTaskQueueResponse::default()),
+        }
+    }
+
+    /// Gives the handler an HTTP callback URL, if the settings ask for that.
+    fn use_public_callback(&self, task: &mut api::PollNexusTaskQueueResponse) {
+        if let Some(base) = &self.inner.callback_base
+            && let Some(nexus_api::request::Variant::StartOperation(start)) =
+                task.request.as_mut().and_then(|request| request.variant.as_mut())
+            && start.callback == SYSTEM_URL
+            && let Ok(token) = NexusToken::from_bytes(&task.task_token)
+            && let Some(caller) = self.meta().snapshot().by_id.get(&token.namespace)
+        {
+            start.callback = callback_url(base, &caller.name).into();
         }
     }
 

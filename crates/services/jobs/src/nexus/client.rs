@@ -220,13 +220,10 @@ impl Outbound {
         for (name, value) in given {
             set(&mut header, name, value);
         }
-        let callback = self.public_url.as_ref().map(|public| {
-            let mut callback = public.clone();
-            if let Ok(mut path) = callback.path_segments_mut() {
-                path.pop_if_empty().extend(["namespaces", namespace, "nexus", "callback"]);
-            }
-            callback
-        });
+        let callback = self
+            .public_url
+            .as_ref()
+            .map(|public| everspan_execution::nexus::callback::callback_url(public, namespace));
         if let Some(callback) = callback {
             url.query_pairs_mut().append_pair("callback", callback.as_str());
             for (name, value) in &request.callback_header {

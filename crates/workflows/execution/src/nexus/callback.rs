@@ -45,6 +45,16 @@ pub const TOKEN_HEADER: &str = "temporal-callback-token";
 /// Header field of a callback with the operation token from the handler.
 pub const OPERATION_HEADER: &str = "nexus-operation-token";
 
+/// Where other systems post the results of a namespace's operations. `base` is the public URL of the HTTP port.
+#[must_use]
+pub fn callback_url(base: &url::Url, namespace: &str) -> url::Url {
+    let mut url = base.clone();
+    if let Ok(mut path) = url.path_segments_mut() {
+        path.pop_if_empty().extend(["namespaces", namespace, "nexus", "callback"]);
+    }
+    url
+}
+
 impl CompletionCallback {
     /// The callback in the form of DescribeWorkflowExecution. `delivery` is its request to the outside, if
     /// any.

@@ -5,7 +5,7 @@ use everspan_proto::{
     common::{
         Callback, Link,
         link::{
-            Activity, NexusOperation, Variant, WorkflowEvent,
+            Activity, NexusOperation, Variant, Workflow, WorkflowEvent,
             workflow_event::{EventReference, Reference, RequestIdReference},
         },
     },
@@ -22,10 +22,11 @@ const PACKAGE: &str = "temporal.api.common.v1.Link.";
 const TYPE_PREFIX: &str = "EVENT_TYPE_";
 
 /// Supported links: the message name, and the parts of the URL around the IDs.
-const KINDS: [(&str, &str, &str); 3] = [
-    ("WorkflowEvent", "workflows", "history"),
-    ("Activity", "activities", "details"),
-    ("NexusOperation", "nexus-operations", "details"),
+const KINDS: [(&str, &str, Option<&str>); 4] = [
+    ("WorkflowEvent", "workflows", Some("history")),
+    ("Workflow", "workflows", None),
+    ("Activity", "activities", Some("details")),
+    ("NexusOperation", "nexus-operations", Some("details")),
 ];
 
 /// Converts a link to Nexus form. None if it has no URL form.
@@ -35,14 +36,20 @@ pub fn to_nexus(link: &Link) -> Option<nexus::Link> {
         Variant::WorkflowEvent(l) => ("WorkflowEvent", &l.namespace, &l.workflow_id, &l.run_id),
         Variant::Activity(l) => ("Activity", &l.namespace, &l.activity_id, &l.run_id),
         Variant::NexusOperation(l) => ("NexusOperation", &l.namespace, &l.operation_id, &l.run_id),
-        _ => return None,
+        Variant::Workflow(l) => ("Workflow", &l.namespace, &l.workflow_id, &l.run_id),
+        // The SDKs define no URLs for these.
+        Variant::BatchJob(_) | Variant::Callback(_) => return None,
     };
     let (_, folder, page) = KINDS.into_iter().find(|(known, ..)| *known == name)?;
     let mut url = Url::parse("temporal:///").ok()?;
-    let path = ["namespaces", namespace, folder, id, run_id, page];
-    url.path_segments_mut().ok()?.clear().extend(path);
-    if let Some(Variant::WorkflowEvent(event)) = &link.variant {
-        refer(&mut url, event.reference.as_ref());
+    let path = ["namespaces", namespace, folder, id, run_id];
+    url.path_segments_mut().ok()?.clear().extend(path).extend(page);
+    match &link.variant {
+        Some(Variant::WorkflowEvent(event)) => refer(&mut url, event.reference.as_ref()),
+        Some(Variant::Workflow(Workflow { reason, .. })) if !reason.is_empty() => {
+            url.query_pairs_mut().append_pair("reason", reason);
+        }
+        _ => {}
     }
     Some(nexus::Link { url: url.into(), r#type: format!("{PACKAGE}{name}") })
 }
@@ -79,7 +86,14 @@ pub fn from_nexus(link: &nexus::Link) -> Option<Link> {
         Some(decoded.into_owned())
     };
     let parts: Vec<&str> = url.path().trim_start_matches('/').split('/').collect();
-    let ["namespaces", namespace, folder, id, run_id, page] = parts[..] else { return None };
+    let ["namespaces", namespace, folder, id, run_id, ref rest @ ..] = parts[..] else {
+        return None;
+    };
+    let page = match rest {
+        [] => None,
+        [page] => Some(*page),
+        _ => return None,
+    };
     let name = link.r#type.strip_prefix(PACKAGE)?;
     KINDS.contains(&(name, folder, page)).then_some(())?;
     let (namespace, id, run_id) = (decode(namespace)?, decode(id)?, decode(run_id)?);
@@ -88,17 +102,23 @@ pub fn from_nexus(link: &nexus::Link) -> Option<Link> {
             let reference = Some(reference(&url)?);
             Variant::WorkflowEvent(WorkflowEvent { namespace, workflow_id: id, run_id, reference })
         }
+        "Workflow" => {
+            let reason = parameter(&url, "reason").unwrap_or_default();
+            Variant::Workflow(Workflow { namespace, workflow_id: id, run_id, reason })
+        }
         "Activity" => Variant::Activity(Activity { namespace, activity_id: id, run_id }),
         _ => Variant::NexusOperation(NexusOperation { namespace, operation_id: id, run_id }),
     };
     Some(Link { variant: Some(variant) })
 }
 
+fn parameter(url: &Url, name: &str) -> Option<String> {
+    url.query_pairs().find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+}
+
 /// The workflow event in a URL.
 fn reference(url: &Url) -> Option<Reference> {
-    let value = |name: &str| {
-        url.query_pairs().find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
-    };
+    let value = |name: &str| parameter(url, name);
     let event_type = event_type(&value("eventType")?)? as i32;
     match value("referenceType")?.as_str() {
         "EventReference" => {
@@ -217,7 +237,14 @@ mod tests {
         let request = to_request("a b", id, "run", "re&quest=1", started);
         let operation = to_operation("default", id, "run");
         let activity = to_activity("a/b", id, "run");
-        for link in [event, request, operation, activity] {
+        let workflow = |reason: &str| {
+            let (namespace, run_id) = ("default".into(), "run".into());
+            let workflow =
+                Workflow { namespace, workflow_id: id.into(), run_id, reason: reason.into() };
+            Link { variant: Some(Variant::Workflow(workflow)) }
+        };
+        for link in [event, request, operation, activity, workflow(""), workflow("a query & more")]
+        {
             assert_eq!(from_nexus(&to_nexus(&link).unwrap()).unwrap(), link);
         }
     }

@@ -59,6 +59,9 @@ impl StartContext<'_> {
             warn!(%faults, "this server injects faults into the calls and tasks of its clients and workers");
         }
         let Config { cluster, grpc, http, nexus, queues, .. } = self.config;
+        if !nexus.use_system_callback_url && nexus.public_url.get().is_none() {
+            warn!("nexus.use_system_callback_url = false has no effect without nexus.public_url");
+        }
         let Placement { meta, shards, peers, founded, .. } = placement.clone();
         let client = HttpClient::new(Policy::new(nexus.allowed_addresses.clone()));
         let frontend = Frontend::new(Backend {
@@ -71,6 +74,11 @@ impl StartContext<'_> {
             archive_stores: self.archive_stores.clone(),
             policy: client.policy().clone(),
             calls: self.calls.clone(),
+            callback_base: nexus
+                .public_url
+                .get()
+                .filter(|_| !nexus.use_system_callback_url)
+                .cloned(),
             poll_max: queues.poll_ms_max,
             spans: traces::call_spans(),
             observer: faults::observer(),

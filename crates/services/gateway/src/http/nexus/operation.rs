@@ -305,7 +305,12 @@ fn answer(response: Response, request_headers: &HeaderMap) -> HttpResponse {
                 set(&mut header, STATE, if is_canceled { "canceled" } else { "failed" });
                 set(&mut header, FAILURE_SOURCE, OF_WORKER);
                 set(&mut header, "content-type", "application/json");
-                let json = failure::to_json(&failure).map(|json| json.to_string());
+                // The Go SDK wraps the reason in a failure without a message, and other callers read only that field.
+                let is_wrapper =
+                    failure.message.is_empty() && get(request_headers, FAILURE_SUPPORT) != "true";
+                let reason = failure.cause.as_deref().filter(|_| is_wrapper);
+                let json =
+                    failure::to_json(reason.unwrap_or(&failure)).map(|json| json.to_string());
                 (UNSUCCESSFUL, json.unwrap_or_default().into())
             }
             _ => return empty(),
