@@ -196,6 +196,9 @@ pub struct NodeSetup {
     /// The same for certificates in use that others reject now.
     #[prost(string, repeated, tag = "3")]
     pub certificate_failures: Vec<String>,
+    /// A task queue that a worker with legacy versioning polls, in words.
+    #[prost(string, optional, tag = "4")]
+    pub legacy_versioning_queue: Option<String>,
 }
 
 /// A problem that a node finds with itself. The numbers are bits in heartbeats.

@@ -86,6 +86,7 @@ impl WarningFacts<'_> {
         all.extend(self.zone());
         all.extend(self.settings());
         all.extend(self.clocks());
+        all.extend(self.legacy_versioning());
         if self.has_backup_ended {
             let summary = "the continuous backup has ended, because backup.to is not set";
             let next = "set backup.to on all nodes, or set backup.warn_if_ended = false";
@@ -103,6 +104,20 @@ impl WarningFacts<'_> {
             }
         }
         all
+    }
+
+    fn legacy_versioning(&self) -> Option<HealthFinding> {
+        let mut setups = self.health.reports.values().filter_map(|report| report.setup.as_ref());
+        let queue = setups.find_map(|setup| setup.legacy_versioning_queue.as_ref())?;
+        let summary = format!(
+            "a worker of {queue} uses legacy worker versioning, and receives the tasks of all builds"
+        );
+        Some(warning(
+            "legacy_versioning",
+            0,
+            summary,
+            "version the worker with a worker deployment instead",
+        ))
     }
 
     fn api_keys(&self) -> Vec<HealthFinding> {

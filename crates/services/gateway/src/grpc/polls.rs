@@ -22,8 +22,8 @@ use everspan_types::{
 use uuid::Uuid;
 
 use super::{CallContext, Frontend};
-use crate::namespace_metrics::NamespaceLabel;
 use crate::{call_tracking, validate};
+use crate::{legacy_versioning, namespace_metrics::NamespaceLabel};
 
 /// Time before the caller's deadline at which a poll returns empty.
 pub(super) const POLL_MARGIN: Duration = Duration::from_secs(1);
@@ -45,6 +45,11 @@ pub(super) fn poll_wait(cx: &CallContext, longest: Duration) -> Result<Duration>
 fn refuse_sessions<T>(options: Option<&T>) -> Result<()> {
     let what = "worker sessions are experimental, and not implemented by Everspan";
     options.map_or(Ok(()), |_| Err(Error::Unimplemented(what.into())))
+}
+
+/// The name that users know, also for a sticky queue.
+fn queue_name(queue: &everspan_proto::taskqueue::TaskQueue) -> &str {
+    if queue.normal_name.is_empty() { &queue.name } else { &queue.normal_name }
 }
 
 fn stamp(c: Option<&WorkerVersionCapabilities>) -> Option<WorkerVersionStamp> {
@@ -140,6 +145,7 @@ impl Frontend {
             ..Poller::default()
         };
         let queue = r.task_queue.as_ref();
+        legacy_versioning::record_poll(&namespace.name, queue.map_or("", queue_name), &poller);
         match self.poll(&cx, &namespace, TaskKind::Workflow, queue, poller).await? {
             Some(StartedTask::Workflow(task)) => Ok(*task),
             _ => Ok(PolledWorkflowTask::default()),
@@ -168,6 +174,7 @@ impl Frontend {
             ..Poller::default()
         };
         let queue = r.task_queue.as_ref();
+        legacy_versioning::record_poll(&namespace.name, queue.map_or("", queue_name), &poller);
         match self.poll(&cx, &namespace, TaskKind::Activity, queue, poller).await? {
             Some(StartedTask::Activity(mut task)) => {
                 task.workflow_namespace.clone_from(&namespace.name);
