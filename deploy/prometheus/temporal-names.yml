@@ -6,16 +6,16 @@ groups:
     rules:
       # Requests and latency
       - record: service_requests
-        expr: label_replace(everspan_namespace_rpc_seconds_count, "operation", "$1", "method", "(.*)")
+        expr: everspan_namespace_rpc_seconds_count
         labels: {service_name: frontend}
       - record: service_latency_bucket
-        expr: label_replace(everspan_namespace_rpc_seconds_bucket, "operation", "$1", "method", "(.*)")
+        expr: everspan_namespace_rpc_seconds_bucket
         labels: {service_name: frontend}
       - record: service_latency_sum
-        expr: label_replace(everspan_namespace_rpc_seconds_sum, "operation", "$1", "method", "(.*)")
+        expr: everspan_namespace_rpc_seconds_sum
         labels: {service_name: frontend}
       - record: service_latency_count
-        expr: label_replace(everspan_namespace_rpc_seconds_count, "operation", "$1", "method", "(.*)")
+        expr: everspan_namespace_rpc_seconds_count
         labels: {service_name: frontend}
       - record: service_pending_requests
         expr: label_replace(everspan_rpc_in_flight, "operation", "$1", "method", "(.*)")
@@ -24,26 +24,25 @@ groups:
       # Errors. `service_errors` has only the server's own faults, and is 0 without any.
       - record: service_error_with_type
         expr: >-
-          label_replace(label_replace(everspan_namespace_rpc_errors_total, "operation", "$1", "method", "(.*)"),
+          label_replace(everspan_namespace_rpc_errors_total,
           "error_type", "serviceerror_$1", "code", "(.*)")
         labels: {service_name: frontend}
       - record: service_errors
         expr: >-
-          label_replace(
           sum without (code) (everspan_namespace_rpc_errors_total{code=~"Internal|Unavailable|DeadlineExceeded"})
-          or 0 * everspan_namespace_rpc_seconds_count, "operation", "$1", "method", "(.*)")
+          or 0 * everspan_namespace_rpc_seconds_count
         labels: {service_name: frontend}
       - record: service_errors_entity_not_found
-        expr: label_replace(everspan_namespace_rpc_errors_total{code="NotFound"}, "operation", "$1", "method", "(.*)")
+        expr: everspan_namespace_rpc_errors_total{code="NotFound"}
         labels: {service_name: frontend}
       - record: service_errors_execution_already_started
-        expr: label_replace(everspan_namespace_rpc_errors_total{code="AlreadyExists"}, "operation", "$1", "method", "(.*)")
+        expr: everspan_namespace_rpc_errors_total{code="AlreadyExists"}
         labels: {service_name: frontend}
       - record: service_errors_invalid_argument
-        expr: label_replace(everspan_namespace_rpc_errors_total{code="InvalidArgument"}, "operation", "$1", "method", "(.*)")
+        expr: everspan_namespace_rpc_errors_total{code="InvalidArgument"}
         labels: {service_name: frontend}
       - record: service_errors_resource_exhausted
-        expr: label_replace(everspan_namespace_rpc_errors_total{code="ResourceExhausted"}, "operation", "$1", "method", "(.*)")
+        expr: everspan_namespace_rpc_errors_total{code="ResourceExhausted"}
         labels: {service_name: frontend}
 
       # Workflow outcomes

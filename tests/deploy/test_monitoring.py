@@ -206,6 +206,9 @@ def test_queries_for_temporal_have_data(server: harness.Server, watching: Promet
         api.poll("Workflow", "fails"), fail_workflow_execution={"failure": {"message": "no"}}
     )
     api.refusal("DescribeWorkflowExecution", execution={"workflow_id": "missing"})
+    for waits in True, True, False:
+        execution = {"workflow_id": "completes"}
+        api.call("GetWorkflowExecutionHistory", execution=execution, wait_new_event=waits)
     api.start("hangs", workflow_task_timeout=soon)
     api.poll("Workflow", "hangs")
     api.start_activity("unpolled", schedule_to_start_timeout=soon)
@@ -216,6 +219,8 @@ def test_queries_for_temporal_have_data(server: harness.Server, watching: Promet
     wanted = {
         ("service_requests", starts): 4,
         ("service_latency_bucket", f'{starts}, le="+Inf"'): 4,
+        ("service_requests", 'operation="PollWorkflowExecutionHistory"'): 2,
+        ("service_requests", 'operation="GetWorkflowExecutionHistory"'): 1,
         ("service_errors", starts): 0,
         ("service_errors_entity_not_found", ""): 1,
         ("service_error_with_type", 'error_type="serviceerror_NotFound"'): 1,

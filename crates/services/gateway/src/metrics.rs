@@ -301,10 +301,11 @@ impl RpcMetrics {
     pub(crate) fn record(
         &self,
         namespace: NamespaceLabel,
+        waits: bool,
         took: Duration,
         error: Option<tonic::Code>,
     ) {
-        namespace.record_call(self.method, took, error);
+        namespace.record_call((self.method, waits), took, error);
         if let Some(requests) = &self.requests {
             requests.inc();
         }

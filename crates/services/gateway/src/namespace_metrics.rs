@@ -20,7 +20,7 @@ static SECONDS: LazyLock<Option<HistogramVec>> = LazyLock::new(|| {
     register_histogram_vec!(
         "everspan_namespace_rpc_seconds",
         help,
-        &["namespace", "method"],
+        &["namespace", "method", "operation"],
         buckets
     )
     .ok()
@@ -28,7 +28,7 @@ static SECONDS: LazyLock<Option<HistogramVec>> = LazyLock::new(|| {
 
 static ERRORS: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
     let help = "RPCs that returned an error, by namespace";
-    let labels = ["namespace", "method", "code"];
+    let labels = ["namespace", "method", "operation", "code"];
     register_int_counter_vec!("everspan_namespace_rpc_errors_total", help, &labels).ok()
 });
 
@@ -53,12 +53,22 @@ impl NamespaceLabel {
         Self(named.get(namespace).copied().unwrap_or(OTHERS))
     }
 
-    pub(crate) fn record_call(self, method: &str, took: Duration, error: Option<tonic::Code>) {
+    pub(crate) fn record_call(
+        self,
+        (method, waits): (&str, bool),
+        took: Duration,
+        error: Option<tonic::Code>,
+    ) {
+        // Temporal's name, which keeps waits for a result out of latency alerts.
+        let operation = match method {
+            "GetWorkflowExecutionHistory" if waits => "PollWorkflowExecutionHistory",
+            _ => method,
+        };
         if let Some(seconds) = SECONDS.as_ref() {
-            seconds.with_label_values(&[self.0, method]).observe(took.as_secs_f64());
+            seconds.with_label_values(&[self.0, method, operation]).observe(took.as_secs_f64());
         }
         if let (Some(errors), Some(code)) = (ERRORS.as_ref(), error) {
-            errors.with_label_values(&[self.0, method, &format!("{code:?}")]).inc();
+            errors.with_label_values(&[self.0, method, operation, &format!("{code:?}")]).inc();
         }
     }
 

@@ -32,7 +32,7 @@ pub(crate) async fn refuse(
 ) -> Status {
     let status = errors::status(error);
     frontend.audit().begin_rpc(who, method.rpc, CallSubject::default()).end(status.code()).await;
-    method.metrics().record(NamespaceLabel::default(), Duration::ZERO, Some(status.code()));
+    method.metrics().record(NamespaceLabel::default(), false, Duration::ZERO, Some(status.code()));
     tracing::debug!(method = method.rpc.name, %error, "a call was rejected");
     status
 }
@@ -122,12 +122,12 @@ pub(super) fn run<'f>(
         }
         match answer {
             Ok(message) => {
-                method.metrics().record(namespace, arrived.elapsed(), None);
+                method.metrics().record(namespace, waits, arrived.elapsed(), None);
                 Ok(unreadable.replace_in(method.response, message))
             }
             Err(error) => {
                 let status = failed(method, &error);
-                method.metrics().record(namespace, arrived.elapsed(), Some(status.code()));
+                method.metrics().record(namespace, waits, arrived.elapsed(), Some(status.code()));
                 Err(status)
             }
         }
