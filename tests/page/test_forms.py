@@ -98,6 +98,18 @@ def test_a_double_click_and_the_way_back(shop: Shop, tab: Page) -> None:
         tab.go_back()
 
 
+def test_a_suggested_name_chooses_its_kind(shop: Shop, tab: Page) -> None:
+    run = shop.start("suggested")
+    tab.goto(f"{LIST}/suggested/{run}/signal")
+    for name, kind in [("add", "update"), ("address_changed", "signal"), ("add", "update")]:
+        field(tab, "Name").fill(name)
+        expect(tab.locator("#kind")).to_have_value(kind)
+    field(tab, "Input, as JSON").fill("41")
+    press(tab, "Send")
+    expect(tab.locator("pre.data")).to_have_text("42", timeout=PATIENCE)
+    assert not events(shop, "suggested", "signaled")
+
+
 def test_an_update_without_a_worker_is_not_promised(shown: Process, shop: Shop, tab: Page) -> None:
     """Its form can be sent again, and it runs once."""
     handle = shop.do(shop.client.start_workflow("Order", {}, id="late", task_queue="late"))

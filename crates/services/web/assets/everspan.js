@@ -137,6 +137,13 @@ addEventListener("change", event => {
   if (form?.matches("[data-auto]") && event.target.matches("select, [type=checkbox]")) form.requestSubmit();
 });
 
+// A suggested name chooses its kind, unless both kinds have it.
+addEventListener("input", ({ target }) => {
+  const kinds = [...target.list?.querySelectorAll("[data-kind] option") ?? []]
+    .filter(option => option.value === target.value.trim()).map(option => option.closest("[data-kind]").dataset.kind);
+  if (kinds.length === 1) target.form.elements.kind.value = kinds[0];
+});
+
 // A second click on the same form does nothing. The guard ends by itself, since a download leaves the page open.
 const REPEAT_MS = 10_000;
 let submitted;

@@ -92,7 +92,8 @@ fn fields(message: &Message, known: &CodeMetadata) -> Markup {
         }
         (Field::new("name", "Name").value(&message.name).list("names").required())
         datalist #names {
-            (known.options(handlers::SIGNALS)) (known.options(handlers::UPDATES))
+            span data-kind="signal" { (known.options(handlers::SIGNALS)) }
+            span data-kind="update" { (known.options(handlers::UPDATES)) }
         }
         (form::json("input", "Input, as JSON", &message.input))
     }
