@@ -6,9 +6,11 @@ import json
 import pathlib
 import re
 import shlex
+import subprocess
 import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass
+from subprocess import PIPE
 
 import grpc
 import pytest
@@ -22,7 +24,7 @@ from failing_runs import (
 )
 
 from nodes import cluster
-from support.harness import Process, process, run_everspan
+from support.harness import Process, binary, process, run_everspan
 from support.newer_api import Api
 from support.polling import PATIENCE, retried, until
 from support.tools import release_0_5
@@ -71,10 +73,10 @@ def test_a_failing_task_gets_its_next_attempt(api: Api, run: Commands) -> None:
     assert run(*RETRY, "-w", "order", "--dry-run") == "Would retry order at workflow task\n"
     assert task_attempt(api, "order") == LATE_ATTEMPT
     assert run(*RETRY, "-w", "order") == "Retried order at workflow task\n"
-    assert describe(api, "order").workflow_execution_info.history_length == 4
-    assert "no worker has started it" in run(*RETRY, "-w", "order", code=1)
+    assert describe(api, "order").workflow_execution_info.history_length == 5
+    assert "no failing workflow task" in run(*RETRY, "-w", "order", code=1)
     task = api.poll("Workflow", "order")
-    assert task.attempt == LATE_ATTEMPT + 1
+    assert task.attempt == 1, "SDKs report the failure of a first attempt only"
     assert "NOT_FOUND" in api.refusal("RespondWorkflowTaskCompleted", task_token=stale.task_token)
     api.respond(task, complete_workflow_execution={})
     assert "the workflow is closed" in run(*RETRY, "-w", "order", code=1)
@@ -108,7 +110,7 @@ def test_a_filter_spares_healthy_and_paused_work(api: Api, run: Commands) -> Non
         "Skipped order at pay (refused): the activity is paused",
     ]
     assert "the workflow is paused" in run(*RETRY, "-w", "paused", code=1)
-    assert task_attempt(api, "code") == task_attempt(api, "paused") + 1
+    assert [task_attempt(api, name) for name in ("code", "paused")] == [1, LATE_ATTEMPT]
     # A batch job sends this to every match, without a plan.
     request = {"workflow_execution_options": {}, "update_mask": {"paths": ["everspan.retry_now"]}}
     rpc = "UpdateWorkflowExecutionOptions"
@@ -118,6 +120,20 @@ def test_a_filter_spares_healthy_and_paused_work(api: Api, run: Commands) -> Non
         assert describe(api, name) == before
     assert "is paused" in api.refusal(rpc, workflow_execution={"workflow_id": "paused"}, **request)
     api.respond(healthy)
+
+
+def test_a_run_that_recovers_by_itself_is_no_failure(node: Process, api: Api) -> None:
+    """It moves on while the command waits for its confirmation."""
+    for name in ("fails", "recovers"):
+        failing_task(api, name)
+    line = [binary(), *RETRY, *ALL, "--address", node.address, "-n", api.namespace]
+    with subprocess.Popen(line, stdin=PIPE, stdout=PIPE, stderr=PIPE, text=True) as command:
+        assert command.stderr and command.stderr.read(1), "the question"
+        assert run_everspan(*RETRY, "-w", "recovers", *line[-4:]).returncode == 0
+        api.respond(api.poll("Workflow", "recovers"))
+        output, errors = command.communicate("y\n", timeout=PATIENCE)
+    assert command.returncode == 0, errors
+    assert "Retried fails" in output and "Skipped recovers" in output
 
 
 def test_the_suggested_command_works(node: Process, api: Api, run: Commands) -> None:
@@ -139,7 +155,7 @@ def test_the_suggested_command_works(node: Process, api: Api, run: Commands) -> 
     assert "--filters prints" in listed
     assert "--filters prints" not in run("stuck", "--filters", code=3)
     assert run_everspan(*suggested).returncode == 0
-    assert task_attempt(api, name) == LATE_ATTEMPT + 1
+    assert task_attempt(api, name) == 1
 
 
 def test_the_suggested_command_shows_the_limit(api: Api, run: Commands) -> None:

@@ -1,5 +1,5 @@
-//! An operator ends a run's waits for retries. The effect is that of their timers firing early: attempt counts, heartbeat
-//! details and schedule-to-close deadlines stay in force.
+//! An operator ends a run's waits for retries. The effect is that of their timers firing early: an activity's attempt
+//! count, heartbeat details and schedule-to-close deadline stay in force.
 
 use everspan_proto::enums::TimeoutType;
 use everspan_types::{Error, Result, retry_now::RetryScope};
@@ -35,6 +35,8 @@ impl Transaction<'_> {
             && self.state.started_workflow_task().is_some_and(|task| task.attempt > 1);
         if retries_task {
             self.time_out_workflow_task(TimeoutType::StartToClose);
+            // As after a new event, so that the SDK reports whether the code now fails in another way.
+            self.state.info.workflow_task_attempt = 1;
             self.schedule_next_workflow_task();
         }
         let is_retried = retries_task || !ids.is_empty();

@@ -107,6 +107,9 @@ pub(super) async fn retry(session: &Session<'_>, flags: &RetryFlags) -> Result<(
     let outcome = retry_all(session, flags, &mut entries).await;
     let wanted = if flags.dry_run { RetryStatus::Planned } else { RetryStatus::Retried };
     let done = entries.iter().filter(|entry| entry.status == wanted).count();
+    // A single run that was named is expected to be retried.
+    let obsolete =
+        entries.iter().filter(|entry| entry.is_obsolete && flags.query.is_some()).count();
     let verb = if flags.dry_run { "would retry" } else { "retried" };
     let summary = format!("{verb} {done} of {}", entries.len());
     Err(WorkflowError::Outcome(match outcome {
@@ -114,7 +117,7 @@ pub(super) async fn retry(session: &Session<'_>, flags: &RetryFlags) -> Result<(
         Ok(()) if is_cut || lost.is_some_and(|lost| lost.is_cut) => {
             format!("{summary}. There may be more: run the command again, or narrow it")
         }
-        Ok(()) if done < entries.len() => summary,
+        Ok(()) if done + obsolete < entries.len() => summary,
         Ok(()) => return Ok(()),
     }))
 }
@@ -229,6 +232,11 @@ async fn retry_all(
                 None => failed::retry(session, entry, &reason).await,
             };
             match outcome {
+                Err(WorkflowError::Call(status))
+                    if flags.now && status.code() == Code::NotFound =>
+                {
+                    entry.skip_as_obsolete(status.message());
+                }
                 Err(error) if is_of_one_run(&error) => {
                     entry.skip(retry_now::explain(&error.to_string()))
                 }

@@ -115,7 +115,7 @@ pub(super) async fn retry(
     let has_ended =
         async || session.describe(&run).await.map(|now| !now.pending_activities.iter().any(is_it));
     if has_ended().await? {
-        entry.skip("that attempt has ended");
+        entry.skip_as_obsolete("that attempt has ended");
         return Ok(());
     }
     session.call_unless_done(&request, has_ended).await?;

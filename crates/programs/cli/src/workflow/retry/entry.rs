@@ -35,6 +35,9 @@ pub(super) struct RetryEntry {
     /// Why the retry may not help.
     pub(super) note: Option<String>,
     pub(super) skip_reason: Option<String>,
+    /// True if it was skipped because the run moved on by itself after the plan was made.
+    #[serde(skip)]
+    pub(super) is_obsolete: bool,
 }
 
 impl RetryEntry {
@@ -48,6 +51,11 @@ impl RetryEntry {
 
     pub(super) fn skip(&mut self, reason: &str) {
         (self.status, self.skip_reason) = (RetryStatus::Skipped, Some(reason.to_owned()));
+    }
+
+    pub(super) fn skip_as_obsolete(&mut self, reason: &str) {
+        self.skip(reason);
+        self.is_obsolete = true;
     }
 
     pub(super) fn lines(&self) -> Vec<String> {

@@ -63,7 +63,7 @@ pub(super) async fn retry(session: &Session<'_>, entry: &mut RetryEntry) -> Resu
     // The request has no ID. If its response is lost, repeating it starts at most one more attempt early.
     match retry_now::is_retried(&session.call(&request).await?) {
         Some(true) => entry.status = RetryStatus::Retried,
-        Some(false) => entry.skip("it is no longer waiting for a retry"),
+        Some(false) => entry.skip_as_obsolete("it is no longer waiting for a retry"),
         None => entry.skip(retry_now::UNSUPPORTED),
     }
     Ok(())
