@@ -32,6 +32,8 @@ use crate::{
 
 /// How long single runs share the verdicts on their namespace. The rows of a list then cost one round of questions.
 const VERDICTS_AGE_MAX: Duration = Duration::from_millis(500);
+/// Skipped starts from which a schedule has a warning even if its workflow is not stuck.
+const SKIPS_MIN: u64 = 5;
 /// Most schedules whose workflow is looked at: those that have skipped most.
 const SCHEDULES_MAX: usize = 100;
 
@@ -125,7 +127,7 @@ impl Diagnosis {
         }
         let ShardRound { facts, mut schedules, unled } = self.shard_round(id).await?;
         let verdicts = self.judge(id, facts).await;
-        schedules.retain(|_| !verdicts.listing.groups.is_empty());
+        schedules.retain(|one| one.skipped >= SKIPS_MIN || !verdicts.listing.groups.is_empty());
         schedules.sort_by_key(|schedule| (Reverse(schedule.skipped), schedule.since));
         schedules.truncate(SCHEDULES_MAX);
         let blocked = schedules.into_iter().map(|schedule| self.blocked(id, schedule, &verdicts));
@@ -203,7 +205,7 @@ impl Diagnosis {
         Ok(verdicts)
     }
 
-    /// The warning about a schedule, if its workflow is stuck.
+    /// The warning about a schedule, if its workflow is stuck or has made it skip many starts.
     async fn blocked(
         &self,
         namespace: NamespaceId,
@@ -215,8 +217,11 @@ impl Diagnosis {
         let call = ObstaclesCall { namespace, workflow_id: workflow_id.clone(), run_id: None };
         let run = self.shards.obstacles(call).await.ok()??;
         let run_id = run.run_id.to_string();
-        let is_stuck = verdicts.of_run(run).first()?.group.cause.is_stuck();
-        is_stuck.then_some(BlockedSchedule { schedule_id, skipped, since, workflow_id, run_id })
+        let is_stuck =
+            verdicts.of_run(run).first().is_some_and(|first| first.group.cause.is_stuck());
+        let blocked =
+            BlockedSchedule { schedule_id, skipped, since, workflow_id, run_id, is_stuck };
+        (is_stuck || skipped >= SKIPS_MIN).then_some(blocked)
     }
 
     /// Requests the facts about a namespace from all shards.

@@ -87,7 +87,7 @@ fn group_item(namespace: &str, group: &StuckGroup, now: Time) -> Markup {
     item(mark, &linked(namespace, group, now), (&count, group.since, now), (&to, &label))
 }
 
-/// The warning about a schedule, as a line of a list of reasons. It leads to the stuck workflow.
+/// The warning about a schedule, as a line of a list of reasons. It leads to its workflow.
 pub(crate) fn schedule_item(namespace: &str, blocked: &BlockedSchedule, now: Time) -> Markup {
     let BlockedSchedule { schedule_id, workflow_id, .. } = blocked;
     let schedule = Address::within(namespace, &["schedules", schedule_id]).get();

@@ -105,7 +105,7 @@ pub struct RunVerdict {
     pub activity_id: String,
 }
 
-/// A schedule that skips starts because its last workflow is stuck.
+/// A schedule that skips starts because its last workflow is stuck, or runs for long.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BlockedSchedule {
     pub schedule_id: String,
@@ -113,9 +113,10 @@ pub struct BlockedSchedule {
     pub skipped: u64,
     /// When it skipped the first of them.
     pub since: Time,
-    /// The stuck workflow.
     pub workflow_id: String,
     pub run_id: String,
+    /// True if the workflow is stuck.
+    pub is_stuck: bool,
 }
 
 /// The stuck executions of a namespace.
@@ -235,7 +236,8 @@ impl BlockedSchedule {
     #[must_use]
     pub fn words(&self) -> String {
         let starts = if self.skipped == 1 { "start" } else { "starts" };
-        format!(" has skipped {} {starts} behind the stuck workflow ", self.skipped)
+        let state = if self.is_stuck { "stuck" } else { "running" };
+        format!(" has skipped {} {starts} behind the {state} workflow ", self.skipped)
     }
 }
 

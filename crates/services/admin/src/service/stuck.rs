@@ -109,7 +109,7 @@ fn group(group: StuckGroup, now: Time) -> Shown {
 
 fn schedule(blocked: BlockedSchedule) -> StuckSchedule {
     let words = blocked.words();
-    let BlockedSchedule { schedule_id, skipped, since, workflow_id, run_id } = blocked;
+    let BlockedSchedule { schedule_id, skipped, since, workflow_id, run_id, .. } = blocked;
     StuckSchedule {
         message: format!("Schedule {schedule_id}{words}{workflow_id}"),
         since: since.to_proto().to_string(),

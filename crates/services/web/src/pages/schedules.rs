@@ -89,7 +89,7 @@ struct ScheduleList {
     params: ScheduleListParameters,
     order: RowOrder,
     days: HashMap<String, KnownDay>,
-    /// The schedules that skip starts behind a stuck workflow.
+    /// The schedules that skip starts behind a workflow.
     blocked: Vec<BlockedSchedule>,
 }
 
@@ -325,7 +325,8 @@ impl ScheduleList {
             (false, _) => info.spec.as_ref().map(words::line_with_zone).unwrap_or_default(),
         };
         let to = Address::within(&self.namespace, &["schedules", &entry.schedule_id]).get();
-        let is_blocked = self.blocked.iter().any(|one| one.schedule_id == entry.schedule_id);
+        let is_blocked =
+            self.blocked.iter().any(|one| one.is_stuck && one.schedule_id == entry.schedule_id);
         let row = html! {
             tr id=(id) {
                 td.icon { @if is_blocked { (Mark::Stuck) } @else { (state_icon(info.paused)) } }
