@@ -17,7 +17,7 @@ from datetime import timedelta
 from temporalio import activity, workflow
 from temporalio.api.common.v1 import Payload
 from temporalio.client import Client, WorkflowHistory
-from temporalio.common import VersioningBehavior, WorkerDeploymentVersion
+from temporalio.common import SearchAttributeKey, VersioningBehavior, WorkerDeploymentVersion
 from temporalio.converter import DataConverter, PayloadCodec
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import Replayer, Worker, WorkerDeploymentConfig
@@ -25,6 +25,7 @@ from temporalio.worker import Replayer, Worker, WorkerDeploymentConfig
 PROGRAMS = json.loads(os.environ["PROGRAMS"])
 Item = int if os.environ.get("ITEM_IS_NUMBER") else str
 OPTIONS = {"start_to_close_timeout": timedelta(minutes=1)}
+UNKNOWN = SearchAttributeKey.for_keyword("UnknownPlan")
 
 
 @activity.defn
@@ -92,6 +93,10 @@ class Program:
                     raise RuntimeError("bug in the code")
             elif step == "memo":
                 workflow.upsert_memo({"note": 1})
+            elif step == "attribute":
+                workflow.upsert_search_attributes([UNKNOWN.value_set("gold")])
+            elif step == "large":
+                await workflow.execute_activity("ship", "x" * 3_000_000, **OPTIONS)
             elif step == "gate":
                 self.is_waiting = True
                 await workflow.wait_condition(lambda: self.permits > 0)

@@ -50,6 +50,7 @@ async def test_a_fix_is_tried_on_the_failing_task(server, tmp_path: pathlib.Path
     id = f"{app.queue}_order's"
     assert app.replay(new, "-w", id, code=0).splitlines() == [
         f"{id} gets past its failing task. Next it would {SHIPS}.",
+        "Not checked: payload sizes and search attributes. --run-local-activities checks them.",
         f'After you deploy the fix, run: everspan workflow retry --now -w "{id}"',
     ]
     if sdk == "python":
@@ -89,6 +90,16 @@ async def test_local_activities_run_on_request(server, tmp_path: pathlib.Path, s
     assert reasons_in(report["fixed"]) == {"fixed": SHIPS, "patched": SHIPS}
     assert set(reasons_in(report["broken"])) == {"unfixed"}
     assert (tmp_path / "replayed").exists()
+
+
+async def test_commands_that_the_server_would_reject(server, tmp_path: pathlib.Path) -> None:
+    app = Application(server.address, tmp_path)
+    new = {"tagged": ["pay", "attribute", "ship"], "large": ["pay", "large"]}
+    await get_stuck(app, {name: ["pay", "crash"] for name in new})
+    report = json.loads(app.replay(new, "--json", "--run-local-activities", code=3))
+    reasons = reasons_in(report["broken"])
+    assert '"UnknownPlan"' in reasons["tagged"] and "payload" in reasons["large"].lower()
+    assert not report["fixed"]
 
 
 async def test_no_fix_passes_untried(server, tmp_path: pathlib.Path) -> None:

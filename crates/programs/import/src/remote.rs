@@ -115,6 +115,33 @@ impl Remote {
         &self.access.address
     }
 
+    /// The names of a namespace's custom and system search attributes.
+    ///
+    /// # Errors
+    /// If the call fails.
+    pub async fn search_attribute_names(
+        &self,
+        namespace: &str,
+    ) -> Result<std::collections::BTreeSet<String>> {
+        let request = operator::ListSearchAttributesRequest { namespace: namespace.to_owned() };
+        let known = self.list_search_attributes(request).await?;
+        Ok(known.custom_attributes.into_keys().chain(known.system_attributes.into_keys()).collect())
+    }
+
+    /// The size limit of a namespace's payloads, if the server reports it.
+    ///
+    /// # Errors
+    /// If the call fails.
+    pub async fn payload_bytes_max(&self, namespace: &str) -> Result<Option<usize>> {
+        let request =
+            api::DescribeNamespaceRequest { namespace: namespace.to_owned(), ..Default::default() };
+        let limits =
+            self.describe_namespace(request).await?.namespace_info.and_then(|info| info.limits);
+        Ok(limits
+            .and_then(|limits| limits.blob_size_limit_error.try_into().ok())
+            .filter(|bytes| *bytes > 0))
+    }
+
     fn dressed<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.set_timeout(CALL_MAX);

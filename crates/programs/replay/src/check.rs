@@ -16,6 +16,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, future::LocalBoxFuture, stream
 
 use crate::{
     ReplayError,
+    commands::CommandRules,
     events::{stuck_cause, time_of},
     options::ReplayOptions,
     path::WorkflowPath,
@@ -78,6 +79,7 @@ struct ReplayTally<'a> {
 struct ReplaySession<'a> {
     server: &'a ReplayServer,
     options: ReplayOptions<'a>,
+    rules: CommandRules,
     on_progress: &'a dyn Fn(usize, usize),
     tally: RefCell<ReplayTally<'a>>,
 }
@@ -92,9 +94,15 @@ pub fn replay<'a>(
     options: ReplayOptions<'a>,
     on_progress: &'a dyn Fn(usize, usize),
 ) -> LocalBoxFuture<'a, Result<ReplayReport, ReplayError>> {
-    ReplaySession { server, options, on_progress, tally: RefCell::default() }
-        .run(source)
-        .boxed_local()
+    ReplaySession {
+        server,
+        options,
+        rules: CommandRules::default(),
+        on_progress,
+        tally: RefCell::default(),
+    }
+    .run(source)
+    .boxed_local()
 }
 
 async fn origins_of(source: ReplaySource<'_>) -> Result<Vec<HistoryOrigin<'_>>, ReplayError> {
@@ -115,7 +123,13 @@ fn take_sample<'a>(runs: &mut PathRuns<'a>, size: usize) -> Vec<HistoryOrigin<'a
 }
 
 impl<'a> ReplaySession<'a> {
-    async fn run(self, source: ReplaySource<'a>) -> Result<ReplayReport, ReplayError> {
+    async fn run(mut self, source: ReplaySource<'a>) -> Result<ReplayReport, ReplayError> {
+        // Only an ordinary task shows its commands.
+        if let ReplaySource::Server { remote, namespace, .. } = source
+            && self.options.runs_local_activities
+        {
+            self.rules = CommandRules::fetch(remote, namespace).await?;
+        }
         let timeout = self.options.timeout;
         let arrival = tokio::time::timeout(timeout, self.server.first_poll());
         let arrival = arrival.map(|poll| poll.map_err(|_| ReplayError::NoWorker(timeout)));
@@ -214,7 +228,14 @@ impl<'a> ReplaySession<'a> {
             return Ok(());
         }
         let (server, options) = (self.server, self.options);
-        let check = RunCheck { server, options, sdk: worker.sdk, run: &run, path: &path };
+        let check = RunCheck {
+            server,
+            options,
+            rules: &self.rules,
+            sdk: worker.sdk,
+            run: &run,
+            path: &path,
+        };
         if !check.has_tasks() {
             self.tally.borrow_mut().report.without_tasks += 1;
             return Ok(());

@@ -12,6 +12,7 @@
 //! start a local activity fails first, unless the user allows local activities.
 
 mod check;
+mod commands;
 mod events;
 mod options;
 mod output;

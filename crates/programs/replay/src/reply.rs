@@ -62,7 +62,7 @@ const STEPS: [(CommandType, &str, &str); 16] = [
 pub(crate) enum TaskReply {
     /// The data of a query's result.
     Answered(Bytes),
-    Completed(CodeStep),
+    Completed(CodeStep, Vec<Command>),
     Failed(SdkError),
 }
 
@@ -97,12 +97,13 @@ impl TaskReply {
         let bookkeeping = [CommandType::RecordMarker, CommandType::UpsertWorkflowSearchAttributes];
         let command =
             commands.iter().find(|command| !bookkeeping.contains(&command.command_type()));
-        Self::Completed(command.map_or(CodeStep::Wait, |command| match &command.attributes {
+        let step = command.map_or(CodeStep::Wait, |command| match &command.attributes {
             Some(Attributes::ScheduleActivityTaskCommandAttributes(a)) => {
                 CodeStep::Activity(a.activity_type.clone().unwrap_or_default().name)
             }
             _ => CodeStep::Command(command.command_type()),
-        }))
+        });
+        Self::Completed(step, commands.to_vec())
     }
 }
 

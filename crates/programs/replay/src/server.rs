@@ -208,7 +208,7 @@ impl ReplayServer {
             "RespondWorkflowTaskCompleted" => {
                 let r: api::RespondWorkflowTaskCompletedRequest = decode(body)?;
                 let reply = if r.force_create_new_workflow_task {
-                    TaskReply::Completed(CodeStep::LocalActivity)
+                    TaskReply::Completed(CodeStep::LocalActivity, Vec::new())
                 } else {
                     TaskReply::of_commands(&r.commands)
                 };

@@ -14,6 +14,7 @@ use everspan_proto::{
 };
 
 use crate::{
+    commands::CommandRules,
     events::{self, StuckTaskCause},
     options::ReplayOptions,
     output::{DROPPED_SIGNAL, FAILED_TASK},
@@ -52,6 +53,7 @@ pub(crate) enum RunProblem {
 pub(crate) struct RunCheck<'a> {
     pub(crate) server: &'a ReplayServer,
     pub(crate) options: ReplayOptions<'a>,
+    pub(crate) rules: &'a CommandRules,
     pub(crate) sdk: SdkFamily,
     pub(crate) run: &'a RunHistory,
     pub(crate) path: &'a WorkflowPath,
@@ -161,7 +163,10 @@ impl RunCheck<'_> {
     ) -> Result<CodeStep, RunProblem> {
         let step = if self.options.runs_local_activities {
             match self.send(task::workflow_task(events[..events.len() - 1].to_vec())).await? {
-                TaskReply::Completed(step) => Some(step),
+                TaskReply::Completed(step, commands) => match self.rules.rejection(&commands) {
+                    Some(reason) => return Err(RunProblem::Diverges(reason)),
+                    None => Some(step),
+                },
                 TaskReply::Failed(error) => return Err(self.problem(error)),
                 TaskReply::Answered(_) => None,
             }
@@ -248,7 +253,7 @@ impl RunCheck<'_> {
                 .await?;
         }
         match reply {
-            TaskReply::Completed(step) => Ok(step),
+            TaskReply::Completed(step, _) => Ok(step),
             // Old SDKs match the mark with any activity.
             TaskReply::Answered(_) => {
                 Err(RunProblem::Undecided("the SDK does not report what the code does next".into()))

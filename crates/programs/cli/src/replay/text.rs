@@ -87,6 +87,9 @@ pub(super) fn text(report: &ReplayReport, wording: ReplayWording) -> String {
         text += &lines(&report.not_replayed, problem_line);
     }
     text += &lines(&report.fixed, fixed_line);
+    if !report.fixed.is_empty() && !takes_patches {
+        text += "Not checked: payload sizes and search attributes. --run-local-activities checks them.\n";
+    }
     if let Some(retry) = retry.filter(|_| !report.fixed.is_empty() && broken == 0) {
         text += &format!("After you deploy the fix, run: {}\n", escape(&retry));
     }
