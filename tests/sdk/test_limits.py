@@ -418,7 +418,7 @@ def test_what_makes_no_sense_is_refused(own: Process) -> None:
         (2, ["set", "--namespace", ONE, "--open", "many"], "neither a whole number"),
         (2, ["set", "--namespace", ONE, "--open", "1.5"], "neither a whole number"),
         (2, ["set", "--namespace", ONE, "--open=-1"], "neither a whole number"),
-        (2, ["set", "--namespace", ONE, "--stored-bytes", "10XB"], "10GB"),
+        (2, ["set", "--namespace", ONE, "--stored-bytes", "10XB"], "1.5GB"),
     ]:
         assert why in run(own, *words, code=code), words
     assert json.loads(run(own, "list", "--json")) == []
