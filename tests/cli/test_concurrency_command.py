@@ -81,7 +81,7 @@ async def test_a_limit_from_its_creation_to_its_removal(node: Process) -> None:
     (row,) = (line for line in limits(node, "list").splitlines() if "Order" in line)
     assert row.split()[-6:] == ["1", "0", "1", "2", "in", "force"]
     busiest = limits(node, "show", *number)
-    assert "Keys in use: 1, running: 1, queued: 2" in busiest and "a\\u{1b}[31m\\nb" in busiest
+    assert "Keys in use: 1, admitted: 1, queued: 2" in busiest and "a\\u{1b}[31m\\nb" in busiest
     shown = limits(node, "show", *flags, "--key", HOSTILE, "--rows", "1")
     holders, waiters = shown.split("WAITS FOR")
     assert "first" in holders and "second" in waiters and "and 1 more" in waiters

@@ -93,6 +93,52 @@ def test_omitted_settings_keep_their_values(node: Process) -> None:
     assert (head, first, last) == (["RATE", "KEEP"], ["100/1m", "all"], ["100/1m", "newest"])
 
 
+def test_a_change_says_what_it_did(node: Process) -> None:
+    scope = "--activity-type Model --by-fairness-key"
+    for words, said in [
+        ("set --rate 7/min", "Created limit N"),
+        ("set --rate 7/1m", "Limit N is unchanged"),
+        ("set --rate 1000/day", "Changed limit N: rate from 7/1m to 1000/1d"),
+        (
+            "set --rate 100000/day --rate 500/min --permits 2",
+            "Changed limit N: permits from unlimited to 2, rate from 1000/1d to 500/1m + 100000/1d",
+        ),
+        (
+            "override --key gold --rate off",
+            "Changed limit N: rate of gold from 500/1m + 100000/1d to unlimited",
+        ),
+        (
+            "override --key gold --rate default --permits none",
+            "Changed limit N: permits of gold from 2 to unlimited, "
+            "rate of gold from unlimited to 500/1m + 100000/1d",
+        ),
+    ]:
+        first = limits(node, f"{words} {scope}").splitlines()[0]
+        assert re.sub(r"imit \d+", "imit N", first) == said
+    limits(node, f"remove {scope}")
+
+
+def test_several_rates_need_the_upgrade_and_survive_a_restart(tmp_path: pathlib.Path) -> None:
+    scope, own = "--activity-type A --by-fairness-key", process(tmp_path, tmp_path / "data")
+    commands = [f"set {scope} --rate 5/1m --rate 9/1d", f"override {scope} --key gold --rate 7/1s"]
+    own.environment = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "15"}
+    with own:
+        for words in commands:
+            assert "needs protocol 16" in run(own, words).stderr
+        assert stored(own) == []
+        own.environment = {CREATE: "task-queue=q rate=2/1h rate=1/1s"}
+        own.restart()
+        until(lambda: stored(own), own.tail)
+        for words in commands:
+            limits(own, words)
+        own.restart()
+        assert "1/1s + 2/1h" in limits(own, "list")
+        shown = limits(own, f"show {scope}")
+        assert "5 starts per 1m and 9 starts per 1d" in shown
+        assert shown.split()[-3:] == ["gold", "unlimited", "7/1s"]
+        assert "0 of 5/1m, 0 of 9/1d" in limits(own, f"show {scope} --key free")
+
+
 def test_debounce_across_workflow_types_warns(node: Process) -> None:
     assert "replaces runs of other types" in run(node, "set --by-fairness-key --keep newest").stderr
     limits(node, "remove --by-fairness-key")
@@ -138,6 +184,8 @@ async def test_a_key_shows_its_next_start(node: Process) -> None:
         ("--task-queue paced --rate 100", "such as 100/1m"),
         ("--task-queue paced --rate 0/1s", "set 0 permits"),
         ("--task-queue paced --rate 1/32d", "between 10ms and 31d"),
+        ("--task-queue paced --rate 1/min --rate 2/60s", "have the same period"),
+        ("--task-queue paced --rate 1/min --rate off", "cannot be combined"),
         ("--task-queue paced --rate unlimited", "to disable the limit, remove it"),
         ("--task-queue paced --rate 1/1s --keep newest", "only a limit on workflows"),
         ("--activity-type A --permits 1 --keep newest", "only a limit on workflows"),

@@ -54,7 +54,7 @@ def test_a_limit_on_workflows(shown: Process, shop: Shop, tab: Page) -> None:
     for n in range(1, 5):
         shop.start(f"order-{n}", priority=Priority(fairness_key=HOSTILE))
         limits.await_gate(min(n, 2), max(n - 2, 0), HOSTILE, **scope)
-    expect(tab.locator("#keys")).to_contain_text("Running: 2. Queued: 2")
+    expect(tab.locator("#keys")).to_contain_text("Admitted: 2. Queued: 2")
     tab.get_by_role("link", name="List the queued workflows").click()
     line = f"Waiting for one of 2 permits of {HOSTILE}, held by order-1 and order-2"
     expect(tab.locator("tbody tr")).to_contain_text([line, line])
@@ -241,3 +241,36 @@ def test_a_form_changes_the_rate_and_debounce_only_if_edited(shown: Process, tab
         press(tab, "Save")
         expect(head).to_contain_text(rule)
     limits.remove(**scope)
+
+
+def test_a_form_sets_several_rates_and_those_of_a_key(shown: Process, tab: Page) -> None:
+    limits, scope = Limits(shown.http), {"activity_type": "ask", "by_fairness_key": True}
+    form = f"{LIMITS}/{limits.set(1, **scope)}/change"
+    tab.goto(form)
+    field(tab, "Rate per key").fill("100000/day, 500/min")
+    field(tab, "Rates of single keys").fill("gold = 2000/min")
+    press(tab, "Save")
+    expect(tab.locator("#head")).to_contain_text("500 starts per 1m and 100000 starts per 1d")
+    expect(tab.locator("#overrides")).to_contain_text("gold2000/1m")
+    tab.goto(form)
+    field(tab, "Rates of single keys").fill("")
+    press(tab, "Save")
+    expect(tab.locator("#overrides")).to_be_hidden()
+    limits.remove(**scope)
+
+
+def test_debounce_asks_before_it_terminates(shown: Process, shop: Shop, tab: Page) -> None:
+    for name in "xyz":
+        shop.do(shop.client.start_workflow("Remind", id=name, task_queue="reminders"))
+    tab.goto(f"{LIMITS}/new")
+    field(tab, "Applies to").select_option("workflows")
+    field(tab, "Task queue or type").fill("Remind")
+    field(tab, KEEP).select_option("newest")
+    press(tab, "Create")
+    consent = tab.get_by_label("Terminate 2 runs that have not begun")
+    expect(consent).not_to_be_checked()
+    assert "Remind" not in str(Limits(shown.http).all())
+    consent.check()
+    press(tab, "Create")
+    expect(tab.locator("#head")).to_contain_text("Keeps the newest run")
+    Limits(shown.http).remove(workflow_type="Remind")

@@ -67,7 +67,9 @@ class Debounced:
         named = re.fullmatch(r"Replaced by a newer run: workflow (.+), run (\S+)", reason)
         assert named, reason
         newer = await events(self.client.get_workflow_handle(named[1], run_id=named[2]))
-        assert newer[0].event_time.ToNanoseconds() >= history[0].event_time.ToNanoseconds()
+        is_retry = history[0].workflow_execution_started_event_attributes.attempt > 1
+        times = [first.event_time.ToNanoseconds() for first in (history[0], newer[0])]
+        assert is_retry or times[0] <= times[1]
         assert not await has_begun(handle)
         return named[1]
 

@@ -110,7 +110,7 @@ async def test_a_run_whose_first_task_failed_has_begun(app: Debounced) -> None:
     await app.has_keys(0)
 
 
-async def test_only_first_runs_of_clients_take_part(app: Debounced) -> None:
+async def test_only_starts_of_clients_and_their_retries_take_part(app: Debounced) -> None:
     async with app.worker():
         await app.limit("--permits 9")
         await app.finish(closed := await app.start("reset"))
@@ -133,7 +133,8 @@ async def test_only_first_runs_of_clients_take_part(app: Debounced) -> None:
     await app.delay("later")
     assert await app.successor(earlier) == "later"
     await replace_one(app)
-    for name in ["child", "retry", "continued", "reset", "cron"]:
+    assert await app.successor(app.client.get_workflow_handle("retry")) == "earlier"
+    for name in ["child", "continued", "reset", "cron"]:
         assert (await app.client.get_workflow_handle(name).describe()).close_time is None, name
 
 
@@ -227,14 +228,17 @@ async def test_a_run_that_waits_for_something_else_is_replaced(app: Debounced, o
 async def test_the_limit_is_created_changed_and_removed(node: Process) -> None:
     app = await new_namespace(node)
     first, second = await app.start("first"), await app.delay("second")
-    await app.limit("--permits 0 --keep newest")
+    with pytest.raises(AssertionError, match="Terminate 1 run that has not begun.*a new limit"):
+        await app.limit("--permits 0 --keep newest")
+    assert app.limits.all() == []
+    await app.limit("--permits 0 --keep newest --yes")
     assert await app.successor(first) == "second"
 
     await app.limit("--keep all")
     queued = [await app.start(f"queued-{n}") for n in range(2)]
     await app.has_queued(0, 2)
     delayed = await app.delay("delayed")
-    with pytest.raises(AssertionError, match=r"\(queued: 2\)"):
+    with pytest.raises(AssertionError, match="Terminate 3 runs that have not begun"):
         await app.limit("--keep newest")
     assert (await second.describe()).close_time is None
     await app.limit("--keep newest --yes")

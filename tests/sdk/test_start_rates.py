@@ -7,6 +7,7 @@ import pathlib
 import re
 import uuid
 from collections.abc import Iterator
+from datetime import timedelta
 
 import pytest
 import requests
@@ -133,6 +134,19 @@ async def test_work_under_two_rates_keeps_both(app: Rated) -> None:
         await asyncio.gather(*(call.result() for call in calls))
     assert_within_rate(app.attempts, 4, 0.7)
     assert_within_rate(app.attempts, 2, 0.25)
+
+
+async def test_a_quota_with_two_rates_and_a_plan_for_one_key(app: Rated) -> None:
+    await app.limit("2/500ms", "--rate", "4/2s", *WORKFLOWS)
+    await app.command("limits", "concurrency", "override", *WORKFLOWS, "--key=gold", "--rate=1/day")
+    gold = [await app.start(f"gold-{n}", "gold") for n in range(2)]
+    async with app.worker():
+        handles = [await app.start(f"free-{n}") for n in range(6)]
+        starts = [await begin_time(handle) for handle in handles]
+        await begin_time(gold[0])
+        assert await app.expected_start("gold-1") > max(starts) + timedelta(hours=23)
+    assert_within_rate(starts, 2, 0.5)
+    assert_within_rate(starts, 4, 2)
 
 
 async def test_a_run_that_cannot_change_versions_blocks_no_others(node: Process) -> None:

@@ -318,6 +318,32 @@ async def test_a_shorter_retention_counts_for_what_closed_before(env: WorkflowEn
     await eventually(are_left, "all are gone", every=0.4)
 
 
+async def test_a_replaced_run_has_the_retention_of_completed_ones(env: WorkflowEnvironment) -> None:
+    address = env.client.service_client.config.target_host
+    for words in (
+        "namespace create synced --retention 30d --retention-completed 1d",
+        "limits concurrency set -n synced --workflow-type Sync --keep newest",
+    ):
+        done = await asyncio.to_thread(harness.run_everspan, *words.split(), "--address", address)
+        assert done.returncode == 0, done.stderr
+    client = await Client.connect(address, namespace="synced")
+
+    async def terminated() -> set[str]:
+        return {run.id async for run in client.list_workflows("ExecutionStatus = 'Terminated'")}
+
+    async def are_left(*names: str) -> bool:
+        return await terminated() == set(names)
+
+    for name in ("replaced", "newest"):
+        handle = await client.start_workflow("Sync", id=name, task_queue="q", start_delay=HOUR)
+    await eventually(lambda: are_left("replaced"), "the older run is replaced")
+    await handle.terminate()
+    found = client.list_workflows("EverspanReplacedBy = 'newest'")
+    assert [run.id async for run in found] == ["replaced"]
+    await env.sleep(48 * HOUR)
+    await eventually(lambda: are_left("newest"), "only the replaced run is gone", every=0.4)
+
+
 async def test_retention_passes_where_it_was_asked_for(env: WorkflowEnvironment, name: str) -> None:
     request = RegisterNamespaceRequest(namespace="brief")
     request.workflow_execution_retention_period.FromTimedelta(24 * HOUR)

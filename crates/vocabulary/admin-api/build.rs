@@ -10,7 +10,7 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 39] = [
+const SHOWN: [&str; 41] = [
     "AddedSubscription",
     "ApiKey",
     "ArchiveContents",
@@ -43,6 +43,8 @@ const SHOWN: [&str; 39] = [
     "Shard",
     "SlotMove",
     "StandbyStatus",
+    "RateOverride",
+    "RateUsage",
     "StartRate",
     "StuckExecutions",
     "StuckGroup",

@@ -64,6 +64,11 @@ fn golden_meta_rate_limit_questions() {
             ),
             question(ConcurrencyScope::Workflows { workflow_type: name() }, None, Some(true)),
         ])
+        .and([ConcurrencyAction::from(crate::LimitSettings {
+            rates: Some("500/1m + 100000/1d".parse().unwrap()),
+            rate_overrides: vec![("gold".into(), Some(Some(rate).into())), ("old".into(), None)],
+            ..Default::default()
+        })])
         .check(env!("CARGO_MANIFEST_DIR"), "meta-rate-limit-questions");
 }
 

@@ -51,6 +51,7 @@ pub use state::{
     claim::{BeatId, BlockCause, StoreBlock, StoreClaim, StoreName},
     concurrency::{
         CONCURRENCY_LIMITS_MAX, CONCURRENCY_OVERRIDES_MAX, ConcurrencyAction, ConcurrencyChange,
+        LimitSettings,
     },
     copysets::Copysets,
     deployment::{

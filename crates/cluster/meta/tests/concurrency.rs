@@ -175,6 +175,18 @@ fn golden_meta_rate_limits() {
 }
 
 #[test]
+fn golden_meta_several_rates() {
+    let mut stored = Stored::new();
+    let settings = everspan_meta::LimitSettings {
+        rates: Some("500/1m + 100000/1d".parse().unwrap()),
+        rate_overrides: vec![("gold".into(), Some("2000/1m".parse().unwrap()))],
+        ..Default::default()
+    };
+    stored.change(by_customer(), settings.into()).unwrap();
+    check_golden(&stored, "meta-several-rates");
+}
+
+#[test]
 fn a_rate_and_debounce_stay_until_they_are_removed() {
     let mut stored = Stored::new();
     stored.change(by_customer(), configuring(Some(RATE), true)).unwrap();
@@ -187,7 +199,7 @@ fn a_rate_and_debounce_stay_until_they_are_removed() {
     stored.activate(number);
     let restored = Meta::load(&rows_as_of_a_cut(older, stored.rows())).unwrap();
     let limit = restored.snapshot().concurrency_limit(NAMESPACE, &by_customer()).unwrap();
-    assert_eq!((limit.rate, limit.keeps_newest), (Some(RATE), true));
+    assert_eq!((&*limit.rates, limit.keeps_newest), (&[RATE][..], true));
     assert_eq!(limit.state, ConcurrencyState::Counting);
 
     stored.change(by_customer(), configuring(None, false)).unwrap();

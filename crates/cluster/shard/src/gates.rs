@@ -238,7 +238,7 @@ impl Gates {
             change
                 .apply(self.with_queue_weight(namespace, &limit, call).as_ref().unwrap_or(call))?;
             // Under a rate, the timer grants the rest.
-            let has_more = change.grant_free_permits(most)? && change.rate.is_none();
+            let has_more = change.grant_free_permits(most)? && !change.has_rate();
             let queued = match call {
                 GateCall::Declare(declared)
                     if declared.wants_notice

@@ -12,6 +12,7 @@ mod lists;
 mod notifications;
 pub(crate) mod obstacles;
 mod orphans;
+pub(crate) mod replaceable;
 pub(crate) mod requests;
 pub(crate) mod route;
 mod runs;

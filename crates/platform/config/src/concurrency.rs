@@ -3,8 +3,8 @@
 use std::fmt;
 
 use everspan_types::{
-    Error,
-    concurrency::{ConcurrencyScope, StartRate},
+    Error, amount,
+    concurrency::{ConcurrencyScope, StartRates},
 };
 
 /// A concurrency limit to create in the namespaces that are created at the start.
@@ -13,16 +13,16 @@ pub struct DeclaredLimit {
     pub scope: ConcurrencyScope,
     /// None if unlimited.
     pub places: Option<u32>,
-    pub rate: Option<StartRate>,
+    pub rates: StartRates,
     pub keeps_newest: bool,
 }
 
 impl DeclaredLimit {
     /// Parses the flags of `everspan limits concurrency set` without their dashes, such as
-    /// `task-queue=mail by-fairness-key permits=3`. `places` is an alias of `permits`.
+    /// `task-queue=mail by-fairness-key permits=3`. `places` is an alias of `permits`, and `rate` may be repeated.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let (mut queue, mut workflow_type, mut attribute, mut places) = (None, None, None, None);
-        let (mut activity_type, mut rate, mut keep) = (None, None, None);
+        let (mut activity_type, mut rates, mut keep) = (None, Vec::new(), None);
         let mut is_by_fairness_key = false;
         for word in text.split_whitespace() {
             let (field, value) = match word.split_once('=').filter(|(_, value)| !value.is_empty()) {
@@ -31,7 +31,10 @@ impl DeclaredLimit {
                 Some(("workflow-type", name)) => (&mut workflow_type, name),
                 Some(("by-attribute", name)) => (&mut attribute, name),
                 Some(("permits" | "places", count)) => (&mut places, count),
-                Some(("rate", value)) => (&mut rate, value),
+                Some(("rate", value)) => {
+                    rates.push(value);
+                    continue;
+                }
                 Some(("keep", value @ ("newest" | "all"))) => (&mut keep, value),
                 None if word == "by-fairness-key" => {
                     is_by_fairness_key = true;
@@ -58,14 +61,19 @@ impl DeclaredLimit {
             is_by_fairness_key,
         )
         .map_err(invalid)?;
-        let rate = rate.filter(|rate| rate != "unlimited").map(|rate| rate.parse::<StartRate>());
-        let rate = rate.transpose().map_err(invalid)?;
+        let rates = (!rates.is_empty()).then(|| rates.join(" + ").parse::<StartRates>());
+        let rates = rates.transpose().map_err(invalid)?.unwrap_or_default();
         let keeps_newest = keep.as_deref() == Some("newest");
         if keeps_newest {
             scope.check_keeps_newest().map_err(invalid)?;
         }
         let places = match places.as_deref() {
-            None | Some("unlimited") if rate.is_some() || keeps_newest => None,
+            count
+                if count.is_none_or(amount::is_unlimited)
+                    && (!rates.is_empty() || keeps_newest) =>
+            {
+                None
+            }
             None => return Err(format!("{text:?} needs permits=N, rate=N/PERIOD or keep=newest")),
             Some(count) => {
                 let count = count.parse::<i32>().ok().and_then(|count| u32::try_from(count).ok());
@@ -74,7 +82,7 @@ impl DeclaredLimit {
                 })?)
             }
         };
-        Ok(Self { scope, places, rate, keeps_newest })
+        Ok(Self { scope, places, rates, keeps_newest })
     }
 }
 
@@ -92,11 +100,9 @@ impl fmt::Display for DeclaredLimit {
         if scope.is_by_key() && scope.attribute().is_none() {
             f.write_str("by-fairness-key ")?;
         }
-        let settings = [
-            self.places.map(|places| format!("places={places}")),
-            self.rate.map(|rate| format!("rate={rate}")),
-            self.keeps_newest.then(|| "keep=newest".to_owned()),
-        ];
-        f.write_str(&settings.into_iter().flatten().collect::<Vec<_>>().join(" "))
+        let places = self.places.map(|places| format!("places={places}"));
+        let rates = self.rates.iter().map(|rate| format!("rate={rate}"));
+        let keep = self.keeps_newest.then(|| "keep=newest".to_owned());
+        f.write_str(&places.into_iter().chain(rates).chain(keep).collect::<Vec<_>>().join(" "))
     }
 }

@@ -538,8 +538,8 @@ mod tests {
                 "frontend.enableSchedules=false has no effect: this is always on\n\
                  frontend.workerVersioningDataAPIs=true has no effect: {REPLACED}\n\
                  history.unheardOf=x has no effect\n\
-                 history.workflowTaskHeartbeatTimeout=soon has no effect: \"soon\" is not a duration such as 10s, \
-                 1m30s or 250ms"
+                 history.workflowTaskHeartbeatTimeout=soon has no effect: \"soon\" is not a duration such as 90s, \
+                 1h30m or 7d"
             )
         );
     }

@@ -150,12 +150,12 @@ mod tests {
 
     #[test]
     fn lifetimes_have_units() {
-        for (text, seconds) in [("90d", 7_776_000), ("12h", 43_200), ("1h30m", 5_400), ("5s", 5)] {
+        for (text, seconds) in [("90d", 7_776_000), ("1w", 604_800), ("1h30m", 5_400), ("5s", 5)] {
             let Lifetime(time) = text.parse().unwrap();
             assert_eq!(time.unwrap().as_secs(), seconds);
         }
         assert_eq!("never".parse(), Ok(Lifetime(None)));
-        for bad in ["", "d", "0d", "5", "-1d", "500ms", "1w", "1ä", "999999999999999999d"] {
+        for bad in ["", "d", "0d", "5", "-1d", "500ms", "1M", "1ä", "999999999999999999d"] {
             assert!(bad.parse::<Lifetime>().is_err(), "{bad}");
         }
     }

@@ -27,7 +27,7 @@ impl Target<'_> {
     /// True if the namespace has a concurrency limit.
     pub(crate) async fn has_concurrency_limits(&self) -> Result<bool> {
         let namespace = self.namespace.into();
-        let request = ListConcurrencyLimitsRequest { namespace, include_usage: false };
+        let request = ListConcurrencyLimitsRequest { namespace, ..Default::default() };
         match self.remote.list_concurrency_limits(request).await {
             Err(error) if error.is_unsupported() => Ok(false),
             listed => Ok(!listed?.limits.is_empty()),

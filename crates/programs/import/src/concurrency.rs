@@ -3,7 +3,7 @@
 use everspan_admin_api::{
     ConcurrencyLimit, ListConcurrencyLimitsRequest, SetConcurrencyLimitRequest,
 };
-use everspan_types::concurrency::RATES_UNSUPPORTED;
+use everspan_types::concurrency::{RATES_UNSUPPORTED, SEVERAL_RATES_UNSUPPORTED};
 
 use crate::{
     error::{Error, Result},
@@ -39,7 +39,7 @@ impl Migration {
     async fn concurrency_limits(&self, remote: &Remote) -> Result<Vec<ConcurrencyLimit>> {
         let request = ListConcurrencyLimitsRequest {
             namespace: self.namespace.clone(),
-            include_usage: false,
+            ..Default::default()
         };
         match remote.list_concurrency_limits(request).await {
             // A Temporal server has no such service.
@@ -57,31 +57,40 @@ pub(crate) async fn check_supported(
 ) -> Result<()> {
     let needs_rates = |limit: &ConcurrencyLimit| {
         let has_type = limit.scope.as_ref().is_some_and(|scope| !scope.activity_type.is_empty());
-        has_type || limit.rate.is_some() || limit.keep_newest
+        has_type || limit.has_rates() || limit.keep_newest
     };
     if !limits.iter().any(needs_rates) {
         return Ok(());
     }
     let request =
-        ListConcurrencyLimitsRequest { namespace: namespace.into(), include_usage: false };
-    if remote.list_concurrency_limits(request).await?.supports_rates {
+        ListConcurrencyLimitsRequest { namespace: namespace.into(), ..Default::default() };
+    let server = remote.list_concurrency_limits(request).await?;
+    let needs_several =
+        |limit: &ConcurrencyLimit| copy_of(limit.clone(), namespace).needs_several_rates();
+    let reason = if !server.supports_rates {
+        RATES_UNSUPPORTED
+    } else if !server.supports_several_rates && limits.iter().any(needs_several) {
+        SEVERAL_RATES_UNSUPPORTED
+    } else {
         return Ok(());
-    }
-    Err(Error::Invalid(format!("cannot copy the concurrency limits: {RATES_UNSUPPORTED}")))
+    };
+    Err(Error::Invalid(format!("cannot copy the concurrency limits: {reason}")))
 }
 
 /// The request that gives a namespace the same limit.
 pub(crate) fn copy_of(limit: ConcurrencyLimit, namespace: &str) -> SetConcurrencyLimitRequest {
-    SetConcurrencyLimitRequest {
+    let rates = limit.start_rates();
+    let copy = SetConcurrencyLimitRequest {
         namespace: namespace.into(),
         scope: limit.scope,
         places: limit.places,
         unlimited: limit.places.is_none(),
         overrides: limit.overrides,
-        rate: limit.rate,
+        rate_overrides: limit.rate_overrides,
         keep_newest: limit.keep_newest.then_some(true),
         reason: limit.reason,
         identity: limit.identity,
         ..Default::default()
-    }
+    };
+    if rates.is_empty() { copy } else { copy.with_rates(&rates) }
 }

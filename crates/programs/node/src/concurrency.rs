@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use everspan_config::{Config, DeclaredLimit};
-use everspan_meta::{ConcurrencyAction, ConcurrencyChange, MetaHandle, Namespace};
+use everspan_meta::{ConcurrencyAction, ConcurrencyChange, LimitSettings, MetaHandle, Namespace};
 use everspan_types::{
     Error, Result,
     concurrency::{ConcurrencyScope, PermitCount},
@@ -104,14 +104,14 @@ async fn create(meta: &MetaHandle, namespaces: &[String], limits: &[DeclaredLimi
     let (mut first_error, mut unsupported) = (None, None);
     for name in namespaces {
         let Ok(namespace) = meta.snapshot().namespace(name) else { continue };
-        for DeclaredLimit { scope, places, rate, keeps_newest } in limits {
+        for DeclaredLimit { scope, places, rates, keeps_newest } in limits {
             if meta.snapshot().concurrency_limit(namespace.id, scope).is_none() {
-                let action = ConcurrencyAction::of(
-                    Some(PermitCount::from(*places)),
-                    Vec::new(),
-                    rate.map(Some),
-                    keeps_newest.then_some(true),
-                );
+                let action = ConcurrencyAction::from(LimitSettings {
+                    places: Some(PermitCount::from(*places)),
+                    rates: Some(rates.clone()).filter(|rates| !rates.is_empty()),
+                    keeps_newest: keeps_newest.then_some(true),
+                    ..LimitSettings::default()
+                });
                 let mut change =
                     ConcurrencyChange::new(everspan_clock::now(), scope.clone(), action);
                 change.identity = "configuration".into();

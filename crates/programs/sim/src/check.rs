@@ -160,7 +160,7 @@ fn deletion(run: &Run, record: &Observations, histories: &Histories) -> CheckRes
     }
     ensure(!run.is_stored, "it is back after its deletion")?;
     let now = record.clock(run.deleted.at) + record.skew;
-    let kept = expected_retention(histories.retention, run.state.info.status);
+    let kept = expected_retention(histories.retention, &run.state);
     let has_expired = run.state.info.close_time.is_some_and(|at| at + kept <= now);
     let deletes = |call: &Call| matches!(call, Call::DeleteWorkflowExecution(_));
     let span = TimeSpan::between(run.deleted, run.deleted);

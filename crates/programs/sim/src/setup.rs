@@ -6,6 +6,7 @@ mod provocations;
 use std::{sync::Arc, time::Duration};
 
 use everspan_broker::PartitionLimits;
+use everspan_execution::State;
 use everspan_proto::enums::WorkflowExecutionStatus as Status;
 use everspan_types::{Limits, NamespaceId, retention::Retention};
 use uuid::Uuid;
@@ -32,9 +33,10 @@ pub(crate) const RELEASED_PROTOCOL: u8 = 14;
 /// The oldest protocol that a simulated upgrade starts from.
 pub(crate) const OLDEST_PROTOCOL: u8 = 13;
 
-/// How long the checks expect a run with this status to stay. It does not call the rule that they check.
-pub(crate) fn expected_retention(retention: Retention, status: i32) -> Duration {
-    match (Status::try_from(status), retention.completed) {
+/// How long the checks expect a closed run to stay. It does not call the rule that they check.
+pub(crate) fn expected_retention(retention: Retention, state: &State) -> Duration {
+    match (Status::try_from(state.info.status), retention.completed) {
+        (Ok(Status::Terminated), Some(completed)) if state.is_replaced() => completed,
         (Ok(Status::Completed | Status::ContinuedAsNew), Some(completed)) => completed,
         _ => retention.closed,
     }

@@ -89,7 +89,7 @@ checks! {
     Concurrency,
     /// No period has more starts than the rate of a limit allows.
     Rates,
-    /// Only a start by a client or a schedule that has not begun is replaced, and only by a newer one.
+    /// Only a start by a client or a schedule, or its retry, is replaced: before it begins, and by a newer start.
     Debounce,
     /// Gates have exactly the permits of the runs.
     Permits,

@@ -12,7 +12,7 @@ use everspan_execution::{RunDependency, gate::GateId, standalone::StandaloneKind
 use everspan_shard::GateReport;
 use everspan_types::{
     Time,
-    concurrency::StartRate,
+    concurrency::StartRates,
     filter::quoted,
     stuck::{StuckCause, StuckGroup},
 };
@@ -134,13 +134,13 @@ pub(crate) fn judge(
 pub(crate) fn rate_delay(
     gate: &GateId,
     report: &GateReport,
-    rate: StartRate,
+    rates: &StartRates,
     start: Time,
 ) -> Option<StuckGroup> {
     let ahead = report.position.map_or(0, |position| position as usize - 1);
     Some(StuckGroup {
         cause: StuckCause::RateLimited,
-        detail: rate.in_words(),
+        detail: rates.in_words(),
         count: report.waiter_count,
         since: report.waiters.get(ahead).or(report.waiters.last())?.since,
         deadline: Some(start),

@@ -1,14 +1,17 @@
-//! Converts the scopes and rates of concurrency limits from and to their messages.
+//! Converts the scopes and rates of concurrency limits from and to their messages, and describes them.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use everspan_types::{
     Result,
-    concurrency::{ConcurrencyScope as Scope, StartRate as Rate},
+    concurrency::{ConcurrencyScope as Scope, PermitCount, StartRate as Rate, StartRates},
     stuck::rough,
 };
 
-use crate::v1::{ConcurrencyLimit, ConcurrencyScope, Gate, StartRate};
+use crate::v1::{
+    ConcurrencyLimit, ConcurrencyLimitList, ConcurrencyScope, Gate, RateOverride,
+    SetConcurrencyLimitRequest, StartRate,
+};
 
 impl From<Rate> for StartRate {
     fn from(Rate { starts, period_ms }: Rate) -> Self {
@@ -22,21 +25,112 @@ impl From<StartRate> for Rate {
     }
 }
 
-impl ConcurrencyLimit {
-    /// The rate, if the limit has one.
+impl StartRate {
+    /// Converts all rates of a limit or a key.
     #[must_use]
-    pub fn start_rate(&self) -> Option<Rate> {
-        self.rate.map(Rate::from)
+    pub fn all(rates: &StartRates) -> Vec<Self> {
+        rates.iter().copied().map(Self::from).collect()
     }
 
-    /// The rate as users type it: "100/1m" or "unlimited".
+    /// Converts rates from a server. Invalid ones read as none.
+    fn read(rates: &[Self]) -> StartRates {
+        StartRates::new(rates.iter().copied().map(Rate::from)).unwrap_or_default()
+    }
+}
+
+impl RateOverride {
+    /// The key's rates.
     #[must_use]
-    pub fn rate_text(&self) -> String {
-        self.start_rate().map_or_else(|| "unlimited".to_owned(), |rate| rate.to_string())
+    pub fn start_rates(&self) -> StartRates {
+        StartRate::read(&self.rates)
+    }
+}
+
+impl ConcurrencyLimit {
+    /// The rates of each key without an override.
+    #[must_use]
+    pub fn start_rates(&self) -> StartRates {
+        // Release 0.6.0 sends only `rate`.
+        StartRate::read(if self.rates.is_empty() { self.rate.as_slice() } else { &self.rates })
+    }
+
+    /// The rates of one key.
+    #[must_use]
+    pub fn rates_of(&self, key: &str) -> StartRates {
+        let own = self.rate_overrides.iter().find(|own| own.key == key);
+        own.map_or_else(|| self.start_rates(), RateOverride::start_rates)
+    }
+
+    /// The permits of one key.
+    #[must_use]
+    pub fn permits_of(&self, key: &str) -> PermitCount {
+        self.overrides
+            .iter()
+            .find(|own| own.key == key)
+            .map_or(self.places, |own| own.places)
+            .into()
+    }
+
+    /// True if the limit or one of its keys has a rate.
+    #[must_use]
+    pub fn has_rates(&self) -> bool {
+        self.rate.is_some() || !self.rate_overrides.is_empty()
+    }
+
+    /// The keys that have their own permits or rates.
+    #[must_use]
+    pub fn overridden_keys(&self) -> BTreeSet<&str> {
+        let rated = self.rate_overrides.iter().map(|own| own.key.as_str());
+        self.overrides.iter().map(|own| own.key.as_str()).chain(rated).collect()
+    }
+}
+
+impl SetConcurrencyLimitRequest {
+    /// Replaces the limit's rates, with the oldest fields that can.
+    #[must_use]
+    pub fn with_rates(self, rates: &StartRates) -> Self {
+        match **rates {
+            [] => Self { remove_rate: true, ..self },
+            [only] => Self { rate: Some(only.into()), ..self },
+            _ => Self { rates: StartRate::all(rates), ..self },
+        }
+    }
+
+    /// True if the request has fields that release 0.6.0 would ignore.
+    #[must_use]
+    pub fn needs_several_rates(&self) -> bool {
+        !(self.rates.is_empty()
+            && self.rate_overrides.is_empty()
+            && self.remove_rate_overrides.is_empty())
+    }
+}
+
+impl ConcurrencyLimitList {
+    /// What enabling debounce would do to existing runs, for a confirmation. None if it would terminate none.
+    #[must_use]
+    pub fn replacement(&self) -> Option<String> {
+        let runs = match (self.replaced_runs, self.is_replaced_runs_cut_off) {
+            (Some(0), false) => return None,
+            (None | Some(0), _) => "an unknown number of runs that have".to_owned(),
+            (Some(1), false) => "1 run that has".to_owned(),
+            (Some(count), false) => format!("{count} runs that have"),
+            (Some(count), true) => format!("{count} or more runs that have"),
+        };
+        Some(format!("Terminate {runs} not begun"))
     }
 }
 
 impl Gate {
+    /// The starts in the last period, such as "3", or "3 of 5/1m, 80 of 100/1d" under several rates. None without a rate.
+    #[must_use]
+    pub fn recent_starts_text(&self) -> Option<String> {
+        let usage = self.rate_usage.iter().filter_map(|usage| {
+            Some(format!("{} of {}", usage.recent_starts, Rate::from(usage.rate?)))
+        });
+        let several = Some(usage.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty());
+        several.or(self.recent_starts.map(|count| count.to_string()))
+    }
+
     /// The time until the next start, such as "in 20 s", while the rate delays the queue.
     #[must_use]
     pub fn next_start(&self) -> Option<String> {

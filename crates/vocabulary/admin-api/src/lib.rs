@@ -119,8 +119,8 @@ pub use v1::{CheckRunIdsRequest, CheckedRunIds};
 pub use v1::{
     ConcurrencyLimit, ConcurrencyLimitDescription, ConcurrencyLimitList, ConcurrencyOverride,
     ConcurrencyScope, ConcurrencyUsage, DescribeConcurrencyLimitRequest, Gate, GateMember,
-    ListConcurrencyLimitsRequest, RemoveConcurrencyLimitRequest, SetConcurrencyLimitRequest,
-    StartRate,
+    ListConcurrencyLimitsRequest, RateOverride, RateUsage, RemoveConcurrencyLimitRequest,
+    SetConcurrencyLimitRequest, StartRate,
 };
 pub use v1::{InjectedFaults, ListFaultsRequest, WorkflowFault};
 pub use v1::{

@@ -23,7 +23,7 @@
 //! | 13 | concurrency limits; archives, [`ARCHIVES`]; soft deletions of namespaces; principals |
 //! | 14 | owners of stores, [`STORE_OWNERS`]; [`STANDBY_CHECKS`]; grace periods and erasures, [`ERASURES`]; nodes return without their logs, [`INCARNATIONS`]; workers drop stale runs, [`CACHE_EVICTIONS`]; [`CROSS_NAMESPACE_COMMANDS`]; [`WORKER_COMMANDS`]; [`SCHEDULE_FILTERS`]; [`START_NOTES`]; [`RELAYS`]; [`NOTIFICATIONS`]; [`NAMESPACE_TURNS`]; [`FAILURE_RECORDS`]; [`PROVISIONAL_PERMITS`]; [`PERMIT_AUDITS`]; [`SLOW_NODES`]; runs check their waits, [`WAIT_CHECKS`]; the index of requests, [`REQUEST_INDEX`] |
 //! | 15 | [`RATE_LIMITS`]; [`DEBOUNCE`]; [`SORTED_LISTS`]; [`COMPLETED_RETENTION`] |
-//! | 16 | [`SUPERVISED_RUNS`]; [`TAGGED_OPTIONS`] |
+//! | 16 | [`SUPERVISED_RUNS`]; [`TAGGED_OPTIONS`]; [`SEVERAL_RATES`]; [`KEPT_STARTS`]; [`REPLACED_RETENTION`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -193,6 +193,12 @@ pub const COMPLETED_RETENTION: u8 = 15;
 pub const SUPERVISED_RUNS: u8 = 16;
 /// First protocol in which polls, task starts, calls, lists and stuck reports end in a [`Tagged`] member.
 pub const TAGGED_OPTIONS: u8 = 16;
+/// First protocol in which a limit may have several rates, and rates for single keys.
+pub const SEVERAL_RATES: u8 = 16;
+/// First protocol in which work that yields a permit may keep the start that a rate has reserved for it.
+pub const KEPT_STARTS: u8 = 16;
+/// First protocol in which a run that debounce has replaced records that, and has the retention of completed runs.
+pub const REPLACED_RETENTION: u8 = 16;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 

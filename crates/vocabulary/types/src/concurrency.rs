@@ -5,14 +5,14 @@
 
 mod rate;
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc, time::Duration};
 
-use everspan_base::{NamespaceId, Time};
+use everspan_base::{NamespaceId, Time, amount};
 use everspan_proto::common::Payload;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
-pub use self::rate::StartRate;
+pub use self::rate::{StartRate, StartRates};
 use crate::error::{Error, Result};
 
 /// Longest key of a gate, in bytes. Stored: never changes.
@@ -24,6 +24,9 @@ pub const HOLD_LEASE: Duration = Duration::from_secs(30);
 /// Why a server refuses the settings of protocol 15.
 pub const RATES_UNSUPPORTED: &str = "a limit with a rate, an activity type or \"keep newest\" needs protocol 15: \
     upgrade all nodes to release 0.6.0 or later, and remove cluster.protocol_max if it is set";
+/// Why a server refuses the settings of protocol 16.
+pub const SEVERAL_RATES_UNSUPPORTED: &str = "a limit with several rates or with rates for single keys needs protocol 16: \
+    upgrade all nodes to a release after 0.6.0, and remove cluster.protocol_max if it is set";
 
 /// What a concurrency limit counts. A namespace has at most one limit for each scope.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -250,6 +253,21 @@ impl fmt::Display for PermitCount {
     }
 }
 
+/// Parses a whole number, or a word for "no limit".
+impl FromStr for PermitCount {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        if amount::is_unlimited(text) {
+            return Ok(Self::Unlimited);
+        }
+        let count = amount::count(text).and_then(|count| count.try_into().ok());
+        let invalid =
+            || Error::invalid(format!("{text:?} is neither a whole number nor \"unlimited\""));
+        count.map(Self::AtMost).ok_or_else(invalid)
+    }
+}
+
 /// The stage of a concurrency limit. It moves from the first to the second once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConcurrencyState {
@@ -280,9 +298,12 @@ pub struct ConcurrencyLimit {
     pub identity: String,
     /// When a user last changed it.
     pub time: Time,
-    /// The rate of each gate, including those with an override.
+    /// The rates of each gate that has none in `rate_overrides`.
     #[serde(skip)]
-    pub rate: Option<StartRate>,
+    pub rates: StartRates,
+    /// The rates of single keys. Empty unless the limit is by key.
+    #[serde(skip)]
+    pub rate_overrides: BTreeMap<String, StartRates>,
     /// True if a new run replaces the runs of its key that have not begun. Only for limits on workflows.
     #[serde(skip)]
     pub keeps_newest: bool,
@@ -302,7 +323,8 @@ impl ConcurrencyLimit {
             reason: String::new(),
             identity: String::new(),
             time: Time::ZERO,
-            rate: None,
+            rates: StartRates::default(),
+            rate_overrides: BTreeMap::new(),
             keeps_newest: false,
         }
     }
@@ -317,6 +339,20 @@ impl ConcurrencyLimit {
     #[must_use]
     pub fn permits_of(&self, key: &str) -> PermitCount {
         self.overrides.get(key).copied().unwrap_or(self.places)
+    }
+
+    /// The rates of the gate with this key.
+    #[must_use]
+    pub fn rates_of(&self, key: &str) -> &StartRates {
+        self.rate_overrides.get(key).unwrap_or(&self.rates)
+    }
+
+    /// The number of keys that have their own permits or rates.
+    #[must_use]
+    pub fn override_count(&self) -> usize {
+        let only_rates =
+            self.rate_overrides.keys().filter(|key| !self.overrides.contains_key(*key));
+        self.overrides.len() + only_rates.count()
     }
 
     /// True if the gate with this key and this many holders has a free permit. Ignores the rate.

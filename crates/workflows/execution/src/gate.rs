@@ -117,6 +117,11 @@ pub struct DebounceCandidate {
     pub workflow_id: String,
 }
 
+impl DebounceCandidate {
+    /// The start time of a retry. Any other candidate replaces it, and it replaces none.
+    pub const RETRY: Time = Time::ZERO;
+}
+
 /// Releases places at several gates in the order of acquisition. It travels behind the messages of the waiter that gets
 /// the first place. So that waiter is in line at the next gate before the place there is free.
 ///
@@ -165,6 +170,9 @@ pub enum PermitIntent {
     Requeue,
     /// Yield, since no worker has taken the task.
     Standby,
+    /// Yield, but keep the start that the gate's rate has reserved, until the next `Wait` or `Yield`. Sent since
+    /// [`everspan_types::wire::KEPT_STARTS`].
+    KeepStart,
 }
 
 /// A step in the search for the lenders that a waiter's [`Declaration::ancestors`] have no room for.

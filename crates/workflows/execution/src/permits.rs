@@ -115,7 +115,7 @@ impl Transaction<'_> {
             return;
         }
         own.admitted_time = now;
-        if own.standing.phase != PermitPhase::Hurried {
+        if !matches!(own.standing.phase, PermitPhase::Hurried | PermitPhase::Missed) {
             own.standing.phase = PermitPhase::Steady;
         }
         self.offer_task_of(owner);

@@ -127,6 +127,7 @@ const OWN: &[(&str, AttributeType)] = &[
     (WAITS_IN_QUEUE, AttributeType::Keyword),
     (RUN_MODE, AttributeType::Keyword),
     ("EverspanWaitsFor", AttributeType::KeywordList),
+    ("EverspanReplacedBy", AttributeType::Keyword),
     ("EverspanFailedStep", AttributeType::Keyword),
     ("EverspanErrorType", AttributeType::Keyword),
     ("EverspanErrorMessage", AttributeType::Keyword),

@@ -9,6 +9,7 @@ use everspan_types::{
     concurrency::{
         ConcurrencyLimit, ConcurrencyLimits, ConcurrencyLookup, ConcurrencyScope,
         ConcurrencySource, ConcurrencyState, KnownLimits, RATES_UNSUPPORTED,
+        SEVERAL_RATES_UNSUPPORTED,
     },
     weight_thousandths, wire,
 };
@@ -63,6 +64,12 @@ impl MetaHandle {
         self.protocol() >= wire::RATE_LIMITS.max(wire::DEBOUNCE)
     }
 
+    /// True if all nodes support limits with several rates, or with rates for single keys.
+    #[must_use]
+    pub fn supports_several_rates(&self) -> bool {
+        self.protocol() >= wire::SEVERAL_RATES
+    }
+
     /// Creates, changes or removes a concurrency limit. Requires that all nodes speak [`wire::CONCURRENCY_LIMITS`].
     ///
     /// # Errors
@@ -77,6 +84,9 @@ impl MetaHandle {
             || matches!(change.action, ConcurrencyAction::Configure { .. });
         if needs_rate_limits && !self.supports_rate_limits() {
             return Err(Error::Unimplemented(RATES_UNSUPPORTED.into()));
+        }
+        if matches!(change.action, ConcurrencyAction::Change(_)) && !self.supports_several_rates() {
+            return Err(Error::Unimplemented(SEVERAL_RATES_UNSUPPORTED.into()));
         }
         self.change(Change::ChangeConcurrency(id, Box::new(change))).await
     }

@@ -13,7 +13,7 @@ use everspan_types::{
     Time,
     concurrency::{
         ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, ConcurrencyState, KnownLimits,
-        PermitCount, StartRate, gate_key,
+        PermitCount, StartRate, StartRates, gate_key,
     },
     decode, encode,
 };
@@ -38,6 +38,8 @@ pub(crate) const COUNTERS: &[u8] = b"zc";
 pub(crate) const LIMIT: &[u8] = b"zl";
 /// Version of the row of a limit that needs protocol 15. Other limits are stored as release 0.5.0 stores them.
 const RATE_VERSION: u8 = 2;
+/// Version of the row of a limit that has several rates, or rates for single keys.
+const SEVERAL_RATES_VERSION: u8 = 3;
 
 /// What a user does to the concurrency limit of a scope. Repeating it changes no limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,9 +61,52 @@ pub enum ConcurrencyAction {
         rate: Option<Option<StartRate>>,
         keeps_newest: Option<bool>,
     },
+    /// Like `Configure`, with the fields of protocol 16.
+    Change(LimitSettings),
+}
+
+/// New settings of a limit. Absent ones keep their values.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LimitSettings {
+    pub places: Option<PermitCount>,
+    /// Keys with their new permits. None removes the override.
+    pub overrides: Vec<(String, Option<PermitCount>)>,
+    /// Replaces all rates.
+    pub rates: Option<StartRates>,
+    /// Keys with their new rates. None removes the override.
+    pub rate_overrides: Vec<(String, Option<StartRates>)>,
+    pub keeps_newest: Option<bool>,
+}
+
+/// The oldest action that has all of the settings.
+impl From<LimitSettings> for ConcurrencyAction {
+    fn from(new: LimitSettings) -> Self {
+        if !new.rate_overrides.is_empty() || new.rates.as_ref().is_some_and(|all| all.len() > 1) {
+            return Self::Change(new);
+        }
+        let rate = new.rates.map(|rates| rates.first().copied());
+        Self::of(new.places, new.overrides, rate, new.keeps_newest)
+    }
 }
 
 impl ConcurrencyAction {
+    /// None for a removal.
+    #[must_use]
+    pub fn into_settings(self) -> Option<LimitSettings> {
+        let unchanged = LimitSettings::default();
+        match self {
+            Self::Set { places, overrides } => {
+                Some(LimitSettings { places, overrides, ..unchanged })
+            }
+            Self::Configure { places, overrides, rate, keeps_newest } => {
+                let rates = rate.map(StartRates::from);
+                Some(LimitSettings { places, overrides, rates, keeps_newest, ..unchanged })
+            }
+            Self::Change(settings) => Some(settings),
+            Self::Remove => None,
+        }
+    }
+
     /// Sets the places of each gate without an override.
     #[must_use]
     pub fn set(places: PermitCount) -> Self {
@@ -118,7 +163,7 @@ pub(super) fn change_of_queue(
             ConcurrencyAction::set(PermitCount::AtMost(places))
         }
         // This API does not show the limit's rate, so it must not remove it.
-        None if old.is_some_and(|old| old.rate.is_some()) => {
+        None if old.is_some_and(|old| !old.rates.is_empty()) => {
             ConcurrencyAction::set(PermitCount::Unlimited)
         }
         None => ConcurrencyAction::Remove,
@@ -143,8 +188,11 @@ fn limit_row(namespace: NamespaceId, number: u64) -> Vec<u8> {
 }
 
 fn encode_limit(namespace: NamespaceId, limit: &ConcurrencyLimit) -> Vec<u8> {
-    if limit.rate.is_some() || limit.keeps_newest || limit.scope.activity_type().is_some() {
-        encode(RATE_VERSION, &(namespace, limit, limit.rate, limit.keeps_newest))
+    let ConcurrencyLimit { rates, rate_overrides, keeps_newest, .. } = limit;
+    if rates.len() > 1 || !rate_overrides.is_empty() {
+        encode(SEVERAL_RATES_VERSION, &(namespace, limit, rates, rate_overrides, keeps_newest))
+    } else if !rates.is_empty() || *keeps_newest || limit.scope.activity_type().is_some() {
+        encode(RATE_VERSION, &(namespace, limit, rates.first(), keeps_newest))
     } else {
         encode(VERSION, &(namespace, limit))
     }
@@ -154,9 +202,14 @@ fn decode_limit(value: &[u8]) -> Result<(NamespaceId, ConcurrencyLimit), Envelop
     if value.first() == Some(&VERSION) {
         return decode(VERSION, value);
     }
-    let (namespace, limit, rate, keeps_newest): (_, ConcurrencyLimit, _, _) =
-        decode(RATE_VERSION, value)?;
-    Ok((namespace, ConcurrencyLimit { rate, keeps_newest, ..limit }))
+    if value.first() == Some(&RATE_VERSION) {
+        let (namespace, limit, rate, keeps_newest): (_, _, Option<StartRate>, _) =
+            decode(RATE_VERSION, value)?;
+        return Ok((namespace, ConcurrencyLimit { rates: rate.into(), keeps_newest, ..limit }));
+    }
+    let (namespace, limit, rates, rate_overrides, keeps_newest) =
+        decode(SEVERAL_RATES_VERSION, value)?;
+    Ok((namespace, ConcurrencyLimit { rates, rate_overrides, keeps_newest, ..limit }))
 }
 
 /// Sets the limits among a backup's `rows` to count again, unless they were active in `older`, which is from before
@@ -306,16 +359,11 @@ impl Meta {
         let namespace = namespace.filter(|_| self.snapshot.mode_of(id).rules().exists);
         let namespace = namespace.ok_or_else(|| Error::NamespaceNotFound(id.to_string()))?;
         let old = self.snapshot.concurrency_limit(id, &change.scope).cloned();
-        let (places, overrides, rate, keeps_newest) = match &change.action {
-            ConcurrencyAction::Set { places, overrides } => (*places, overrides, None, None),
-            ConcurrencyAction::Configure { places, overrides, rate, keeps_newest } => {
-                (*places, overrides, *rate, *keeps_newest)
-            }
-            ConcurrencyAction::Remove => {
-                let removed = old.map(|old| self.put_concurrency_limit(id, old.number, None));
-                return Ok(removed.unwrap_or_default());
-            }
+        let Some(settings) = change.action.clone().into_settings() else {
+            let removed = old.map(|old| self.put_concurrency_limit(id, old.number, None));
+            return Ok(removed.unwrap_or_default());
         };
+        let LimitSettings { places, overrides, rates, rate_overrides, keeps_newest } = settings;
         check_length("the reason", &change.reason)?;
         check_length("the identity", &change.identity)?;
         let mut new = match &old {
@@ -323,18 +371,20 @@ impl Meta {
             None => self.new_concurrency_limit(namespace, &change.scope)?,
         };
         new.places = places.map_or(Ok(new.places), checked)?;
-        if let Some(rate) = rate {
-            new.rate = rate.map(StartRate::checked).transpose()?;
+        if let Some(rates) = &rates {
+            new.rates = checked_rates(rates)?;
         }
         new.keeps_newest = keeps_newest.unwrap_or(new.keeps_newest);
         if new.keeps_newest {
             new.scope.check_keeps_newest()?;
         }
-        check_int_keys(namespace, &new.scope, overrides)?;
-        set_overrides(&mut new, overrides)?;
+        check_int_keys(namespace, &new.scope, &overrides)?;
+        check_int_keys(namespace, &new.scope, &rate_overrides)?;
+        set_overrides(&new.scope, &mut new.overrides, &overrides, |places| checked(*places))?;
+        set_overrides(&new.scope, &mut new.rate_overrides, &rate_overrides, checked_rates)?;
         let has_effect = new.places != PermitCount::Unlimited
-            || !new.overrides.is_empty()
-            || new.rate.is_some()
+            || new.override_count() > 0
+            || !new.rates.is_empty()
             || new.keeps_newest;
         if old.is_none() && places.is_none() && !has_effect {
             return Err(Error::not_found(format!(
@@ -349,14 +399,18 @@ impl Meta {
             )));
         }
         let others = self.snapshot.concurrency_limits_of(id).filter(|l| l.number != new.number);
-        let count = others.map(|other| other.overrides.len()).sum::<usize>() + new.overrides.len();
+        let count =
+            others.map(|other| other.override_count()).sum::<usize>() + new.override_count();
         if count > CONCURRENCY_OVERRIDES_MAX {
             return Err(Error::FailedPrecondition(format!(
                 "a namespace's concurrency limits can have at most {CONCURRENCY_OVERRIDES_MAX} overrides"
             )));
         }
         // An override leaves the reason for the limit, unless it gives another.
-        if places.is_some() || rate.is_some() || keeps_newest.is_some() || !change.reason.is_empty()
+        if places.is_some()
+            || rates.is_some()
+            || keeps_newest.is_some()
+            || !change.reason.is_empty()
         {
             new.reason.clone_from(&change.reason);
         }
@@ -438,16 +492,16 @@ impl Meta {
 }
 
 /// Refuses the overrides that no value of an Int attribute can match.
-fn check_int_keys(
+fn check_int_keys<T>(
     namespace: &Namespace,
     scope: &ConcurrencyScope,
-    changes: &[(String, Option<PermitCount>)],
+    changes: &[(String, Option<T>)],
 ) -> Result<()> {
     let is_int =
         |name: &&str| namespace.attributes.get(*name) == Some(&(IndexedValueType::Int as i32));
     let Some(name) = scope.attribute().filter(is_int) else { return Ok(()) };
     let is_number = |key: &str| key.parse::<i64>().is_ok_and(|number| number.to_string() == key);
-    match changes.iter().find(|(key, places)| places.is_some() && !is_number(key)) {
+    match changes.iter().find(|(key, new)| new.is_some() && !is_number(key)) {
         Some((key, _)) => Err(Error::invalid(format!(
             "search attribute {name} has the type Int, so a key is a whole number such as 7 or -7, not \"{key:.300}\""
         ))),
@@ -455,28 +509,33 @@ fn check_int_keys(
     }
 }
 
-fn set_overrides(
-    limit: &mut ConcurrencyLimit,
-    changes: &[(String, Option<PermitCount>)],
+fn set_overrides<T>(
+    scope: &ConcurrencyScope,
+    overrides: &mut BTreeMap<String, T>,
+    changes: &[(String, Option<T>)],
+    check: impl Fn(&T) -> Result<T>,
 ) -> Result<()> {
-    for (value, places) in changes {
-        if !limit.scope.is_by_key() {
-            let scope = &limit.scope;
+    for (value, new) in changes {
+        if !scope.is_by_key() {
             return Err(Error::invalid(format!("the limit on {scope} has no keys to override")));
         }
-        if limit.scope.attribute().is_none() && value.len() > FAIRNESS_KEY_MAX {
+        if scope.attribute().is_none() && value.len() > FAIRNESS_KEY_MAX {
             return Err(Error::invalid(format!(
                 "a fairness key can have at most {FAIRNESS_KEY_MAX} bytes"
             )));
         }
         let key =
             gate_key(value).ok_or_else(|| Error::invalid("the key of an override is empty"))?;
-        match places {
-            Some(places) => limit.overrides.insert(key, checked(*places)?),
-            None => limit.overrides.remove(&key),
+        match new {
+            Some(new) => overrides.insert(key, check(new)?),
+            None => overrides.remove(&key),
         };
     }
     Ok(())
+}
+
+fn checked_rates(rates: &StartRates) -> Result<StartRates> {
+    StartRates::new(rates.iter().copied())
 }
 
 fn checked(places: PermitCount) -> Result<PermitCount> {

@@ -22,7 +22,9 @@ impl Run {
     /// When a closed run will be deleted, by the current retention.
     pub(crate) fn expires_at(&self, shard: &Shard) -> Option<Time> {
         let (since, info) = (self.state.retained_since()?, &self.state.info);
-        Some(since + shard.store.view.retention(info.namespace)?.of_status(info.status))
+        let kept = shard.store.view.retention(info.namespace)?;
+        let is_replaced = kept.completed.is_some() && self.state.is_replaced();
+        Some(since + if is_replaced { kept.shortest() } else { kept.of_status(info.status) })
     }
 
     /// When a closed run must wake for its retention. `woken` is the time of a wake-up that it

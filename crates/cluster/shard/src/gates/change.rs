@@ -17,7 +17,7 @@ use everspan_execution::{
 use everspan_storage::{Batch, Table};
 use everspan_types::{
     Error, Result, Time,
-    concurrency::{PermitCount, StartRate},
+    concurrency::{PermitCount, StartRates},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -40,8 +40,8 @@ pub(super) struct GateChange<'a> {
     table: &'a Table,
     pub(super) keys: GateKeys,
     pub(super) places: PermitCount,
-    pub(super) rate: Option<StartRate>,
-    /// How long a start counts: zero without a rate, and none while the limit is unknown.
+    pub(super) rates: StartRates,
+    /// How long a start is stored: zero without a rate, and none while the limit is unknown.
     pub(super) period: Option<Duration>,
     /// True if the change stopped at its maximum number of grants.
     pub(super) has_more_grants: bool,
@@ -90,7 +90,7 @@ impl<'a> GateChange<'a> {
             table,
             keys,
             places,
-            rate: None,
+            rates: StartRates::default(),
             period: None,
             has_more_grants: false,
             now,
@@ -123,7 +123,7 @@ impl<'a> GateChange<'a> {
         if self.holds(permit)? || self.position(permit)?.is_some() {
             return Ok(());
         }
-        if self.head.lines.is_empty() && self.head.has_room(self.places) && self.rate_admits() {
+        if self.head.lines.is_empty() && self.head.has_room(self.places) && self.rate_admits()? {
             return self.grant(member_of(request), None);
         }
         self.enqueue_waiter(request).map(drop)
@@ -196,6 +196,7 @@ impl<'a> GateChange<'a> {
     }
 
     pub(super) fn release(&mut self, permit: PermitId) -> Result<()> {
+        self.end_reservation(permit)?;
         if self.holds(permit)? {
             self.erase_holder(permit)?;
             if !self.leave_loans(permit)? {
@@ -240,7 +241,7 @@ impl<'a> GateChange<'a> {
         if self.unblock_cohorts(super::GRANTS_MAX)? {
             return Ok(true);
         }
-        while self.places.admits(0) && self.rate_admits() {
+        while self.places.admits(0) && self.rate_admits()? {
             let Some((position, lender)) = self.next_grant()? else { break };
             if self.granted.len() >= most {
                 self.has_more_grants = true;
@@ -255,7 +256,7 @@ impl<'a> GateChange<'a> {
             let waiter = self.waiter_at(&earliest)?;
             self.remove_waiter(&waiter)?;
             self.grant(waiter.member, lender)?;
-            if self.rate.is_some()
+            if self.has_rate()
                 && lender.is_none()
                 && let Some(entry) = self.entry(earliest.permit)?
             {
@@ -268,7 +269,7 @@ impl<'a> GateChange<'a> {
     /// The next waiter to serve, and its lender. Loans come first, except that borrowers wait their turn for a rate.
     fn next_grant(&mut self) -> Result<Option<(QueuePosition, Option<PermitId>)>> {
         let loan = self.next_loan()?.map(|(position, lender)| (position, Some(lender)));
-        if loan.is_some() && self.rate.is_none() {
+        if loan.is_some() && !self.has_rate() {
             return Ok(loan);
         }
         Ok(self.next_waiter()?.map(|position| (position, None)).or(loan))
@@ -310,7 +311,7 @@ impl<'a> GateChange<'a> {
     pub(super) fn finish(mut self) -> Result<GateResult> {
         self.set_timer()?;
         check_head(&self.head)?;
-        let has_rate = self.rate.is_some();
+        let has_rate = self.has_rate();
         let hurried = self.holders_to_hurry()?;
         if self.head != self.old {
             let head = (!self.head.is_empty()).then(|| self.head.to_bytes().into());
@@ -362,7 +363,6 @@ impl<'a> GateChange<'a> {
     }
 
     pub(super) fn erase_holder(&mut self, permit: PermitId) -> Result<()> {
-        self.end_reservation(permit)?;
         let released = self.keys.of_permit(GateRow::Released, permit);
         if self.get(&released)?.is_some() {
             self.erase(released);

@@ -22,7 +22,7 @@ use crate::rows::{
 impl GateChange<'_> {
     /// Updates the candidates after the gate has applied a call to its permits.
     pub(super) fn debounce(&mut self, call: &GateCall) -> Result<()> {
-        use PermitIntent::{Requeue, Standby, Yield};
+        use PermitIntent::{KeepStart, Requeue, Standby, Yield};
         match call {
             GateCall::Announce(new) => self.change_candidates(|all| {
                 if let Err(at) = all.binary_search(new) {
@@ -35,7 +35,7 @@ impl GateChange<'_> {
             // The workflow needs the gate's permission again.
             GateCall::Declare(declared)
                 if declared.chain.is_some()
-                    && matches!(declared.intent, Yield | Standby | Requeue) =>
+                    && matches!(declared.intent, Yield | KeepStart | Standby | Requeue) =>
             {
                 self.change_candidates(|_| {})
             }
@@ -72,7 +72,8 @@ impl GateChange<'_> {
     /// Replaces all candidates before the newest one that cannot have begun.
     fn replace_outdated(&mut self, candidates: &mut Vec<DebounceCandidate>) -> Result<()> {
         for at in (1..candidates.len()).rev() {
-            if self.may_have_begun(candidates[at].run_id)? {
+            let DebounceCandidate { start_time, run_id, .. } = candidates[at];
+            if start_time == DebounceCandidate::RETRY || self.may_have_begun(run_id)? {
                 continue;
             }
             let (keys, successor) = (&self.keys, candidates[at].clone());

@@ -12,28 +12,39 @@ use crate::rows::{
 impl GateChange<'_> {
     pub(super) fn declare(&mut self, declared: &Declaration) -> Result<()> {
         use EntryState::{Away, Holding, Idle, Resuming, Waiting};
-        use PermitIntent::{Hold, Requeue, Standby, Wait, Yield};
+        use PermitIntent::{Hold, KeepStart, Requeue, Standby, Wait, Yield};
 
         let (request, permit) = (&declared.request, declared.request.owner.permit);
         let at_front = || GateWaiter { member: member_of(request), turn: 0, fairness_key: None };
         let state = match (declared.intent, self.state_of(permit)?) {
             (Wait | Requeue, None) => return self.admit(declared),
             // The limit was removed.
-            (Yield | Standby, None) => return Ok(()),
+            (Yield | Standby | KeepStart, None) => return Ok(()),
             (Wait, Some(Waiting(at))) => Waiting(self.move_waiter(at, at.turn, request.time)?),
             (Wait | Requeue, Some(Idle | Away)) => {
+                let has_kept_start = self.has_reservation(permit)?;
                 self.release(permit)?;
-                Resuming(self.add_waiter(&at_front()))
+                if has_kept_start && self.has_free_permit() && self.rate_admits()? {
+                    self.grant(member_of(request), None)?;
+                    Holding(LoanLinks::default())
+                } else {
+                    Resuming(self.add_waiter(&at_front()))
+                }
             }
             (Requeue, Some(Holding(_))) => {
                 self.release(permit)?;
                 Waiting(self.add_waiter(&at_front()))
             }
+            (KeepStart, Some(Holding(links))) if links == LoanLinks::default() => Idle,
+            (Yield | Standby, Some(state @ (Idle | Away))) => {
+                self.end_reservation(permit)?;
+                state
+            }
             (Yield | Standby, Some(Holding(links))) if links == LoanLinks::default() => {
                 self.end_reservation(permit)?;
                 Idle
             }
-            (Yield | Standby, Some(Holding(_))) => {
+            (Yield | Standby | KeepStart, Some(Holding(_))) => {
                 self.release(permit)?;
                 Away
             }
@@ -55,6 +66,10 @@ impl GateChange<'_> {
         if matches!(state, Holding(_)) { self.join_relatives(permit, &entry) } else { Ok(()) }
     }
 
+    fn has_free_permit(&self) -> bool {
+        self.places.admits(0) && self.head.has_room(self.places)
+    }
+
     /// Handles the first request of a permit.
     fn admit(&mut self, declared: &Declaration) -> Result<()> {
         let (request, permit) = (&declared.request, declared.request.owner.permit);
@@ -70,7 +85,7 @@ impl GateChange<'_> {
         }
         if self.head.lines.is_empty()
             && self.head.has_room(self.places)
-            && self.rate_admits()
+            && self.rate_admits()?
             && self.head.roster.entries <= self.head.holders
             && self.head.roster.idle == 0
             && declared.ancestors.is_empty()

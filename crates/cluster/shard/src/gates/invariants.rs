@@ -44,7 +44,10 @@ pub(super) fn check_head(head: &GateHead) -> Result<()> {
             "a due loan has a lender and a borrower",
             roster.due_loans == 0 || head.holders.min(roster.waiters) > 0,
         ),
-        ("a reserved start has a holder", head.window.reserved == 0 || head.holders > 0),
+        (
+            "a reserved start has a permit",
+            head.window.reserved == 0 || head.holders + roster.entries > 0,
+        ),
         ("each line has a waiter", lines.iter().all(|line| line.waiters > 0)),
         (
             "lines are in the order of priority",

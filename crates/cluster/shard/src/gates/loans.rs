@@ -71,6 +71,7 @@ impl GateChange<'_> {
         let Some(links) = self.links(from)? else { return Ok(false) };
         self.set_entry(to.permit, self.entry(from)?)?;
         self.set_entry(from, None)?;
+        self.end_reservation(from)?;
         self.erase_holder(from)?;
         self.write_holder(to.clone(), 0);
         self.link(links.lender, Some(to.permit))?;

@@ -1,8 +1,9 @@
-//! Enforces the rate of a gate with a sliding window.
+//! Enforces the rates of a gate with sliding windows. They share one list of starts, which covers the longest period.
 //!
 //! A grant reserves one of the rate's starts. When the run reports the start, the gate stores its own current time, and
 //! counts the start for one period from then. The real start lies between the grant and the report, so no period has
-//! too many, however late workers and messages are. A permit that is yielded or released first cancels its reservation.
+//! too many, however late workers and messages are. A permit that is released first cancels its reservation, and so
+//! does one that is yielded without [`everspan_execution::gate::PermitIntent::KeepStart`].
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use everspan_execution::gate::{GateId, PermitId};
 use everspan_storage::Table;
 use everspan_types::{
     Result, Time,
-    concurrency::{GateName, StartRate},
+    concurrency::{GateName, PermitCount, StartRate, StartRates},
 };
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +36,7 @@ pub struct RateQuery {
 /// The use of a gate's rate. It has times only while a permit is available and the rate is used up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RateReport {
-    /// The starts in the last period.
+    /// The starts in the shortest period.
     pub recent_starts: u64,
     /// True if a waiter could get or borrow a permit.
     pub has_free_permit: bool,
@@ -55,12 +56,14 @@ impl<'a> GateChange<'a> {
     ) -> Result<Self> {
         let places = limit.places(&keys.gate.key);
         let mut change = Self::open(table, keys, places, now)?;
-        change.rate = match limit {
-            GateLimit::Exists(limit) | GateLimit::Held(limit) => limit.rate,
-            GateLimit::Removed => None,
+        change.rates = match limit {
+            GateLimit::Exists(limit) | GateLimit::Held(limit) => {
+                limit.rates_of(&change.keys.gate.key).clone()
+            }
+            GateLimit::Removed => StartRates::default(),
             GateLimit::Unknown => return Ok(change),
         };
-        let period = change.rate.map_or(Duration::ZERO, StartRate::period);
+        let period = change.rates.last().map_or(Duration::ZERO, |rate| rate.period());
         change.period = Some(period);
         for _ in 0..GRANTS_MAX {
             if change.head.window.starts == 0 || change.start_time(0)? + period > now {
@@ -74,14 +77,51 @@ impl<'a> GateChange<'a> {
         Ok(change)
     }
 
-    /// True if the rate allows another grant.
-    pub(super) fn rate_admits(&self) -> bool {
+    pub(super) fn has_rate(&self) -> bool {
+        !self.rates.is_empty()
+    }
+
+    /// True if all rates allow another grant.
+    pub(super) fn rate_admits(&self) -> Result<bool> {
         let RateWindow { reserved, starts, .. } = self.head.window;
-        self.rate.is_none_or(|rate| reserved + starts < u64::from(rate.starts))
+        let Some((longest, shorter)) = self.rates.split_last() else { return Ok(true) };
+        // Under the longest rate, a start counts until it is deleted.
+        if reserved + starts >= u64::from(longest.starts) {
+            return Ok(false);
+        }
+        for rate in shorter {
+            if self.estimate_start(*rate, 1)? > self.now {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// When the stored starts no longer prevent a grant. Reserved ones may still do so.
+    fn next_expiry(&self) -> Result<Option<Time>> {
+        let RateWindow { reserved, starts, .. } = self.head.window;
+        let mut latest = None;
+        for rate in self.rates.iter() {
+            let Some(excess) = (reserved + starts).checked_sub(rate.starts.into()) else {
+                continue;
+            };
+            let is_longest = Some(rate.period()) == self.period;
+            let index = if is_longest { 0 } else { excess };
+            if index < starts {
+                let expiry = self.start_time(index)? + rate.period();
+                latest = latest.max(Some(expiry).filter(|at| is_longest || *at > self.now));
+            }
+        }
+        Ok(latest)
+    }
+
+    pub(super) fn has_reservation(&self, permit: PermitId) -> Result<bool> {
+        Ok(self.head.window.reserved > 0
+            && self.read::<Time>(&self.keys.reservation(permit))?.is_some())
     }
 
     pub(super) fn reserve_start(&mut self, permit: PermitId) {
-        if self.rate.is_some() {
+        if self.has_rate() {
             let now = self.now;
             self.write(self.keys.reservation(permit), &now);
             self.head.window.reserved += 1;
@@ -90,9 +130,7 @@ impl<'a> GateChange<'a> {
 
     /// Returns false if the permit has no reservation.
     pub(super) fn end_reservation(&mut self, permit: PermitId) -> Result<bool> {
-        if self.head.window.reserved == 0
-            || self.read::<Time>(&self.keys.reservation(permit))?.is_none()
-        {
+        if !self.has_reservation(permit)? {
             return Ok(false);
         }
         self.erase(self.keys.reservation(permit));
@@ -118,13 +156,16 @@ impl<'a> GateChange<'a> {
         if self.period.is_none() && old.starts > 0 {
             return Ok(());
         }
-        let wake_at = if self.has_more_grants && self.rate.is_some() {
+        let wake_at = if self.has_more_grants && self.has_rate() {
             Some(self.now)
         } else if old.starts == 0 {
             None
         } else {
-            let is_awaited = !self.head.lines.is_empty() && !self.rate_admits();
-            let due = self.start_time(if is_awaited { 0 } else { old.starts - 1 })? + period;
+            let awaited = if self.head.lines.is_empty() { None } else { self.next_expiry()? };
+            let due = match awaited {
+                Some(expiry) => expiry,
+                None => self.start_time(old.starts - 1)? + period,
+            };
             // Keeping an earlier timer saves two writes for each start.
             Some(old.wake_at.filter(|at| self.now < *at && *at < due).unwrap_or(due.max(self.now)))
         };
@@ -162,6 +203,13 @@ impl<'a> GateChange<'a> {
             + Duration::from_millis(rate.period_ms.saturating_mul(ahead / allowed)))
     }
 
+    /// The earliest start of the waiter at `position` under all rates.
+    fn earliest_start(&self, position: u64) -> Result<Time> {
+        let later =
+            |time: Time, rate: &StartRate| Ok(time.max(self.estimate_start(*rate, position)?));
+        self.rates.iter().try_fold(self.now, later)
+    }
+
     /// The stored starts that have not expired.
     fn recent_starts(&self, rate: StartRate) -> Result<u64> {
         let (mut low, mut high) = (0, self.head.window.starts);
@@ -188,28 +236,57 @@ impl Gates {
         now: Time,
         query: &RateQuery,
     ) -> Result<Option<RateReport>> {
-        let GateName { namespace, limit, key } = query.gate.clone();
-        let keys = GateKeys::new(namespace, GateId { limit, key });
+        let Some(gate) = self.open_to_read(store, now, &query.gate)? else { return Ok(None) };
+        let has_free_permit = gate.places.admits(0)
+            && (gate.head.has_room(gate.places) || gate.head.roster.due_loans > 0);
+        let mut report = RateReport { has_free_permit, ..RateReport::default() };
+        let Some(shortest) = gate.rates.first() else { return Ok(Some(report)) };
+        report.recent_starts = gate.recent_starts(*shortest)?;
+        let next = gate.earliest_start(1)?;
+        // Expired starts hold back waiters until the timer has fired.
+        if has_free_permit && (next > now || !(gate.rate_admits()? || gate.head.lines.is_empty())) {
+            report.next_start = Some(next);
+            report.start = query.position.map(|at| gate.earliest_start(at)).transpose()?;
+        }
+        Ok(Some(report))
+    }
+
+    /// Each rate of a gate, with the starts in its last period. None if the shard does not own the gate's slot.
+    ///
+    /// # Errors
+    /// If rows cannot be read.
+    pub fn recent_starts(
+        &self,
+        store: &ShardStore,
+        now: Time,
+        name: &GateName,
+    ) -> Result<Option<Vec<(StartRate, u64)>>> {
+        let Some(gate) = self.open_to_read(store, now, name)? else { return Ok(None) };
+        gate.rates
+            .iter()
+            .map(|rate| Ok((*rate, gate.recent_starts(*rate)?)))
+            .collect::<Result<_>>()
+            .map(Some)
+    }
+
+    /// None if the shard does not own the gate's slot. Without its limit, the gate has no permits and no rates.
+    fn open_to_read<'a>(
+        &self,
+        store: &'a ShardStore,
+        now: Time,
+        name: &GateName,
+    ) -> Result<Option<GateChange<'a>>> {
+        let keys =
+            GateKeys::new(name.namespace, GateId { limit: name.limit, key: name.key.clone() });
         if !store.slot_record().slots.has(keys.slot) {
             return Ok(None);
         }
-        let GateLimit::Exists(limit) = self.gate_limit(keys.limit()) else {
-            return Ok(Some(RateReport::default()));
-        };
-        let places = limit.permits_of(&keys.gate.key);
-        let mut gate = GateChange::open(&store.table, keys, places, now)?;
-        let has_free_permit =
-            places.admits(0) && (gate.head.has_room(places) || gate.head.roster.due_loans > 0);
-        let mut report = RateReport { has_free_permit, ..RateReport::default() };
-        let Some(rate) = limit.rate else { return Ok(Some(report)) };
-        gate.rate = Some(rate);
-        report.recent_starts = gate.recent_starts(rate)?;
-        let next = gate.estimate_start(rate, 1)?;
-        // Expired starts hold back waiters until the timer has fired.
-        if has_free_permit && (next > now || !(gate.rate_admits() || gate.head.lines.is_empty())) {
-            report.next_start = Some(next);
-            report.start = query.position.map(|at| gate.estimate_start(rate, at)).transpose()?;
+        let limit = self.gate_limit(keys.limit());
+        let mut gate = GateChange::open(&store.table, keys, PermitCount::AtMost(0), now)?;
+        if let GateLimit::Exists(limit) = limit {
+            gate.places = limit.permits_of(&name.key);
+            gate.rates.clone_from(limit.rates_of(&name.key));
         }
-        Ok(Some(report))
+        Ok(Some(gate))
     }
 }

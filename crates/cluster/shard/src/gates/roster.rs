@@ -3,7 +3,7 @@
 //! A permit that has yielded still counts against the permits for its own cohort, whose other waiters would only yield
 //! too. Such a cohort is blocked, and the gate passes over its waiters without reading them.
 //!
-//! Under a rate, one yielded permit blocks its cohort. It has canceled its reservation, and later waiters must not use up
+//! Under a rate, one yielded permit blocks its cohort. It may have canceled its reservation, and later waiters must not use up
 //! the starts before it asks again.
 
 use std::collections::HashMap;
@@ -32,7 +32,7 @@ impl GateChange<'_> {
     pub(super) fn resumes_in_crowd(&self, permit: PermitId) -> Result<bool> {
         let state = |permit| self.entry(permit).map(|entry| entry.map(|e| e.state));
         let Some(EntryState::Resuming(own)) = state(permit)? else { return Ok(false) };
-        if !self.rate_admits() {
+        if !self.rate_admits()? {
             return Ok(true);
         }
         let mut start = RosterRow::Eligible.group(&self.keys, 0);
@@ -121,7 +121,7 @@ impl GateChange<'_> {
         }
         new.is_blocked = new.first.is_some()
             && new.yielded > 0
-            && (self.rate.is_some() || !self.places.admits(new.admitted));
+            && (self.has_rate() || !self.places.admits(new.admitted));
         if new == old {
             return Ok(());
         }
@@ -158,7 +158,7 @@ impl GateChange<'_> {
         let end =
             RosterRow::Blocked.group(&self.keys, self.places.count().map_or(u64::MAX, u64::from));
         for _ in 0..most {
-            if self.head.roster.blocked_cohorts == 0 || self.rate.is_some() {
+            if self.head.roster.blocked_cohorts == 0 || self.has_rate() {
                 return Ok(false);
             }
             let Some((_, raw)) = self.first(start.clone(), &end)? else { return Ok(false) };

@@ -2,6 +2,7 @@
 
 use everspan_types::{
     Error, ShardId, Time,
+    concurrency::{ConcurrencyScope, GateName},
     golden::{MessageSamples, from_text},
     wire::{PROTOCOL, PROTOCOL_OLDEST, TAGGED_OPTIONS, Tagged},
 };
@@ -14,7 +15,8 @@ use crate::{
         ReceivedRequest, SentRequest, decode_request, encode_for_node, encode_for_shard,
         node_requests::NodeRequest, transmit_request,
     },
-    replica::message::{FromResponse, ShardRequest, ShardResponse},
+    replica::message::{FromResponse, ShardRequest, ShardResponse, request::ShardRead},
+    store::replaceable::{ReplaceablePage, ReplaceableQuery},
     summaries::{overlaps::RunOverlaps, stuck::StuckFacts},
 };
 
@@ -72,6 +74,24 @@ fn golden_shard_requests() {
             copied_bytes_per_second: 3,
             stored_bytes: 4,
         })])
+        .and(
+            [
+                ShardRead::RecentStarts(GateName {
+                    namespace: NAMESPACE,
+                    limit: 4,
+                    key: "a".into(),
+                }),
+                ShardRead::ReplaceableRuns(ReplaceableQuery {
+                    namespace: NAMESPACE,
+                    scope: ConcurrencyScope::Workflows { workflow_type: "Sync".into() },
+                    after: None,
+                }),
+            ]
+            .map(ShardRequest::Read)
+            .iter()
+            .map(|read| SentRequest::new(ShardId(7), read, Time::ZERO)),
+        )
+        .and([ReplaceablePage { keys: vec!["a".into()], next: None }])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-requests");
 }
 

@@ -1,7 +1,12 @@
 //! Sends requests about the gates of concurrency limits to the shards that have them.
 
+use std::collections::HashSet;
+
 use everspan_execution::gate::GateId;
-use everspan_types::{Error, NamespaceId, Result, concurrency::GateName};
+use everspan_types::{
+    Error, NamespaceId, Result,
+    concurrency::{ConcurrencyScope, GateName, StartRate},
+};
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
@@ -13,6 +18,7 @@ use crate::{
     node::{client::Shards, sending::ANSWER_MAX},
     replica::message::{Input, TypedRequest, requests},
     routes::slot_search::SLOTS_MOVE,
+    store::replaceable::ReplaceableQuery,
 };
 
 impl Shards {
@@ -30,6 +36,14 @@ impl Shards {
     /// Those of [`Self::gate`].
     pub async fn gate_rate(&self, query: RateQuery) -> Result<RateReport> {
         self.ask_gate(&query.gate.clone(), requests::gate_rate(query)).await
+    }
+
+    /// Each rate of a gate, with the starts in its last period.
+    ///
+    /// # Errors
+    /// Those of [`Self::gate`].
+    pub async fn recent_starts(&self, gate: GateName) -> Result<Vec<(StartRate, u64)>> {
+        self.ask_gate(&gate.clone(), requests::recent_starts(gate)).await
     }
 
     /// Sends a question to the shard that owns a gate. Other shards answer with none.
@@ -66,6 +80,37 @@ impl Shards {
         let request = requests::busiest_gates(BusiestQuery { namespace, limit, rows });
         let send = |shard| self.request_leader(shard, &request, ANSWER_MAX);
         Ok(BusiestGates::merge(self.request_from_all_slots(send).await?.1, rows))
+    }
+
+    /// How many runs a limit would terminate if it began to keep only the newest run of each key. Stops at `until`, and
+    /// then returns false with the number so far.
+    ///
+    /// # Errors
+    /// If any shard cannot answer.
+    pub async fn count_replaced_runs(
+        &self,
+        namespace: NamespaceId,
+        scope: &ConcurrencyScope,
+        until: Instant,
+    ) -> Result<(u64, bool)> {
+        let (mut keys, mut count) = (HashSet::new(), 0);
+        for shard in self.routes().shards() {
+            let mut after = None;
+            loop {
+                let query = ReplaceableQuery { namespace, scope: scope.clone(), after };
+                let request = requests::replaceable_runs(query);
+                let page = self.request_leader(shard, &request, ANSWER_MAX).await?;
+                count += page.keys.into_iter().map(|key| u64::from(!keys.insert(key))).sum::<u64>();
+                if Instant::now() >= until {
+                    return Ok((count, false));
+                }
+                after = page.next;
+                if after.is_none() {
+                    break;
+                }
+            }
+        }
+        Ok((count, true))
     }
 
     /// The gates count all runs of a namespace for its limits up to this number.

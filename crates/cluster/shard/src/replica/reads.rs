@@ -1,7 +1,10 @@
 //! The handlers of the reads in the [table of requests](super::message::request).
 
 use everspan_execution::{RunDependency, RunObstacles};
-use everspan_types::{NamespaceId, Result, RunId, Slots, Time};
+use everspan_types::{
+    NamespaceId, Result, RunId, Slots, Time,
+    concurrency::{GateName, StartRate},
+};
 
 use crate::{
     gates::{
@@ -12,7 +15,11 @@ use crate::{
         Replica,
         message::{Driver, request::ReadHandlers},
     },
-    store::{obstacles::ObstaclesCall, requests::RequestQuery},
+    store::{
+        obstacles::ObstaclesCall,
+        replaceable::{ReplaceablePage, ReplaceableQuery},
+        requests::RequestQuery,
+    },
 };
 
 impl<D: Driver> ReadHandlers for Replica<D> {
@@ -34,6 +41,14 @@ impl<D: Driver> ReadHandlers for Replica<D> {
 
     fn gate_rate(&self, now: Time, query: RateQuery) -> Result<Option<RateReport>> {
         self.shard.gates.rate_report(&self.shard.store, now, &query)
+    }
+
+    fn recent_starts(&self, now: Time, gate: GateName) -> Result<Option<Vec<(StartRate, u64)>>> {
+        self.shard.gates.recent_starts(&self.shard.store, now, &gate)
+    }
+
+    fn replaceable_runs(&self, _: Time, query: ReplaceableQuery) -> Result<ReplaceablePage> {
+        self.shard.store.replaceable_runs(&query)
     }
 
     fn busiest_gates(&self, _: Time, query: BusiestQuery) -> Result<(Slots, BusiestGates)> {

@@ -257,7 +257,7 @@ pub(crate) struct GateHead {
 /// What counts against a gate's rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RateWindow {
-    /// Holders that may start at any moment, or whose report of the start is on its way.
+    /// Permits that may start at any moment, or whose report of the start is on its way.
     pub(crate) reserved: u64,
     /// The sequence of the oldest stored start.
     pub(crate) first: u64,

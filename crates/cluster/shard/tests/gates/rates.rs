@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_execution::gate::PermitIntent::{Hold, Wait, Yield};
+use everspan_execution::gate::PermitIntent::{Hold, KeepStart, Wait, Yield};
 use everspan_shard::RateQuery;
 
 use super::{rosters::declared, *};
@@ -20,8 +20,8 @@ impl Gated {
 
     fn set_rate(&mut self, revision: u64, rate: &str) {
         self.learn(revision, Some(1_000));
-        Arc::make_mut(self.limits.0.lock().limits.get_mut(&1).unwrap()).rate =
-            Some(rate.parse().unwrap());
+        Arc::make_mut(self.limits.0.lock().limits.get_mut(&1).unwrap()).rates =
+            rate.parse().unwrap();
         while self.step() {}
     }
 
@@ -78,6 +78,67 @@ fn a_yielded_start_goes_only_to_other_cohorts() {
     assert_eq!(gated.grants, [1, 3]);
     gated.advance_to(10);
     assert_eq!(gated.grants, [1, 3, 1]);
+}
+
+#[test]
+fn a_kept_start_goes_to_nobody_else_until_it_is_given_up() {
+    for (intent, grants) in [(Wait, [1, 1]), (Yield, [1, 2])] {
+        let mut gated = Gated::with_rate("1/10s");
+        (1..=2).for_each(|number| gated.call("a", &declared(number, number, &[], Wait)));
+        gated.call("a", &declared(1, 1, &[], KeepStart));
+        gated.advance_to(60);
+        assert_eq!(gated.grants, [1]);
+        gated.call("a", &declared(1, 1, &[], intent));
+        assert_eq!(gated.grants, grants);
+        (1..=2).for_each(|number| gated.release("a", number));
+        assert_eq!(gated.rows(b'g'), vec![]);
+    }
+}
+
+/// A backlog starts as soon as all rates allow it, and never sooner.
+#[test]
+fn several_rates_all_hold() {
+    for seed in 0..40_u64 {
+        let mut random = seed;
+        let mut below = |bound: u64| everspan_types::splitmix::next(&mut random) % bound;
+        let rates = [
+            (1 + below(4), 1 + below(3)),
+            (1 + below(9), 4 + below(9)),
+            (1 + below(20), 20 + below(20)),
+        ];
+        let text = rates.map(|(starts, seconds)| format!("{starts}/{seconds}s")).join(" + ");
+        let (mut gated, mut times) = (Gated::with_rate(&text), Vec::<u64>::new());
+        (0..60).for_each(|number| gated.request("a", request(number)));
+        for second in 0..100 {
+            gated.advance_to(second);
+            while let Some(number) = gated.grants.get(times.len()).copied() {
+                gated.start("a", number);
+                gated.release("a", number);
+                times.push(second);
+            }
+            let unused = rates.map(|(starts, period)| {
+                let recent = times.iter().filter(|time| **time + period > second).count();
+                starts.checked_sub(recent as u64)
+            });
+            assert!(!unused.contains(&None), "{text} is exceeded: {times:?}");
+            assert!(
+                times.len() == 60 || unused.contains(&Some(0)),
+                "{text} idles at {second}: {times:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_rates_of_a_key_replace_those_of_its_limit() {
+    let mut gated = Gated::with_rate("1/10s + 2/1h");
+    let own = [("gold", "3/10s"), ("staff", "unlimited")]
+        .map(|(key, rates)| (key.into(), rates.parse().unwrap()));
+    Arc::make_mut(gated.limits.0.lock().limits.get_mut(&1).unwrap()).rate_overrides = own.into();
+    for (key, first) in [("free", 10), ("gold", 20), ("staff", 30)] {
+        (first..first + 4).for_each(|number| gated.request(key, request(number)));
+    }
+    assert_eq!(gated.grants, [10, 20, 21, 22, 30, 31, 32, 33]);
 }
 
 #[test]
@@ -194,8 +255,12 @@ fn golden_rates() {
         Message { body, ..Message::grant(NAMESPACE, "order", gate("a"), permit(1)) },
         Message::to_gate(NAMESPACE, "order", gate("a"), GateCall::Started(permit(1))),
     ];
-    let rows: Rows = messages.iter().map(|message| (Vec::new(), message.to_bytes())).collect();
-    kind("rate-messages").check(&messages, &rows, |rows| {
-        rows.iter().map(|(_, raw)| Message::from_bytes(raw)).collect::<Result<Vec<_>, _>>()
-    });
+    let kept =
+        vec![Message::to_gate(NAMESPACE, "order", gate("a"), declared(1, 1, &[], KeepStart))];
+    for (name, messages) in [("rate-messages", messages), ("kept-start-messages", kept)] {
+        let rows: Rows = messages.iter().map(|message| (Vec::new(), message.to_bytes())).collect();
+        kind(name).check(&messages, &rows, |rows| {
+            rows.iter().map(|(_, raw)| Message::from_bytes(raw)).collect::<Result<Vec<_>, _>>()
+        });
+    }
 }

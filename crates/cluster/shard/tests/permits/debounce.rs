@@ -81,6 +81,38 @@ fn a_late_run_is_replaced_only_once_its_successor_cannot_have_begun() {
 }
 
 #[test]
+fn a_retry_never_runs_after_a_newer_run() {
+    for is_queued in [true, false] {
+        let mut family = debounced();
+        family.begin(api::StartWorkflowExecutionRequest {
+            workflow_id: "a".into(),
+            workflow_type: Some(WorkflowType { name: LIMITED.into() }),
+            task_queue: queue("q"),
+            retry_policy: Some(Default::default()),
+            ..Default::default()
+        });
+        family.deliver();
+        family.work("a", Vec::new());
+        family.deliver();
+        if is_queued {
+            family.start("b");
+        }
+        let failure = Some(Default::default());
+        let fail = everspan_proto::command::FailWorkflowExecutionCommandAttributes { failure };
+        let fail = Attributes::FailWorkflowExecutionCommandAttributes(fail);
+        family.work("a", vec![command(CommandType::FailWorkflowExecution, fail)]);
+        family.deliver();
+        if !is_queued {
+            assert_eq!(open(&family), ["a"]);
+            family.start("b");
+        }
+        assert_eq!(open(&family), ["b"]);
+        let retry = family.runs[family.latest("a")].state();
+        assert!(retry.info.attempt == 2 && retry.is_replaced());
+    }
+}
+
+#[test]
 fn a_terminated_run_does_not_replace_a_late_one() {
     let mut family = debounced();
     let late = start_undelivered(&mut family, "a", true);

@@ -1,4 +1,4 @@
-//! Work under a per-key rate and a shared rate, both of which other work exhausts.
+//! Work under a per-key limit and a shared rate, both of which other work exhausts.
 
 use everspan_execution::state::permits::WORKFLOW;
 use everspan_proto::common::Priority;
@@ -6,40 +6,54 @@ use everspan_proto::common::Priority;
 use super::*;
 
 /// Runs with a worker that is always ready.
-struct TwoRates {
+struct TwoLimits {
     family: Family,
+    /// How long each workflow of the type "Other" runs. The others end at once.
+    seconds: u64,
     /// The workflows that have begun, and after how many seconds.
     begun: Vec<(String, u64)>,
 }
 
-impl TwoRates {
-    /// The two rates free their starts five seconds apart. Only the workflow "both" needs one of each.
+impl TwoLimits {
+    /// `per_key` is a rate, or the seconds for which other work holds the key's only permit. The two limits are never
+    /// free at the same moment. Only the workflow "both" needs both.
     fn exhausted(per_key: &str, shared: &str) -> Self {
+        let seconds = per_key.parse().unwrap_or(0);
+        let (permits, per_key) = if seconds > 0 {
+            (PermitCount::AtMost(1), "unlimited")
+        } else {
+            (PermitCount::Unlimited, per_key)
+        };
         let limits = [
-            (1, ConcurrencyScope::WorkflowsByFairnessKey { workflow_type: None }, per_key),
-            (2, ConcurrencyScope::Workflows { workflow_type: LIMITED.into() }, shared),
+            (1, ConcurrencyScope::WorkflowsByFairnessKey { workflow_type: None }, permits, per_key),
+            (
+                2,
+                ConcurrencyScope::Workflows { workflow_type: LIMITED.into() },
+                PermitCount::Unlimited,
+                shared,
+            ),
         ];
-        let limits = limits.map(|(number, scope, rate)| {
+        let limits = limits.map(|(number, scope, permits, rates)| {
             let limit = ConcurrencyLimit {
                 state: ConcurrencyState::Active,
                 revision: number,
-                rate: Some(rate.parse().unwrap()),
-                ..ConcurrencyLimit::new(number, scope, PermitCount::Unlimited)
+                rates: rates.parse().unwrap(),
+                ..ConcurrencyLimit::new(number, scope, permits)
             };
             (number, Arc::new(limit))
         });
         let limits = limits.into();
         let all = ConcurrencyLimits { namespace: NAMESPACE, last_number: 2, revision: 2, limits };
         let family = Family::new(KnownLimits::Some(Arc::new(all)));
-        let mut rates = Self { family, begun: Vec::new() };
-        rates.start("key", "Other", "a");
-        rates.run_until(5);
-        rates.start("shared", LIMITED, "");
-        rates.start("both", LIMITED, "a");
-        (0..30).for_each(|n| rates.start(&format!("key-{n}"), "Other", "a"));
-        rates.run_until(12);
-        (0..10).for_each(|n| rates.start(&format!("shared-{n}"), LIMITED, ""));
-        rates
+        let mut two = Self { family, seconds, begun: Vec::new() };
+        two.start("key", "Other", "a");
+        two.run_until(5);
+        two.start("shared", LIMITED, "");
+        two.start("both", LIMITED, "a");
+        (0..30).for_each(|n| two.start(&format!("key-{n}"), "Other", "a"));
+        two.run_until(12);
+        (0..30).for_each(|n| two.start(&format!("shared-{n}"), LIMITED, ""));
+        two
     }
 
     fn start(&mut self, id: &str, workflow_type: &str, key: &str) {
@@ -57,7 +71,7 @@ impl TwoRates {
     fn run_until(&mut self, seconds: u64) {
         let family = &mut self.family;
         while family.now.since(NOW).as_secs() < seconds {
-            let shard = &mut family.shard;
+            let (shard, now) = (&mut family.shard, family.now.since(NOW).as_secs());
             let step = shard.gates.fire_timers(
                 &shard.store,
                 &mut shard.mail,
@@ -69,13 +83,20 @@ impl TwoRates {
             }
             family.wake_next(Duration::ZERO);
             family.deliver();
-            let ready = family.runs.iter().find(|run| {
+            let admitted = family.runs.iter().filter(|run| {
                 run.state().is_running() && run.state().awaited_permit(WORKFLOW).is_none()
             });
-            if let Some(id) = ready.map(|run| run.workflow_id().to_owned()) {
-                family.work(&id, vec![completion()]);
+            for id in admitted.map(|run| run.workflow_id().to_owned()).collect::<Vec<_>>() {
+                let lasts = if id.starts_with("key") { self.seconds } else { 0 };
+                match self.begun.iter().find(|(begun, _)| *begun == id) {
+                    None => {
+                        family.work(&id, Vec::new());
+                        self.begun.push((id, now));
+                    }
+                    Some((_, at)) if now >= at + lasts => family.work(&id, vec![completion()]),
+                    Some(_) => {}
+                }
                 family.deliver();
-                self.begun.push((id, family.now.since(NOW).as_secs()));
             }
             family.now = family.now + Duration::from_millis(100);
         }
@@ -84,20 +105,51 @@ impl TwoRates {
     fn times(&self, prefix: &str) -> Vec<u64> {
         self.begun.iter().filter(|(id, _)| id.starts_with(prefix)).map(|(_, at)| *at).collect()
     }
+
+    /// The longest time between two starts.
+    fn longest_gap(&self, prefixes: [&str; 2]) -> u64 {
+        let mut times = prefixes.map(|prefix| self.times(prefix)).concat();
+        times.sort_unstable();
+        times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
+    }
 }
 
 #[test]
-fn work_under_two_exhausted_rates_starts_at_its_second_turn() {
-    let mut rates = TwoRates::exhausted("1/10s", "1/10s");
-    rates.run_until(40);
-    assert_eq!(rates.times("both"), [26]);
-    assert_eq!(rates.times("key"), [0, 10, 36]);
-    assert_eq!(rates.times("shared"), [5, 16, 36], "a shared start waits one second at most");
+fn work_under_two_exhausted_rates_keeps_its_turn() {
+    let mut two = TwoLimits::exhausted("1/10s", "1/10s");
+    two.run_until(45);
+    assert_eq!(two.times("both"), [20]);
+    assert_eq!(two.times("key"), [0, 10, 30, 40]);
+    assert_eq!(two.times("shared"), [5, 30, 40]);
 }
 
 #[test]
 fn a_much_slower_shared_rate_does_not_stop_the_other_work_of_a_key() {
-    let mut rates = TwoRates::exhausted("1/10s", "1/2m");
-    rates.run_until(200);
-    assert_eq!(rates.times("key").len(), 20);
+    let mut two = TwoLimits::exhausted("1/10s", "1/2m");
+    two.run_until(200);
+    assert_eq!((two.times("both"), two.longest_gap(["key", "both"])), (vec![130], 10));
+}
+
+#[test]
+fn a_much_slower_rate_of_a_key_delays_a_shared_rate_by_one_period() {
+    let mut two = TwoLimits::exhausted("1/2m", "1/10s");
+    two.run_until(280);
+    assert_eq!(two.times("both").len(), 1);
+    assert!(two.longest_gap(["shared", "both"]) <= 22, "{:?}", two.begun);
+}
+
+#[test]
+fn work_that_waits_for_a_rate_holds_no_permit() {
+    let mut two = TwoLimits::exhausted("7", "1/1m");
+    two.run_until(100);
+    assert_eq!(two.times("both").len(), 1);
+    assert!(two.longest_gap(["key", "both"]) <= 8, "{:?}", two.begun);
+}
+
+#[test]
+fn work_behind_long_holders_waits_one_period_with_its_permit() {
+    let mut two = TwoLimits::exhausted("43", "1/10s");
+    two.run_until(160);
+    assert_eq!(two.times("both").len(), 1, "{:?}", two.begun);
+    assert!(two.longest_gap(["key", "both"]) <= 43 + 11, "{:?}", two.begun);
 }

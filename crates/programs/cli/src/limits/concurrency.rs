@@ -1,21 +1,21 @@
 //! `everspan limits concurrency`: limits on how many activities or workflows run at a time, or start per period.
 
+mod text;
+
 use std::{str::FromStr, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 use everspan_admin_api::{
-    ConcurrencyLimit, ConcurrencyLimitDescription, ConcurrencyOverride, ConcurrencyScope,
-    DescribeConcurrencyLimitRequest, Gate, GateMember, ListConcurrencyLimitsRequest,
-    RemoveConcurrencyLimitRequest, SetConcurrencyLimitRequest,
+    ConcurrencyLimit, ConcurrencyOverride, ConcurrencyScope, DescribeConcurrencyLimitRequest,
+    ListConcurrencyLimitsRequest, RateOverride, RemoveConcurrencyLimitRequest,
+    SetConcurrencyLimitRequest, StartRate,
 };
 use everspan_client::{
     connect::{Client, NodeArgs, connection_failure, user_message},
-    output::{cells, table},
     terminal::escape,
 };
-use everspan_types::{
-    concurrency::{PermitCount, RATES_UNSUPPORTED, StartRate},
-    stuck::rough,
+use everspan_types::concurrency::{
+    PermitCount, RATES_UNSUPPORTED, SEVERAL_RATES_UNSUPPORTED, StartRates,
 };
 use tokio::time::Instant;
 use tonic::{Response, Status};
@@ -42,7 +42,7 @@ pub(crate) struct ConcurrencyArgs {
 
 #[derive(Debug, Subcommand)]
 enum ConcurrencyCommand {
-    /// List the limits, with their numbers of running and queued executions
+    /// List the limits, with their numbers of admitted and queued executions
     List,
     /// Create or change a limit. Omitted settings keep their values. Returns when the limit is in force
     Set {
@@ -53,11 +53,12 @@ enum ConcurrencyCommand {
         /// Reason to record with the limit
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
-        /// Do not ask before `--keep newest` terminates runs that are already queued
+        /// Do not ask before `--keep newest` terminates existing runs
         #[arg(long, short = 'y')]
         yes: bool,
     },
-    /// Set a different number of permits for specific keys
+    /// Set different permits or rates for specific keys
+    #[command(group(clap::ArgGroup::new("values").required(true).multiple(true).args(["places", "rate"])))]
     Override {
         #[command(flatten)]
         limit: LimitName,
@@ -66,7 +67,11 @@ enum ConcurrencyCommand {
         key: Vec<String>,
         /// A number, "unlimited", or "default" to remove the override
         #[arg(long = "permits", visible_alias = "places", value_name = "N")]
-        places: OverrideFlag,
+        places: Option<OverrideFlag<PermitCount>>,
+        /// Starts per period, which replace all rates of the limit; repeatable. Or "unlimited", or "default" to remove
+        /// the override
+        #[arg(long, value_name = "N/PERIOD")]
+        rate: Vec<OverrideFlag<StartRates>>,
         /// Reason to record with the limit
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
@@ -76,14 +81,14 @@ enum ConcurrencyCommand {
         #[command(flatten)]
         limit: LimitName,
     },
-    /// Show a limit with its busiest keys, or the running and queued executions of one key
+    /// Show a limit with its busiest keys, or the admitted and queued executions of one key
     Show {
         #[command(flatten)]
         limit: LimitName,
         /// The fairness key, or the search attribute's value
         #[arg(long, value_name = "KEY")]
         key: Option<String>,
-        /// Maximum number of keys, running executions and queued executions to show
+        /// Maximum number of keys, admitted executions and queued executions to show
         #[arg(long, value_name = "N", default_value_t = 20)]
         #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
         rows: u32,
@@ -95,7 +100,7 @@ impl ConcurrencyCommand {
     fn needs_rates(&self) -> bool {
         match self {
             Self::List => false,
-            Self::Set { settings, .. } if settings.rate.is_some() || settings.keep.is_some() => {
+            Self::Set { settings, .. } if !settings.rate.is_empty() || settings.keep.is_some() => {
                 true
             }
             Self::Set { limit, .. }
@@ -113,10 +118,11 @@ struct LimitSettingFlags {
     /// Maximum concurrent executions, per key if the limit has keys. 0 blocks all new ones. With "unlimited",
     /// a key has no maximum unless you set one with `everspan limits concurrency override`
     #[arg(long = "permits", visible_alias = "places", value_name = "N")]
-    places: Option<PermitsFlag>,
-    /// Maximum starts per period, such as 100/1m, per key if the limit has keys. "unlimited" removes the rate
-    #[arg(long, value_name = "N/PERIOD")]
-    rate: Option<RateFlag>,
+    places: Option<PermitCount>,
+    /// Maximum starts per period, such as 100/1m, per key if the limit has keys. Repeat it for several rates. They
+    /// replace all earlier ones, and "unlimited" removes them
+    #[arg(long, value_name = "N/PERIOD", value_parser = rates_flag)]
+    rate: Vec<StartRates>,
     /// With "newest", a new workflow run replaces the runs of its key that have not begun. A new limit keeps all
     #[arg(long, value_enum, value_name = "RUNS")]
     keep: Option<KeepFlag>,
@@ -145,17 +151,17 @@ enum KeepFlag {
     All,
 }
 
-/// A rate. None removes it.
-#[derive(Clone, Copy, Debug)]
-struct RateFlag(Option<StartRate>);
+fn rates_flag(text: &str) -> Result<StartRates, String> {
+    text.parse().map_err(|error| format!("{error}. To remove a rate, use \"unlimited\""))
+}
 
-impl FromStr for RateFlag {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let rate = (text != "unlimited").then(|| text.parse::<StartRate>()).transpose();
-        rate.map(Self).map_err(|error| format!("{error}. To remove a rate, use \"unlimited\""))
+/// Combines the values of a repeated `--rate`.
+fn combined(given: &[StartRates]) -> Result<StartRates, String> {
+    if given.len() > 1 && given.iter().any(|rates| rates.is_empty()) {
+        return Err("--rate unlimited cannot be combined with another --rate".into());
     }
+    let rates = given.iter().flat_map(|rates| rates.iter().copied());
+    StartRates::new(rates).map_err(|error| error.to_string())
 }
 
 /// Names a limit by its scope, or by its number.
@@ -205,58 +211,88 @@ impl LimitName {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
-struct PermitsFlag(PermitCount);
+/// The permits or rates of a key. None removes its override.
+#[derive(Clone, Debug)]
+struct OverrideFlag<T>(Option<T>);
 
-impl FromStr for PermitsFlag {
+impl<T: FromStr<Err = everspan_types::Error>> FromStr for OverrideFlag<T> {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text == "unlimited" {
-            return Ok(Self(PermitCount::Unlimited));
-        }
-        let places = text.parse().map(|places| Self(PermitCount::AtMost(places)));
-        places.map_err(|_| format!("{text:?} is neither a whole number nor \"unlimited\""))
+        let value = (text != "default").then(|| text.parse()).transpose();
+        value.map(Self).map_err(|error| format!("{error}. To remove an override, use \"default\""))
     }
 }
 
-/// The places of a key. None removes its override.
-#[derive(Clone, Copy, Debug)]
-struct OverrideFlag(Option<PermitCount>);
-
-impl FromStr for OverrideFlag {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        if text == "default" {
-            return Ok(Self(None));
+/// Adds the overrides of these keys to a request.
+fn add_overrides(
+    request: &mut SetConcurrencyLimitRequest,
+    keys: &[String],
+    places: Option<&OverrideFlag<PermitCount>>,
+    rates: &[OverrideFlag<StartRates>],
+) -> Result<(), String> {
+    match places {
+        None => {}
+        Some(OverrideFlag(None)) => request.remove_overrides = keys.to_vec(),
+        Some(OverrideFlag(Some(places))) => {
+            let own =
+                |key: &String| ConcurrencyOverride { key: key.clone(), places: places.count() };
+            request.overrides = keys.iter().map(own).collect();
         }
-        let places = text.parse().map(|PermitsFlag(places)| Self(Some(places)));
-        places.map_err(|_| format!("{text:?} is not a whole number, \"unlimited\" or \"default\""))
     }
+    match rates {
+        [] => {}
+        [OverrideFlag(None)] => request.remove_rate_overrides = keys.to_vec(),
+        _ => {
+            let given: Option<Vec<_>> = rates.iter().map(|flag| flag.0.clone()).collect();
+            let given = given.ok_or("--rate default cannot be combined with another --rate")?;
+            let rates = StartRate::all(&combined(&given)?);
+            let own = |key: &String| RateOverride { key: key.clone(), rates: rates.clone() };
+            request.rate_overrides = keys.iter().map(own).collect();
+        }
+    }
+    Ok(())
 }
 
-/// The action to confirm, if the change enables debounce on a limit that has queued runs.
-async fn replacement_of_queued(
+fn list_request(namespace: &str) -> ListConcurrencyLimitsRequest {
+    ListConcurrencyLimitsRequest { namespace: namespace.to_owned(), ..Default::default() }
+}
+
+/// The limit that a request changes, if it exists.
+async fn current_limit(
     client: &mut Client,
     change: &SetConcurrencyLimitRequest,
-) -> Result<Option<String>, String> {
-    if change.keep_newest != Some(true) {
-        return Ok(None);
-    }
-    let request =
-        ListConcurrencyLimitsRequest { namespace: change.namespace.clone(), include_usage: true };
+) -> Result<Option<ConcurrencyLimit>, String> {
+    let request = list_request(&change.namespace);
     let found = retried(async || client.list_concurrency_limits(request.clone()).await).await;
-    let limit = found.map_err(user_message)?.limits.into_iter().find(|limit| {
-        (limit.number == change.number || limit.scope == change.scope)
-            && !limit.keep_newest
-            && limit.scope.as_ref().is_some_and(|scope| !scope.counts_activities())
-    });
-    let queued = match limit.map(|limit| limit.usage.map(|usage| usage.waiter_count)) {
-        None | Some(Some(0)) => return Ok(None),
-        Some(count) => count.map_or_else(|| "unknown".to_owned(), |count| count.to_string()),
+    let found = found.map_err(user_message)?;
+    if change.needs_several_rates() && !found.supports_several_rates {
+        return Err(SEVERAL_RATES_UNSUPPORTED.into());
+    }
+    let is_meant =
+        |limit: &ConcurrencyLimit| limit.number == change.number || limit.scope == change.scope;
+    Ok(found.limits.into_iter().find(is_meant))
+}
+
+/// The action to confirm, if the change enables debounce and that would terminate existing runs.
+async fn replacement(
+    client: &mut Client,
+    change: &SetConcurrencyLimitRequest,
+    old: Option<&ConcurrencyLimit>,
+) -> Result<Option<String>, String> {
+    let is_enabled = change.keep_newest == Some(true) && old.is_none_or(|old| !old.keep_newest);
+    let scope = old.map_or(&change.scope, |old| &old.scope).clone().unwrap_or_default();
+    // The change itself reports a limit that does not exist.
+    let Some(described) = scope.read().ok().filter(|_| is_enabled) else { return Ok(None) };
+    let request = ListConcurrencyLimitsRequest {
+        count_replaced: Some(scope),
+        ..list_request(&change.namespace)
     };
-    Ok(Some(format!("Terminate all but the newest queued run of each key (queued: {queued})")))
+    let found = retried(async || client.list_concurrency_limits(request.clone()).await).await;
+    let limit = if old.is_some() { "the limit" } else { "a new limit" };
+    let action = found.map_err(user_message)?.replacement();
+    Ok(action
+        .map(|action| format!("{action}, to keep only the newest under {limit} on {described},")))
 }
 
 /// Runs the command.
@@ -268,8 +304,7 @@ pub(super) async fn run(
 ) -> Result<(), String> {
     let namespace = args.namespace.name();
     if args.command.needs_rates() {
-        let request =
-            ListConcurrencyLimitsRequest { namespace: namespace.clone(), include_usage: false };
+        let request = list_request(&namespace);
         let found = retried(async || client.list_concurrency_limits(request.clone()).await).await;
         if !found.map_err(user_message)?.supports_rates {
             return Err(RATES_UNSUPPORTED.into());
@@ -288,10 +323,11 @@ pub(super) async fn run(
     };
     let request = match &args.command {
         ConcurrencyCommand::List => {
-            let request = ListConcurrencyLimitsRequest { namespace, include_usage: true };
+            let request =
+                ListConcurrencyLimitsRequest { include_usage: true, ..list_request(&namespace) };
             let found = client.list_concurrency_limits(request).await.map_err(user_message)?;
             let limits = found.into_inner().limits;
-            return output.show(&limits, || listed(&args.namespace.name(), &limits));
+            return output.show(&limits, || text::listed(&args.namespace.name(), &limits));
         }
         ConcurrencyCommand::Remove { limit } => {
             let (scope, number) = limit.fields()?;
@@ -319,28 +355,29 @@ pub(super) async fn run(
             };
             let found = client.describe_concurrency_limit(request).await.map_err(user_message)?;
             let found = found.into_inner();
-            return output.show(&found, || described(&found));
+            return output.show(&found, || text::described(&found));
         }
-        ConcurrencyCommand::Set { limit, settings, reason, .. } => SetConcurrencyLimitRequest {
-            places: settings.places.and_then(|PermitsFlag(places)| places.count()),
-            unlimited: matches!(settings.places, Some(PermitsFlag(PermitCount::Unlimited))),
-            rate: settings.rate.and_then(|RateFlag(rate)| rate).map(Into::into),
-            remove_rate: matches!(settings.rate, Some(RateFlag(None))),
-            keep_newest: settings.keep.map(|keep| keep == KeepFlag::Newest),
-            ..change(limit, reason)?
-        },
-        ConcurrencyCommand::Override { limit, key, places: OverrideFlag(None), reason } => {
-            SetConcurrencyLimitRequest { remove_overrides: key.clone(), ..change(limit, reason)? }
+        ConcurrencyCommand::Set { limit, settings, reason, .. } => {
+            let request = SetConcurrencyLimitRequest {
+                places: settings.places.and_then(PermitCount::count),
+                unlimited: settings.places == Some(PermitCount::Unlimited),
+                keep_newest: settings.keep.map(|keep| keep == KeepFlag::Newest),
+                ..change(limit, reason)?
+            };
+            match settings.rate.as_slice() {
+                [] => request,
+                rates => request.with_rates(&combined(rates)?),
+            }
         }
-        ConcurrencyCommand::Override { limit, key, places: OverrideFlag(Some(places)), reason } => {
-            let own =
-                |key: &String| ConcurrencyOverride { key: key.clone(), places: places.count() };
-            let overrides = key.iter().map(own).collect();
-            SetConcurrencyLimitRequest { overrides, ..change(limit, reason)? }
+        ConcurrencyCommand::Override { limit, key, places, rate, reason } => {
+            let mut request = change(limit, reason)?;
+            add_overrides(&mut request, key, places.as_ref(), rate)?;
+            request
         }
     };
+    let old = current_limit(&mut client, &request).await?;
     if let ConcurrencyCommand::Set { yes, .. } = &args.command
-        && let Some(action) = replacement_of_queued(&mut client, &request).await?
+        && let Some(action) = replacement(&mut client, &request, old.as_ref()).await?
     {
         CommandTarget::address(node).namespace(&request.namespace).confirm(&action, *yes)?;
     }
@@ -366,13 +403,17 @@ pub(super) async fn run(
             ));
         }
         tokio::time::sleep(COUNTING_POLL).await;
-        let request =
-            ListConcurrencyLimitsRequest { namespace: args.namespace.name(), include_usage: false };
+        let request = list_request(&args.namespace.name());
         let all = client.list_concurrency_limits(request).await.map_err(user_message)?.into_inner();
         let found = all.limits.into_iter().find(|limit| limit.number == number);
         limit = found.ok_or_else(|| format!("limit {number} was removed meanwhile"))?;
     }
-    output.show(&limit, || summary(&limit) + &overrides(&limit))
+    let keys = match &args.command {
+        ConcurrencyCommand::Override { key, .. } => key.as_slice(),
+        _ => &[],
+    };
+    let change = text::change(old.as_ref(), &limit, keys);
+    output.show(&limit, || change + &text::summary(&limit) + &text::overrides(&limit))
 }
 
 /// Makes an idempotent call, and repeats it if its connection breaks.
@@ -388,158 +429,5 @@ async fn retried<T>(
             }
             reply => return Ok(reply?.into_inner()),
         }
-    }
-}
-
-fn places(count: Option<u32>) -> String {
-    PermitCount::from(count).to_string()
-}
-
-fn listed(namespace: &str, limits: &[ConcurrencyLimit]) -> String {
-    if limits.is_empty() {
-        return format!("Namespace {} has no concurrency limit\n", escape(namespace));
-    }
-    let mut rows =
-        vec![cells(["LIMIT", "COUNTS", "PERMITS", "OVERRIDES", "RUNNING", "QUEUED", "STATE"])];
-    rows.extend(limits.iter().map(|limit| {
-        let [holders, waiters] = limit.usage.map_or(["?".to_owned(), "?".to_owned()], |usage| {
-            [usage.holder_count, usage.waiter_count].map(|count| count.to_string())
-        });
-        cells([
-            &limit.number.to_string(),
-            &limit.description,
-            &places(limit.places),
-            &limit.overrides.len().to_string(),
-            &holders,
-            &waiters,
-            if limit.is_counting { "counting" } else { "in force" },
-        ])
-    }));
-    if limits.iter().any(|limit| limit.rate.is_some()) {
-        add_column(&mut rows, "RATE", limits.iter().map(ConcurrencyLimit::rate_text));
-    }
-    if limits.iter().any(|limit| limit.keep_newest) {
-        let keep = limits.iter().map(|limit| if limit.keep_newest { "newest" } else { "all" });
-        add_column(&mut rows, "KEEP", keep.map(str::to_owned));
-    }
-    let is_partial = limits.iter().any(|limit| limit.usage.is_none());
-    table(&rows) + if is_partial { "?: a shard did not respond\n" } else { "" }
-}
-
-/// Appends a column that only some tables need.
-fn add_column(rows: &mut [Vec<String>], head: &str, values: impl Iterator<Item = String>) {
-    for (row, cell) in rows.iter_mut().zip(std::iter::once(head.to_owned()).chain(values)) {
-        row.push(cell);
-    }
-}
-
-/// What a limit is, and who set it.
-fn summary(limit: &ConcurrencyLimit) -> String {
-    let amount = match limit.places {
-        Some(count) => format!("at most {count} "),
-        None if limit.rate.is_some() || limit.keep_newest => String::new(),
-        None => "any number of ".to_owned(),
-    };
-    let scope = match (limit.places, limit.description.split_once(' ')) {
-        (Some(1), Some(("workflows", rest))) => format!("workflow {rest}"),
-        (Some(1), Some(("activities", rest))) => format!("activity {rest}"),
-        _ => limit.description.clone(),
-    };
-    let mut text = format!("Limit {}: {amount}{}\n", limit.number, escape(&scope));
-    if let Some(rate) = limit.start_rate() {
-        text += &format!("Rate: at most {}\n", rate.in_words());
-    }
-    if limit.keep_newest {
-        text += "Keep: newest. A new run replaces earlier runs that have not begun\n";
-    }
-    if !limit.reason.is_empty() {
-        text += &format!("Reason: {}\n", escape(&limit.reason));
-    }
-    if limit.is_counting {
-        text += "It is still counting running work, and grants no permits yet\n";
-    }
-    text
-}
-
-fn overrides(limit: &ConcurrencyLimit) -> String {
-    if limit.overrides.is_empty() {
-        return String::new();
-    }
-    let mut rows = vec![cells(["OVERRIDE", "PERMITS"])];
-    rows.extend(limit.overrides.iter().map(|own| cells([&own.key, &places(own.places)])));
-    format!("\n{}", table(&rows))
-}
-
-fn described(found: &ConcurrencyLimitDescription) -> String {
-    let limit = found.limit.clone().unwrap_or_default();
-    let mut text = summary(&limit);
-    if let Some(gate) = &found.gate {
-        return text + &gate_text(gate);
-    }
-    let usage = limit.usage.unwrap_or_default();
-    text += &format!(
-        "Keys in use: {}, running: {}, queued: {}\n",
-        usage.key_count, usage.holder_count, usage.waiter_count
-    );
-    if !found.busiest.is_empty() {
-        let mut rows = vec![cells(["KEY", "PERMITS", "RUNNING", "QUEUED"])];
-        rows.extend(found.busiest.iter().map(|gate| {
-            let [holders, waiters] = [gate.holder_count, gate.waiter_count].map(|n| n.to_string());
-            cells([&gate.key, &places(gate.places), &holders, &waiters])
-        }));
-        if limit.rate.is_some() {
-            let recent = found.busiest.iter().map(|gate| gate.recent_starts().to_string());
-            add_column(&mut rows, "RECENT STARTS", recent);
-            let next = |gate: &Gate| gate.next_start().unwrap_or_else(|| "-".to_owned());
-            add_column(&mut rows, "NEXT START", found.busiest.iter().map(next));
-        }
-        text += &format!("\n{}{}", table(&rows), rest(usage.key_count, found.busiest.len()));
-    }
-    if found.is_cut_off {
-        text += "The server compared only some of the keys, so busier ones may exist\n";
-    }
-    text + &overrides(&limit)
-}
-
-fn gate_text(gate: &Gate) -> String {
-    let start = match gate.key.as_str() {
-        "" => "Permits".to_owned(),
-        key => format!("Permits of {}", escape(key)),
-    };
-    let next = gate.next_start().map(|when| format!(", next start {when}")).unwrap_or_default();
-    let rate =
-        gate.recent_starts.map(|count| format!("Starts in the last period: {count}{next}\n"));
-    let rate = rate.unwrap_or_default();
-    format!(
-        "{start}: {}, running: {}, queued: {}\n{rate}{}{}",
-        places(gate.places),
-        gate.holder_count,
-        gate.waiter_count,
-        members("HOLDS FOR", &gate.holders, gate.holder_count),
-        members("WAITS FOR", &gate.waiters, gate.waiter_count),
-    )
-}
-
-fn members(head: &str, members: &[GateMember], count: u64) -> String {
-    if members.is_empty() {
-        return String::new();
-    }
-    let mut rows = vec![cells([head, "WORKFLOW", "ACTIVITY", "PRIORITY", "RUN"])];
-    rows.extend(members.iter().map(|member| {
-        let [workflow, activity] = [&member.workflow_id, &member.activity_id]
-            .map(|id| if id.is_empty() { "-" } else { id.as_str() });
-        let age = rough(Duration::from_secs(member.seconds));
-        // A holder that claimed its place never stood in line.
-        let priority = if member.priority == 0 { "-".into() } else { member.priority.to_string() };
-        cells([&age, workflow, activity, &priority, &member.run_id])
-    }));
-    format!("\n{}{}", table(&rows), rest(count, members.len()))
-}
-
-/// A line for those of `count` that a table does not show.
-fn rest(count: u64, shown: usize) -> String {
-    match count.saturating_sub(shown as u64) {
-        0 => String::new(),
-        rest => format!("and {rest} more\n"),
     }
 }

@@ -16,7 +16,7 @@ const UNFINISHED: &str = "it gets its places when the restore from a backup ends
 impl Copying<'_> {
     async fn original_limits(&self) -> Result<Vec<ConcurrencyLimit>> {
         let namespace = self.from.namespace.into();
-        let request = ListConcurrencyLimitsRequest { namespace, include_usage: false };
+        let request = ListConcurrencyLimitsRequest { namespace, ..Default::default() };
         Ok(self.from.remote.list_concurrency_limits(request).await?.limits)
     }
 

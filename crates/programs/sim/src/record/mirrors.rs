@@ -149,7 +149,7 @@ impl Observations {
         let known = self.mirrors.wakes.remove(&run).filter(|(at, _)| info.wake_at == Some(*at));
         self.mirrors.wakes.extend(info.wake_at.map(|at| (run, known.unwrap_or((at, self.now)))));
         if let Some(closed) = info.close_time.filter(|_| state.schedule.is_none()) {
-            self.mirrors.retained.insert(run, closed + expected_retention(retention, info.status));
+            self.mirrors.retained.insert(run, closed + expected_retention(retention, state));
         }
         // The rows of a workflow ID move in several entries.
         if shard.store.ownership(info.namespace, &info.workflow_id) == Ownership::Owned {

@@ -183,7 +183,7 @@ impl PermitLedger {
         let all = self.replaced.iter().map(|(_, limits)| limits).chain(self.shown.values());
         let Some(latest) = all.max_by_key(|limits| limits.revision).cloned() else { return };
         for limit in latest.limits.values() {
-            if let Some(rate) = limit.rate
+            if let Some(&rate) = limit.rates.first()
                 && self.activated.get(&limit.number).is_some_and(|(at, _)| *at < work.seen)
                 && let Some(key) = self.key(work, limit)
             {

@@ -74,7 +74,7 @@ impl Simulation {
             ConcurrencyAction::Configure { places, overrides, rate, .. } => {
                 (places, overrides, rate)
             }
-            ConcurrencyAction::Remove => return ConcurrencyAction::Remove,
+            ConcurrencyAction::Remove | ConcurrencyAction::Change(_) => return action,
         };
         ConcurrencyAction::of(places, overrides, rate, Some(self.sched.rng.chance(80)))
     }

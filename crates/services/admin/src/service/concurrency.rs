@@ -5,13 +5,13 @@ use std::{sync::Arc, time::Duration};
 use everspan_admin_api as admin;
 use everspan_execution::standalone::{StandaloneKind, id_of};
 use everspan_gateway::TenantCall;
-use everspan_meta::{ConcurrencyAction, ConcurrencyChange, Namespace, Snapshot};
+use everspan_meta::{ConcurrencyAction, ConcurrencyChange, LimitSettings, Namespace, Snapshot};
 use everspan_shard::{BusiestGates, GateMember, GateQuery, RateQuery};
 use everspan_types::{
     Error, NamespaceId, Result, RunId, Time,
     concurrency::{
         ConcurrencyLimit, ConcurrencyScope, ConcurrencyState, GateName, PermitCount, StartRate,
-        gate_key,
+        StartRates, gate_key,
     },
 };
 use futures::{StreamExt, TryStreamExt, stream};
@@ -22,7 +22,7 @@ use super::AdminService;
 
 /// How long a change waits until a new limit has counted what runs.
 const COUNTING_WAIT: Duration = Duration::from_secs(10);
-/// How long a list waits for the shards' sums.
+/// How long a list waits for the shards' sums, and how long it counts replaced runs.
 const USAGE_WAIT: Duration = Duration::from_secs(5);
 /// Limits whose sums a list requests at once.
 const USAGES_AT_ONCE: usize = 8;
@@ -76,6 +76,7 @@ pub(super) async fn list(
     request: Request<admin::ListConcurrencyLimitsRequest>,
 ) -> Result<Response<admin::ConcurrencyLimitList>, Status> {
     let has_usage = request.get_ref().include_usage;
+    let debounced = request.get_ref().count_replaced.as_ref();
     let serve = |namespace: Arc<Namespace>| async move {
         let snapshot = service.placement.meta.snapshot_if_led().await?;
         let (id, until) = (namespace.id, Instant::now() + USAGE_WAIT);
@@ -100,8 +101,21 @@ pub(super) async fn list(
         for (limit, is_configured) in limits.iter_mut().zip(configured) {
             limit.is_configured = is_configured;
         }
-        let supports_rates = service.placement.meta.supports_rate_limits();
-        Ok(admin::ConcurrencyLimitList { limits, supports_rates })
+        let counted = match debounced.map(admin::ConcurrencyScope::read).transpose()? {
+            Some(scope) => {
+                scope.check_keeps_newest()?;
+                let until = Instant::now() + USAGE_WAIT;
+                service.placement.shards.count_replaced_runs(id, &scope, until).await.ok()
+            }
+            None => None,
+        };
+        Ok(admin::ConcurrencyLimitList {
+            limits,
+            supports_rates: service.placement.meta.supports_rate_limits(),
+            supports_several_rates: service.placement.meta.supports_several_rates(),
+            replaced_runs: counted.map(|(count, _)| count),
+            is_replaced_runs_cut_off: counted.is_some_and(|(_, is_complete)| !is_complete),
+        })
     };
     let call = call!(request, "ListConcurrencyLimits", is_change: false);
     service.frontend.serve_tenant(call, serve).await.map(Response::new)
@@ -186,6 +200,7 @@ async fn describe_gate(
     let members = |all: &[GateMember]| all.iter().map(|one| member(one, now)).collect();
     let mut shown = message(limit, None);
     shown.overrides.retain(|own| own.key == key);
+    shown.rate_overrides.retain(|own| own.key == key);
     let gate = admin::Gate {
         places: limit.permits_of(&key).count(),
         key,
@@ -210,10 +225,15 @@ async fn with_rate(
     limit: &ConcurrencyLimit,
     gate: admin::Gate,
 ) -> Result<admin::Gate> {
-    if limit.rate.is_none() {
-        return Ok(gate);
-    }
     let name = GateName { namespace, limit: limit.number, key: gate.key.clone() };
+    let usage = match limit.rates_of(&gate.key).len() {
+        0 => return Ok(gate),
+        1 => Vec::new(),
+        _ => service.placement.shards.recent_starts(name.clone()).await?,
+    };
+    let usage = usage
+        .into_iter()
+        .map(|(rate, recent_starts)| admin::RateUsage { rate: Some(rate.into()), recent_starts });
     let query = RateQuery { gate: name, position: gate.position };
     let report = service.placement.shards.gate_rate(query).await?;
     let now = everspan_clock::now();
@@ -224,6 +244,7 @@ async fn with_rate(
         next_start_seconds: report.next_start.map(seconds_until),
         start_seconds: gate.position.and(report.start).map(seconds_until),
         recent_starts: Some(report.recent_starts),
+        rate_usage: usage.collect(),
         ..gate
     })
 }
@@ -279,23 +300,46 @@ fn action(r: &admin::SetConcurrencyLimitRequest) -> Result<ConcurrencyAction> {
             (places.is_some() || is_unlimited).then(|| PermitCount::from(places))
         }
     };
-    let set = r.overrides.iter().map(|own| (own.key.clone(), Some(PermitCount::from(own.places))));
-    let removed = r.remove_overrides.iter().map(|key| (key.clone(), None));
-    let mut overrides: Vec<_> = set.chain(removed).collect();
-    if r.rate.is_some() && r.remove_rate {
-        return Err(Error::invalid("the request cannot set both `rate` and `remove_rate`"));
-    }
-    let rate = (r.rate.is_some() || r.remove_rate).then(|| r.rate.map(StartRate::from));
-    if places.is_none() && overrides.is_empty() && rate.is_none() && r.keep_newest.is_none() {
+    let set = r.overrides.iter().map(|own| (own.key.clone(), PermitCount::from(own.places)));
+    let overrides = changed_keys(set.collect(), &r.remove_overrides)?;
+    let read =
+        |rates: &[admin::StartRate]| StartRates::new(rates.iter().copied().map(StartRate::from));
+    let set = r.rate_overrides.iter().map(|own| Ok((own.key.clone(), read(&own.rates)?)));
+    let rate_overrides = changed_keys(set.collect::<Result<_>>()?, &r.remove_rate_overrides)?;
+    let rates = match (r.rate.as_slice(), r.rates.as_slice(), r.remove_rate) {
+        ([], [], false) => None,
+        ([], [], true) => Some(StartRates::default()),
+        (rates, [], false) | ([], rates, false) => Some(read(rates)?),
+        (_, [], true) => {
+            return Err(Error::invalid("the request cannot set both `rate` and `remove_rate`"));
+        }
+        _ => {
+            return Err(Error::invalid(
+                "the request cannot set `rates` with `rate` or `remove_rate`",
+            ));
+        }
+    };
+    let settings =
+        LimitSettings { places, overrides, rates, rate_overrides, keeps_newest: r.keep_newest };
+    if settings == LimitSettings::default() {
         return Err(Error::invalid(
             "the request sets none of `places` (the number of permits), `overrides`, `rate` and `keep_newest`",
         ));
     }
-    overrides.sort();
-    if let Some(pair) = overrides.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-        return Err(Error::invalid(format!("the request has the key {:.300} twice", pair[0].0)));
+    Ok(settings.into())
+}
+
+/// Each key with its new value, or with none if it loses its override.
+fn changed_keys<T>(set: Vec<(String, T)>, removed: &[String]) -> Result<Vec<(String, Option<T>)>> {
+    let set = set.into_iter().map(|(key, value)| (key, Some(value)));
+    let mut all: Vec<_> = set.chain(removed.iter().map(|key| (key.clone(), None))).collect();
+    all.sort_by(|one, other| one.0.cmp(&other.0));
+    match all.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+        Some(pair) => {
+            Err(Error::invalid(format!("the request has the key {:.300} twice", pair[0].0)))
+        }
+        None => Ok(all),
     }
-    Ok(ConcurrencyAction::of(places, overrides, rate, r.keep_newest))
 }
 
 fn usage(sums: &BusiestGates) -> admin::ConcurrencyUsage {
@@ -314,6 +358,10 @@ fn message(
         key: key.clone(),
         places: places.count(),
     };
+    let rated = |(key, rates): (&String, &StartRates)| admin::RateOverride {
+        key: key.clone(),
+        rates: admin::StartRate::all(rates),
+    };
     admin::ConcurrencyLimit {
         number: limit.number,
         scope: Some((&limit.scope).into()),
@@ -326,7 +374,9 @@ fn message(
         update_time: limit.time.to_proto().to_string(),
         usage,
         is_configured: false,
-        rate: limit.rate.map(admin::StartRate::from),
+        rate: limit.rates.first().copied().map(admin::StartRate::from),
+        rates: admin::StartRate::all(&limit.rates),
+        rate_overrides: limit.rate_overrides.iter().map(rated).collect(),
         keep_newest: limit.keeps_newest,
     }
 }

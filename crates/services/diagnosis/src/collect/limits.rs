@@ -100,7 +100,8 @@ impl Diagnosis {
                 let loads = loads.filter(|load| rule.permits_of(&load.key).admits(0));
                 gates.extend(loads.map(|load| {
                     // Queues that wait only for their rate must not crowd out stalled ones.
-                    let is_paced = rule.rate.is_some() && rule.admits(&load.key, load.holder_count);
+                    let is_paced = !rule.rates_of(&load.key).is_empty()
+                        && rule.admits(&load.key, load.holder_count);
                     (is_paced, Reverse(load.waiter_count), GateId { limit, key: load.key })
                 }));
             }
@@ -121,17 +122,17 @@ impl Diagnosis {
         position_of: Option<(RunId, Option<String>)>,
     ) -> Result<Option<LimitQueueState>> {
         let snapshot = self.meta.snapshot();
-        let rate = snapshot
+        let rates = snapshot
             .concurrency_limits_of(namespace)
             .find(|limit| limit.number == id.limit)
-            .and_then(|limit| limit.rate);
+            .map(|limit| limit.rates_of(&id.key).clone());
         let gate = GateName { namespace, limit: id.limit, key: id.key.clone() };
         let is_for_waiter = position_of.is_some();
         let report = self
             .shards
             .gate(GateQuery { gate: gate.clone(), rows: MEMBERS_MAX, position_of })
             .await?;
-        if let Some(rate) = rate {
+        if let Some(rates) = rates.filter(|rates| !rates.is_empty()) {
             // A waiter too far back to be found counts as the last.
             let position = is_for_waiter.then(|| report.position.unwrap_or(report.waiter_count));
             let found = self.shards.gate_rate(RateQuery { gate, position }).await?;
@@ -139,7 +140,7 @@ impl Diagnosis {
             if found.has_free_permit {
                 let start = found.start.or(found.next_start);
                 return Ok(start
-                    .and_then(|at| limit_queues::rate_delay(&id, &report, rate, at))
+                    .and_then(|at| limit_queues::rate_delay(&id, &report, &rates, at))
                     .map(LimitQueueState::RateLimited));
             }
         }

@@ -5,7 +5,6 @@ mod limit;
 
 use actix_web::web;
 use everspan_admin_api::{ConcurrencyLimit, ConcurrencyScope, ListConcurrencyLimitsRequest};
-use everspan_types::concurrency::StartRate;
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -48,7 +47,11 @@ pub(super) async fn all(
     namespace: &str,
     include_usage: bool,
 ) -> Result<Vec<ConcurrencyLimit>, Status> {
-    let request = ListConcurrencyLimitsRequest { namespace: namespace.to_owned(), include_usage };
+    let request = ListConcurrencyLimitsRequest {
+        namespace: namespace.to_owned(),
+        include_usage,
+        count_replaced: None,
+    };
     Ok(visit.admin().list_concurrency_limits(request).await?.into_inner().limits)
 }
 
@@ -72,6 +75,9 @@ fn number_in(segment: &str) -> Result<u64, Status> {
     number.ok_or_else(|| Status::not_found("there is no such concurrency limit"))
 }
 
+/// What "Admitted" counts.
+const ADMITTED: &str = "Running, or waiting for a worker or another limit";
+
 fn amount(places: Option<u32>) -> String {
     places.map_or_else(|| "unlimited".to_owned(), text::number)
 }
@@ -80,7 +86,7 @@ fn amount(places: Option<u32>) -> String {
 pub(super) fn rule(limit: &ConcurrencyLimit) -> Sentence {
     let is_by_key = limit.scope.as_ref().is_some_and(ConcurrencyScope::is_by_key);
     let each = if is_by_key { " for each key" } else { "" };
-    let line = match (limit.places, limit.start_rate().map(StartRate::in_words)) {
+    let line = match (limit.places, limit.rate.map(|_| limit.start_rates().in_words())) {
         (Some(0), None) => Sentence::new("None may start"),
         (Some(0), Some(rate)) => Sentence::new(format!("None may start (rate: {rate})")),
         (Some(places), None) => {
@@ -94,7 +100,7 @@ pub(super) fn rule(limit: &ConcurrencyLimit) -> Sentence {
         (None, Some(rate)) => Sentence::new("At most ").strong(rate).plain(each),
         (None, None) => Sentence::new("Unlimited"),
     };
-    let line = match limit.overrides.len() {
+    let line = match limit.overridden_keys().len() {
         0 => line,
         count => line.plain(format!(", with {}", text::many(count, "override"))),
     };
@@ -114,7 +120,7 @@ fn counts(counts: Option<(u64, u64)>) -> Markup {
     };
     let why = counts.is_none().then_some("A shard is not responding");
     html! {
-        td."n up" title=[why] { (holders) span.unit { " running" } }
+        td."n up" title=[why] { (holders) span.unit { " admitted" } }
         td."n end" title=[why] { (waiters) span.unit { " queued" } }
     }
 }
@@ -159,7 +165,7 @@ impl LimitList {
                         thead {
                             tr {
                                 th.icon { span.hide { "State" } } th { "Applies to" } th.what { "Limit" }
-                                th."number n" { "Running" } th."number n" { "Queued" }
+                                th."number n" title=(ADMITTED) { "Admitted" } th."number n" { "Queued" }
                             }
                         }
                         tbody { @for limit in limits { (self.row(limit)) } }

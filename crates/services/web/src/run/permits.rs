@@ -146,7 +146,8 @@ impl PermitWait {
         // A child may wait for the rate with a borrowed permit, and then only the next start shows that.
         let has_free_permit = gate.next_start_seconds.is_some()
             || gate.places.is_none_or(|places| gate.holder_count < u64::from(places));
-        if let Some(rate) = limit.start_rate().filter(|_| has_free_permit && !limit.is_counting) {
+        let rates = limit.rates_of(&self.key);
+        if !rates.is_empty() && has_free_permit && !limit.is_counting {
             let next = match gate.start_seconds.map(Duration::from_secs) {
                 Some(wait) => Some(format!(", starts in about {}", rough(wait))),
                 None => gate.next_start().map(|when| format!(", next start {when}")),
@@ -154,7 +155,7 @@ impl PermitWait {
             let what = if next.is_some() { "" } else { "a worker to start earlier work, under " };
             let line =
                 line.plain(format!("{what}the rate limit of ")).link(owner(limit, &self.key), to);
-            return line.plain(format!(" ({}){}", rate.in_words(), next.unwrap_or_default()));
+            return line.plain(format!(" ({}){}", rates.in_words(), next.unwrap_or_default()));
         }
         let line = match gate.places {
             None | Some(0) => line.plain("a permit of "),

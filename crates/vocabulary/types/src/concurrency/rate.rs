@@ -1,13 +1,20 @@
-//! The rate of a limit, and its text form such as `100/1m`.
+//! The rates of a limit, and their text form such as `100/1m`.
 
-use std::{fmt, ops::RangeInclusive, str::FromStr, time::Duration};
+use std::{
+    fmt,
+    ops::{Deref, RangeInclusive},
+    str::FromStr,
+    time::Duration,
+};
 
-use everspan_base::duration;
+use everspan_base::{amount, duration};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
 const STARTS: RangeInclusive<u32> = 1..=1_000_000;
+/// Most rates of one gate. Each costs a read for every grant.
+const RATES_MAX: usize = 4;
 const DAY_MS: u64 = 86_400_000;
 const PERIODS_MS: RangeInclusive<u64> = 10..=31 * DAY_MS;
 /// The units of a period in milliseconds, longest first.
@@ -64,20 +71,20 @@ impl fmt::Display for StartRate {
     }
 }
 
-/// Parses `N/PERIOD`. A period of one unit may omit its number, as in `50/s`.
+/// Parses `N/PERIOD`. A period of one unit may omit its number, as in `50/s` or `1000/day`.
 impl FromStr for StartRate {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
         let malformed = || {
-            Error::invalid("a rate is a whole number of starts per period, such as 100/1m or 5/10s")
+            Error::invalid(
+                "a rate is a whole number of starts per period, such as 100/1m, 5/10s or 1000/day",
+            )
         };
         let (starts, period) = text.split_once('/').ok_or_else(malformed)?;
-        let starts: u64 = starts.trim().parse().map_err(|_| malformed())?;
-        let period = match UNITS.into_iter().find(|(unit, _)| *unit == period.trim()) {
-            Some((_, ms)) => Duration::from_millis(ms),
-            None => duration::parse(period).map_err(|_| malformed())?,
-        };
+        let starts = amount::count(starts).ok_or_else(malformed)?;
+        let one = if period.trim_start().starts_with(char::is_alphabetic) { "1" } else { "" };
+        let period = duration::parse(&format!("{one}{period}")).map_err(|_| malformed())?;
         let starts = u32::try_from(starts).unwrap_or(u32::MAX);
         let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
         let rate = Self { starts, period_ms }.checked()?;
@@ -85,6 +92,74 @@ impl FromStr for StartRate {
             return Err(Error::invalid("the period of a rate must be whole milliseconds"));
         }
         Ok(rate)
+    }
+}
+
+/// Rates that all hold together, shortest period first. Without any, starts are unlimited.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct StartRates(Vec<StartRate>);
+
+impl StartRates {
+    /// Sorts and checks the rates.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if a rate is out of range, two have the same period, or there are too many.
+    pub fn new(rates: impl IntoIterator<Item = StartRate>) -> Result<Self> {
+        let mut rates = rates.into_iter().map(StartRate::checked).collect::<Result<Vec<_>>>()?;
+        rates.sort_by_key(|rate| rate.period_ms);
+        if let Some([one, other]) =
+            rates.windows(2).find(|two| two[0].period_ms == two[1].period_ms)
+        {
+            return Err(Error::invalid(format!(
+                "the rates {one} and {other} have the same period"
+            )));
+        }
+        if rates.len() > RATES_MAX {
+            return Err(Error::invalid(format!("a limit can have at most {RATES_MAX} rates")));
+        }
+        Ok(Self(rates))
+    }
+
+    /// As in "500 starts per 1m and 100000 starts per 1d". Empty without rates.
+    #[must_use]
+    pub fn in_words(&self) -> String {
+        self.iter().map(|rate| rate.in_words()).collect::<Vec<_>>().join(" and ")
+    }
+}
+
+impl Deref for StartRates {
+    type Target = [StartRate];
+
+    fn deref(&self) -> &[StartRate] {
+        &self.0
+    }
+}
+
+/// Does not check the rate.
+impl From<Option<StartRate>> for StartRates {
+    fn from(rate: Option<StartRate>) -> Self {
+        Self(rate.into_iter().collect())
+    }
+}
+
+/// As in "500/1m + 100000/1d", or "unlimited". Both parse to the same rates.
+impl fmt::Display for StartRates {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rates: Vec<String> = self.iter().map(StartRate::to_string).collect();
+        if rates.is_empty() { f.write_str("unlimited") } else { f.write_str(&rates.join(" + ")) }
+    }
+}
+
+/// Parses a word for "no limit", or rates that are separated by ` + ` or by a comma and a space.
+impl FromStr for StartRates {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        if amount::is_unlimited(text) {
+            return Ok(Self::default());
+        }
+        let rates = text.split(" + ").flat_map(|part| part.split(", ")).map(str::parse);
+        Self::new(rates.collect::<Result<Vec<_>>>()?)
     }
 }
 
@@ -99,11 +174,25 @@ mod tests {
             ("50/s", "50/1s"),
             (" 5 / 1m30s ", "5/90s"),
             ("1/0.01s", "1/10ms"),
+            ("100/min", "100/1m"),
+            ("100,000 / day", "100000/1d"),
             ("1000000/744h", "1000000/31d"),
         ] {
             let rate: StartRate = typed.parse().unwrap();
             assert_eq!(rate.to_string(), shown);
             assert_eq!(shown.parse::<StartRate>().unwrap(), rate);
+        }
+    }
+
+    #[test]
+    fn several_rates_are_sorted_and_have_different_periods() {
+        for (typed, shown) in [("100,000/day, 500/min", "500/1m + 100000/1d"), ("off", "unlimited")]
+        {
+            let rates: StartRates = typed.parse().unwrap();
+            assert_eq!((rates.to_string().as_str(), shown.parse()), (shown, Ok(rates)));
+        }
+        for text in ["1/min, 2/60s", "1/s, 2/m, 3/h, 4/d, 5/w", "1/s, off", "1/s,2/m"] {
+            assert!(text.parse::<StartRates>().is_err(), "{text}");
         }
     }
 

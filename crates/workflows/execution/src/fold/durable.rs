@@ -39,6 +39,7 @@ pub fn durable(state: &State) -> Durable {
                     .contains(&k.as_str())
                     && !priority::ATTRIBUTES.contains(&k.as_str())
                     && k.as_str() != crate::state::import::MODE_ATTRIBUTE
+                    && k.as_str() != crate::state::permits::REPLACED_BY
                     && !failure::ATTRIBUTES.contains(&k.as_str())
             })
             .map(|(k, v)| format!("{k}={v:?}"))

@@ -24,9 +24,9 @@ impl Transaction<'_> {
         // The gate's node may have learned first that all nodes speak it.
         self.ctx.protocol = self.ctx.protocol.max(PERMIT_AUDITS);
         let has_rate = matches!(self.ctx.concurrency, KnownLimits::Some(all)
-            if all.limits.get(&gate.limit).is_some_and(|limit| limit.rate.is_some()));
+            if all.limits.get(&gate.limit).is_some_and(|limit| !limit.rates_of(&gate.key).is_empty()));
         if let Some(own) = self.state.permits.get_mut(&Permit::owner(number)) {
-            if is_after_loss && has_rate {
+            if is_after_loss && has_rate && own.permits.iter().any(|permit| permit.gate == *gate) {
                 // The report of the start may be lost.
                 own.reserved.insert(gate.limit);
             }

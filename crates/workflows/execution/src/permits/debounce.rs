@@ -3,20 +3,27 @@
 //! From its start until a worker receives its first task, a run is a *candidate* at the gates of such limits. That
 //! includes its start delay, in which it has no permit. Like permits, these gates are derived from the state in every
 //! change. A gate only asks a candidate to end: the run decides, because it may have begun in the meantime.
+//!
+//! A retry is a candidate too, or it could run after the newest run. It counts as older than every other candidate.
 
 use everspan_proto::{
     history::history_event::Attributes, workflowservice::TerminateWorkflowExecutionRequest,
 };
 use everspan_types::{
     Result,
-    concurrency::{GateName, KnownLimits, LimitStatus},
+    concurrency::{ConcurrencyScope, GateName, KnownLimits, LimitStatus},
+    wire::REPLACED_RETENTION,
 };
 
 use super::plan;
 use crate::{
+    convert::keyword,
     gate::{DebounceCandidate, GateCall, GateId},
-    message::Message,
-    state::{State, permits::WORKFLOW},
+    message::{Body, Message},
+    state::{
+        State,
+        permits::{REPLACED_BY, WORKFLOW},
+    },
     transaction::{Transaction, Transition},
 };
 
@@ -24,7 +31,8 @@ use crate::{
 const IDENTITY: &str = "concurrency-limit";
 
 impl State {
-    /// True for a workflow that a client or a schedule started here, and whose state shows no sign of having begun.
+    /// True for a workflow that a client or a schedule started here, or its retry, whose state shows no sign of having
+    /// begun.
     fn is_replaceable(&self) -> bool {
         let info = &self.info;
         let has_begun = info.previous_started_event_id > 0
@@ -32,13 +40,28 @@ impl State {
             || self.started_workflow_task().is_some();
         !has_begun
             && self.is_running()
-            && info.run_id == info.first_run_id
+            && (info.run_id == info.first_run_id || info.attempt > 1)
             && info.original_start_time.is_none()
             && info.parent.is_none()
             && info.cron_schedule.is_empty()
             && self.import.is_none()
             && self.schedule.is_none()
             && !self.is_standalone()
+    }
+
+    /// The key under which a limit with this scope could replace the run.
+    #[must_use]
+    pub fn debounce_key(&self, scope: &ConcurrencyScope) -> Option<String> {
+        let (info, fairness_key) = (&self.info, plan::priority(self, WORKFLOW).fairness_key);
+        let attribute = |name: &str| info.search_attributes.indexed_fields.get(name);
+        self.is_replaceable()
+            .then(|| scope.workflow_key(&info.workflow_type, &fairness_key, attribute))?
+    }
+
+    /// True if a newer run has replaced this one. Runs from before [`REPLACED_RETENTION`] do not know.
+    #[must_use]
+    pub fn is_replaced(&self) -> bool {
+        self.info.search_attributes.indexed_fields.contains_key(REPLACED_BY)
     }
 
     /// What [`State::debounce_gates`] should be.
@@ -66,7 +89,7 @@ impl State {
         }
         let (info, old) = (&self.info, &*self.debounce_gates);
         let candidate = DebounceCandidate {
-            start_time: info.start_time,
+            start_time: if info.attempt > 1 { DebounceCandidate::RETRY } else { info.start_time },
             run_id: info.run_id,
             workflow_id: info.workflow_id.clone(),
         };
@@ -102,6 +125,14 @@ impl Transaction<'_> {
         self.messages.extend(self.state.set_debounce_gates(needed));
     }
 
+    /// Takes over the announcements of the next run, so that they reach the gates before this run's releases. A newer
+    /// run that got the permit first would no longer replace a retry.
+    pub(crate) fn announce_first(&mut self, next: &mut Transition) {
+        self.messages.extend(next.messages.extract_if(.., |message| {
+            matches!(message.body, Body::ToGate { call: GateCall::Announce(_), .. })
+        }));
+    }
+
     /// Terminates the run in favor of `successor`, if the gate's limit still applies and the run has not begun. The
     /// caller must check that the history has no started workflow task, because the state can forget a failed one.
     ///
@@ -116,6 +147,11 @@ impl Transaction<'_> {
             reason: format!("Replaced by a newer run: workflow {workflow_id}, run {run_id}"),
             identity: IDENTITY.to_owned(),
             ..Default::default()
-        })
+        })?;
+        if self.ctx.protocol >= REPLACED_RETENTION {
+            let attributes = &mut self.state.info.search_attributes.indexed_fields;
+            attributes.insert(REPLACED_BY.to_owned(), keyword(workflow_id));
+        }
+        Ok(())
     }
 }

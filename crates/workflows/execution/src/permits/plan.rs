@@ -3,11 +3,13 @@
 //! If a Keyword attribute contains a list, only its first value is the key. A key longer than 255 bytes is truncated
 //! and gets a checksum.
 
+use std::time::Duration;
+
 use everspan_types::{
     Priority, QueueKey, Routing, TaskKind, Time,
     concurrency::{ConcurrencyLimits, ConcurrencyState, GateName, KnownLimits, LimitStatus},
     encode,
-    wire::PROVISIONAL_PERMITS,
+    wire::{KEPT_STARTS, PROVISIONAL_PERMITS},
 };
 
 use crate::{
@@ -23,6 +25,10 @@ use crate::{
     },
     transaction::Ctx,
 };
+
+/// How long a waiter keeps its places if one is of a later gate. Of two that wait for each other, the other one yields
+/// first.
+pub(super) const LATER_PATIENCE: Duration = Duration::from_secs(1);
 
 /// What a workflow or an activity does, as far as places are concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +50,8 @@ pub(super) struct PermitPlan<'a> {
     pub(super) now: Time,
     /// True if all nodes know [`PROVISIONAL_PERMITS`].
     pub(super) declares: bool,
+    /// True if all nodes know [`KEPT_STARTS`].
+    pub(super) keeps_starts: bool,
     pub(super) next: Permits,
     pub(super) calls: Vec<(GateId, GateCall)>,
 }
@@ -84,7 +92,8 @@ impl<'a> PermitPlan<'a> {
             return None;
         }
         let next = own.cloned().unwrap_or_default();
-        let mut plan = Self { state, owner, now, declares, next, calls: Vec::new() };
+        let keeps_starts = change.is_some_and(|ctx| ctx.protocol >= KEPT_STARTS);
+        let mut plan = Self { state, owner, now, declares, keeps_starts, next, calls: Vec::new() };
         let limits = match limits {
             KnownLimits::Some(limits) => Some(&**limits),
             KnownLimits::None | KnownLimits::Unknown => None,
@@ -100,8 +109,15 @@ impl<'a> PermitPlan<'a> {
         let Stage::Running { attempt } = stage_while_open(state, owner) else { return None };
         let next = Permits { attempt, ..state.permits.get(&owner).cloned().unwrap_or_default() };
         let inherited = next.inherited.clone();
-        let mut plan =
-            Self { state, owner, now: Time::ZERO, declares: false, next, calls: Vec::new() };
+        let mut plan = Self {
+            state,
+            owner,
+            now: Time::ZERO,
+            declares: false,
+            keeps_starts: false,
+            next,
+            calls: Vec::new(),
+        };
         let gates = gates.into_iter().map(|GateName { limit, key, .. }| GateId { limit, key });
         plan.claim(gates.filter(|gate| !inherited.contains(gate)));
         (!plan.calls.is_empty()).then_some(plan)
@@ -271,7 +287,7 @@ impl<'a> PermitPlan<'a> {
     /// Tells the cohort to the gates that this plan has not told yet.
     fn declare_again(&mut self) {
         let kept = self.next.permits.iter().map(|permit| (permit.clone(), intent_of(permit)));
-        let yielded = self.next.standing.yielded.iter().map(|p| (p.clone(), self.yield_intent()));
+        let yielded = self.next.standing.yielded.iter().map(|p| (p.clone(), self.yield_intent(p)));
         for (permit, intent) in kept.chain(yielded).collect::<Vec<_>>() {
             if self.calls.iter().all(|(gate, _)| *gate != permit.gate) {
                 self.declare(&permit, intent);

@@ -20,7 +20,7 @@ use everspan_types::{
 use super::{
     order::CONTEST,
     owner_of,
-    plan::{PermitPlan, has_started},
+    plan::{LATER_PATIENCE, PermitPlan, has_started},
 };
 use crate::{
     gate::{GateId, PermitIntent},
@@ -39,10 +39,6 @@ const DOUBLINGS_MAX: u8 = 4;
 const HURRIED_PATIENCE: Duration = Duration::from_millis(20);
 /// How long a waiter keeps the places of earlier gates.
 const EARLIER_PATIENCE: Duration = Duration::from_millis(200);
-/// How long it keeps its places if one is of a later gate. Of two that wait for each other, the other one yields first.
-const LATER_PATIENCE: Duration = Duration::from_secs(1);
-/// The longest period of a rate for which a waiter keeps any kind of earlier permit.
-const RATE_PATIENCE_MAX: Duration = Duration::from_secs(60);
 /// How long a worker waits for the places that its task has yielded.
 const CONFIRMATION_WAIT: Duration = Duration::from_millis(500);
 
@@ -115,18 +111,24 @@ impl PermitPlan<'_> {
         let waiting = self.next.waiting().cloned();
         self.next.standing.phase = match (phase, waiting) {
             (PermitPhase::Offered { .. }, None) => {
+                self.next.reserved.clear();
                 self.yield_permits();
                 PermitPhase::Standby
             }
-            (PermitPhase::Queued { .. }, Some(_)) => {
+            (PermitPhase::Queued { .. }, Some(awaited)) => {
+                self.keep_starts_after(&awaited.gate);
                 self.yield_permits();
                 PermitPhase::Steady
+            }
+            (PermitPhase::Keeping { .. }, Some(_)) => {
+                self.give_up_starts();
+                PermitPhase::Missed
             }
             (PermitPhase::Confirming { .. }, Some(_)) => {
                 self.next.standing.misses = DOUBLINGS_MAX.min(self.next.standing.misses + 1);
                 // The task is no longer on standby.
                 for permit in self.next.standing.yielded.clone() {
-                    self.declare(&permit, PermitIntent::Yield);
+                    self.declare(&permit, self.yield_intent(&permit));
                 }
                 PermitPhase::Queued { until: self.now + EARLIER_PATIENCE }
             }
@@ -141,6 +143,7 @@ impl PermitPlan<'_> {
 
     /// Sets the phase that fits the permits of a due task.
     pub(super) fn enter_phase(&mut self, limits: Option<&ConcurrencyLimits>) {
+        let keep_for = self.time_to_keep_starts(limits);
         let (now, request, own) = (self.now, self.pending_request(), &mut self.next);
         let phase = own.standing.phase;
         // The places of the previous run are not provisional: the workflow has begun. After a wait or on another
@@ -151,8 +154,9 @@ impl PermitPlan<'_> {
         let is_closed =
             |gate: &GateId| limits.and_then(|all| gate.places(all)) == Some(PermitCount::AtMost(0));
         own.standing.phase = if own.waiting().is_some() {
-            match phase {
-                PermitPhase::Offered { .. } | PermitPhase::Standby => PermitPhase::Steady,
+            match (phase, keep_for) {
+                (PermitPhase::Steady, Some(time)) => PermitPhase::Keeping { until: now + time },
+                (PermitPhase::Offered { .. } | PermitPhase::Standby, _) => PermitPhase::Steady,
                 _ => phase,
             }
         } else if !own.standing.yielded.is_empty() {
@@ -174,37 +178,18 @@ impl PermitPlan<'_> {
         };
     }
 
-    /// How long to keep the earlier permits while asking `gate` again for a start that was yielded. None if the usual
-    /// time applies.
-    ///
-    /// Two exhausted rates rarely have a free start at the same moment, so one must wait for the other. The waiter is at
-    /// the front of the queue, so one period is enough. Per-key gates come first, so it never keeps a shared start for a
-    /// key's rate. A much slower rate must not stop the other work of an earlier gate.
-    pub(super) fn rate_patience(
-        &self,
-        gate: &GateId,
-        limits: &ConcurrencyLimits,
-    ) -> Option<Duration> {
-        let period_of = |gate: &GateId| Some(limits.limits.get(&gate.limit)?.rate?.period());
-        let period = period_of(gate)?;
-        let can_wait = |held: &GateId| {
-            let is_only_a_slower_rate = held.places(limits) == Some(PermitCount::Unlimited)
-                && period_of(held) >= Some(period);
-            held.rank() < gate.rank() && (period <= RATE_PATIENCE_MAX || is_only_a_slower_rate)
-        };
-        let held = &self.next.permits;
-        (!held.is_empty() && held.iter().all(|permit| can_wait(&permit.gate)))
-            .then_some(period + LATER_PATIENCE)
-    }
-
-    pub(super) fn yield_intent(&self) -> PermitIntent {
-        if self.next.waiting().is_some() { PermitIntent::Yield } else { PermitIntent::Standby }
+    pub(super) fn yield_intent(&self, permit: &Permit) -> PermitIntent {
+        match self.next.waiting() {
+            None => PermitIntent::Standby,
+            Some(_) if self.next.reserved.contains(&permit.gate.limit) => PermitIntent::KeepStart,
+            Some(_) => PermitIntent::Yield,
+        }
     }
 
     fn yield_permits(&mut self) {
         let held: Vec<_> = self.next.permits.extract_if(.., |permit| permit.is_held()).collect();
         for permit in held {
-            self.declare(&permit, self.yield_intent());
+            self.declare(&permit, self.yield_intent(&permit));
             self.next.standing.yielded.push(permit);
         }
     }

@@ -1,11 +1,29 @@
-//! Reports starts to the gates that have reserved them. The grant asks for the report, so a run needs no knowledge of
-//! rates, and its node's copy of the limits may lag.
+//! A run's side of rates. It reports starts to the gates that have reserved them. The grant asks for the report, so the
+//! node's copy of the limits may lag.
+//!
+//! Two exhausted limits are rarely free at the same moment, so one must wait for the other. Work whose turn under a rate
+//! has come keeps that start for one period while it asks again for an earlier permit, and holds no permit meanwhile.
+//! If that is not enough, the earlier limit moves more slowly than the rate. The work then gives the start up, and keeps
+//! the earlier permit for at most one period instead. Either way, the limit that waits is idle for less than its own cycle.
 
-use super::plan::PermitPlan;
+use std::time::Duration;
+
+use everspan_types::concurrency::ConcurrencyLimits;
+
+use super::plan::{LATER_PATIENCE, PermitPlan};
 use crate::{
-    gate::{GateCall, GateId, PermitId},
+    gate::{GateCall, GateId, PermitId, PermitIntent},
+    state::permits::{Permit, PermitPhase},
     transaction::Transaction,
 };
+
+/// Before [`everspan_types::wire::KEPT_STARTS`]: the longest period for which a waiter keeps its earlier permits.
+const UNKEPT_PERIOD_MAX: Duration = Duration::from_secs(60);
+
+/// The shortest period of a gate's rates.
+fn period_of(gate: &GateId, limits: &ConcurrencyLimits) -> Option<Duration> {
+    Some(limits.limits.get(&gate.limit)?.rates_of(&gate.key).first()?.period())
+}
 
 impl Transaction<'_> {
     /// Handles a [`crate::message::Body::RatedGrant`].
@@ -27,11 +45,61 @@ impl PermitPlan<'_> {
         }
     }
 
-    /// A gate cancels a reservation when its permit is yielded, returned or released.
+    /// A gate cancels a reservation when its permit is returned, requested again or released.
     pub(super) fn drop_canceled_reservations(&mut self) {
-        let permits = &self.next.permits;
-        self.next
-            .reserved
-            .retain(|limit| permits.iter().any(|p| p.is_held() && p.gate.limit == *limit));
+        let held = self.next.permits.iter().filter(|permit| permit.is_held());
+        let kept = held.chain(&self.next.standing.yielded);
+        self.next.reserved.retain(|limit| kept.clone().any(|permit| permit.gate.limit == *limit));
+    }
+
+    /// Decides which held permits keep their starts when they yield. The waiter has passed the gate that it awaits before
+    /// it got those of later gates, so it is at the front of that queue.
+    pub(super) fn keep_starts_after(&mut self, awaited: &GateId) {
+        for Permit { gate, .. } in &self.next.permits {
+            if !self.keeps_starts || gate.rank() <= awaited.rank() {
+                self.next.reserved.remove(&gate.limit);
+            }
+        }
+    }
+
+    fn kept_starts(&self) -> impl Iterator<Item = &Permit> {
+        let yielded = self.next.standing.yielded.iter();
+        yielded.filter(|permit| self.next.reserved.contains(&permit.gate.limit))
+    }
+
+    /// How long the yielded permits keep their starts. None if they have none, or if another permit has yet to yield.
+    pub(super) fn time_to_keep_starts(
+        &self,
+        limits: Option<&ConcurrencyLimits>,
+    ) -> Option<Duration> {
+        if !self.keeps_starts || self.next.permits.iter().any(Permit::is_held) {
+            return None;
+        }
+        let period = |permit: &Permit| limits.and_then(|all| period_of(&permit.gate, all));
+        self.kept_starts().map(|permit| period(permit).unwrap_or_default()).min()
+    }
+
+    pub(super) fn give_up_starts(&mut self) {
+        for permit in self.kept_starts().cloned().collect::<Vec<_>>() {
+            self.next.reserved.remove(&permit.gate.limit);
+            self.declare(&permit, PermitIntent::Yield);
+        }
+    }
+
+    /// How long to keep the earlier permits while asking `gate` again for a start that was given up. None if the usual
+    /// time applies.
+    ///
+    /// The waiter is at the front of the queue, so one period is enough. Per-key gates come first, so it never keeps a
+    /// shared permit for a key's rate.
+    pub(super) fn rate_patience(
+        &self,
+        gate: &GateId,
+        limits: &ConcurrencyLimits,
+    ) -> Option<Duration> {
+        let (period, held) = (period_of(gate, limits)?, &self.next.permits);
+        let has_missed = self.next.standing.phase == PermitPhase::Missed
+            || (!self.keeps_starts && period <= UNKEPT_PERIOD_MAX);
+        let are_earlier = held.iter().all(|permit| permit.gate.rank() < gate.rank());
+        (has_missed && are_earlier && !held.is_empty()).then_some(period + LATER_PATIENCE)
     }
 }

@@ -267,7 +267,8 @@ impl Transaction<'_> {
             .as_ref()
             .is_some_and(|queue| queue.name != self.state.info.task_queue);
         let places = if keeps_places { self.state.with_own_permits(places) } else { places };
-        let (mut state, transition) = start_with_places(ctx, begin, places)?;
+        let (mut state, mut transition) = start_with_places(ctx, begin, places)?;
+        self.announce_first(&mut transition);
         if keeps_places {
             self.forget_passed_permits();
         }

@@ -231,8 +231,10 @@ impl State {
     pub(crate) fn shown_attributes(&self) -> SearchAttributes {
         let mut shown = self.info.search_attributes.clone();
         // A description has the priority itself.
-        for name in
-            super::priority::ATTRIBUTES.into_iter().chain([ATTRIBUTE]).chain(failure::ATTRIBUTES)
+        for name in super::priority::ATTRIBUTES
+            .into_iter()
+            .chain([ATTRIBUTE, super::permits::REPLACED_BY])
+            .chain(failure::ATTRIBUTES)
         {
             shown.indexed_fields.remove(name);
         }

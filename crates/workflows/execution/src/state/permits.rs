@@ -17,6 +17,8 @@ use crate::{
 pub const ATTRIBUTE: &str = "EverspanWaitsFor";
 /// Name of the attribute in descriptions that has a JSON object for each waiter.
 pub const WAITERS: &str = "EverspanWaiters";
+/// Name of the search attribute with the workflow ID of the newer run that replaced this one. Only filters know it.
+pub const REPLACED_BY: &str = "EverspanReplacedBy";
 /// The key of the workflow's own permits in [`State::permits`].
 pub const WORKFLOW: i64 = 0;
 /// Most gates in [`ATTRIBUTE`].
@@ -72,7 +74,8 @@ pub struct Permits {
     pub is_reset: bool,
     #[serde(skip)]
     pub standing: PermitStanding,
-    /// The numbers of the limits whose gates have reserved a start, and must be told when it happens.
+    /// The numbers of the limits whose gates have reserved a start, and must be told when it happens. The permit may have
+    /// yielded since.
     #[serde(skip)]
     pub reserved: BTreeSet<u64>,
 }
@@ -117,16 +120,22 @@ pub enum PermitPhase {
     Lingering { until: Time },
     /// Nothing, but [`Self::Offered`] will be short.
     Hurried,
+    /// One waits, and the others have yielded. Those that have kept a reserved start will give it up. This phase and
+    /// the next exist since [`everspan_types::wire::KEPT_STARTS`].
+    Keeping { until: Time },
+    /// Nothing, but a kept start was given up. The next wait for a rate keeps the earlier permits instead.
+    Missed,
 }
 
 impl PermitPhase {
     pub(crate) fn deadline(self) -> Option<Time> {
         match self {
-            Self::Steady | Self::Standby | Self::Hurried => None,
+            Self::Steady | Self::Standby | Self::Hurried | Self::Missed => None,
             Self::Queued { until }
             | Self::Offered { until }
             | Self::Confirming { until }
             | Self::Returning { until }
+            | Self::Keeping { until }
             | Self::Lingering { until } => Some(until),
         }
     }

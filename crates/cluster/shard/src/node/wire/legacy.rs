@@ -77,6 +77,7 @@ pub(crate) fn for_shard(
         New::Freeze(order) => Old::Freeze { shard, order },
         New::Archive(call) => Old::Archive { shard, call },
         New::Notifications(call) => Old::Notifications { shard, call },
+        New::Read(ShardRead::RecentStarts(_) | ShardRead::ReplaceableRuns(_)) => return unknown(),
         New::Read(ShardRead::Obstacles(call)) => Old::Obstacles { shard, call },
         New::Read(ShardRead::Dependency(call)) => Old::Dependency { shard, call },
         New::Read(ShardRead::FindRequest(query)) => Old::FindRequest { shard, query },

@@ -12,6 +12,7 @@ use everspan_execution::{
 use everspan_storage::Page;
 use everspan_types::{
     Error, NamespaceId, Offer, Poller, QueueKey, Result, RunId, Slots, StartedTask, Time,
+    concurrency::{GateName, StartRate},
     notification::{NotificationCall, NotificationResponse},
     wire,
 };
@@ -39,6 +40,7 @@ use crate::{
     store::{
         archive::calls::{ArchiveCall, ArchiveResponse},
         obstacles::ObstaclesCall,
+        replaceable::{ReplaceablePage, ReplaceableQuery},
         requests::RequestQuery,
     },
     summaries::{queue_sums::BacklogSurvey, stuck::StuckFacts},
@@ -64,6 +66,12 @@ macros::shard_requests! {
         /// The number of a namespace's last limit for which the shard has counted its runs.
         CountedLimits(NamespaceId) -> (Slots, u64), Committed,
             since CONCURRENCY_LIMITS "does not support concurrency limits";
+        /// Each rate of a gate with its recent starts, if the shard owns the gate's slot.
+        RecentStarts(GateName) -> Option<Vec<(StartRate, u64)>>, Committed,
+            since SEVERAL_RATES "does not support several rates";
+        /// The keys of the next runs that debounce could replace.
+        ReplaceableRuns(ReplaceableQuery) -> ReplaceablePage, Latest,
+            since SEVERAL_RATES "cannot count the runs that debounce would replace";
     }
 
     // `Name fields -> Variant(Response);` A variant without a type is that of an earlier row.

@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 
 use everspan_admin_api::{
-    ConcurrencyLimit, ConcurrencyOverride, ConcurrencyScope, RemoveConcurrencyLimitRequest,
-    SetConcurrencyLimitRequest,
+    ConcurrencyLimit, ConcurrencyOverride, ConcurrencyScope, ListConcurrencyLimitsRequest,
+    RateOverride, RemoveConcurrencyLimitRequest, SetConcurrencyLimitRequest, StartRate,
 };
-use everspan_types::{concurrency::StartRate, rpc::Needs};
+use everspan_types::{
+    concurrency::{PermitCount, StartRates},
+    rpc::Needs,
+};
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -20,7 +23,7 @@ use crate::{
     },
     paths::Address,
     pieces::{
-        form::{self, Field, FieldErrors},
+        form::{self, Field, FieldErrors, FormFields},
         text,
     },
     run::permits,
@@ -39,38 +42,41 @@ const KEYS: [(&str, &str); 3] = [
     ("fairness", "Each fairness key"),
     ("attribute", "Each value of a search attribute"),
 ];
+/// The checkbox that confirms the termination of existing runs.
+const TERMINATE: &str = "terminate";
 const NEWEST: &str = "newest";
 const KEEPS: [(&str, &str); 2] = [("all", "Keep all"), (NEWEST, "Keep only the newest (debounce)")];
 
-/// Parses a rate. None stands for unlimited.
-fn read_rate(text: &str) -> Result<Option<StartRate>, String> {
-    if text.is_empty() || text.eq_ignore_ascii_case(UNLIMITED) {
-        return Ok(None);
+fn read_rates(text: &str) -> Result<StartRates, String> {
+    if text.is_empty() {
+        return Ok(StartRates::default());
     }
-    text.parse::<StartRate>().map(Some).map_err(|error| text::capital(&error.to_string()))
+    text.parse::<StartRates>().map_err(|error| text::capital(&error.to_string()))
 }
 
 fn rate_field(label: &str, value: &str, wrong: &FieldErrors) -> Markup {
     html! {
         (Field::new("rate", label).value(value).wrong(wrong.of("rate")).placeholder(UNLIMITED))
-        p."hint soft small" { "Starts per period, such as " code { "100/1m" } " or " code { "5/10s" } "." }
+        p."hint soft small" { "Starts per period, such as " code { "100/1m" } " or " code { "500/min + 100000/day" } "." }
     }
 }
 
-fn keep_field(chosen: &str) -> Markup {
+fn keep_field(chosen: &str, wrong: &FieldErrors) -> Markup {
+    let question = wrong.of(TERMINATE);
     html! {
         (form::choice("keep", "Workflows that have not begun", &KEEPS, chosen))
         p."hint soft small" { "With debounce, a new run terminates the earlier runs of its key that have not begun." }
+        @if !question.is_empty() {
+            p."hint fail small" role="alert" { "Debounce also applies to existing runs. To continue, confirm this:" }
+            (form::tick(TERMINATE, question, false))
+        }
     }
 }
 
 /// Places as a reader types them. None stands for unlimited.
 fn read_permits(text: &str) -> Result<Option<u32>, String> {
-    if text.eq_ignore_ascii_case(UNLIMITED) {
-        return Ok(None);
-    }
     text.parse()
-        .map(Some)
+        .map(PermitCount::count)
         .map_err(|_| format!("“{text}” is neither a whole number nor “{UNLIMITED}”"))
 }
 
@@ -78,24 +84,101 @@ fn typed_permits(places: Option<u32>) -> String {
     places.map_or_else(|| UNLIMITED.to_owned(), |places| places.to_string())
 }
 
-/// Lines such as `customer-42 = 10`.
-fn read_overrides(text: &str) -> Result<BTreeMap<String, Option<u32>>, String> {
-    let mut all = BTreeMap::new();
-    for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        let pair = line.rsplit_once('=').filter(|(key, _)| !key.trim().is_empty());
-        let (key, places) = pair.ok_or_else(|| {
-            format!("“{line}” is not a key and a number of permits, such as gold = 10")
-        })?;
-        if all.insert(key.trim().to_owned(), read_permits(places.trim())?).is_some() {
-            return Err(format!("“{}” is listed twice", key.trim()));
-        }
-    }
-    Ok(all)
+/// A field with one override on each line.
+struct OverrideLines<T> {
+    name: &'static str,
+    /// The hidden field with the lines that the form began with.
+    before: &'static str,
+    label: &'static str,
+    /// What a line has after its key, and an example.
+    value: (&'static str, &'static str),
+    read: fn(&str) -> Result<T, String>,
 }
 
-/// True if a key survives as a line of the form.
-fn is_typable(own: &ConcurrencyOverride) -> bool {
-    own.key.trim() == own.key && !own.key.contains(char::is_control)
+const PERMIT_LINES: OverrideLines<Option<u32>> = OverrideLines {
+    name: "overrides",
+    before: "before",
+    label: "Overrides",
+    value: ("a number of permits", "gold = 10"),
+    read: read_permits,
+};
+const RATE_LINES: OverrideLines<StartRates> = OverrideLines {
+    name: "rate_overrides",
+    before: "rate_overrides_before",
+    label: "Rates of single keys",
+    value: ("a rate", "gold = 2000/1m"),
+    read: |text| text.parse::<StartRates>().map_err(|error| text::capital(&error.to_string())),
+};
+
+/// The keys that got a new value, and those that lost theirs.
+type OverrideEdits<T> = (Vec<(String, T)>, Vec<String>);
+
+impl<T: PartialEq> OverrideLines<T> {
+    fn parse(&self, text: &str) -> Result<BTreeMap<String, T>, String> {
+        let (mut all, (what, example)) = (BTreeMap::new(), self.value);
+        for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
+            let pair = line.rsplit_once('=').filter(|(key, _)| !key.trim().is_empty());
+            let (key, value) =
+                pair.ok_or_else(|| format!("“{line}” is not a key and {what}, such as {example}"))?;
+            if all.insert(key.trim().to_owned(), (self.read)(value.trim())?).is_some() {
+                return Err(format!("“{}” is listed twice", key.trim()));
+            }
+        }
+        Ok(all)
+    }
+
+    fn edits(&self, sent: &FormFields, wrong: &mut FieldErrors) -> OverrideEdits<T> {
+        let after = wrong.read_or_default(self.name, self.parse(sent.get(self.name)));
+        let before = self.parse(sent.get(self.before)).unwrap_or_default();
+        let removed = before.keys().filter(|key| !after.contains_key(*key)).cloned().collect();
+        (after.into_iter().filter(|(key, value)| before.get(key) != Some(value)).collect(), removed)
+    }
+
+    /// `present` has each key with its value as text.
+    fn draw(
+        &self,
+        request: &FormRequest,
+        present: &[(&str, String)],
+        wrong: &FieldErrors,
+    ) -> Markup {
+        // Other keys would not survive as a line.
+        let typable =
+            present.iter().filter(|(key, _)| key.trim() == *key && !key.contains(char::is_control));
+        let lines: Vec<String> = typable.map(|(key, value)| format!("{key} = {value}")).collect();
+        let omitted = present.len() - lines.len();
+        let value =
+            |name| if request.is_submitted { request.sent.lines(name) } else { lines.join("\n") };
+        html! {
+            (form::lines(self.name, self.label, &value(self.name), wrong.of(self.name)))
+            input type="hidden" name=(self.before) value=(value(self.before));
+            p."hint soft small" {
+                "One per line, such as " code { (self.value.1) } " or " code { "staff = unlimited" } "."
+                @if omitted > 0 {
+                    " Keys that cannot be written on one line are unchanged: " (text::number(omitted)) "."
+                }
+            }
+        }
+    }
+}
+
+/// Asks for confirmation if enabling debounce on this scope would terminate existing runs.
+async fn ask_to_terminate(
+    request: &FormRequest,
+    scope: Option<ConcurrencyScope>,
+) -> Option<FormOutcome> {
+    if request.sent.is_on(TERMINATE) {
+        return None;
+    }
+    let namespace = request.namespace.clone();
+    let count =
+        ListConcurrencyLimitsRequest { namespace, include_usage: false, count_replaced: scope };
+    let question = match request.visit.admin().list_concurrency_limits(count).await {
+        Ok(found) => found.get_ref().replacement()?,
+        refused => return Some(FormOutcome::of_save(refused)),
+    };
+    let mut wrong = FieldErrors::default();
+    wrong.add(TERMINATE, question);
+    Some(FormOutcome::Invalid(wrong))
 }
 
 /// Makes the change, and leads to the limit's page.
@@ -152,7 +235,7 @@ impl EntryForm for CreateLimit {
                 (field("places", "Permits").placeholder(UNLIMITED))
                 p."hint soft small" { "How many may run at a time." }
                 (rate_field("Rate", sent.word("rate"), wrong))
-                (keep_field(sent.get("keep")))
+                (keep_field(sent.get("keep"), wrong))
                 (field("reason", "Reason"))
             },
             button: "Create",
@@ -165,14 +248,14 @@ impl EntryForm for CreateLimit {
         visit.check(Needs::Write, Some(namespace))?;
         let mut wrong = FieldErrors::default();
         let keeps_newest = sent.get("keep") == NEWEST;
-        let rate = read_rate(sent.word("rate"));
+        let rates = read_rates(sent.word("rate"));
         let places = match sent.word("places") {
-            "" if keeps_newest || rate != Ok(None) => Ok(None),
+            "" if keeps_newest || rates != Ok(StartRates::default()) => Ok(None),
             "" => Err("A number of permits or a rate is required".to_owned()),
             typed => read_permits(typed),
         };
         let places = wrong.read_or_default("places", places);
-        let rate = wrong.read_or_default("rate", rate);
+        let rates = wrong.read_or_default("rate", rates);
         let (name, key) = (sent.word("name").to_owned(), sent.get("key"));
         let mut scope = ConcurrencyScope {
             by_fairness_key: key == "fairness",
@@ -205,15 +288,17 @@ impl EntryForm for CreateLimit {
             let why = format!("There is a limit on {} already: change that one", old.description);
             return Ok(FormOutcome::Refused(why));
         }
+        if keeps_newest && let Some(question) = ask_to_terminate(request, scope.clone()).await {
+            return Ok(question);
+        }
         let change = SetConcurrencyLimitRequest {
             scope,
             places,
             unlimited,
-            rate: rate.map(Into::into),
             keep_newest: keeps_newest.then_some(true),
             ..Default::default()
         };
-        Ok(save(request, change).await)
+        Ok(save(request, if rates.is_empty() { change } else { change.with_rates(&rates) }).await)
     }
 }
 
@@ -225,18 +310,21 @@ impl EntryForm for ChangeLimit {
     async fn content(request: &FormRequest, wrong: &FieldErrors) -> Result<FormContent, Status> {
         let FormRequest { namespace, id, sent, is_submitted, .. } = request;
         let limit = named(request, false).await?;
-        let line =
-            |own: &ConcurrencyOverride| format!("{} = {}", own.key, typed_permits(own.places));
-        let lines: Vec<_> =
-            limit.overrides.iter().filter(|own| is_typable(own)).map(line).collect();
-        let omitted = limit.overrides.len() - lines.len();
+        let own_permits: Vec<_> = limit
+            .overrides
+            .iter()
+            .map(|own| (own.key.as_str(), typed_permits(own.places)))
+            .collect();
+        let own_rates: Vec<_> = limit
+            .rate_overrides
+            .iter()
+            .map(|own| (own.key.as_str(), own.start_rates().to_string()))
+            .collect();
         let value = |name, present: String| if *is_submitted { sent.lines(name) } else { present };
         let places = value("places", typed_permits(limit.places));
         let places_before = value("places_before", typed_permits(limit.places));
-        let (overrides, before) =
-            (value("overrides", lines.join("\n")), value("before", lines.join("\n")));
-        let (rate, rate_before) =
-            (value("rate", limit.rate_text()), value("rate_before", limit.rate_text()));
+        let rates = limit.start_rates().to_string();
+        let (rate, rate_before) = (value("rate", rates.clone()), value("rate_before", rates));
         let keep = if limit.keep_newest { NEWEST } else { "all" };
         let (keep, keep_before) =
             (value("keep", keep.to_owned()), value("keep_before", keep.to_owned()));
@@ -254,20 +342,12 @@ impl EntryForm for ChangeLimit {
             fields: html! {
                 (Field::new("places", label).value(&places).wrong(wrong.of("places")).required())
                 input type="hidden" name="places_before" value=(places_before);
-                @if is_by_key {
-                    (form::lines("overrides", "Overrides", &overrides, wrong.of("overrides")))
-                    input type="hidden" name="before" value=(before);
-                    p."hint soft small" {
-                        "One per line, such as " code { "gold = 10" } " or " code { "staff = unlimited" } "."
-                        @if omitted > 0 {
-                            " Keys that cannot be written on one line are unchanged: " (text::number(omitted)) "."
-                        }
-                    }
-                }
+                @if is_by_key { (PERMIT_LINES.draw(request, &own_permits, wrong)) }
                 (rate_field(rate_label, &rate, wrong))
                 input type="hidden" name="rate_before" value=(rate_before);
+                @if is_by_key { (RATE_LINES.draw(request, &own_rates, wrong)) }
                 @if !counts_activities {
-                    (keep_field(&keep))
+                    (keep_field(&keep, wrong))
                     input type="hidden" name="keep_before" value=(keep_before);
                 }
                 (Field::new("reason", "Reason").value(&reason))
@@ -281,36 +361,39 @@ impl EntryForm for ChangeLimit {
         let FormRequest { id, sent, .. } = request;
         let mut wrong = FieldErrors::default();
         let places = wrong.read_or_default("places", read_permits(sent.word("places")));
-        let after = wrong.read_or_default("overrides", read_overrides(sent.get("overrides")));
-        let rate = wrong.read_or_default("rate", read_rate(sent.word("rate")));
+        let (overrides, remove_overrides) = PERMIT_LINES.edits(sent, &mut wrong);
+        let rates = wrong.read_or_default("rate", read_rates(sent.word("rate")));
+        let (rate_overrides, remove_rate_overrides) = RATE_LINES.edits(sent, &mut wrong);
         if !wrong.is_empty() {
             return Ok(FormOutcome::Invalid(wrong));
         }
         // Only the reader's edits are sent, so that concurrent changes of other settings stay.
-        let is_rate_edited = read_rate(sent.word("rate_before")) != Ok(rate);
-        let keep = sent.get("keep");
+        let (limit, keep) = (named(request, false).await?, sent.get("keep"));
+        let keep_newest = (keep != sent.get("keep_before")).then_some(keep == NEWEST);
+        if keep_newest == Some(true)
+            && let Some(question) = ask_to_terminate(request, limit.scope).await
+        {
+            return Ok(question);
+        }
         let is_edited = read_permits(sent.word("places_before")) != Ok(places);
-        let places = if is_edited { places } else { named(request, false).await?.places };
-        let before = read_overrides(sent.get("before")).unwrap_or_default();
-        let edited = after.iter().filter(|(key, places)| before.get(*key) != Some(places));
-        let edited =
-            edited.map(|(key, places)| ConcurrencyOverride { key: key.clone(), places: *places });
+        let places = if is_edited { places } else { limit.places };
+        let rated = |(key, rates)| RateOverride { key, rates: StartRate::all(&rates) };
         let change = SetConcurrencyLimitRequest {
             number: number_in(id)?,
             places,
             unlimited: places.is_none(),
-            rate: rate.filter(|_| is_rate_edited).map(Into::into),
-            remove_rate: is_rate_edited && rate.is_none(),
-            keep_newest: (keep != sent.get("keep_before")).then_some(keep == NEWEST),
-            overrides: edited.collect(),
-            remove_overrides: before
-                .keys()
-                .filter(|key| !after.contains_key(*key))
-                .cloned()
+            keep_newest,
+            overrides: overrides
+                .into_iter()
+                .map(|(key, places)| ConcurrencyOverride { key, places })
                 .collect(),
+            remove_overrides,
+            rate_overrides: rate_overrides.into_iter().map(rated).collect(),
+            remove_rate_overrides,
             ..Default::default()
         };
-        Ok(save(request, change).await)
+        let is_rate_edited = read_rates(sent.word("rate_before")).as_ref() != Ok(&rates);
+        Ok(save(request, if is_rate_edited { change.with_rates(&rates) } else { change }).await)
     }
 }
 

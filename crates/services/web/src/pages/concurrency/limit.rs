@@ -9,7 +9,7 @@ use everspan_admin_api::{
 use everspan_types::{Time, filter::quoted};
 use maud::{Markup, html};
 
-use super::{LIST, TITLE, amount, counts, mark, number_in, rule};
+use super::{ADMITTED, LIST, TITLE, amount, counts, mark, number_in, rule};
 use crate::{
     frame::{Parts, Screen, SidebarEntry},
     live::View,
@@ -78,7 +78,13 @@ impl View for LimitPage {
 /// "3 starts in the last period, next in 20 s".
 fn rate_usage(gate: &Gate) -> String {
     let next = gate.next_start().map(|when| format!(", next {when}")).unwrap_or_default();
-    format!("{} in the last period{next}", text::many(gate.recent_starts(), "start"))
+    match gate.recent_starts_text() {
+        None => "No rate".to_owned(),
+        Some(usage) if !gate.rate_usage.is_empty() => format!("Started {usage}{next}"),
+        Some(_) => {
+            format!("{} in the last period{next}", text::many(gate.recent_starts(), "start"))
+        }
+    }
 }
 
 impl LimitPage {
@@ -108,7 +114,8 @@ impl LimitPage {
                         @if let Some(gate) = gate.filter(|_| !self.key.is_empty()) {
                             "Permits: " (amount(gate.places))
                             @if !limit.overrides.is_empty() { ", by its override" }
-                            @if let Some(rate) = limit.start_rate() { ". At most " (rate.in_words()) }
+                            @let rates = limit.rates_of(&self.key);
+                            @if !rates.is_empty() { ". At most " (rates.in_words()) }
                             @if limit.keep_newest { ". Keeps the newest run" }
                         } @else {
                             (rule(limit))
@@ -117,7 +124,7 @@ impl LimitPage {
                             @if !limit.reason.is_empty() { ": " (limit.reason) }
                         }
                     }
-                    @if let Some(gate) = gate.filter(|_| limit.rate.is_some()) { p { (rate_usage(gate)) } }
+                    @if let Some(gate) = gate.filter(|gate| gate.recent_starts.is_some()) { p { (rate_usage(gate)) } }
                 }
                 @if visit.may_write(&self.namespace) {
                     a.button href=(self.address(&["change"]).get()) { "Change the limit" }
@@ -142,7 +149,7 @@ impl LimitPage {
 
     fn keys(&self, limit: &ConcurrencyLimit, found: &ConcurrencyLimitDescription) -> Markup {
         let usage = limit.usage.unwrap_or_default();
-        let has_rate = limit.rate.is_some();
+        let has_rate = limit.has_rates();
         html! {
             section #keys {
                 header {
@@ -150,7 +157,7 @@ impl LimitPage {
                     @if usage.waiter_count > 0 { (self.waiting_lists(limit, &limit.number.to_string())) }
                 }
                 @if found.busiest.is_empty() {
-                    p.soft { "Nothing is running or queued" }
+                    p.soft { "Nothing is admitted or queued" }
                 } @else {
                     table.list {
                         thead {
@@ -158,7 +165,7 @@ impl LimitPage {
                                 th.icon { span.hide { "State" } } th { "Key" }
                                 @if has_rate { th.what { "Rate" } }
                                 th."number n" { "Permits" }
-                                th."number n" { "Running" } th."number n" { "Queued" }
+                                th."number n" title=(ADMITTED) { "Admitted" } th."number n" { "Queued" }
                             }
                         }
                         tbody {
@@ -176,7 +183,7 @@ impl LimitPage {
                     p.pages {
                         span {
                             "Keys in use: " (text::number(usage.key_count))
-                            ". Running: " (text::number(usage.holder_count))
+                            ". Admitted: " (text::number(usage.holder_count))
                             ". Queued: " (text::number(usage.waiter_count))
                             @if found.is_cut_off { ". The server compared only some keys, so busier ones may exist" }
                         }
@@ -191,14 +198,19 @@ impl LimitPage {
     }
 
     fn overrides(&self, limit: &ConcurrencyLimit) -> Markup {
+        let (keys, has_rates) = (limit.overridden_keys(), !limit.rate_overrides.is_empty());
         html! {
-            section #overrides hidden[limit.overrides.is_empty()] {
+            section #overrides hidden[keys.is_empty()] {
                 header { h2 { "Overrides" } }
                 table.list {
-                    thead { tr { th { "Key" } th."number n" { "Permits" } } }
+                    thead { tr { th { "Key" } @if has_rates { th.what { "Rate" } } th."number n" { "Permits" } } }
                     tbody {
-                        @for own in &limit.overrides {
-                            tr { (self.key_cell(&own.key)) td."n up" { (amount(own.places)) } }
+                        @for key in keys {
+                            tr {
+                                (self.key_cell(key))
+                                @if has_rates { td."sub soft" { (limit.rates_of(key).to_string()) } }
+                                td."n up" { (amount(limit.permits_of(key).count())) }
+                            }
                         }
                     }
                 }
@@ -210,7 +222,7 @@ impl LimitPage {
         html! {
             div #gate {
                 section {
-                    header { h2 { "Running " span.soft { (text::number(gate.holder_count)) } } }
+                    header { h2 title=(ADMITTED) { "Admitted " span.soft { (text::number(gate.holder_count)) } } }
                     (self.members(&gate.holders, gate.holder_count, Mark::Works))
                 }
                 section {
