@@ -523,3 +523,22 @@ fn a_string_as_an_error_is_found() {
         assert!(with_string_errors(good).is_empty(), "{good}");
     }
 }
+
+/// True for a field's initializer that takes a lock.
+fn locks_in_a_field(line: &str) -> bool {
+    let Some((name, value)) = line.trim().split_once(": ") else { return false };
+    name.chars().all(|c| c.is_ascii_lowercase() || c == '_')
+        && value.contains(".lock()")
+        && value.ends_with(',')
+}
+
+/// The guard lives until the end of the whole literal, so the other fields' locks nest inside it.
+#[test]
+fn no_struct_literal_takes_a_lock() {
+    assert!(locks_in_a_field("    usage: *self.usage.lock(),"));
+    assert!(!locks_in_a_field("    let usage: Usage = *self.usage.lock();"));
+    for (name, text) in sources().iter().filter(|(name, _)| name.contains("/src/")) {
+        let found = text.lines().find(|line| locks_in_a_field(line));
+        assert_eq!(found, None, "{name}: read the value into a variable first");
+    }
+}

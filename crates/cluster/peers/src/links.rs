@@ -108,6 +108,15 @@ pub struct Peers {
     inner: Arc<PeersInner>,
 }
 
+/// What this node reports about itself in heartbeats.
+#[derive(Clone, Default)]
+struct OwnReport {
+    founded: String,
+    usage: Option<NodeUsage>,
+    setup: Option<crate::messages::NodeSetup>,
+    stop: StopStage,
+}
+
 struct PeersInner {
     me: u64,
     address: String,
@@ -121,15 +130,12 @@ struct PeersInner {
     line_runtimes: Option<ConnectionRuntimes>,
     /// See [`Peers::open`].
     is_open: AtomicBool,
-    founded: Mutex<String>,
+    own: Mutex<OwnReport>,
     /// The last founded cluster with another description that has called this node, and when.
     other_caller: Mutex<Option<(String, std::time::Instant)>>,
     is_old: bool,
-    usage: Mutex<Option<NodeUsage>>,
-    setup: Mutex<Option<crate::messages::NodeSetup>>,
     /// See [`Peers::isolate`].
     is_isolated: AtomicBool,
-    stop: Mutex<StopStage>,
     speaks: u8,
     /// See [`Peers::protocol`].
     protocol: AtomicU8,
@@ -254,13 +260,10 @@ impl Peers {
             runtime: None,
             line_runtimes: None,
             is_open: AtomicBool::new(true),
-            founded: Mutex::default(),
+            own: Mutex::default(),
             other_caller: Mutex::default(),
             is_old: false,
-            usage: Mutex::default(),
-            setup: Mutex::default(),
             is_isolated: AtomicBool::new(false),
-            stop: Mutex::default(),
             speaks,
             protocol: AtomicU8::new(speaks),
             watch: Mutex::new(table),
@@ -310,13 +313,13 @@ impl Peers {
             runtime: Some(Handle::current()),
             line_runtimes,
             is_open: AtomicBool::new(false),
-            founded: Mutex::new(founded.unwrap_or_default()),
+            own: Mutex::new(OwnReport {
+                founded: founded.unwrap_or_default(),
+                ..OwnReport::default()
+            }),
             other_caller: Mutex::default(),
             is_old,
-            usage: Mutex::default(),
-            setup: Mutex::default(),
             is_isolated: AtomicBool::new(false),
-            stop: Mutex::default(),
             speaks,
             protocol: AtomicU8::new(PROTOCOL_OLDEST),
             watch: Mutex::new(PeerTable::new(me, [])),
@@ -474,7 +477,7 @@ impl Peers {
 
     /// Sets what this node reports about its machine.
     pub fn set_usage(&self, usage: NodeUsage) {
-        *self.inner.usage.lock() = Some(usage);
+        self.inner.own.lock().usage = Some(usage);
     }
 
     pub(crate) fn record_other_caller(&self, cluster: &str) {
@@ -489,12 +492,12 @@ impl Peers {
     }
 
     pub(crate) fn founded(&self) -> String {
-        self.inner.founded.lock().clone()
+        self.inner.own.lock().founded.clone()
     }
 
     /// Sets the cluster ID that this node reports to others.
     pub fn set_founded(&self, cluster_id: String) {
-        *self.inner.founded.lock() = cluster_id;
+        self.inner.own.lock().founded = cluster_id;
     }
 
     /// Sets whether this node takes new work, and reports that to others. It takes none before the first

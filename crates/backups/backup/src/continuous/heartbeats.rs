@@ -89,7 +89,8 @@ fn writes_to(context: &Context, snapshot: &Snapshot, name: &StoreName) -> bool {
 /// False until the backup has compared the logs with its store, or has failed to. An original of an earlier release
 /// writes no heartbeats, so only that comparison recognises its copy.
 fn is_backup_checked(context: &Context) -> bool {
-    let (view, snapshot) = (context.view.lock().clone(), context.placement.meta.snapshot());
+    let view = context.view.lock().clone();
+    let snapshot = context.placement.meta.snapshot();
     let has_diverged = snapshot.role.writes().is_some_and(|writes| writes.epoch == DIVERGED_EPOCH);
     match &context.options.store {
         None => true,
@@ -105,7 +106,8 @@ fn is_backup_checked(context: &Context) -> bool {
 }
 
 async fn known_backup(context: &Context) -> KnownBackup {
-    let (view, has_standby) = (context.view.lock().clone(), *context.has_standby.lock());
+    let view = context.view.lock().clone();
+    let has_standby = *context.has_standby.lock();
     let snapshot = context.placement.meta.snapshot().clone();
     let is_unused = !snapshot.has_stored_role()
         && snapshot.restore.is_none()

@@ -76,11 +76,12 @@ impl Peers {
 
     pub(crate) fn hello(&self) -> Hello {
         let (health, relayed, problems) = (self.health(), self.relayed(), self.problems());
+        let own = self.inner.own.lock().clone();
         Hello {
             node: self.inner.me,
             address: self.inner.address.clone(),
             is_closed: !self.inner.is_open.load(Ordering::SeqCst),
-            founded: self.inner.founded.lock().clone(),
+            founded: own.founded,
             is_old: self.inner.is_old,
             release: RELEASE.into(),
             is_open: self.inner.is_open_to_all,
@@ -89,8 +90,8 @@ impl Peers {
             protocol: self.protocol().into(),
             speaks: self.inner.speaks.into(),
             is_breakable: self.inner.cuts.is_some(),
-            usage: *self.inner.usage.lock(),
-            stop: (*self.inner.stop.lock()).into(),
+            usage: own.usage,
+            stop: own.stop.into(),
             misses_caller: false,
             late: Vec::new(),
             health,
@@ -108,11 +109,12 @@ impl Peers {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let silences_ms =
             self.silences().into_iter().map(|(node, time)| (node, millis(time))).collect();
+        let setup = self.inner.own.lock().setup.clone();
         Hello {
             misses_caller: !self.view().has(caller),
             reached_process,
             silences_ms,
-            setup: self.inner.setup.lock().clone(),
+            setup,
             ..self.hello()
         }
     }
@@ -133,17 +135,18 @@ impl Peers {
     #[must_use]
     pub fn status(&self) -> PeerStatus {
         let (health, relayed, problems) = (self.health(), self.relayed(), self.problems());
+        let own = self.inner.own.lock().clone();
         PeerStatus {
-            founded: self.founded(),
+            founded: own.founded,
             is_old: self.inner.is_old,
             speaks: self.inner.speaks,
             release: RELEASE.into(),
             is_open: self.inner.is_open_to_all,
             is_breakable: self.inner.cuts.is_some(),
-            usage: *self.inner.usage.lock(),
+            usage: own.usage,
             health,
             relayed,
-            setup: self.inner.setup.lock().clone(),
+            setup: own.setup,
             problems,
             ..PeerStatus::default()
         }
@@ -351,4 +354,27 @@ async fn warn_if_unresolved(node: u64, uri: http::Uri) {
 
 fn protocol(announced: u32) -> u8 {
     u8::try_from(announced).unwrap_or(u8::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::mpsc, thread};
+
+    use super::*;
+
+    #[test]
+    fn heartbeats_and_status_reads_do_not_deadlock() {
+        let (peers, (done, ended)) = (Peers::alone(), mpsc::channel());
+        let reads: [fn(&Peers); 2] = [|p| drop(p.status()), |p| drop(p.hello_in_reply(2))];
+        for read in reads.repeat(2) {
+            let (peers, done) = (peers.clone(), done.clone());
+            thread::spawn(move || {
+                (0..50_000).for_each(|_| read(&peers));
+                done.send(()).unwrap();
+            });
+        }
+        for _ in 0..4 {
+            ended.recv_timeout(Duration::from_secs(120)).expect("a thread is blocked");
+        }
+    }
 }

@@ -23,7 +23,7 @@ pub struct Presence {
 impl Peers {
     /// Sets the stage of shutdown that this node reports to others.
     pub fn set_stop_stage(&self, stage: StopStage) {
-        *self.inner.stop.lock() = stage;
+        self.inner.own.lock().stop = stage;
     }
 
     /// Sends a heartbeat to each node that gets none regularly, and waits until it answers or counts as

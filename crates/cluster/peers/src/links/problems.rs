@@ -29,7 +29,7 @@ impl Peers {
 
     /// Sets what this node reports about its settings and certificates.
     pub fn set_setup(&self, setup: NodeSetup) {
-        *self.inner.setup.lock() = Some(setup);
+        self.inner.own.lock().setup = Some(setup);
     }
 
     /// Takes this node out of Raft and out of the others' views, or brings it back. Heartbeats continue.
