@@ -277,16 +277,19 @@ impl Shared {
     ) -> Report {
         let (scenario, unit) = self.load.scenario.names();
         let done = self.done.load(Ordering::Relaxed);
+        let last_error = self.last_error.lock().take();
+        let calls = std::mem::take(&mut *self.calls.lock()).sorted();
+        let ends = std::mem::take(&mut *self.ends.lock()).sorted();
         Report {
             scenario,
             unit,
             done,
             lost: self.load.n.saturating_sub(done),
             errors: self.errors.load(Ordering::Relaxed),
-            last_error: self.last_error.lock().take(),
+            last_error,
             took,
-            calls: std::mem::take(&mut *self.calls.lock()).sorted(),
-            ends: std::mem::take(&mut *self.ends.lock()).sorted(),
+            calls,
+            ends,
             before,
             after,
         }
