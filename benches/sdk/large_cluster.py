@@ -217,6 +217,9 @@ def parser() -> argparse.ArgumentParser:
     parser.add_argument("--dir", type=Path, default=Path(), help="a directory on the disk to test")
     parser.add_argument("--split-all", action="store_true", help="split all shards instead of one")
     parser.add_argument("--keep", action="store_true", help="keep the nodes' data")
+    parser.add_argument(
+        "--withhold-mib", type=positive, help="memory to occupy, so that the page cache is smaller"
+    )
     for flag, default, meaning in [
         ("--workflows", 500_000, "open workflows"),
         ("--shards", 12, "shards before the split"),
@@ -254,6 +257,7 @@ def main() -> None:
     if not options.dir.is_dir() or shutil.disk_usage(options.dir).free < needed:
         parser().error(f"--dir must be a directory with {needed / 1e9:.0f} GB of free space")
     go_driver.build()
+    _withheld = b"\x01" * ((options.withhold_mib or 0) << 20)
     directory = Path(tempfile.mkdtemp(prefix="large-cluster-", dir=options.dir)).resolve()
     print(f"The nodes' logs are in {directory}", file=sys.stderr)
     ports = list(range(options.first_port, options.first_port + 12))
