@@ -32,6 +32,7 @@ from archives import (
 )
 from nodes import PATIENCE
 from support import harness
+from support.conversations import words
 from support.polling import becomes
 
 pytestmark = pytest.mark.everspan
@@ -435,3 +436,26 @@ def test_the_page_switches_it_on(site: ArchiveSite) -> None:
     shop.await_archived(2)
     shown = session.get(page, timeout=PATIENCE).text
     assert "2 runs" in shown and "2557 days" in shown
+
+
+def test_repeated_context_is_archived_whole(site: ArchiveSite) -> None:
+    shop = site.namespace().register()
+    run = shop.start()
+    for turn in range(1, 9):
+        conversation = {"payloads": [{"data": words(0, 20_000 + 500 * turn).encode()}]}
+        shop.call(
+            "SignalWorkflowExecution", workflow_execution=run, signal_name="s", input=conversation
+        )
+    history = shop.history(shop.close(run))
+    shop.await_archived(1)
+    stored = (body for name, body in site.objects(shop).items() if name.endswith(".zst"))
+    assert [events for body in stored for events in histories_in(body)] == [history]
+
+
+def test_an_archive_needs_histories_that_fit_into_memory(site: ArchiveSite) -> None:
+    archived, plain = site.namespace().register(), site.namespace().register(None)
+    raise_limit = ["limits", "set", "--history-bytes", "1GiB", "--namespace"]
+    assert "archive" in site.run(*raise_limit, archived.name, code=1)
+    site.run(*raise_limit, plain.name)
+    with pytest.raises(grpc.RpcError, match="--history-bytes must be from 64KiB to 50MiB"):
+        plain.switch(ON)

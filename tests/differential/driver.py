@@ -26,7 +26,7 @@ from temporalio.api.taskqueue.v1 import message_pb2 as taskqueue
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.api.workflowservice.v1 import service_pb2_grpc as service
 
-from normalise import Normaliser, event_name, without_numbers
+from normalise import Normaliser, event_name, without_advice, without_numbers
 from values import application_failure, payloads, seconds
 
 IDENTITY = "driver"
@@ -118,7 +118,7 @@ class Tape:
         """A gRPC error as recorded: code, message, details with their content."""
         shown: dict[str, Any] = {
             "code": error.code().name,
-            "message": without_numbers(self.normaliser.text(error.details() or "")),
+            "message": without_numbers(self.normaliser.text(without_advice(error.details() or ""))),
         }
         for key, value in error.trailing_metadata() or ():
             if key == "grpc-status-details-bin":

@@ -185,6 +185,11 @@ def _timestamps(value: message.Message, path: tuple) -> Iterator[tuple[tuple, st
             yield from _timestamps(item, here)
 
 
+def without_advice(text: str) -> str:
+    """Everspan ends a size error with the command that raises the limit."""
+    return re.sub(r"\. It has \d+ bytes, and the limit is \d+\. To raise it: everspan .*", "", text)
+
+
 def without_numbers(text: str) -> str:
     """An error's message without what differs between two runs."""
     return re.sub(r"\b\d{6,}\b", "$number", text)

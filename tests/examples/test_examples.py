@@ -13,6 +13,7 @@ from temporalio.client import Client
 
 from support import harness
 from support.builds import BUILD, BUILD_TIMEOUT, RUN_TIMEOUT, build_npm, call, run_maven
+from support.conversations import cli
 from support.harness import Process, Server
 from support.tools import needs
 
@@ -227,3 +228,37 @@ def test_java(server: Server) -> None:
 def test_tests_in_java(installed: dict[str, str]) -> None:
     """The same."""
     run_maven(EXAMPLES / "java", "examples-java", ["test"], **installed)
+
+
+@pytest.mark.everspan
+def test_the_guide_to_agents(durable_server: Process, python: str, tmp_path: pathlib.Path) -> None:
+    """Pydantic AI streams under a rate limit, and its approval outlives the worker."""
+    lines = (harness.ROOT / "docs/guides/agents.md").read_text().splitlines()
+    commands = [line.split()[1:] for line in lines if line.startswith("    everspan ")]
+    describe, approve, result, rate_limit, _, _ = commands
+    address, log = durable_server.address, tmp_path / "worker.log"
+
+    def start_worker() -> subprocess.Popen[bytes]:
+        environment = os.environ | {"TEMPORAL_ADDRESS": address}
+        program = [python, "-B", "researcher.py", "work"]
+        with log.open("ab") as out:
+            return subprocess.Popen(program, cwd=EXAMPLES / "python", env=environment, stdout=out)
+
+    cli(durable_server, *rate_limit)
+    worker = start_worker()
+    try:
+        said = run_python(python, "researcher.py", "ask", "tides", TEMPORAL_ADDRESS=address)
+        assert "Reading source 3. \nThe report needs your approval." in said
+        assert "Summary approval" in cli(durable_server, *describe)
+        assert "last period: 4" in cli(
+            durable_server, "limits", "concurrency", "show", "--limit", "1"
+        )
+        worker.kill()
+        worker.wait()
+        worker = start_worker()
+        cli(durable_server, *approve)
+        assert "The report is published." in cli(durable_server, *result)
+    finally:
+        worker.kill()
+        worker.wait()
+    assert log.read_text().splitlines() == [*(f"searched page {n}" for n in (1, 2, 3)), "published"]

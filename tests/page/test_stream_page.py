@@ -110,3 +110,22 @@ def test_a_closed_run_that_nobody_read(shop: Shop, tab: Page) -> None:
     tab.goto(f"{LIST}/unread")
     status = 'thinking {"order": 9007199254740993123}'
     expect(topic(tab, "status")).to_have_text(status, timeout=PATIENCE)
+
+
+def test_the_events_of_pydantic_ai_appear_as_text(shop: Shop, tab: Page) -> None:
+    text = {"part_kind": "text", "content": "Reading "}
+    events = [
+        {"event_kind": "part_start", "part": text},
+        {"event_kind": "final_result", "tool_name": None},
+        {"event_kind": "part_delta", "delta": {"part_delta_kind": "text", "content_delta": "it."}},
+        {"event_kind": "part_end", "part": text},
+        {"event_kind": "function_tool_call", "part": {"tool_name": "search", "args": {"page": 1}}},
+    ]
+    payloads = (PayloadConverter.default.to_payload(one).SerializeToString() for one in events)
+    items = [{"topic": "words", "data": base64.b64encode(one).decode()} for one in payloads]
+    run = shop.do(shop.client.start_workflow(Agent.run, id="pydantic", task_queue="nobody"))
+    shop.do(run.signal("__temporal_workflow_stream_publish", {"items": items}))
+    shop.do(run.terminate())
+    tab.goto(f"{LIST}/pydantic")
+    shown = 'Reading it. → search({"page":1})'
+    expect(topic(tab, "words")).to_have_text(shown, timeout=PATIENCE)

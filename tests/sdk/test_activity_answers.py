@@ -144,7 +144,8 @@ async def test_too_large_a_word_ends_the_activity(
         if call == "RecordActivityTaskHeartbeat":
             assert answer.cancel_requested
         error = await activity_error(handle)
-    assert isinstance(error.cause, ServerError) and error.cause.message == reason
+    assert isinstance(error.cause, ServerError)
+    assert error.cause.message.partition(" It has ")[0] == reason
     [closed] = [e for e in await events(handle) if kind(e) == "ACTIVITY_TASK_STARTED"]
     assert closed.activity_task_started_event_attributes.attempt == 1
 

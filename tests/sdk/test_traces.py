@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.server
+import json
 import pathlib
 import threading
 from collections.abc import Iterator
@@ -12,11 +13,13 @@ import grpc
 import pytest
 import requests
 from guarded import parts
+from raw_worker import RawWorker, command
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import (
     DescribeWorkflowExecutionRequest,
 )
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
+from temporalio.client import Client
 
 from support.harness import Process, process
 from support.rpcs import start_request
@@ -36,6 +39,7 @@ class Span:
     id: str
     parent: str
     name: str
+    raw: bytes
 
 
 @dataclass
@@ -56,7 +60,7 @@ class Collector:
                 for span in parts(scope, 2):
                     text = [next(parts(span, n), b"") for n in (TRACE_ID, SPAN_ID, PARENT)]
                     name = next(parts(span, NAME)).decode()
-                    self.spans.append(Span(*(part.hex() for part in text), name))
+                    self.spans.append(Span(*(part.hex() for part in text), name, span))
 
     def of(self, trace: str) -> dict[str, Span]:
         """The spans of a trace, by name."""
@@ -192,3 +196,55 @@ def test_some_of_the_other_calls_are_traced(
         start(WorkflowServiceStub(channel), "anyway")
     silent.stop()
     assert "traces cannot be sent" in silent.log.read_text()
+
+
+@pytest.mark.parametrize(("flags", "one_in"), [("01", 0), ("00", 1), (None, 1), (None, 0)])
+async def test_a_run_is_one_trace(
+    tmp_path: pathlib.Path, collector: tuple[Collector, str], flags: str | None, one_in: int
+) -> None:
+    """It joins the trace in its header, as the SDKs' interceptors write it, or has its own."""
+    told, address = collector
+    own, trace = started(tmp_path, address, one_in), f"{7:032x}"
+    client = await Client.connect(own.address)
+    order, child = RawWorker(client, "order"), RawWorker(client, "child")
+    context = json.dumps({"traceparent": f"00-{trace}-{SPAN}-{flags}"}).encode()
+    header = {"fields": {"_tracer-data": {"data": context}} if flags else {}}
+    secret = {"payloads": [{"data": b"secret"}]}
+
+    def workflow(worker: RawWorker) -> dict:
+        names = {"workflow_id": worker.name, "workflow_type": {"name": worker.name}}
+        return {**names, "task_queue": worker.queue, "header": header, "input": secret}
+
+    await order.call("StartWorkflowExecution", **workflow(order))
+    retry = {"initial_interval": {"nanos": 1_000_000}}
+    await order.decide(order.activity("a", input=secret, retry_policy=retry))
+    failure = {"message": "secret", "application_failure_info": {}}
+    await order.call(
+        "RespondActivityTaskFailed", task_token=await order.take_activity(), failure=failure
+    )
+    await order.call(
+        "RespondActivityTaskCompleted", task_token=await order.take_activity(), result=secret
+    )
+    await order.decide(
+        command("start_timer", timer_id="t", start_to_fire_timeout={"nanos": 1_000_000})
+    )
+    await order.decide(command("start_child_workflow_execution", **workflow(child)))
+    await order.decide()
+    await child.decide(command("complete_workflow_execution"))
+    await order.decide(command("complete_workflow_execution"))
+    own.stop()
+
+    spans = [span for span in told.spans if b"everspan.run_id" in span.raw]
+    if flags == "00" or (flags, one_in) == (None, 0):
+        assert spans == []
+        return
+    kinds = sorted(span.name.split()[0] for span in spans)
+    assert kinds == ["activity", "activity", "child", "timer", "workflow", "workflow"]
+    assert len({span.trace for span in spans}) == 1 and len({span.id for span in spans}) == 6
+    named = {span.name: span for span in spans}
+    run = named["workflow order"]
+    assert (run.trace == trace, run.parent) == ((True, SPAN) if flags else (False, ""))
+    assert named["workflow child"].parent == (SPAN if flags else named["child child"].id)
+    assert {span.parent for span in spans if not span.name.startswith("workflow")} == {run.id}
+    assert all(b"queue_time_ms" in span.raw for span in spans if span.name.startswith("activity"))
+    assert not any(b"secret" in span.raw for span in spans)

@@ -10,7 +10,7 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 41] = [
+const SHOWN: [&str; 43] = [
     "AddedSubscription",
     "ApiKey",
     "ArchiveContents",
@@ -49,6 +49,8 @@ const SHOWN: [&str; 41] = [
     "StuckExecutions",
     "StuckGroup",
     "StuckSchedule",
+    "AttemptError",
+    "PendingTimer",
     "SubscriptionInfo",
     "SwitchedOver",
     "UnshippedExecution",
@@ -158,6 +160,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let optional = "#[serde(default, skip_serializing_if = \"crate::is_zero\")]";
     config.field_attribute(format!("{PACKAGE}.BackupInfo.protocol"), optional);
     config.field_attribute(format!("{PACKAGE}.StuckExecutions.workflow_id"), "#[serde(skip)]");
+    for field in ["warnings", "attempt_errors", "timers"] {
+        let unless_empty = "#[serde(skip_serializing_if = \"Vec::is_empty\")]";
+        config.field_attribute(format!("{PACKAGE}.StuckExecutions.{field}"), unless_empty);
+    }
     tonic_prost_build::configure().compile_fds_with_config(set, config)?;
     let code = PathBuf::from(env::var("OUT_DIR")?).join("everspan.admin.v1.rs");
     fs::write(&code, raw_stubs::rewrite(&fs::read_to_string(&code)?, "everspan_proto::raw"))?;

@@ -114,7 +114,8 @@ fn golden_meta_questions() {
         expires: Some(now),
     };
     let limits = LimitKind::ALL.map(|kind| (kind, Some(5))).into_iter();
-    let limits = limits.chain([(LimitKind::Starts, None)]).collect();
+    let (sizes, limits): (Vec<_>, Vec<_>) = limits.partition(|(kind, _)| kind.is_size());
+    let limits = limits.into_iter().chain([(LimitKind::Starts, None)]).collect();
     let deploy = |order| Change::Deploy(now, deployment(), order);
     let types = [("Color".to_owned(), 2)].into();
     MessageSamples::default()
@@ -268,6 +269,7 @@ fn golden_meta_questions() {
             MetaPeerRequest::Change(Change::Reincarnate(3, uuid, "10.0.0.3:7253".into())),
             MetaPeerRequest::Reincarnate(3, uuid, "10.0.0.3:7253".into()),
         ])
+        .and([MetaPeerRequest::Change(Change::SetLimits(id, sizes))])
         .check(env!("CARGO_MANIFEST_DIR"), "meta-questions");
 }
 

@@ -277,15 +277,21 @@ fn golden_meta_roles() {
 /// Limits of a namespace.
 #[test]
 fn golden_meta_limits() {
+    check_limits("meta-limits", false);
+    check_limits("meta-size-limits", true);
+}
+
+fn check_limits(name: &'static str, are_sizes: bool) {
     let mut meta = Meta::default();
     let namespace = NamespaceId(Uuid::from_u128(2));
     let mut ops = meta.ensure(namespace, "billing").unwrap().ops;
-    let limits = LimitKind::ALL.map(|kind| (kind, Some(500))).to_vec();
+    let kinds = LimitKind::ALL.into_iter().filter(|kind| kind.is_size() == are_sizes);
+    let limits: Vec<_> = kinds.map(|kind| (kind, Some(500))).collect();
     ops.extend(meta.set_limits(namespace, &limits).unwrap().ops);
     let rows: Rows = ops.into_iter().filter_map(|(k, v)| Some((k.to_vec(), v?.to_vec()))).collect();
     let sample = format!("{:?}", meta.snapshot());
     let (manifest_dir, version) = (env!("CARGO_MANIFEST_DIR"), rows[0].1[0]);
-    RecordKind { manifest_dir, name: "meta-limits", version }.check(&sample, &rows, |rows| {
+    RecordKind { manifest_dir, name, version }.check(&sample, &rows, |rows| {
         let rows: Vec<_> = rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
         Meta::load(&rows).map(|meta| format!("{:?}", meta.snapshot()))
     });

@@ -8,10 +8,13 @@ use std::fmt;
 use everspan_proto::rules::WorkflowRule;
 use everspan_types::{
     NamespaceId, RunId, ShardId, Time, notification::NotifyOn, retention::Retention,
+    size_limits::SizeOverrides,
 };
 use everspan_visibility::Record;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
+
+use crate::run_spans::{RunSpan, SpanSampling};
 
 /// The cluster's state, as far as the shard's node knows it. Each call returns the current value.
 pub trait ClusterView: Send + Sync {
@@ -20,6 +23,15 @@ pub trait ClusterView: Send + Sync {
 
     /// How long the closed runs of a namespace are kept; none if forever.
     fn retention(&self, namespace: NamespaceId) -> Option<Retention>;
+
+    /// A namespace's own limits on payloads and histories.
+    fn size_overrides(&self, namespace: NamespaceId) -> SizeOverrides;
+
+    /// Which runs are traced; none if the node sends no traces.
+    fn span_sampling(&self) -> Option<SpanSampling>;
+
+    /// Queues a span for the collector, or drops it. Never waits.
+    fn export_span(&self, span: RunSpan);
 
     /// The state of a namespace's archive.
     fn archival(&self, namespace: NamespaceId) -> Archival;

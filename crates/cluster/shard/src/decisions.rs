@@ -25,7 +25,7 @@ mod repeated_call;
 pub(crate) mod repeated_update;
 pub(crate) mod repetition;
 mod reports;
-mod reset;
+pub(crate) mod reset;
 mod retention;
 mod rules;
 mod schedule;

@@ -60,6 +60,7 @@ mod routes;
 mod rows;
 mod run;
 mod run_key;
+mod run_spans;
 mod scans;
 mod shard;
 mod slots;
@@ -92,6 +93,7 @@ pub use cluster_view::{Archival, ClusterView, FreezeOrder, plain::PlainView};
 pub use decisions::{
     new_run::StartParams,
     receive::{receive_without_run, start_child},
+    reset::RESET_BYTES_MAX,
     start::start_run,
 };
 pub use everspan_visibility::Record as ListRecord;
@@ -126,12 +128,13 @@ pub use replica::{
 pub use routes::{Routes, leader_search, slot_search::SlotSearch};
 pub use rows::{
     gate::GateMember,
-    history::{Token as HistoryToken, decompressed, seal, unsealed},
+    history::{Token as HistoryToken, decompressed, seal, unpacked, unsealed},
     keys::SPARE_KINDS,
     shard_message::ShardMessage,
 };
 pub use run::Run;
 pub use run_key::RunKey;
+pub use run_spans::{RunSpan, SpanSampling};
 pub use scans::{BackgroundScan, ScanStep};
 pub use shard::{
     Shard,
@@ -150,6 +153,7 @@ pub use store::{
     obstacles::ObstaclesCall,
     requests::RequestQuery,
     route::CallRoute,
+    run_report::RunReportQuery,
     transfer::TransferStep,
 };
 pub use summaries::{

@@ -31,6 +31,8 @@ pub enum Effect {
     Closed(ClosedWorkflow),
     /// Count an attempt that has timed out in this namespace.
     TimedOut(String, everspan_types::TaskKind, everspan_proto::enums::TimeoutType),
+    /// Send the span of a step or a run that has ended.
+    Span(Box<crate::run_spans::RunSpan>),
     /// Deliver the messages to this shard, up to this sequence.
     Deliver(ShardId, u64),
     /// Runs arrived with their slots: offer their tasks, and wake them.
@@ -51,7 +53,7 @@ pub struct Outcome {
     /// Runs that this change started. They are loaded as they are.
     pub runs: Vec<Run>,
     /// The reason, if the decision terminated its run for its size. Its caller must not get a success then.
-    pub exceeded_limit: Option<&'static str>,
+    pub exceeded_limit: Option<String>,
     /// Travels with the rows to the followers.
     pub note: Option<EntryNote>,
     /// Without rows, the effects wait only for this proposal. By default, they wait for all.

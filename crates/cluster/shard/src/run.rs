@@ -72,6 +72,8 @@ pub struct Run {
     pub(crate) pages: Option<Pages>,
     /// Only for a run from before a rewind.
     pub(crate) evictions: Option<Box<Evictions>>,
+    /// Where its spans belong, once a change has had one. `Some(None)` if the run is not traced.
+    pub(crate) trace: Option<Option<crate::run_spans::RunTrace>>,
     pub(crate) is_deleted: bool,
     /// The usage that the run's namespace is charged for it.
     pub(crate) counted: Usage,
@@ -96,6 +98,7 @@ impl Run {
             held_starts: Vec::new(),
             pages: None,
             evictions: None,
+            trace: None,
             is_deleted: false,
             counted: Usage::default(),
             largest_events_bytes: 0,

@@ -9,7 +9,7 @@ pub(crate) mod restore;
 mod scans;
 pub(crate) mod transfer;
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use everspan_execution::{Ctx, nexus::Endpoints};
 use everspan_storage::Table;
@@ -110,16 +110,26 @@ impl Shard {
         self
     }
 
-    /// The context of a change in a namespace. `concurrency` comes from [`Gates::limits`].
+    /// The limits of a namespace.
+    pub(crate) fn limits_of(&self, namespace: NamespaceId) -> Arc<Limits> {
+        match self.limits.with_sizes(self.store.view.size_overrides(namespace)) {
+            Cow::Borrowed(_) => self.limits.clone(),
+            Cow::Owned(own) => Arc::new(own),
+        }
+    }
+
+    /// The context of a change in a namespace. `limits` comes from [`Self::limits_of`], and `concurrency` from
+    /// [`Gates::limits`].
     pub(crate) fn ctx<'a>(
         &'a self,
         now: Time,
         namespace: NamespaceId,
+        limits: &'a Limits,
         concurrency: &'a KnownLimits,
     ) -> Ctx<'a> {
         Ctx {
             now,
-            limits: &self.limits,
+            limits,
             retention: self.store.view.retention(namespace).unwrap_or_default(),
             endpoints: &self.endpoints,
             routing: &self.store.routing,

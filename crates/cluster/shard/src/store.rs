@@ -1,6 +1,7 @@
 //! A shard's rows, and what is needed to interpret them. All other parts of a shard read through [`ShardStore`].
 
 pub(crate) mod archive;
+mod chaining;
 mod compression;
 pub(crate) mod deleted_schedules;
 pub(crate) mod derived;
@@ -15,6 +16,7 @@ mod orphans;
 pub(crate) mod replaceable;
 pub(crate) mod requests;
 pub(crate) mod route;
+pub(crate) mod run_report;
 mod runs;
 mod sealing;
 pub(crate) mod shard_messages;
@@ -58,6 +60,7 @@ pub struct ShardStore {
     pub(crate) lists: DerivedRows,
     pub(crate) list_eras: ListEras,
     runs_to_seal: Vec<RunId>,
+    runs_to_chain: Vec<RunId>,
 }
 
 impl ShardStore {
@@ -76,6 +79,7 @@ impl ShardStore {
             lists: DerivedRows::default(),
             list_eras: ListEras::default(),
             runs_to_seal: Vec::new(),
+            runs_to_chain: Vec::new(),
         }
     }
 

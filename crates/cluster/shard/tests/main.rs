@@ -1,5 +1,6 @@
 //! All tests of this folder in one program, which is linked once.
 
+mod chaining;
 mod common;
 mod compression;
 mod deletion;

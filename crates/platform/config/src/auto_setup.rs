@@ -38,11 +38,6 @@ const CUSTOM_FIELDS: [&str; 7] = [
     "CustomBoolField=Bool",
 ];
 
-/// Room in a request for all but its largest payloads, in bytes.
-const REQUEST_MARGIN: usize = 1 << 20;
-/// The upper bound of `grpc.message_bytes_max` and `http.body_bytes_max`.
-const REQUEST_BYTES_MAX: usize = 128 << 20;
-
 const STATIC_REASON: &str = "the server applies nothing from Temporal's own configuration files";
 
 /// Variables without an effect, and why. `*` stands for any ending.
@@ -128,9 +123,6 @@ impl AutoSetup {
                 }
             }
         }
-        if all.origins.contains_key("EVERSPAN_LIMITS_BLOB_BYTES_MAX") {
-            fit_requests_to_blobs(&mut config);
-        }
         let guesses_retention = !config.namespaces.create.is_empty()
             && all.get(OWN_RETENTION).is_none()
             && !file.is_some_and(|file| sets_for_namespaces(file, "retention"));
@@ -154,20 +146,6 @@ fn sets_for_namespaces(file: &Path, key: &str) -> bool {
     let text = std::fs::read(file).ok().and_then(|raw| everspan_types::text::read(&raw).ok());
     let document = text.and_then(|text| toml_edit::Document::parse(text).ok());
     document.is_some_and(|all| all.get("namespaces").and_then(|own| own.get(key)).is_some())
-}
-
-/// Raises the default limits of requests, which would refuse a large blob first.
-fn fit_requests_to_blobs(config: &mut Config) {
-    let needed = (config.limits.blob_bytes_max + REQUEST_MARGIN).min(REQUEST_BYTES_MAX);
-    let defaults = Config::default();
-    for (limit, default) in [
-        (&mut config.grpc.message_bytes_max, defaults.grpc.message_bytes_max),
-        (&mut config.http.body_bytes_max, defaults.http.body_bytes_max),
-    ] {
-        if *limit == default {
-            *limit = needed.max(default);
-        }
-    }
 }
 
 impl Translation {

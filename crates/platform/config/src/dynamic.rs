@@ -2,8 +2,7 @@
 //!
 //! Keys are in lower case here, because the Temporal server ignores their case.
 //!
-//! A higher `limit.blobSize.error` also raises `grpc.message_bytes_max` and `http.body_bytes_max` if they have their
-//! defaults. Where 0 means unlimited in Temporal, the setting gets its largest value.
+//! Where 0 means unlimited in Temporal, the setting gets its largest value.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 

@@ -184,7 +184,7 @@ settings! {
         /// How long calls in progress on a connection that has reached its maximum age may still take, in
         /// milliseconds. Make it longer than queues.poll_ms_max.
         connection_grace_ms: Duration = Duration::from_secs(70), in 0..=HOUR_MS;
-        /// Largest message that the server accepts, in bytes.
+        /// Largest message that the server accepts, in bytes. A payload limit above 2 MiB raises it to twice that limit.
         message_bytes_max: usize = 4 << 20, in 64 * KIB..=128 * MIB;
     }
 
@@ -198,7 +198,7 @@ settings! {
         /// How long a connection may be idle, in milliseconds, before the server closes it. A proxy in front must
         /// close idle connections earlier. Otherwise it may send a call on a connection that is just closing.
         idle_ms_max: Duration = Duration::from_secs(120), in 1_000..=HOUR_MS;
-        /// Largest request body that the server accepts, in bytes.
+        /// Largest request body that the server accepts, in bytes. It grows like grpc.message_bytes_max.
         body_bytes_max: usize = 4 << 20, in 64 * KIB..=128 * MIB;
         /// Whether to serve the web UI; see docs/guides/web-ui.md.
         page: bool = true;
@@ -462,8 +462,8 @@ settings! {
     traces: Traces {
         /// URL of a collector that takes OTLP over HTTP, such as "http://127.0.0.1:4318". Without it, there are no traces.
         otlp_url: WebUrl = WebUrl::default();
-        /// Sampling rate: one in this many requests without a trace context is traced. 0: none. Requests with a trace
-        /// context follow the caller's sampling decision.
+        /// Sampling rate: one in this many requests and runs without a trace context is traced. 0: none. Those with a
+        /// trace context follow the caller's sampling decision.
         sampled_one_in: u32 = 100, in 0..=1_000_000_000;
     }
 
@@ -608,7 +608,8 @@ settings! {
     limits: LimitSettings {
         /// Longest workflow ID, activity ID, timer ID, queue name …, in bytes.
         id_bytes_max: usize = Limits::default().id_length_max, in 1..=64 * KIB;
-        /// Largest payload set of a call or command, in bytes.
+        /// Largest payload set of a call or command, in bytes. `everspan limits set` overrides this and the limits on
+        /// histories for one namespace.
         blob_bytes_max: usize = Limits::default().blob_size_max, in KIB..=128 * MIB;
         /// Payload size at which the server logs a warning, in bytes.
         blob_bytes_warn: usize = Limits::default().blob_size_warn, in KIB..=128 * MIB;

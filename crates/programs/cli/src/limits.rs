@@ -1,6 +1,7 @@
 //! `everspan limits`: limits of single namespaces.
 
 mod concurrency;
+mod sizes;
 
 use std::str::FromStr;
 
@@ -34,8 +35,8 @@ pub(crate) struct LimitsArgs {
 /// The subcommands of `everspan limits`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LimitsCommand {
-    /// Set a namespace's quotas. Each is a number, "none", or "default" for the configured value. Omitted quotas are
-    /// unchanged
+    /// Set a namespace's quotas and size limits. Each is a number, or "default" for the configured value. A quota can be
+    /// "none". Omitted ones are unchanged
     #[command(mut_arg("namespace", without_default))]
     Set {
         #[command(flatten)]
@@ -43,6 +44,9 @@ pub(crate) enum LimitsCommand {
         /// The limits.
         #[command(flatten)]
         limits: LimitFlags,
+        /// Lower the limits on histories without confirmation
+        #[arg(long, short = 'y')]
+        yes: bool,
     },
     /// List the namespaces that have their own quotas, and their usage
     #[command(mut_arg("namespace", |flag| flag.help(LIST_HELP)))]
@@ -50,11 +54,14 @@ pub(crate) enum LimitsCommand {
         #[command(flatten)]
         namespace: NamespaceFlag,
     },
-    /// Reset a namespace's quotas to the configured defaults
+    /// Reset a namespace's quotas and size limits to the configured defaults
     #[command(mut_arg("namespace", without_default))]
     Clear {
         #[command(flatten)]
         namespace: NamespaceFlag,
+        /// Lower the limits on histories without confirmation
+        #[arg(long, short = 'y')]
+        yes: bool,
     },
     /// Limit how many activities or workflows run at a time or start per period, or debounce workflows
     Concurrency(Box<concurrency::ConcurrencyArgs>),
@@ -82,6 +89,15 @@ pub(crate) struct LimitFlags {
     /// Total history size at which new starts are rejected, such as 500MB or 10GB
     #[arg(long, value_name = "SIZE")]
     pub(crate) stored_bytes: Option<Size>,
+    /// Largest input or result, such as 32MiB. Requests may be twice as large
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) payload_bytes: Option<Size>,
+    /// History size at which a run is terminated, such as 1GiB
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) history_bytes: Option<Size>,
+    /// Number of events at which a run is terminated
+    #[arg(long, value_name = "N")]
+    pub(crate) history_events: Option<Amount>,
 }
 
 /// Runs the command.
@@ -99,7 +115,7 @@ async fn command(args: &LimitsArgs) -> Result<(), String> {
         .await
         .map_err(|e| e.to_string())?
         .max_decoding_message_size(usize::MAX);
-    let request = match &args.command {
+    let (namespace, (set, reset), yes) = match &args.command {
         LimitsCommand::Concurrency(own) => {
             return concurrency::run(client, own, &args.node, args.output).await;
         }
@@ -112,11 +128,8 @@ async fn command(args: &LimitsArgs) -> Result<(), String> {
             let found = found.await.map_err(user_message)?.into_inner().namespaces;
             return args.output.show(&found, || listed(&found));
         }
-        LimitsCommand::Set { namespace, limits } => {
-            let (set, reset) = changes(limits);
-            SetNamespaceLimitsRequest { namespace: namespace.name_or_exit(), set: Some(set), reset }
-        }
-        LimitsCommand::Clear { namespace } => {
+        LimitsCommand::Set { namespace, limits, yes } => (namespace, changes(limits), *yes),
+        LimitsCommand::Clear { namespace, yes } => {
             let default = || Some(Amount::Default);
             let all = LimitFlags {
                 requests: default(),
@@ -124,12 +137,17 @@ async fn command(args: &LimitsArgs) -> Result<(), String> {
                 waiting_calls: default(),
                 starts: default(),
                 open: default(),
-                stored_bytes: Some(Size(Amount::Default)),
+                stored_bytes: default().map(Size),
+                payload_bytes: default().map(Size),
+                history_bytes: default().map(Size),
+                history_events: default(),
             };
-            let (set, reset) = changes(&all);
-            SetNamespaceLimitsRequest { namespace: namespace.name_or_exit(), set: Some(set), reset }
+            (namespace, changes(&all), *yes)
         }
     };
+    let mut request =
+        SetNamespaceLimitsRequest { namespace: namespace.name_or_exit(), set: Some(set), reset };
+    sizes::prepare(&mut client, &args.node, &mut request, yes).await?;
     let now = client.set_namespace_limits(request).await.map_err(user_message)?.into_inner();
     args.output.show(&now, || listed(std::slice::from_ref(&now)))
 }
@@ -151,6 +169,9 @@ fn changes(flags: &LimitFlags) -> (Limits, Vec<String>) {
         starts: limit("starts", flags.starts),
         open: limit("open", flags.open),
         stored_bytes: limit("stored_bytes", flags.stored_bytes.map(|Size(amount)| amount)),
+        payload_bytes: limit("payload_bytes", flags.payload_bytes.map(|Size(amount)| amount)),
+        history_bytes: limit("history_bytes", flags.history_bytes.map(|Size(amount)| amount)),
+        history_events: limit("history_events", flags.history_events),
     };
     (set, reset)
 }
@@ -188,7 +209,7 @@ fn listed(namespaces: &[NamespaceLimits]) -> String {
             &format!("{} ({stored})", size(namespace.stored_bytes)),
         ])
     }));
-    table(&rows)
+    table(&rows) + &sizes::listed(namespaces)
 }
 
 /// Units of printed sizes, largest first.

@@ -106,6 +106,9 @@ fn listed(
     for schedule in &found.schedules {
         add("Warning: ", &schedule.message);
     }
+    for warning in &found.warnings {
+        add("Warning: ", &warning.message);
+    }
     for delay in &found.delays {
         add("Not stuck: ", &delay.message);
     }

@@ -4,13 +4,16 @@ use everspan_clock::now;
 use everspan_meta::{ChangeRule, ClusterMode, MetaHandle};
 use everspan_peers::Peers;
 use everspan_proto::rules::WorkflowRule;
-use everspan_shard::{Archival, ClusterView, FreezeOrder, ListRecord, Routes};
+use everspan_shard::{
+    Archival, ClusterView, FreezeOrder, ListRecord, Routes, RunSpan, SpanSampling,
+};
 use everspan_types::{
-    NamespaceId, RunId, ShardId, Time, notification::NotifyOn, retention::Retention, wire,
+    NamespaceId, RunId, ShardId, Time, notification::NotifyOn, retention::Retention,
+    size_limits::SizeOverrides, wire,
 };
 use uuid::Uuid;
 
-use crate::{compression::CompressionPermit, suspensions::MetaCatchUp};
+use crate::{compression::CompressionPermit, suspensions::MetaCatchUp, traces};
 
 /// Answers from this node's latest copy of the meta group's state.
 pub(crate) struct LiveClusterView {
@@ -36,6 +39,18 @@ impl ClusterView for LiveClusterView {
         // A node of an earlier release stores the setting like any other data, but does not apply it.
         let completed = kept.completed.filter(|_| self.protocol() >= wire::COMPLETED_RETENTION);
         Some(Retention { completed, ..kept })
+    }
+
+    fn size_overrides(&self, namespace: NamespaceId) -> SizeOverrides {
+        self.meta.snapshot().size_overrides(namespace)
+    }
+
+    fn span_sampling(&self) -> Option<SpanSampling> {
+        traces::span_sampling()
+    }
+
+    fn export_span(&self, span: RunSpan) {
+        traces::export(span);
     }
 
     fn archival(&self, namespace: NamespaceId) -> Archival {

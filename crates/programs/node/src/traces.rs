@@ -1,4 +1,4 @@
-//! Traces of calls, for OpenTelemetry.
+//! Traces of calls and runs, for OpenTelemetry.
 //!
 //! The caller's trace context (`traceparent`) decides whether a call is traced. Calls without one are sampled by
 //! `traces.sampled_one_in`. Calls that are not traced cost nothing.
@@ -8,24 +8,30 @@ use std::{
         OnceLock,
         atomic::{AtomicU32, Ordering},
     },
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use everspan_gateway::CallSpans;
 use everspan_outbound::{HttpClient as Outbound, Policy};
-use everspan_types::TRACE_TARGET;
+use everspan_shard::{RunSpan, SpanSampling};
+use everspan_types::{TRACE_TARGET, Time};
 use http::{HeaderMap, Request, Response};
 use opentelemetry::{
-    KeyValue,
+    InstrumentationScope, KeyValue,
     propagation::TextMapPropagator,
-    trace::{TraceContextExt, TracerProvider},
+    trace::{
+        SpanContext, SpanKind, Status, TraceContextExt, TraceFlags, TraceState, TracerProvider,
+    },
 };
 use opentelemetry_http::{Bytes, HeaderExtractor, HttpClient, HttpError};
 use opentelemetry_otlp::{SpanExporter, WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::{
     Resource,
     propagation::TraceContextPropagator,
-    trace::{SdkTracer, SdkTracerProvider},
+    trace::{
+        BatchSpanProcessor, SdkTracer, SdkTracerProvider, SpanData, SpanEvents, SpanLinks,
+        SpanProcessor,
+    },
 };
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
@@ -53,6 +59,8 @@ static TRACES: OnceLock<Traces> = OnceLock::new();
 #[derive(Debug)]
 struct Traces {
     provider: SdkTracerProvider,
+    /// The spans of runs come with their IDs, which the provider cannot do. With their own queue, calls cannot displace them.
+    runs: BatchSpanProcessor,
     sampled_one_in: u32,
     /// Calls without a trace context.
     calls: AtomicU32,
@@ -67,13 +75,14 @@ pub(crate) fn start(config: &Config) -> Result<Option<SdkTracer>, String> {
     if variable("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
         return Ok(None);
     }
-    let exporter = SpanExporter::builder()
-        .with_http()
-        .with_http_client(Collector::new(url)?)
-        .with_endpoint(endpoint(url))
-        .with_timeout(ANSWER_MAX)
-        .build()
-        .map_err(|e| e.to_string())?;
+    let exporter = || {
+        let builder = SpanExporter::builder().with_http().with_http_client(Collector::new(url)?);
+        builder
+            .with_endpoint(endpoint(url))
+            .with_timeout(ANSWER_MAX)
+            .build()
+            .map_err(|e| e.to_string())
+    };
     let node = i64::try_from(config.cluster.node_id.max(1)).unwrap_or(i64::MAX);
     // Later values replace earlier ones.
     let resource = Resource::builder()
@@ -81,14 +90,17 @@ pub(crate) fn start(config: &Config) -> Result<Option<SdkTracer>, String> {
         .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
         .with_attributes(attributes(&variable("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default()))
         .with_attributes(variable("OTEL_SERVICE_NAME").map(|n| KeyValue::new("service.name", n)))
-        .with_attribute(KeyValue::new("everspan.node", node));
+        .with_attribute(KeyValue::new("everspan.node", node))
+        .build();
+    let mut runs = BatchSpanProcessor::builder(exporter()?).build();
+    runs.set_resource(&resource);
     let provider = SdkTracerProvider::builder()
-        .with_batch_exporter(exporter)
-        .with_resource(resource.build())
+        .with_batch_exporter(exporter()?)
+        .with_resource(resource)
         .build();
     let tracer = provider.tracer(SERVICE);
     let sampled_one_in = config.traces.sampled_one_in;
-    let _ = TRACES.set(Traces { provider, sampled_one_in, calls: AtomicU32::new(0) });
+    let _ = TRACES.set(Traces { provider, runs, sampled_one_in, calls: AtomicU32::new(0) });
     Ok(Some(tracer))
 }
 
@@ -113,10 +125,42 @@ pub(crate) fn call_spans() -> CallSpans {
     })
 }
 
+/// Which runs are traced; none without traces.
+pub(crate) fn span_sampling() -> Option<SpanSampling> {
+    TRACES.get().map(|traces| SpanSampling { one_in: traces.sampled_one_in })
+}
+
+/// Queues the span of a run or a step.
+pub(crate) fn export(span: RunSpan) {
+    let Some(traces) = TRACES.get() else { return };
+    let time = |time: Time| UNIX_EPOCH + time.since(Time::ZERO);
+    let (trace, id) = (span.trace_id.into(), span.span_id.into());
+    let texts = span.texts.into_iter().map(|(key, text)| KeyValue::new(key, text));
+    let numbers = span.numbers.into_iter().map(|(key, number)| KeyValue::new(key, number));
+    traces.runs.on_end(SpanData {
+        span_context: SpanContext::new(trace, id, TraceFlags::SAMPLED, false, TraceState::NONE),
+        parent_span_id: span.parent_id.into(),
+        parent_span_is_remote: false,
+        span_kind: SpanKind::Internal,
+        name: span.name.into(),
+        start_time: time(span.start),
+        end_time: time(span.end),
+        attributes: texts.chain(numbers).collect(),
+        dropped_attributes_count: 0,
+        events: SpanEvents::default(),
+        links: SpanLinks::default(),
+        status: if span.is_error { Status::error("") } else { Status::Unset },
+        instrumentation_scope: InstrumentationScope::builder(SERVICE).build(),
+    });
+}
+
 /// Sends the last spans. Call it outside of asynchronous code.
 pub(crate) fn end() {
     if let Some(traces) = TRACES.get()
-        && let Err(error) = traces.provider.shutdown_with_timeout(END_MAX)
+        && let Err(error) = traces
+            .runs
+            .shutdown_with_timeout(END_MAX)
+            .and(traces.provider.shutdown_with_timeout(END_MAX))
     {
         info!(%error, "the last spans of traces are lost");
     }

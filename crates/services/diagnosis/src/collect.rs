@@ -14,10 +14,11 @@ use everspan_broker::{Brokers, PolledQueue};
 use everspan_clock::{now, unskipped};
 use everspan_execution::{SkippingSchedule, standalone::StandaloneKind};
 use everspan_meta::MetaHandle;
-use everspan_shard::{ObstaclesCall, Shards};
+use everspan_shard::{ObstaclesCall, RunReportQuery, Shards};
 use everspan_types::{
     Error, Limits, NamespaceId, Poller, QueueKey, Result, RunId, Version,
     rpc::RpcSubject,
+    run_report::{RunReport, RunSize},
     stuck::{BlockedSchedule, RunVerdict, StuckCause, StuckGroup, StuckListing},
 };
 use futures::future::{BoxFuture, join_all};
@@ -36,6 +37,8 @@ const VERDICTS_AGE_MAX: Duration = Duration::from_millis(500);
 const SKIPS_MIN: u64 = 5;
 /// Most schedules whose workflow is looked at: those that have skipped most.
 const SCHEDULES_MAX: usize = 100;
+/// Most runs with a warning about their size.
+const WARNINGS_MAX: usize = 20;
 
 /// The latest verdicts on a namespace, and when they were made.
 type LatestVerdicts = tokio::sync::Mutex<Option<(Instant, Arc<Verdicts>)>>;
@@ -84,6 +87,7 @@ impl Drop for OpenPoll {
 pub struct ShardRound {
     pub facts: NamespaceFacts,
     schedules: Vec<SkippingSchedule>,
+    large_runs: Vec<RunSize>,
     unled: Vec<StuckGroup>,
 }
 
@@ -125,14 +129,15 @@ impl Diagnosis {
         if self.is_suspended(namespace) {
             return Ok(StuckListing::default());
         }
-        let ShardRound { facts, mut schedules, unled } = self.shard_round(id).await?;
+        let ShardRound { facts, mut schedules, large_runs, unled } = self.shard_round(id).await?;
         let verdicts = self.judge(id, facts).await;
         schedules.retain(|one| one.skipped >= SKIPS_MIN || !verdicts.listing.groups.is_empty());
         schedules.sort_by_key(|schedule| (Reverse(schedule.skipped), schedule.since));
         schedules.truncate(SCHEDULES_MAX);
         let blocked = schedules.into_iter().map(|schedule| self.blocked(id, schedule, &verdicts));
         let schedules = join_all(blocked).await.into_iter().flatten().collect();
-        let mut listing = StuckListing { schedules, ..verdicts.listing };
+        let warnings = self.size_warnings(namespace, &large_runs);
+        let mut listing = StuckListing { schedules, warnings, ..verdicts.listing };
         // Questions about gates would wait for a missing leader.
         if unled.is_empty() {
             let lines = self.judge_limits(id).await;
@@ -175,14 +180,46 @@ impl Diagnosis {
             RpcSubject::Operation => StandaloneKind::Operation.workflow_id(id),
             _ => id.to_owned(),
         };
-        let run_id = (!run_id.is_empty()).then(|| run_id.parse().map(RunId)).transpose();
-        let run_id = run_id.map_err(|_| Error::invalid("Invalid RunId."))?;
-        let call = ObstaclesCall { namespace, workflow_id, run_id };
+        let call = ObstaclesCall { namespace, workflow_id, run_id: parse_run_id(run_id)? };
         let Some(run) = self.shards.obstacles(call).await? else { return Ok(Vec::new()) };
         if run.attempts.is_empty() && run.waiting.is_empty() {
             return Ok(Verdicts::default().of_run(run));
         }
         Ok(self.recent_verdicts(namespace).await?.of_run(run))
+    }
+
+    /// What the description of a workflow lacks; empty if there is no such run, or while older nodes cannot say.
+    ///
+    /// # Errors
+    /// As for [`Self::run_verdicts`].
+    pub async fn run_report(
+        &self,
+        namespace: &str,
+        (workflow_id, run_id): (&str, &str),
+        activity: Option<i64>,
+    ) -> Result<RunReport> {
+        let namespace = self.meta.snapshot().namespace(namespace)?.id;
+        let run = ObstaclesCall {
+            namespace,
+            workflow_id: workflow_id.into(),
+            run_id: parse_run_id(run_id)?,
+        };
+        match self.shards.run_report(RunReportQuery { run, activity }).await {
+            Err(Error::FailedPrecondition(_)) => Ok(RunReport::default()),
+            report => Ok(report?.unwrap_or_default()),
+        }
+    }
+
+    /// The warnings about those runs that are near their namespace's current limits, the nearest first.
+    #[must_use]
+    pub fn size_warnings(&self, namespace: &str, runs: &[RunSize]) -> Vec<StuckGroup> {
+        let snapshot = self.meta.snapshot();
+        let own = snapshot.by_name.get(namespace).map(|known| snapshot.size_overrides(known.id));
+        let limits = self.limits.with_sizes(own.unwrap_or_default());
+        let mut near: Vec<_> =
+            runs.iter().filter_map(|run| StuckGroup::near_limit(run, &limits, namespace)).collect();
+        near.sort_by_key(|(_, percent)| Reverse(*percent));
+        near.into_iter().take(WARNINGS_MAX).map(|(group, _)| group).collect()
     }
 
     async fn recent_verdicts(&self, namespace: NamespaceId) -> Result<Arc<Verdicts>> {
@@ -234,6 +271,7 @@ impl Diagnosis {
             match facts {
                 Some(mut facts) => {
                     round.schedules.append(&mut facts.schedules);
+                    round.large_runs.append(&mut facts.extensions.0.large_runs);
                     answers.push(facts);
                 }
                 None => round.unled.push(StuckGroup {
@@ -293,4 +331,10 @@ impl Diagnosis {
         };
         versions.map(name).collect()
     }
+}
+
+/// None for the empty text, which names the latest run.
+fn parse_run_id(text: &str) -> Result<Option<RunId>> {
+    let run_id = (!text.is_empty()).then(|| text.parse().map(RunId)).transpose();
+    run_id.map_err(|_| Error::invalid("Invalid RunId."))
 }

@@ -181,6 +181,7 @@ impl Verdicts {
             is_estimate,
             delays,
             schedules: Vec::new(),
+            warnings: Vec::new(),
             is_cut: facts.is_cut,
             unjudged_workers: presence.unjudged.iter().map(|worker| of_worker(worker)).collect(),
         };

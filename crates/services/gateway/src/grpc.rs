@@ -36,6 +36,7 @@ mod scaling_groups;
 mod schedules;
 mod serve;
 mod service;
+pub(crate) mod sizes;
 mod soft_deletion;
 mod standalone;
 mod system;

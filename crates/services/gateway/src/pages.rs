@@ -14,6 +14,8 @@ use everspan_rpcs::{
 };
 use everspan_types::{
     rpc::{Needs, RpcSubject},
+    run_report::ActivityErrors,
+    size_limits::NearLimit,
     stuck::{RunVerdict, StuckListing},
 };
 use futures::future::{BoxFuture, LocalBoxFuture};
@@ -98,6 +100,32 @@ impl PageBackend for LocalServices {
             }
             self.api.frontend.diagnosis().limit_verdicts(namespace).await
         })
+    }
+
+    fn activity_errors<'a>(
+        &'a self,
+        sender: &'a Sender,
+        namespace: &'a str,
+        run: (&'a str, &'a str),
+        activity: i64,
+    ) -> BoxFuture<'a, Option<ActivityErrors>> {
+        Box::pin(async move {
+            if !sender.may(Needs::Read, Some(namespace)) {
+                return None;
+            }
+            self.api
+                .frontend
+                .diagnosis()
+                .run_report(namespace, run, Some(activity))
+                .await
+                .ok()?
+                .errors
+                .pop()
+        })
+    }
+
+    fn near_limit(&self, namespace: &str, events: i64, bytes: i64) -> Option<NearLimit> {
+        self.api.frontend.limits_in(namespace).near_limit(events, bytes)
     }
 
     fn run_verdicts<'a>(

@@ -243,6 +243,13 @@ impl ExceededLimit {
                      {limit} bytes of history"
                 ),
             ),
+            // These refuse no call by its namespace's usage.
+            kind @ (LimitKind::PayloadBytes
+            | LimitKind::HistoryBytes
+            | LimitKind::HistoryEvents) => (
+                Cause::Unspecified,
+                format!("namespace limit exceeded: {namespace} has {} of {limit}", kind.name()),
+            ),
         };
         Error::ResourceExhausted { cause, scope: Scope::Namespace, message }
     }

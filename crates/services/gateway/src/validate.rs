@@ -174,13 +174,6 @@ pub(crate) fn task_queue(
     Ok(queue.name.clone())
 }
 
-pub(crate) fn blob<M: Message>(payload: Option<&M>, limits: &Limits) -> Result<()> {
-    if payload.map_or(0, Message::encoded_len) > limits.blob_size_max {
-        return invalid("Blob data size exceeds limit.");
-    }
-    Ok(())
-}
-
 pub(crate) fn links<'a>(links: impl IntoIterator<Item = &'a Link>) -> Result<()> {
     let sizes: Vec<usize> = links.into_iter().map(Message::encoded_len).collect();
     if sizes.len() > LINKS_MAX {
@@ -270,7 +263,13 @@ pub(crate) fn start(
     let callbacks = r.completion_callbacks.iter();
     let of_callbacks: Vec<&Link> = callbacks.flat_map(|callback| &callback.links).collect();
     r.links.retain(|link| !of_callbacks.contains(&link));
-    blob(r.input.as_ref(), limits)?;
+    if let Some(exceeded) =
+        limits.exceeded_payload(r.input.as_ref().map_or(0, Message::encoded_len))
+    {
+        return Err(Error::invalid(
+            exceeded.message(crate::grpc::sizes::BLOB_TOO_LARGE, &namespace.name),
+        ));
+    }
     if r.memo.as_ref().map_or(0, Message::encoded_len) > limits.memo_size_max {
         return invalid("Memo size exceeds limit.");
     }

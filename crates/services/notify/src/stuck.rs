@@ -99,7 +99,7 @@ impl StuckWatch {
 
     /// Returns how long its counts took; zero if they may have waited for an election.
     async fn announce(&mut self, listing: StuckListing) -> Result<Duration> {
-        let mut lines = listing.groups;
+        let mut lines = [listing.groups, listing.warnings].concat();
         let (all, began) = (lines.len(), Instant::now());
         lines.retain(|line| line.cause != StuckCause::NoLeader);
         let round = self.round + u64::from(lines.len() == all);

@@ -18,6 +18,8 @@ use everspan_access::{AccessError, IdentityClaims};
 use everspan_proto::common::Execution;
 use everspan_types::{
     rpc::{Request, RpcSubject},
+    run_report::ActivityErrors,
+    size_limits::NearLimit,
     stuck::{RunVerdict, StuckGroup, StuckListing},
 };
 use futures::future::{BoxFuture, LocalBoxFuture};
@@ -118,6 +120,19 @@ pub trait PageBackend: fmt::Debug + Send + Sync {
         subject: RpcSubject,
         run: (&'a str, &'a str),
     ) -> BoxFuture<'a, Vec<RunVerdict>>;
+
+    /// The errors of the earlier attempts of a workflow's activity, by its scheduled event. None if it has none, if the
+    /// sender may not see the namespace, or if nobody knows now.
+    fn activity_errors<'a>(
+        &'a self,
+        sender: &'a Sender,
+        namespace: &'a str,
+        run: (&'a str, &'a str),
+        activity: i64,
+    ) -> BoxFuture<'a, Option<ActivityErrors>>;
+
+    /// The limit of a namespace that a history of this size will soon reach, if any.
+    fn near_limit(&self, namespace: &str, events: i64, bytes: i64) -> Option<NearLimit>;
 
     /// The task queues of a namespace that workers poll, or in which tasks wait, by name. Reads no executions. Fails
     /// with `PERMISSION_DENIED` if the sender may not read the namespace.

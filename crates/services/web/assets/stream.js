@@ -23,6 +23,15 @@ const workflowStream = (() => {
     return found;
   };
 
+  // The text in an event of Pydantic AI. A call of a tool gets a line, and other events show nothing.
+  const agentPiece = ({ event_kind: kind, part, delta }) => {
+    if (kind === "part_delta" && delta?.part_delta_kind === "text") return delta.content_delta;
+    if (kind === "part_start" && part?.part_kind === "text") return part.content;
+    if (kind === "part_end" && part?.part_kind === "text") return "\n";
+    if (kind !== "function_tool_call") return "";
+    return `→ ${part?.tool_name}(${typeof part?.args === "string" ? part.args : JSON.stringify(part?.args ?? {})})\n`;
+  };
+
   // An item is a payload in Base64. Strings and the deltas of language models are pieces of a text.
   const readItem = data => {
     const payload = { metadata: {} };
@@ -34,7 +43,8 @@ const workflowStream = (() => {
     }
     const [value, line] = [payloads.value(payload), payloads.compact(payload)];
     const bytes = payloads.encoding(payload) === "binary/plain" && value === undefined ? line : undefined;
-    return { line, piece: [value, value?.delta, value?.text, bytes].find(one => typeof one === "string") };
+    const ofAgent = typeof value?.event_kind === "string" ? agentPiece(value) : undefined;
+    return { line, piece: [ofAgent, value, value?.delta, value?.text, bytes].find(one => typeof one === "string") };
   };
 
   const add = (run, batch) => {

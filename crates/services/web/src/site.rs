@@ -28,8 +28,6 @@ pub struct PageOptions {
     pub provider: Option<IdentityProvider>,
     /// The pages of the other nodes.
     pub nodes: PageNodes,
-    /// Number of events at which the server terminates a run.
-    pub history_events_max: i64,
     /// Largest form that the page accepts, in bytes.
     pub form_bytes_max: usize,
     /// True if the server may inject faults for workers. Otherwise pages do not request them.

@@ -75,10 +75,15 @@ fn item(mark: Mark, line: &Sentence, figures: (&str, Time, Time), to: (&str, &st
 }
 
 fn group_item(namespace: &str, group: &StuckGroup, now: Time) -> Markup {
-    let mark = if group.cause.is_stuck() { Mark::Stuck } else { Mark::Waits };
+    let mark = if group.cause.is_stuck() || group.cause == StuckCause::NearLimit {
+        Mark::Stuck
+    } else {
+        Mark::Waits
+    };
     // The title stays while the list is open, so it has no figure that changes.
     let title = match group.cause {
         StuckCause::WorkersBusy => format!("Waiting in queue {}", group.subject),
+        StuckCause::NearLimit => "Near a history limit".into(),
         _ => StuckGroup { deadline: None, ..group.clone() }.sentence(now),
     };
     let to = Address::within(namespace, &["workflows"]).with("query", &group.filter);
@@ -116,7 +121,8 @@ pub(crate) fn folded(items: &[Markup]) -> Markup {
 
 /// The stuck executions by cause, then the schedules that they block, then the executions that only wait.
 pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Markup {
-    let StuckListing { groups, total, is_estimate, delays, schedules, is_cut, .. } = stuck;
+    let StuckListing { groups, total, is_estimate, delays, schedules, warnings, is_cut, .. } =
+        stuck;
     let counted: Vec<&StuckGroup> = groups.iter().filter(|group| group.count > 0).collect();
     let count = text::capital(&about(*total, *is_estimate));
     let for_reasons = match counted.len() {
@@ -127,6 +133,7 @@ pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Marku
     let of_group = |group| group_item(namespace, group, now);
     let items = counted.iter().copied().take(LINES_MAX).map(of_group);
     let items = items.chain(schedules.iter().map(|one| schedule_item(namespace, one, now)));
+    let items = items.chain(warnings.iter().map(of_group));
     let items: Vec<Markup> = items.chain(delays.iter().take(LINES_MAX).map(of_group)).collect();
     html! {
         div #why {

@@ -8,6 +8,7 @@
 mod draw;
 mod group;
 mod labels;
+mod names;
 mod scale;
 
 use everspan_history::RunSteps;

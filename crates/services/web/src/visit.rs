@@ -17,6 +17,8 @@ use everspan_types::{
     Time,
     error_text::RATE_LIMIT,
     rpc::{Needs, Request, RpcClass, RpcSubject},
+    run_report::ActivityErrors,
+    size_limits::NearLimit,
     stuck::{RunVerdict, StuckListing},
 };
 use futures::{
@@ -137,6 +139,21 @@ impl Visit {
             return Vec::new();
         }
         self.backend.run_verdicts(&self.sender, namespace, subject, run).await
+    }
+
+    /// The errors of the earlier attempts of a workflow's activity, by its scheduled event.
+    pub(crate) async fn activity_errors(
+        &self,
+        namespace: &str,
+        run: (&str, &str),
+        activity: i64,
+    ) -> Option<ActivityErrors> {
+        self.backend.activity_errors(&self.sender, namespace, run, activity).await
+    }
+
+    /// The limit that a history of this size will soon reach, if any.
+    pub(crate) fn near_limit(&self, namespace: &str, events: i64, bytes: i64) -> Option<NearLimit> {
+        self.backend.near_limit(namespace, events, bytes)
     }
 
     /// The task queues of a namespace that workers poll, or in which tasks wait, by name.

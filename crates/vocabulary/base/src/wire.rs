@@ -23,7 +23,7 @@
 //! | 13 | concurrency limits; archives, [`ARCHIVES`]; soft deletions of namespaces; principals |
 //! | 14 | owners of stores, [`STORE_OWNERS`]; [`STANDBY_CHECKS`]; grace periods and erasures, [`ERASURES`]; nodes return without their logs, [`INCARNATIONS`]; workers drop stale runs, [`CACHE_EVICTIONS`]; [`CROSS_NAMESPACE_COMMANDS`]; [`WORKER_COMMANDS`]; [`SCHEDULE_FILTERS`]; [`START_NOTES`]; [`RELAYS`]; [`NOTIFICATIONS`]; [`NAMESPACE_TURNS`]; [`FAILURE_RECORDS`]; [`PROVISIONAL_PERMITS`]; [`PERMIT_AUDITS`]; [`SLOW_NODES`]; runs check their waits, [`WAIT_CHECKS`]; the index of requests, [`REQUEST_INDEX`] |
 //! | 15 | [`RATE_LIMITS`]; [`DEBOUNCE`]; [`SORTED_LISTS`]; [`COMPLETED_RETENTION`] |
-//! | 16 | [`SUPERVISED_RUNS`]; [`TAGGED_OPTIONS`]; [`SEVERAL_RATES`]; [`KEPT_STARTS`]; [`REPLACED_RETENTION`] |
+//! | 16 | [`SUPERVISED_RUNS`]; [`TAGGED_OPTIONS`]; [`SEVERAL_RATES`]; [`KEPT_STARTS`]; [`REPLACED_RETENTION`]; [`CHAINED_HISTORIES`]; [`NAMESPACE_SIZES`]; [`ATTEMPT_ERRORS`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -199,6 +199,12 @@ pub const SEVERAL_RATES: u8 = 16;
 pub const KEPT_STARTS: u8 = 16;
 /// First protocol in which a run that debounce has replaced records that, and has the retention of completed runs.
 pub const REPLACED_RETENTION: u8 = 16;
+/// First protocol in which a row of a history may be compressed against an earlier one.
+pub const CHAINED_HISTORIES: u8 = 16;
+/// First protocol in which a namespace may have its own limits on payloads and histories.
+pub const NAMESPACE_SIZES: u8 = 16;
+/// First protocol in which a run has rows for the errors of its activities' earlier attempts.
+pub const ATTEMPT_ERRORS: u8 = 16;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 

@@ -24,6 +24,8 @@ pub mod reset_guard;
 pub mod retention;
 pub mod retry_now;
 pub mod rpc;
+pub mod run_report;
+pub mod size_limits;
 mod slots;
 pub mod stuck;
 mod task;

@@ -184,18 +184,33 @@ pub enum LimitKind {
     OpenExecutions,
     /// Bytes of history.
     StoredBytes,
+    /// Bytes of one payload set. Like the next two, since [`crate::wire::NAMESPACE_SIZES`].
+    PayloadBytes,
+    /// Bytes of one run's history.
+    HistoryBytes,
+    /// Events of one run.
+    HistoryEvents,
 }
 
 impl LimitKind {
     /// All kinds.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 9] = [
         Self::Requests,
         Self::Lists,
         Self::WaitingCalls,
         Self::Starts,
         Self::OpenExecutions,
         Self::StoredBytes,
+        Self::PayloadBytes,
+        Self::HistoryBytes,
+        Self::HistoryEvents,
     ];
+
+    /// True for the limits in [`crate::size_limits`].
+    #[must_use]
+    pub fn is_size(self) -> bool {
+        matches!(self, Self::PayloadBytes | Self::HistoryBytes | Self::HistoryEvents)
+    }
 
     /// Its name in metrics.
     #[must_use]
@@ -207,6 +222,9 @@ impl LimitKind {
             Self::Starts => "starts",
             Self::OpenExecutions => "open_executions",
             Self::StoredBytes => "stored_bytes",
+            Self::PayloadBytes => "payload_bytes",
+            Self::HistoryBytes => "history_bytes",
+            Self::HistoryEvents => "history_events",
         }
     }
 }
@@ -222,6 +240,9 @@ impl Limits {
             LimitKind::Starts => self.starts_per_second_max as u64,
             LimitKind::OpenExecutions => self.open_executions_max,
             LimitKind::StoredBytes => self.stored_bytes_max,
+            LimitKind::PayloadBytes => self.blob_size_max as u64,
+            LimitKind::HistoryBytes => self.history_bytes_max.unsigned_abs(),
+            LimitKind::HistoryEvents => self.history_events_max.unsigned_abs(),
         }
     }
 }

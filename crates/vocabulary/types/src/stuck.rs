@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::{TaskKind, Time, UNVERSIONED};
+use crate::{Limits, TaskKind, Time, UNVERSIONED, filter::quoted, run_report::RunSize};
 
 /// The detail of the line that sums up the rarer errors of a step.
 pub const OTHER_ERRORS: &str = "other errors";
@@ -38,6 +38,8 @@ pub enum StuckCause {
     RateLimited,
     /// A bug in the server stops the execution whose ID is the subject.
     ServerError,
+    /// The history of the workflow whose ID is the subject will soon reach a limit. It is not stuck.
+    NearLimit,
 }
 
 impl StuckCause {
@@ -58,13 +60,14 @@ impl StuckCause {
             Self::UpdatesBlocked => "updates_blocked",
             Self::RateLimited => "rate_limited",
             Self::ServerError => "server_error",
+            Self::NearLimit => "near_limit",
         }
     }
 
     /// True if somebody has to act.
     #[must_use]
     pub fn is_stuck(self) -> bool {
-        !matches!(self, Self::WorkersBusy | Self::PlacesHeld | Self::RateLimited)
+        !matches!(self, Self::WorkersBusy | Self::PlacesHeld | Self::RateLimited | Self::NearLimit)
     }
 }
 
@@ -132,6 +135,8 @@ pub struct StuckListing {
     pub delays: Vec<StuckGroup>,
     /// Those with most skipped starts first.
     pub schedules: Vec<BlockedSchedule>,
+    /// Runs that are near a limit of their history, one in each group. The nearest first.
+    pub warnings: Vec<StuckGroup>,
     /// True if more may be stuck: a check failed, or there are more queues or causes than the server looks at.
     pub is_cut: bool,
     /// The filters of the `worker_gone` lines that may be missing, since a node is away or has just started.
@@ -162,6 +167,25 @@ pub fn rough(duration: Duration) -> String {
 }
 
 impl StuckGroup {
+    /// The warning about a run, if it is near one of its namespace's limits, with the percentage that it has used.
+    #[must_use]
+    pub fn near_limit(run: &RunSize, limits: &Limits, namespace: &str) -> Option<(Self, i64)> {
+        let near = limits.near_limit(run.events, run.bytes)?;
+        let group = Self {
+            cause: StuckCause::NearLimit,
+            subject: run.workflow_id.clone(),
+            detail: format!("{}. To raise the limit: {}", near.warning(), near.command(namespace)),
+            count: 1,
+            since: Time::ZERO + Duration::from_nanos(run.start_nanos.unsigned_abs()),
+            filter: format!(
+                "WorkflowId = {} AND ExecutionStatus = 'Running'",
+                quoted(&run.workflow_id)
+            ),
+            ..Self::default()
+        };
+        Some((group, near.percent()))
+    }
+
     /// The words of its sentence before the subject, and after it.
     #[must_use]
     pub fn words(&self, now: Time) -> (String, String) {
@@ -211,6 +235,7 @@ impl StuckGroup {
                 ("Waiting for the rate of limit ".to_owned(), format!(" ({}){start}", self.detail))
             }
             StuckCause::ServerError => ("A bug in the server stops ".to_owned(), detail),
+            StuckCause::NearLimit => ("Workflow ".to_owned(), format!(" {}", self.detail)),
             StuckCause::NoLeader => ("Shard ".to_owned(), " has no leader".to_owned()),
             StuckCause::WorkersBusy => {
                 let (workers, are) = match self.workers {

@@ -25,7 +25,9 @@ use everspan_proto::{
         ActivityTaskTimedOutEventAttributes, HistoryEvent, history_event::Attributes,
     },
 };
-use everspan_types::{Error, Poller, Result, TaskRef, TaskToken, Version};
+use everspan_types::{
+    Error, Poller, Result, TaskRef, TaskToken, Version, run_report::AttemptError,
+};
 
 pub use self::{
     identity::AttemptIdentity,
@@ -38,6 +40,7 @@ pub(crate) use self::{
 };
 
 use crate::{
+    RetriedAttempt,
     convert::{timeout_failure, truncate_failure},
     errors::closed,
     state::{Activity, ActivityStarted},
@@ -397,6 +400,38 @@ impl Transaction<'_> {
 
     /// Schedules the next attempt, or returns why there is none. A worker may also report a timeout.
     fn retry_activity(
+        &mut self,
+        id: i64,
+        failure: &Failure,
+        is_reported: bool,
+    ) -> Result<(), RetryState> {
+        let ended = self.state.activities.get(&id);
+        let ended = ended.map(|a| (a.attempt, a.attempt_scheduled_time, a.started.clone()));
+        self.schedule_next_attempt(id, failure, is_reported)?;
+        if let (Some((attempt, scheduled_time, started)), Some(activity)) =
+            (ended, self.state.activities.get(&id))
+            && !self.state.is_standalone()
+        {
+            self.retried_attempts.push(RetriedAttempt {
+                scheduled_event_id: id,
+                activity_id: activity.activity_id.clone(),
+                activity_type: activity.activity_type.clone(),
+                task_queue: activity.task_queue.clone(),
+                scheduled_time,
+                started_time: started.as_ref().map(|started| started.time),
+                error: AttemptError {
+                    attempt,
+                    time: self.ctx.now,
+                    retry_time: activity.attempt_scheduled_time,
+                    worker: started.map(|started| started.identity).unwrap_or_default(),
+                    message: AttemptError::message_of(failure),
+                },
+            });
+        }
+        Ok(())
+    }
+
+    fn schedule_next_attempt(
         &mut self,
         id: i64,
         failure: &Failure,

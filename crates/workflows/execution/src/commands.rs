@@ -245,10 +245,17 @@ fn check_size<M: Message>(
     cause: Cause,
     reason: &str,
 ) -> Result<(), CommandError> {
-    if payload.map_or(0, Message::encoded_len) > tx.ctx.limits.blob_size_max {
-        return Err(CommandError::too_large(cause, reason));
-    }
-    Ok(())
+    check_bytes(tx, payload.map_or(0, Message::encoded_len), cause, reason)
+}
+
+fn check_bytes(
+    tx: &Transaction<'_>,
+    bytes: usize,
+    cause: Cause,
+    reason: &str,
+) -> Result<(), CommandError> {
+    let Some(exceeded) = tx.ctx.limits.exceeded_payload(bytes) else { return Ok(()) };
+    Err(CommandError::too_large(cause, &exceeded.message(reason, &tx.state.info.namespace_name)))
 }
 
 /// Checks an ID in a command.

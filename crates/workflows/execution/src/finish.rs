@@ -60,9 +60,6 @@ impl Transaction<'_> {
         }
         self.settle_permits();
         let (cancel_commands, repeat_at) = self.take_cancel_commands();
-        let long_attempt_at = self.state.report_problems(self.ctx.now, self.ctx.limits);
-        let long_attempt_at = long_attempt_at.filter(|_| self.state.is_running());
-        let late_workers_at = self.state.next_worker_check(self.ctx.now);
         let info = &mut self.state.info;
         info.transitions += 1;
         let history = if self.events.is_empty() {
@@ -74,6 +71,9 @@ impl Transaction<'_> {
             raw
         };
         info.history_bytes += i64::try_from(history.len()).unwrap_or(i64::MAX);
+        let long_attempt_at = self.state.report_problems(self.ctx.now, self.ctx.limits);
+        let long_attempt_at = long_attempt_at.filter(|_| self.state.is_running());
+        let late_workers_at = self.state.next_worker_check(self.ctx.now);
         Transition {
             had_speculative_task: self.had_speculative_task,
             events: self.events,
@@ -86,6 +86,7 @@ impl Transaction<'_> {
             next: self.next,
             is_soft: false,
             timeouts: self.timeouts,
+            retried_attempts: self.retried_attempts,
             updates: self.updates,
             next_worker_check: late_workers_at
                 .into_iter()

@@ -103,7 +103,8 @@ impl State {
             if count > most || size > largest {
                 return Err(Error::FailedPrecondition(format!(
                     "the history has {count} events and {size} bytes, and this server allows {most} events \
-                     (limits.history_events_max) and {largest} bytes (limits.history_bytes_max)"
+                     (limits.history_events_max) and {largest} bytes (limits.history_bytes_max). \
+                     `everspan limits set` raises them with --history-events and --history-bytes"
                 )));
             }
             Ok(())

@@ -101,7 +101,7 @@ pub use stuck::{
 };
 pub use timers::next_deadline;
 pub use transaction::{
-    Ctx, NextRun, PendingTask, TaskChange, Transaction, Transition, check_start_sizes, soft_task,
-    waiting_tasks,
+    Ctx, NextRun, PendingTask, RetriedAttempt, TaskChange, Transaction, Transition,
+    check_start_sizes, soft_task, waiting_tasks,
 };
 pub use workflow_task::{TransientEvents, speculative_deadline, transient_events};

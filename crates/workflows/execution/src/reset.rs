@@ -80,7 +80,8 @@ struct ReapplyRules {
 #[derive(Clone, Debug)]
 pub struct ResetState {
     state: State,
-    task: WorkflowTask,
+    /// None if the history has no pending workflow task.
+    task: Option<WorkflowTask>,
     /// Started activities: the scheduled event, the started event, and the worker's identity.
     started: Vec<(i64, i64, String)>,
     base_run_id: RunId,
@@ -158,7 +159,7 @@ impl State {
 
 impl ResetState {
     /// Computes the state for the new run `run_id` from `events`, the first events of `base`. `history_bytes`
-    /// is their size.
+    /// is their size. `needs_task` is false if the next event terminated the base run for its size.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if no workflow task is scheduled or started after these events.
@@ -168,6 +169,7 @@ impl ResetState {
         run_id: RunId,
         events: &[HistoryEvent],
         history_bytes: i64,
+        needs_task: bool,
     ) -> Result<Self> {
         let mut state = fold::replay(events, []);
         let now = state.clock(ctx.now);
@@ -209,14 +211,14 @@ impl ResetState {
                 _ => {}
             }
         }
-        let Some((scheduled_event_id, started_event_id)) = task else {
+        if task.is_none() && needs_task {
             return Err(Error::invalid(format!(
                 "Can only reset workflow to event ID in range [WorkflowTaskScheduled +1, \
                  WorkflowTaskStarted + 1]: {next}"
             )));
-        };
+        }
         started.retain(|(scheduled, ..)| state.activities.get(scheduled).is_some());
-        let task = WorkflowTask {
+        let task = task.map(|(scheduled_event_id, started_event_id)| WorkflowTask {
             scheduled_event_id,
             started_event_id,
             // The task is in history, and only a first attempt can be there.
@@ -226,7 +228,7 @@ impl ResetState {
             timeout: state.info.task_timeout,
             queue: state.info.task_queue.clone(),
             ..WorkflowTask::default()
-        };
+        });
         let requests = state.pending_requests(events);
         let places = PassedPermits::default();
         Ok(Self { state, task, started, base_run_id: of_base.run_id, requests, places })
@@ -264,13 +266,16 @@ impl ResetState {
         let Self { mut state, task, started, base_run_id, requests, places } = self;
         state.info.reset_request_id.clone_from(&request.request_id);
         let run_id = state.info.run_id;
-        let is_started = task.started_event_id > 0;
-        let scheduled_event_id = task.scheduled_event_id;
-        let mut started_event_id = task.started_event_id;
-        state.info.workflow_task = Some(task);
+        let ids = task.as_ref().map(|task| (task.scheduled_event_id, task.started_event_id));
+        state.info.workflow_task = task;
         let mut tx = Transaction::new(&mut state, ctx);
         tx.take_passed_permits(places, true);
-        if !is_started {
+        let (scheduled_event_id, mut started_event_id) = ids.unwrap_or_else(|| {
+            tx.state.info.workflow_task_attempt = 1;
+            tx.schedule_workflow_task(None);
+            (tx.state.info.next_event_id - 1, 0)
+        });
+        if started_event_id == 0 {
             tx.begin_workflow_task(SERVER_IDENTITY, EMPTY_REQUEST_ID, None, false);
             started_event_id = tx.state.info.next_event_id - 1;
         }

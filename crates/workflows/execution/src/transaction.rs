@@ -72,7 +72,7 @@ pub struct Transition {
     /// Whether this change closed the run.
     pub closed: bool,
     /// The reason, if this change terminated the run for its size.
-    pub exceeded_limit: Option<&'static str>,
+    pub exceeded_limit: Option<String>,
     /// Messages to other executions, in order.
     pub messages: Vec<Message>,
     pub cancel_commands: Vec<CancelCommand>,
@@ -86,10 +86,25 @@ pub struct Transition {
     pub updates: Vec<UpdateChange>,
     /// The attempts that timed out, with or without an event.
     pub timeouts: Vec<(TaskKind, TimeoutType)>,
+    /// The attempts of a workflow's activities that failed, and leave no event.
+    pub retried_attempts: Vec<RetriedAttempt>,
     /// When to wake the run although no deadline of its own passes: workers that it waits for may have come, or
     /// an attempt has run for so long that it matters whether its worker is still there, or a worker may have missed
     /// a command.
     pub next_worker_check: Option<Time>,
+}
+
+/// An activity attempt that failed, and is followed by another.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RetriedAttempt {
+    pub scheduled_event_id: i64,
+    pub activity_id: String,
+    pub activity_type: String,
+    pub task_queue: String,
+    /// When it was offered to workers, and when one took it.
+    pub scheduled_time: Time,
+    pub started_time: Option<Time>,
+    pub error: everspan_types::run_report::AttemptError,
 }
 
 /// A change to a run in progress. Methods that fail leave state and transaction untouched.
@@ -116,6 +131,7 @@ pub struct Transaction<'a> {
     pub(crate) was_running: bool,
     /// The activities whose commands to workers a wake-up may repeat. None in other changes.
     pub(crate) woken_attempts: Option<Vec<i64>>,
+    pub(crate) retried_attempts: Vec<RetriedAttempt>,
     size_check: SizeCheck,
     /// See [`Transaction::review_permits`].
     pub(crate) permit_check: PermitCheck,
@@ -146,6 +162,7 @@ impl<'a> Transaction<'a> {
             first_event_id,
             updates: Vec::new(),
             timeouts: Vec::new(),
+            retried_attempts: Vec::new(),
             is_soft: false,
             speculative_stamp,
             had_speculative_task: speculative_stamp.is_some(),

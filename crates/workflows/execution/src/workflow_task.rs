@@ -91,7 +91,8 @@ impl Transaction<'_> {
             stamp: info.workflow_task_stamp,
             scheduled_time: now,
             original_scheduled_time: heartbeat_since.unwrap_or(now),
-            timeout: attempt_timeout(info.task_timeout, attempt),
+            timeout: attempt_timeout(info.task_timeout, attempt)
+                + replay_time(info.next_event_id, info.history_bytes),
             is_sticky: schedule_to_start.is_some(),
             schedule_to_start,
             queue,
@@ -255,6 +256,14 @@ impl Transaction<'_> {
         self.begin_transition(to);
         self.ensure_workflow_task();
     }
+}
+
+/// Extra time for a task of a long history. Any task may need it, since the server cannot know that a worker has evicted
+/// the run. A Python worker replays about four times as fast.
+fn replay_time(events: i64, bytes: i64) -> Duration {
+    let of_events = (events - 10_240).max(0) / 1_000;
+    let of_bytes = (bytes - (10 << 20)).max(0) / 2_500_000;
+    Duration::from_secs((of_events + of_bytes).unsigned_abs())
 }
 
 /// Timeout of an attempt. It grows after the third attempt, so that a workflow that keeps failing costs less

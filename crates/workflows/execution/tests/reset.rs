@@ -69,7 +69,7 @@ impl Base {
         kept: usize,
         request: &api::ResetWorkflowExecutionRequest,
     ) -> (State, Vec<HistoryEvent>) {
-        let begun = ResetState::new(self.ctx(), &self.state, NEW, &self.events[..kept], 0);
+        let begun = ResetState::new(self.ctx(), &self.state, NEW, &self.events[..kept], 0, true);
         let begun = begun.unwrap();
         let to = ResetTo { run_id: NEW, from_event_id: 4 };
         self.transact(|t| t.terminate_for_reset("why", Some(to)));
@@ -130,7 +130,7 @@ fn a_task_that_only_waited_is_started_and_failed() {
 #[test]
 fn a_point_without_a_workflow_task_is_refused() {
     let base = Base::new();
-    let refused = ResetState::new(base.ctx(), &base.state, NEW, &base.events[..1], 0);
+    let refused = ResetState::new(base.ctx(), &base.state, NEW, &base.events[..1], 0, true);
     assert!(matches!(refused, Err(Error::InvalidArgument(m)) if m.ends_with("+ 1]: 2")));
 }
 
@@ -298,7 +298,7 @@ fn an_answer_to_a_later_run_is_not_taken_for_one_to_the_base() {
         Attributes::ExternalWorkflowExecutionSignaledEventAttributes(answer),
     );
     for (after, waits) in [([&answer, &continued], false), ([&continued, &answer], true)] {
-        let begun = ResetState::new(base.ctx(), &base.state, NEW, &base.events, 0).unwrap();
+        let begun = ResetState::new(base.ctx(), &base.state, NEW, &base.events, 0, true).unwrap();
         let (state, _) = begun.begin(base.ctx(), &Default::default(), after, &[]);
         assert_eq!(state.external_signals.contains(&4), waits);
     }

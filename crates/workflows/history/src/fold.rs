@@ -13,7 +13,7 @@ use everspan_proto::{
     history::{HistoryEvent, MarkerRecordedEventAttributes, history_event::Attributes},
     workflow::PendingActivityInfo,
 };
-use everspan_types::Time;
+use everspan_types::{Time, size_limits::is_size_termination};
 
 use crate::{
     failure,
@@ -193,6 +193,8 @@ impl RunSteps {
             {
                 self.points.push(id);
             }
+            // A reset to this event keeps all work.
+            _ if is_size_termination(event) => self.points.push(id),
             A::WorkflowExecutionCancelRequestedEventAttributes(_) => self.cancel_event = Some(id),
             _ => {}
         }

@@ -11,6 +11,7 @@
 
 pub mod failure;
 mod fold;
+mod metadata;
 mod pager;
 pub mod reset;
 mod standstill;
@@ -18,6 +19,7 @@ mod step;
 mod task_search;
 
 pub use fold::{RunSteps, StepWording, is_about_tasks};
+pub use metadata::{METADATA_QUERY, current_details};
 pub use pager::{HistoryPager, next_run_id};
 pub use standstill::Standstill;
 pub use step::{ChildOptions, ResetOrigin, RunStep, StepEnd, StepKind, StepOutcome};

@@ -3,7 +3,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use everspan_storage::Batch;
-use everspan_types::{Error, LimitKind, Limits, NamespaceId, Result, encode};
+use everspan_types::{
+    Error, LimitKind, Limits, NamespaceId, Result, encode, size_limits::SizeOverrides,
+};
 
 use super::{Meta, Snapshot, VERSION};
 
@@ -26,6 +28,17 @@ impl Snapshot {
     pub fn limit(&self, namespace: NamespaceId, kind: LimitKind, defaults: &Limits) -> Option<u64> {
         let own = self.limits.get(&namespace).and_then(|own| own.get(&kind)).copied();
         Some(own.unwrap_or_else(|| defaults.of_namespaces(kind))).filter(|limit| *limit > 0)
+    }
+
+    /// A namespace's own limits on payloads and histories.
+    #[must_use]
+    pub fn size_overrides(&self, namespace: NamespaceId) -> SizeOverrides {
+        let Some(own) = self.limits.get(&namespace) else { return SizeOverrides::default() };
+        SizeOverrides {
+            payload_bytes: own.get(&LimitKind::PayloadBytes).copied(),
+            history_bytes: own.get(&LimitKind::HistoryBytes).copied(),
+            history_events: own.get(&LimitKind::HistoryEvents).copied(),
+        }
     }
 }
 

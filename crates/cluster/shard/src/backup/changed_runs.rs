@@ -246,8 +246,7 @@ impl RunScan {
         for (key, raw) in rows.iter().filter(|(key, _)| keys::is_history(key)) {
             let run = keys::parse_run(key).filter(|run| self.undecided.contains_key(run));
             let Some(run) = run else { continue };
-            let last = history::decode_row(raw)?.pop().and_then(|event| event.event_time);
-            if last.is_some_and(|time| Time::from_proto(&time) > self.moment) {
+            if history::last_event_time(raw)?.is_some_and(|time| time > self.moment) {
                 found.extend(self.undecided.remove(&run));
             }
         }

@@ -4,12 +4,16 @@ use std::{sync::Arc, time::Duration};
 
 use everspan_proto::rules::WorkflowRule;
 use everspan_types::{
-    NamespaceId, RunId, ShardId, Time, notification::NotifyOn, retention::Retention, wire::PROTOCOL,
+    NamespaceId, RunId, ShardId, Time, notification::NotifyOn, retention::Retention,
+    size_limits::SizeOverrides, wire::PROTOCOL,
 };
 use everspan_visibility::Record;
 use uuid::Uuid;
 
-use crate::cluster_view::{Archival, ClusterView, FreezeOrder};
+use crate::{
+    cluster_view::{Archival, ClusterView, FreezeOrder},
+    run_spans::{RunSpan, SpanSampling},
+};
 
 type ByNamespace<T> = Box<dyn Fn(NamespaceId) -> T + Send + Sync>;
 
@@ -68,6 +72,16 @@ impl ClusterView for PlainView {
     fn retention(&self, namespace: NamespaceId) -> Option<Retention> {
         (self.retention)(namespace)
     }
+
+    fn size_overrides(&self, _: NamespaceId) -> SizeOverrides {
+        SizeOverrides::default()
+    }
+
+    fn span_sampling(&self) -> Option<SpanSampling> {
+        None
+    }
+
+    fn export_span(&self, _: RunSpan) {}
 
     fn archival(&self, namespace: NamespaceId) -> Archival {
         (self.archival)(namespace)

@@ -58,7 +58,8 @@ impl Run {
         let reply =
             self.dispatch(CallCx { shard, now, id, deadline, options, out: &mut out }, call);
         if let Some(reply) = reply.transpose() {
-            let reply = out.exceeded_limit.map_or(reply, |reason| Err(Error::invalid(reason)));
+            let reply =
+                out.exceeded_limit.clone().map_or(reply, |reason| Err(Error::invalid(reason)));
             out.effects.push(Effect::Reply(id, reply));
         }
         out

@@ -52,15 +52,15 @@ impl Run {
         decide: impl FnOnce(&mut Transaction<'_>) -> Result<T>,
     ) -> Result<T> {
         let namespace = self.state.info.namespace;
-        let concurrency = shard.gates.limits(namespace);
-        let ctx = shard.ctx(now, namespace, &concurrency);
+        let (limits, concurrency) = (shard.limits_of(namespace), shard.gates.limits(namespace));
+        let ctx = shard.ctx(now, namespace, &limits, &concurrency);
         let before = HistoryEnd::of(&self.state);
         let mut tx = Transaction::new(&mut self.state, ctx).with_first_event(started);
         let value = decide(&mut tx)?;
         failpoint("change", &tx.state().info.workflow_id);
         let mut transition = tx.finish();
         self.check_change(shard, (before, &transition), out)?;
-        out.exceeded_limit = out.exceeded_limit.or(transition.exceeded_limit);
+        out.exceeded_limit = out.exceeded_limit.take().or(transition.exceeded_limit.take());
         let next = transition.next.take();
         self.record(shard, &transition, out);
         if let Some(next) = next {
@@ -113,9 +113,16 @@ impl Run {
             let rows = history::rows(&t.events, &t.history);
             let end = t.events.last().map_or(first.event_id, |last| last.event_id + 1);
             self.recent_events.add(&rows, end);
+            shard.store.chain_later(run_id, t.history.len());
             for (first_event_id, events) in rows {
                 out.batch.put(keys::history(run_id, first_event_id), events);
             }
+        }
+        for attempt in &t.retried_attempts {
+            shard.store.record_attempt_error(run_id, attempt, &mut out.batch);
+        }
+        if let Some(sampling) = shard.store.view.span_sampling() {
+            self.record_spans(&shard.store, sampling, t, out);
         }
         self.record_tasks(shard, &t.tasks, t.had_speculative_task, out);
         for message in &t.messages {

@@ -260,9 +260,11 @@ impl Run {
     fn import_events(&mut self, shard: &mut Shard, raw: &Bytes, out: &mut Outcome) -> Result<()> {
         let events = history::decode_batch(raw).map_err(|e| Error::invalid(e.to_string()))?;
         let before = usage::of_run(&self.state.info).open;
-        self.state.import_events(&events, raw.len(), &shard.limits)?;
+        let limits = shard.limits_of(self.state.info.namespace);
+        self.state.import_events(&events, raw.len(), &limits)?;
         shard.summaries.open_runs.delta += usage::of_run(&self.state.info).open - before;
         self.record_failure(shard, &events);
+        shard.store.chain_later(self.id(), raw.len());
         let mut rest = events;
         while !rest.is_empty() {
             let end = rest.iter().skip(1).position(begins_batch).map_or(rest.len(), |at| at + 1);

@@ -38,8 +38,9 @@ pub(crate) fn begin_run_for(
     schedule: Option<Parent>,
     out: &mut Outcome,
 ) -> Result<Run> {
-    let concurrency = shard.gates.limits(start.namespace);
-    let ctx = shard.ctx(now, start.namespace, &concurrency);
+    let (limits, concurrency) =
+        (shard.limits_of(start.namespace), shard.gates.limits(start.namespace));
+    let ctx = shard.ctx(now, start.namespace, &limits, &concurrency);
     // Parents and schedules have had their reply. Their starts were checked then.
     let is_of_client = start.parent.is_none() && schedule.is_none();
     let (mut state, transition) = execution::start(ctx, start)?;

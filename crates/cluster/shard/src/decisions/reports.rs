@@ -40,7 +40,8 @@ impl Run {
         }
         let task = TaskToken::from_bytes(&r.task_token)?;
         self.state.check_workflow_task(&task)?;
-        let bytes_max = shard.limits.workflow_task_completion_bytes_max;
+        let bytes_max =
+            shard.limits_of(self.state.info.namespace).workflow_task_completion_bytes_max;
         let budget = &shard.completion_bytes;
         match completion_pages::take(&mut self.pages, &task, &mut r, bytes_max, budget)? {
             PageResult::More => Ok(Some(Reply::RespondWorkflowTaskCompleted(Box::default()))),

@@ -1,6 +1,7 @@
 //! ResetWorkflowExecution: ends the current run and starts a new one from a point in its history,
 //! or in that of an earlier run, all in one change.
 
+mod copied_history;
 mod later_runs;
 
 use everspan_execution::{
@@ -10,14 +11,16 @@ use everspan_execution::{
 };
 use everspan_proto::{
     enums::{EventType, ResetReapplyExcludeType as Exclude},
-    history::{History, HistoryEvent, history_event::Attributes},
+    history::{HistoryEvent, history_event::Attributes},
     workflowservice as api,
 };
-use everspan_types::{Error, Result, RunId, Time, concurrency::KnownLimits};
-use prost::Message;
+use everspan_types::{
+    Error, Result, RunId, Time, concurrency::KnownLimits, size_limits::is_size_termination,
+};
 use uuid::Uuid;
 
-use self::later_runs::later_messages;
+pub use self::copied_history::RESET_BYTES_MAX;
+use self::{copied_history::CopiedHistory, later_runs::later_messages};
 use crate::{
     call::{Reply, named_run::base_of},
     decisions::permits::limits_unknown,
@@ -85,7 +88,9 @@ impl Run {
                 "Workflow task finish ID must be > 1 && <= workflow last event ID.",
             ));
         }
-        if !begins_batch(&shard.store, base_id, from)? {
+        let continues_terminated = from == base.info.next_event_id - 1
+            && is_size_termination(&shard.store.event(base_id, from)?);
+        if !continues_terminated && !begins_batch(&shard.store, base_id, from)? {
             return Err(Error::invalid(format!(
                 "StateRebuilder unable to Rebuild mutable state to event ID: {}, version: 0, \
                  this event must be at the boundary",
@@ -94,13 +99,15 @@ impl Run {
         }
         let new_run = new_run_id(now, info.run_id, &base.info);
         let namespace = info.namespace;
-        let concurrency = shard.gates.limits(namespace);
+        let (limits, concurrency) = (shard.limits_of(namespace), shard.gates.limits(namespace));
         if matches!(concurrency, KnownLimits::Unknown) {
             return Err(limits_unknown());
         }
-        let (rows, events, bytes) = history_before(&shard.store, base_id, from)?;
-        let ctx = shard.ctx(now, namespace, &concurrency);
-        let mut begun = ResetState::new(ctx, base, new_run, &events, bytes)?;
+        let configured = usize::try_from(shard.limits.history_bytes_max).unwrap_or(usize::MAX);
+        let CopiedHistory { rows, events, bytes } =
+            CopiedHistory::read(&shard.store, base_id, from, RESET_BYTES_MAX.max(configured))?;
+        let ctx = shard.ctx(now, namespace, &limits, &concurrency);
+        let mut begun = ResetState::new(ctx, base, new_run, &events, bytes, !continues_terminated)?;
         begun.keep_parent_of(&self.state);
         let child_checks = begun.child_checks(ctx, &events);
         let operations = operations_after(r)?;
@@ -120,11 +127,15 @@ impl Run {
             after.extend(later);
         }
         // A trial, since the real start comes after this run's end.
-        if !begun.clone().begin(ctx, r, &after, &operations).0.is_running() {
-            let reason = "the new run would exceed a size limit, so nothing was reset: \
-                          choose another point, or exclude signals and updates";
-            return Err(Error::invalid(reason));
+        let (trial, transition) = begun.clone().begin(ctx, r, &after, &operations);
+        if !trial.is_running() {
+            return Err(Error::invalid(format!(
+                "the new run would exceed a size limit, so nothing was reset: choose another point, or exclude \
+                 signals and updates. {}",
+                transition.exceeded_limit.unwrap_or_default()
+            )));
         }
+        drop((trial, transition));
 
         let is_of_other_chain = base.info.first_run_id != self.state.info.first_run_id;
         let begun = begun.with_permits(if base_id == self.id() {
@@ -171,7 +182,7 @@ impl Run {
         for (first_event_id, raw) in rows {
             out.batch.put(keys::history(new_run, first_event_id), raw);
         }
-        let ctx = shard.ctx(now, namespace, &concurrency);
+        let ctx = shard.ctx(now, namespace, &limits, &concurrency);
         let (state, transition) = begun.begin(ctx, r, &after, &operations);
         // The base run has changed already.
         shard.alarm.check_new_run(&state).inspect_err(|_| shard.alarm.ends_term = true)?;
@@ -188,14 +199,10 @@ impl Run {
 
     /// The events that `out` is about to add to this run's history.
     fn written(&self, out: &Outcome) -> Vec<HistoryEvent> {
-        let prefix = keys::histories(self.id());
-        let rows = out.batch.ops.iter().filter(|(key, _)| key.starts_with(&prefix));
-        rows.filter_map(|(_, raw)| history::decode_row(raw.as_ref()?).ok()).flatten().collect()
+        let rows = history::added_rows(&out.batch, self.id());
+        rows.filter_map(|(_, raw)| history::decode_batch(raw).ok()).flatten().collect()
     }
 }
-
-/// History rows with the ID of their first event.
-type Rows = Vec<(i64, bytes::Bytes)>;
 
 /// True if event `id` starts a batch in the Temporal server, so that it is a valid reset point.
 /// Its batches equal ours, with one exception: a speculative workflow task, which is written to
@@ -206,38 +213,6 @@ fn begins_batch(store: &ShardStore, run: RunId, id: i64) -> Result<bool> {
         return Ok(!history::schedules_task(&store.event(run, id)?));
     }
     Ok(store.event(run, id - 1)?.event_type() == EventType::WorkflowTaskStarted)
-}
-
-/// A run's history before event `end`: rows as its changes wrote them, events, and their plain size in bytes.
-fn history_before(
-    store: &ShardStore,
-    run: RunId,
-    end: i64,
-) -> Result<(Rows, Vec<HistoryEvent>, i64)> {
-    let (mut rows, mut events, mut bytes): (Rows, Vec<HistoryEvent>, usize) = Default::default();
-    let mut next = 1;
-    while next < end {
-        let page = store.scan(&keys::history(run, next), &keys::history(run, end), PAGE)?;
-        if page.is_empty() {
-            return Err(Error::internal(format!("event {next} of run {run} is missing")));
-        }
-        let page = page.iter().map(|(_, row)| history::unseal(row));
-        for mut raw in page.collect::<Result<Vec<_>>>()?.into_iter().flatten() {
-            if next >= end {
-                break;
-            }
-            let mut batch = history::decode_row(&raw)?;
-            if batch.last().is_some_and(|e| e.event_id >= end) {
-                batch.retain(|e| e.event_id < end);
-                raw = History { events: batch.clone() }.encode_to_vec().into();
-            }
-            bytes += history::plain_len(&raw)?;
-            rows.push((next, raw));
-            next = batch.last().map_or(end, |e| e.event_id + 1);
-            events.extend(batch);
-        }
-    }
-    Ok((rows, events, i64::try_from(bytes).unwrap_or(i64::MAX)))
 }
 
 /// Events to reapply: those of a run from event `from` on, and those of its continue-as-new

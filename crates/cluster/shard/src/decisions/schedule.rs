@@ -246,9 +246,9 @@ impl Run {
             return self.end_schedule(shard, now, Status::Completed, out);
         }
         let namespace = self.state.info.namespace;
-        let concurrency = shard.gates.limits(namespace);
+        let (limits, concurrency) = (shard.limits_of(namespace), shard.gates.limits(namespace));
         everspan_execution::add_tickets(
-            shard.ctx(now, namespace, &concurrency),
+            shard.ctx(now, namespace, &limits, &concurrency),
             &mut done.messages,
         );
         for message in &done.messages {

@@ -46,8 +46,8 @@ pub(crate) fn start_standalone(
     begin: impl FnOnce(Ctx<'_>) -> (State, Transition),
 ) -> Result<(Run, Outcome)> {
     let mut out = Outcome::default();
-    let concurrency = shard.gates.limits(namespace);
-    let ctx = shard.ctx(now, namespace, &concurrency);
+    let (limits, concurrency) = (shard.limits_of(namespace), shard.gates.limits(namespace));
+    let ctx = shard.ctx(now, namespace, &limits, &concurrency);
     let (state, transition) = begin(ctx);
     state.check_sizes(ctx.limits)?;
     let mut run = Run::new(state);

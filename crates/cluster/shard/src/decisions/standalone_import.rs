@@ -56,11 +56,11 @@ pub(crate) fn import_standalone(
     let history = History::decode(exported.history.clone()).map_err(|e| {
         Error::invalid(format!("cannot decode the imported execution's history: {e}"))
     })?;
-    let concurrency = shard.gates.limits(of.namespace);
+    let (limits, concurrency) = (shard.limits_of(of.namespace), shard.gates.limits(of.namespace));
     if concurrency == KnownLimits::Unknown {
         return Err(limits_unknown());
     }
-    let ctx = shard.ctx(now, of.namespace, &concurrency);
+    let ctx = shard.ctx(now, of.namespace, &limits, &concurrency);
     let (state, transition) = copy_standalone(ctx, of, &original, history.events)?;
     let mut out = Outcome::default();
     match shard.store.current(of.namespace, &of.workflow_id)? {

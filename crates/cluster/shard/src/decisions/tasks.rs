@@ -106,7 +106,8 @@ impl Run {
                 self.start_nexus_task(taking, *scheduled_event_id, *stamp)
             }
         };
-        let started = out.exceeded_limit.map_or(started, |reason| Err(Error::not_found(reason)));
+        let started =
+            out.exceeded_limit.clone().map_or(started, |reason| Err(Error::not_found(reason)));
         out.effects.push(Effect::Task(id, started));
         out
     }

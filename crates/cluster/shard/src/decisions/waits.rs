@@ -130,8 +130,9 @@ impl Run {
             self.request_lineage(shard, &mut out);
         }
         let namespace = self.state.info.namespace;
-        let concurrency = shard.gates.limits(namespace);
-        let tx = Transaction::new(&mut self.state, shard.ctx(now, namespace, &concurrency));
+        let (limits, concurrency) = (shard.limits_of(namespace), shard.gates.limits(namespace));
+        let tx =
+            Transaction::new(&mut self.state, shard.ctx(now, namespace, &limits, &concurrency));
         let mut checks = tx.into_checks(&waits, &events, is_after_loss);
         checks.extend(self.state.schedule_checks());
         checks.iter().for_each(|check| shard.mail.post(&shard.store, check, &mut out));

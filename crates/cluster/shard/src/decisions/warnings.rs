@@ -10,7 +10,7 @@ use crate::{metrics, shard::Shard};
 /// Warns when a change takes a run over a bound. Each bound warns once, or a growing run would
 /// repeat the warning at every step.
 pub(crate) fn check(shard: &Shard, info: &Info, t: &Transition) {
-    let limits = &shard.limits;
+    let limits = shard.limits_of(info.namespace);
     let grew = |len: usize| i64::try_from(len).unwrap_or(i64::MAX);
     let events = info.next_event_id - 1;
     let passes = |now: i64, by: usize, bound: i64| now > bound && now - grew(by) <= bound;

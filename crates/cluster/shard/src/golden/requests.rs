@@ -4,12 +4,13 @@ use everspan_types::{
     Error, ShardId, Time,
     concurrency::{ConcurrencyScope, GateName},
     golden::{MessageSamples, from_text},
+    run_report::{ActivityErrors, PendingTimer, RunReport, RunSize},
     wire::{PROTOCOL, PROTOCOL_OLDEST, TAGGED_OPTIONS, Tagged},
 };
 
 use super::{NAMESPACE, RUN};
 use crate::{
-    ReplicaDetails,
+    ObstaclesCall, ReplicaDetails, RunReportQuery,
     call::{Request, ShardCall, signal_guard},
     node::wire::{
         ReceivedRequest, SentRequest, decode_request, encode_for_node, encode_for_shard,
@@ -17,7 +18,10 @@ use crate::{
     },
     replica::message::{FromResponse, ShardRequest, ShardResponse, request::ShardRead},
     store::replaceable::{ReplaceablePage, ReplaceableQuery},
-    summaries::{overlaps::RunOverlaps, stuck::StuckFacts},
+    summaries::{
+        overlaps::RunOverlaps,
+        stuck::{StuckExtensions, StuckFacts},
+    },
 };
 
 fn released() -> impl Iterator<Item = Vec<u8>> {
@@ -61,6 +65,17 @@ fn golden_shard_requests() {
         ReceivedRequest::Shard(shard, request) => SentRequest::new(*shard, request, Time::ZERO),
         ReceivedRequest::Node(request) => SentRequest::Node(request.clone()),
     });
+    let run =
+        ObstaclesCall { namespace: NAMESPACE, workflow_id: "order".into(), run_id: Some(RUN) };
+    let report_request =
+        ShardRequest::Read(ShardRead::RunReport(RunReportQuery { run, activity: Some(5) }));
+    let size = RunSize {
+        workflow_id: "order".into(),
+        run_id: RUN.to_string(),
+        events: 3,
+        bytes: 4,
+        start_nanos: 5,
+    };
     MessageSamples::default()
         .and(sent)
         .and([StuckFacts::default()])
@@ -92,6 +107,17 @@ fn golden_shard_requests() {
             .map(|read| SentRequest::new(ShardId(7), read, Time::ZERO)),
         )
         .and([ReplaceablePage { keys: vec!["a".into()], next: None }])
+        .and([SentRequest::new(ShardId(7), &report_request, Time::ZERO)])
+        .and([RunReport {
+            size: Some(size.clone()),
+            errors: vec![ActivityErrors::default()],
+            timers: vec![PendingTimer {
+                timer_id: "1".into(),
+                summary: "a".into(),
+                fire_time: Time::ZERO,
+            }],
+        }])
+        .and([Tagged(StuckExtensions { large_runs: vec![size] })])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-requests");
 }
 

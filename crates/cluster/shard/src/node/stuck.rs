@@ -5,6 +5,7 @@ use std::time::Duration;
 use everspan_execution::{RunDependency, RunObstacles};
 use everspan_types::{
     Error, NamespaceId, Result, ShardId,
+    run_report::RunReport,
     wire::{QUEUE_LISTS, STUCK_REPORTS, SURVEYS},
 };
 use futures::future::try_join_all;
@@ -14,7 +15,7 @@ use tracing::debug;
 use crate::{
     node::{client::Shards, sending::ANSWER_MAX},
     replica::message::{TypedRequest, requests},
-    store::obstacles::ObstaclesCall,
+    store::{obstacles::ObstaclesCall, run_report::RunReportQuery},
     summaries::{queue_sums::BacklogSurvey, stuck::StuckFacts},
 };
 
@@ -41,6 +42,15 @@ impl Shards {
     pub async fn obstacles(&self, call: ObstaclesCall) -> Result<Option<RunObstacles>> {
         let shard = self.of(call.namespace, &call.workflow_id);
         self.request_leader(shard, &requests::obstacles(call), UNLED_MAX).await
+    }
+
+    /// What the description of a run lacks; none if there is no such run.
+    ///
+    /// # Errors
+    /// As for [`Self::obstacles`].
+    pub async fn run_report(&self, query: RunReportQuery) -> Result<Option<RunReport>> {
+        let shard = self.of(query.run.namespace, &query.run.workflow_id);
+        self.request_leader(shard, &requests::run_report(query), UNLED_MAX).await
     }
 
     /// See [`RunDependency::of`].

@@ -274,6 +274,7 @@ impl<D: Driver> Replica<D> {
                 Effect::TimedOut(namespace, task, kind) => {
                     crate::metrics::count_timeout(&namespace, task, kind)
                 }
+                Effect::Span(span) => self.shard.store.view.export_span(*span),
                 Effect::Adopt => self.adopt(),
                 Effect::Filled => {
                     if let Some(term) = self.term() {

@@ -4,6 +4,7 @@ use everspan_execution::{RunDependency, RunObstacles};
 use everspan_types::{
     NamespaceId, Result, RunId, Slots, Time,
     concurrency::{GateName, StartRate},
+    run_report::RunReport,
 };
 
 use crate::{
@@ -19,6 +20,7 @@ use crate::{
         obstacles::ObstaclesCall,
         replaceable::{ReplaceablePage, ReplaceableQuery},
         requests::RequestQuery,
+        run_report::RunReportQuery,
     },
 };
 
@@ -29,6 +31,10 @@ impl<D: Driver> ReadHandlers for Replica<D> {
 
     fn dependency(&self, _: Time, call: ObstaclesCall) -> Result<Option<RunDependency>> {
         self.shard.store.dependency(&call)
+    }
+
+    fn run_report(&self, _: Time, query: RunReportQuery) -> Result<Option<RunReport>> {
+        self.shard.store.run_report(&query)
     }
 
     fn find_request(&self, _: Time, query: RequestQuery) -> Result<Option<RunId>> {

@@ -1,5 +1,6 @@
 //! Reads a run's history from its rows. A stored row may be compressed, so only this module reads its content.
 
+mod chained;
 mod compression;
 mod deep_failures;
 mod sealed;
@@ -11,14 +12,16 @@ use everspan_proto::{
     enums::EventType,
     history::{History, HistoryEvent},
 };
-use everspan_storage::Table;
-use everspan_types::{Error, Result, RunId, decode, encode};
+use everspan_storage::{Batch, Table};
+use everspan_types::{Error, Result, RunId, Time, decode, encode};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use self::chained::{ChainedRow, RowReader};
 pub(crate) use self::{
+    chained::{CHAINED_BYTES_MIN, is_chained},
     compression::{compress, is_compressed, is_worth_compressing},
-    sealed::{plain, plain_len, unseal},
+    sealed::{plain, unseal},
 };
 use crate::rows::{bookmark::Bookmark, keys, unreadable};
 
@@ -61,6 +64,45 @@ impl Token {
     }
 }
 
+/// Reads the rows of a run. `pending` are changes that the table does not have yet.
+pub(crate) fn reader<'a>(
+    table: &'a Table,
+    pending: &'a [(Bytes, Option<Bytes>)],
+    run: RunId,
+) -> RowReader<impl Fn(i64) -> Result<Option<Bytes>> + 'a> {
+    RowReader::new(move |first| {
+        let key = keys::history(run, first);
+        match pending.iter().rfind(|(other, _)| other[..] == key[..]) {
+            Some((_, row)) => Ok(row.clone()),
+            None => table.get(&key).map_err(unreadable),
+        }
+    })
+}
+
+/// The plain size of a row of any form, without decompressing it.
+pub(crate) fn plain_len(row: &[u8]) -> Result<usize> {
+    ChainedRow::of(row)?.map_or_else(|| sealed::plain_len(row), |chained| chained.plain_len())
+}
+
+/// The time of the last event in a row of any form.
+pub(crate) fn last_event_time(row: &Bytes) -> Result<Option<Time>> {
+    if let Some(chained) = ChainedRow::of(row)? {
+        return Ok(chained.last_event_time);
+    }
+    let last = decode_batch(&plain(row)?)?.pop();
+    Ok(last.and_then(|event| event.event_time).as_ref().map(Time::from_proto))
+}
+
+/// The rows of a run that `batch` adds, with their first event IDs.
+pub(crate) fn added_rows(
+    batch: &Batch,
+    run: RunId,
+) -> impl DoubleEndedIterator<Item = (i64, &Bytes)> {
+    let prefix = keys::histories(run);
+    let own = batch.ops.iter().filter(move |(key, _)| key.starts_with(&prefix));
+    own.filter_map(|(key, row)| Some((keys::first_event(key)?, row.as_ref()?)))
+}
+
 /// Events with IDs in `ids`, in order: at most `limit`, and about [`PAGE_BYTES`].
 ///
 /// # Errors
@@ -74,13 +116,15 @@ pub(crate) fn read(
     let mut events = Vec::new();
     let mut size = 0;
     let mut at = ids.start;
+    let mut reader = reader(table, &[], run);
     while at < ids.end && events.len() < limit && size < PAGE_BYTES {
         let Some(start) = key_of_batch(table, run, at)? else { break };
         let end = keys::history(run, ids.end);
         let part = table.scan_part(&start, &end, BATCHES.min(limit)).map_err(unreadable)?;
         let read_before = events.len();
         for (key, raw) in &part.rows {
-            for event in events_in(first_event(key)?, &plain(raw)?) {
+            let first = first_event(key)?;
+            for event in events_in(first, &reader.plain(first, raw)?) {
                 let (event_id, raw) = event?;
                 if event_id < at {
                     continue;
@@ -116,12 +160,13 @@ pub(crate) fn whole_rows(
 ) -> Result<Option<Vec<(i64, Bytes)>>> {
     let (start, end) = (keys::history(run, ids.start), keys::history(run, ids.end));
     let (mut rows, mut next) = (Vec::new(), ids.start);
+    let mut reader = reader(table, &[], run);
     for (key, raw) in table.scan(&start, &end, usize::MAX, false).map_err(unreadable)? {
         let first = next;
         if keys::first_event(&key) != Some(first) {
             return Ok(None);
         }
-        let raw = plain(&raw)?;
+        let raw = reader.plain(first, &raw)?;
         for event in events_in(first, &raw) {
             next = event?.0 + 1;
         }
@@ -165,15 +210,12 @@ pub(crate) fn schedules_task(event: &HistoryEvent) -> bool {
 pub(crate) fn event(table: &Table, run: RunId, id: i64) -> Result<HistoryEvent> {
     let missing = || Error::internal(format!("event {id} of run {run} is missing"));
     let (key, raw) = batch_of(table, run, id)?.ok_or_else(missing)?;
-    event_in(&key, &raw, id)?.ok_or_else(missing)
+    let first = first_event(&key)?;
+    event_in_batch(first, &reader(table, &[], run).plain(first, &raw)?, id)?.ok_or_else(missing)
 }
 
-/// Decodes the event with this ID from a history row, if it is there. Skips the events before it.
-pub(crate) fn event_in(key: &[u8], raw: &Bytes, id: i64) -> Result<Option<HistoryEvent>> {
-    event_in_batch(first_event(key)?, &plain(raw)?, id)
-}
-
-/// Like [`event_in`], for an encoded `History` that begins with event `first`.
+/// Decodes the event with this ID from an encoded `History` that begins with event `first`, if it is there. Skips the
+/// events before it.
 pub(crate) fn event_in_batch(first: i64, raw: &Bytes, id: i64) -> Result<Option<HistoryEvent>> {
     for event in events_in(first, raw) {
         let (event_id, raw) = event?;
@@ -199,7 +241,7 @@ fn events_in(first: i64, raw: &Bytes) -> impl Iterator<Item = Result<(i64, Bytes
     })
 }
 
-fn first_event(key: &[u8]) -> Result<i64> {
+pub(crate) fn first_event(key: &[u8]) -> Result<i64> {
     keys::first_event(key).ok_or_else(|| damaged("its key"))
 }
 
@@ -237,11 +279,6 @@ fn batch_of(table: &Table, run: RunId, id: i64) -> Result<Option<(Bytes, Bytes)>
     Ok(rows.into_iter().next())
 }
 
-/// The events of a history row.
-pub(crate) fn decode_row(row: &Bytes) -> Result<Vec<HistoryEvent>> {
-    decode_batch(&plain(row)?)
-}
-
 /// One sealed row in place of these rows, which come with their keys. None if it gains too little, or if
 /// [`unsealed`] would not return the same keys and events.
 pub fn seal<'a>(rows: impl Iterator<Item = &'a (Bytes, Bytes)>) -> Option<Bytes> {
@@ -258,7 +295,7 @@ pub fn seal<'a>(rows: impl Iterator<Item = &'a (Bytes, Bytes)>) -> Option<Bytes>
     sealed::seal(&batches, stored_bytes)
 }
 
-/// The plain rows that changes wrote, with their keys, from a history row of any form.
+/// The plain rows that changes wrote, with their keys, from a history row that is not chained.
 ///
 /// # Errors
 /// If the row is damaged.
@@ -273,6 +310,22 @@ pub fn unsealed(key: &[u8], row: &Bytes) -> Result<Vec<(Bytes, Bytes)>> {
     Ok(rows)
 }
 
+/// Like [`unsealed`], for a row of any form. `earlier` returns a row of the same run by its key.
+///
+/// # Errors
+/// If the row is damaged, or a row that it needs is missing.
+pub fn unpacked(
+    key: &Bytes,
+    row: &Bytes,
+    earlier: impl Fn(&[u8]) -> Option<Bytes>,
+) -> Result<Vec<(Bytes, Bytes)>> {
+    let Some(run) = keys::parse_run(key).filter(|_| is_chained(row)) else {
+        return unsealed(key, row);
+    };
+    let mut reader = RowReader::new(|first| Ok(earlier(&keys::history(run, first))));
+    Ok(vec![(key.clone(), reader.plain(first_event(key)?, row)?)])
+}
+
 /// The ID after the last event of a plain row.
 fn end_of(first: i64, batch: &Bytes) -> Result<i64> {
     let (last, _) = events_in(first, batch).last().ok_or_else(|| damaged("an empty record"))??;
@@ -282,6 +335,9 @@ fn end_of(first: i64, batch: &Bytes) -> Result<i64> {
 /// True if a change wrote a row that begins with event `id`.
 pub(crate) fn begins_row(table: &Table, run: RunId, id: i64) -> Result<bool> {
     let Some((key, row)) = batch_of(table, run, id)? else { return Ok(false) };
+    if !sealed::is_sealed(&row) {
+        return Ok(keys::first_event(&key) == Some(id));
+    }
     Ok(unsealed(&key, &row)?.iter().any(|(key, _)| keys::first_event(key) == Some(id)))
 }
 
@@ -294,7 +350,7 @@ pub fn decompressed(key: &[u8], value: &Bytes) -> Result<Bytes> {
     if keys::is_history(key) { compression::plain(value) } else { Ok(value.clone()) }
 }
 
-/// The events of an encoded `History`, which is never compressed. For stored rows, see [`decode_row`].
+/// The events of an encoded `History`, which is never compressed. For stored rows, see [`reader`].
 pub(crate) fn decode_batch(raw: &Bytes) -> Result<Vec<HistoryEvent>> {
     match History::decode(raw.clone()) {
         Ok(history) => Ok(history.events),
@@ -455,6 +511,7 @@ mod tests {
     #[test]
     fn a_damaged_row_is_an_error() {
         let key = keys::history(RUN, 1);
+        let event_in = |key: &[u8], raw: &Bytes, id| event_in_batch(first_event(key)?, raw, id);
         let raw = History { events: vec![HistoryEvent { event_id: 1, ..Default::default() }] };
         let raw = raw.encode_to_vec();
         for damaged in [&raw[..raw.len() - 1], &[raw[0] + 8, raw[1]], &[0x0a, 0xff]] {

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `c` | namespace, workflow ID | [`Current`]: the latest run of the ID |
 //! | `r` | run, row within the run | `everspan_execution::State` rows |
-//! | `h` | run, first event ID | a batch of events as an encoded `History`; large ones compressed, since protocol 12; several sealed into one, since 14 |
+//! | `h` | run, first event ID | a batch of events as an encoded `History`; large ones compressed, since protocol 12; several sealed into one, since 14; chained, since 16 |
 //! | `k` | see [`super::request`] | nothing: an earlier run took the request; since protocol 14 |
 //! | `T`, `t` | see [`super::wake`] | nothing: a wake-up of the run, or its deletion once closed |
 //! | `q` | queue, priority, lane, sequence, run, task | [`Backlog`]: a waiting task |

@@ -11,6 +11,7 @@ impl Shard {
         self.summaries.write(&self.store.table, batch);
         self.store.add_derived_rows(batch);
         self.store.seal_histories(batch);
+        self.store.chain_histories(batch);
         self.store.compress_histories(batch);
     }
 

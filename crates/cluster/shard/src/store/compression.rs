@@ -2,7 +2,10 @@
 //! transfers of slots pass them on as they are.
 
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, wire::COMPRESSED_HISTORIES};
+use everspan_types::{
+    Error, Result,
+    wire::{CHAINED_HISTORIES, COMPRESSED_HISTORIES},
+};
 
 use crate::{
     rows::{history, keys},
@@ -12,9 +15,14 @@ use crate::{
 impl ShardStore {
     /// Checks that all nodes can read the rows that another cluster has compressed.
     pub(crate) fn check_compressed(&self, batch: &Batch) -> Result<()> {
-        let mut histories = batch.ops.iter().filter(|(key, _)| keys::is_history(key));
-        if histories.any(|(_, row)| row.as_deref().is_some_and(history::is_compressed))
-            && !(self.view.protocol() >= COMPRESSED_HISTORIES && self.view.may_compress())
+        let histories = batch.ops.iter().filter(|(key, _)| keys::is_history(key));
+        let needed = histories.filter_map(|(_, row)| match row.as_deref()? {
+            row if history::is_chained(row) => Some(CHAINED_HISTORIES),
+            row => history::is_compressed(row).then_some(COMPRESSED_HISTORIES),
+        });
+        if needed
+            .max()
+            .is_some_and(|needed| self.view.protocol() < needed || !self.view.may_compress())
         {
             return Err(Error::FailedPrecondition(
                 "the backup has compressed histories, which a node of this cluster cannot store now".into(),

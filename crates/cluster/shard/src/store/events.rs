@@ -6,10 +6,7 @@ use everspan_proto::history::HistoryEvent;
 use everspan_storage::Batch;
 use everspan_types::{Result, RunId};
 
-use crate::{
-    rows::{history, keys},
-    store::ShardStore,
-};
+use crate::{rows::history, store::ShardStore};
 
 impl ShardStore {
     /// Events of a run, in order.
@@ -30,12 +27,9 @@ impl ShardStore {
     ) -> Result<Vec<HistoryEvent>> {
         let mut events = self.events(run, ids.clone(), limit)?;
         // A batch may begin before the first requested event.
-        let (first, last) = (keys::history(run, 0), keys::history(run, ids.end));
-        for (key, value) in &batch.ops {
-            let Some(raw) = value.as_ref().filter(|_| *key >= first && *key < last) else {
-                continue;
-            };
-            for event in history::decode_row(raw)? {
+        let mut reader = history::reader(&self.table, &batch.ops, run);
+        for (first, raw) in history::added_rows(batch, run).filter(|(first, _)| *first < ids.end) {
+            for event in history::decode_batch(&reader.plain(first, raw)?)? {
                 let next = events.last().map_or(ids.start, |e| e.event_id + 1);
                 if event.event_id == next && next < ids.end && events.len() < limit {
                     events.push(event);
@@ -47,11 +41,10 @@ impl ShardStore {
 
     /// One event of a run. `batch` may be about to add it.
     pub(crate) fn event_with(&self, batch: &Batch, run: RunId, id: i64) -> Result<HistoryEvent> {
-        let (first, last) = (keys::history(run, 0), keys::history(run, id));
-        for (key, value) in batch.ops.iter().rev() {
-            if let Some(raw) = value.as_ref().filter(|_| *key >= first && *key <= last)
-                && let Some(event) = history::event_in(key, raw, id)?
-            {
+        if let Some((first, raw)) = history::added_rows(batch, run).rfind(|(first, _)| *first <= id)
+        {
+            let plain = history::reader(&self.table, &batch.ops, run).plain(first, raw)?;
+            if let Some(event) = history::event_in_batch(first, &plain, id)? {
                 return Ok(event);
             }
         }

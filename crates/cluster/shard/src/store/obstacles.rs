@@ -32,7 +32,11 @@ impl ShardStore {
         self.read_run(call, RunDependency::of).map(Option::flatten)
     }
 
-    fn read_run<T>(&self, call: &ObstaclesCall, read: fn(&State) -> T) -> Result<Option<T>> {
+    pub(super) fn read_run<T>(
+        &self,
+        call: &ObstaclesCall,
+        read: impl FnOnce(&State) -> T,
+    ) -> Result<Option<T>> {
         let (namespace, workflow_id) = (call.namespace, call.workflow_id.as_str());
         let run_id = match call.run_id {
             Some(run_id) => Some(run_id),

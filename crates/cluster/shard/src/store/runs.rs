@@ -107,7 +107,8 @@ impl ShardStore {
     /// If its rows are damaged.
     pub fn load_any(&self, run: RunId) -> Result<Option<Run>> {
         let prefix = keys::run(run);
-        let rows = self.scan(&prefix, &keys::past(&prefix), usize::MAX)?;
+        let end = keys::in_run(run, State::attempt_errors_row(0));
+        let rows = self.scan(&prefix, &end, usize::MAX)?;
         let Some((_, head)) = rows.first() else { return Ok(None) };
         let parts = rows.iter().map(|(key, value)| (&key[prefix.len()..], value.as_ref()));
         let decode = || State::from_rows(parts).map(|state| Run::loaded(state, head));

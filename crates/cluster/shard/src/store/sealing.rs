@@ -48,7 +48,11 @@ impl ShardStore {
         if new.is_empty() || !self.view.may_compress() {
             return None;
         }
-        let stored = self.scan(&start, &end, usize::MAX).ok()?;
+        let mut stored = self.scan(&start, &end, usize::MAX).ok()?;
+        let mut reader = history::reader(&self.table, &[], run);
+        for (key, row) in stored.iter_mut().filter(|(_, row)| history::is_chained(row)) {
+            *row = reader.plain(keys::first_event(key)?, row).ok()?;
+        }
         let (first, _) = stored.first()?;
         let sealed = history::seal(stored.iter().chain(&new))?;
         batch.ops.retain(|(key, _)| !is_included(key));

@@ -13,13 +13,13 @@ use everspan_execution::{
     FailingPart, LongAttempt, SkippingSchedule, State, long_attempts, skipping_schedule,
     state::failing, stuck_errors, stuck_reasons,
 };
-use everspan_types::{Limits, NamespaceId, Result, RunId, Time, wire::Tagged};
+use everspan_types::{Limits, NamespaceId, Result, RunId, Time, run_report::RunSize, wire::Tagged};
 use everspan_visibility as visibility;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     rows::ReadRows,
-    store::ShardStore,
+    store::{ShardStore, run_report::run_size},
     summaries::{
         Summaries,
         overlaps::{EntryRuns, FactIndex, RunOverlaps},
@@ -38,11 +38,15 @@ const ERRORS_MAX: usize = 200;
 const WORKERS_MAX: usize = 20_000;
 /// Most schedules in a report.
 const SCHEDULES_MAX: usize = 100;
+/// Most runs near a limit in a report.
+const LARGE_RUNS_MAX: usize = 20;
 
 /// Finds the runs that [`StuckRuns`] keeps, also those without a workflow.
 fn marked_runs() -> String {
-    use failing::{ATTRIBUTE, CATEGORY, CODE, LONG_ATTEMPTS, OPERATIONS, SKIPS, UPDATES};
-    let own = [CATEGORY, CODE, OPERATIONS, LONG_ATTEMPTS, SKIPS, UPDATES];
+    use failing::{
+        ATTRIBUTE, CATEGORY, CODE, LONG_ATTEMPTS, NEAR_LIMIT, OPERATIONS, SKIPS, UPDATES,
+    };
+    let own = [CATEGORY, CODE, OPERATIONS, LONG_ATTEMPTS, SKIPS, UPDATES, NEAR_LIMIT];
     let own = own.map(|category| format!("{ATTRIBUTE} = '{category}'")).join(" OR ");
     format!(
         "({own} OR TemporalReportedProblems = 'category=WorkflowTaskFailed' \
@@ -108,7 +112,15 @@ pub struct StuckFacts {
     pub overlaps: Option<RunOverlaps>,
     /// Only in the facts of a single namespace.
     pub errors: Vec<ErrorRuns>,
-    pub extensions: Tagged<()>,
+    pub extensions: Tagged<StuckExtensions>,
+}
+
+/// The part of [`StuckFacts`] that can grow. Give a new field the next tag.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct StuckExtensions {
+    /// The largest runs that were near a limit at their last change. Only in the facts of a single namespace.
+    #[prost(message, repeated, tag = "1")]
+    pub large_runs: Vec<RunSize>,
 }
 
 impl From<StuckReport> for StuckFacts {
@@ -139,6 +151,8 @@ pub(crate) struct StuckRuns {
     workers: RunGroups<(String, String), LongAttempt>,
     /// Each schedule is a group of its own.
     schedules: RunGroups<RunId, SkippingSchedule>,
+    /// So is each run near a limit.
+    large_runs: RunGroups<RunId, RunSize>,
     search: StuckSearch,
 }
 
@@ -153,6 +167,9 @@ impl StuckRuns {
             let found = skipping_schedule(state).map(|found| (run.1, found.since, found));
             return self.schedules.record(run, found.into_iter().collect(), |old, new| *old = new);
         }
+        let is_large = state.is_running() && state.has_problem(failing::NEAR_LIMIT);
+        let large = is_large.then(|| (run.1, state.info.start_time, run_size(state)));
+        self.large_runs.record(run, large.into_iter().collect(), |old, new| *old = new);
         let reasons = stuck_reasons(state);
         let errors = stuck_errors(state, &reasons).into_iter().map(|(reason, cause)| {
             ((reason.part, reason.name.clone(), cause), reason.since, reason.detail.clone())
@@ -223,6 +240,11 @@ impl StuckRuns {
         });
         let schedules = namespace
             .map(|_| self.schedules.heaviest(namespace, SCHEDULES_MAX, |g| g.value.skipped).0);
+        // The default limits allow a kilobyte for each event.
+        let weight = |size: &RunSize| size.bytes.max(size.events << 10).unsigned_abs();
+        let large = namespace
+            .map(|_| self.large_runs.heaviest(namespace, LARGE_RUNS_MAX, |g| weight(g.value)).0);
+        let large_runs = large.into_iter().flatten().map(|group| group.value.clone()).collect();
         StuckFacts {
             report: StuckReport { failing: failing.collect(), waiting: Vec::new() },
             cut,
@@ -230,7 +252,7 @@ impl StuckRuns {
             workers: workers.collect(),
             schedules: schedules.into_iter().flatten().map(|group| group.value.clone()).collect(),
             overlaps: None,
-            extensions: Tagged(()),
+            extensions: Tagged(StuckExtensions { large_runs }),
             errors: namespace.map(|namespace| self.errors(namespace)).unwrap_or_default(),
         }
     }

@@ -64,6 +64,19 @@ impl Table {
         self.part(start, end, limit, true)
     }
 
+    /// Like [`Table::scan`], descending, but with a bounded size.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn scan_last_part(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        self.scan_layers(start, end, (limit, PART_BYTES), true, true)
+    }
+
     /// Like [`Table::scan_part`], but only with committed rows.
     ///
     /// # Errors

@@ -1,6 +1,7 @@
 //! `everspan workflow describe`.
 
 mod causes;
+mod progress;
 
 use clap::Args;
 use everspan_client::terminal::Overflow;
@@ -53,9 +54,10 @@ pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Re
         Some(history::close_event(session, &run).await?)
     };
     let waiters = Waiters::take(session, &mut info);
-    let causes = match close.is_none() && Standstill::of(&info).is_none() {
-        true => RunCauses::find(session, &run).await,
-        false => RunCauses::default(),
+    let causes = match Standstill::of(&info) {
+        None if close.is_none() => RunCauses::find(session, &run).await,
+        None => RunCauses::of_closed(session, &run).await,
+        Some(_) => RunCauses::default(),
     };
     if out.is_json() || flags.raw {
         let mut object = JsonObject::extending(&out.to_json(&reply)?);
@@ -67,13 +69,27 @@ pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Re
     }
     if let Some(mode) = Standstill::of(&info) {
         let status = format!("{}\nIt does not run {}", mode.name(), mode.until());
-        return print_workflow(session, &reply, info, status);
+        return print_workflow(session, &reply, info, (status, String::new()));
     }
     let status = text::status(info.status());
-    print_workflow(session, &reply, info, status)?;
+    let may_respond = close.is_none() && !causes.is_stuck();
+    let (details, children) = futures::join!(
+        async {
+            if may_respond {
+                progress::current_details(session, &run, &reply).await
+            } else {
+                String::new()
+            }
+        },
+        progress::stuck_children(
+            session,
+            if close.is_none() { &reply.pending_children } else { &[] }
+        ),
+    );
+    print_workflow(session, &reply, info, (status, details))?;
     let is_retried = reply.pending_workflow_task.as_ref().is_some_and(|task| task.attempt > 1);
     let failure = if is_retried { task_failure(session, &run).await? } else { String::new() };
-    print_pending(out, &reply, failure, &waiters)?;
+    print_pending(out, &reply, failure, &waiters, &children)?;
     causes.print(session, &run.workflow_id)?;
     close.map_or(Ok(()), |close| out.line("").and_then(|()| outcome::print_card(out, &close)))
 }
@@ -143,7 +159,7 @@ fn print_workflow(
     session: &Session<'_>,
     reply: &DescribeWorkflowExecutionResponse,
     info: WorkflowExecutionInfo,
-    status: String,
+    (status, current_details): (String, String),
 ) -> Result<()> {
     let out = &session.out;
     let execution = info.execution.unwrap_or_default();
@@ -181,6 +197,7 @@ fn print_workflow(
         ("Paused", pause.unwrap_or_default()),
         ("Summary", text::prose(metadata.summary.as_ref())),
         ("Details", text::prose(metadata.details.as_ref())),
+        ("Current details", current_details),
         ("Namespace", session.namespace()),
         ("Task queue", info.task_queue),
         ("Version", version.unwrap_or_default()),
@@ -215,6 +232,7 @@ fn print_pending(
     reply: &DescribeWorkflowExecutionResponse,
     task_failure: String,
     waiters: &Waiters,
+    stuck_children: &[String],
 ) -> Result<()> {
     if let Some(task) = &reply.pending_workflow_task {
         let fields = [
@@ -231,11 +249,12 @@ fn print_pending(
         .pending_activities
         .iter()
         .try_for_each(|activity| print_activity(out, activity, waiters))?;
-    for child in &reply.pending_children {
+    for (n, child) in reply.pending_children.iter().enumerate() {
         let fields = [
             ("Workflow ID", child.workflow_id.clone()),
             ("Run ID", child.run_id.clone()),
             ("Type", child.workflow_type_name.clone()),
+            ("Stuck", stuck_children.get(n).cloned().unwrap_or_default()),
         ];
         out.next_card("Pending child workflow", &fields)?;
     }

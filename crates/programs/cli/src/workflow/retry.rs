@@ -154,7 +154,7 @@ async fn plan_one(
         _ if !entries.is_empty() => return Ok(entries),
         Some(lost) => &attempts::why_none(session, &run, lost).await?,
         None => {
-            "only the latest run of a workflow can be retried, and only if it failed or timed out. \
+            "only the latest run of a workflow can be retried, and only if it failed or timed out, or exceeded a size limit. \
              For a stuck workflow, add --now"
         }
     };
@@ -175,7 +175,7 @@ async fn plan_all(
     };
     // The user's own filter goes first, so that an error points into it.
     session.call(&request).await?;
-    request.query = format!("({query}) AND {}", lost.map_or(failed::FILTER, |_| RUNNING));
+    request.query = format!("({query}) AND {}", lost.map_or(failed::statuses(query), |_| RUNNING));
     request.page_size = PAGE_SIZE;
     let (mut entries, mut planned) = (Vec::new(), HashSet::new());
     loop {

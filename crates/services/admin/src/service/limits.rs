@@ -7,7 +7,7 @@ use everspan_admin_api::{
     SetNamespaceLimitsRequest,
 };
 use everspan_meta::{LimitChanges, Namespace, Snapshot};
-use everspan_types::{Error, LimitKind, Result};
+use everspan_types::{Error, LimitKind, Result, size_limits::SizeOverrides};
 
 use super::AdminService;
 
@@ -21,6 +21,9 @@ macro_rules! field {
             LimitKind::Starts => (&mut $limits.starts, "starts"),
             LimitKind::OpenExecutions => (&mut $limits.open, "open"),
             LimitKind::StoredBytes => (&mut $limits.stored_bytes, "stored_bytes"),
+            LimitKind::PayloadBytes => (&mut $limits.payload_bytes, "payload_bytes"),
+            LimitKind::HistoryBytes => (&mut $limits.history_bytes, "history_bytes"),
+            LimitKind::HistoryEvents => (&mut $limits.history_events, "history_events"),
         }
     };
 }
@@ -81,9 +84,15 @@ pub(super) async fn set(
     request: SetNamespaceLimitsRequest,
 ) -> Result<NamespaceLimits> {
     let SetNamespaceLimitsRequest { namespace, set, reset } = request;
-    let changes = changes(set.unwrap_or_default(), &reset)?;
+    let set = set.unwrap_or_default();
+    let changes = changes(set, &reset)?;
     let meta = &service.placement.meta;
     let namespace = meta.snapshot().namespace(&namespace)?;
+    let Limits { payload_bytes, history_bytes, history_events, .. } = set;
+    let is_archived =
+        meta.snapshot().archives.get(&namespace.id).is_some_and(|archive| archive.is_on());
+    let sizes = SizeOverrides { payload_bytes, history_bytes, history_events };
+    service.frontend.check_size_limits(sizes, is_archived)?;
     meta.set_limits(namespace.id, changes).await?;
     Ok(service.limits_of(&meta.snapshot(), &namespace))
 }

@@ -2,11 +2,15 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use everspan_admin_api::{ListStuckRequest, StuckExecutions, StuckGroup as Shown, StuckSchedule};
+use everspan_admin_api::{
+    AttemptError, ListStuckRequest, PendingTimer, StuckExecutions, StuckGroup as Shown,
+    StuckSchedule,
+};
 use everspan_gateway::Frontend;
 use everspan_types::{
     Result, TaskKind, Time,
     rpc::RpcSubject,
+    run_report::{ActivityErrors, RunReport},
     stuck::{BlockedSchedule, StuckCause, StuckGroup, StuckListing},
 };
 
@@ -39,9 +43,36 @@ pub(super) async fn list(
         .filter(|group| seen.insert(group.sentence(now)))
         .partition(|group| group.cause.is_stuck());
     let total = u64::from(!groups.is_empty());
+    let RunReport { size, errors, timers } =
+        frontend.diagnosis().run_report(namespace, run, None).await?;
+    let warnings = frontend.diagnosis().size_warnings(namespace, size.as_slice());
+    let is_cut = lines.is_partial;
     let listing =
-        StuckListing { groups, total, delays, is_cut: lines.is_partial, ..StuckListing::default() };
-    Ok(StuckExecutions { workflow_id: workflow_id.clone(), ..message(listing, now) })
+        StuckListing { groups, total, delays, warnings, is_cut, ..StuckListing::default() };
+    let timers = timers.into_iter().map(|timer| PendingTimer {
+        timer_id: timer.timer_id,
+        summary: timer.summary,
+        fire_time: timer.fire_time.to_proto().to_string(),
+    });
+    Ok(StuckExecutions {
+        workflow_id: workflow_id.clone(),
+        attempt_errors: errors.iter().flat_map(attempt_errors).collect(),
+        timers: timers.collect(),
+        ..message(listing, now)
+    })
+}
+
+fn attempt_errors(errors: &ActivityErrors) -> impl Iterator<Item = AttemptError> {
+    errors.kept.iter().enumerate().map(|(n, error)| AttemptError {
+        scheduled_event_id: errors.scheduled_event_id,
+        activity_id: errors.activity_id.clone(),
+        activity_type: errors.activity_type.clone(),
+        attempt: error.attempt,
+        time: error.time.to_proto().to_string(),
+        worker: error.worker.clone(),
+        message: error.message.clone(),
+        omitted_after: if n == 0 { errors.omitted } else { 0 },
+    })
 }
 
 /// What is stuck in a namespace, and what stands still on purpose.
@@ -71,7 +102,8 @@ async fn of_namespace(frontend: &Frontend, namespace: &str) -> Result<StuckExecu
 
 /// The answer with these groups, the largest of which come first.
 fn message(listing: StuckListing, now: Time) -> StuckExecutions {
-    let StuckListing { groups, total, is_estimate, delays, schedules, is_cut, .. } = listing;
+    let StuckListing { groups, total, is_estimate, delays, schedules, warnings, is_cut, .. } =
+        listing;
     let (unled, mut groups): (Vec<_>, Vec<_>) =
         groups.into_iter().partition(|group| group.cause == StuckCause::NoLeader);
     let others = groups.split_off(groups.len().min(GROUPS_MAX));
@@ -83,7 +115,8 @@ fn message(listing: StuckListing, now: Time) -> StuckExecutions {
         is_cut,
         total,
         is_estimate,
-        workflow_id: String::new(),
+        warnings: warnings.into_iter().map(|one| group(one, now)).collect(),
+        ..StuckExecutions::default()
     }
 }
 

@@ -86,7 +86,7 @@ impl Frontend {
         r: &mut api::StartActivityExecutionRequest,
         namespace: &Namespace,
     ) -> Result<()> {
-        let limits = self.limits();
+        let limits = &*self.limits_of(namespace.id);
         if r.request_id.is_empty() {
             r.request_id = Uuid::new_v4().to_string();
         }
@@ -116,8 +116,11 @@ impl Frontend {
             }
             _ => {}
         }
-        validate::blob(r.input.as_ref(), limits)
-            .map_err(|_| Error::invalid("input exceeds length limit"))?;
+        if let Some(text) =
+            self.oversized(&namespace.name, r.input.as_ref(), "input exceeds length limit")
+        {
+            return Err(Error::invalid(text));
+        }
         validate::user_metadata(r.user_metadata.as_ref(), limits)?;
         if let Some(attributes) = &mut r.search_attributes {
             validate::search_attributes(attributes, namespace)?;

@@ -9,7 +9,9 @@ use everspan_proto::{
     common::WorkflowExecution, namespace::NamespaceConfig, workflowservice as api,
 };
 use everspan_shard::RunName;
-use everspan_types::{Error, NamespaceId, Result, RunId, retention::COMPLETED_KEY};
+use everspan_types::{
+    Error, NamespaceId, Result, RunId, retention::COMPLETED_KEY, size_limits::SizeOverrides,
+};
 use uuid::Uuid;
 
 use super::{CallContext, Frontend};
@@ -188,6 +190,13 @@ impl Frontend {
                 Some(known) => Some(Box::pin(self.move_archive(&known, archival)).await?),
                 None => self.new_archive(archival).await?,
             };
+            if archival.is_some() && !meta.snapshot().archives.contains_key(&id) {
+                let history_bytes = meta.snapshot().size_overrides(id).history_bytes;
+                self.check_size_limits(
+                    SizeOverrides { history_bytes, ..SizeOverrides::default() },
+                    true,
+                )?;
+            }
             change =
                 archival.map(|archival| (id, ArchiveChange::Update(r.clone().into(), archival)));
         }

@@ -21,7 +21,7 @@ use serde_json::json;
 use uuid::Uuid;
 
 use super::{CallContext, Frontend, activities::activity_query, nexus_operations::operation_query};
-use crate::{paging::take_page, validate};
+use crate::paging::take_page;
 
 /// Sort key of a job in a list: running jobs first, then those that closed last. Also the page token.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -152,7 +152,7 @@ impl Frontend {
             check_batch_query(self, &namespace, &batch::filter(&r), kind)?;
         }
         self.check_time_skipping_by(r.operation.as_mut())?;
-        validate::blob(Some(&r), self.limits())?;
+        self.check_blob(&r.namespace, Some(&r))?;
         let name = BatchName { namespace: namespace.id, job_id: r.job_id.clone() };
         // The version of the ID records that the job follows chains: see `follows_chains` in the crate `jobs`.
         let follows_chains = self.peers().protocol() >= everspan_types::wire::REQUEST_INDEX;

@@ -381,7 +381,7 @@ impl Frontend {
         let version = named(r.deployment_version.as_ref(), &r.version)?;
         let name = self.version_name(&namespace, &version)?;
         let upsert = VersionMetadata { entries: r.upsert_entries };
-        validate::blob(Some(&upsert), self.limits())?;
+        self.check_blob(&r.namespace, Some(&upsert))?;
         let order = DeploymentOrder::Attach {
             build_id: version.build_id.clone(),
             upsert,

@@ -21,7 +21,13 @@ impl Frontend {
         self.callback_rules().check_start(&mut r.completion_callbacks)?;
         self.check_time_skipping(r.time_skipping_config.as_mut())?;
         self.check_nexus_context(&mut r.propagated_nexus_serialization_context)?;
-        validate::start(&mut r, cx.now, self.limits(), &namespace, self.has_version(&namespace))?;
+        validate::start(
+            &mut r,
+            cx.now,
+            &self.limits_of(namespace.id),
+            &namespace,
+            self.has_version(&namespace),
+        )?;
         let workflow_id = r.workflow_id.clone();
         let is_attached = r.on_conflict_options.is_some_and(|o| o.attach_request_id);
         let attached = is_attached.then(|| r.request_id.clone());
@@ -50,7 +56,7 @@ impl Frontend {
     ) -> Result<api::SignalWithStartWorkflowExecutionResponse> {
         let namespace = self.namespace_for_start(&r.namespace)?;
         validate::signal_name(&r.signal_name, self.limits())?;
-        validate::blob(r.signal_input.as_ref(), self.limits())?;
+        self.check_blob(&namespace.name, r.signal_input.as_ref())?;
         validate::policies(
             &mut r.workflow_id_reuse_policy,
             &mut r.workflow_id_conflict_policy,
@@ -61,7 +67,7 @@ impl Frontend {
         validate::start(
             &mut start,
             cx.now,
-            self.limits(),
+            &self.limits_of(namespace.id),
             &namespace,
             self.has_version(&namespace),
         )?;
@@ -91,7 +97,7 @@ impl Frontend {
         }
         validate::links(&r.links)?;
         let namespace = self.namespace(&r.namespace)?;
-        validate::blob(r.input.as_ref(), self.limits())?;
+        self.check_blob(&namespace.name, r.input.as_ref())?;
         let request_id = r.request_id.clone();
         let mut response = self.send_request(&cx, &namespace, &workflow_id, r).await?;
         // The shard fills in the run. The rest of the link is known here.

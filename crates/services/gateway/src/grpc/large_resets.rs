@@ -1,10 +1,11 @@
-//! Lets a node serve one reset of a large history at a time. Each holds its whole history in memory.
+//! Lets a node serve one reset of a large history at a time. Each holds its whole stored history in memory.
 
 use std::{pin::pin, time::Duration};
 
 use everspan_memory::{Claim, Fill, Pool, budget};
 use everspan_meta::Namespace;
 use everspan_proto::workflowservice as api;
+use everspan_shard::RESET_BYTES_MAX;
 use everspan_types::{PerNamespace, Result};
 use tokio::{
     sync::Mutex,
@@ -73,7 +74,11 @@ impl Frontend {
         };
         // With its memo, a description may be as large as a page.
         let bytes = timeout(cx.wait() / 2, cx.memory.read((namespace.id, true), read)).await;
-        bytes.ok().and_then(|bytes| usize::try_from(bytes.ok()?).ok()).unwrap_or(0)
+        bytes
+            .ok()
+            .and_then(|bytes| usize::try_from(bytes.ok()?).ok())
+            .unwrap_or(0)
+            .min(RESET_BYTES_MAX)
     }
 }
 

@@ -60,12 +60,13 @@ impl Frontend {
 
     fn add_limits(&self, info: Option<&mut NamespaceInfo>) {
         let Some(info) = info else { return };
+        let limits = self.limits_in(&info.name);
         let bytes = |limit: usize| i64::try_from(limit).unwrap_or(i64::MAX);
         info.limits = Some(namespace_info::Limits {
-            blob_size_limit_error: bytes(self.limits().blob_size_max),
-            memo_size_limit_error: bytes(self.limits().memo_size_max),
+            blob_size_limit_error: bytes(limits.blob_size_max),
+            memo_size_limit_error: bytes(limits.memo_size_max),
             workflow_task_completion_size_limit_error: bytes(
-                self.limits().workflow_task_completion_bytes_max,
+                limits.workflow_task_completion_bytes_max,
             ),
         });
         if let Some(capabilities) = &mut info.capabilities {

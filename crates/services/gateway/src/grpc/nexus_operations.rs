@@ -62,7 +62,7 @@ impl Frontend {
         r: &mut api::StartNexusOperationExecutionRequest,
         namespace: &Namespace,
     ) -> Result<()> {
-        let limits = self.limits();
+        let limits = &*self.limits_of(namespace.id);
         self.identify_request(&mut r.request_id)?;
         self.check_operation(&r.operation_id, "")?;
         check_length("identity", &r.identity, limits.id_length_max)?;

@@ -38,7 +38,7 @@ impl Frontend {
             return Err(Error::invalid("QueryType is not set on request."));
         }
         let namespace = self.namespace(&r.namespace)?;
-        validate::blob(query.query_args.as_ref(), self.limits())?;
+        self.check_blob(&namespace.name, query.query_args.as_ref())?;
         let execution = r.execution.clone().unwrap_or_default();
         let end = Instant::now() + cx.wait().saturating_sub(QUERY_MARGIN);
         let answer = self.unless_stopping(self.send_query(&cx, &namespace, &workflow_id, r));

@@ -59,9 +59,9 @@ impl Frontend {
         let (schedule, memo) = (r.schedule.get_or_insert_default(), r.memo.as_ref());
         name_workflow(schedule, &r.schedule_id);
         self.check_schedule(schedule, memo, &namespace, cx.now)?;
-        self.check_run_sizes(schedule)?;
+        self.check_run_sizes(&r.namespace, schedule)?;
         if let Some(patch) = &r.initial_patch {
-            self.check_patch(patch)?;
+            self.check_patch(&r.namespace, patch)?;
         }
         check_attributes(r.search_attributes.as_mut(), &namespace)?;
         self.send_request(&cx, &namespace, &workflow_id, r).await
@@ -81,7 +81,7 @@ impl Frontend {
         }
         name_workflow(schedule, &r.schedule_id);
         self.check_schedule(schedule, memo, &namespace, cx.now)?;
-        self.check_run_sizes(schedule)?;
+        self.check_run_sizes(&r.namespace, schedule)?;
         check_attributes(r.search_attributes.as_mut(), &namespace)?;
         let workflow_id = execution(&r.schedule_id);
         self.send_request(&cx, &namespace, &workflow_id, r).await
@@ -102,7 +102,7 @@ impl Frontend {
             // The workflow ID contains the time of this request, even if the schedule receives it later.
             trigger.scheduled_time.get_or_insert(cx.now.to_proto());
         }
-        self.check_patch(patch)?;
+        self.check_patch(&r.namespace, patch)?;
         validate::request_id(&mut r.request_id, self.limits())?;
         let namespace = self.namespace(&r.namespace)?;
         let workflow_id = execution(&r.schedule_id);
@@ -164,7 +164,7 @@ impl Frontend {
         self.shards().import_schedule(call).await
     }
 
-    fn check_patch(&self, patch: &SchedulePatch) -> Result<()> {
+    fn check_patch(&self, namespace: &str, patch: &SchedulePatch) -> Result<()> {
         if patch.time_skipping_config.as_ref().is_some_and(|config| config.enabled) {
             let what =
                 "time skipping of schedules is experimental, and not implemented by Everspan";
@@ -173,7 +173,7 @@ impl Frontend {
         if patch.pause.len() > NOTES_MAX || patch.unpause.len() > NOTES_MAX {
             return Err(Error::invalid("Schedule notes exceeds limit."));
         }
-        validate::blob(Some(patch), self.limits())
+        self.check_blob(namespace, Some(patch))
     }
 
     /// Validates a schedule, and normalises it for storage.
@@ -196,17 +196,24 @@ impl Frontend {
             self.check_action(action, keeps_id, namespace, now)?;
         }
         let size = memo.map_or(0, Message::encoded_len) + schedule.encoded_len();
-        if size > self.limits().blob_size_max {
-            return Err(Error::invalid("Blob data size exceeds limit."));
+        if let Some(exceeded) = self.limits_of(namespace.id).exceeded_payload(size) {
+            return Err(Error::invalid(
+                exceeded.message(super::sizes::BLOB_TOO_LARGE, &namespace.name),
+            ));
         }
         Ok(())
     }
 
     /// Imports and restores skip this check, so that a schedule with larger runs goes on.
-    fn check_run_sizes(&self, schedule: &Schedule) -> Result<()> {
+    fn check_run_sizes(&self, namespace: &str, schedule: &Schedule) -> Result<()> {
         let action = schedule.action.as_ref().and_then(|action| action.action.as_ref());
         let Some(Action::StartWorkflow(action)) = action else { return Ok(()) };
-        check_start_sizes(self.limits(), action.input.as_ref(), action.memo.as_ref())
+        check_start_sizes(
+            &self.limits_in(namespace),
+            namespace,
+            action.input.as_ref(),
+            action.memo.as_ref(),
+        )
     }
 
     fn check_action(
@@ -234,7 +241,13 @@ impl Frontend {
         if !keeps_id {
             start.workflow_id += TIMESTAMP;
         }
-        validate::start(&mut start, now, self.limits(), namespace, self.has_version(namespace))?;
+        validate::start(
+            &mut start,
+            now,
+            &self.limits_of(namespace.id),
+            namespace,
+            self.has_version(namespace),
+        )?;
         // The check added their types.
         action.search_attributes = start.search_attributes;
         action.task_queue = action.task_queue.as_ref().map(|queue| normal_queue(&queue.name));

@@ -53,9 +53,13 @@ impl Services {
             }
         };
         let mut cx = CallContext::with_memory(&headers, who, memory.clone());
-        let request = message::read(&headers, body, self.message_bytes_max, &memory);
-        let request = timeout(cx.wait(), request).await;
-        let request = request.or_else(late).map_err(|error| errors::status(&error))??;
+        let request = {
+            let namespace = headers.get("temporal-namespace").and_then(|name| name.to_str().ok());
+            let limit = frontend.request_bytes_max(self.message_bytes_max, namespace);
+            let request = timeout(cx.wait(), message::read(&headers, body, limit, &memory)).await;
+            let request = request.or_else(late).map_err(|error| errors::status(&error))?;
+            request.map_err(|status| super::sizes::with_remedy(status, limit, namespace))?
+        };
         if method.rpc.waits == WaitMode::Always || method.rpc.class == RpcClass::List {
             if request.len() >= LARGE {
                 memory.park_request();
@@ -106,7 +110,11 @@ impl Rpcs for Services {
             }
             return serve_own(frontend, method, cx, message).await.map(FramedMessage::into_message);
         };
-        check_length("decoded", &message, self.message_bytes_max)?;
+        check_length(
+            "decoded",
+            &message,
+            frontend.request_bytes_max(self.message_bytes_max, None),
+        )?;
         let cx = CallContext::new(&headers, who.clone());
         let span = frontend.spans().begin(method.rpc.name, &headers);
         let answer = serve(frontend, method, cx, message)?.instrument(span).await?.into_message();

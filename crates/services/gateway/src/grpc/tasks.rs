@@ -230,7 +230,7 @@ impl Frontend {
         }
         let token = QueryToken::from_bytes(&r.task_token)?;
         let namespace = self.token_namespace(&r.namespace, token.namespace)?;
-        if let Err(error) = validate::blob(r.query_result.as_ref(), self.limits()) {
+        if let Err(error) = self.check_blob(&namespace.name, r.query_result.as_ref()) {
             r.completed_type = QueryResultType::Failed as i32;
             r.query_result = None;
             r.error_message = error.to_string();
@@ -276,15 +276,13 @@ impl Frontend {
         cx: CallContext,
         r: api::RecordActivityTaskHeartbeatRequest,
     ) -> Result<api::RecordActivityTaskHeartbeatResponse> {
-        if validate::blob(r.details.as_ref(), self.limits()).is_err() {
-            self.fail_as_too_large(
-                &cx,
-                &r.namespace,
-                &r.task_token,
-                &r.identity,
-                HEARTBEAT_TOO_LARGE,
-            )
-            .await?;
+        let oversized = self.oversized(
+            &self.task_namespace(&r.namespace, &r.task_token),
+            r.details.as_ref(),
+            HEARTBEAT_TOO_LARGE,
+        );
+        if let Some(reason) = oversized {
+            self.fail_as_too_large(&cx, &r.namespace, &r.task_token, &r.identity, &reason).await?;
             // The activity has ended, so tell the worker to stop.
             let cancel_requested = true;
             return Ok(api::RecordActivityTaskHeartbeatResponse {
@@ -302,10 +300,11 @@ impl Frontend {
         cx: CallContext,
         r: api::RecordActivityTaskHeartbeatByIdRequest,
     ) -> Result<api::RecordActivityTaskHeartbeatByIdResponse> {
-        if validate::blob(r.details.as_ref(), self.limits()).is_err() {
+        let oversized = self.oversized(&r.namespace, r.details.as_ref(), HEARTBEAT_TOO_LARGE);
+        if let Some(reason) = oversized {
             let named =
                 failed_by_id(r.namespace, r.workflow_id, r.run_id, r.activity_id, r.identity);
-            self.fail_as_too_large_by_id(&cx, named, HEARTBEAT_TOO_LARGE).await?;
+            self.fail_as_too_large_by_id(&cx, named, &reason).await?;
             let cancel_requested = true;
             return Ok(api::RecordActivityTaskHeartbeatByIdResponse {
                 cancel_requested,
@@ -323,9 +322,13 @@ impl Frontend {
         r: api::RespondActivityTaskCompletedRequest,
     ) -> Result<api::RespondActivityTaskCompletedResponse> {
         validate::identity(&r.identity, self.limits())?;
-        if validate::blob(r.result.as_ref(), self.limits()).is_err() {
-            self.fail_as_too_large(&cx, &r.namespace, &r.task_token, &r.identity, RESULT_TOO_LARGE)
-                .await?;
+        let oversized = self.oversized(
+            &self.task_namespace(&r.namespace, &r.task_token),
+            r.result.as_ref(),
+            RESULT_TOO_LARGE,
+        );
+        if let Some(reason) = oversized {
+            self.fail_as_too_large(&cx, &r.namespace, &r.task_token, &r.identity, &reason).await?;
             return Ok(api::RespondActivityTaskCompletedResponse::default());
         }
         let (name, token) = (r.namespace.clone(), r.task_token.clone());
@@ -338,10 +341,11 @@ impl Frontend {
         cx: CallContext,
         r: api::RespondActivityTaskCompletedByIdRequest,
     ) -> Result<api::RespondActivityTaskCompletedByIdResponse> {
-        if validate::blob(r.result.as_ref(), self.limits()).is_err() {
+        let oversized = self.oversized(&r.namespace, r.result.as_ref(), RESULT_TOO_LARGE);
+        if let Some(reason) = oversized {
             let named =
                 failed_by_id(r.namespace, r.workflow_id, r.run_id, r.activity_id, r.identity);
-            self.fail_as_too_large_by_id(&cx, named, RESULT_TOO_LARGE).await?;
+            self.fail_as_too_large_by_id(&cx, named, &reason).await?;
             return Ok(api::RespondActivityTaskCompletedByIdResponse::default());
         }
         let (name, workflow, activity) =
@@ -361,7 +365,8 @@ impl Frontend {
             return Err(Error::invalid("Failure must have ApplicationFailureInfo."));
         }
         check_retry_delay(r.failure.as_ref())?;
-        let failures = self.cut_failure(&mut r.failure, &mut r.last_heartbeat_details);
+        let namespace = self.task_namespace(&r.namespace, &r.task_token).into_owned();
+        let failures = self.cut_failure(&namespace, &mut r.failure, &mut r.last_heartbeat_details);
         let (name, token) = (r.namespace.clone(), r.task_token.clone());
         let call = |task_token| api::RespondActivityTaskFailedRequest { task_token, ..r };
         self.send_by_activity_token(&cx, &name, token, call).await?;
@@ -380,7 +385,8 @@ impl Frontend {
             )));
         }
         check_retry_delay(r.failure.as_ref())?;
-        let failures = self.cut_failure(&mut r.failure, &mut r.last_heartbeat_details);
+        let failures =
+            self.cut_failure(&r.namespace, &mut r.failure, &mut r.last_heartbeat_details);
         let (name, workflow, activity) =
             (r.namespace.clone(), r.workflow_id.clone(), r.activity_id.clone());
         self.by_id(&cx, &name, &workflow, &activity, r).await?;
@@ -391,17 +397,18 @@ impl Frontend {
     /// this to the worker. An oversized failure is not retried, because the next one would be as large.
     fn cut_failure(
         &self,
+        namespace: &str,
         failure: &mut Option<Failure>,
         heartbeat: &mut Option<Payloads>,
     ) -> Vec<Failure> {
         let mut reported = Vec::new();
         cut_causes(failure.as_mut());
-        if validate::blob(heartbeat.as_ref(), self.limits()).is_err() {
+        if let Some(reason) = self.oversized(namespace, heartbeat.as_ref(), HEARTBEAT_TOO_LARGE) {
             *heartbeat = None;
-            reported.push(server_failure(HEARTBEAT_TOO_LARGE, true));
+            reported.push(server_failure(&reason, true));
         }
-        if validate::blob(failure.as_ref(), self.limits()).is_err() {
-            let too_large = server_failure(FAILURE_TOO_LARGE, true);
+        if let Some(reason) = self.oversized(namespace, failure.as_ref(), FAILURE_TOO_LARGE) {
+            let too_large = server_failure(&reason, true);
             reported.push(too_large.clone());
             *failure = Some(too_large);
         }
@@ -413,15 +420,13 @@ impl Frontend {
         cx: CallContext,
         r: api::RespondActivityTaskCanceledRequest,
     ) -> Result<api::RespondActivityTaskCanceledResponse> {
-        if validate::blob(r.details.as_ref(), self.limits()).is_err() {
-            self.fail_as_too_large(
-                &cx,
-                &r.namespace,
-                &r.task_token,
-                &r.identity,
-                DETAILS_TOO_LARGE,
-            )
-            .await?;
+        let oversized = self.oversized(
+            &self.task_namespace(&r.namespace, &r.task_token),
+            r.details.as_ref(),
+            DETAILS_TOO_LARGE,
+        );
+        if let Some(reason) = oversized {
+            self.fail_as_too_large(&cx, &r.namespace, &r.task_token, &r.identity, &reason).await?;
             return Ok(api::RespondActivityTaskCanceledResponse::default());
         }
         let (name, token) = (r.namespace.clone(), r.task_token.clone());
@@ -434,10 +439,11 @@ impl Frontend {
         cx: CallContext,
         r: api::RespondActivityTaskCanceledByIdRequest,
     ) -> Result<api::RespondActivityTaskCanceledByIdResponse> {
-        if validate::blob(r.details.as_ref(), self.limits()).is_err() {
+        let oversized = self.oversized(&r.namespace, r.details.as_ref(), DETAILS_TOO_LARGE);
+        if let Some(reason) = oversized {
             let named =
                 failed_by_id(r.namespace, r.workflow_id, r.run_id, r.activity_id, r.identity);
-            self.fail_as_too_large_by_id(&cx, named, DETAILS_TOO_LARGE).await?;
+            self.fail_as_too_large_by_id(&cx, named, &reason).await?;
             return Ok(api::RespondActivityTaskCanceledByIdResponse::default());
         }
         let (name, workflow, activity) =

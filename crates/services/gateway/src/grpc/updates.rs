@@ -109,7 +109,13 @@ impl Frontend {
         self.callback_rules().check_start(&mut start.completion_callbacks)?;
         self.check_time_skipping(start.time_skipping_config.as_mut())?;
         self.check_nexus_context(&mut start.propagated_nexus_serialization_context)?;
-        validate::start(start, cx.now, self.limits(), namespace, self.has_version(namespace))?;
+        validate::start(
+            start,
+            cx.now,
+            &self.limits_of(namespace.id),
+            namespace,
+            self.has_version(namespace),
+        )?;
         if !cron.is_empty() {
             return Err(Error::invalid("CronSchedule is not allowed."));
         }
@@ -163,7 +169,7 @@ impl Frontend {
             return Err(Error::invalid("Update name is not set on request."));
         }
         validate::links(&request.links)?;
-        validate::blob(input.args.as_ref(), self.limits())?;
+        self.check_blob(&r.namespace, input.args.as_ref())?;
         self.callback_rules()
             .check_update(&mut request.completion_callbacks, &request.request_id)?;
         let policy = r.wait_policy.get_or_insert_with(WaitPolicy::default);

@@ -205,7 +205,8 @@ pub(crate) async fn serve(
         sender: services.sender(&request).await,
     };
     let body = async {
-        read((&request, api.urgency(call.method, call.path)), payload, api.body_bytes_max).await
+        let limit = services.frontend.request_bytes_max(api.body_bytes_max, None);
+        read((&request, api.urgency(call.method, call.path)), payload, limit).await
     };
     let answer = api.answer(&call, answer_form, body).await;
     let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

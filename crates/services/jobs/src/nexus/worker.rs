@@ -154,7 +154,9 @@ impl<R: Rpcs + Clone> NexusWorker<R> {
                     let is_suspended = || !self.meta.snapshot().mode_of(namespace).rules().advances;
                     system::start(&self.rpcs, &name, start, time, is_suspended).await
                 } else {
-                    outbound.start(handler, start, &name, self.bytes_max).await
+                    let own = self.meta.snapshot().size_overrides(namespace).payload_bytes;
+                    let bytes_max = own.and_then(|bytes| usize::try_from(bytes).ok());
+                    outbound.start(handler, start, &name, bytes_max.unwrap_or(self.bytes_max)).await
                 }
             }
             Some(Variant::CancelOperation(cancel)) => outbound.cancel(handler, &cancel).await,

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The query by which SDKs tell what a workflow answers to.
-const METADATA: &str = "__temporal_workflow_metadata";
+use everspan_history::METADATA_QUERY as METADATA;
 /// How long a form waits for these names. They are only suggestions.
 const WAIT: Duration = Duration::from_millis(300);
 
@@ -57,12 +57,10 @@ impl CodeMetadata {
 
     /// The current details in Markdown; empty if there are none.
     pub(crate) fn details(&self) -> String {
-        let value = self.value();
-        let details = value["currentDetails"].as_str().or(value["current_details"].as_str());
         payload::decoded_or(
             &self.0,
             PayloadFormat::Details,
-            details.unwrap_or_default().trim().to_owned(),
+            everspan_history::current_details(&self.0),
         )
     }
 }

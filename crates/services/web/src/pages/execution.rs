@@ -51,8 +51,6 @@ const EVERY_CLOSED: Duration = Duration::from_secs(60);
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
 /// Most children that are asked whether they are stuck.
 const CHILDREN_MAX: usize = 10;
-/// The part of the limit of events from which the page warns.
-const NEAR_LIMIT: f64 = 0.9;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let page = |run: RunName, params: web::Query<history::HistoryParameters>, visit: Visit| {
@@ -115,7 +113,7 @@ impl View for Execution {
         let run = RunName { run: execution.run_id, ..self.run.clone() };
         let (length, is_open) = (info.history_length, is_open(info.status()));
         self.details.refresh(visit, &run, &described).await;
-        let seen = match self.seen.take().filter(|seen| seen.run == run) {
+        let mut seen = match self.seen.take().filter(|seen| seen.run == run) {
             Some(seen) if seen.length == length && seen.is_open == is_open => seen,
             known => {
                 let ((first, source), token, earlier) = match known {
@@ -137,6 +135,9 @@ impl View for Execution {
                 Seen { run: run.clone(), is_open, length, first, source, table, selected, token }
             }
         };
+        if let Some(selected) = &mut seen.selected {
+            selected.read_errors(visit, &run).await;
+        }
         let (shared, verdicts, mut waits) = futures::join!(
             reader::lanes(visit, &run, length),
             watch::verdicts(visit, &run, &described),
@@ -326,7 +327,7 @@ impl Shown<'_> {
                         }
                     }
                 }
-                @if may_write && is_here && !has_next && reset::offers_retry(self.described) {
+                @if may_write && is_here && !has_next && reset::offers_retry(self.described, seen.table.latest.first()) {
                     a."button main" href=(self.page("reset")) { "Retry from the point of failure" }
                 }
                 @if self.is_open && may_write {
@@ -391,16 +392,14 @@ impl Shown<'_> {
     }
 
     fn limit(&self, visit: &Visit) -> Markup {
-        let (count, most) = (self.info.history_length, visit.site.options.history_events_max);
+        let (namespace, info) = (&self.run.namespace, self.info);
+        let near = visit.near_limit(namespace, info.history_length, info.history_size_bytes);
         html! {
             div #limit {
-                @if self.is_open && most > 0 && count as f64 > most as f64 * NEAR_LIMIT {
+                @if let Some(near) = near.filter(|_| self.is_open) {
                     p.strip {
                         (Mark::Stuck.silent())
-                        span {
-                            "It has " (text::number(count)) " of " (text::number(most))
-                            " events. It is terminated at the history limit, unless it continues as new"
-                        }
+                        span { "This run " (near.warning()) ". To raise the limit: " code { (near.command(namespace)) } }
                     }
                 }
             }

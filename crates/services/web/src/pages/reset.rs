@@ -46,9 +46,14 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(send)));
 }
 
-/// True if a run failed or timed out, and nobody has reset it yet.
-pub(super) fn offers_retry(run: &DescribeWorkflowExecutionResponse) -> bool {
-    run.workflow_execution_info.as_ref().is_some_and(|info| reset::is_failed(info.status()))
+/// True if a run failed, timed out or exceeded a size limit, and nobody has reset it yet. `last` is its latest event.
+pub(super) fn offers_retry(
+    run: &DescribeWorkflowExecutionResponse,
+    last: Option<&everspan_proto::history::HistoryEvent>,
+) -> bool {
+    let has_failed =
+        run.workflow_execution_info.as_ref().is_some_and(|info| reset::is_failed(info.status()));
+    (has_failed || last.is_some_and(everspan_types::size_limits::is_size_termination))
         && run.workflow_extended_info.as_ref().is_none_or(|info| info.reset_run_id.is_empty())
 }
 
@@ -255,6 +260,9 @@ impl ResetForm<'_> {
                  It gets the same results again, so \
                  change the code first, or go back to an earlier point.",
             )),
+            FailedStep::TooLarge => {
+                Some(Sentence::new("The run exceeded a size limit. Raise that limit first."))
+            }
             FailedStep::TimedOut => {
                 Some(Sentence::new("The workflow's timeout counts from the retry."))
             }

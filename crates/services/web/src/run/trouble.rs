@@ -201,6 +201,7 @@ fn judged(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
         | StuckCause::Deadlock
         | StuckCause::LineStalled
         | StuckCause::RateLimited
+        | StuckCause::NearLimit
         | StuckCause::PlacesHeld => return None,
         StuckCause::CodeFails => {
             // The history may end with an earlier failure than the verdict has.

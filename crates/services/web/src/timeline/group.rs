@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use everspan_history::{RunStep, StepEnd, StepKind};
 use everspan_types::Time;
 
-use super::{LANES_MAX, Timeline};
+use super::{LANES_MAX, Timeline, names::ShortNames};
 use crate::{
     pieces::{
         mark::{Mark, Tone},
@@ -276,19 +276,34 @@ fn stream_row(lanes: &[&RunStep], of: &Timeline<'_>) -> Option<Row> {
 }
 
 fn rows_of(lanes: Vec<&RunStep>, of: &Timeline<'_>) -> (Vec<Row>, usize) {
+    let names = ShortNames::of(&of.lanes.all);
+    // The full name stays in the rest of the line, and so in its tooltip.
+    let shortened = |row: Row, lane: &RunStep| match names.short(lane) {
+        Some(short) => {
+            let what = row
+                .what
+                .strip_prefix(short)
+                .map_or(row.what.clone(), |rest| format!("{}{rest}", lane.kind.name()));
+            Row { name: short.into(), what: format!("{what} · {}", row.name), ..row }
+        }
+        None => row,
+    };
     if lanes.len() <= LANES_MAX {
-        return (lanes.iter().map(|lane| row(lane, of)).collect(), 0);
+        return (lanes.iter().map(|lane| shortened(row(lane, of), lane)).collect(), 0);
     }
-    let mut groups: BTreeMap<(StepKind, &str), Vec<&RunStep>> = BTreeMap::new();
+    let mut groups: BTreeMap<(StepKind, &str, Option<&str>), Vec<&RunStep>> = BTreeMap::new();
     for lane in lanes {
         // Timers have names of their own, so the kind groups them.
         let name = if lane.kind == StepKind::Timer { "" } else { type_or_name(lane) };
-        groups.entry((lane.kind, name)).or_default().push(lane);
+        groups.entry((lane.kind, name, names.short(lane))).or_default().push(lane);
     }
     let mut groups: Vec<Vec<&RunStep>> = groups.into_values().collect();
     groups.sort_by_key(|lanes| lanes.first().map(|lane| lane.first));
     let left_out = groups.len().saturating_sub(LANES_MAX);
-    let rows = groups.iter().take(LANES_MAX).filter_map(|lanes| grouped(lanes, of));
+    let rows = groups
+        .iter()
+        .take(LANES_MAX)
+        .filter_map(|lanes| Some(shortened(grouped(lanes, of)?, lanes.first()?)));
     (rows.collect(), left_out)
 }
 

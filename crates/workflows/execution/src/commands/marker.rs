@@ -19,12 +19,12 @@ pub(super) fn apply(
     let cause = Cause::BadRecordMarkerAttributes;
     check_id(tx, cause, &a.marker_name, "MarkerName", "RecordMarkerCommand")?;
     let size: usize = a.details.values().map(Message::encoded_len).sum();
-    if size > tx.ctx.limits.blob_size_max {
-        return Err(CommandError::too_large(
-            cause,
-            "RecordMarkerCommandAttributes.Details exceeds size limit.",
-        ));
-    }
+    super::check_bytes(
+        tx,
+        size,
+        cause,
+        "RecordMarkerCommandAttributes.Details exceeds size limit.",
+    )?;
     tx.write_with(
         EventType::MarkerRecorded,
         Attributes::MarkerRecordedEventAttributes(MarkerRecordedEventAttributes {

@@ -90,7 +90,7 @@ fn take(tx: &mut Transaction<'_>, message: &Message) -> Result<(), CommandError>
     };
     if any.encoded_len() > tx.ctx.limits.blob_size_max {
         let reason = format!("Message type {full_name} exceeds size limit.");
-        return Err(CommandError::too_large(CAUSE, &reason));
+        super::check_bytes(tx, any.encoded_len(), CAUSE, &reason)?;
     }
     if protocol != PROTOCOL {
         return Err(CommandError::task(CAUSE, format!("unsupported protocol type {protocol}")));

@@ -145,11 +145,12 @@ impl Transaction<'_> {
     }
 
     /// Terminates a run that is too large, and returns the reason.
-    pub(super) fn limit_sizes(&mut self) -> Option<&'static str> {
-        let reason =
+    pub(super) fn limit_sizes(&mut self) -> Option<String> {
+        let (text, exceeded) =
             self.exceeded_limit(0, self.unwritten_bytes()).filter(|_| self.state.is_running())?;
+        let reason = exceeded.message(text, &self.state.info.namespace_name);
         self.abandon_workflow_task();
-        self.write_terminated(reason, None, SERVER_IDENTITY);
+        self.write_terminated(&reason, None, SERVER_IDENTITY);
         Some(reason)
     }
 

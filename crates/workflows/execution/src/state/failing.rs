@@ -35,6 +35,8 @@ pub const LONG_ATTEMPTS: &str = "category=LongAttempt";
 pub const UPDATES: &str = "category=UpdatesBlocked";
 /// The value of schedules that skip starts behind a workflow.
 pub const SKIPS: &str = "category=ScheduleSkips";
+/// The value of runs whose history is near a limit.
+pub const NEAR_LIMIT: &str = "category=NearLimit";
 /// Start of the values that name a type of activity.
 pub const TYPE: &str = "activityType=";
 /// Start of the values that name a Nexus operation.
@@ -136,7 +138,8 @@ impl State {
     }
 
     /// True if the attribute has this value.
-    pub(crate) fn has_problem(&self, value: &str) -> bool {
+    #[must_use]
+    pub fn has_problem(&self, value: &str) -> bool {
         let payload = self.info.search_attributes.indexed_fields.get(ATTRIBUTE);
         let list = payload.and_then(|payload| std::str::from_utf8(&payload.data).ok());
         list.is_some_and(|list| list.contains(&json_string(value)))
@@ -154,9 +157,12 @@ impl State {
         };
         let is_long = |activity: &Activity| long_at(activity).is_some_and(|at| at <= now);
         let matters = |activity| is_long(activity) || self.failing_since(activity).is_some();
+        let is_near_limit =
+            limits.near_limit(self.info.next_event_id - 1, self.info.history_bytes).is_some();
         // A run may have thousands of activities. Most changes look only at those that they touched. A run without a
         // wake-up has just used it up, or has no started attempt.
         if !is_reported
+            && !is_near_limit
             && self.info.wake_at.is_some()
             && self.streaks.is_empty()
             && !self.activities.changed().any(matters)
@@ -189,6 +195,7 @@ impl State {
             let causes = activities.values().chain(operations.values()).chain(&code);
             words.extend(causes.map(|cause| format!("{ERROR}{cause}")));
         }
+        words.extend((is_near_limit && self.is_running()).then(|| NEAR_LIMIT.to_owned()));
         self.set_problems(&words);
         next.map(|at| self.wall_clock(at))
     }

@@ -66,6 +66,9 @@ const ANCESTRY: u8 = 42;
 const DEBOUNCE_GATES: u8 = 43;
 /// Since protocol 14: see [`SPLIT_HEADS`].
 const DETAILS: u8 = 50;
+/// Since protocol 16: see [`everspan_types::wire::ATTEMPT_ERRORS`]. The shard reads and writes them. They sort last, so
+/// that loading a run skips them.
+const ATTEMPT_ERRORS: u8 = 240;
 
 /// A run keeps one row for its head record up to this many changes and bytes. A second row would cost a run with one
 /// activity or one long timer more than it saves.
@@ -238,6 +241,12 @@ impl State {
         vec![CLEAN_CACHES]
     }
 
+    /// Key of the row with the errors of an activity's attempts, within the run.
+    #[must_use]
+    pub fn attempt_errors_row(scheduled_event_id: i64) -> Vec<u8> {
+        row_key(ATTEMPT_ERRORS, &scheduled_event_id.to_be_bytes())
+    }
+
     /// Key of the head record within the run.
     #[must_use]
     pub fn head_row() -> Vec<u8> {
@@ -322,7 +331,7 @@ impl State {
                 ANCESTRY => state.ancestry.load(decode(VERSION, value)?),
                 DEBOUNCE_GATES => state.debounce_gates.load(decode(VERSION, value)?),
                 IMPORT => state.import.load(decode(VERSION, value)?),
-                CLEAN_CACHES => {}
+                CLEAN_CACHES | ATTEMPT_ERRORS => {}
                 _ => return Err(bad()),
             }
         }

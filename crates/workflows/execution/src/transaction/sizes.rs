@@ -6,23 +6,30 @@
 
 use everspan_proto::common::{Memo, Payloads};
 use everspan_proto::failure::Failure;
-use everspan_types::{Error, Limits, Result};
+use everspan_types::{
+    Error, Limits, Result,
+    size_limits::{ExceededSize, SizeKind},
+};
 use prost::Message;
 
 use super::Transaction;
 use crate::state::State;
 
+/// Temporal's text for a limit that a run exceeds, and the figures.
+type ExceededRunSize = (&'static str, ExceededSize);
+
 /// The limit that a history and a state of so many bytes exceed.
-fn exceeded_bytes(limits: &Limits, history: i64, state: usize) -> Option<&'static str> {
-    if history > limits.history_bytes_max {
-        Some("Workflow history size exceeds limit.")
-    } else {
-        (state > limits.state_bytes_max).then_some("Workflow mutable state size exceeds limit.")
+fn exceeded_bytes(limits: &Limits, history: i64, state: usize) -> Option<ExceededRunSize> {
+    let of_state = || ExceededSize::of_payload(state, limits.state_bytes_max);
+    match ExceededSize::of_history(SizeKind::HistoryBytes, history, limits.history_bytes_max) {
+        Some(exceeded) => Some(("Workflow history size exceeds limit.", exceeded)),
+        None => of_state().map(|exceeded| ("Workflow mutable state size exceeds limit.", exceeded)),
     }
 }
 
-fn check_bytes(limits: &Limits, history: i64, state: usize) -> Result<()> {
-    exceeded_bytes(limits, history, state).map_or(Ok(()), |reason| Err(Error::invalid(reason)))
+fn check_bytes(limits: &Limits, namespace: &str, history: i64, state: usize) -> Result<()> {
+    let exceeded = exceeded_bytes(limits, history, state);
+    exceeded.map_or(Ok(()), |(text, size)| Err(Error::invalid(size.message(text, namespace))))
 }
 
 /// Checks the input and the memo of a run that starts later, when no caller waits for a reply.
@@ -31,12 +38,13 @@ fn check_bytes(limits: &Limits, history: i64, state: usize) -> Result<()> {
 /// `INVALID_ARGUMENT` if that run would be too large.
 pub fn check_start_sizes(
     limits: &Limits,
+    namespace: &str,
     input: Option<&Payloads>,
     memo: Option<&Memo>,
 ) -> Result<()> {
     let memo = memo.map_or(0, Message::encoded_len);
     let history = memo + input.map_or(0, Message::encoded_len);
-    check_bytes(limits, i64::try_from(history).unwrap_or(i64::MAX), memo)
+    check_bytes(limits, namespace, i64::try_from(history).unwrap_or(i64::MAX), memo)
 }
 
 impl State {
@@ -45,7 +53,12 @@ impl State {
     /// # Errors
     /// `INVALID_ARGUMENT` if it is too large.
     pub fn check_sizes(&self, limits: &Limits) -> Result<()> {
-        check_bytes(limits, self.info.history_bytes, self.limited_bytes(limits))
+        check_bytes(
+            limits,
+            &self.info.namespace_name,
+            self.info.history_bytes,
+            self.limited_bytes(limits),
+        )
     }
 
     /// The size that counts against the limit of the state. It is exact only near that limit.
@@ -76,7 +89,7 @@ pub(crate) enum SizeCheck {
     /// The end of the change checks them. It has the size of the state before the change.
     Due(usize),
     /// Has the reason to terminate the run, if there is one.
-    Done(Option<&'static str>),
+    Done(Option<ExceededRunSize>),
 }
 
 impl Transaction<'_> {
@@ -89,7 +102,12 @@ impl Transaction<'_> {
         let limits = self.ctx.limits;
         let is_larger =
             matches!(self.size_check, SizeCheck::Due(before) if before > limits.state_bytes_max);
-        check_start_sizes(limits, input, memo.filter(|_| !is_larger))
+        check_start_sizes(
+            limits,
+            &self.state.info.namespace_name,
+            input,
+            memo.filter(|_| !is_larger),
+        )
     }
 
     /// Checks the sizes before a signal is recorded. If it does not fit, the end of the change terminates the run. The
@@ -112,7 +130,7 @@ impl Transaction<'_> {
     }
 
     /// The reason to terminate the run, if its history grows by so many events and bytes.
-    pub(crate) fn exceeded_limit(&self, events: usize, bytes: usize) -> Option<&'static str> {
+    pub(crate) fn exceeded_limit(&self, events: usize, bytes: usize) -> Option<ExceededRunSize> {
         let before = match self.size_check {
             SizeCheck::Due(before) => before,
             SizeCheck::Done(exceeded) => return exceeded,
@@ -121,8 +139,9 @@ impl Transaction<'_> {
         let sum = |size: i64, more: usize| size.saturating_add_unsigned(more as u64);
         // A larger run was imported so, or is older than the limit, or follows such a run.
         let was_within = before <= limits.state_bytes_max && self.first_event_id > 1;
-        if sum(info.next_event_id - 1, events) > limits.history_events_max {
-            Some("Workflow history count exceeds limit.")
+        let (kind, count) = (SizeKind::HistoryEvents, sum(info.next_event_id - 1, events));
+        if let Some(exceeded) = ExceededSize::of_history(kind, count, limits.history_events_max) {
+            Some(("Workflow history count exceeds limit.", exceeded))
         } else {
             let state = if was_within { self.state.limited_bytes(limits) } else { 0 };
             exceeded_bytes(limits, sum(info.history_bytes, bytes), state)

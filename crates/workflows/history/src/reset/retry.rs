@@ -9,7 +9,7 @@ use everspan_proto::{
     history::{HistoryEvent, history_event::Attributes},
     workflow::WorkflowExecutionInfo,
 };
-use everspan_types::STREAM_POLL;
+use everspan_types::{STREAM_POLL, size_limits::is_size_termination};
 
 use super::{ResetBase, ResetEffect, ResetWarning, WarningSubject, ends_with_parent};
 use crate::{
@@ -29,6 +29,8 @@ pub enum FailedStep<'l> {
     /// No step failed, so the workflow's code did.
     Code,
     TimedOut,
+    /// The server terminated the run for the size of its history or of a payload.
+    TooLarge,
 }
 
 /// How to retry a run.
@@ -51,7 +53,7 @@ impl<'l> FailedStep<'l> {
     pub fn step(self) -> Option<&'l RunStep> {
         match self {
             Self::Certain(step) | Self::Likely(step) => Some(step),
-            Self::Code | Self::TimedOut => None,
+            Self::Code | Self::TimedOut | Self::TooLarge => None,
         }
     }
 
@@ -118,8 +120,8 @@ fn best_point(base: &ResetBase<'_>, step: &RunStep) -> Option<i64> {
 }
 
 impl<'l> RetryPlan<'l> {
-    /// Plans the retry of a run that closed with the event `last`. `None` if it neither failed nor timed out, or if
-    /// it has no point to reset to.
+    /// Plans the retry of a run that closed with the event `last`. `None` if it did not fail, time out or exceed a size
+    /// limit, or if it has no point to reset to.
     pub fn new(base: &ResetBase<'l>, last: &HistoryEvent) -> Option<Self> {
         let steps = base.steps;
         let failed = match last.attributes.as_ref()? {
@@ -128,6 +130,7 @@ impl<'l> RetryPlan<'l> {
                 .as_ref()
                 .map_or(FailedStep::Code, |failure| FailedStep::of(steps, failure)),
             Attributes::WorkflowExecutionTimedOutEventAttributes(_) => FailedStep::TimedOut,
+            _ if is_size_termination(last) => FailedStep::TooLarge,
             _ => return None,
         };
         let point = match failed.step() {

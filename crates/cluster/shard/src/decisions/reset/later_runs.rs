@@ -17,8 +17,8 @@ use everspan_proto::{
 use everspan_types::{Error, Result, RunId};
 use everspan_visibility::{Query, Record};
 
-use super::PAGE;
-use crate::{decisions::reset::history_before, run_key::RunKey, store::ShardStore};
+use super::{PAGE, copied_history::CopiedHistory};
+use crate::{run_key::RunKey, store::ShardStore};
 
 /// Most pages of a workflow ID's runs that are searched for those of one chain.
 const PAGES_MAX: usize = 64;
@@ -132,7 +132,8 @@ fn copied_and_own_events(
     store: &ShardStore,
     run: &Info,
 ) -> Result<(Vec<HistoryEvent>, Vec<HistoryEvent>)> {
-    let (rows, events, _) = history_before(store, run.run_id, run.next_event_id)?;
+    let CopiedHistory { rows, events, .. } =
+        CopiedHistory::read(store, run.run_id, run.next_event_id, usize::MAX)?;
     let id = run.run_id.to_string();
     let reset = events.iter().find(|event| match &event.attributes {
         Some(Attributes::WorkflowTaskFailedEventAttributes(a)) => a.new_run_id == id,

@@ -14,6 +14,7 @@ use everspan_types::{
     Error, NamespaceId, Offer, Poller, QueueKey, Result, RunId, Slots, StartedTask, Time,
     concurrency::{GateName, StartRate},
     notification::{NotificationCall, NotificationResponse},
+    run_report::RunReport,
     wire,
 };
 use everspan_visibility as visibility;
@@ -42,6 +43,7 @@ use crate::{
         obstacles::ObstaclesCall,
         replaceable::{ReplaceablePage, ReplaceableQuery},
         requests::RequestQuery,
+        run_report::RunReportQuery,
     },
     summaries::{queue_sums::BacklogSurvey, stuck::StuckFacts},
 };
@@ -72,6 +74,8 @@ macros::shard_requests! {
         /// The keys of the next runs that debounce could replace.
         ReplaceableRuns(ReplaceableQuery) -> ReplaceablePage, Latest,
             since SEVERAL_RATES "cannot count the runs that debounce would replace";
+        /// What the description of a run lacks, if the shard has the run.
+        RunReport(RunReportQuery) -> Option<RunReport>, Latest, since ATTEMPT_ERRORS "keeps no errors of earlier attempts";
     }
 
     // `Name fields -> Variant(Response);` A variant without a type is that of an earlier row.

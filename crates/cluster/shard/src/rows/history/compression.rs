@@ -1,4 +1,4 @@
-//! The two forms in which a change writes a history row. [`super::sealed`] has a third.
+//! Plain and compressed history rows. [`super::sealed`] and [`super::chained`] have the other forms.
 //!
 //! | first byte | rest |
 //! |---|---|
@@ -7,10 +7,7 @@
 //!
 //! No protobuf message begins with `0x02`, so no reader mistakes one form for the other.
 //!
-//! Each result is compressed alone, because a dictionary of earlier results would save little space and cost much more
-//! CPU time.
-//!
-//! A backup receives uncompressed records, and a restore compresses them again. Sealed histories stay sealed.
+//! A backup receives these records uncompressed, and a restore compresses them again. The other forms stay as they are.
 
 use std::cell::RefCell;
 
@@ -29,7 +26,7 @@ const PLAIN_BYTES_MAX: usize = 16 << 20;
 /// A row stays plain unless it shrinks by one part in this many.
 const GAIN_MIN: usize = 8;
 /// On English, level 3 saves 4 % more, for a quarter more time.
-const LEVEL: i32 = 1;
+pub(super) const LEVEL: i32 = 1;
 
 thread_local! {
     // Created at their first use. They grow to about 600 kB and 100 kB, whatever the size of the rows.
@@ -52,12 +49,14 @@ pub(crate) fn compress(row: &[u8]) -> Option<Bytes> {
     if !is_worth_compressing(row) {
         return None;
     }
-    let mut stored = vec![0; row.len() - row.len() / GAIN_MIN];
-    stored[0] = COMPRESSED;
-    let written = COMPRESSOR.with_borrow_mut(|zstd| zstd.compress(&mut stored[1..], row, LEVEL));
-    stored.truncate(1 + written.ok()?);
-    stored.shrink_to_fit();
-    Some(stored.into())
+    Some([&[COMPRESSED][..], &frame(row)?].concat().into())
+}
+
+/// A row as one Zstandard frame. `None` if that gains too little.
+pub(super) fn frame(row: &[u8]) -> Option<Vec<u8>> {
+    let mut frame = Vec::with_capacity(row.len() - row.len() / GAIN_MIN - 1);
+    COMPRESSOR.with_borrow_mut(|zstd| zstd.compress(&mut frame, row, LEVEL)).ok()?;
+    Some(frame)
 }
 
 /// The encoded `History` in a row of either form.
@@ -66,9 +65,15 @@ pub(crate) fn compress(row: &[u8]) -> Option<Bytes> {
 /// If a compressed row is damaged.
 pub(super) fn plain(row: &Bytes) -> Result<Bytes> {
     let Some((&COMPRESSED, frame)) = row.split_first() else { return Ok(row.clone()) };
-    let mut plain = Vec::with_capacity(content_size(frame)?);
+    decompress(frame, &[], PLAIN_BYTES_MAX)
+}
+
+/// The content of a frame that was compressed after `prefix`, which is empty or an encoded `History`.
+pub(super) fn decompress(frame: &[u8], prefix: &[u8], bytes_max: usize) -> Result<Bytes> {
+    let mut plain = Vec::with_capacity(content_size(frame, bytes_max)?);
     // Zstandard checks that the content has the size that the frame names.
-    DECOMPRESSOR.with_borrow_mut(|zstd| zstd.decompress(&mut plain, frame)).map_err(|code| {
+    let read = |zstd: &mut DCtx<'_>| zstd.decompress_using_dict(&mut plain, frame, prefix);
+    DECOMPRESSOR.with_borrow_mut(read).map_err(|code| {
         damaged(&format!("a compressed record: {}", zstd_safe::get_error_name(code)))
     })?;
     Ok(plain.into())
@@ -80,14 +85,14 @@ pub(super) fn plain(row: &Bytes) -> Result<Bytes> {
 /// If the header of a compressed row is damaged.
 pub(super) fn plain_len(row: &[u8]) -> Result<usize> {
     match row.split_first() {
-        Some((&COMPRESSED, frame)) => content_size(frame),
+        Some((&COMPRESSED, frame)) => content_size(frame, PLAIN_BYTES_MAX),
         _ => Ok(row.len()),
     }
 }
 
-fn content_size(frame: &[u8]) -> Result<usize> {
+pub(super) fn content_size(frame: &[u8], bytes_max: usize) -> Result<usize> {
     let size = zstd_safe::get_frame_content_size(frame).ok().flatten();
     size.and_then(|size| usize::try_from(size).ok())
-        .filter(|size| (1..=PLAIN_BYTES_MAX).contains(size))
+        .filter(|size| (1..=bytes_max).contains(size))
         .ok_or_else(|| damaged("a compressed record: its size is missing or out of range"))
 }

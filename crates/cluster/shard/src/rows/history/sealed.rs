@@ -53,7 +53,7 @@ pub(crate) fn unseal(row: &Bytes) -> Result<Vec<Bytes>> {
         .ok_or_else(|| damaged("a sealed record: its lengths are invalid"))
 }
 
-/// The encoded `History` in a row of any form.
+/// The encoded `History` in a row that is not chained.
 pub(crate) fn plain(row: &Bytes) -> Result<Bytes> {
     match SealedRow::of(row)? {
         Some(sealed) => compression::plain(&sealed.events),
@@ -62,7 +62,7 @@ pub(crate) fn plain(row: &Bytes) -> Result<Bytes> {
 }
 
 /// The length of [`plain`]'s result, without decompressing the row.
-pub(crate) fn plain_len(row: &[u8]) -> Result<usize> {
+pub(super) fn plain_len(row: &[u8]) -> Result<usize> {
     match SealedRow::of(row)? {
         Some(sealed) => compression::plain_len(&sealed.events),
         None => compression::plain_len(row),

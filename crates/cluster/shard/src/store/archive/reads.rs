@@ -131,15 +131,17 @@ impl ShardStore {
     fn history_rows(&self, run: RunId, first_event_id: i64) -> Result<HistoryRows> {
         let mut next = Some(Bytes::from(keys::history(run, first_event_id)));
         let (end, mut rows, mut bytes) = (keys::past(&keys::histories(run)), Vec::new(), 0);
+        let mut reader = history::reader(&self.table, &[], run);
         while let Some(start) = next {
             let part = self.scan_part(&start, &end, HISTORY_ROWS)?;
             for (key, row) in part.rows {
+                let first = keys::first_event(&key).ok_or_else(bad_key)?;
                 if bytes >= PAGE_BYTES {
-                    let first = keys::first_event(&key).ok_or_else(bad_key)?;
                     return Ok(HistoryRows { rows, next_event_id: Some(first) });
                 }
                 bytes += history::plain_len(&row)?;
-                rows.push(row);
+                // The receiver decompresses the other forms, but has no bases.
+                rows.push(if history::is_chained(&row) { reader.plain(first, &row)? } else { row });
             }
             next = part.next;
         }

@@ -1,4 +1,4 @@
-//! Why a described run is stuck. The server decides, as it does for `everspan stuck`.
+//! Why a described run is stuck, and what else only Everspan reports of it. The server decides, as it does for `everspan stuck`.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use everspan_types::{remedy::RemedyCommands, stuck::rough};
 use tonic::Code;
 
 use crate::{
+    plural::counted,
     stuck,
     workflow::{
         error::{Result, WorkflowError},
@@ -39,8 +40,33 @@ impl RunCauses {
         }
     }
 
-    /// Adds nothing for a healthy run, whose JSON equals that of `temporal`.
+    /// Only the errors of earlier attempts. A closed run is not stuck, so a failed check does not matter.
+    pub(super) async fn of_closed(session: &Session<'_>, run: &WorkflowExecution) -> Self {
+        let attempt_errors = Self::find(session, run).await.found.attempt_errors;
+        Self {
+            found: StuckExecutions { attempt_errors, ..Default::default() },
+            error: String::new(),
+        }
+    }
+
+    pub(super) fn is_stuck(&self) -> bool {
+        !self.found.groups.is_empty()
+    }
+
+    /// Empty if the run is not stuck.
+    pub(super) fn first_cause(&self) -> String {
+        self.found.groups.first().map(|group| group.message.clone()).unwrap_or_default()
+    }
+
+    /// Adds nothing for a healthy run without retries, whose JSON equals that of `temporal`.
     pub(super) fn add_to(&self, mut object: JsonObject) -> Result<JsonObject> {
+        if !self.found.attempt_errors.is_empty() {
+            object =
+                object.json("attemptErrors", &serde_json::to_string(&self.found.attempt_errors)?);
+        }
+        if !self.found.warnings.is_empty() {
+            object = object.json("warnings", &serde_json::to_string(&self.found.warnings)?);
+        }
         if !self.found.groups.is_empty() {
             object = object.json("stuck", &serde_json::to_string(&self.found.groups)?);
         }
@@ -48,7 +74,41 @@ impl RunCauses {
     }
 
     pub(super) fn print(&self, session: &Session<'_>, workflow_id: &str) -> Result<()> {
-        let StuckExecutions { groups, delays, .. } = &self.found;
+        let StuckExecutions { groups, delays, warnings, timers, attempt_errors, .. } = &self.found;
+        let (out, time) = (&session.out, |text: &str| session.out.time(text.parse().ok()));
+        for timer in timers {
+            let fields = [
+                ("Timer ID", timer.timer_id.clone()),
+                ("Summary", timer.summary.clone()),
+                ("Fires", time(&timer.fire_time)),
+            ];
+            out.next_card("Pending timer", &fields)?;
+        }
+        for errors in attempt_errors.chunk_by(|a, b| a.scheduled_event_id == b.scheduled_event_id) {
+            let mut fields = Vec::new();
+            for error in errors {
+                let worker = if error.worker.is_empty() {
+                    String::new()
+                } else {
+                    format!(" on {}", error.worker)
+                };
+                let text = format!("{}\n{}{worker}", error.message, time(&error.time));
+                fields.push((format!("Attempt {}", error.attempt), text));
+                if error.omitted_after > 0 {
+                    fields.push(("Not kept".into(), counted(error.omitted_after, "error")));
+                }
+            }
+            let title = format!(
+                "Earlier attempts of activity {} ({})",
+                errors[0].activity_id, errors[0].activity_type
+            );
+            let fields: Vec<_> =
+                fields.iter().map(|(name, text)| (name.as_str(), text.clone())).collect();
+            out.next_card(&title, &fields)?;
+        }
+        for warning in warnings {
+            out.next_card("Warning", &[("History", warning.detail.replacen("has", "It has", 1))])?;
+        }
         let commands = RemedyCommands::for_workflow(&session.namespace(), workflow_id)
             .with_server_flags(&session.address_flag());
         for (title, groups) in [("Stuck", groups), ("Delayed", delays)] {

@@ -3,13 +3,23 @@
 use std::collections::HashMap;
 
 use everspan_history::reset::{self, FailedStep, ResetBase, RetryPlan};
-use everspan_proto::{common::WorkflowExecution, workflowservice as api};
-use everspan_types::{failure::FailureRecord, reset_guard};
+use everspan_proto::{
+    common::WorkflowExecution, enums::WorkflowExecutionStatus, workflowservice as api,
+};
+use everspan_types::{failure::FailureRecord, reset_guard, size_limits::is_size_termination};
 
 use super::entry::{RetryEntry, RetryStatus};
 use crate::workflow::{error::Result, history, session::Session};
 
-pub(super) const FILTER: &str = "(ExecutionStatus = 'Failed' OR ExecutionStatus = 'TimedOut')";
+/// The runs that a filter may retry. Most terminations were wanted, so those count only if the filter names them.
+pub(super) fn statuses(filter: &str) -> &'static str {
+    match filter.contains("Terminated") {
+        true => {
+            "(ExecutionStatus = 'Failed' OR ExecutionStatus = 'TimedOut' OR ExecutionStatus = 'Terminated')"
+        }
+        false => "(ExecutionStatus = 'Failed' OR ExecutionStatus = 'TimedOut')",
+    }
+}
 
 /// A reset would terminate a later run.
 async fn is_latest(session: &Session<'_>, run: &WorkflowExecution) -> Result<bool> {
@@ -26,7 +36,10 @@ pub(super) async fn plan(
     let info = described.workflow_execution_info.unwrap_or_default();
     let run = info.execution.as_ref().unwrap_or(run);
     let was_reset = described.workflow_extended_info.is_some_and(|i| !i.reset_run_id.is_empty());
-    if !reset::is_failed(info.status()) || was_reset || !is_latest(session, run).await? {
+    let has_failed = reset::is_failed(info.status())
+        || (info.status() == WorkflowExecutionStatus::Terminated
+            && is_size_termination(&history::close_event(session, run).await?));
+    if !has_failed || was_reset || !is_latest(session, run).await? {
         return Ok(None);
     }
     let (steps, last) = history::steps(session, run).await?;

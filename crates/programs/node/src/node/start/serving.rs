@@ -27,7 +27,7 @@ use crate::{
 impl StartContext<'_> {
     /// The web page.
     fn page(&self, peers: Peers, has_faults: bool) -> HttpRoutes {
-        let Config { cluster, http, limits, .. } = self.config;
+        let Config { cluster, http, .. } = self.config;
         let nodes =
             self.parts.page.get_or_init(|| PageNodes::new(peers, self.ports.provider.clone()));
         everspan_web::routes(PageOptions {
@@ -40,7 +40,6 @@ impl StartContext<'_> {
             public_url: http.public_url.get().cloned(),
             provider: self.ports.provider.clone(),
             nodes: nodes.clone(),
-            history_events_max: limits.history_events_max,
             form_bytes_max: http.body_bytes_max,
             has_faults,
         })

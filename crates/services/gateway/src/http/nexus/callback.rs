@@ -33,7 +33,9 @@ use everspan_proto::{
 };
 use everspan_rpcs::CallerIdentity;
 use everspan_shard::call::{Request, ShardCall};
-use everspan_types::{CallbackToken, Error, OWN_NAMESPACE, RunId, Time, rpc::Request as _};
+use everspan_types::{
+    CallbackToken, Error, OWN_NAMESPACE, RunId, Time, rpc::Request as _, size_limits::ExceededSize,
+};
 use http::HeaderMap;
 use tonic::Code;
 use uuid::Uuid;
@@ -66,7 +68,8 @@ pub(crate) async fn callback(
     let completing = async {
         // Without a valid token, the body is not read.
         let token = admit(&frontend, namespace.as_deref(), &header, &mut entry)?;
-        let body = read_body((&request, Urgency::FinishesWork), body, limit.0).await?;
+        let limit = frontend.request_bytes_max(limit.0, namespace.as_deref());
+        let body = read_body((&request, Urgency::FinishesWork), body, limit).await?;
         complete(&frontend, token, &header, body).await.map_err(NexusError::from)
     };
     // Charge it like a completion from the cluster's own workers.
@@ -114,7 +117,8 @@ async fn complete(
     header: &HeaderMap,
     body: Bytes,
 ) -> Result<(), Failure> {
-    let completion = completion(header, body, &token, frontend.limits().blob_size_max)?;
+    let bytes_max = frontend.limits_of(token.namespace).blob_size_max;
+    let completion = completion(header, body, &token, bytes_max)?;
     let message = Message {
         namespace: token.namespace,
         workflow_id: token.workflow_id.clone(),
@@ -175,8 +179,9 @@ fn completion(
     let (event_type, attributes) = match state {
         "succeeded" => {
             let result = content::read(header, body).map_err(|_| bad("invalid result content"))?;
-            if prost::Message::encoded_len(&result) > bytes_max {
-                return Err(bad("result exceeds size limit"));
+            let bytes = prost::Message::encoded_len(&result);
+            if let Some(exceeded) = ExceededSize::of_payload(bytes, bytes_max) {
+                return Err(bad(exceeded.message("result exceeds size limit", "NAME")));
             }
             let attributes = WorkflowExecutionCompletedEventAttributes {
                 result: Some(Payloads { payloads: vec![result] }),

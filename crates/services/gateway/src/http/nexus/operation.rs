@@ -93,7 +93,8 @@ pub(crate) async fn operation(
         let namespace = frontend.meta().snapshot().by_id.get(&called.queue.namespace).cloned();
         let gone = || handler_error("NOT_FOUND", "namespace not found");
         frontend.charge(&*namespace.ok_or_else(gone)?).map_err(|e| failure_of(&e))?;
-        let body = read_body((&request, Urgency::Normal), body, limit.0).await?;
+        let limit = frontend.request_bytes_max(limit.0, None);
+        let body = read_body((&request, Urgency::Normal), body, limit).await?;
         let (for_worker, time) =
             worker_request(&called, &header, request.query_string(), body, &frontend)?;
         let route = CallRoute {
@@ -240,8 +241,10 @@ fn worker_request(
         })
     } else {
         let payload = content::read(header, body).map_err(|_| bad("invalid input"))?;
-        if payload.encoded_len() > frontend.limits().blob_size_max {
-            return Err(bad("input exceeds size limit"));
+        let limits = frontend.limits_of(called.queue.namespace);
+        if let Some(exceeded) = limits.exceeded_payload(payload.encoded_len()) {
+            // The caller of an endpoint must not learn its namespace.
+            return Err(bad(exceeded.message("input exceeds size limit", "NAME")));
         }
         let request_id = match get(header, REQUEST_ID) {
             "" => Uuid::new_v4().to_string(),

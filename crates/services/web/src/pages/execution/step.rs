@@ -2,7 +2,7 @@
 
 use everspan_history::{RunStep, RunSteps, StepEnd, StepKind};
 use everspan_proto::history::HistoryEvent;
-use everspan_types::Time;
+use everspan_types::{Time, run_report::ActivityErrors};
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -23,6 +23,7 @@ use crate::{
 pub(super) struct SelectedStep {
     pub(super) step: RunStep,
     events: Vec<HistoryEvent>,
+    errors: Option<ActivityErrors>,
 }
 
 impl SelectedStep {
@@ -43,7 +44,38 @@ impl SelectedStep {
                 events.extend(reader::range(visit, run, id, id).await?);
             }
         }
-        Ok(Some(Self { step, events }))
+        Ok(Some(Self { step, events, errors: None }))
+    }
+
+    /// Reads the errors of an activity's earlier attempts, which add no events.
+    pub(super) async fn read_errors(&mut self, visit: &Visit, run: &RunName) {
+        if self.step.kind == StepKind::Activity && (self.step.is_open() || self.errors.is_none()) {
+            self.errors =
+                visit.activity_errors(&run.namespace, (&run.id, &run.run), self.step.first).await;
+        }
+    }
+
+    fn earlier_attempts(&self, now: Time) -> Markup {
+        let Some(errors) = &self.errors else { return html! {} };
+        html! {
+            div.attempts {
+                header { h2 { "Earlier attempts" } }
+                ol {
+                    @for (n, error) in errors.kept.iter().enumerate() {
+                        li {
+                            p.fail { (error.message) }
+                            p."soft small" {
+                                "Attempt " (text::number(error.attempt)) " · " (time::exact(error.time, now))
+                                @if !error.worker.is_empty() { " · " (error.worker) }
+                            }
+                        }
+                        @if n == 0 && errors.omitted > 0 {
+                            li."soft small" { (text::number(errors.omitted)) " more, not kept" }
+                        }
+                    }
+                }
+            }
+        }
     }
 
     pub(super) fn draw(&self, shown: &Shown<'_>, lanes: &RunSteps, now: Time) -> Markup {
@@ -69,6 +101,7 @@ impl SelectedStep {
             } @else if let Some(error) = details.retried_failure {
                 (pane::failure("Last error", &failure::whole(error)))
             }
+            (self.earlier_attempts(now))
             @if !details.options.is_empty() { p."soft small" { (text::capital(&details.options.join(" · "))) } }
         }
     }

@@ -63,6 +63,11 @@ pub(super) fn table(limits: &NamespaceLimits) -> Markup {
         BYTES => Some((text::size(limits.stored_bytes), limits.stored_bytes)),
         _ => None,
     };
+    let sizes = [
+        ("Size of a payload", own.payload_bytes.map(everspan_types::amount::exact_size)),
+        ("History of a run", own.history_bytes.map(everspan_types::amount::exact_size)),
+        ("Events of a run", own.history_events.map(text::number)),
+    ];
     html! {
         table.list #limits {
             thead {
@@ -83,6 +88,11 @@ pub(super) fn table(limits: &NamespaceLimits) -> Markup {
                         td."sub soft" {
                             @if field(&mut own).is_some() { "This namespace" } @else { "The configuration" }
                         }
+                    }
+                }
+                @for (label, limit) in sizes {
+                    @if let Some(limit) = limit {
+                        tr { td.lead { (label) } td."n end" {} td."n up" { (limit) } td."sub soft" { "This namespace" } }
                     }
                 }
             }

@@ -38,11 +38,10 @@ pub fn prepare(r: &mut StartNexusOperationExecutionRequest, limits: &Limits) -> 
         start_to_close: timeout(r.start_to_close_timeout, "start_to_close_timeout")?,
     };
     let size = r.input.as_ref().map_or(0, Message::encoded_len);
-    if size > limits.blob_size_max {
-        return Err(Error::invalid(format!(
-            "input exceeds size limit. Length={size} Limit={}",
-            limits.blob_size_max
-        )));
+    if let Some(exceeded) = limits.exceeded_payload(size) {
+        let text =
+            format!("input exceeds size limit. Length={size} Limit={}", limits.blob_size_max);
+        return Err(Error::invalid(exceeded.message(&text, &r.namespace)));
     }
     r.nexus_header = header(&r.nexus_header).map_err(|what| {
         Error::invalid(match what {

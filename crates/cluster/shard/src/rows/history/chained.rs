@@ -1,0 +1,235 @@
+//! Chained rows: large rows, compressed with an earlier row of the same run as a Zstandard prefix. An AI agent sends its
+//! whole conversation with each model call, so each such row mostly repeats the one before it.
+//!
+//! Similar rows are numbered from 0, which has no base. The base of row `n` is `n` without its last nonzero digit in
+//! radix 4, as in Subversion's skip-deltas. So most bases are recent, and a read needs at most five of them.
+//!
+//! A row names its base by event ID and depends only on the base's events. So a copy of a history stays readable under
+//! another run ID, and the base may have any stored form.
+
+use bytes::Bytes;
+use everspan_types::{Result, Time, decode, encode};
+use memchr::memmem;
+use serde::{Deserialize, Serialize};
+use zstd::zstd_safe::{CCtx, CParameter};
+
+use super::{EVENT_TAG, compression, damaged, decode_event, events_in, sealed};
+
+/// The first byte of a chained row, which no other form has.
+const CHAINED: u8 = 4;
+/// Smallest row that is chained, in bytes.
+pub(crate) const CHAINED_BYTES_MIN: usize = 8 << 10;
+/// Largest such row. It bounds what a damaged row can allocate, so it must never shrink.
+const CHAINED_BYTES_MAX: usize = 128 << 20;
+const RADIX: u16 = 4;
+/// Rows in one series. The next one has no base again.
+const SERIES_MAX: u16 = RADIX.pow(5);
+/// Largest row that a [`RowReader`] keeps for the rows after it.
+const CACHED_BYTES_MAX: usize = 2 << 20;
+/// A base must contain half of so many samples of a row.
+const SAMPLES: usize = 8;
+const SAMPLE_BYTES: usize = 48;
+/// Earlier rows that are compared with a new one. One that has no base itself counts twice, since unrelated payloads
+/// look like that.
+const COMPARISONS_MAX: usize = 4;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct ChainedRow {
+    /// The first event ID of the prefix's row.
+    base: Option<i64>,
+    /// The position in its series.
+    number: u16,
+    /// Lets a restore find changed runs without their bases.
+    pub(super) last_event_time: Option<Time>,
+    frame: Bytes,
+}
+
+impl ChainedRow {
+    /// None for a row of another form.
+    pub(super) fn of(row: &[u8]) -> Result<Option<Self>> {
+        let chained = is_chained(row).then(|| decode(CHAINED, row));
+        chained.transpose().map_err(|e| damaged(&format!("a chained record: {e}")))
+    }
+
+    pub(super) fn plain_len(&self) -> Result<usize> {
+        compression::content_size(&self.frame, CHAINED_BYTES_MAX)
+    }
+}
+
+pub(crate) fn is_chained(row: &[u8]) -> bool {
+    row.first() == Some(&CHAINED)
+}
+
+/// Decompresses rows of one run, in any form.
+pub(crate) struct RowReader<F> {
+    /// Returns the stored row that begins with an event.
+    stored: F,
+    /// The last chained row and its bases, plain, by ascending event ID.
+    recent: Vec<(i64, Bytes)>,
+}
+
+impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
+    pub(crate) fn new(stored: F) -> Self {
+        Self { stored, recent: Vec::new() }
+    }
+
+    /// The encoded `History` in the row that begins with event `first`.
+    pub(crate) fn plain(&mut self, first: i64, row: &Bytes) -> Result<Bytes> {
+        if !is_chained(row) {
+            return sealed::plain(row);
+        }
+        let (mut id, mut row, mut frames) = (first, row.clone(), Vec::new());
+        let mut plain = loop {
+            let Some(chained) = ChainedRow::of(&row)? else {
+                let plain = sealed::plain(&row)?;
+                self.recent.clear();
+                self.remember(id, &plain);
+                break plain;
+            };
+            frames.push((id, chained.frame));
+            let Some(base) = chained.base else {
+                self.recent.clear();
+                break Bytes::new();
+            };
+            if let Some(at) = self.recent.iter().position(|(known, _)| *known == base) {
+                self.recent.truncate(at + 1);
+                break self.recent[at].1.clone();
+            }
+            (id, row) = (base, self.base_row(id, base)?);
+        };
+        for (id, frame) in frames.into_iter().rev() {
+            plain = compression::decompress(&frame, &plain, CHAINED_BYTES_MAX)?;
+            self.remember(id, &plain);
+        }
+        Ok(plain)
+    }
+
+    fn remember(&mut self, id: i64, plain: &Bytes) {
+        if plain.len() <= CACHED_BYTES_MAX {
+            self.recent.push((id, plain.clone()));
+        }
+    }
+
+    fn base_row(&self, id: i64, base: i64) -> Result<Bytes> {
+        let row = if base < id { (self.stored)(base)? } else { None };
+        row.ok_or_else(|| damaged(&format!("event {id} needs event {base}, which is missing")))
+    }
+
+    /// The chained form of a plain row. `earlier` are the run's stored rows, newest first. None if the row should stay
+    /// as it is, such as one of encrypted payloads.
+    pub(crate) fn chain(
+        &mut self,
+        row: &Bytes,
+        earlier: impl Iterator<Item = (i64, Bytes)>,
+    ) -> Option<Bytes> {
+        let is_large = (CHAINED_BYTES_MIN..=CHAINED_BYTES_MAX).contains(&row.len());
+        if !is_large || row[0] != EVENT_TAG || looks_random(row) {
+            return None;
+        }
+        let (_, last) = events_in(0, row).last()?.ok()?;
+        let last_event_time = decode_event(last).ok()?.event_time.as_ref().map(Time::from_proto);
+        let (base, number, frame) = match self.find_base(row, earlier) {
+            Some((base, number, prefix)) => (Some(base), number, compress_after(&prefix, row)?),
+            None => (None, 0, compression::frame(row)?),
+        };
+        let frame = frame.into();
+        Some(encode(CHAINED, &ChainedRow { base, number, last_event_time, frame }).into())
+    }
+
+    /// The base's event ID, the new row's number, and the base's plain bytes.
+    fn find_base(
+        &mut self,
+        row: &[u8],
+        earlier: impl Iterator<Item = (i64, Bytes)>,
+    ) -> Option<(i64, u16, Bytes)> {
+        let (similar_size, mut comparisons) = (row.len() / 2..=row.len() * 2, 0);
+        for (id, previous) in earlier {
+            if !similar_size.contains(&super::plain_len(&previous).ok()?) {
+                continue;
+            }
+            let number = ChainedRow::of(&previous).ok()?.map_or(0, |row| row.number) + 1;
+            if number >= SERIES_MAX {
+                return None;
+            }
+            let (base, stored) = self.ancestor(id, previous, base_number(number)).ok()?;
+            let prefix = self.plain(base, &stored).ok()?;
+            if mostly_repeats(row, &prefix) {
+                return Some((base, number, prefix));
+            }
+            comparisons += if number == 1 { 2 } else { 1 };
+            if comparisons >= COMPARISONS_MAX {
+                break;
+            }
+        }
+        None
+    }
+
+    /// A row or its nearest base that has at most this number.
+    fn ancestor(&self, mut id: i64, mut row: Bytes, wanted: u16) -> Result<(i64, Bytes)> {
+        while let Some(ChainedRow { base: Some(base), number, .. }) = ChainedRow::of(&row)?
+            && number > wanted
+        {
+            (id, row) = (base, self.base_row(id, base)?);
+        }
+        Ok((id, row))
+    }
+}
+
+/// `number`, which is positive, without its last nonzero digit.
+fn base_number(number: u16) -> u16 {
+    let unit = RADIX.pow(number.trailing_zeros() / RADIX.ilog2() + 1);
+    number - number % unit
+}
+
+/// `count` evenly spaced parts of a row.
+fn samples(row: &[u8], count: usize, bytes: usize) -> impl Iterator<Item = &[u8]> {
+    (0..count).map(move |n| &row[row.len() * (2 * n + 1) / (2 * count)..][..bytes])
+}
+
+fn mostly_repeats(row: &[u8], prefix: &[u8]) -> bool {
+    let samples = samples(row, SAMPLES, SAMPLE_BYTES);
+    samples.filter(|sample| memmem::find(prefix, sample).is_none()).nth(SAMPLES / 2).is_none()
+}
+
+/// 512 random bytes have about 220 different values, and text has fewer than 100.
+fn looks_random(row: &[u8]) -> bool {
+    samples(row, 4, 512).all(|sample| {
+        let mut seen = [false; 256];
+        sample.iter().for_each(|byte| seen[usize::from(*byte)] = true);
+        seen.iter().filter(|is_seen| **is_seen).count() > 190
+    })
+}
+
+fn compress_after(prefix: &[u8], row: &[u8]) -> Option<Vec<u8>> {
+    let mut zstd = CCtx::try_create()?;
+    for parameter in [
+        CParameter::CompressionLevel(compression::LEVEL),
+        CParameter::WindowLog((prefix.len() + row.len()).ilog2() + 1),
+        // The level's own tables cover only the end of a long prefix.
+        CParameter::EnableLongDistanceMatching(true),
+        // Detects a wrong base.
+        CParameter::ChecksumFlag(true),
+    ] {
+        zstd.set_parameter(parameter).ok()?;
+    }
+    zstd.ref_prefix(prefix).ok()?;
+    let mut frame = Vec::with_capacity(row.len());
+    zstd.compress2(&mut frame, row).ok()?;
+    Some(frame)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter::successors;
+
+    use super::*;
+
+    #[test]
+    fn a_row_has_at_most_five_bases_and_the_next_row_needs_one_of_them() {
+        let chain = |n| successors(Some(n), |n| (*n > 0).then(|| base_number(*n)));
+        for number in 1..SERIES_MAX {
+            assert!(chain(number).count() <= 6, "{number}");
+            assert!(chain(number - 1).any(|n| n == base_number(number)), "{number}");
+        }
+    }
+}

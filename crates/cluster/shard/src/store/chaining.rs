@@ -1,0 +1,74 @@
+//! Chains the large history rows of a change to similar earlier ones. Keeps no state between changes, so it works as well
+//! after a restart or a long wait.
+
+use bytes::Bytes;
+use everspan_storage::Batch;
+use everspan_types::{RunId, panics::FatalSection, wire::CHAINED_HISTORIES};
+
+use crate::{
+    rows::{history, keys},
+    store::ShardStore,
+};
+
+/// Stored rows that the search for a base reads. Each batch of streamed tokens adds three.
+const SEARCHED_ROWS_MAX: usize = 4_096;
+/// It ends at this many times the new row's size, plus [`SEARCHED_BYTES_MIN`].
+const SEARCHED_SIZES_MAX: usize = 4;
+const SEARCHED_BYTES_MIN: usize = 2 << 20;
+
+impl ShardStore {
+    /// Notes that the current decision adds so many bytes to a run's history. A restore does not call this, so its
+    /// rows stay those of the backup.
+    pub fn chain_later(&mut self, run: RunId, bytes: usize) {
+        if bytes >= history::CHAINED_BYTES_MIN
+            && !self.runs_to_chain.contains(&run)
+            && self.view.protocol() >= CHAINED_HISTORIES
+        {
+            let _fatal = FatalSection::changing();
+            self.runs_to_chain.push(run);
+        }
+    }
+
+    /// Chains the large rows that a finished decision adds.
+    pub(crate) fn chain_histories(&mut self, batch: &mut Batch) {
+        while let Some(run) = self.runs_to_chain.pop() {
+            for at in 0..batch.ops.len() {
+                if let Some(chained) = self.chained(run, &batch.ops[..=at]) {
+                    batch.ops[at].1 = Some(chained);
+                }
+            }
+        }
+    }
+
+    /// The chained form of the last of these rows, if it is a large one of this run.
+    fn chained(&self, run: RunId, rows: &[(Bytes, Option<Bytes>)]) -> Option<Bytes> {
+        let ((key, row), pending) = rows.split_last()?;
+        let row = row.as_ref().filter(|row| row.len() >= history::CHAINED_BYTES_MIN)?;
+        let start = keys::histories(run);
+        if !key.starts_with(&start) || !self.view.may_compress() {
+            return None;
+        }
+        let added =
+            pending.iter().rev().filter(|(other, _)| other.starts_with(&start) && other < key);
+        let added = added.filter_map(|(key, row)| Some((key.clone(), row.clone()?)));
+        let mut unread = SEARCHED_SIZES_MAX * row.len() + SEARCHED_BYTES_MIN;
+        let earlier = added.chain(self.rows_before(&start, key.clone())).take(SEARCHED_ROWS_MAX);
+        let earlier = earlier.map_while(|(key, row)| {
+            unread = unread.checked_sub(row.len())?;
+            Some((keys::first_event(&key)?, row))
+        });
+        history::reader(&self.table, pending, run).chain(row, earlier)
+    }
+
+    /// Rows in descending order, up to the first one that cannot be read.
+    fn rows_before(&self, start: &[u8], mut end: Bytes) -> impl Iterator<Item = (Bytes, Bytes)> {
+        // The base is usually among the last few.
+        let limits = std::iter::once(8).chain(std::iter::repeat(128));
+        let pages = limits.map_while(move |limit| {
+            let rows = self.table.scan_last_part(start, &end, limit).ok()?;
+            end = rows.last()?.0.clone();
+            Some(rows)
+        });
+        pages.flatten()
+    }
+}

@@ -1,0 +1,179 @@
+//! Large history rows that are compressed against earlier ones.
+
+#![allow(clippy::unwrap_used)]
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use everspan_proto::{
+    common::Payload,
+    history::{History, HistoryEvent},
+    sdk::UserMetadata,
+};
+use everspan_shard::{PlainView, Shard, ShardMap, unpacked};
+use everspan_storage::{Batch, MemStore, Table};
+use everspan_types::{
+    Limits, RunId, ShardId, golden::RecordKind, splitmix::mix, wire::CHAINED_HISTORIES,
+};
+use prost::Message;
+use uuid::Uuid;
+
+const RUN: RunId = RunId(Uuid::from_u128(2));
+
+fn key(first_event_id: i64) -> Bytes {
+    [&b"h"[..], RUN.0.as_bytes(), &first_event_id.to_be_bytes()].concat().into()
+}
+
+/// Random bytes with so many different values.
+fn data(seed: u64, bytes: usize, values: u64) -> Vec<u8> {
+    let byte = |n: usize| u8::try_from(mix((seed << 32) + n as u64) % values).unwrap();
+    (0..bytes).map(byte).collect()
+}
+
+/// It compresses to half alone.
+fn text(seed: u64, bytes: usize) -> Vec<u8> {
+    data(seed, bytes, 16)
+}
+
+/// A run with one event in each row.
+struct Written {
+    shard: Shard,
+    events: Vec<HistoryEvent>,
+    rows: BTreeMap<Bytes, Bytes>,
+}
+
+impl Written {
+    fn new(protocol: u8) -> Self {
+        let table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
+        let shard =
+            Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1));
+        let shard = shard.with_view(PlainView::speaking(move || protocol));
+        Self { shard, events: Vec::new(), rows: BTreeMap::new() }
+    }
+
+    /// Adds one change. Returns its stored size.
+    fn add(&mut self, payloads: &[&[u8]]) -> usize {
+        let mut batch = Batch::default();
+        for data in payloads {
+            let event_id = i64::try_from(self.events.len()).unwrap() + 1;
+            let summary = Some(Payload { data: data.to_vec().into(), ..Payload::default() });
+            let user_metadata = Some(UserMetadata { summary, details: None });
+            self.events.push(HistoryEvent { event_id, user_metadata, ..HistoryEvent::default() });
+            let events = self.events.last().cloned().into_iter().collect();
+            batch.put(key(event_id), History { events }.encode_to_vec());
+            self.shard.store.chain_later(RUN, data.len());
+        }
+        self.shard.finish(&mut batch);
+        let rows = batch.ops.iter().filter(|(key, _)| key.starts_with(b"h"));
+        let rows: Vec<_> = rows.map(|(key, row)| (key.clone(), row.clone().unwrap())).collect();
+        self.shard.store.table.apply(self.events.len() as u64, batch);
+        self.rows.extend(rows.iter().cloned());
+        rows.iter().map(|(_, row)| row.len()).sum()
+    }
+
+    /// Checks a read from each event, and returns how many times smaller the stored history is.
+    fn check(&self) -> usize {
+        for (at, event) in self.events.iter().enumerate() {
+            let page = self.shard.store.events(RUN, event.event_id..i64::MAX, 6).unwrap();
+            assert!(
+                !page.is_empty() && self.events[at..].starts_with(&page),
+                "event {}",
+                event.event_id
+            );
+        }
+        let plain: usize = self.events.iter().map(Message::encoded_len).sum();
+        plain / self.rows.values().map(Bytes::len).sum::<usize>()
+    }
+}
+
+#[test]
+fn a_growing_conversation_takes_a_twentieth_among_tool_results_and_signals() {
+    let (mut run, mut conversation) = (Written::new(CHAINED_HISTORIES), text(0, 200_000));
+    for call in 1..=80 {
+        run.add(&[&conversation]);
+        let result = text(call, if call % 10 == 0 { 12_000 } else { 500 });
+        run.add(&[&result]);
+        run.add(&vec![&b"word"[..]; if call % 20 == 0 { 200 } else { 1 }]);
+        conversation.extend(result);
+    }
+    let ratio = run.check();
+    assert!(ratio >= 20, "{ratio}");
+}
+
+#[test]
+fn interleaved_conversations_and_parallel_calls_find_their_own_bases() {
+    let mut run = Written::new(CHAINED_HISTORIES);
+    let mut conversations = [text(1, 50_000), text(2, 50_000)];
+    run.add(&[&conversations[0], &conversations[1]]);
+    for call in 3..20 {
+        conversations.iter_mut().for_each(|one| one.extend(text(call, 100)));
+        let stored = run.add(&[&conversations[0], &conversations[1]]);
+        assert!(stored < 4_000, "call {call}: {stored}");
+    }
+    let document = text(99, 300_000);
+    assert!(run.add(&[&document[..]; 10]) < 170_000);
+    run.check();
+}
+
+#[test]
+fn any_sequence_of_rows_reads_back() {
+    for seed in 0..12 {
+        let (mut run, mut last) = (Written::new(CHAINED_HISTORIES), text(seed, 9_000));
+        for step in 0..40 {
+            let random = mix(seed << 16 | step);
+            let size = usize::try_from(random % 20_000).unwrap();
+            match random >> 40 & 7 {
+                0 => last = text(random, size),
+                1 => drop(last.drain(..size.min(last.len()) / 4)),
+                2 => _ = run.add(&[&data(random, size, 256)]),
+                _ => last.extend(text(random, size / 10)),
+            }
+            run.add(&[&last]);
+        }
+        run.check();
+    }
+}
+
+#[test]
+fn a_series_ends_after_its_last_number() {
+    let (mut run, same) = (Written::new(CHAINED_HISTORIES), text(1, 9_000));
+    let whole = (0..1_100).filter(|_| run.add(&[&same]) > 4_000).count();
+    assert_eq!(whole, 2);
+    run.check();
+}
+
+#[test]
+fn encrypted_rows_and_those_beside_older_nodes_are_not_chained() {
+    for (protocol, payload, form) in [
+        (CHAINED_HISTORIES, data(1, 50_000, 256), 0x0a),
+        (CHAINED_HISTORIES - 1, text(1, 50_000), 2),
+    ] {
+        let mut run = Written::new(protocol);
+        run.add(&[&payload, &payload]);
+        assert!(run.rows.values().all(|row| row[0] == form));
+    }
+}
+
+#[test]
+fn a_missing_or_wrong_base_is_an_error() {
+    let (mut run, mut other) = (Written::new(CHAINED_HISTORIES), Written::new(CHAINED_HISTORIES));
+    run.add(&[&text(1, 9_000), &text(1, 9_100)]);
+    other.add(&[&text(2, 9_000)]);
+    for base in [None, other.rows.get(&key(1))] {
+        let error = unpacked(&key(2), &run.rows[&key(2)], |_| base.cloned()).unwrap_err();
+        assert!(error.to_string().contains("cannot decode the history"), "{error}");
+    }
+}
+
+#[test]
+fn golden_chained_history() {
+    let (mut run, conversation) = (Written::new(CHAINED_HISTORIES), text(1, 300).repeat(30));
+    run.add(&[&conversation, &[&conversation[..], b"more"].concat()]);
+    let rows = run.rows.iter().map(|(key, row)| (key.to_vec(), row.to_vec())).collect::<Vec<_>>();
+    let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "chained-history");
+    let sample = History { events: run.events[1..].to_vec() }.encode_to_vec();
+    RecordKind { manifest_dir, name, version: rows[1].1[0] }.check(&sample, &rows, |rows| {
+        let (base, row) = (Bytes::from(rows[0].1.clone()), Bytes::from(rows[1].1.clone()));
+        unpacked(&key(2), &row, |_| Some(base.clone())).map(|rows| rows[0].1.to_vec())
+    });
+}

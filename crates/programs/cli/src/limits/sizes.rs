@@ -1,0 +1,73 @@
+//! The limits on payloads and histories in `everspan limits`.
+
+use everspan_admin_api::{
+    Limits, ListNamespaceLimitsRequest, NamespaceLimits, SetNamespaceLimitsRequest,
+};
+use everspan_client::{
+    connect::{Client, NodeArgs, user_message},
+    output::{cells, table},
+};
+use everspan_types::amount::exact_size;
+
+use crate::confirm::CommandTarget;
+
+const FIELDS: [&str; 3] = ["payload_bytes", "history_bytes", "history_events"];
+
+/// In the order of [`FIELDS`].
+fn sizes(limits: Option<Limits>) -> [Option<u64>; 3] {
+    let limits = limits.unwrap_or_default();
+    [limits.payload_bytes, limits.history_bytes, limits.history_events]
+}
+
+/// Fits a request to the node's release, and asks before a change that can terminate runs.
+pub(super) async fn prepare(
+    client: &mut Client,
+    node: &NodeArgs,
+    request: &mut SetNamespaceLimitsRequest,
+    yes: bool,
+) -> Result<(), String> {
+    let (set, reset) =
+        (sizes(request.set), FIELDS.map(|field| request.reset.iter().any(|name| name == field)));
+    if set == [None; 3] && reset == [false; 3] {
+        return Ok(());
+    }
+    let list = ListNamespaceLimitsRequest {
+        namespace: request.namespace.clone(),
+        include_defaults: false,
+    };
+    let found = client.list_namespace_limits(list).await.map_err(user_message)?.into_inner();
+    let before = found.namespaces.into_iter().next().unwrap_or_default();
+    let (own, in_force) = (sizes(before.own), sizes(before.in_force));
+    if in_force == [None; 3] {
+        request.reset.retain(|name| !FIELDS.contains(&name.as_str()));
+        let refusal = "the node runs release 0.6.0 or earlier, which has no size limits for single namespaces";
+        return if set == [None; 3] { Ok(()) } else { Err(refusal.into()) };
+    }
+    // The server refuses 0.
+    let is_lower = |n: usize| set[n].is_some_and(|new| new > 0 && Some(new) < in_force[n]);
+    if !(1..3).any(|n| is_lower(n) || (reset[n] && own[n].is_some())) {
+        return Ok(());
+    }
+    let target = CommandTarget::cluster(client, node).await.namespace(&request.namespace);
+    target.confirm("Terminate any run above the new history limits at its next event", yes)
+}
+
+/// A table of the namespaces with their own size limits, after an empty line. Empty if there is none.
+pub(super) fn listed(namespaces: &[NamespaceLimits]) -> String {
+    let mut rows = vec![cells(["NAMESPACE", "PAYLOAD BYTES", "HISTORY BYTES", "HISTORY EVENTS"])];
+    for namespace in namespaces.iter().filter(|namespace| sizes(namespace.own) != [None; 3]) {
+        let (own, in_force) = (sizes(namespace.own), sizes(namespace.in_force));
+        let cell = |n: usize, shown: fn(u64) -> String| match own[n] {
+            Some(own) => shown(own),
+            None => format!("default: {}", shown(in_force[n].unwrap_or(0))),
+        };
+        let events = cell(2, |count| count.to_string());
+        rows.push(cells([
+            &namespace.namespace,
+            &cell(0, exact_size),
+            &cell(1, exact_size),
+            &events,
+        ]));
+    }
+    if rows.len() == 1 { String::new() } else { format!("\n{}", table(&rows)) }
+}

@@ -1,0 +1,367 @@
+//! The limits on payloads and histories that a namespace can change, and everything that follows from them.
+
+use std::borrow::Cow;
+
+use everspan_proto::history::{HistoryEvent, history_event::Attributes};
+
+use crate::{Error, Limits, Result, amount, remedy};
+
+/// Largest request that a payload limit can allow, in bytes.
+const REQUEST_BYTES_MAX: usize = 128 << 20;
+/// The default limit on payloads, for which the default limits on requests are made.
+const PAYLOAD_BYTES_DEFAULT: usize = 2 << 20;
+/// A run has a warning from this share of a limit. The history of a growing conversation reaches it with 13% of its
+/// calls left.
+const WARNING_PERCENT: i64 = 75;
+
+/// A limit that `everspan limits set` can raise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SizeKind {
+    Payload,
+    HistoryBytes,
+    HistoryEvents,
+}
+
+impl SizeKind {
+    fn flag(self) -> &'static str {
+        match self {
+            Self::Payload => "--payload-bytes",
+            Self::HistoryBytes => "--history-bytes",
+            Self::HistoryEvents => "--history-events",
+        }
+    }
+
+    fn unit(self) -> &'static str {
+        if self == Self::HistoryEvents { "events" } else { "bytes" }
+    }
+
+    /// A value as the flag takes it.
+    fn argument(self, value: u64) -> String {
+        match self {
+            Self::HistoryEvents => value.to_string(),
+            _ => amount::exact_size(value).replace(' ', ""),
+        }
+    }
+
+    /// The command that sets this limit comfortably above a size.
+    fn command(self, namespace: &str, size: u64) -> String {
+        let value = match self {
+            Self::Payload => size.next_power_of_two().max(1 << 20),
+            Self::HistoryBytes => size.saturating_mul(2).next_power_of_two().max(1 << 20),
+            Self::HistoryEvents => size.saturating_mul(2).next_multiple_of(10_000),
+        };
+        let namespace = remedy::flag("--namespace", namespace);
+        format!("everspan limits set {namespace} {} {}", self.flag(), self.argument(value))
+    }
+
+    /// The highest limit that nodes with this memory budget can serve, and why.
+    fn highest(self, budget: u64, is_archived: bool) -> (u64, &'static str) {
+        let whole_mib = |bytes: u64| bytes >> 20 << 20;
+        match self {
+            Self::Payload if budget / 64 > REQUEST_BYTES_MAX as u64 / 2 => {
+                (REQUEST_BYTES_MAX as u64 / 2, "no request can be larger than twice that")
+            }
+            Self::Payload => (whole_mib(budget / 64), "a payload can take 1/64 of it"),
+            Self::HistoryBytes if is_archived => (
+                whole_mib(budget / 8),
+                "the namespace's archive holds several copies of a history in memory",
+            ),
+            Self::HistoryBytes => (64 << 30, "no history can be larger"),
+            Self::HistoryEvents => (budget / 4_096, "a reset holds all events in memory"),
+        }
+    }
+}
+
+/// A namespace's own limits. The configuration has the others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SizeOverrides {
+    pub payload_bytes: Option<u64>,
+    pub history_bytes: Option<u64>,
+    pub history_events: Option<u64>,
+}
+
+impl SizeOverrides {
+    /// Checks new limits against the smallest memory budget of the nodes, in bytes.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` for a limit that no run fits into, or that is above both the configured one and what the
+    /// budget can serve.
+    pub fn check(&self, configured: &Limits, budget: u64, is_archived: bool) -> Result<()> {
+        for (kind, value, lowest, default) in [
+            (SizeKind::Payload, self.payload_bytes, 1 << 10, configured.blob_size_max as u64),
+            (
+                SizeKind::HistoryBytes,
+                self.history_bytes,
+                64 << 10,
+                configured.history_bytes_max.unsigned_abs(),
+            ),
+            (
+                SizeKind::HistoryEvents,
+                self.history_events,
+                16,
+                configured.history_events_max.unsigned_abs(),
+            ),
+        ] {
+            let Some(value) = value else { continue };
+            let (flag, (highest, reason)) = (kind.flag(), kind.highest(budget, is_archived));
+            let highest = highest.max(default);
+            let range = format!(
+                "{flag} must be from {} to {}",
+                kind.argument(lowest),
+                kind.argument(highest)
+            );
+            if value < lowest {
+                return Err(Error::invalid(range));
+            }
+            if value > highest {
+                let budget = budget >> 20;
+                return Err(Error::invalid(format!(
+                    "{range} with a memory budget of {budget} MiB (node.memory_bytes): {reason}"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// `value` times `new / old`.
+fn scaled<T: TryFrom<u128> + TryInto<u128> + Copy>(value: T, new: u64, old: u64) -> T {
+    let scaled =
+        value.try_into().ok().map(|value: u128| value * u128::from(new) / u128::from(old.max(1)));
+    scaled.and_then(|scaled| T::try_from(scaled.max(1)).ok()).unwrap_or(value)
+}
+
+impl Limits {
+    /// The limits of a namespace. Warnings and the suggestion to continue as new keep their share of a limit. Limits
+    /// that a run would otherwise meet first grow with it.
+    #[must_use]
+    pub fn with_sizes(&self, own: SizeOverrides) -> Cow<'_, Self> {
+        let mut limits = Cow::Borrowed(self);
+        if let Some(new) = own.payload_bytes {
+            let (to, old) = (limits.to_mut(), self.blob_size_max as u64);
+            to.blob_size_max = usize::try_from(new).unwrap_or(usize::MAX);
+            to.blob_size_warn = scaled(to.blob_size_warn, new, old);
+            let two_payloads = if new > old { to.blob_size_max.saturating_mul(2) } else { 0 };
+            for sum in [
+                &mut to.buffered_bytes_max,
+                &mut to.state_bytes_max,
+                &mut to.updates_in_flight_bytes_max,
+                &mut to.workflow_task_completion_bytes_max,
+            ] {
+                *sum = two_payloads.max(*sum);
+            }
+        }
+        if let Some(new) = own.history_bytes {
+            let (to, old) = (limits.to_mut(), self.history_bytes_max.unsigned_abs());
+            to.history_bytes_max = i64::try_from(new).unwrap_or(i64::MAX);
+            to.history_bytes_warn = scaled(to.history_bytes_warn, new, old);
+            to.suggest_continue_as_new_bytes = scaled(to.suggest_continue_as_new_bytes, new, old);
+        }
+        if let Some(new) = own.history_events {
+            let (to, old) = (limits.to_mut(), self.history_events_max.unsigned_abs());
+            to.history_events_max = i64::try_from(new).unwrap_or(i64::MAX);
+            to.history_events_warn = scaled(to.history_events_warn, new, old);
+            to.suggest_continue_as_new_events = scaled(to.suggest_continue_as_new_events, new, old);
+            let new = new.max(old);
+            to.signals_max = scaled(to.signals_max, new, old);
+            to.updates_max = scaled(to.updates_max, new, old);
+            to.suggest_continue_as_new_updates =
+                scaled(to.suggest_continue_as_new_updates, new, old);
+        }
+        limits
+    }
+
+    /// Whether a payload of this size is too large.
+    #[must_use]
+    pub fn exceeded_payload(&self, bytes: usize) -> Option<ExceededSize> {
+        ExceededSize::of_payload(bytes, self.blob_size_max)
+    }
+
+    /// The limit that a history has used most of, if that deserves a warning.
+    #[must_use]
+    pub fn near_limit(&self, events: i64, bytes: i64) -> Option<NearLimit> {
+        let all = [
+            NearLimit { kind: SizeKind::HistoryBytes, size: bytes, limit: self.history_bytes_max },
+            NearLimit {
+                kind: SizeKind::HistoryEvents,
+                size: events,
+                limit: self.history_events_max,
+            },
+        ];
+        all.into_iter()
+            .max_by_key(NearLimit::percent)
+            .filter(|near| near.percent() >= WARNING_PERCENT)
+    }
+}
+
+/// The limit on requests: the configured one, or enough for two payloads if their limit was raised.
+#[must_use]
+pub fn request_bytes_max(configured: usize, payload_bytes_max: usize) -> usize {
+    if payload_bytes_max <= PAYLOAD_BYTES_DEFAULT {
+        return configured;
+    }
+    configured.max(payload_bytes_max.saturating_mul(2).min(REQUEST_BYTES_MAX))
+}
+
+/// A size above its limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExceededSize {
+    /// The limit to raise.
+    pub kind: SizeKind,
+    pub size: u64,
+    pub limit: u64,
+}
+
+impl ExceededSize {
+    /// For the payload limit, or one that follows it. None if the size is within the limit.
+    #[must_use]
+    pub fn of_payload(size: usize, limit: usize) -> Option<Self> {
+        (size > limit).then_some(Self {
+            kind: SizeKind::Payload,
+            size: size as u64,
+            limit: limit as u64,
+        })
+    }
+
+    /// For a limit on histories. None if the size is within the limit.
+    #[must_use]
+    pub fn of_history(kind: SizeKind, size: i64, limit: i64) -> Option<Self> {
+        (size > limit).then_some(Self {
+            kind,
+            size: size.unsigned_abs(),
+            limit: limit.unsigned_abs(),
+        })
+    }
+
+    /// Temporal's text, which SDKs match on, followed by the figures and the command that raises the limit.
+    #[must_use]
+    pub fn message(&self, text: &str, namespace: &str) -> String {
+        let Self { kind, size, limit } = *self;
+        let stop = if text.ends_with('.') { "" } else { "." };
+        let (unit, command) = (kind.unit(), kind.command(namespace, size));
+        format!(
+            "{text}{stop} It has {size} {unit}, and the limit is {limit}. To raise it: {command}"
+        )
+    }
+}
+
+/// A history that will soon reach a limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NearLimit {
+    kind: SizeKind,
+    size: i64,
+    limit: i64,
+}
+
+impl NearLimit {
+    /// The used share of the limit.
+    #[must_use]
+    pub fn percent(&self) -> i64 {
+        self.size.saturating_mul(100) / self.limit.max(1)
+    }
+
+    /// The warning, without the run that is its subject.
+    #[must_use]
+    pub fn warning(&self) -> String {
+        let limit = match self.kind {
+            SizeKind::HistoryEvents => format!("{} events", self.limit),
+            _ => amount::exact_size(self.limit.unsigned_abs()),
+        };
+        format!(
+            "has used {}% of its history limit of {limit}. It is terminated there, unless it continues as new",
+            self.percent()
+        )
+    }
+
+    /// The command that raises the limit.
+    #[must_use]
+    pub fn command(&self, namespace: &str) -> String {
+        self.kind.command(namespace, self.limit.unsigned_abs())
+    }
+}
+
+/// True for the event by which a server, also Temporal's, terminated a run for the size of its history or of a payload.
+#[must_use]
+pub fn is_size_termination(event: &HistoryEvent) -> bool {
+    const REASONS: [&str; 4] = [
+        "exceeds limit",
+        "exceeds size limit",
+        "exceeds the per-workflow limit",
+        "GrpcMessageTooLarge",
+    ];
+    matches!(&event.attributes, Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a))
+        if a.identity == "history-service" && REASONS.iter().any(|text| a.reason.contains(text)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AGENTS: SizeOverrides = SizeOverrides {
+        payload_bytes: Some(32 << 20),
+        history_bytes: Some(1 << 30),
+        history_events: Some(500_000),
+    };
+
+    #[test]
+    fn dependent_limits_follow() {
+        let configured = Limits::default();
+        assert_eq!(configured.blob_size_max, PAYLOAD_BYTES_DEFAULT);
+        assert!(matches!(configured.with_sizes(SizeOverrides::default()), Cow::Borrowed(_)));
+        let raised = configured.with_sizes(AGENTS);
+        assert_eq!((raised.blob_size_warn, raised.buffered_bytes_max), (8 << 20, 64 << 20));
+        assert_eq!((raised.suggest_continue_as_new_events, raised.signals_max), (40_000, 97_656));
+        assert_eq!(raised.suggest_continue_as_new_bytes, (4 << 30) / 50);
+        let lower = SizeOverrides { history_events: Some(100), ..SizeOverrides::default() };
+        let lowered = configured.with_sizes(lower);
+        assert_eq!((lowered.history_events_warn, lowered.signals_max), (20, 10_000));
+        let requests = [2, 3, 32, 128].map(|mib| request_bytes_max(4 << 20, mib << 20) >> 20);
+        assert_eq!(requests, [4, 6, 64, 128]);
+    }
+
+    #[test]
+    fn the_memory_budget_bounds_the_limits() {
+        let refusal = |own: SizeOverrides, budget_mib: u64, is_archived| {
+            own.check(&Limits::default(), budget_mib << 20, is_archived)
+                .err()
+                .map(|e| e.to_string())
+        };
+        assert_eq!(refusal(AGENTS, 2_048, false), None);
+        assert!(
+            refusal(AGENTS, 1_024, false)
+                .unwrap()
+                .contains("--payload-bytes must be from 1KiB to 16MiB")
+        );
+        assert!(
+            refusal(AGENTS, 2_048, true)
+                .unwrap()
+                .contains("to 256MiB with a memory budget of 2048 MiB")
+        );
+        let events =
+            |count| SizeOverrides { history_events: Some(count), ..SizeOverrides::default() };
+        assert_eq!(
+            refusal(events(51_200), 128, false),
+            None,
+            "the configured limit is always allowed"
+        );
+        assert!(
+            refusal(events(51_201), 128, false).is_some()
+                && refusal(events(0), 128, false).is_some()
+        );
+    }
+
+    #[test]
+    fn messages_suggest_a_sufficient_limit() {
+        let limits = Limits::default();
+        assert_eq!(limits.exceeded_payload(2 << 20), None);
+        assert_eq!(
+            limits.exceeded_payload(5_000_000).unwrap().message("Too large.", "my agents"),
+            "Too large. It has 5000000 bytes, and the limit is 2097152. To raise it: \
+             everspan limits set --namespace \"my agents\" --payload-bytes 8MiB"
+        );
+        assert_eq!(limits.near_limit(38_399, 37 << 20), None);
+        let near = limits.near_limit(38_400, 45 << 20).unwrap();
+        assert!(near.warning().starts_with("has used 90% of its history limit of 50 MiB."));
+        assert_eq!(near.command("a"), "everspan limits set --namespace a --history-bytes 128MiB");
+    }
+}

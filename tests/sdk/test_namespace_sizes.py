@@ -1,0 +1,166 @@
+"""`everspan limits set` changes the limits on payloads and histories of one namespace."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator
+
+import pytest
+from raw_worker import RawWorker
+from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
+from temporalio.client import Client, WorkflowFailureError
+from temporalio.service import RPCError, RPCStatusCode
+
+from support import conversations
+from support.conversations import cli
+from support.harness import Process, process, run_everspan
+from support.rpcs import raises_status, register_namespace
+
+pytestmark = pytest.mark.everspan
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+    directory = tmp_path_factory.mktemp("sizes")
+    own = process(directory, directory / "data")
+    own.environment = {"EVERSPAN_NODE_MEMORY_BYTES": str(2 << 30)}
+    with own:
+        yield own
+
+
+@pytest.fixture
+async def tenant(server: Process, client: Client, name: str) -> Client:
+    await register_namespace(client, name)
+    return await Client.connect(server.address, namespace=name)
+
+
+def blob(size: int) -> dict:
+    return {"payloads": [{"data": os.urandom(size)}]}
+
+
+def follow_advice(server: Process, message: str) -> None:
+    command = message.split("To raise it: everspan ")[1].split()[:6]
+    cli(server, *(word.strip('"') for word in command))
+
+
+async def test_a_raised_payload_limit_applies_at_once_and_only_there(
+    server: Process, client: Client, tenant: Client, name: str
+) -> None:
+    with pytest.raises(RPCError, match="exceeds limit. It has 30000.. bytes") as refused:
+        await tenant.start_workflow("Raw", os.urandom(3_000_000), id="a", task_queue="q")
+    follow_advice(server, refused.value.message)
+    await tenant.start_workflow("Raw", os.urandom(3_000_000), id="a", task_queue="q")
+
+    assert "32 MiB" in cli(server, "limits", "set", "-n", name, "--payload-bytes", "32MiB")
+    request = DescribeNamespaceRequest(namespace=name)
+    described = await tenant.workflow_service.describe_namespace(request)
+    assert described.namespace_info.limits.blob_size_limit_error == 32 << 20
+    worker = RawWorker(tenant, name)
+    await worker.start()
+    await worker.decide(worker.activity("a", input=blob(6_000_000)))
+    token = await worker.take_activity()
+    # The result is buffered, and must not fail the workflow task.
+    await worker.handle.signal("wake")
+    task = await worker.call("PollWorkflowTaskQueue", task_queue=worker.queue)
+    result = blob(30_000_000)
+    await worker.call("RespondActivityTaskCompleted", task_token=token, result=result)
+    await worker.call("RespondWorkflowTaskCompleted", task_token=task.task_token)
+    events = (await worker.handle.fetch_history()).events
+    (stored,) = (
+        event.activity_task_completed_event_attributes.result.payloads[0].data
+        for event in events
+        if event.HasField("activity_task_completed_event_attributes")
+    )
+    assert stored == result["payloads"][0]["data"]
+
+    with raises_status(RPCStatusCode.RESOURCE_EXHAUSTED, "larger than max.*--namespace default"):
+        await client.start_workflow("Raw", os.urandom(5_000_000), id=name, task_queue="q")
+
+
+@pytest.mark.parametrize(
+    ("flag", "value", "allowed"),
+    [
+        ("--payload-bytes", "33MiB", "1KiB to 32MiB with a memory budget of 2048 MiB"),
+        ("--payload-bytes", "none", "1KiB to 32MiB"),
+        ("--history-events", "600000", "16 to 524288"),
+    ],
+)
+def test_what_cannot_be_served_is_refused(
+    server: Process, flag: str, value: str, allowed: str
+) -> None:
+    said = cli(server, "limits", "set", "-n", "default", flag, value, code=1)
+    assert f"{flag} must be from {allowed}" in said
+
+
+async def test_lowering_a_history_limit_asks(server: Process, tenant: Client, name: str) -> None:
+    cli(server, "limits", "set", "-n", name, "--history-bytes", "1GiB")
+    for change in (["set", "--history-bytes", "60MiB"], ["clear"]):
+        assert "not confirmed" in cli(server, "limits", *change, "-n", name, code=1)
+    assert "1 GiB" in cli(server, "limits", "list", "-n", name)
+    assert "1 GiB" not in cli(server, "limits", "clear", "-n", name, "--yes")
+
+
+async def test_a_run_near_its_limit_has_a_warning(
+    server: Process, tenant: Client, name: str
+) -> None:
+    cli(server, "limits", "set", "-n", name, "--history-bytes", "1MiB", "--yes")
+    handle = await tenant.start_workflow("Raw", os.urandom(700_000), id="chat", task_queue="q")
+    assert "Warning" not in cli(server, "stuck", "-n", name)
+    await handle.signal("more", os.urandom(200_000))
+    warning = "has used 85% of its history limit of 1 MiB"
+    assert f"Warning: Workflow chat {warning}" in cli(server, "stuck", "-n", name)
+    assert warning in cli(server, "workflow", "describe", "-n", name, "-w", "chat")
+    server.restart()
+    listed = run_everspan("stuck", "-n", name, "--json", "--address", server.address)
+    assert [one["subject"] for one in json.loads(listed.stdout)["warnings"]] == ["chat"]
+    cli(server, "limits", "set", "-n", name, "--history-bytes", "2MiB")
+    assert "Warning" not in cli(server, "stuck", "-n", name)
+
+
+@pytest.mark.parametrize(
+    ("limit", "context", "growth"),
+    [
+        pytest.param(["--history-bytes", "300kB"], 50_000, 100, id="by an input"),
+        pytest.param(["--history-bytes", "100kB"], 100, 60_000, id="by the second input"),
+        pytest.param(["--history-bytes", "64KiB"], 100, 70_000, id="by a result"),
+        pytest.param(["--history-events", "20"], 100, 100, id="by the number of events"),
+    ],
+)
+async def test_a_terminated_run_continues_without_repeating_a_step(
+    server: Process, tenant: Client, name: str, limit: list[str], context: int, growth: int
+) -> None:
+    cli(server, "limits", "set", "-n", name, *limit, "--yes")
+    answered: list[int] = []
+    async with conversations.worker(tenant, answered):
+        handle = await conversations.start(tenant, "agent", 8, context, growth)
+        with pytest.raises(WorkflowFailureError) as terminated:
+            await handle.result()
+        assert f'everspan limits set --namespace "{name}" {limit[0]}' in str(terminated.value.cause)
+        refusal = cli(server, "workflow", "retry", "-n", name, "-w", "agent", code=1)
+        assert f'everspan limits set --namespace "{name}" {limit[0]}' in refusal
+        cli(server, "limits", "set", "-n", name, "--history-bytes=1GiB", "--history-events=99999")
+        cli(server, "workflow", "retry", "-n", name, "-w", "agent")
+        assert await tenant.get_workflow_handle("agent").result() == context + 8 * growth
+    assert answered == list(range(8))
+
+
+async def test_a_wanted_termination_is_not_retried(server: Process, client: Client) -> None:
+    handle = await client.start_workflow("Raw", id="unwanted", task_queue="q")
+    await handle.terminate(reason="Workflow history size exceeds limit.")
+    assert "only if it failed" in cli(server, "workflow", "retry", "-w", "unwanted", code=1)
+
+
+async def test_a_long_history_gets_time_for_its_replay(client: Client, name: str) -> None:
+    worker = RawWorker(client, name)
+    handle = await worker.start()
+    for _ in range(10):
+        await handle.signal("more", bytes(2_000_000))
+    await worker.decide()
+    await handle.signal("more")
+    timeouts = [
+        event.workflow_task_scheduled_event_attributes.start_to_close_timeout.seconds
+        for event in (await handle.fetch_history()).events
+        if event.HasField("workflow_task_scheduled_event_attributes")
+    ]
+    assert timeouts == [10, 13]
