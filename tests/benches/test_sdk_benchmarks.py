@@ -134,3 +134,15 @@ def test_cpu_time_includes_running_and_ended_children() -> None:
         # The ended child's time is rounded down to ticks.
         assert module("counters").usage([parent.pid]).processor_ms >= 370
         parent.communicate("\n")
+
+
+def test_the_agent_benchmark_survives_its_kills() -> None:
+    sizes = "--calls 24 --context-bytes 100000 --growth-bytes 100 --baseline-seconds 1".split()
+    server = ["--server", harness.program("everspan"), "--first-port", harness.free_port(9)]
+    command = [
+        str(word) for word in (sys.executable, "-B", SOURCE / "agent_run.py", *server, *sizes)
+    ]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=RUN_TIMEOUT)
+    assert done.returncode == 0, done.stderr
+    calls, history_mb, stored_mb = map(float, done.stdout.splitlines()[-1].split("|")[2:5])
+    assert (calls, history_mb) == (24, 3) and 0 < stored_mb < history_mb / 10
