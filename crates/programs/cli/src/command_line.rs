@@ -71,6 +71,7 @@ pub(crate) enum Command {
     /// Start a node from a configuration file
     Server(ServerArgs),
     /// Start, inspect and manage workflows
+    #[command(after_help = temporal_only::WORKFLOW_HELP)]
     Workflow(Box<WorkflowArgs>),
     /// Create, list, describe and update namespaces
     Namespace(Box<crate::namespace_command::ManageNamespacesArgs>),

@@ -19,7 +19,7 @@ pub(crate) enum CommandError {
     Scratch(#[from] crate::scratch::ScratchError),
     /// The message may quote users' texts.
     #[error("{}", everspan_client::terminal::escape_lines(&.0.to_string(), 2))]
-    Workflow(crate::workflow::WorkflowError),
+    Client(crate::api_client::error::ClientError),
     #[error("{}", everspan_client::terminal::escape_lines(&.0.to_string(), 2))]
     Sql(crate::sql::SqlCommandError),
     #[error("{0}")]

@@ -5,6 +5,7 @@
 //! Architecture invariant: after a user's mistake, the process ends with exit code 1 and one message that names the
 //! mistake, before it listens anywhere.
 
+mod api_client;
 mod archive;
 mod backup;
 mod cluster;

@@ -18,12 +18,16 @@ except in `--expires-in`, `--retention` and `--retention-completed`, which need 
 ";
 
 /// Sets of flags that are described once: a title, a command that has them, and its first and last flag of the set.
-const SHARED: [(&str, &str, &str, &str); 9] = [
+const SHARED: &[(&str, &str, &str, &str)] = &[
     ("Connection flags", "cluster", "address", "client-connect-timeout"),
     ("Output flags", "cluster", "output", "json"),
     ("Backup storage flags", "backup list", "config", "allow-metadata-address"),
     ("Workflow selection flags", "workflow terminate", "workflow-id", "yes"),
-    ("Workflow start flags", "workflow start", "fail-existing", "fairness-weight"),
+    ("New workflow flags", "workflow start", "type", "fairness-weight"),
+    ("Workflow start flags", "workflow start", "fail-existing", "request-id"),
+    ("Client flags", "workflow", "namespace", "identity"),
+    ("Format flags", "workflow", "no-json-shorthand-payloads", "disable-config-file"),
+    ("Run selection flags", "workflow result", "workflow-id", "run-id"),
     ("Namespace settings", "namespace create", "retention", "visibility-uri"),
     ("Input flags", "workflow signal", "input", "headers"),
     ("Limit selection flags", "limits concurrency remove", "task-queue", "limit"),
@@ -78,7 +82,7 @@ fn visible_args(command: &Command) -> Vec<&Arg> {
 /// The title and the list items of each set in `SHARED`.
 fn shared_flags(root: &Command) -> Vec<(&'static str, Vec<String>)> {
     let mut sets = Vec::new();
-    for (title, path, first, last) in SHARED {
+    for &(title, path, first, last) in SHARED {
         let mut command = root;
         for name in path.split(' ') {
             command = command.find_subcommand(name).unwrap();

@@ -7,6 +7,7 @@ use everspan_dev::{chaos, dev, pause, start_dev, test_server, web_ui};
 use everspan_node::panics;
 
 use crate::{
+    api_client::error::ClientError,
     backup, cluster,
     command_line::{Cli, Command},
     error::CommandError,
@@ -42,7 +43,7 @@ pub fn run() -> ExitCode {
         Command::Man { dir } => std::fs::create_dir_all(&dir)
             .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))
             .map_err(|reason| CommandError::Manuals { dir, reason }),
-        Command::Workflow(args) => workflow::run(&args).map_err(CommandError::Workflow),
+        Command::Workflow(args) => workflow::run(&args).map_err(CommandError::Client),
         Command::Cluster(args) => match cluster::run(&args) {
             Ok(code) => return code,
             Err(error) => Err(CommandError::Message(error)),
@@ -89,7 +90,7 @@ pub fn run() -> ExitCode {
             let message = everspan_types::text::without_credentials(&error.to_string());
             let _ = writeln!(std::io::stderr(), "everspan: {message}");
             match error {
-                CommandError::Workflow(workflow::WorkflowError::Usage(_)) => ExitCode::from(2),
+                CommandError::Client(ClientError::Usage(_)) => ExitCode::from(2),
                 _ => ExitCode::FAILURE,
             }
         }

@@ -5,43 +5,28 @@ mod changes;
 mod delete;
 mod describe;
 mod erase;
-mod error;
-mod flags;
 mod history;
-mod input;
-mod json;
 mod list;
 mod outcome;
-mod printer;
 mod query;
 mod reset;
 mod reset_warnings;
 mod retry;
-mod session;
 mod show;
 mod start;
-mod text;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
-use crate::temporal_only;
+use crate::api_client::{self, ApiCommandArgs, error, flags, input, json, printer, session, text};
 use error::Result;
-pub(crate) use error::WorkflowError;
-use flags::{CommonFlags, RunFlags};
+use flags::RunFlags;
 use session::Session;
 
 /// Flags of `everspan workflow`.
-#[derive(Debug, Args)]
-#[command(args_override_self = true, after_help = temporal_only::WORKFLOW_HELP)]
-pub(crate) struct WorkflowArgs {
-    #[command(subcommand)]
-    command: WorkflowCommand,
-    #[command(flatten, next_help_heading = everspan_client::connect::HEADING)]
-    common: CommonFlags,
-}
+pub(crate) type WorkflowArgs = ApiCommandArgs<WorkflowCommand>;
 
 #[derive(Debug, Subcommand)]
-enum WorkflowCommand {
+pub(crate) enum WorkflowCommand {
     /// List workflows
     List(list::ListFlags),
     /// Count workflows
@@ -79,30 +64,7 @@ enum WorkflowCommand {
 
 /// Runs the command.
 pub(crate) fn run(args: &WorkflowArgs) -> Result<()> {
-    temporal_only::check_variables().map_err(WorkflowError::Input)?;
-    let session = Session::new(&args.common)?;
-    if !args.common.disable_config_file
-        && let Some(file) = temporal_only::file_with_defaults()
-    {
-        printer::warn(&format!(
-            "only the `temporal` command reads {}; this one uses the namespace {} at {}. \
-             --disable-config-file hides this warning",
-            file.display(),
-            session.namespace(),
-            args.common.node.address()
-        ));
-    }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let (runtime, node) = (runtime.map_err(WorkflowError::Runtime)?, &args.common.node);
-    let command =
-        session::within(node.command_timeout, "the command", dispatch(&session, &args.command));
-    match runtime.block_on(command) {
-        Ok(()) | Err(WorkflowError::ClosedPipe) => Ok(()),
-        Err(error) => Err(match runtime.block_on(node.diagnose(&error.to_string())) {
-            Some(message) => WorkflowError::Connect(message),
-            None => session.with_last_refusal(error),
-        }),
-    }
+    api_client::run(&args.common, async |session| dispatch(session, &args.command).await)
 }
 
 async fn dispatch(session: &Session<'_>, command: &WorkflowCommand) -> Result<()> {

@@ -9,7 +9,7 @@ use tonic::Code;
 use uuid::Uuid;
 
 use super::{
-    error::{Result, WorkflowError},
+    error::{ClientError, Result},
     flags::TargetFlags,
     json::JsonObject,
     printer,
@@ -48,7 +48,7 @@ pub(super) async fn start_with_preview(
         ..Default::default()
     };
     if !target.yes && out.is_json() {
-        return Err(WorkflowError::Input("with JSON output, a batch job needs --yes".into()));
+        return Err(ClientError::Input("with JSON output, a batch job needs --yes".into()));
     }
     let action = action(session, &request, target.yes).await?;
     preview.await;
@@ -60,7 +60,7 @@ pub(super) async fn start_with_preview(
         job_id: job_id.clone(),
     };
     let exists = async || match session.call(&describe).await {
-        Err(WorkflowError::Call(status)) if status.code() == Code::NotFound => Ok(false),
+        Err(ClientError::Call(status)) if status.code() == Code::NotFound => Ok(false),
         reply => reply.map(|_| true),
     };
     session.call_unless_done(&request, exists).await?;
@@ -93,7 +93,7 @@ async fn action(
         _ => ("Reset", "run"),
     };
     match count(session, job, kind).await {
-        Err(WorkflowError::Call(status)) if yes && !is_mistake(status.code()) => {
+        Err(ClientError::Call(status)) if yes && !is_mistake(status.code()) => {
             printer::warn(&format!("the count failed: {}", status.message()));
             Ok(format!("{verb} an unknown number of {kind}s"))
         }
@@ -154,7 +154,7 @@ async fn count_archived(
     let (began, mut count) = (Instant::now(), 0);
     loop {
         let page = match session.call(&request).await {
-            Err(WorkflowError::Call(status))
+            Err(ClientError::Call(status))
                 if status.code() == Code::InvalidArgument
                     && status.message().contains(NO_VISIBILITY_ARCHIVAL) =>
             {

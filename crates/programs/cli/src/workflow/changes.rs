@@ -21,7 +21,7 @@ use super::{
 // A single signal has no place for a reason.
 #[command(mut_arg("reason", |reason| reason.conflicts_with("workflow_id")))]
 #[command(mut_arg("request_id", |id| id.conflicts_with("query")))]
-pub(super) struct SignalFlags {
+pub(crate) struct SignalFlags {
     #[command(flatten)]
     target: TargetFlags,
     /// Name of the signal
@@ -35,7 +35,7 @@ pub(super) struct SignalFlags {
 
 #[derive(Debug, Args)]
 #[command(mut_arg("request_id", |id| id.conflicts_with("query")))]
-pub(super) struct CancelFlags {
+pub(crate) struct CancelFlags {
     #[command(flatten)]
     target: TargetFlags,
     #[command(flatten)]

@@ -9,7 +9,7 @@ use tonic::Code;
 
 use super::{
     batch,
-    error::{Result, WorkflowError},
+    error::{ClientError, Result},
     flags::TargetFlags,
     session::Session,
 };
@@ -17,7 +17,7 @@ use super::{
 #[derive(Debug, Args)]
 // A single deletion has no place for a reason.
 #[command(mut_arg("reason", |reason| reason.conflicts_with("workflow_id")))]
-pub(super) struct DeleteFlags {
+pub(crate) struct DeleteFlags {
     #[command(flatten)]
     target: TargetFlags,
 }
@@ -34,7 +34,7 @@ pub(super) async fn delete(session: &Session<'_>, flags: &DeleteFlags) -> Result
         workflow_execution: Some(run.clone()),
     };
     let is_done = async || match session.info(&run).await {
-        Err(WorkflowError::Call(status)) if status.code() == Code::NotFound => Ok(true),
+        Err(ClientError::Call(status)) if status.code() == Code::NotFound => Ok(true),
         info => info.map(|_| false),
     };
     session.announce(&format!("Delete 1 run of {}", run.workflow_id));

@@ -13,7 +13,6 @@ use everspan_proto::{
     workflow::{PendingActivityInfo, ResetPointInfo, WorkflowExecutionInfo},
     workflowservice::DescribeWorkflowExecutionResponse,
 };
-use everspan_types::remedy::namespace_flag;
 
 use self::causes::RunCauses;
 use super::{
@@ -29,7 +28,7 @@ use super::{
 use crate::plural::counted;
 
 #[derive(Debug, Args)]
-pub(super) struct DescribeFlags {
+pub(crate) struct DescribeFlags {
     #[command(flatten)]
     run: RunFlags,
     /// Show only the first workflow task of each build, to which the workflow can be reset
@@ -111,7 +110,7 @@ impl Waiters {
         let texts: Vec<String> =
             payload.and_then(|p| serde_json::from_slice(&p.data).ok()).unwrap_or_default();
         let all = texts.iter().filter_map(|text| serde_json::from_str(text).ok()).collect();
-        Self { all, flags: namespace_flag(&session.namespace()) + &session.address_flag() }
+        Self { all, flags: session.target_flags() }
     }
 
     /// The place for which an activity waits, or else the workflow. Empty if it waits for none.

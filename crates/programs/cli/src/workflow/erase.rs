@@ -6,7 +6,7 @@ use everspan_client::connect::message_of;
 use uuid::Uuid;
 
 use super::{
-    error::{Result, WorkflowError},
+    error::{ClientError, Result},
     flags::not_blank,
     json::JsonObject,
     printer,
@@ -16,7 +16,7 @@ use crate::matching_runs::{all_pages, filter_of, runs};
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("target").required(true).args(["workflow_id", "query"])))]
-pub(super) struct EraseFlags {
+pub(crate) struct EraseFlags {
     /// Workflow ID
     #[arg(long, short = 'w', value_name = "ID", value_parser = not_blank)]
     workflow_id: Option<String>,
@@ -38,7 +38,7 @@ pub(super) async fn erase(session: &Session<'_>, flags: &EraseFlags) -> Result<(
     let mut client = session.admin().await?;
     let status = GetArchiveRequest { namespace: namespace.clone(), ..Default::default() };
     let status = client.get_archive(session.with_headers(status)).await;
-    let status = status.map_err(WorkflowError::Call)?.into_inner();
+    let status = status.map_err(ClientError::Call)?.into_inner();
     if !status.exists {
         printer::warn(
             "the namespace has no archive. Restoring an earlier full backup into a new cluster brings the runs back",
@@ -49,24 +49,24 @@ pub(super) async fn erase(session: &Session<'_>, flags: &EraseFlags) -> Result<(
     let mut call =
         async |page: MatchingRunsRequest| client.erase_runs(session.with_headers(page)).await;
     let dry_run = MatchingRunsRequest { is_dry_run: true, ..request.clone() };
-    let count = all_pages(dry_run.clone(), &mut call).await.map_err(WorkflowError::Call)?;
+    let count = all_pages(dry_run.clone(), &mut call).await.map_err(ClientError::Call)?;
     if count == 0 && flags.workflow_id.is_some() {
-        return Err(WorkflowError::Outcome(format!(
+        return Err(ClientError::Outcome(format!(
             "the namespace {} has no such run",
             request.namespace
         )));
     }
     session.confirm(&format!("Erase {} permanently", runs(count)), flags.yes).await?;
     let count = all_pages(request, &mut call).await.map_err(|status| {
-        WorkflowError::Outcome(format!(
+        ClientError::Outcome(format!(
             "the erasure is not complete, so repeat it: {}",
             message_of(&status)
         ))
     })?;
-    let left = all_pages(dry_run, &mut call).await.map_err(WorkflowError::Call)?;
+    let left = all_pages(dry_run, &mut call).await.map_err(ClientError::Call)?;
     if left > 0 {
         let what = format!("the filter still matches {}, so repeat the erasure", runs(left));
-        return Err(WorkflowError::Outcome(what));
+        return Err(ClientError::Outcome(what));
     }
     session.out.line(&format!("Erased {}", runs(count)))?;
     session.out.json(&JsonObject::default().text("count", &count.to_string()).finish())

@@ -6,7 +6,7 @@ use everspan_proto::{
 };
 
 use super::{
-    error::{Result, WorkflowError},
+    error::{ClientError, Result},
     session::Session,
 };
 
@@ -73,9 +73,7 @@ pub(super) async fn close_event(
 ) -> Result<HistoryEvent> {
     let event =
         HistoryPages::new(session, execution, HistoryOrder::CloseEvent).find(&mut |_| true).await?;
-    event.ok_or_else(|| {
-        WorkflowError::Outcome("the server sent no event that closes the run".into())
-    })
+    event.ok_or_else(|| ClientError::Outcome("the server sent no event that closes the run".into()))
 }
 
 /// The steps of a run, and its last event.

@@ -24,7 +24,7 @@ const PAGE_SIZE: u32 = 1_000;
 const OPEN_RUNS_MAX: usize = 1_000_000;
 
 #[derive(Debug, Args)]
-pub(super) struct ListFlags {
+pub(crate) struct ListFlags {
     /// A filter, such as "ExecutionStatus = 'Running' AND WorkflowType = 'Order'". It may end in ORDER BY StartTime
     /// or ORDER BY CloseTime, with ASC or DESC
     #[arg(long, short = 'q', value_name = "FILTER")]
@@ -41,7 +41,7 @@ pub(super) struct ListFlags {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct CountFlags {
+pub(crate) struct CountFlags {
     /// A filter. It may end in GROUP BY and a keyword, such as ExecutionStatus or WorkflowType
     #[arg(long, short = 'q', value_name = "FILTER")]
     query: Option<String>,

@@ -7,7 +7,7 @@ use everspan_proto::{
 };
 
 use super::{
-    error::{Result, WorkflowError},
+    error::{ClientError, Result},
     flags::RunFlags,
     history,
     json::JsonObject,
@@ -94,7 +94,7 @@ pub(super) fn report(out: &Printer, object: JsonObject, close: &HistoryEvent) ->
     let object = with_close_event(out, object.text("status", status), close)?;
     let printed = print_card(out, close).and_then(|()| out.json(&object.finish()));
     if status != COMPLETED {
-        return Err(WorkflowError::Outcome(format!("the workflow did not complete: {status}")));
+        return Err(ClientError::Outcome(format!("the workflow did not complete: {status}")));
     }
     printed
 }

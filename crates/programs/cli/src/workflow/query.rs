@@ -8,7 +8,7 @@ use everspan_proto::{
 };
 
 use super::{
-    error::{Result, WorkflowError},
+    error::{ClientError, Result},
     flags::{RunFlags, not_blank},
     input::InputFlags,
     session::Session,
@@ -19,7 +19,7 @@ use super::{
 const STACK_TRACE: &str = "__stack_trace";
 
 #[derive(Debug, Args)]
-pub(super) struct QueryFlags {
+pub(crate) struct QueryFlags {
     #[command(flatten)]
     target: QueryTarget,
     /// Name of the query
@@ -30,7 +30,7 @@ pub(super) struct QueryFlags {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct QueryTarget {
+pub(crate) struct QueryTarget {
     #[command(flatten)]
     run: RunFlags,
     /// Fail if the workflow is in this state
@@ -81,7 +81,7 @@ async fn send(
     };
     let reply = session.call(&request).await?;
     match &reply.query_rejected {
-        Some(rejected) => Err(WorkflowError::Outcome(format!(
+        Some(rejected) => Err(ClientError::Outcome(format!(
             "the query was rejected: the workflow has the status {}",
             text::status(rejected.status())
         ))),

@@ -14,7 +14,7 @@ use tonic::Code;
 
 use super::{
     batch,
-    error::{Result, WorkflowError},
+    error::{ClientError, Result},
     flags::{self, RequestIdFlag, TargetFlags, not_blank},
     history::{HistoryOrder, HistoryPages},
     printer, reset_warnings,
@@ -25,7 +25,7 @@ use super::{
 #[command(group(ArgGroup::new("point").required(true).args(["reset_type", "event_id"])))]
 #[command(mut_arg("reason", |reason| reason.required(true)))]
 #[command(mut_arg("request_id", |id| id.conflicts_with("query")))]
-pub(super) struct ResetFlags {
+pub(crate) struct ResetFlags {
     #[command(flatten)]
     target: TargetFlags,
     /// Point to reset to
@@ -95,7 +95,7 @@ impl ResetFlags {
 
 pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<()> {
     if flags.build_id.is_some() != (flags.reset_type == Some(ResetTypeFlag::BuildId)) {
-        return Err(WorkflowError::Usage("--type BuildId and --build-id must be used together"));
+        return Err(ClientError::Usage("--type BuildId and --build-id must be used together"));
     }
     let Some(execution) = flags.target.execution() else {
         let (operation, query) = (batch_operation(session, flags)?, flags.target.query.clone());
@@ -124,14 +124,14 @@ pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<(
         ..Default::default()
     };
     let reply = match session.call(&request).await {
-        Err(WorkflowError::Call(status))
+        Err(ClientError::Call(status))
             if flags.event_id.is_some() && status.code() == Code::InvalidArgument =>
         {
             let (hint, refusal) = (
                 "`show` lists the WorkflowTaskCompleted events that you can reset to",
                 status.message(),
             );
-            return Err(WorkflowError::Input(format!(
+            return Err(ClientError::Input(format!(
                 "cannot reset to event {event_id}; {hint}. The server replied: {refusal}"
             )));
         }
@@ -188,7 +188,7 @@ fn batch_operation(session: &Session<'_>, flags: &ResetFlags) -> Result<Operatio
         Some(ResetTypeFlag::LastWorkflowTask) => Target::LastWorkflowTask(()),
         Some(ResetTypeFlag::BuildId) => Target::BuildId(flags.build_id.clone().unwrap_or_default()),
         Some(ResetTypeFlag::LastContinuedAsNew) | None => {
-            return Err(WorkflowError::Usage("--type LastContinuedAsNew needs --workflow-id"));
+            return Err(ClientError::Usage("--type LastContinuedAsNew needs --workflow-id"));
         }
     };
     #[allow(deprecated)]
@@ -255,8 +255,8 @@ async fn workflow_task(
     search.fallback().ok_or_else(|| no_point(ResetTargetError::NoTask))
 }
 
-fn no_point(why: ResetTargetError) -> WorkflowError {
-    WorkflowError::Outcome(why.to_string())
+fn no_point(why: ResetTargetError) -> ClientError {
+    ClientError::Outcome(why.to_string())
 }
 
 async fn previous_run_id(session: &Session<'_>, run: &WorkflowExecution) -> Result<String> {
@@ -267,6 +267,6 @@ async fn previous_run_id(session: &Session<'_>, run: &WorkflowExecution) -> Resu
         {
             Ok(started.continued_execution_run_id)
         }
-        _ => Err(WorkflowError::Outcome("the run does not continue another one".into())),
+        _ => Err(ClientError::Outcome("the run does not continue another one".into())),
     }
 }

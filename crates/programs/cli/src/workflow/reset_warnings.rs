@@ -15,7 +15,7 @@ use futures::{StreamExt, stream};
 use tonic::Code;
 
 use super::{
-    error::{Result, WorkflowError},
+    error::{ClientError, Result},
     history, printer,
     session::{self, Session},
 };
@@ -46,7 +46,7 @@ pub(super) async fn print_for_batch(
     let check_run = |run: WorkflowExecution| async move {
         let warnings = match point(run.clone()).await {
             Ok((base, event)) => before_reset(session, &run, &base, event).await,
-            Err(WorkflowError::Outcome(why)) => Ok(vec![why]),
+            Err(ClientError::Outcome(why)) => Ok(vec![why]),
             Err(error) => Err(error),
         };
         (run.workflow_id, warnings)
@@ -62,7 +62,7 @@ pub(super) async fn print_for_batch(
             let mut checks = stream::iter(runs).map(check_run).buffered(AT_ONCE);
             while let Some((id, warnings)) = checks.next().await {
                 let warnings = match warnings {
-                    Err(WorkflowError::Call(status)) if status.code() == Code::NotFound => {
+                    Err(ClientError::Call(status)) if status.code() == Code::NotFound => {
                         vec!["the run, or the one to reset it to, is gone".to_owned()]
                     }
                     warnings => warnings?,
@@ -73,7 +73,7 @@ pub(super) async fn print_for_batch(
                 checked += 1;
             }
             if page.next_page_token.is_empty() || found.len() >= WARNINGS_MAX {
-                return Ok::<bool, WorkflowError>(page.next_page_token.is_empty());
+                return Ok::<bool, ClientError>(page.next_page_token.is_empty());
             }
             list.next_page_token = page.next_page_token;
         }

@@ -20,7 +20,7 @@ use self::{
     entry::{RetryEntry, RetryStatus},
 };
 use super::{
-    error::{Result, WorkflowError},
+    error::{ClientError, Result},
     flags::{self, not_blank},
     printer,
     session::{self, Session},
@@ -37,7 +37,7 @@ const RUNNING: &str = "ExecutionStatus = 'Running'";
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("target").required(true).args(["workflow_id", "query"])))]
-pub(super) struct RetryFlags {
+pub(crate) struct RetryFlags {
     /// Workflow ID
     #[arg(long, short = 'w', value_name = "ID", value_parser = not_blank)]
     workflow_id: Option<String>,
@@ -75,7 +75,7 @@ pub(super) struct RetryFlags {
 
 pub(super) async fn retry(session: &Session<'_>, flags: &RetryFlags) -> Result<()> {
     if flags.query.is_some() && session.out.is_json() && !flags.yes && !flags.dry_run {
-        return Err(WorkflowError::Input("with JSON output, a filter needs --yes".into()));
+        return Err(ClientError::Input("with JSON output, a filter needs --yes".into()));
     }
     let lost =
         if flags.now { Some(LostWorkers::find(session, &flags.worker).await?) } else { None };
@@ -112,7 +112,7 @@ pub(super) async fn retry(session: &Session<'_>, flags: &RetryFlags) -> Result<(
         entries.iter().filter(|entry| entry.is_obsolete && flags.query.is_some()).count();
     let verb = if flags.dry_run { "would retry" } else { "retried" };
     let summary = format!("{verb} {done} of {}", entries.len());
-    Err(WorkflowError::Outcome(match outcome {
+    Err(ClientError::Outcome(match outcome {
         Err(error) => format!("{summary}, and then stopped: {error}"),
         Ok(()) if is_cut || lost.is_some_and(|lost| lost.is_cut) => {
             format!("{summary}. There may be more: run the command again, or narrow it")
@@ -158,7 +158,7 @@ async fn plan_one(
              For a stuck workflow, add --now"
         }
     };
-    Err(WorkflowError::Outcome(why.into()))
+    Err(ClientError::Outcome(why.into()))
 }
 
 /// The retries of a filter, and whether it has more.
@@ -185,7 +185,7 @@ async fn plan_all(
         let mut plans = plans.buffered(AT_ONCE);
         while let Some((found, run)) = plans.next().await {
             let found = match found {
-                Err(WorkflowError::Call(status)) if status.code() == Code::NotFound => continue,
+                Err(ClientError::Call(status)) if status.code() == Code::NotFound => continue,
                 Err(error) if is_of_one_run(&error) => {
                     let mut entry = RetryEntry::new(&run);
                     entry.skip(&format!("it cannot be read: {error}"));
@@ -205,9 +205,9 @@ async fn plan_all(
 }
 
 /// True if a call had no effect, and calls for other runs may succeed.
-fn is_of_one_run(error: &WorkflowError) -> bool {
+fn is_of_one_run(error: &ClientError) -> bool {
     use Code::{DataLoss, FailedPrecondition, InvalidArgument, NotFound};
-    matches!(error, WorkflowError::Call(status)
+    matches!(error, ClientError::Call(status)
         if matches!(status.code(), DataLoss | FailedPrecondition | InvalidArgument | NotFound))
 }
 
@@ -232,9 +232,7 @@ async fn retry_all(
                 None => failed::retry(session, entry, &reason).await,
             };
             match outcome {
-                Err(WorkflowError::Call(status))
-                    if flags.now && status.code() == Code::NotFound =>
-                {
+                Err(ClientError::Call(status)) if flags.now && status.code() == Code::NotFound => {
                     entry.skip_as_obsolete(status.message());
                 }
                 Err(error) if is_of_one_run(&error) => {

@@ -25,7 +25,7 @@ const DETAILS_MAX: usize = 200;
 const WIDTH_WITH_TIME_MIN: usize = 64;
 
 #[derive(Debug, Args)]
-pub(super) struct ShowFlags {
+pub(crate) struct ShowFlags {
     #[command(flatten)]
     run: RunFlags,
     /// Wait for new events until the workflow ends. Text output also follows its subsequent runs

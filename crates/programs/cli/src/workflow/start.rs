@@ -4,40 +4,29 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use everspan_proto::{
-    common::{Memo, Payload, Priority, SearchAttributes, WorkflowExecution, WorkflowType},
-    enums::{TaskQueueKind, WorkflowIdConflictPolicy, WorkflowIdReusePolicy},
+    common::WorkflowExecution,
+    enums::{WorkflowIdConflictPolicy, WorkflowIdReusePolicy},
     errordetails::WorkflowExecutionAlreadyStartedFailure,
-    sdk::UserMetadata,
-    taskqueue::TaskQueue,
     workflowservice::StartWorkflowExecutionRequest,
 };
 use everspan_types::duration;
 use uuid::Uuid;
 
 use super::{
-    error::{Result, WorkflowError},
-    flags::{RequestIdFlag, not_blank},
+    error::{ClientError, Result},
+    flags::RequestIdFlag,
     history::{HistoryOrder, HistoryPages},
-    input::{self, InputFlags, json_pair},
     json::JsonObject,
     outcome, printer,
     session::{self, Session},
     show,
 };
+use crate::api_client::new_workflow::{NewWorkflowFlags, proto_duration};
 
 #[derive(Debug, Args)]
-pub(super) struct StartFlags {
-    /// Workflow type
-    #[arg(long = "type", alias = "name", value_name = "NAME", value_parser = not_blank)]
-    workflow_type: String,
-    /// Task queue that the workflow's workers poll
-    #[arg(long, short = 't', value_name = "NAME", value_parser = not_blank)]
-    task_queue: String,
-    /// Workflow ID [default: a random ID]
-    #[arg(long, short = 'w', value_name = "ID", value_parser = not_blank)]
-    workflow_id: Option<String>,
+pub(crate) struct StartFlags {
     #[command(flatten)]
-    input: InputFlags,
+    workflow: NewWorkflowFlags,
     /// Fail if the ID is in use. Without it, the command reports the existing run
     #[arg(long)]
     fail_existing: bool,
@@ -47,48 +36,18 @@ pub(super) struct StartFlags {
     /// What happens if a closed workflow has the ID
     #[arg(long, value_name = "POLICY", value_enum, ignore_case = true)]
     id_reuse_policy: Option<ReusePolicyFlag>,
-    /// Timeout for all runs together, such as 1h30m
-    #[arg(long, value_name = "TIME", value_parser = duration::flag)]
-    execution_timeout: Option<Duration>,
-    /// Timeout for one run
-    #[arg(long, value_name = "TIME", value_parser = duration::flag)]
-    run_timeout: Option<Duration>,
-    /// Timeout for one workflow task
-    #[arg(long, value_name = "TIME", value_parser = duration::flag, default_value = "10s")]
-    task_timeout: Duration,
     /// Delay before the first workflow task
     #[arg(long, value_name = "TIME", value_parser = duration::flag)]
     start_delay: Option<Duration>,
     /// Cron schedule on which the workflow repeats
     #[arg(long, value_name = "SCHEDULE")]
     cron: Option<String>,
-    /// An entry of the memo. Repeatable
-    #[arg(long, value_name = "KEY=JSON", value_parser = json_pair)]
-    memo: Vec<(String, Payload)>,
-    /// A search attribute. Repeatable
-    #[arg(long, value_name = "KEY=JSON", value_parser = json_pair)]
-    search_attribute: Vec<(String, Payload)>,
-    /// One-line summary of the workflow
-    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
-    static_summary: Option<String>,
-    /// Description of the workflow, in Markdown
-    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
-    static_details: Option<String>,
-    /// Priority of its tasks, from 1 (first) to 5 [default: 3]
-    #[arg(long, value_name = "N")]
-    priority_key: Option<i32>,
-    /// Tasks with the same fairness key get one share of the task queue's throughput
-    #[arg(long, value_name = "KEY")]
-    fairness_key: Option<String>,
-    /// Weight of that share, from 0.001 to 1000 [default: 1]
-    #[arg(long, value_name = "N")]
-    fairness_weight: Option<f32>,
     #[command(flatten)]
     request_id: RequestIdFlag,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct ExecuteFlags {
+pub(crate) struct ExecuteFlags {
     #[command(flatten)]
     start: StartFlags,
     /// Show all fields of each event. In JSON, add the history
@@ -131,46 +90,30 @@ impl StartFlags {
             Some(ReusePolicyFlag::RejectDuplicate) => Reuse::RejectDuplicate,
             Some(ReusePolicyFlag::TerminateIfRunning) => Reuse::TerminateIfRunning,
         };
-        // The parser of flags has refused what does not fit.
-        let time = |time: Option<Duration>| time.unwrap_or_default().try_into().ok();
-        let prose = |text: &Option<String>| {
-            let text = text.as_deref().filter(|text| !text.is_empty())?;
-            Some(input::json_payload(&serde_json::Value::from(text).to_string()))
-        };
-        let metadata = UserMetadata {
-            summary: prose(&self.static_summary),
-            details: prose(&self.static_details),
-        };
-        let priority = Priority {
-            priority_key: self.priority_key.unwrap_or_default(),
-            fairness_key: self.fairness_key.clone().unwrap_or_default(),
-            fairness_weight: self.fairness_weight.unwrap_or_default(),
-        };
+        let new = self.workflow.info()?;
         Ok(StartWorkflowExecutionRequest {
             namespace: session.namespace(),
-            workflow_id: self.workflow_id.clone().unwrap_or_else(|| Uuid::new_v4().to_string()),
-            workflow_type: Some(WorkflowType { name: self.workflow_type.clone() }),
-            task_queue: Some(TaskQueue {
-                name: self.task_queue.clone(),
-                kind: TaskQueueKind::Normal.into(),
-                ..Default::default()
-            }),
-            input: self.input.payloads()?,
-            header: self.input.header(),
-            workflow_execution_timeout: time(self.execution_timeout),
-            workflow_run_timeout: time(self.run_timeout),
-            workflow_task_timeout: time(Some(self.task_timeout)),
-            workflow_start_delay: time(self.start_delay).filter(|_| self.start_delay.is_some()),
+            workflow_id: match new.workflow_id.is_empty() {
+                true => Uuid::new_v4().to_string(),
+                false => new.workflow_id,
+            },
+            workflow_type: new.workflow_type,
+            task_queue: new.task_queue,
+            input: new.input,
+            header: new.header,
+            workflow_execution_timeout: new.workflow_execution_timeout,
+            workflow_run_timeout: new.workflow_run_timeout,
+            workflow_task_timeout: new.workflow_task_timeout,
+            workflow_start_delay: proto_duration(self.start_delay),
             identity: session.identity(),
             request_id: self.request_id.or_random(),
             workflow_id_reuse_policy: reuse_policy.into(),
             workflow_id_conflict_policy: conflict_policy.into(),
             cron_schedule: self.cron.clone().unwrap_or_default(),
-            memo: input::fields(&self.memo).map(|fields| Memo { fields }),
-            search_attributes: input::fields(&self.search_attribute)
-                .map(|indexed_fields| SearchAttributes { indexed_fields }),
-            user_metadata: Some(metadata).filter(|given| *given != UserMetadata::default()),
-            priority: Some(priority).filter(|given| *given != Priority::default()),
+            memo: new.memo,
+            search_attributes: new.search_attributes,
+            user_metadata: new.user_metadata,
+            priority: new.priority,
             ..Default::default()
         })
     }
@@ -188,20 +131,21 @@ async fn send(session: &Session<'_>, flags: &StartFlags) -> Result<ReportedRun> 
     let request = flags.request(session)?;
     let (run_id, is_new) = match session.call(&request).await {
         Ok(reply) => (reply.run_id, reply.started),
-        Err(WorkflowError::Call(status)) if !flags.fail_existing => {
+        Err(ClientError::Call(status)) if !flags.fail_existing => {
             let existing = session::detail::<WorkflowExecutionAlreadyStartedFailure>(&status);
-            (existing.ok_or(WorkflowError::Call(status))?.run_id, false)
+            (existing.ok_or(ClientError::Call(status))?.run_id, false)
         }
         Err(error) => return Err(error),
     };
     let execution = WorkflowExecution { workflow_id: request.workflow_id, run_id };
     if is_new {
-        let (workflow_type, task_queue) = (flags.workflow_type.clone(), flags.task_queue.clone());
+        let (workflow_type, task_queue) =
+            (flags.workflow.workflow_type.clone(), flags.workflow.task_queue.clone());
         return Ok(ReportedRun { execution, workflow_type, task_queue });
     }
     let taken = format!("nothing was started: the workflow {} exists", execution.workflow_id);
     if flags.fail_existing {
-        return Err(WorkflowError::Outcome(taken));
+        return Err(ClientError::Outcome(taken));
     }
     printer::warn(&taken);
     let info = session.info(&execution).await?;
@@ -249,7 +193,7 @@ pub(super) async fn execute(session: &Session<'_>, flags: &ExecuteFlags) -> Resu
     if !out.is_json() {
         match progress.await {
             // The exit code must still say how the workflow ended.
-            Ok(()) | Err(WorkflowError::ClosedPipe) => {}
+            Ok(()) | Err(ClientError::ClosedPipe) => {}
             Err(error) => return Err(error),
         }
     }

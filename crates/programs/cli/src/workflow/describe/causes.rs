@@ -11,7 +11,7 @@ use crate::{
     plural::counted,
     stuck,
     workflow::{
-        error::{Result, WorkflowError},
+        error::{ClientError, Result},
         json::JsonObject,
         session::{self, Session},
     },
@@ -33,7 +33,7 @@ impl RunCauses {
         match session::within(WAIT_MAX, "the check", check(session, run)).await {
             Ok(found) => Self { found, error: String::new() },
             // A Temporal server has no such check.
-            Err(WorkflowError::Call(status)) if status.code() == Code::Unimplemented => {
+            Err(ClientError::Call(status)) if status.code() == Code::Unimplemented => {
                 Self::default()
             }
             Err(error) => Self { error: error.to_string(), ..Self::default() },
@@ -134,7 +134,7 @@ async fn check(session: &Session<'_>, run: &WorkflowExecution) -> Result<StuckEx
     let found = list(session, run.clone()).await?;
     if found.workflow_id.is_empty() {
         let why = "the node runs release 0.5.0 or earlier; use `everspan stuck`";
-        return Err(WorkflowError::Outcome(why.into()));
+        return Err(ClientError::Outcome(why.into()));
     }
     Ok(found)
 }
@@ -143,5 +143,5 @@ async fn list(session: &Session<'_>, run: WorkflowExecution) -> Result<StuckExec
     let WorkflowExecution { workflow_id, run_id } = run;
     let request = ListStuckRequest { namespace: session.namespace(), workflow_id, run_id };
     let found = session.admin().await?.list_stuck(session.with_headers(request)).await;
-    Ok(found.map_err(WorkflowError::Call)?.into_inner())
+    Ok(found.map_err(ClientError::Call)?.into_inner())
 }

@@ -9,7 +9,7 @@ use everspan_types::{Time, lost_attempt, stuck::StuckCause};
 
 use super::entry::{RetryEntry, RetryStatus};
 use crate::workflow::{
-    error::{Result, WorkflowError},
+    error::{ClientError, Result},
     session::{self, Session},
 };
 
@@ -32,7 +32,7 @@ impl LostWorkers {
             ..Default::default()
         });
         let stuck = session.admin().await?.list_stuck(request).await;
-        let stuck = stuck.map_err(WorkflowError::Call)?.into_inner();
+        let stuck = stuck.map_err(ClientError::Call)?.into_inner();
         let gone = stuck.groups.into_iter().filter(|g| g.cause == StuckCause::WorkerGone.name());
         let identities = gone.map(|group| group.subject).collect();
         Ok(Self { identities, are_named: false, is_cut: stuck.is_cut || stuck.others > 0 })

@@ -12,7 +12,7 @@ use everspan_proto::{
     workflow::WorkflowExecutionInfo,
     workflowservice as api,
 };
-use everspan_types::{Backoff, rpc::Request as ApiRequest};
+use everspan_types::{Backoff, remedy::namespace_flag, rpc::Request as ApiRequest};
 use prost::{Message, Name};
 use tokio::{
     sync::OnceCell,
@@ -26,7 +26,7 @@ use tonic::{
 };
 
 use super::{
-    error::{Result, WorkflowError},
+    error::{ClientError, Result},
     flags::{self, CommonFlags},
     printer::Printer,
 };
@@ -42,9 +42,10 @@ const FIRST_CONTACT_RETRY_MAX: Duration = Duration::from_secs(1);
 const PAUSES: Backoff = Backoff::from_millis(100, 2_000);
 
 /// What a command works with. It connects at the first call, so that mistakes in the input are reported first.
-pub(super) struct Session<'f> {
-    pub(super) out: Printer,
+pub(crate) struct Session<'f> {
+    pub(crate) out: Printer,
     flags: &'f CommonFlags,
+    namespace: String,
     headers: MetadataMap,
     connection: OnceCell<Connection>,
     has_reply: Cell<bool>,
@@ -53,10 +54,11 @@ pub(super) struct Session<'f> {
 }
 
 impl<'f> Session<'f> {
-    pub(super) fn new(flags: &'f CommonFlags) -> Result<Self> {
+    pub(crate) fn new(flags: &'f CommonFlags, namespace: String) -> Result<Self> {
         let mut session = Self {
             out: Printer::new(flags),
             flags,
+            namespace,
             headers: MetadataMap::new(),
             connection: OnceCell::new(),
             has_reply: Cell::new(false),
@@ -70,51 +72,56 @@ impl<'f> Session<'f> {
     }
 
     fn set_header(&mut self, key: &str, value: &str) -> Result<()> {
-        let invalid = || WorkflowError::Input(format!("the gRPC header {key} is not valid"));
+        let invalid = || ClientError::Input(format!("the gRPC header {key} is not valid"));
         let name: AsciiMetadataKey = key.parse().map_err(|_| invalid())?;
         self.headers.insert(name, value.parse().map_err(|_| invalid())?);
         Ok(())
     }
 
-    pub(super) fn namespace(&self) -> String {
-        self.flags.namespace.name()
+    pub(crate) fn namespace(&self) -> String {
+        self.namespace.clone()
     }
 
     /// What a suggested command must append to reach the same server.
-    pub(super) fn address_flag(&self) -> String {
+    pub(crate) fn address_flag(&self) -> String {
         self.flags.node.address_flag()
     }
 
+    /// The same, with the namespace.
+    pub(crate) fn target_flags(&self) -> String {
+        namespace_flag(&self.namespace) + &self.address_flag()
+    }
+
     /// Announces a change of one workflow. Scripts make many, so this costs no call.
-    pub(super) fn announce(&self, action: &str) {
+    pub(crate) fn announce(&self, action: &str) {
         CommandTarget::address(&self.flags.node).namespace(&self.namespace()).announce(action);
     }
 
     /// See [`CommandTarget::confirm`].
-    pub(super) async fn confirm(&self, action: &str, yes: bool) -> Result<()> {
+    pub(crate) async fn confirm(&self, action: &str, yes: bool) -> Result<()> {
         let connection = self.connection.get_or_try_init(|| self.connect()).await?;
         let mut client = connect::Client::new(connection.clone());
         let cluster = CommandTarget::cluster(&mut client, &self.flags.node).await;
-        cluster.namespace(&self.namespace()).confirm(action, yes).map_err(WorkflowError::Input)
+        cluster.namespace(&self.namespace()).confirm(action, yes).map_err(ClientError::Input)
     }
 
     /// A client of the admin service, on the same connection.
-    pub(super) async fn admin(&self) -> Result<connect::Client> {
+    pub(crate) async fn admin(&self) -> Result<connect::Client> {
         Ok(connect::Client::new(self.connection.get_or_try_init(|| self.connect()).await?.clone()))
     }
 
-    pub(super) fn with_headers<T>(&self, message: T) -> Request<T> {
+    pub(crate) fn with_headers<T>(&self, message: T) -> Request<T> {
         Request::from_parts(self.headers.clone(), tonic::Extensions::default(), message)
     }
 
-    pub(super) fn identity(&self) -> String {
+    pub(crate) fn identity(&self) -> String {
         self.flags.identity.clone().unwrap_or_else(|| format!("everspan:{}", flags::user()))
     }
 
     /// Calls an RPC, and repeats it after passing failures. The request must only read, or have a request ID.
-    pub(super) async fn call<R: ApiRequest>(&self, request: &R) -> Result<R::Response> {
+    pub(crate) async fn call<R: ApiRequest>(&self, request: &R) -> Result<R::Response> {
         let reply = self.call_encoded(R::RPC.path, request.encode_to_vec()).await?;
-        R::Response::decode(reply).map_err(|error| WorkflowError::Outcome(error.to_string()))
+        R::Response::decode(reply).map_err(|error| ClientError::Outcome(error.to_string()))
     }
 
     async fn call_encoded(&self, path: &'static str, request: Vec<u8>) -> Result<Bytes> {
@@ -128,7 +135,7 @@ impl<'f> Session<'f> {
     }
 
     /// Calls an RPC that has no request ID. Before it is repeated, `is_done` checks whether only the reply was lost.
-    pub(super) async fn call_unless_done<R: ApiRequest>(
+    pub(crate) async fn call_unless_done<R: ApiRequest>(
         &self,
         request: &R,
         is_done: impl AsyncFn() -> Result<bool>,
@@ -148,26 +155,26 @@ impl<'f> Session<'f> {
         let mut request = self.with_headers(request);
         request.set_timeout(ATTEMPT_MAX);
         let mut grpc = Grpc::new(connection.clone()).max_decoding_message_size(usize::MAX);
-        grpc.ready().await.map_err(|e| WorkflowError::Call(Status::from_error(e.into())))?;
+        grpc.ready().await.map_err(|e| ClientError::Call(Status::from_error(e.into())))?;
         let began = Instant::now();
         let reply = grpc.unary(request, PathAndQuery::from_static(path), RawCodec).await;
         if !reply.as_ref().is_err_and(is_broken_connection) {
             self.has_reply.set(true);
         } else if began.elapsed() >= ATTEMPT_MAX {
-            return Err(WorkflowError::Timeout("the server's reply", ATTEMPT_MAX));
+            return Err(ClientError::Timeout("the server's reply", ATTEMPT_MAX));
         }
         let refusal = reply.as_ref().err().filter(|status| is_passing(status));
         self.last_refusal.set(refusal.map(|status| {
             connect::connection_failure(status).unwrap_or_else(|| connect::message_of(status))
         }));
-        reply.map(tonic::Response::into_inner).map_err(WorkflowError::Call)
+        reply.map(tonic::Response::into_inner).map_err(ClientError::Call)
     }
 
     /// Adds to a timeout why the command was still trying.
-    pub(super) fn with_last_refusal(&self, error: WorkflowError) -> WorkflowError {
+    pub(crate) fn with_last_refusal(&self, error: ClientError) -> ClientError {
         match (&error, self.last_refusal.take()) {
-            (WorkflowError::Timeout(..), Some(refusal)) => {
-                WorkflowError::Outcome(format!("{error}. The last attempt failed: {refusal}"))
+            (ClientError::Timeout(..), Some(refusal)) => {
+                ClientError::Outcome(format!("{error}. The last attempt failed: {refusal}"))
             }
             _ => error,
         }
@@ -175,10 +182,10 @@ impl<'f> Session<'f> {
 
     async fn connect(&self) -> Result<Connection> {
         let connection = self.flags.node.connection(true, KeyUse::TlsOnly).await;
-        connection.map_err(|error| WorkflowError::Connect(error.to_string()))
+        connection.map_err(|error| ClientError::Connect(error.to_string()))
     }
 
-    pub(super) async fn describe(
+    pub(crate) async fn describe(
         &self,
         execution: &WorkflowExecution,
     ) -> Result<api::DescribeWorkflowExecutionResponse> {
@@ -186,7 +193,7 @@ impl<'f> Session<'f> {
         self.call(&api::DescribeWorkflowExecutionRequest { namespace, execution }).await
     }
 
-    pub(super) async fn info(
+    pub(crate) async fn info(
         &self,
         execution: &WorkflowExecution,
     ) -> Result<WorkflowExecutionInfo> {
@@ -194,7 +201,7 @@ impl<'f> Session<'f> {
     }
 
     /// Whether a workflow of any namespace is open. None if the caller may not read there.
-    pub(super) async fn is_open_in(
+    pub(crate) async fn is_open_in(
         &self,
         namespace: String,
         workflow_id: String,
@@ -204,32 +211,32 @@ impl<'f> Session<'f> {
     }
 
     /// The latest run of a workflow in any namespace. It is empty if there is none, and None if the caller may not see it.
-    pub(super) async fn latest_in(
+    pub(crate) async fn latest_in(
         &self,
         namespace: String,
         workflow_id: String,
     ) -> Result<Option<WorkflowExecutionInfo>> {
         let execution = Some(WorkflowExecution { workflow_id, run_id: String::new() });
         match self.call(&api::DescribeWorkflowExecutionRequest { namespace, execution }).await {
-            Err(WorkflowError::Call(status)) if status.code() == Code::NotFound => {
+            Err(ClientError::Call(status)) if status.code() == Code::NotFound => {
                 Ok(Some(WorkflowExecutionInfo::default()))
             }
-            Err(WorkflowError::Call(status)) if status.code() == Code::PermissionDenied => Ok(None),
+            Err(ClientError::Call(status)) if status.code() == Code::PermissionDenied => Ok(None),
             described => Ok(described?.workflow_execution_info),
         }
     }
 
     /// The latest run with a workflow ID, if there is one.
-    pub(super) async fn latest(&self, workflow_id: &str) -> Result<Option<WorkflowExecutionInfo>> {
+    pub(crate) async fn latest(&self, workflow_id: &str) -> Result<Option<WorkflowExecutionInfo>> {
         let latest = WorkflowExecution { workflow_id: workflow_id.into(), run_id: String::new() };
         match self.info(&latest).await {
-            Err(WorkflowError::Call(status)) if status.code() == Code::NotFound => Ok(None),
+            Err(ClientError::Call(status)) if status.code() == Code::NotFound => Ok(None),
             info => info.map(Some),
         }
     }
 }
 
-pub(super) fn is_open(status: WorkflowExecutionStatus) -> bool {
+pub(crate) fn is_open(status: WorkflowExecutionStatus) -> bool {
     matches!(status, WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused)
 }
 
@@ -242,10 +249,10 @@ struct CallBackoff {
 
 impl CallBackoff {
     /// Waits for the next attempt, or returns the error if there is none.
-    async fn wait(&mut self, error: WorkflowError, has_reply: bool) -> Result<()> {
+    async fn wait(&mut self, error: ClientError, has_reply: bool) -> Result<()> {
         let retry_max = if has_reply { RETRY_MAX } else { FIRST_CONTACT_RETRY_MAX };
         let failing = self.first_failure.get_or_insert_with(Instant::now).elapsed();
-        if !matches!(&error, WorkflowError::Call(status) if is_passing(status))
+        if !matches!(&error, ClientError::Call(status) if is_passing(status))
             || failing >= retry_max
         {
             return Err(if has_reply { without_tls_advice(error) } else { error });
@@ -257,9 +264,9 @@ impl CallBackoff {
 }
 
 /// A server that has replied before does not need other TLS flags.
-fn without_tls_advice(error: WorkflowError) -> WorkflowError {
-    let WorkflowError::Call(status) = &error else { return error };
-    connect::connection_failure(status).map_or(error, WorkflowError::Connect)
+fn without_tls_advice(error: ClientError) -> ClientError {
+    let ClientError::Call(status) = &error else { return error };
+    connect::connection_failure(status).map_or(error, ClientError::Connect)
 }
 
 /// An error that the server sent has no source.
@@ -283,17 +290,17 @@ struct StatusDetails {
 }
 
 /// The detail of an error that has this type.
-pub(super) fn detail<M: Message + Name + Default>(status: &Status) -> Option<M> {
+pub(crate) fn detail<M: Message + Name + Default>(status: &Status) -> Option<M> {
     StatusDetails::decode(status.details()).ok()?.details.iter().find_map(|any| any.to_msg().ok())
 }
 
 /// Runs a future with a time limit; zero is no limit.
-pub(super) async fn within<T>(
+pub(crate) async fn within<T>(
     limit: Duration,
     what: &'static str,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    connect::within(limit, work).await.unwrap_or(Err(WorkflowError::Timeout(what, limit)))
+    connect::within(limit, work).await.unwrap_or(Err(ClientError::Timeout(what, limit)))
 }
 
 #[cfg(test)]
@@ -302,11 +309,11 @@ mod tests {
 
     #[test]
     fn a_connection_that_worked_gets_no_advice_on_tls() {
-        let broken = WorkflowError::Call(Status::from_error(std::io::Error::other("reset").into()));
+        let broken = ClientError::Call(Status::from_error(std::io::Error::other("reset").into()));
         assert!(broken.to_string().ends_with("add --tls"));
         let message = without_tls_advice(broken).to_string();
         assert_eq!(message, "the connection to the node broke: reset");
-        let refusal = without_tls_advice(WorkflowError::Call(Status::not_found("no run")));
-        assert!(matches!(refusal, WorkflowError::Call(_)));
+        let refusal = without_tls_advice(ClientError::Call(Status::not_found("no run")));
+        assert!(matches!(refusal, ClientError::Call(_)));
     }
 }

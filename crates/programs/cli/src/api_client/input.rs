@@ -14,7 +14,7 @@ use everspan_proto::common::{Header, Payload, Payloads};
 use serde_json::value::RawValue;
 
 use super::{
-    error::{Result, WorkflowError},
+    error::{ClientError, Result},
     flags::pair,
 };
 
@@ -25,7 +25,7 @@ const JSON: &str = "json/plain";
 
 // The arguments of a workflow, a signal or a query.
 #[derive(Debug, Args)]
-pub(super) struct InputFlags {
+pub(crate) struct InputFlags {
     /// An argument, in JSON. Repeat it for more arguments
     #[arg(long, short = 'i', value_name = "JSON", allow_hyphen_values = true)]
     input: Vec<String>,
@@ -44,7 +44,7 @@ pub(super) struct InputFlags {
 }
 
 impl InputFlags {
-    pub(super) fn payloads(&self) -> Result<Option<Payloads>> {
+    pub(crate) fn payloads(&self) -> Result<Option<Payloads>> {
         let typed = self.input.iter().map(|text| Ok(text.clone().into_bytes()));
         let inputs = typed.chain(self.input_file.iter().map(|path| read(path)));
         let inputs = inputs.collect::<Result<Vec<_>>>()?;
@@ -55,7 +55,7 @@ impl InputFlags {
             if values.len() > inputs.len().max(1) {
                 let mistake =
                     format!("--input-meta has more values for {key} than there are inputs");
-                return Err(WorkflowError::Input(mistake));
+                return Err(ClientError::Input(mistake));
             }
         }
         metadata.entry(ENCODING).or_insert_with(|| vec![JSON]);
@@ -65,7 +65,7 @@ impl InputFlags {
                 metadata.iter().map(|(key, values)| (*key, *values.get(at).unwrap_or(&values[0])));
             let payload = self.payload(data, &own.collect());
             payloads.push(
-                payload.map_err(|why| WorkflowError::Input(format!("input {} {why}", at + 1)))?,
+                payload.map_err(|why| ClientError::Input(format!("input {} {why}", at + 1)))?,
             );
         }
         Ok((!payloads.is_empty()).then_some(Payloads { payloads }))
@@ -95,14 +95,13 @@ impl InputFlags {
         })
     }
 
-    pub(super) fn header(&self) -> Option<Header> {
+    pub(crate) fn header(&self) -> Option<Header> {
         fields(&self.headers).map(|fields| Header { fields })
     }
 }
 
 fn read(path: &Path) -> Result<Vec<u8>> {
-    let failed =
-        |why: String| WorkflowError::Input(format!("cannot read {}: {why}", path.display()));
+    let failed = |why: String| ClientError::Input(format!("cannot read {}: {why}", path.display()));
     let mut data = Vec::new();
     let size =
         File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut data));
@@ -133,7 +132,7 @@ fn json_hint(text: &str) -> &'static str {
 }
 
 /// The payload of a JSON text, as SDKs encode it.
-pub(super) fn json_payload(json: &str) -> Payload {
+pub(crate) fn json_payload(json: &str) -> Payload {
     let (encoding, data) = match json.trim() {
         "null" => ("binary/null", ""),
         json => (JSON, json),
@@ -143,13 +142,13 @@ pub(super) fn json_payload(json: &str) -> Payload {
 }
 
 /// Parses `KEY=JSON`.
-pub(super) fn json_pair(text: &str) -> std::result::Result<(String, Payload), String> {
+pub(crate) fn json_pair(text: &str) -> std::result::Result<(String, Payload), String> {
     let (key, json) = pair(text)?;
     check_json(&json).map_err(|why| format!("the value is {why}"))?;
     Ok((key, json_payload(&json)))
 }
 
 /// `None` if there are no pairs.
-pub(super) fn fields(pairs: &[(String, Payload)]) -> Option<HashMap<String, Payload>> {
+pub(crate) fn fields(pairs: &[(String, Payload)]) -> Option<HashMap<String, Payload>> {
     (!pairs.is_empty()).then(|| pairs.iter().cloned().collect())
 }

@@ -16,18 +16,18 @@ use super::{
 };
 
 /// `EVENT_TYPE_TIMER_FIRED` without the prefix, as `TimerFired`.
-pub(super) fn enum_name(name: &str, prefix: &str) -> String {
+pub(crate) fn enum_name(name: &str, prefix: &str) -> String {
     let words = name.strip_prefix(prefix).unwrap_or(name).split('_');
     let words = words.filter_map(|word| word.split_at_checked(1));
     words.map(|(first, rest)| format!("{first}{}", rest.to_ascii_lowercase())).collect()
 }
 
-pub(super) fn status(status: WorkflowExecutionStatus) -> String {
+pub(crate) fn status(status: WorkflowExecutionStatus) -> String {
     enum_name(status.as_str_name(), "WORKFLOW_EXECUTION_STATUS_")
 }
 
 /// Empty if there is no time.
-pub(super) fn time(time: Option<Timestamp>, format: TimeFormat) -> String {
+pub(crate) fn time(time: Option<Timestamp>, format: TimeFormat) -> String {
     let Some(time) = time.filter(|time| time.seconds > 0) else { return String::new() };
     match format {
         TimeFormat::Raw => time.to_string(),
@@ -44,7 +44,7 @@ pub(super) fn time(time: Option<Timestamp>, format: TimeFormat) -> String {
 }
 
 /// A duration in its two largest units.
-pub(super) fn span(seconds: u64) -> String {
+pub(crate) fn span(seconds: u64) -> String {
     let (large, unit, small, small_unit) = match seconds {
         0..60 => (seconds, "s", 0, ""),
         60..3_600 => (seconds / 60, "min", seconds % 60, "s"),
@@ -59,7 +59,7 @@ pub(super) fn span(seconds: u64) -> String {
 }
 
 /// JSON as it is. Other payloads appear with their encoding and size, and their data in base64.
-pub(super) fn payload(payload: &Payload) -> String {
+pub(crate) fn payload(payload: &Payload) -> String {
     let encoding = payload.metadata.get("encoding").map(|raw| String::from_utf8_lossy(raw));
     let encoding = encoding.unwrap_or("no encoding".into());
     match std::str::from_utf8(&payload.data) {
@@ -74,20 +74,20 @@ pub(super) fn payload(payload: &Payload) -> String {
     }
 }
 
-pub(super) fn payloads(all: Option<&Payloads>) -> String {
+pub(crate) fn payloads(all: Option<&Payloads>) -> String {
     let each: Vec<String> = all.iter().flat_map(|all| &all.payloads).map(payload).collect();
     each.join(", ")
 }
 
 /// A summary or details, which SDKs send as a JSON string.
-pub(super) fn prose(text: Option<&Payload>) -> String {
+pub(crate) fn prose(text: Option<&Payload>) -> String {
     let read =
         |text: &Payload| serde_json::from_slice(&text.data).unwrap_or_else(|_| payload(text));
     text.map(read).unwrap_or_default()
 }
 
 /// A line of `KEY=VALUE` for each entry.
-pub(super) fn entries(map: Option<&HashMap<String, Payload>>) -> String {
+pub(crate) fn entries(map: Option<&HashMap<String, Payload>>) -> String {
     let line = |(key, value): (&String, &Payload)| format!("{key}={}", payload(value));
     let mut lines: Vec<String> = map.into_iter().flatten().map(line).collect();
     lines.sort();
@@ -108,12 +108,12 @@ fn headline(failure: &Failure) -> String {
 }
 
 /// The messages of a failure and its causes.
-pub(super) fn failure_line(failure: Option<&Failure>) -> String {
+pub(crate) fn failure_line(failure: Option<&Failure>) -> String {
     causes(failure).map(headline).collect::<Vec<_>>().join(": ")
 }
 
 /// A failure and its causes, with their stack traces.
-pub(super) fn failure(failure: Option<&Failure>) -> String {
+pub(crate) fn failure(failure: Option<&Failure>) -> String {
     let one =
         |failure| format!("{}\n{}", headline(failure), failure.stack_trace).trim_end().to_owned();
     causes(failure).map(one).collect::<Vec<_>>().join("\nCaused by: ")

@@ -1,41 +1,41 @@
-//! Flags that several workflow commands have.
+//! Flags that several commands have.
 
 use clap::{ArgGroup, Args, ValueEnum};
 use everspan_client::connect::NodeArgs;
-pub(super) use everspan_client::connect::pair;
+pub(crate) use everspan_client::connect::pair;
 use everspan_proto::common::WorkflowExecution;
 use uuid::Uuid;
 
-pub(super) use crate::namespace::not_blank;
+pub(crate) use crate::namespace::not_blank;
 use crate::{namespace::NamespaceFlag, output::OutputFlags, temporal_only};
 
-/// Flags of all workflow commands.
+/// Flags of all commands over Temporal's API.
 #[derive(Debug, Args)]
-pub(super) struct CommonFlags {
+pub(crate) struct CommonFlags {
     #[command(flatten)]
-    pub(super) node: NodeArgs,
+    pub(crate) node: NodeArgs,
     #[command(flatten)]
-    pub(super) namespace: NamespaceFlag,
+    pub(crate) namespace: NamespaceFlag,
     /// Identity that the server records for changes [default: everspan:USER]
     #[arg(long, value_name = "TEXT", global = true)]
-    pub(super) identity: Option<String>,
+    pub(crate) identity: Option<String>,
     #[command(flatten)]
-    pub(super) output: OutputFlags,
+    pub(crate) output: OutputFlags,
     /// Write payloads in JSON with their metadata, and their data in base64
     #[arg(long, global = true)]
-    pub(super) no_json_shorthand_payloads: bool,
+    pub(crate) no_json_shorthand_payloads: bool,
     /// Format of times in text
     #[arg(long, value_name = "FORMAT", value_enum, default_value = "relative", global = true)]
-    pub(super) time_format: TimeFormat,
+    pub(crate) time_format: TimeFormat,
     /// Do not warn of configuration files that only `temporal` reads
     #[arg(long, global = true)]
-    pub(super) disable_config_file: bool,
+    pub(crate) disable_config_file: bool,
     #[arg(long, value_parser = without_color, hide = true, global = true)]
     color: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum TimeFormat {
+pub(crate) enum TimeFormat {
     Relative,
     Iso,
     Raw,
@@ -43,17 +43,17 @@ pub(super) enum TimeFormat {
 
 // One run.
 #[derive(Debug, Args)]
-pub(super) struct RunFlags {
+pub(crate) struct RunFlags {
     /// Workflow ID
     #[arg(long, short = 'w', value_name = "ID", value_parser = not_blank)]
-    pub(super) workflow_id: String,
+    pub(crate) workflow_id: String,
     /// Run ID [default: the latest run]
     #[arg(long, short = 'r', value_name = "ID", value_parser = not_blank)]
-    pub(super) run_id: Option<String>,
+    pub(crate) run_id: Option<String>,
 }
 
 impl RunFlags {
-    pub(super) fn execution(&self) -> WorkflowExecution {
+    pub(crate) fn execution(&self) -> WorkflowExecution {
         let run_id = self.run_id.clone().unwrap_or_default();
         WorkflowExecution { workflow_id: self.workflow_id.clone(), run_id }
     }
@@ -62,7 +62,7 @@ impl RunFlags {
 // One run, or all that match a filter.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("target").required(true).args(["workflow_id", "query"])))]
-pub(super) struct TargetFlags {
+pub(crate) struct TargetFlags {
     /// Workflow ID
     #[arg(long, short = 'w', value_name = "ID", value_parser = not_blank)]
     workflow_id: Option<String>,
@@ -71,33 +71,33 @@ pub(super) struct TargetFlags {
     run_id: Option<String>,
     /// Start a batch job for all workflows that match this filter
     #[arg(long, short = 'q', value_name = "FILTER", value_parser = not_blank)]
-    pub(super) query: Option<String>,
+    pub(crate) query: Option<String>,
     /// Reason that the server records
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
-    pub(super) reason: Option<String>,
+    pub(crate) reason: Option<String>,
     /// Maximum workflows per second for the batch job
     #[arg(long, value_name = "N", value_parser = rate, conflicts_with = "workflow_id")]
-    pub(super) rps: Option<f32>,
+    pub(crate) rps: Option<f32>,
     /// Start the batch job without confirmation
     #[arg(long, short = 'y')]
-    pub(super) yes: bool,
+    pub(crate) yes: bool,
 }
 
 impl TargetFlags {
     /// `None` for a batch job.
-    pub(super) fn execution(&self) -> Option<WorkflowExecution> {
+    pub(crate) fn execution(&self) -> Option<WorkflowExecution> {
         let run_id = self.run_id.clone().unwrap_or_default();
         Some(WorkflowExecution { workflow_id: self.workflow_id.clone()?, run_id })
     }
 
-    pub(super) fn reason(&self) -> String {
+    pub(crate) fn reason(&self) -> String {
         let given = self.reason.clone().filter(|reason| !reason.is_empty());
         given.unwrap_or_else(|| format!("Requested from CLI by {}", user()))
     }
 }
 
 #[derive(Debug, Args)]
-pub(super) struct RequestIdFlag {
+pub(crate) struct RequestIdFlag {
     /// Idempotency key: repeating the command with the same ID has no further effect. Needs --workflow-id [default: a
     /// random ID]
     #[arg(long, value_name = "ID", value_parser = not_blank, requires = "workflow_id")]
@@ -105,17 +105,17 @@ pub(super) struct RequestIdFlag {
 }
 
 impl RequestIdFlag {
-    pub(super) fn is_given(&self) -> bool {
+    pub(crate) fn is_given(&self) -> bool {
         self.request_id.is_some()
     }
 
-    pub(super) fn or_random(&self) -> String {
+    pub(crate) fn or_random(&self) -> String {
         self.request_id.clone().unwrap_or_else(|| Uuid::new_v4().to_string())
     }
 }
 
 /// The name of the user who runs the command.
-pub(super) fn user() -> String {
+pub(crate) fn user() -> String {
     std::env::var("USER").or_else(|_| std::env::var("LOGNAME")).unwrap_or_else(|_| "unknown".into())
 }
 

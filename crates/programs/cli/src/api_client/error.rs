@@ -1,15 +1,15 @@
-//! Why a workflow command fails.
+//! Why a command over Temporal's API fails.
 
 use std::{io, time::Duration};
 
 use everspan_client::connect;
 use tonic::Status;
 
-pub(super) type Result<T> = std::result::Result<T, WorkflowError>;
+pub(crate) type Result<T> = std::result::Result<T, ClientError>;
 
 /// The messages are for the user.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum WorkflowError {
+pub(crate) enum ClientError {
     /// Flags that do not go together. The process ends with exit code 2, as after other wrong flags.
     #[error("{0}")]
     Usage(&'static str),

@@ -1,4 +1,4 @@
-//! All output of the workflow commands. Users' text passes through here, and is escaped.
+//! All output of these commands. Users' text passes through here, and is escaped.
 
 use std::io::{ErrorKind, Write};
 
@@ -9,7 +9,7 @@ use prost::{Message, Name};
 use prost_types::Timestamp;
 
 use super::{
-    error::{Result, WorkflowError},
+    error::{ClientError, Result},
     flags::{CommonFlags, TimeFormat},
     json::JsonLayout,
     text,
@@ -20,14 +20,14 @@ use crate::output::OutputFormat;
 const NAME_WIDTH_MAX: usize = 28;
 
 /// Standard output. Text is printed only in the text format, and JSON only in the JSON formats.
-pub(super) struct Printer {
+pub(crate) struct Printer {
     format: OutputFormat,
-    pub(super) time_format: TimeFormat,
+    pub(crate) time_format: TimeFormat,
     has_shorthand: bool,
 }
 
 impl Printer {
-    pub(super) fn new(flags: &CommonFlags) -> Self {
+    pub(crate) fn new(flags: &CommonFlags) -> Self {
         Self {
             format: flags.output.format(),
             time_format: flags.time_format,
@@ -35,7 +35,7 @@ impl Printer {
         }
     }
 
-    pub(super) fn is_json(&self) -> bool {
+    pub(crate) fn is_json(&self) -> bool {
         matches!(self.format, OutputFormat::Json | OutputFormat::Jsonl)
     }
 
@@ -43,16 +43,16 @@ impl Printer {
         if self.format == OutputFormat::Text { write(escaped) } else { Ok(()) }
     }
 
-    pub(super) fn line(&self, line: &str) -> Result<()> {
+    pub(crate) fn line(&self, line: &str) -> Result<()> {
         self.text(&format!("{}\n", escape(line)))
     }
 
-    pub(super) fn lines(&self, lines: &str) -> Result<()> {
+    pub(crate) fn lines(&self, lines: &str) -> Result<()> {
         self.text(&(escape_lines(lines, 0) + "\n"))
     }
 
     /// Prints names and values under a title. Empty values are left out, and long ones are not cut.
-    pub(super) fn card(&self, title: &str, fields: &[(&str, String)]) -> Result<()> {
+    pub(crate) fn card(&self, title: &str, fields: &[(&str, String)]) -> Result<()> {
         let fields = fields.iter().filter(|(_, value)| !value.is_empty());
         let width =
             fields.clone().map(|(name, _)| name.len()).max().unwrap_or(0).min(NAME_WIDTH_MAX);
@@ -64,27 +64,27 @@ impl Printer {
     }
 
     /// Prints a card after other output.
-    pub(super) fn next_card(&self, title: &str, fields: &[(&str, String)]) -> Result<()> {
+    pub(crate) fn next_card(&self, title: &str, fields: &[(&str, String)]) -> Result<()> {
         self.line("")?;
         self.card(title, fields)
     }
 
-    pub(super) fn table<'p>(&'p self, head: &[&str], columns: &'p [Overflow]) -> TablePrinter<'p> {
+    pub(crate) fn table<'p>(&'p self, head: &[&str], columns: &'p [Overflow]) -> TablePrinter<'p> {
         let head = Some(head.iter().map(|name| (*name).to_owned()).collect());
         TablePrinter { out: self, table: TextTable::new(columns, terminal::width()), head }
     }
 
-    pub(super) fn time(&self, time: Option<Timestamp>) -> String {
+    pub(crate) fn time(&self, time: Option<Timestamp>) -> String {
         text::time(time, self.time_format)
     }
 
     /// The JSON text of a message.
-    pub(super) fn to_json<M: Message + Name>(&self, message: &M) -> Result<String> {
+    pub(crate) fn to_json<M: Message + Name>(&self, message: &M) -> Result<String> {
         Ok(message_to_json(message, self.has_shorthand)?)
     }
 
     /// The JSON text of a result. A single value is not wrapped in a list.
-    pub(super) fn result_to_json(&self, result: Option<&Payloads>) -> Result<String> {
+    pub(crate) fn result_to_json(&self, result: Option<&Payloads>) -> Result<String> {
         match result {
             None => Ok("null".into()),
             Some(Payloads { payloads }) if payloads.len() == 1 => self.to_json(&payloads[0]),
@@ -96,18 +96,18 @@ impl Printer {
         JsonLayout::new(self.format == OutputFormat::Json)
     }
 
-    pub(super) fn json(&self, json: &str) -> Result<()> {
+    pub(crate) fn json(&self, json: &str) -> Result<()> {
         if self.is_json() { write(&(self.layout().format(json) + "\n")) } else { Ok(()) }
     }
 
     /// A list of JSON values, or one value on each line for `jsonl`.
-    pub(super) fn json_list(&self) -> JsonListPrinter {
+    pub(crate) fn json_list(&self) -> JsonListPrinter {
         let brackets = (self.format == OutputFormat::Json).then_some(("[", "]"));
         JsonListPrinter { layout: self.layout(), brackets, is_empty: true }
     }
 
     /// A list of JSON values between these texts, also for `jsonl`.
-    pub(super) fn json_list_within(
+    pub(crate) fn json_list_within(
         &self,
         open: &'static str,
         close: &'static str,
@@ -117,14 +117,14 @@ impl Printer {
 }
 
 /// Prints a table page by page, with its head before the first row.
-pub(super) struct TablePrinter<'p> {
+pub(crate) struct TablePrinter<'p> {
     out: &'p Printer,
     table: TextTable<'p>,
     head: Option<Vec<String>>,
 }
 
 impl TablePrinter<'_> {
-    pub(super) fn print(&mut self, mut rows: Vec<Vec<String>>) -> Result<()> {
+    pub(crate) fn print(&mut self, mut rows: Vec<Vec<String>>) -> Result<()> {
         if rows.is_empty() {
             return Ok(());
         }
@@ -134,14 +134,14 @@ impl TablePrinter<'_> {
 }
 
 /// Prints a list value by value. After a failure the list stays open, so that no parser takes it for the whole.
-pub(super) struct JsonListPrinter {
+pub(crate) struct JsonListPrinter {
     layout: JsonLayout,
     brackets: Option<(&'static str, &'static str)>,
     is_empty: bool,
 }
 
 impl JsonListPrinter {
-    pub(super) fn print(&mut self, json: &str) -> Result<()> {
+    pub(crate) fn print(&mut self, json: &str) -> Result<()> {
         let is_first = std::mem::replace(&mut self.is_empty, false);
         write(&match self.brackets {
             Some((open, _)) => {
@@ -151,7 +151,7 @@ impl JsonListPrinter {
         })
     }
 
-    pub(super) fn finish(mut self) -> Result<()> {
+    pub(crate) fn finish(mut self) -> Result<()> {
         let Some((open, close)) = self.brackets else { return Ok(()) };
         let open = if self.is_empty { open } else { "" };
         write(&(self.layout.format(&format!("{open}{close}")) + "\n"))
@@ -161,12 +161,12 @@ impl JsonListPrinter {
 fn write(text: &str) -> Result<()> {
     let mut out = std::io::stdout().lock();
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(|error| match error.kind() {
-        ErrorKind::BrokenPipe => WorkflowError::ClosedPipe,
-        _ => WorkflowError::Write(error),
+        ErrorKind::BrokenPipe => ClientError::ClosedPipe,
+        _ => ClientError::Write(error),
     })
 }
 
 /// Prints a line to standard error.
-pub(super) fn warn(text: &str) {
+pub(crate) fn warn(text: &str) {
     let _ = writeln!(std::io::stderr(), "everspan: {}", escape(text));
 }

@@ -7,32 +7,32 @@ use serde_json::value::RawValue;
 
 /// The fields of an object, with their JSON texts.
 #[derive(Debug, Default)]
-pub(super) struct JsonObject(Vec<String>);
+pub(crate) struct JsonObject(Vec<String>);
 
 impl JsonObject {
     /// Begins with the fields of an object.
-    pub(super) fn extending(object: &str) -> Self {
+    pub(crate) fn extending(object: &str) -> Self {
         let fields = object.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
         Self(fields.filter(|fields| !fields.is_empty()).map(str::to_owned).into_iter().collect())
     }
 
-    pub(super) fn json(mut self, name: &str, json: &str) -> Self {
+    pub(crate) fn json(mut self, name: &str, json: &str) -> Self {
         self.0.push(format!("\"{name}\":{json}"));
         self
     }
 
-    pub(super) fn text(self, name: &str, text: &str) -> Self {
+    pub(crate) fn text(self, name: &str, text: &str) -> Self {
         self.json(name, &serde_json::Value::from(text).to_string())
     }
 
-    pub(super) fn finish(self) -> String {
+    pub(crate) fn finish(self) -> String {
         format!("{{{}}}", self.0.join(","))
     }
 }
 
 /// Lays out valid JSON, whole or in pieces that end between two values. Escapes what terminals would obey.
 #[derive(Debug)]
-pub(super) struct JsonLayout {
+pub(crate) struct JsonLayout {
     is_pretty: bool,
     depth: usize,
     /// True between an opening bracket and what follows it.
@@ -40,11 +40,11 @@ pub(super) struct JsonLayout {
 }
 
 impl JsonLayout {
-    pub(super) fn new(is_pretty: bool) -> Self {
+    pub(crate) fn new(is_pretty: bool) -> Self {
         Self { is_pretty, depth: 0, is_opening: false }
     }
 
-    pub(super) fn format(&mut self, json: &str) -> String {
+    pub(crate) fn format(&mut self, json: &str) -> String {
         let mut out = String::with_capacity(json.len());
         let mut chars = json.chars();
         while let Some(c) = chars.next() {
@@ -94,12 +94,12 @@ fn copy_string(chars: &mut std::str::Chars<'_>, out: &mut String) {
     }
 }
 
-pub(super) fn is_valid(text: &str) -> bool {
+pub(crate) fn is_valid(text: &str) -> bool {
     serde_json::from_str::<&RawValue>(text).is_ok()
 }
 
 /// Each value in valid JSON with its path, such as `input[0].name`. Strings lose their quotes.
-pub(super) fn flatten(json: &str) -> Vec<(String, String)> {
+pub(crate) fn flatten(json: &str) -> Vec<(String, String)> {
     fn walk(path: String, json: &str, found: &mut Vec<(String, String)>) {
         let fields: BTreeMap<String, &RawValue> = serde_json::from_str(json).unwrap_or_default();
         let items: Vec<&RawValue> = serde_json::from_str(json).unwrap_or_default();
