@@ -25,10 +25,24 @@ use crate::{
 /// The sections of the top-level help. Rarely used commands are in none, and appear there by name only.
 const HELP_SECTIONS: [(&str, &[&str]); 3] = [
     ("Server commands", &["dev", "server", "config"]),
-    ("Workflow commands", &["workflow", "stuck", "sql", "replay", "import", "export"]),
+    (
+        "Workflow commands",
+        &[
+            "workflow",
+            "schedule",
+            "activity",
+            "batch",
+            "task-queue",
+            "stuck",
+            "sql",
+            "replay",
+            "import",
+            "export",
+        ],
+    ),
     (
         "Administration commands",
-        &["namespace", "cluster", "backup", "archive", "keys", "limits", "notify"],
+        &["namespace", "cluster", "backup", "archive", "keys", "limits", "notify", "operator"],
     ),
 ];
 
@@ -43,7 +57,7 @@ fn help_template() -> String {
         lines.push(format!("\n{header}{title}:{header:#}"));
         for &name in names {
             let about = all.find_subcommand(name).and_then(clap::Command::get_about);
-            lines.extend(about.map(|about| format!("  {literal}{name:11}{literal:#}{about}")));
+            lines.extend(about.map(|about| format!("  {literal}{name:12}{literal:#}{about}")));
             others.retain(|other| *other != name);
         }
     }
@@ -73,7 +87,15 @@ pub(crate) enum Command {
     /// Start, inspect and manage workflows
     #[command(after_help = temporal_only::WORKFLOW_HELP)]
     Workflow(Box<WorkflowArgs>),
-    /// Create, list, describe and update namespaces
+    /// Start workflows at set times
+    Schedule(Box<crate::schedule::ScheduleArgs>),
+    /// Complete or fail a pending activity
+    Activity(Box<crate::activity::ActivityArgs>),
+    /// Inspect and stop batch jobs
+    Batch(Box<crate::batch::BatchArgs>),
+    /// Inspect a task queue
+    TaskQueue(Box<crate::task_queue::TaskQueueArgs>),
+    /// Manage namespaces
     Namespace(Box<crate::namespace_command::ManageNamespacesArgs>),
     /// Inspect and manage a running cluster
     Cluster(ClusterArgs),
@@ -97,7 +119,7 @@ pub(crate) enum Command {
     Stuck(StuckArgs),
     /// Send webhooks or Slack messages when workflows fail, time out, get stuck or complete
     Notify(Box<crate::notify::NotifyArgs>),
-    /// Commands of `temporal operator` that SDKs run in tests
+    /// Manage search attributes, and check a server's health
     Operator(Box<OperatorArgs>),
     /// Commands of `temporal worker` that SDKs run in tests
     Worker(Box<WorkerArgs>),

@@ -5,9 +5,11 @@
 //! Architecture invariant: after a user's mistake, the process ends with exit code 1 and one message that names the
 //! mistake, before it listens anywhere.
 
+mod activity;
 mod api_client;
 mod archive;
 mod backup;
+mod batch;
 mod cluster;
 mod command_line;
 mod confirm;
@@ -25,13 +27,17 @@ mod plural;
 #[cfg(test)]
 mod reference;
 mod replay;
+mod retention;
 mod role;
 mod run;
+mod schedule;
 mod scratch;
+mod search_attributes;
 mod server;
 mod sql;
 mod store_args;
 mod stuck;
+mod task_queue;
 mod temporal;
 mod temporal_only;
 mod workflow;

@@ -1,4 +1,4 @@
-//! `everspan namespace`: creates, lists, describes and updates namespaces. Flags and JSON fields are those of
+//! `everspan namespace`: manages namespaces. Flags and JSON fields are those of
 //! `temporal operator namespace`.
 
 use std::time::Duration;
@@ -7,19 +7,20 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use everspan_admin_api::GetClusterRequest;
 use everspan_api_json::output::message_to_json;
 use everspan_client::{
-    connect::{Client, Connection, KeyUse, NodeArgs, pair, user_message},
+    connect::{Client, KeyUse, NodeArgs, pair, user_message},
     output::{cells, table},
+    terminal::escape,
 };
 use everspan_proto::{
     enums::ArchivalState,
     namespace::{NamespaceConfig, NamespaceInfo, UpdateNamespaceInfo},
-    workflowservice::{self as api, workflow_service_client::WorkflowServiceClient},
+    operatorservice::{DeleteNamespaceRequest, operator_service_client::OperatorServiceClient},
+    workflowservice as api,
 };
 use everspan_types::{
     duration,
     retention::{
         COMPLETED_KEY, COMPLETED_OFF, NEEDS_UPGRADE, RETENTION_HINT, Retention, parse_completed,
-        period,
     },
     wire,
 };
@@ -30,15 +31,12 @@ use crate::{
     namespace::{NamespaceFlag, not_blank, without_default},
     output::OutputFlags,
     plural::counted,
+    retention::{ApiClient, RETENTION_DEFAULT, count_runs, expired_runs, periods},
     temporal_only,
 };
 
-/// The default of Temporal's CLI.
-const RETENTION_DEFAULT: Duration = Duration::from_secs(3 * 86_400);
 /// Longest wait for the protocol of a cluster.
 const PROTOCOL_WAIT_MAX: Duration = Duration::from_secs(10);
-
-type ApiClient = WorkflowServiceClient<Connection>;
 
 /// Flags of `everspan namespace`.
 #[derive(Debug, Args)]
@@ -73,6 +71,15 @@ enum NamespaceCommand {
         target: NamespaceTarget,
         #[command(flatten)]
         settings: SettingFlags,
+        /// Do not ask for confirmation
+        #[arg(long, short = 'y')]
+        yes: bool,
+    },
+    /// Delete a namespace with all its workflows. Counts them, and asks
+    #[command(mut_arg("namespace", without_default))]
+    Delete {
+        #[command(flatten)]
+        target: NamespaceTarget,
         /// Do not ask for confirmation
         #[arg(long, short = 'y')]
         yes: bool,
@@ -230,9 +237,29 @@ async fn command(args: &ManageNamespacesArgs) -> Result<(), String> {
     let connection =
         args.node.connection(false, KeyUse::TlsOnly).await.map_err(|e| e.to_string())?;
     let client = &mut ApiClient::new(connection.clone()).max_decoding_message_size(usize::MAX);
-    let admin = &mut Client::new(connection);
+    let admin = &mut Client::new(connection.clone());
     let (name, title) = match &args.command {
         NamespaceCommand::List => return list(client, args.output).await,
+        NamespaceCommand::Delete { target, yes } => {
+            let name = target.name_or_exit();
+            let id = describe(client, &name).await?.namespace_info.unwrap_or_default().id;
+            let action = deletion(client, &name).await;
+            CommandTarget::cluster(admin, &args.node)
+                .await
+                .namespace(&name)
+                .confirm(&action, *yes)?;
+            // By its ID, since another namespace may have taken the name during the question.
+            let request = DeleteNamespaceRequest { namespace_id: id, ..Default::default() };
+            let mut operator = OperatorServiceClient::new(connection);
+            operator.delete_namespace(request).await.map_err(user_message)?;
+            let text = || {
+                format!(
+                    "Deleted the namespace {}. Its runs are removed in the background\n",
+                    escape(&name)
+                )
+            };
+            return args.output.show(&serde_json::json!({ "deletedNamespace": name }), text);
+        }
         NamespaceCommand::Describe(target) => {
             (target.name.clone().unwrap_or_else(|| target.flag.name()), "")
         }
@@ -280,11 +307,7 @@ async fn shortening(
     if !new.is_shorter_than(old) {
         return Ok(None);
     }
-    // A shorter retention frees a full disk, so it must also work while a shard cannot count.
-    let runs = match count_runs(client, name, &new.expired_filter(everspan_clock::now())).await {
-        Some(count) => counted(count, "closed run"),
-        None => "an unknown number of closed runs".to_owned(),
-    };
+    let runs = expired_runs(client, name, new).await;
     Ok(Some(format!(
         "Change the retention from {} to {}, and delete {runs}",
         periods(old),
@@ -292,22 +315,19 @@ async fn shortening(
     )))
 }
 
-/// Counts the workflows, standalone activities and Nexus operations that match a filter. None if a count fails.
-async fn count_runs(client: &mut ApiClient, name: &str, filter: &str) -> Option<i64> {
-    let request =
-        api::CountWorkflowExecutionsRequest { namespace: name.into(), query: filter.into() };
-    let workflows = client.count_workflow_executions(request).await.ok()?.into_inner().count;
-    let request =
-        api::CountActivityExecutionsRequest { namespace: name.into(), query: filter.into() };
-    let activities = client.count_activity_executions(request).await.map(|r| r.into_inner().count);
-    let request =
-        api::CountNexusOperationExecutionsRequest { namespace: name.into(), query: filter.into() };
-    let operations =
-        client.count_nexus_operation_executions(request).await.map(|r| r.into_inner().count);
-    [activities, operations].into_iter().try_fold(workflows, |sum, count| match count {
-        Ok(count) => Some(sum + count),
-        Err(status) => (status.code() == Code::Unimplemented).then_some(sum),
-    })
+/// What the user must confirm before a namespace is deleted. A count that fails does not prevent that.
+async fn deletion(client: &mut ApiClient, name: &str) -> String {
+    let schedules = api::CountSchedulesRequest { namespace: name.into(), ..Default::default() };
+    let schedules =
+        client.count_schedules(schedules).await.ok().map(|reply| reply.into_inner().count);
+    let open = count_runs(client, name, "ExecutionStatus = 'Running'").await;
+    match (count_runs(client, name, "").await, open, schedules) {
+        (Some(runs), Some(open), Some(schedules)) => {
+            let (runs, schedules) = (counted(runs, "run"), counted(schedules, "schedule"));
+            format!("Permanently delete {runs} ({open} running), {schedules} and everything else")
+        }
+        _ => "Permanently delete an unknown number of runs, and everything else".into(),
+    }
 }
 
 async fn list(client: &mut ApiClient, output: OutputFlags) -> Result<(), String> {
@@ -364,10 +384,4 @@ fn details(found: api::DescribeNamespaceResponse) -> String {
 fn state(info: &NamespaceInfo) -> String {
     let name = info.state().as_str_name().trim_start_matches("NAMESPACE_STATE_");
     name.to_ascii_lowercase().replace('_', "-")
-}
-
-/// For example `30d`, or `30d (completed: 1d)`.
-fn periods(retention: Retention) -> String {
-    let completed = retention.completed.map(|kept| format!(" (completed: {})", period(kept)));
-    period(retention.closed) + &completed.unwrap_or_default()
 }

@@ -10,6 +10,7 @@ use everspan_client::{
     output::{cells, table},
     terminal::escape,
 };
+use everspan_types::remedy::namespace_flag;
 
 use crate::{backup::progress::inform, namespace::NamespaceCommandArgs};
 
@@ -82,7 +83,7 @@ async fn command(args: &NotifyArgs) -> Result<(), String> {
                 filter: query.clone().unwrap_or_default(),
             };
             let added = client.add_subscription(request).await.map_err(user_message)?.into_inner();
-            explain(&added, &args.namespace.name());
+            explain(&added, &(namespace_flag(&args.namespace.name()) + &args.node.address_flag()));
             let end = if added.secret.is_empty() { "" } else { "\n" };
             args.print(&added, &format!("{}{end}", added.secret))
         }
@@ -127,10 +128,10 @@ fn read_url(argument: &str) -> Result<String, String> {
 }
 
 /// Writes to standard error, so that scripts get only the secret.
-fn explain(added: &AddedSubscription, namespace: &str) {
+fn explain(added: &AddedSubscription, flags: &str) {
     let name = added.subscription.as_ref().map_or("", |info| &info.name);
     inform(&format!(
-        "Added the subscription {name}. Try it with `everspan notify test {name} -n {namespace}`."
+        "Added the subscription {name}. Try it with `everspan notify test {name}{flags}`."
     ));
     if !added.has_links {
         inform("Its events have no links until the server has http.public_url.");

@@ -29,6 +29,8 @@ const SHARED: &[(&str, &str, &str, &str)] = &[
     ("Format flags", "workflow", "no-json-shorthand-payloads", "disable-config-file"),
     ("Run selection flags", "workflow result", "workflow-id", "run-id"),
     ("Namespace settings", "namespace create", "retention", "visibility-uri"),
+    ("Schedule flags", "schedule update", "schedule-id", "remaining-actions"),
+    ("Activity selection flags", "activity fail", "activity-id", "run-id"),
     ("Input flags", "workflow signal", "input", "headers"),
     ("Limit selection flags", "limits concurrency remove", "task-queue", "limit"),
     ("Fault injection flags", "dev", "faults", "faults-fail-fast"),

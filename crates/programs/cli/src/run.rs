@@ -44,6 +44,10 @@ pub fn run() -> ExitCode {
             .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))
             .map_err(|reason| CommandError::Manuals { dir, reason }),
         Command::Workflow(args) => workflow::run(&args).map_err(CommandError::Client),
+        Command::Schedule(args) => crate::schedule::run(&args).map_err(CommandError::Client),
+        Command::Activity(args) => crate::activity::run(&args).map_err(CommandError::Client),
+        Command::Batch(args) => crate::batch::run(&args).map_err(CommandError::Client),
+        Command::TaskQueue(args) => crate::task_queue::run(&args).map_err(CommandError::Client),
         Command::Cluster(args) => match cluster::run(&args) {
             Ok(code) => return code,
             Err(error) => Err(CommandError::Message(error)),

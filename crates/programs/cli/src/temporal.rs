@@ -20,6 +20,8 @@ use everspan_client::output::say;
 
 use crate::namespace::NamespaceFlag;
 use crate::output::OutputFlags;
+use crate::search_attributes::{self, SearchAttributeCommand};
+use crate::temporal_only;
 
 /// The service whose health is checked.
 const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
@@ -41,7 +43,6 @@ const COMMANDS: &[&[&str]] = &[
     &["stuck"],
     &["worker"],
     &["workflow"],
-    // Only `temporal` has these, and the error is to say so.
     &["activity"],
     &["batch"],
     &["schedule"],
@@ -98,6 +99,9 @@ enum OperatorCommand {
         #[command(subcommand)]
         command: OperatorClusterCommand,
     },
+    /// Manage search attributes
+    #[command(subcommand)]
+    SearchAttribute(SearchAttributeCommand),
 }
 
 /// The subcommands of `everspan operator cluster`.
@@ -248,8 +252,22 @@ fn without_values<'a>(
 /// # Errors
 /// The message for the user.
 pub(crate) fn operator(args: &OperatorArgs) -> Result<(), String> {
-    let OperatorCommand::Cluster { command: OperatorClusterCommand::Health } = &args.command;
-    args.client.node.run(health(&args.client))
+    let client = &args.client;
+    match &args.command {
+        OperatorCommand::Cluster { command: OperatorClusterCommand::Health } => {
+            client.node.run(health(client))
+        }
+        OperatorCommand::SearchAttribute(command) => {
+            temporal_only::check_variables()?;
+            if client.without_effect.names_environment() {
+                return Err(temporal_only::message("the flags --env and --env-file"));
+            }
+            client.node.run(async {
+                let (connection, namespace) = (client.connect().await?, client.namespace.name());
+                search_attributes::run(connection, namespace, command, client.output).await
+            })
+        }
+    }
 }
 
 /// Runs `everspan worker`.

@@ -6,20 +6,30 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Ends the help of the program.
 pub(crate) const HELP: &str = "\
-Schedules, activities, batch jobs, task queues, search attributes, Nexus endpoints and most work on
-worker deployments need the `temporal` command (https://docs.temporal.io/cli). It works with this server.";
+Nexus endpoints, standalone activities and most work on worker deployments need the `temporal` command
+(https://docs.temporal.io/cli). It works with this server.";
 
 /// Ends the help of `everspan workflow`.
 pub(crate) const WORKFLOW_HELP: &str = "\
-These commands take the flags of `temporal workflow`. Updates, signal-with-start, pause, trace, codecs and profiles
-need the `temporal` command itself (https://docs.temporal.io/cli). It works with this server.";
+Flags have the same names as in `temporal workflow`, and the few that are missing are refused by name. Pause, trace
+and update-with-start need the `temporal` command (https://docs.temporal.io/cli). It works with this server.";
 
 /// A command of both programs, and the subcommands that only `temporal` has.
 const COMMANDS: &[(&str, &str)] = &[
-    ("", "activity batch env nexus schedule task-queue"),
+    ("", "env nexus"),
+    (
+        "activity",
+        "cancel count describe execute list pause reset result start terminate unpause update-options",
+    ),
     ("config", "delete delete-profile get list set"),
-    ("operator", "namespace nexus search-attribute"),
+    ("operator", "namespace nexus"),
     ("operator cluster", "describe list remove system upsert"),
+    ("operator search-attribute", "remove"),
+    ("schedule", "list-matching-times"),
+    (
+        "task-queue",
+        "config get-build-id-reachability get-build-ids list-partition update-build-ids versioning",
+    ),
     ("worker", "describe list"),
     (
         "worker deployment",
@@ -28,19 +38,23 @@ const COMMANDS: &[(&str, &str)] = &[
     ),
     (
         "workflow",
-        "execute-update-with-start fix-history-json metadata pause signal-with-start \
-         start-update-with-start trace unpause update update-options",
+        "execute-update-with-start fix-history-json metadata pause start-update-with-start trace unpause update-options",
     ),
+    ("workflow update", "describe result start"),
     ("workflow reset", "with-workflow-update-options"),
 ];
 
 /// Commands whose flags are those of `temporal`.
-const SHARED: [&str; 4] = ["namespace", "operator", "worker", "workflow"];
+const SHARED: [&str; 8] =
+    ["activity", "batch", "namespace", "operator", "schedule", "task-queue", "worker", "workflow"];
 
 /// Flags of `temporal` that some of [`SHARED`] lack.
 const FLAGS: &str = "--client-authority --codec-auth --codec-endpoint --codec-header --config-file \
     --disable-config-env --env --env-file --headers --log-format --log-level --profile --tls-ca-data \
-    --tls-cert-data --tls-disable-host-verification --tls-key-data";
+    --tls-cert-data --tls-disable-host-verification --tls-key-data --active-cluster --cluster --global \
+    --namespace-id --promote-global --replication-state --really-long --disable-stats --legacy-mode \
+    --partitions-legacy --report-config --report-reachability --select-all-active --select-build-id \
+    --select-unversioned --task-queue-type-legacy";
 
 /// Variables that choose a server or change what is sent. To ignore one would be a risk.
 const VARIABLES: [&str; 9] = [
@@ -74,9 +88,7 @@ pub(crate) fn explain(error: clap::Error, line: &[OsString]) -> clap::Error {
     let words = line.iter().skip(1).filter_map(|word| word.to_str());
     let words: Vec<&str> = words.filter(|word| *word != "help").collect();
     let tip = match unknown.as_str() {
-        "namespace" => {
-            "To create, list, describe or update namespaces, you can use `everspan namespace`\n"
-        }
+        "namespace" => "To manage namespaces, you can use `everspan namespace`\n",
         _ => "",
     };
     match missing(&words, unknown) {
@@ -91,9 +103,6 @@ fn missing(words: &[&str], unknown: &str) -> Option<String> {
         return Some(format!("the flag {unknown} here"));
     }
     let before = &words[..words.iter().position(|word| *word == unknown)?];
-    if before == ["namespace"] && unknown == "delete" {
-        return Some("`temporal operator namespace delete`".into());
-    }
     let is_below = |parent: &str| match parent {
         "" => before.is_empty(),
         _ => before.starts_with(&parent.split(' ').collect::<Vec<_>>()),

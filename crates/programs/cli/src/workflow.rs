@@ -13,7 +13,9 @@ mod reset;
 mod reset_warnings;
 mod retry;
 mod show;
+mod signal_with_start;
 mod start;
+mod update;
 
 use clap::Subcommand;
 
@@ -43,6 +45,11 @@ pub(crate) enum WorkflowCommand {
     Result(RunFlags),
     /// Send a signal to a workflow, or to all that match a filter
     Signal(changes::SignalFlags),
+    /// Send a signal to a workflow, and start it first if it is not running
+    SignalWithStart(signal_with_start::SignalWithStartFlags),
+    /// Send an update to a workflow
+    #[command(subcommand)]
+    Update(update::UpdateCommand),
     /// Query a workflow
     Query(query::QueryFlags),
     /// Show a workflow's stack trace
@@ -77,6 +84,10 @@ async fn dispatch(session: &Session<'_>, command: &WorkflowCommand) -> Result<()
         WorkflowCommand::Execute(flags) => start::execute(session, flags).await,
         WorkflowCommand::Result(flags) => outcome::result(session, flags).await,
         WorkflowCommand::Signal(flags) => changes::signal(session, flags).await,
+        WorkflowCommand::SignalWithStart(flags) => signal_with_start::send(session, flags).await,
+        WorkflowCommand::Update(update::UpdateCommand::Execute(flags)) => {
+            update::execute(session, flags).await
+        }
         WorkflowCommand::Query(flags) => query::query(session, flags).await,
         WorkflowCommand::Stack(flags) => query::stack(session, flags).await,
         WorkflowCommand::Cancel(flags) => changes::cancel(session, flags).await,

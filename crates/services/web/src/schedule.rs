@@ -2,6 +2,4 @@
 
 pub(crate) mod day;
 pub(crate) mod overlap;
-pub(crate) mod rules;
 pub(crate) mod spans;
-pub(crate) mod words;

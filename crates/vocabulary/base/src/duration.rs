@@ -172,6 +172,41 @@ pub fn from_proto(given: prost_types::Duration) -> Option<Duration> {
     Some(Duration::new(given.seconds.try_into().ok()?, given.nanos.try_into().ok()?))
 }
 
+/// A protobuf duration, if it is there and above zero.
+#[must_use]
+pub fn positive(given: Option<prost_types::Duration>) -> Option<Duration> {
+    given.and_then(from_proto).filter(|duration| !duration.is_zero())
+}
+
+/// Days, hours, minutes and seconds.
+fn parts(duration: Duration) -> [u64; 4] {
+    let seconds = duration.as_secs();
+    [seconds / 86_400, seconds % 86_400 / 3_600, seconds % 3_600 / 60, seconds % 60]
+}
+
+/// A duration for reading, down to milliseconds: "1 min 30 s".
+#[must_use]
+pub fn in_words(duration: Duration) -> String {
+    let counts = parts(duration).into_iter().chain([duration.subsec_millis().into()]);
+    let shown = counts.zip(["d", "h", "min", "s", "ms"]).filter(|(count, _)| *count > 0);
+    let text: Vec<String> = shown.map(|(count, unit)| format!("{count} {unit}")).collect();
+    if text.is_empty() { "0 s".into() } else { text.join(" ") }
+}
+
+/// A duration that [`parse`] reads back without a loss: "1m30s".
+#[must_use]
+pub fn compact(duration: Duration) -> String {
+    let [days, hours, minutes, seconds] = parts(duration);
+    let shown =
+        [(days, 'd'), (hours, 'h'), (minutes, 'm')].into_iter().filter(|(count, _)| *count > 0);
+    let text: String = shown.map(|(count, unit)| format!("{count}{unit}")).collect();
+    match duration.subsec_nanos() {
+        0 if seconds == 0 && !text.is_empty() => text,
+        0 => format!("{text}{seconds}s"),
+        nanos => format!("{text}{seconds}.{}s", format!("{nanos:09}").trim_end_matches('0')),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,8 +5,9 @@ mod attributes;
 mod cause;
 
 use everspan_proto::{
+    common::Payloads,
     enums::{ApplicationErrorCategory, TimeoutType},
-    failure::{Failure, failure::FailureInfo},
+    failure::{ApplicationFailureInfo, Failure, failure::FailureInfo},
     history::{HistoryEvent, history_event::Attributes},
 };
 use serde::{Deserialize, Serialize};
@@ -259,5 +260,20 @@ fn joined(error_type: &str, message: &str) -> String {
         (true, _) => message.to_owned(),
         (false, "") => error_type.to_owned(),
         (false, _) => format!("{error_type}: {message}"),
+    }
+}
+
+/// The failure with which a person ends an activity. It is not retried.
+#[must_use]
+pub fn manual_failure(reason: &str, identity: &str, details: Option<Payloads>) -> Failure {
+    let info = ApplicationFailureInfo { non_retryable: true, details, ..Default::default() };
+    Failure {
+        message: if reason.is_empty() {
+            format!("failed by {identity}")
+        } else {
+            reason.to_owned()
+        },
+        failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),
+        ..Failure::default()
     }
 }

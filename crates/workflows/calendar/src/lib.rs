@@ -3,7 +3,7 @@
 //! What lives here: [`Cron`], a workflow's `cron_schedule`; [`validate`], which checks it before a start;
 //! [`backoff`], the delay before the next run of a cron workflow; [`Spec`], the times of a Schedule
 //! (calendars, intervals, cron strings, exclusions, jitter); [`Zone`], a time zone from the database that is
-//! linked in. What may not: clocks, files, the machine's own zone. The current time is a parameter, and a
+//! linked in; [`words`] and [`rules`], which write a spec for people. What may not: clocks, files, the machine's own zone. The current time is a parameter, and a
 //! result is an instant or a duration.
 //!
 //! ```text
@@ -29,7 +29,9 @@ mod civil;
 mod cron;
 mod literal;
 mod numbers;
+pub mod rules;
 mod spec;
+pub mod words;
 mod zone;
 
 pub use cron::{Cron, Error, InvalidCron, backoff, validate};

@@ -35,3 +35,10 @@ pub(crate) enum ClientError {
     #[error("cannot start the runtime: {0}")]
     Runtime(io::Error),
 }
+
+impl ClientError {
+    /// True for a refusal by the server with this code.
+    pub(crate) fn has_code(&self, code: tonic::Code) -> bool {
+        matches!(self, Self::Call(status) if status.code() == code)
+    }
+}

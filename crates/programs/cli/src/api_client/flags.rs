@@ -119,6 +119,10 @@ pub(crate) fn user() -> String {
     std::env::var("USER").or_else(|_| std::env::var("LOGNAME")).unwrap_or_else(|_| "unknown".into())
 }
 
+pub(crate) fn timestamp(text: &str) -> Result<prost_types::Timestamp, &'static str> {
+    text.parse().map_err(|_| "write a time such as 2027-01-31T09:00:00Z")
+}
+
 fn rate(text: &str) -> Result<f32, &'static str> {
     let rate = text.parse().ok().filter(|rate: &f32| rate.is_finite() && *rate >= 0.0);
     rate.ok_or("it must be a number of 0 or more")

@@ -28,19 +28,19 @@ const JSON: &str = "json/plain";
 pub(crate) struct InputFlags {
     /// An argument, in JSON. Repeat it for more arguments
     #[arg(long, short = 'i', value_name = "JSON", allow_hyphen_values = true)]
-    input: Vec<String>,
+    pub(crate) input: Vec<String>,
     /// A file with an argument. Repeat it for more arguments
     #[arg(long, value_name = "FILE", conflicts_with = "input")]
-    input_file: Vec<PathBuf>,
+    pub(crate) input_file: Vec<PathBuf>,
     /// Metadata of the arguments, such as encoding=binary/plain. Repeat a key to give each argument its own value
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
-    input_meta: Vec<(String, String)>,
+    pub(crate) input_meta: Vec<(String, String)>,
     /// Decode the arguments from base64
     #[arg(long)]
-    input_base64: bool,
+    pub(crate) input_base64: bool,
     /// A header for the interceptors of workers. Repeatable
     #[arg(long, value_name = "KEY=JSON", value_parser = json_pair)]
-    headers: Vec<(String, Payload)>,
+    pub(crate) headers: Vec<(String, Payload)>,
 }
 
 impl InputFlags {
@@ -141,11 +141,16 @@ pub(crate) fn json_payload(json: &str) -> Payload {
     Payload { metadata, data: data.to_owned().into(), ..Payload::default() }
 }
 
+/// Parses the value of a flag.
+pub(crate) fn json_value(json: &str) -> std::result::Result<Payload, String> {
+    check_json(json).map_err(|why| format!("the value is {why}"))?;
+    Ok(json_payload(json))
+}
+
 /// Parses `KEY=JSON`.
 pub(crate) fn json_pair(text: &str) -> std::result::Result<(String, Payload), String> {
     let (key, json) = pair(text)?;
-    check_json(&json).map_err(|why| format!("the value is {why}"))?;
-    Ok((key, json_payload(&json)))
+    Ok((key, json_value(&json)?))
 }
 
 /// `None` if there are no pairs.

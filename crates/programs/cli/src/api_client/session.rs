@@ -150,6 +150,11 @@ impl<'f> Session<'f> {
         Ok(())
     }
 
+    /// Calls an RPC that must not be repeated.
+    pub(crate) async fn call_once<R: ApiRequest>(&self, request: &R) -> Result<()> {
+        self.attempt(R::RPC.path, request.encode_to_vec()).await.map(drop)
+    }
+
     async fn attempt(&self, path: &'static str, request: Vec<u8>) -> Result<Bytes> {
         let connection = self.connection.get_or_try_init(|| self.connect()).await?;
         let mut request = self.with_headers(request);

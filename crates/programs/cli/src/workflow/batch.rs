@@ -65,7 +65,10 @@ pub(super) async fn start_with_preview(
     };
     session.call_unless_done(&request, exists).await?;
     out.line(&format!("Started batch job {job_id}"))?;
-    out.line("The web UI and `temporal batch describe` show its progress")?;
+    out.line(&format!(
+        "For its progress: everspan batch describe --job-id {job_id}{}",
+        session.target_flags()
+    ))?;
     out.json(&JsonObject::default().text("batchJobId", &job_id).finish())
 }
 

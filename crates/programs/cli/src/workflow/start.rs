@@ -29,7 +29,7 @@ pub(crate) struct StartFlags {
     workflow: NewWorkflowFlags,
     /// Fail if the ID is in use. Without it, the command reports the existing run
     #[arg(long)]
-    fail_existing: bool,
+    pub(super) fail_existing: bool,
     /// What happens if an open workflow has the ID
     #[arg(long, value_name = "POLICY", value_enum, ignore_case = true)]
     id_conflict_policy: Option<ConflictPolicyFlag>,
@@ -73,7 +73,7 @@ enum ReusePolicyFlag {
 }
 
 impl StartFlags {
-    fn request(&self, session: &Session<'_>) -> Result<StartWorkflowExecutionRequest> {
+    pub(super) fn request(&self, session: &Session<'_>) -> Result<StartWorkflowExecutionRequest> {
         use {WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse};
         let conflict_policy = match self.id_conflict_policy {
             None => Conflict::Unspecified,

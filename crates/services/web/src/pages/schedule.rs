@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actix_web::web;
+use everspan_calendar::words;
 use everspan_proto::{
     schedule::{Schedule, ScheduleActionResult, ScheduleInfo, schedule_action::Action},
     workflow::NewWorkflowExecutionInfo,
@@ -24,7 +25,7 @@ use crate::{
     pieces::{form, mark::Mark, payload, text, time},
     problem::Problem,
     run::state::{RunState, bare},
-    schedule::{overlap, words},
+    schedule::overlap,
     stuck,
     visit::Visit,
 };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use actix_web::{HttpResponse, web};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use everspan_calendar::rules;
 use everspan_proto::{
     common::{Payloads, WorkflowType},
     schedule::{Schedule, ScheduleAction, schedule_action::Action},
@@ -27,7 +28,7 @@ use crate::{
         payload, time,
     },
     problem::{self, Problem},
-    schedule::{overlap, rules, spans},
+    schedule::{overlap, spans},
     visit::Visit,
 };
 

@@ -4,6 +4,7 @@ use std::{collections::HashMap, time::Duration};
 
 use actix_web::web;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use everspan_calendar::words;
 use everspan_proto::{
     enums::WorkflowExecutionStatus as Status,
     schedule::{ScheduleActionResult, ScheduleListEntry, ScheduleListInfo},
@@ -28,10 +29,7 @@ use crate::{
     problem::Problem,
     rows::{self, RowOrder},
     run::state::bare,
-    schedule::{
-        day::{self, DAY},
-        words,
-    },
+    schedule::day::{self, DAY},
     stuck,
     visit::Visit,
 };

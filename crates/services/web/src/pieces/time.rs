@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use everspan_types::Time;
+pub(crate) use everspan_types::duration::in_words as exactly;
 use jiff::Timestamp;
 use maud::{Markup, Render, html};
 
@@ -17,7 +18,7 @@ pub(crate) fn read(time: Option<&prost_types::Timestamp>) -> Option<Time> {
 
 /// A protobuf duration, if it is there and not zero.
 pub(crate) fn span(duration: Option<&prost_types::Duration>) -> Option<Duration> {
-    duration.copied().and_then(everspan_types::duration::from_proto).filter(|d| !d.is_zero())
+    everspan_types::duration::positive(duration.copied())
 }
 
 /// A duration, in one or two units: "310 ms", "1.8 s", "48 s", "1 h 11 min", "29 d".
@@ -53,21 +54,6 @@ fn age(duration: Duration) -> String {
         s @ HOUR..DAY => format!("{} h", s / HOUR),
         s => format!("{} d", s / DAY),
     }
-}
-
-/// A setting's duration, in exact words: "1 min 30 s".
-pub(crate) fn exactly(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    let parts = [
-        (seconds / DAY, "d"),
-        (seconds % DAY / HOUR, "h"),
-        (seconds % HOUR / MINUTE, "min"),
-        (seconds % MINUTE, "s"),
-        (u64::from(duration.subsec_millis()), "ms"),
-    ];
-    let parts = parts.iter().filter(|(count, _)| *count > 0);
-    let text: Vec<String> = parts.map(|(count, unit)| format!("{count} {unit}")).collect();
-    if text.is_empty() { "0 s".into() } else { text.join(" ") }
 }
 
 /// A time as seen from now: "3 s ago", "in 4 min".

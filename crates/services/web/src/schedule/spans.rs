@@ -2,20 +2,12 @@
 
 use std::time::Duration;
 
-const UNITS: [(&str, u64); 4] = [("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)];
-
 /// A duration in whole seconds, with the largest units that fit: "1h30m". Empty for none.
 pub(crate) fn write(duration: Duration) -> String {
-    let mut left = duration.as_secs();
-    let mut text = String::new();
-    for (unit, seconds) in UNITS {
-        let count = left / seconds;
-        left %= seconds;
-        if count > 0 {
-            text += &format!("{count}{unit}");
-        }
+    match duration.as_secs() {
+        0 => String::new(),
+        seconds => everspan_types::duration::compact(Duration::from_secs(seconds)),
     }
-    text
 }
 
 /// Reads such a text. None if it is empty.

@@ -1,8 +1,7 @@
 //! The times of a schedule in words: "Weekdays at 14:00", "Every 3 hours".
 
 use everspan_proto::schedule::{IntervalSpec, Range, ScheduleSpec, StructuredCalendarSpec};
-
-use crate::pieces::time;
+use everspan_types::duration;
 
 /// Most single times, days or months that a line names.
 const NAMED_MAX: usize = 4;
@@ -41,11 +40,28 @@ fn line(spec: &ScheduleSpec) -> String {
     if spec.exclude_structured_calendar.is_empty() { line } else { line + ", with exceptions" }
 }
 
-/// Like [`line()`], but it also names UTC, since the other times of a page are local.
-pub(crate) fn line_with_zone(spec: &ScheduleSpec) -> String {
+/// The times of a spec in one line. It also names UTC, since the other times of a page are local.
+#[must_use]
+pub fn line_with_zone(spec: &ScheduleSpec) -> String {
     let is_utc =
         matches!(spec.timezone_name.as_str(), "" | "UTC") && !spec.structured_calendar.is_empty();
     line(spec) + if is_utc { " (UTC)" } else { "" }
+}
+
+/// One line for each calendar, interval and exclusion of a spec.
+#[must_use]
+pub fn lines(spec: &ScheduleSpec) -> Vec<String> {
+    let zone = if spec.timezone_name.is_empty() { "UTC" } else { &spec.timezone_name };
+    let calendars =
+        spec.structured_calendar.iter().map(|one| format!("{} in {zone}", calendar(one)));
+    let mut all: Vec<String> = calendars.chain(spec.interval.iter().map(interval)).collect();
+    if all.is_empty() {
+        all.push(line(&ScheduleSpec::default()));
+    }
+    all.extend(
+        spec.exclude_structured_calendar.iter().map(|one| format!("Except: {}", calendar(one))),
+    );
+    all
 }
 
 /// "a, b and c".
@@ -218,14 +234,14 @@ fn calendar(calendar: &StructuredCalendarSpec) -> String {
 }
 
 fn interval(interval: &IntervalSpec) -> String {
-    let seconds = time::span(interval.interval.as_ref()).map_or(0, |span| span.as_secs());
+    let seconds = duration::positive(interval.interval).map_or(0, |span| span.as_secs());
     let units = [(86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second")];
     let unit = units.into_iter().find(|(size, _)| seconds > 0 && seconds.is_multiple_of(*size));
     let line = unit.map_or_else(String::new, |(size, unit)| {
         each(i32::try_from(seconds / size).unwrap_or(i32::MAX), unit)
     });
-    match time::span(interval.phase.as_ref()) {
-        Some(phase) => format!("{line}, shifted by {}", time::exactly(phase)),
+    match duration::positive(interval.phase) {
+        Some(phase) => format!("{line}, shifted by {}", duration::in_words(phase)),
         None => line,
     }
 }

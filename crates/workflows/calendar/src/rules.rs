@@ -1,31 +1,38 @@
 //! The times of a schedule as lines that users can type: cron expressions, and `@every 3h`. The server reads them.
 
-use std::time::Duration;
-
 use everspan_proto::schedule::{IntervalSpec, Range, ScheduleSpec, StructuredCalendarSpec};
-
-use super::spans;
-use crate::pieces::time;
+use everspan_types::duration::{self, NoDuration};
 
 /// The lines of a spec. None if a calendar has no such form.
-pub(crate) fn write(spec: &ScheduleSpec) -> Option<String> {
+#[must_use]
+pub fn write(spec: &ScheduleSpec) -> Option<String> {
     let calendars = spec.structured_calendar.iter().map(cron);
-    let intervals = spec.interval.iter().map(|interval| Some(every(interval)));
+    let intervals =
+        spec.interval.iter().map(|interval| Some(format!("@every {}", write_interval(interval))));
     let lines = calendars.chain(intervals).collect::<Option<Vec<String>>>()?;
     Some(lines.join("\n"))
 }
 
-fn every(interval: &IntervalSpec) -> String {
-    let span = |duration: Option<&prost_types::Duration>| {
-        let whole = time::span(duration).map(|d| Duration::from_secs(d.as_secs()));
-        spans::write(whole.unwrap_or_default())
-    };
-    let (interval, phase) = (span(interval.interval.as_ref()), span(interval.phase.as_ref()));
-    if phase.is_empty() {
-        format!("@every {interval}")
-    } else {
-        format!("@every {interval}/{phase}")
+/// An interval such as `3h`, or `1d/10m` with a phase.
+#[must_use]
+pub fn write_interval(interval: &IntervalSpec) -> String {
+    let length = duration::compact(duration::positive(interval.interval).unwrap_or_default());
+    match duration::positive(interval.phase) {
+        Some(phase) => format!("{length}/{}", duration::compact(phase)),
+        None => length,
     }
+}
+
+/// Reads what [`write_interval`] writes.
+///
+/// # Errors
+/// If a part is not a duration.
+pub fn read_interval(text: &str) -> Result<IntervalSpec, NoDuration> {
+    let read = |text| Ok(duration::parse(text)?.try_into().ok());
+    Ok(match text.split_once('/') {
+        Some((length, phase)) => IntervalSpec { interval: read(length)?, phase: read(phase)? },
+        None => IntervalSpec { interval: read(text)?, phase: None },
+    })
 }
 
 /// A field of a cron expression. None for a field that never matches.
@@ -43,7 +50,9 @@ fn field(ranges: &[Range], (min, max): (i32, i32)) -> Option<String> {
     (!all.is_empty()).then(|| all.join(","))
 }
 
-fn cron(calendar: &StructuredCalendarSpec) -> Option<String> {
+/// The cron expression of a calendar, if it has one.
+#[must_use]
+pub fn cron(calendar: &StructuredCalendarSpec) -> Option<String> {
     let StructuredCalendarSpec { comment, .. } = calendar;
     if comment.contains(['\n', '\r']) {
         return None;
@@ -69,7 +78,8 @@ fn cron(calendar: &StructuredCalendarSpec) -> Option<String> {
 }
 
 /// The spec with other lines. What readers do not type stays as it is.
-pub(crate) fn replace(spec: &ScheduleSpec, lines: &str) -> ScheduleSpec {
+#[must_use]
+pub fn replace(spec: &ScheduleSpec, lines: &str) -> ScheduleSpec {
     let lines = lines.lines().map(str::trim).filter(|line| !line.is_empty());
     ScheduleSpec {
         structured_calendar: Vec::new(),
@@ -80,15 +90,15 @@ pub(crate) fn replace(spec: &ScheduleSpec, lines: &str) -> ScheduleSpec {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    pub(in crate::schedule) fn range(start: i32, end: i32, step: i32) -> Vec<Range> {
+    pub(crate) fn range(start: i32, end: i32, step: i32) -> Vec<Range> {
         vec![Range { start, end, step }]
     }
 
     /// Every day at midnight.
-    pub(in crate::schedule) fn daily() -> StructuredCalendarSpec {
+    pub(crate) fn daily() -> StructuredCalendarSpec {
         StructuredCalendarSpec {
             second: range(0, 0, 1),
             minute: range(0, 0, 1),
@@ -101,7 +111,7 @@ pub(super) mod tests {
         }
     }
 
-    pub(in crate::schedule) fn interval(seconds: i64, phase: i64) -> IntervalSpec {
+    pub(crate) fn interval(seconds: i64, phase: i64) -> IntervalSpec {
         let span = |seconds| Some(prost_types::Duration { seconds, nanos: 0 });
         IntervalSpec { interval: span(seconds), phase: span(phase) }
     }

@@ -1,0 +1,147 @@
+//! `everspan batch`: the jobs that commands with `--query` start. Flags are those of `temporal batch`.
+
+use clap::{Args, Subcommand};
+use everspan_client::terminal::Overflow;
+use everspan_proto::{
+    batch::BatchOperationInfo,
+    enums::{BatchOperationState, BatchOperationType},
+    workflowservice as api,
+};
+
+use crate::api_client::{
+    self, ApiCommandArgs,
+    error::{ClientError, Result},
+    flags::not_blank,
+    printer,
+    session::Session,
+    text::enum_name,
+};
+
+/// Flags of `everspan batch`.
+pub(crate) type BatchArgs = ApiCommandArgs<BatchCommand>;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum BatchCommand {
+    /// List batch jobs
+    List {
+        /// Maximum number of jobs to show; 0 is all
+        #[arg(long, value_name = "N", default_value_t = 0)]
+        limit: usize,
+    },
+    /// Show the progress of a batch job
+    Describe(JobFlag),
+    /// Stop a batch job. What it has done stays done
+    Terminate {
+        #[command(flatten)]
+        job: JobFlag,
+        /// Reason that the server records
+        #[arg(long, value_name = "TEXT", value_parser = not_blank, allow_hyphen_values = true)]
+        reason: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct JobFlag {
+    /// Job ID
+    #[arg(long, value_name = "ID", value_parser = not_blank)]
+    job_id: String,
+}
+
+/// Runs the command.
+pub(crate) fn run(args: &BatchArgs) -> Result<()> {
+    api_client::run(&args.common, async |session| match &args.command {
+        BatchCommand::List { limit: 0 } => list(session, usize::MAX).await,
+        BatchCommand::List { limit } => list(session, *limit).await,
+        BatchCommand::Describe(job) => print(session, job).await,
+        BatchCommand::Terminate { job, reason } => terminate(session, job, reason).await,
+    })
+}
+
+fn state(state: BatchOperationState) -> String {
+    enum_name(state.as_str_name(), "BATCH_OPERATION_STATE_")
+}
+
+fn operation(kind: BatchOperationType) -> String {
+    enum_name(kind.as_str_name(), "BATCH_OPERATION_TYPE_")
+}
+
+async fn list(session: &Session<'_>, limit: usize) -> Result<()> {
+    let (out, namespace) = (&session.out, session.namespace());
+    let mut request = api::ListBatchOperationsRequest { namespace, ..Default::default() };
+    let mut table =
+        out.table(&["STATE", "JOB ID", "OPERATION", "STARTED", "CLOSED"], &[Overflow::Keep; 5]);
+    let (mut json, mut shown) = (out.json_list(), 0);
+    let row = |job: &BatchOperationInfo| {
+        let (started, closed) = (out.time(job.start_time), out.time(job.close_time));
+        vec![
+            state(job.state()),
+            job.job_id.clone(),
+            operation(job.operation_type()),
+            started,
+            closed,
+        ]
+    };
+    loop {
+        let mut page = session.call(&request).await?;
+        page.operation_info.truncate(limit - shown);
+        shown += page.operation_info.len();
+        if out.is_json() {
+            page.operation_info.iter().try_for_each(|job| json.print(&out.to_json(job)?))?;
+        }
+        table.print(page.operation_info.iter().map(row).collect())?;
+        if page.next_page_token.is_empty() || shown == limit {
+            break;
+        }
+        request.next_page_token = page.next_page_token;
+    }
+    if shown == 0 && !out.is_json() {
+        printer::warn(&format!("no batch jobs found in the namespace {}", session.namespace()));
+    }
+    json.finish()
+}
+
+async fn describe(
+    session: &Session<'_>,
+    job: &JobFlag,
+) -> Result<api::DescribeBatchOperationResponse> {
+    let (namespace, job_id) = (session.namespace(), job.job_id.clone());
+    session.call(&api::DescribeBatchOperationRequest { namespace, job_id }).await
+}
+
+async fn print(session: &Session<'_>, job: &JobFlag) -> Result<()> {
+    let (out, found) = (&session.out, describe(session, job).await?);
+    let fields = [
+        ("ID", found.job_id.clone()),
+        ("State", state(found.state())),
+        ("Operation", operation(found.operation_type())),
+        ("Filter", found.query.clone()),
+        ("Done", format!("{} of {}", found.complete_operation_count, found.total_operation_count)),
+        ("Failed", found.failure_operation_count.to_string()),
+        ("Started", out.time(found.start_time)),
+        ("Closed", out.time(found.close_time)),
+        ("By", found.identity.clone()),
+        ("Reason", found.reason.clone()),
+    ];
+    out.card("Batch job", &fields)?;
+    out.json(&out.to_json(&found)?)
+}
+
+async fn terminate(session: &Session<'_>, job: &JobFlag, reason: &str) -> Result<()> {
+    let has_ended =
+        async || Ok(describe(session, job).await?.state() != BatchOperationState::Running);
+    if has_ended().await? {
+        return Err(ClientError::Outcome(format!(
+            "the batch job {} has already ended",
+            job.job_id
+        )));
+    }
+    let request = api::StopBatchOperationRequest {
+        namespace: session.namespace(),
+        job_id: job.job_id.clone(),
+        reason: reason.to_owned(),
+        identity: session.identity(),
+    };
+    session.call_unless_done(&request, has_ended).await?;
+    session.out.line("Stopped the batch job")?;
+    print(session, job).await
+}

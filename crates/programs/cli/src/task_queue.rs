@@ -1,0 +1,112 @@
+//! `everspan task-queue`. Flags are those of `temporal task-queue`.
+
+use clap::{Args, Subcommand, ValueEnum};
+use everspan_client::terminal::Overflow;
+use everspan_proto::{enums::TaskQueueType, workflowservice as api};
+use everspan_types::duration;
+
+use crate::api_client::{
+    self, ApiCommandArgs, error::Result, flags::not_blank, json::JsonObject,
+    new_workflow::normal_queue, printer::Printer, session::Session, text,
+};
+
+/// Flags of `everspan task-queue`.
+pub(crate) type TaskQueueArgs = ApiCommandArgs<TaskQueueCommand>;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TaskQueueCommand {
+    /// Show a task queue's backlog and workers
+    Describe(DescribeFlags),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DescribeFlags {
+    /// Task queue
+    #[arg(long, short = 't', value_name = "NAME", value_parser = not_blank)]
+    task_queue: String,
+    /// Only this type. Repeatable
+    #[arg(long, value_name = "TYPE", value_enum, ignore_case = true)]
+    task_queue_type: Vec<TaskType>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum TaskType {
+    Workflow = TaskQueueType::Workflow as isize,
+    Activity = TaskQueueType::Activity as isize,
+    Nexus = TaskQueueType::Nexus as isize,
+}
+
+/// The description of each type, with the type's name.
+type Descriptions = Vec<(String, api::DescribeTaskQueueResponse)>;
+
+/// Runs the command.
+pub(crate) fn run(args: &TaskQueueArgs) -> Result<()> {
+    let TaskQueueCommand::Describe(flags) = &args.command;
+    api_client::run(&args.common, async |session| {
+        let (out, found) = (&session.out, describe(session, flags).await?);
+        if out.is_json() { print_json(out, &found) } else { print_tables(out, &found) }
+    })
+}
+
+async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Result<Descriptions> {
+    let given = &flags.task_queue_type[..];
+    let mut found = Vec::new();
+    for &kind in if given.is_empty() { TaskType::value_variants() } else { given } {
+        let request = api::DescribeTaskQueueRequest {
+            namespace: session.namespace(),
+            task_queue: Some(normal_queue(&flags.task_queue)),
+            task_queue_type: kind as i32,
+            report_stats: true,
+            ..Default::default()
+        };
+        found.push((format!("{kind:?}").to_lowercase(), session.call(&request).await?));
+    }
+    Ok(found)
+}
+
+fn print_json(out: &Printer, found: &Descriptions) -> Result<()> {
+    let (mut pollers, mut stats) = (Vec::new(), Vec::new());
+    for (kind, queue) in found {
+        let typed =
+            |json: String| JsonObject::extending(&json).text("taskQueueType", kind).finish();
+        stats.push(typed(out.to_json(&queue.stats.unwrap_or_default())?));
+        for poller in &queue.pollers {
+            pollers.push(typed(out.to_json(poller)?));
+        }
+    }
+    let list = |items: Vec<String>| format!("[{}]", items.join(","));
+    out.json(
+        &JsonObject::default().json("pollers", &list(pollers)).json("stats", &list(stats)).finish(),
+    )
+}
+
+fn print_tables(out: &Printer, found: &Descriptions) -> Result<()> {
+    let (mut backlogs, mut workers) = (Vec::new(), Vec::new());
+    for (kind, queue) in found {
+        let stats = queue.stats.unwrap_or_default();
+        let oldest = duration::positive(stats.approximate_backlog_age);
+        backlogs.push(vec![
+            kind.clone(),
+            stats.approximate_backlog_count.to_string(),
+            oldest.map(|age| text::span(age.as_secs())).unwrap_or_default(),
+            format!("{:.1}", stats.tasks_add_rate),
+            format!("{:.1}", stats.tasks_dispatch_rate),
+        ]);
+        for poller in &queue.pollers {
+            let build = poller.deployment_options.clone().unwrap_or_default().build_id;
+            workers.push(vec![
+                kind.clone(),
+                poller.identity.clone(),
+                out.time(poller.last_access_time),
+                build,
+            ]);
+        }
+    }
+    out.table(&["TYPE", "BACKLOG", "OLDEST", "ADDED/S", "DISPATCHED/S"], &[]).print(backlogs)?;
+    out.line("")?;
+    if workers.is_empty() {
+        return out.line("No worker polls this task queue");
+    }
+    let columns = [Overflow::Keep, Overflow::CutMiddle, Overflow::Keep, Overflow::CutEnd];
+    out.table(&["TYPE", "WORKER", "LAST POLL", "BUILD ID"], &columns).print(workers)
+}
