@@ -242,7 +242,8 @@ fn line_of(text: &str, name: &str) -> Option<usize> {
 }
 
 /// Returns "; did you mean X?" if a known word is similar.
-fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> String {
+#[must_use]
+pub fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> String {
     known
         .map(|candidate| (distance(word, candidate), candidate))
         .filter(|(distance, candidate)| *distance * 3 <= candidate.len())

@@ -1,5 +1,6 @@
 //! What the commands over Temporal's API share: flags, a session with retries, inputs and output.
 
+pub(crate) mod codec;
 pub(crate) mod error;
 pub(crate) mod flags;
 pub(crate) mod input;
@@ -47,11 +48,12 @@ pub(crate) fn run_in<T>(
     temporal_only::check_variables().map_err(ClientError::Input)?;
     let (session, node) = (Session::new(flags, namespace)?, &flags.node);
     if !flags.disable_config_file
+        && !node.has_profile()
         && let Some(file) = temporal_only::file_with_defaults()
     {
         printer::warn(&format!(
-            "only the `temporal` command reads {}; this one uses the namespace {} at {}. \
-             --disable-config-file hides this warning",
+            "this command ignores {}, and uses the namespace {} at {}. \
+             --profile selects a profile, and --disable-config-file hides this warning",
             file.display(),
             session.namespace(),
             node.address()

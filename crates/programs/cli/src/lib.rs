@@ -24,6 +24,7 @@ mod namespace_command;
 mod notify;
 mod output;
 mod plural;
+mod profile;
 #[cfg(test)]
 mod reference;
 mod replay;

@@ -1,8 +1,8 @@
-//! The namespace of a command: `--namespace`, or else `TEMPORAL_NAMESPACE`.
+//! The namespace of a command: `--namespace`, or else `TEMPORAL_NAMESPACE`, or else the profile's.
 //!
 //! The variable never narrows a command that covers all namespaces, so this module reads it, and not `clap`.
 
-use std::io::Write;
+use std::{io::Write, sync::OnceLock};
 
 use clap::{Arg, Args, Subcommand, error::ErrorKind};
 use everspan_client::connect::NodeArgs;
@@ -11,6 +11,16 @@ use crate::output::OutputFlags;
 
 pub(crate) const VARIABLE: &str = "TEMPORAL_NAMESPACE";
 const DEFAULT: &str = "default";
+static PROFILE_DEFAULT: OnceLock<String> = OnceLock::new();
+
+pub(crate) fn set_profile_default(name: String) {
+    let _ = PROFILE_DEFAULT.set(name);
+}
+
+/// The variable, or else the profile's namespace.
+fn implied() -> Option<String> {
+    variable().or_else(|| PROFILE_DEFAULT.get().cloned())
+}
 
 /// Flags of a group of commands about one namespace.
 #[derive(Debug, Args)]
@@ -35,12 +45,12 @@ pub(crate) struct NamespaceFlag {
 impl NamespaceFlag {
     /// The flag, or else the variable, or else `default`.
     pub(crate) fn name(&self) -> String {
-        self.namespace.clone().or_else(variable).unwrap_or_else(|| DEFAULT.to_owned())
+        self.namespace.clone().or_else(implied).unwrap_or_else(|| DEFAULT.to_owned())
     }
 
     /// The flag, or else the variable. Without both, the process ends as after other missing flags.
     pub(crate) fn name_or_exit(&self) -> String {
-        self.namespace.clone().or_else(variable).unwrap_or_else(|| {
+        self.namespace.clone().or_else(implied).unwrap_or_else(|| {
             let message = format!("--namespace <NAME> is required, unless {VARIABLE} is set\n");
             clap::Error::raw(ErrorKind::MissingRequiredArgument, message).exit()
         })
@@ -48,7 +58,7 @@ impl NamespaceFlag {
 
     /// True if the flag or the variable names a namespace.
     pub(crate) fn is_named(&self) -> bool {
-        self.namespace.is_some() || variable().is_some()
+        self.namespace.is_some() || implied().is_some()
     }
 
     /// The flag of a command that covers all namespaces without it.
@@ -78,10 +88,11 @@ pub(crate) fn variable() -> Option<String> {
 
 /// Warns that the command covers all namespaces, if the variable names one.
 pub(crate) fn warn_of_all() {
-    if let Some(name) = variable() {
+    if let Some(name) = implied() {
+        let source = if variable().is_some() { VARIABLE } else { "the profile's namespace" };
         let _ = writeln!(
             std::io::stderr(),
-            "warning: {VARIABLE} is {name:?}, but without --namespace this command covers all namespaces"
+            "warning: {source} is {name:?}, but without --namespace this command covers all namespaces"
         );
     }
 }

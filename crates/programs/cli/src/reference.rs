@@ -27,6 +27,7 @@ const SHARED: &[(&str, &str, &str, &str)] = &[
     ("Workflow start flags", "workflow start", "fail-existing", "request-id"),
     ("Client flags", "workflow", "namespace", "identity"),
     ("Format flags", "workflow", "no-json-shorthand-payloads", "disable-config-file"),
+    ("Codec flags", "workflow", "codec-endpoint", "codec-header"),
     ("Run selection flags", "workflow result", "workflow-id", "run-id"),
     ("Namespace settings", "namespace create", "retention", "visibility-uri"),
     ("Schedule flags", "schedule update", "schedule-id", "remaining-actions"),

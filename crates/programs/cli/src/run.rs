@@ -1,6 +1,6 @@
 //! Runs the process, from the command line to the exit code.
 
-use std::{io::Write, process::ExitCode, time::Duration};
+use std::{ffi::OsString, io::Write, process::ExitCode, time::Duration};
 
 use clap::{CommandFactory, FromArgMatches};
 use everspan_dev::{chaos, dev, pause, start_dev, test_server, web_ui};
@@ -12,6 +12,7 @@ use crate::{
     command_line::{Cli, Command},
     error::CommandError,
     import, keys, limits,
+    profile::Profile,
     server::{self, ServerArgs, ServerCommand},
     stuck, temporal, temporal_only, workflow,
 };
@@ -20,10 +21,10 @@ use crate::{
 pub fn run() -> ExitCode {
     panics::install_hook();
     let line = temporal::ordered(test_server::named(std::env::args_os()), Cli::command);
-    let cli = crate::local_path::with_home_expansion(Cli::command())
-        .try_get_matches_from(&line)
-        .and_then(|matches| Cli::from_arg_matches(&matches))
-        .unwrap_or_else(|error| temporal_only::explain(error, &line).exit());
+    let cli = match parse(&line) {
+        Ok(cli) => cli,
+        Err(message) => return fail(&CommandError::Message(message)),
+    };
     // macOS begins with 256. A replay leaves the limit alone, since the user's worker would inherit it.
     if !matches!(cli.command, Command::Replay(_)) {
         everspan_listen::raise_open_files();
@@ -88,15 +89,27 @@ pub fn run() -> ExitCode {
         Command::Server(args) => server::run(&args),
     };
     everspan_node::flush_log();
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let message = everspan_types::text::without_credentials(&error.to_string());
-            let _ = writeln!(std::io::stderr(), "everspan: {message}");
-            match error {
-                CommandError::Client(ClientError::Usage(_)) => ExitCode::from(2),
-                _ => ExitCode::FAILURE,
-            }
-        }
+    outcome.map_or_else(|error| fail(&error), |()| ExitCode::SUCCESS)
+}
+
+/// Ends the process after wrong flags. Fails if the profile cannot be used.
+fn parse(line: &[OsString]) -> Result<Cli, String> {
+    let matches = |grammar: clap::Command| {
+        let found = crate::local_path::with_home_expansion(grammar).try_get_matches_from(line);
+        found.unwrap_or_else(|error| temporal_only::explain(error, line).exit())
+    };
+    let mut found = matches(Cli::command());
+    if let Some(profile) = Profile::named_by(&found)? {
+        found = matches(profile.apply(Cli::command()));
+    }
+    Ok(Cli::from_arg_matches(&found).unwrap_or_else(|error| error.exit()))
+}
+
+fn fail(error: &CommandError) -> ExitCode {
+    let message = everspan_types::text::without_credentials(&error.to_string());
+    let _ = writeln!(std::io::stderr(), "everspan: {message}");
+    match error {
+        CommandError::Client(ClientError::Usage(_)) => ExitCode::from(2),
+        _ => ExitCode::FAILURE,
     }
 }

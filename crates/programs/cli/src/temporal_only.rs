@@ -49,20 +49,17 @@ const SHARED: [&str; 8] =
     ["activity", "batch", "namespace", "operator", "schedule", "task-queue", "worker", "workflow"];
 
 /// Flags of `temporal` that some of [`SHARED`] lack.
-const FLAGS: &str = "--client-authority --codec-auth --codec-endpoint --codec-header --config-file \
-    --disable-config-env --env --env-file --headers --log-format --log-level --profile --tls-ca-data \
+const FLAGS: &str = "--client-authority --codec-auth --codec-endpoint --codec-header \
+    --disable-config-env --env --env-file --headers --log-format --log-level --tls-ca-data \
     --tls-cert-data --tls-disable-host-verification --tls-key-data --active-cluster --cluster --global \
     --namespace-id --promote-global --replication-state --really-long --disable-stats --legacy-mode \
     --partitions-legacy --report-config --report-reachability --select-all-active --select-build-id \
     --select-unversioned --task-queue-type-legacy";
 
 /// Variables that choose a server or change what is sent. To ignore one would be a risk.
-const VARIABLES: [&str; 9] = [
+const VARIABLES: [&str; 6] = [
     "TEMPORAL_CLIENT_AUTHORITY",
-    "TEMPORAL_CODEC_ENDPOINT",
-    "TEMPORAL_CONFIG_FILE",
     "TEMPORAL_ENV",
-    "TEMPORAL_PROFILE",
     "TEMPORAL_TLS_CLIENT_CERT_DATA",
     "TEMPORAL_TLS_CLIENT_KEY_DATA",
     "TEMPORAL_TLS_DISABLE_HOST_VERIFICATION",
@@ -120,21 +117,26 @@ pub(crate) fn check_variables() -> Result<(), String> {
     }
 }
 
-/// A file with defaults that `temporal` would use without being told to.
-pub(crate) fn file_with_defaults() -> Option<PathBuf> {
-    let directory = |name| std::env::var_os(name).filter(|dir| !dir.is_empty()).map(PathBuf::from);
+fn directory(variable: &str) -> Option<PathBuf> {
+    std::env::var_os(variable).filter(|dir| !dir.is_empty()).map(PathBuf::from)
+}
+
+/// Where `temporal` keeps its profiles.
+pub(crate) fn profiles_file() -> Option<PathBuf> {
     let below_home = |path| directory("HOME").map(|home| home.join(path));
-    let profiles = match cfg!(target_os = "macos") {
+    let base = match cfg!(target_os = "macos") {
         true => below_home("Library/Application Support"),
         false => directory("XDG_CONFIG_HOME").or_else(|| below_home(".config")),
     };
-    let files = [
-        (profiles, "temporalio/temporal.toml", "[profile.default"),
-        (below_home(".config"), "temporalio/temporal.yaml", "default:"),
-    ];
-    files.into_iter().find_map(|(directory, name, section)| {
-        let file = directory?.join(name);
-        let text = std::fs::read_to_string(&file).ok()?;
-        text.lines().any(|line| line.trim_start().starts_with(section)).then_some(file)
+    Some(base?.join("temporalio/temporal.toml"))
+}
+
+/// A file with defaults that `temporal` would use without being told to.
+pub(crate) fn file_with_defaults() -> Option<PathBuf> {
+    let environments = directory("HOME").map(|home| home.join(".config/temporalio/temporal.yaml"));
+    let files = [(profiles_file(), "[profile.default"), (environments, "default:")];
+    files.into_iter().find_map(|(file, section)| {
+        let text = std::fs::read_to_string(file.as_ref()?).ok()?;
+        file.filter(|_| text.lines().any(|line| line.trim_start().starts_with(section)))
     })
 }

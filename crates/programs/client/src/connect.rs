@@ -14,7 +14,7 @@ use everspan_admin_api::AdminClient;
 use everspan_listen::{
     Address, AddressError, ClientTls, ClientTlsFiles, Stream, TlsError, TlsFailure, TlsFailureKind,
 };
-use everspan_types::duration;
+use everspan_types::{duration, remedy};
 use hyper_util::rt::TokioIo;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -93,6 +93,14 @@ pub struct NodeArgs {
     #[arg(long, value_name = "HOST:PORT", default_value = ADDRESS, env = "TEMPORAL_ADDRESS", global = true)]
     #[arg(help_heading = HEADING)]
     pub address: String,
+    /// Take defaults from this profile of `temporal.toml`
+    #[arg(long, value_name = "NAME", env = "TEMPORAL_PROFILE", global = true)]
+    #[arg(help_heading = HEADING)]
+    pub profile: Option<String>,
+    /// The file with profiles [default: that of the `temporal` command]
+    #[arg(long, value_name = "FILE", env = "TEMPORAL_CONFIG_FILE", global = true)]
+    #[arg(help_heading = HEADING)]
+    pub config_file: Option<PathBuf>,
     /// API key or token. Prefer the environment variable, because other local users can see flags
     #[arg(
         long,
@@ -207,10 +215,22 @@ impl NodeArgs {
     #[must_use]
     pub fn address_flag(&self) -> String {
         let variable = std::env::var("TEMPORAL_ADDRESS");
-        match self.address == variable.as_deref().unwrap_or(ADDRESS) {
-            true => String::new(),
-            false => format!(" --address {}", self.address()),
-        }
+        let is_default =
+            self.address == variable.as_deref().unwrap_or(ADDRESS) && !self.has_profile();
+        let file = self.config_file.as_ref().map(|file| file.to_string_lossy());
+        let flags = [
+            ("--profile", self.profile.as_deref().filter(|name| !name.is_empty())),
+            ("--config-file", file.as_deref()),
+            ("--address", Some(self.address()).filter(|_| !is_default)),
+        ];
+        let given = flags.into_iter().filter_map(|(name, value)| Some(remedy::flag(name, value?)));
+        given.map(|flag| format!(" {flag}")).collect()
+    }
+
+    /// True if the flags select a profile.
+    #[must_use]
+    pub fn has_profile(&self) -> bool {
+        self.profile.as_ref().is_some_and(|name| !name.is_empty()) || self.config_file.is_some()
     }
 
     /// Runs a command that calls this node, within `--command-timeout`.

@@ -17,10 +17,6 @@ pub struct IgnoredGlobalFlags {
     #[arg(long, hide = true, global = true)]
     no_json_shorthand_payloads: bool,
     #[arg(long, hide = true, global = true)]
-    config_file: Option<String>,
-    #[arg(long, hide = true, global = true)]
-    profile: Option<String>,
-    #[arg(long, hide = true, global = true)]
     disable_config_file: bool,
     #[arg(long, hide = true, global = true)]
     disable_config_env: bool,

@@ -80,6 +80,10 @@ struct IgnoredFlags {
     command_timeout: Option<String>,
     #[arg(long, hide = true)]
     client_connect_timeout: Option<String>,
+    #[arg(long = "config-file", hide = true)]
+    ignored_config_file: Option<String>,
+    #[arg(long = "profile", hide = true)]
+    ignored_profile: Option<String>,
     #[command(flatten)]
     without_effect: IgnoredGlobalFlags,
 }

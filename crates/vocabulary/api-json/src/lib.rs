@@ -20,6 +20,7 @@ pub mod query;
 mod round_trips;
 pub mod route;
 mod scalar;
+pub mod visit;
 mod wire;
 
 pub use error::{DescriptorError, JsonError};

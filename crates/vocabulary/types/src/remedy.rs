@@ -52,7 +52,8 @@ pub fn namespace_flag(namespace: &str) -> String {
 }
 
 /// A flag with its value. Filters contain single quotes, so they read best in double quotes.
-pub(crate) fn flag(name: &str, value: &str) -> String {
+#[must_use]
+pub fn flag(name: &str, value: &str) -> String {
     let start = format!("{name}{}", if value.starts_with('-') { '=' } else { ' ' });
     if value.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:".contains(c)) {
         format!("{start}{value}")

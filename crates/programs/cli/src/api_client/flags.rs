@@ -6,6 +6,7 @@ pub(crate) use everspan_client::connect::pair;
 use everspan_proto::common::WorkflowExecution;
 use uuid::Uuid;
 
+use super::codec::CodecFlags;
 pub(crate) use crate::namespace::not_blank;
 use crate::{namespace::NamespaceFlag, output::OutputFlags, temporal_only};
 
@@ -27,9 +28,11 @@ pub(crate) struct CommonFlags {
     /// Format of times in text
     #[arg(long, value_name = "FORMAT", value_enum, default_value = "relative", global = true)]
     pub(crate) time_format: TimeFormat,
-    /// Do not warn of configuration files that only `temporal` reads
+    /// Do not warn that the default profile is ignored
     #[arg(long, global = true)]
     pub(crate) disable_config_file: bool,
+    #[command(flatten)]
+    pub(crate) codec: CodecFlags,
     #[arg(long, value_parser = without_color, hide = true, global = true)]
     color: Option<String>,
 }

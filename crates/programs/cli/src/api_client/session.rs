@@ -26,6 +26,7 @@ use tonic::{
 };
 
 use super::{
+    codec::Codec,
     error::{ClientError, Result},
     flags::{self, CommonFlags},
     printer::Printer,
@@ -46,6 +47,7 @@ pub(crate) struct Session<'f> {
     pub(crate) out: Printer,
     flags: &'f CommonFlags,
     namespace: String,
+    codec: Option<Codec>,
     headers: MetadataMap,
     connection: OnceCell<Connection>,
     has_reply: Cell<bool>,
@@ -58,6 +60,7 @@ impl<'f> Session<'f> {
         let mut session = Self {
             out: Printer::new(flags),
             flags,
+            codec: flags.codec.codec(&namespace)?,
             namespace,
             headers: MetadataMap::new(),
             connection: OnceCell::new(),
@@ -119,9 +122,21 @@ impl<'f> Session<'f> {
     }
 
     /// Calls an RPC, and repeats it after passing failures. The request must only read, or have a request ID.
-    pub(crate) async fn call<R: ApiRequest>(&self, request: &R) -> Result<R::Response> {
-        let reply = self.call_encoded(R::RPC.path, request.encode_to_vec()).await?;
+    pub(crate) async fn call<R: ApiRequest + Name>(&self, request: &R) -> Result<R::Response> {
+        let mut reply = self.call_encoded(R::RPC.path, self.encode(request).await?).await?;
+        if let Some(codec) = &self.codec {
+            reply = codec.convert::<R::Response>("decode", reply).await?;
+        }
         R::Response::decode(reply).map_err(|error| ClientError::Outcome(error.to_string()))
+    }
+
+    async fn encode<R: ApiRequest + Name>(&self, request: &R) -> Result<Vec<u8>> {
+        match &self.codec {
+            Some(codec) => {
+                Ok(codec.convert::<R>("encode", request.encode_to_vec().into()).await?.into())
+            }
+            None => Ok(request.encode_to_vec()),
+        }
     }
 
     async fn call_encoded(&self, path: &'static str, request: Vec<u8>) -> Result<Bytes> {
@@ -135,13 +150,13 @@ impl<'f> Session<'f> {
     }
 
     /// Calls an RPC that has no request ID. Before it is repeated, `is_done` checks whether only the reply was lost.
-    pub(crate) async fn call_unless_done<R: ApiRequest>(
+    pub(crate) async fn call_unless_done<R: ApiRequest + Name>(
         &self,
         request: &R,
         is_done: impl AsyncFn() -> Result<bool>,
     ) -> Result<()> {
-        let mut backoff = CallBackoff::default();
-        while let Err(error) = self.attempt(R::RPC.path, request.encode_to_vec()).await {
+        let (request, mut backoff) = (self.encode(request).await?, CallBackoff::default());
+        while let Err(error) = self.attempt(R::RPC.path, request.clone()).await {
             backoff.wait(error, self.has_reply.get()).await?;
             if is_done().await? {
                 break;
@@ -151,8 +166,8 @@ impl<'f> Session<'f> {
     }
 
     /// Calls an RPC that must not be repeated.
-    pub(crate) async fn call_once<R: ApiRequest>(&self, request: &R) -> Result<()> {
-        self.attempt(R::RPC.path, request.encode_to_vec()).await.map(drop)
+    pub(crate) async fn call_once<R: ApiRequest + Name>(&self, request: &R) -> Result<()> {
+        self.attempt(R::RPC.path, self.encode(request).await?).await.map(drop)
     }
 
     async fn attempt(&self, path: &'static str, request: Vec<u8>) -> Result<Bytes> {

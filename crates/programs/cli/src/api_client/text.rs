@@ -98,12 +98,22 @@ fn causes(failure: Option<&Failure>) -> impl Iterator<Item = &Failure> {
     std::iter::successors(failure, |failure| failure.cause.as_deref())
 }
 
+/// A field that an SDK may have moved into a payload, for a codec.
+fn decoded(failure: &Failure, name: &str, plain: &str) -> String {
+    let moved = failure.encoded_attributes.as_ref().and_then(|payload| {
+        let fields: serde_json::Value = serde_json::from_slice(&payload.data).ok()?;
+        fields[name].as_str().map(str::to_owned)
+    });
+    moved.unwrap_or_else(|| plain.to_owned())
+}
+
 fn headline(failure: &Failure) -> String {
+    let message = decoded(failure, "message", &failure.message);
     match &failure.failure_info {
         Some(FailureInfo::ApplicationFailureInfo(info)) if !info.r#type.is_empty() => {
-            format!("{}: {}", info.r#type, failure.message)
+            format!("{}: {message}", info.r#type)
         }
-        _ => failure.message.clone(),
+        _ => message,
     }
 }
 
@@ -114,7 +124,9 @@ pub(crate) fn failure_line(failure: Option<&Failure>) -> String {
 
 /// A failure and its causes, with their stack traces.
 pub(crate) fn failure(failure: Option<&Failure>) -> String {
-    let one =
-        |failure| format!("{}\n{}", headline(failure), failure.stack_trace).trim_end().to_owned();
+    let one = |failure: &Failure| {
+        let trace = decoded(failure, "stack_trace", &failure.stack_trace);
+        format!("{}\n{trace}", headline(failure)).trim_end().to_owned()
+    };
     causes(failure).map(one).collect::<Vec<_>>().join("\nCaused by: ")
 }

@@ -103,7 +103,7 @@ side!(
     /// This server.
     ToArgs,
     "to",
-    "gRPC address of any node of the new server, like --address. With --to or --from, the TEMPORAL_* connection variables are ignored",
+    "gRPC address of any node of the new server, like --address. With --to or --from, profiles and the TEMPORAL_* connection variables are ignored",
     "TO"
 );
 

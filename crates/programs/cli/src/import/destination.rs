@@ -51,6 +51,7 @@ impl FromArgMatches for DestinationFlags {
             tls_cert_path: all.tls_cert_path.filter(|_| is_typed("tls_cert_path")),
             tls_key_path: all.tls_key_path.filter(|_| is_typed("tls_key_path")),
             tls_server_name: all.tls_server_name.filter(|_| is_typed("tls_server_name")),
+            grpc_meta: if is_typed("grpc_meta") { all.grpc_meta } else { Vec::new() },
             variable_headers: Vec::new(),
             ..all
         };

@@ -1,0 +1,136 @@
+//! `--profile`: connection settings from `temporal.toml`, the file that Temporal's CLI and SDKs share.
+//!
+//! A profile's values become the defaults of flags, so flags and variables override them.
+
+use std::path::{Path, PathBuf};
+
+use clap::{ArgMatches, Command};
+use everspan_config::nearest;
+use toml_edit::{DocumentMut, TableLike};
+
+use crate::{local_path, namespace, temporal_only};
+
+/// Keys of a profile, and the flags that they set.
+const FLAGS: [(&str, &str); 8] = [
+    ("address", "address"),
+    ("api_key", "api_key"),
+    ("tls.client_cert_path", "tls_cert_path"),
+    ("tls.client_key_path", "tls_key_path"),
+    ("tls.server_ca_cert_path", "tls_ca_path"),
+    ("tls.server_name", "tls_server_name"),
+    ("codec.endpoint", "codec_endpoint"),
+    ("codec.auth", "codec_auth"),
+];
+
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Profile {
+    namespace: Option<String>,
+    /// Values by the IDs of their flags.
+    defaults: Vec<(&'static str, String)>,
+}
+
+impl Profile {
+    /// The profile that a command line names, if it names one.
+    pub(crate) fn named_by(mut matches: &ArgMatches) -> Result<Option<Self>, String> {
+        while let Some((_, inner)) = matches.subcommand() {
+            matches = inner;
+        }
+        let name =
+            matches.try_get_one::<String>("profile").ok().flatten().filter(|name| !name.is_empty());
+        let file = matches.try_get_one::<PathBuf>("config_file").ok().flatten();
+        if name.is_none() && file.is_none() {
+            return Ok(None);
+        }
+        let file = file.cloned().or_else(temporal_only::profiles_file);
+        let file = file.ok_or("HOME is not set: name the profile's file with --config-file")?;
+        Self::read(&file, name.map_or("default", String::as_str))
+            .map(Some)
+            .map_err(|why| format!("cannot use the profile in {}: {why}", file.display()))
+    }
+
+    fn read(file: &Path, name: &str) -> Result<Self, String> {
+        let text = std::fs::File::open(file).and_then(local_path::read_text);
+        Self::parse(&text.map_err(|error| error.to_string())?, name)
+    }
+
+    fn parse(text: &str, name: &str) -> Result<Self, String> {
+        // The error's own text would quote the line, which may have a key.
+        let document: DocumentMut =
+            text.parse().map_err(|e: toml_edit::TomlError| e.message().to_owned())?;
+        let all = document.get("profile").and_then(|all| all.as_table_like());
+        let Some(table) = all.and_then(|all| all.get(name)?.as_table_like()) else {
+            let names = all.into_iter().flat_map(|all| all.iter()).map(|(name, _)| name);
+            return Err(format!("it has no [profile.{name}]{}", nearest(name, names)));
+        };
+        let mut profile = Self::default();
+        profile.add(table, "")?;
+        if let Some(tls) = table.get("tls").and_then(|tls| tls.as_table_like()) {
+            let is_disabled = tls.get("disabled").and_then(|value| value.as_bool()) == Some(true);
+            profile.defaults.push(("tls", (!is_disabled).to_string()));
+        }
+        Ok(profile)
+    }
+
+    fn add(&mut self, table: &dyn TableLike, prefix: &str) -> Result<(), String> {
+        for (key, item) in table.iter() {
+            let path = format!("{prefix}{key}");
+            let text =
+                || item.as_str().map(str::to_owned).ok_or(format!("{path} must be a string"));
+            if let Some(inner) = item.as_table_like() {
+                self.add(inner, &format!("{path}."))?;
+            } else if let Some((_, flag)) = FLAGS.iter().find(|(known, _)| *known == path) {
+                self.defaults.push((flag, text()?));
+            } else if prefix == "grpc_meta." {
+                self.defaults.push(("grpc_meta", format!("{}={}", key.replace('_', "-"), text()?)));
+            } else if path == "namespace" {
+                self.namespace = Some(text()?);
+            } else if item.as_bool().is_none_or(|is_on| is_on && path != "tls.disabled") {
+                return Err(temporal_only::message(&format!("the setting {path}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the profile's values the defaults of this process.
+    pub(crate) fn apply(self, command: Command) -> Command {
+        if let Some(name) = self.namespace {
+            namespace::set_profile_default(name);
+        }
+        with_defaults(command, self.defaults.leak())
+    }
+}
+
+fn with_defaults(command: Command, defaults: &'static [(&'static str, String)]) -> Command {
+    command.mut_subcommands(|inner| with_defaults(inner, defaults)).mut_args(|arg| {
+        let own = defaults.iter().filter(|(id, _)| arg.is_global_set() && arg.get_id() == id);
+        let values: Vec<&'static str> = own.map(|(_, value)| value.as_str()).collect();
+        if values.is_empty() { arg } else { arg.default_values(values) }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_profile_is_read_whole_or_refused() {
+        let text = "[profile.prod]\naddress = 'a:1'\nnamespace = 'shop'\ngrpc_meta.x_team = 't'\n[profile.prod.tls]\n";
+        let defaults = [("address", "a:1"), ("grpc_meta", "x-team=t"), ("tls", "true")];
+        let defaults = defaults.map(|(id, value)| (id, value.to_owned())).into();
+        assert_eq!(
+            Profile::parse(text, "prod"),
+            Ok(Profile { namespace: Some("shop".into()), defaults })
+        );
+        assert!(Profile::parse(text, "prd").unwrap_err().contains("did you mean `prod`"));
+        for (line, is_refused) in [
+            ("disabled = true", false),
+            ("disable_host_verification = false", false),
+            ("disable_host_verification = true", true),
+            ("client_key_data = 'secret'", true),
+        ] {
+            let error = Profile::parse(&format!("{text}{line}"), "prod").err();
+            assert_eq!(error.is_some(), is_refused, "{line}");
+            assert!(!error.unwrap_or_default().contains("secret"));
+        }
+    }
+}
