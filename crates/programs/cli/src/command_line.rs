@@ -42,7 +42,17 @@ const HELP_SECTIONS: [(&str, &[&str]); 3] = [
     ),
     (
         "Administration commands",
-        &["namespace", "cluster", "backup", "archive", "keys", "limits", "notify", "operator"],
+        &[
+            "namespace",
+            "apply",
+            "cluster",
+            "backup",
+            "archive",
+            "keys",
+            "limits",
+            "notify",
+            "operator",
+        ],
     ),
 ];
 
@@ -97,6 +107,8 @@ pub(crate) enum Command {
     TaskQueue(Box<crate::task_queue::TaskQueueArgs>),
     /// Manage namespaces
     Namespace(Box<crate::namespace_command::ManageNamespacesArgs>),
+    /// Make a namespace match a file
+    Apply(Box<crate::namespace_file::ApplyArgs>),
     /// Inspect and manage a running cluster
     Cluster(ClusterArgs),
     /// Inspect and verify backups

@@ -21,6 +21,7 @@ mod local_path;
 mod matching_runs;
 mod namespace;
 mod namespace_command;
+mod namespace_file;
 mod notify;
 mod output;
 mod plural;

@@ -56,6 +56,11 @@ impl NamespaceFlag {
         })
     }
 
+    /// The flag alone.
+    pub(crate) fn typed(&self) -> Option<String> {
+        self.namespace.clone()
+    }
+
     /// True if the flag or the variable names a namespace.
     pub(crate) fn is_named(&self) -> bool {
         self.namespace.is_some() || implied().is_some()

@@ -27,8 +27,10 @@ use everspan_types::{
 use tonic::Code;
 
 use crate::{
+    api_client::{codec::CodecFlags, flags::CommonFlags},
     confirm::CommandTarget,
     namespace::{NamespaceFlag, not_blank, without_default},
+    namespace_file,
     output::OutputFlags,
     plural::counted,
     retention::{ApiClient, RETENTION_DEFAULT, count_runs, expired_runs, periods},
@@ -46,7 +48,20 @@ pub(crate) struct ManageNamespacesArgs {
     #[command(flatten)]
     output: OutputFlags,
     #[command(subcommand)]
-    command: NamespaceCommand,
+    command: GroupCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum GroupCommand {
+    #[command(flatten)]
+    Manage(NamespaceCommand),
+    /// Print a namespace's settings, limits, schedules and notifications as a file for `everspan apply`
+    Export {
+        #[command(flatten)]
+        target: NamespaceTarget,
+        #[command(flatten)]
+        codec: CodecFlags,
+    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -96,6 +111,10 @@ struct NamespaceTarget {
 }
 
 impl NamespaceTarget {
+    fn name_or_default(&self) -> String {
+        self.name.clone().unwrap_or_else(|| self.flag.name())
+    }
+
     /// A change never falls back to the `default` namespace.
     fn name_or_exit(&self) -> String {
         self.name.clone().unwrap_or_else(|| self.flag.name_or_exit())
@@ -230,15 +249,22 @@ impl SettingFlags {
 /// Runs the command.
 pub(crate) fn run(args: &ManageNamespacesArgs) -> Result<(), String> {
     temporal_only::check_variables()?;
-    args.node.run(command(args))
+    match &args.command {
+        GroupCommand::Manage(command) => args.node.run(manage(args, command)),
+        GroupCommand::Export { target, codec } => {
+            let flags = CommonFlags::of(args.node.clone(), args.output, codec.clone());
+            namespace_file::export(&flags, target.name_or_default())
+                .map_err(|error| error.to_string())
+        }
+    }
 }
 
-async fn command(args: &ManageNamespacesArgs) -> Result<(), String> {
+async fn manage(args: &ManageNamespacesArgs, command: &NamespaceCommand) -> Result<(), String> {
     let connection =
         args.node.connection(false, KeyUse::TlsOnly).await.map_err(|e| e.to_string())?;
     let client = &mut ApiClient::new(connection.clone()).max_decoding_message_size(usize::MAX);
     let admin = &mut Client::new(connection.clone());
-    let (name, title) = match &args.command {
+    let (name, title) = match command {
         NamespaceCommand::List => return list(client, args.output).await,
         NamespaceCommand::Delete { target, yes } => {
             let name = target.name_or_exit();
@@ -260,9 +286,7 @@ async fn command(args: &ManageNamespacesArgs) -> Result<(), String> {
             };
             return args.output.show(&serde_json::json!({ "deletedNamespace": name }), text);
         }
-        NamespaceCommand::Describe(target) => {
-            (target.name.clone().unwrap_or_else(|| target.flag.name()), "")
-        }
+        NamespaceCommand::Describe(target) => (target.name_or_default(), ""),
         NamespaceCommand::Create { target, settings } => {
             let name = target.name_or_exit();
             settings.check_supported(admin).await?;

@@ -58,6 +58,10 @@ pub fn run() -> ExitCode {
         Command::Namespace(args) => {
             crate::namespace_command::run(&args).map_err(CommandError::Message)
         }
+        Command::Apply(args) => match crate::namespace_file::apply(&args) {
+            Ok(code) => return code,
+            Err(error) => Err(CommandError::Client(error)),
+        },
         Command::Keys(args) => keys::run(&args).map_err(CommandError::Message),
         Command::Notify(args) => crate::notify::run(&args).map_err(CommandError::Message),
         Command::Limits(args) => limits::run(&args).map_err(CommandError::Message),

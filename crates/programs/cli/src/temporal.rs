@@ -28,6 +28,7 @@ const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 /// Commands that accept flags before their name, as in `temporal`.
 const COMMANDS: &[&[&str]] = &[
     &["server", "start-dev"],
+    &["apply"],
     &["archive"],
     &["backup"],
     &["cluster"],

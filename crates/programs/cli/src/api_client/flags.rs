@@ -37,6 +37,23 @@ pub(crate) struct CommonFlags {
     color: Option<String>,
 }
 
+impl CommonFlags {
+    /// For a command of a group that has only some of these flags.
+    pub(crate) fn of(node: NodeArgs, output: OutputFlags, codec: CodecFlags) -> Self {
+        Self {
+            node,
+            namespace: NamespaceFlag::default(),
+            identity: None,
+            output,
+            no_json_shorthand_payloads: false,
+            time_format: TimeFormat::Iso,
+            disable_config_file: true,
+            codec,
+            color: None,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum TimeFormat {
     Relative,

@@ -39,6 +39,10 @@ impl Printer {
         matches!(self.format, OutputFormat::Json | OutputFormat::Jsonl)
     }
 
+    pub(crate) fn is_text(&self) -> bool {
+        self.format == OutputFormat::Text
+    }
+
     fn text(&self, escaped: &str) -> Result<()> {
         if self.format == OutputFormat::Text { write(escaped) } else { Ok(()) }
     }

@@ -102,15 +102,21 @@ impl<'f> Session<'f> {
 
     /// See [`CommandTarget::confirm`].
     pub(crate) async fn confirm(&self, action: &str, yes: bool) -> Result<()> {
-        let connection = self.connection.get_or_try_init(|| self.connect()).await?;
-        let mut client = connect::Client::new(connection.clone());
-        let cluster = CommandTarget::cluster(&mut client, &self.flags.node).await;
+        let cluster = CommandTarget::cluster(&mut self.admin().await?, &self.flags.node).await;
         cluster.namespace(&self.namespace()).confirm(action, yes).map_err(ClientError::Input)
     }
 
     /// A client of the admin service, on the same connection.
     pub(crate) async fn admin(&self) -> Result<connect::Client> {
-        Ok(connect::Client::new(self.connection.get_or_try_init(|| self.connect()).await?.clone()))
+        self.connection().await.map(connect::Client::new)
+    }
+
+    pub(crate) async fn connection(&self) -> Result<Connection> {
+        self.connection.get_or_try_init(|| self.connect()).await.cloned()
+    }
+
+    pub(crate) fn has_codec(&self) -> bool {
+        self.codec.is_some()
     }
 
     pub(crate) fn with_headers<T>(&self, message: T) -> Request<T> {

@@ -1,0 +1,258 @@
+//! The whole file: reads and checks it, and writes it.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use everspan_config::nearest;
+use everspan_proto::common::Payload;
+use everspan_types::{
+    concurrency::ConcurrencyScope,
+    retention::{
+        COMPLETED_KEY, COMPLETED_OFF, RETENTION_HINT, RETENTION_MIN, Retention, parse_completed,
+        period,
+    },
+};
+use everspan_visibility::{self as visibility, AttributeType, Query};
+use toml_edit::Document;
+
+use super::{
+    entry::{Entry, key},
+    limits::{self, ConcurrencyLimit},
+    notifications::Notification,
+    schedules::ScheduleDefinition,
+    section::{self, FileError, FileResult, Section},
+};
+use crate::search_attributes::{parse_type, type_name};
+
+const KEYS: &str = "namespace description email retention retention_completed data search_attributes limits \
+    concurrency_limits schedules notifications";
+
+/// Types of search attributes, by name.
+pub(super) type AttributeTypes = BTreeMap<String, i32>;
+
+/// What the server has already.
+pub(super) struct ServerAttributes<'s> {
+    pub(super) types: &'s AttributeTypes,
+    /// False if those that the file omits are deleted.
+    pub(super) are_kept: bool,
+}
+
+/// A namespace's own settings. Those that a file omits stay as they are.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Settings {
+    pub(super) description: Option<String>,
+    pub(super) email: Option<String>,
+    pub(super) retention: Option<Duration>,
+    /// The inner None is "off".
+    pub(super) retention_completed: Option<Option<Duration>>,
+    pub(super) data: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Definition {
+    pub(super) name: Option<String>,
+    pub(super) settings: Settings,
+    pub(super) attributes: AttributeTypes,
+    pub(super) quotas: BTreeMap<String, u64>,
+    pub(super) limits: BTreeMap<ConcurrencyScope, ConcurrencyLimit>,
+    pub(super) schedules: BTreeMap<String, ScheduleDefinition>,
+    pub(super) notifications: BTreeMap<String, Notification>,
+}
+
+impl Settings {
+    fn read(root: Section<'_>) -> FileResult<Self> {
+        let retention = root.duration("retention")?.map(|kept| Duration::from_secs(kept.as_secs()));
+        if retention.is_some_and(|kept| kept < RETENTION_MIN) {
+            return Err(root.error("retention", RETENTION_HINT));
+        }
+        let retention_completed = root.parse("retention_completed", |text| {
+            let longest = Retention::uniform(retention.unwrap_or(Duration::MAX));
+            longest.updated(None, Some(&text.to_owned())).and_then(|_| parse_completed(text))
+        })?;
+        let data = root.section("data")?.each(|name, value| match name {
+            COMPLETED_KEY => Err("use `retention_completed`".to_owned()),
+            _ => section::text(value),
+        })?;
+        Ok(Self {
+            description: root.name("description")?,
+            email: root.name("email")?,
+            retention,
+            retention_completed,
+            data,
+        })
+    }
+
+    /// These settings, and the old ones in place of those that are omitted.
+    pub(super) fn over(&self, old: &Self) -> Self {
+        Self {
+            description: self.description.clone().or(old.description.clone()),
+            email: self.email.clone().or(old.email.clone()),
+            retention: self.retention.or(old.retention),
+            retention_completed: self.retention_completed.or(old.retention_completed),
+            data: old.data.clone().into_iter().chain(self.data.clone()).collect(),
+        }
+    }
+
+    pub(super) fn periods(&self) -> Retention {
+        Retention {
+            closed: self.retention.unwrap_or_default(),
+            completed: self.retention_completed.flatten(),
+        }
+    }
+
+    /// The namespace's data in the API.
+    pub(super) fn api_data(&self) -> std::collections::HashMap<String, String> {
+        let completed =
+            self.retention_completed.map(|kept| kept.map_or(COMPLETED_OFF.to_owned(), period));
+        self.data
+            .clone()
+            .into_iter()
+            .chain(completed.map(|text| (COMPLETED_KEY.to_owned(), text)))
+            .collect()
+    }
+
+    pub(super) fn entry(&self) -> Entry {
+        let mut entry = Entry::default();
+        entry
+            .put("description", self.description.clone())
+            .put("email", self.email.clone())
+            .put("retention", self.retention.map(period))
+            .put("retention_completed", self.retention_completed.flatten().map(period));
+        for (name, value) in &self.data {
+            entry.put_at(&["data", name], &value.as_str().into());
+        }
+        entry
+    }
+}
+
+/// The search attributes that a file may use. None until the server has been asked.
+struct UsableAttributes(Option<AttributeTypes>);
+
+impl UsableAttributes {
+    fn type_of(&self, name: &str) -> Result<Option<String>, String> {
+        let Some(known) = &self.0 else { return Ok(None) };
+        let system = visibility::settable_system_attribute(name).map(str::to_owned);
+        let kind = known.get(name).map(|kind| type_name(*kind)).or(system);
+        kind.map(Some).ok_or_else(|| {
+            format!(
+                "[search_attributes] does not have {name}{}",
+                nearest(name, known.keys().map(String::as_str))
+            )
+        })
+    }
+
+    fn check_value(&self, name: &str, payload: &Payload) -> Result<(), String> {
+        let Some(kind) = self.type_of(name)? else { return Ok(()) };
+        let mut typed = payload.clone();
+        typed.metadata.insert("type".into(), kind.clone().into());
+        let is_unset = matches!(&payload.data[..], b"" | b"null" | b"[]");
+        let is_list = kind == "Keyword" && visibility::is_several_keywords(payload);
+        if is_unset || is_list || visibility::is_valid(&typed) {
+            Ok(())
+        } else {
+            Err(format!("must be a {kind} value"))
+        }
+    }
+
+    fn check_filter(&self, filter: &str) -> Result<(), String> {
+        let Some(known) = &self.0 else { return Ok(()) };
+        let custom = |name: &str| AttributeType::from_name(&type_name(*known.get(name)?));
+        Query::parse(filter, &custom).map(drop).map_err(|error| error.to_string())
+    }
+}
+
+fn read_attributes(
+    section: Section<'_>,
+    server: Option<&ServerAttributes<'_>>,
+) -> FileResult<AttributeTypes> {
+    section.each(|name, value| {
+        let kind = parse_type(&section::text(value)?)?;
+        match server.and_then(|server| server.types.get(name)) {
+            _ if visibility::is_system_attribute(name) => {
+                Err("every namespace has this attribute".to_owned())
+            }
+            Some(&old) if old != kind => {
+                Err(format!("it has the type {}, which cannot change", type_name(old)))
+            }
+            _ => Ok(kind),
+        }
+    })
+}
+
+/// Without `server`, it does not check the uses of search attributes.
+pub(super) fn read(text: &str, server: Option<&ServerAttributes<'_>>) -> FileResult<Definition> {
+    let document = Document::parse(text).map_err(|error| FileError {
+        offset: error.span().map_or(0, |span| span.start),
+        message: error.message().trim().replace('\n', ", "),
+    })?;
+    let root = Section::root(document.as_table()).allow(KEYS)?;
+    let mut file = Definition {
+        name: root.name("namespace")?,
+        settings: Settings::read(root)?,
+        attributes: read_attributes(root.section("search_attributes")?, server)?,
+        quotas: limits::read_quotas(root.section("limits")?)?,
+        ..Definition::default()
+    };
+    let usable = UsableAttributes(server.map(|server| {
+        let kept = server.types.clone().into_iter().filter(|_| server.are_kept);
+        kept.chain(file.attributes.clone()).collect()
+    }));
+    for section in root.list("concurrency_limits")? {
+        let (scope, limit) = ConcurrencyLimit::read(section)?;
+        section.parse("by_attribute", |name| usable.type_of(name))?;
+        if file.limits.insert(scope.clone(), limit).is_some() {
+            return Err(section.error("", format!("the file already has a limit on {scope}")));
+        }
+    }
+    let (schedules, notifications) = (root.section("schedules")?, root.section("notifications")?);
+    for id in schedules.keys() {
+        let check = |name: &str, payload: &Payload| usable.check_value(name, payload);
+        file.schedules
+            .insert(id.to_owned(), ScheduleDefinition::read(schedules.section(id)?, id, &check)?);
+    }
+    for name in notifications.keys() {
+        let section = notifications.section(name)?;
+        if key(name) != name || name.starts_with('-') {
+            return Err(notifications.error(name, "a name has only letters, digits, - and _"));
+        }
+        file.notifications.insert(name.to_owned(), Notification::read(section)?);
+        section.parse("query", |filter| usable.check_filter(filter))?;
+    }
+    Ok(file)
+}
+
+impl Definition {
+    pub(super) fn write(&self, name: &str) -> String {
+        let (mut head, mut attributes, mut quotas) =
+            (Entry::default(), Entry::default(), Entry::default());
+        for (name, kind) in &self.attributes {
+            attributes.put(name, type_name(*kind));
+        }
+        for (name, limit) in &self.quotas {
+            quotas.put(name, limits::quota_value(name, *limit));
+        }
+        let mut tables =
+            vec![("[search_attributes]".to_owned(), attributes), ("[limits]".to_owned(), quotas)];
+        tables.extend(
+            self.limits
+                .iter()
+                .map(|(scope, limit)| ("[[concurrency_limits]]".into(), limit.entry(scope))),
+        );
+        tables.extend(
+            self.schedules
+                .iter()
+                .map(|(id, one)| (format!("[schedules.{}]", key(id)), one.entry(id))),
+        );
+        tables.extend(
+            self.notifications
+                .iter()
+                .map(|(name, one)| (format!("[notifications.{}]", key(name)), one.entry())),
+        );
+        let mut lines =
+            [head.put("namespace", name).lines(), self.settings.entry().lines()].concat();
+        for (title, entry) in tables.into_iter().filter(|(_, entry)| !entry.lines().is_empty()) {
+            lines.extend([String::new(), title]);
+            lines.extend_from_slice(entry.lines());
+        }
+        lines.join("\n") + "\n"
+    }
+}

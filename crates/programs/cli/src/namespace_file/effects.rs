@@ -1,0 +1,123 @@
+//! Counts what the changes of a plan would destroy, and checks what only the server can tell.
+
+use everspan_admin_api::{
+    ListConcurrencyLimitsRequest, ListNamespaceLimitsRequest, SetConcurrencyLimitRequest,
+};
+use everspan_api_json::visit::MessagePayloads;
+use everspan_proto::schedule::Schedule;
+use everspan_types::concurrency::{RATES_UNSUPPORTED, SEVERAL_RATES_UNSUPPORTED};
+use prost::Message;
+use tonic::Code;
+
+use super::{
+    limits::QUOTAS,
+    plan::{Action, Plan},
+};
+use crate::{
+    api_client::{
+        error::{ClientError, Result},
+        session::Session,
+    },
+    retention::{ApiClient, expired_runs},
+};
+
+/// The encodings of the SDKs' own converters. A codec has made any other.
+const PLAIN_ENCODINGS: [&str; 5] =
+    ["json/plain", "json/protobuf", "binary/plain", "binary/protobuf", "binary/null"];
+
+/// Adds each change's effect.
+pub(super) async fn add(session: &Session<'_>, plan: &mut Plan, is_dry_run: bool) -> Result<()> {
+    let is_new =
+        plan.changes.iter().any(|change| matches!(change.action, Action::CreateNamespace(_)));
+    for change in &mut plan.changes {
+        change.effect = match &change.action {
+            Action::UpdateNamespace { settings, old }
+                if settings.periods().is_shorter_than(*old) =>
+            {
+                let mut client = ApiClient::new(session.connection().await?);
+                Some(format!(
+                    "delete {}",
+                    expired_runs(&mut client, &session.namespace(), settings.periods()).await
+                ))
+            }
+            Action::SetQuota(name, limit) if !is_new && name.starts_with("history_") => {
+                lowered_history(session, name, *limit).await?
+            }
+            Action::SetLimit(request) if !is_new => replaced_runs(session, request).await?,
+            Action::PutNotification { new, .. } if new.url.is_none() && !is_dry_run => {
+                let (subject, variable) = (&change.subject, &new.variable);
+                return Err(ClientError::Input(format!(
+                    "the {subject} needs its URL in the variable {variable}"
+                )));
+            }
+            Action::PutNotification { name, replaces: true, .. }
+            | Action::DeleteNotification(name) => {
+                Some(format!("drop the undelivered events of {name}"))
+            }
+            Action::CreateSchedule(id, new) | Action::UpdateSchedule(id, new)
+                if session.has_codec() && is_encoded(&new.schedule()) =>
+            {
+                let mistake = format!(
+                    "the schedule {id} has an encoded payload: apply this file without a codec"
+                );
+                return Err(ClientError::Input(mistake));
+            }
+            _ => None,
+        };
+    }
+    Ok(())
+}
+
+fn is_encoded(schedule: &Schedule) -> bool {
+    let payloads = MessagePayloads::of::<Schedule>(&schedule.encode_to_vec())
+        .and_then(|mut all| all.payloads());
+    let mut encodings = payloads
+        .into_iter()
+        .flatten()
+        .filter_map(|mut payload| payload.metadata.remove("encoding"));
+    encodings.any(|encoding| !PLAIN_ENCODINGS.iter().any(|plain| encoding == plain.as_bytes()))
+}
+
+/// Lists do not have the sizes of open runs, so this cannot count them.
+async fn lowered_history(
+    session: &Session<'_>,
+    name: &str,
+    limit: Option<u64>,
+) -> Result<Option<String>> {
+    let request =
+        ListNamespaceLimitsRequest { namespace: session.namespace(), include_defaults: false };
+    let found =
+        session.admin().await?.list_namespace_limits(request).await.map_err(ClientError::Call)?;
+    let mut in_force =
+        found.into_inner().namespaces.first().and_then(|own| own.in_force).unwrap_or_default();
+    let old = QUOTAS
+        .iter()
+        .find(|(known, _)| *known == name)
+        .and_then(|(_, field)| *field(&mut in_force));
+    Ok((limit < old).then(|| format!("terminate any run above the new {name}")))
+}
+
+async fn replaced_runs(
+    session: &Session<'_>,
+    change: &SetConcurrencyLimitRequest,
+) -> Result<Option<String>> {
+    let counts = change.keep_newest == Some(true);
+    let request = ListConcurrencyLimitsRequest {
+        namespace: session.namespace(),
+        count_replaced: change.scope.clone().filter(|_| counts),
+        ..Default::default()
+    };
+    let found = match session.admin().await?.list_concurrency_limits(request).await {
+        // No run has an attribute that this plan has yet to create.
+        Err(status) if counts && status.code() == Code::InvalidArgument => return Ok(None),
+        found => found.map_err(ClientError::Call)?.into_inner(),
+    };
+    let by_type = change.scope.as_ref().is_some_and(|scope| !scope.activity_type.is_empty());
+    if change.needs_several_rates() && !found.supports_several_rates {
+        return Err(ClientError::Input(SEVERAL_RATES_UNSUPPORTED.into()));
+    }
+    if (change.rate.is_some() || counts || by_type) && !found.supports_rates {
+        return Err(ClientError::Input(RATES_UNSUPPORTED.into()));
+    }
+    Ok(found.replacement().filter(|_| counts).map(|action| action.to_lowercase()))
+}
