@@ -2,6 +2,7 @@
 
 mod activity;
 mod archived;
+mod attribute_fields;
 mod attributes;
 mod batch_form;
 mod batch_reset;
@@ -15,6 +16,7 @@ mod cookies;
 mod deployment;
 mod deployment_orders;
 mod deployments;
+mod end_activity;
 mod ended;
 mod endpoints;
 mod execution;
@@ -90,6 +92,7 @@ pub(crate) fn mount(config: &mut web::ServiceConfig) {
     stream::mount(config);
     reset::mount(config);
     retry::mount(config);
+    end_activity::mount(config);
     ended::mount(config);
     change::mount(config);
     history::mount(config);

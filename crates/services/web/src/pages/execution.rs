@@ -274,6 +274,7 @@ impl Execution {
                 @if let Some(selected) = &seen.selected {
                     (selected.pager(row, lanes, &self.params, shown.run))
                     (selected.draw(shown, lanes, visit.now))
+                    @if visit.may_write(&shown.run.namespace) { (selected.buttons(shown)) }
                 }
             }
         };

@@ -1,5 +1,6 @@
 //! The list of a namespace's executions, and of those that match a filter.
 
+mod columns;
 mod draw;
 mod sort;
 
@@ -10,7 +11,7 @@ use everspan_types::{filter::ListOrder, stuck::StuckListing};
 use futures::future;
 use tonic::Code;
 
-use super::{archived, failures::FailureSummary, first};
+use super::{archived, attribute_fields, failures::FailureSummary, first};
 use crate::{
     answer,
     counts::{CountQuery, StatusCounts},
@@ -61,6 +62,8 @@ struct ListParameters {
     children: String,
     /// The name of an order: see [`sort`].
     sort: String,
+    /// Search attributes to show: see [`columns`].
+    columns: String,
     /// Another kind, chosen in the filter's form.
     kind: String,
     /// What the filter is called.
@@ -124,6 +127,8 @@ struct Found {
     newer: usize,
     /// True if the list is of workflows, and older ones may be in an archive.
     has_archive: bool,
+    /// The search attributes that can be columns.
+    attributes: Vec<String>,
 }
 
 struct Executions {
@@ -224,7 +229,13 @@ impl Executions {
         let rows = page.rows.into_iter().map(row).collect();
         let has_archive = self.kind == ExecutionKind::Workflow
             && archived::has_archive(visit, &self.namespace).await;
-        Ok(Found { rows, next: page.next, typed, cut, total: 0, newer: 0, has_archive })
+        let attributes = match self.kind {
+            ExecutionKind::Workflow => {
+                attribute_fields::custom(visit, &self.namespace).await.into_keys().collect()
+            }
+            _ => Vec::new(),
+        };
+        Ok(Found { rows, next: page.next, typed, cut, total: 0, newer: 0, has_archive, attributes })
     }
 
     /// The rows with what their executions do now.
@@ -275,10 +286,15 @@ impl Executions {
 
     /// The address of the same search with this state and order.
     fn first_page(&self, state: &str, order: ListOrder) -> String {
+        self.search_address(state, order).with("columns", &self.params.columns).get()
+    }
+
+    /// The same without the columns.
+    fn search_address(&self, state: &str, order: ListOrder) -> Address {
         let address =
             self.address().with("query", &self.search.text).with("sort", sort::name(order));
         let address = address.with("started", &self.search.started).with("state", state);
-        address.with("children", &self.params.children).with("title", &self.params.title).get()
+        address.with("children", &self.params.children).with("title", &self.params.title)
     }
 }
 
@@ -321,6 +337,7 @@ mod tests {
             total: 0,
             newer: 0,
             has_archive: false,
+            attributes: Vec::new(),
         }
     }
 

@@ -3,6 +3,8 @@
 //! A workflow started as a copy of another gets that run's original input and options, but not its headers, callbacks,
 //! cron schedule or pinned version.
 
+use std::collections::BTreeMap;
+
 use actix_web::{HttpResponse, web};
 use everspan_proto::{
     common::WorkflowType, history::history_event::Attributes, taskqueue::TaskQueue,
@@ -12,6 +14,7 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::{
+    attribute_fields,
     execution::is_own,
     question::{ChangeQuestion, Weight},
 };
@@ -50,6 +53,8 @@ struct NewWorkflow {
     queue: String,
     id: String,
     input: String,
+    /// Search attributes as they were typed.
+    attributes: BTreeMap<String, String>,
     original: Option<OriginalRun>,
     /// True if it takes nothing else from the original.
     is_bare: bool,
@@ -156,6 +161,7 @@ async fn page(
     refused: &str,
 ) -> HttpResponse {
     let list = Address::within(namespace, &["workflows"]).get();
+    let known = attribute_fields::custom(visit, namespace).await;
     let question = ChangeQuestion {
         back: html! { p { a.link href=(list) { "Executions" } } },
         title: "Start a workflow",
@@ -167,6 +173,7 @@ async fn page(
             (Field::new("queue", "Task queue").value(&workflow.queue).required())
             (Field::new("id", "Workflow ID").value(&workflow.id).placeholder("Generated if empty"))
             (form::json("input", "Input, as JSON; several values one after another", &workflow.input))
+            (attribute_fields::fields(&known, &workflow.attributes))
             @if let Some(original) = &workflow.original { (original.fields(workflow.is_bare)) }
         },
         leave: ("Cancel", &list),
@@ -183,6 +190,7 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
         queue: sent.word("queue").to_owned(),
         id: sent.word("id").to_owned(),
         input: sent.json("input"),
+        attributes: attribute_fields::typed(&sent),
         original: None,
         is_bare: sent.is_on("bare"),
     };
@@ -201,8 +209,10 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
         }
         _ => sent.payloads("input"),
     };
-    let input = match input {
-        Ok(input) => input,
+    let known = attribute_fields::custom(&visit, &namespace).await;
+    let attributes = attribute_fields::payloads(&known, &workflow.attributes);
+    let (input, attributes) = match input.and_then(|input| Ok((input, attributes?))) {
+        Ok(both) => both,
         Err(reason) => return page(&visit, &namespace, &workflow, &reason).await,
     };
     let id = match workflow.id.as_str() {
@@ -210,7 +220,7 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
         id => id.to_owned(),
     };
     let copied = workflow.original.as_ref().filter(|_| !workflow.is_bare);
-    let start = StartRequest {
+    let mut start = StartRequest {
         namespace: namespace.clone(),
         workflow_id: id.clone(),
         workflow_type: Some(WorkflowType { name: workflow.kind.clone() }),
@@ -220,6 +230,9 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
         request_id: visit.request_id(),
         ..copied.map(|original| original.request.clone()).unwrap_or_default()
     };
+    if !attributes.is_empty() {
+        start.search_attributes.get_or_insert_default().indexed_fields.extend(attributes);
+    }
     match visit.call(&start).await {
         Ok(started) => answer::redirect(&paths::run(&namespace, &id, &started.run_id, "")),
         Err(status) => {

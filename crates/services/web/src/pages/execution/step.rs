@@ -1,7 +1,7 @@
 //! The panel that a click on a step of the timeline opens.
 
 use everspan_history::{RunStep, RunSteps, StepEnd, StepKind};
-use everspan_proto::history::HistoryEvent;
+use everspan_proto::{enums::PendingActivityState, history::HistoryEvent};
 use everspan_types::{Time, run_report::ActivityErrors};
 use maud::{Markup, html};
 use tonic::Status;
@@ -9,7 +9,10 @@ use tonic::Status;
 use super::Shown;
 use crate::{
     fetch::reader,
-    pages::history::{self, HistoryParameters},
+    pages::{
+        end_activity,
+        history::{self, HistoryParameters},
+    },
     paths,
     pieces::{pane, text, time},
     run::{
@@ -103,6 +106,20 @@ impl SelectedStep {
             }
             (self.earlier_attempts(now))
             @if !details.options.is_empty() { p."soft small" { (text::capital(&details.options.join(" · "))) } }
+        }
+    }
+
+    /// What can be done with a pending activity.
+    pub(super) fn buttons(&self, shown: &Shown<'_>) -> Markup {
+        let is_pending =
+            self.step.kind == StepKind::Activity && self.step.is_open() && shown.is_open;
+        let mut all = shown.described.pending_activities.iter();
+        match all.find(|activity| is_pending && activity.activity_id == *self.step.id) {
+            Some(activity) if !shown.is_inactive => {
+                let is_started = activity.state() != PendingActivityState::Scheduled;
+                end_activity::buttons(shown.run, &activity.activity_id, is_started)
+            }
+            _ => html! {},
         }
     }
 

@@ -49,7 +49,7 @@ impl Executions {
             @if self.kind == ExecutionKind::Workflow && !rows.is_empty() {
                 (remedy::for_filter(visit, &self.namespace, &self.search.whole(&found.typed, visit.now)))
             }
-            (self.bar(""))
+            (self.bar("", &found.attributes))
             div.bar {
                 (tabs)
                 div."ticks push" {
@@ -75,6 +75,7 @@ impl Executions {
                             th.icon { span.hide { "State" } }
                             th { "ID" }
                             th.type { "Type" }
+                            @for name in self.columns() { th.attribute title=(name) { (name) } }
                             th.what { "Current state" }
                             (sort::headers(self.order(), |order| self.first_page(&self.params.state, order)))
                             th."took n" { "Duration" }
@@ -127,7 +128,7 @@ impl Executions {
     }
 
     /// The form with the filter. `wrong` says what the server does not understand.
-    fn bar(&self, wrong: &str) -> Markup {
+    fn bar(&self, wrong: &str, attributes: &[String]) -> Markup {
         let started = STARTED.iter().any(|(name, ..)| *name == self.search.started);
         let describes = (!wrong.is_empty()).then_some("wrong");
         let failed = self
@@ -175,8 +176,12 @@ impl Executions {
                     @if self.order() != ListOrder::Default {
                         input type="hidden" name="sort" value=(self.params.sort);
                     }
+                    @if !self.params.columns.is_empty() {
+                        input type="hidden" name="columns" value=(self.params.columns);
+                    }
                     noscript { button.button { "Show" } }
                 }
+                (self.column_menu(attributes))
                 details."menu views" data-views {
                     summary { "Views" }
                     ul { li { a href=(failed) { (FAILED) } } }
@@ -248,6 +253,7 @@ impl Executions {
                         a.aside href=(paths::workflow_type(&self.namespace, &listed.name).get()) { (listed.name) }
                     } @else { (listed.name) }
                 }
+                (self.cells(listed))
                 td class={ "sub " (state.tone.class()) } title=(state.line.text()) { (state.line) }
                 td class=(start_class) { (time::moment(listed.started, now)) }
                 td class=(close_class) { @if let Some(closed) = closed { (closed) } }
@@ -275,7 +281,8 @@ impl Executions {
                 self.address().with("query", &found.typed).with("state", &self.params.state);
             let address = address.with("started", &started).with("title", &self.params.title);
             let address = address.with("children", &self.params.children);
-            let address = address.with("sort", &self.params.sort);
+            let address =
+                address.with("sort", &self.params.sort).with("columns", &self.params.columns);
             let skipped = if skipped == 0 { String::new() } else { skipped.to_string() };
             address.with("after", after).with("back", back).with("skipped", &skipped).get()
         };
@@ -345,7 +352,7 @@ impl Executions {
             div.head {
                 div { p { a.link href=(self.address().get()) { "Executions" } } h1 { "Search results" } }
             }
-            (self.bar(why))
+            (self.bar(why, &[]))
             section {
                 div.note {
                     p { b { "Invalid filter" } }
