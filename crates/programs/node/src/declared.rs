@@ -1,8 +1,8 @@
 //! Creates the namespaces, search attributes and concurrency limits of the configuration.
 
-use everspan_config::Config;
-use everspan_meta::{AttributeTypes, MetaHandle};
-use everspan_types::Result;
+use everspan_config::{Config, DeclaredLimit};
+use everspan_meta::{AttributeTypes, MetaHandle, Snapshot};
+use everspan_types::{Result, retention::period};
 use tracing::warn;
 
 use crate::{concurrency, time_skipping};
@@ -13,8 +13,48 @@ pub(crate) async fn apply(meta: &MetaHandle, config: &Config) -> Result<()> {
     let names: Vec<String> =
         config.namespaces.create.iter().map(|name| name.as_str().to_owned()).collect();
     let waiting = attempt(meta, config, &names).await?;
+    warn_of_differences(&meta.snapshot(), config, &names);
     actix_rt::spawn(follow(meta.clone(), config.clone(), names, waiting));
     Ok(())
+}
+
+/// The configuration only creates what is missing, so an edit of it changes nothing else.
+fn warn_of_differences(snapshot: &Snapshot, config: &Config, names: &[String]) {
+    let retention = config.namespaces.retention.get();
+    // Whoever left the default has set the retention in another way. Time skipping replaces it.
+    let is_chosen = retention != Config::default().namespaces.retention.get()
+        && !everspan_clock::skipping::can_skip();
+    for namespace in names.iter().filter_map(|name| snapshot.namespace(name).ok()) {
+        let mut differences = Vec::new();
+        if is_chosen && namespace.retention != retention {
+            differences.push(format!(
+                "the retention is {}, not {}",
+                period(namespace.retention),
+                period(retention)
+            ));
+        }
+        for DeclaredLimit { scope, places, rates, keeps_newest } in
+            &config.concurrency_limits.create
+        {
+            let Some(limit) = snapshot.concurrency_limit(namespace.id, scope) else { continue };
+            if (limit.places.count(), &limit.rates, limit.keeps_newest)
+                != (*places, rates, *keeps_newest)
+            {
+                let keep = if limit.keeps_newest { "newest" } else { "all" };
+                let (permits, rates) = (limit.places, &limit.rates);
+                differences.push(format!(
+                    "the limit on {scope} has permits={permits} rate={rates} keep={keep}"
+                ));
+            }
+        }
+        for difference in differences {
+            warn!(
+                namespace = namespace.name,
+                difference,
+                "the configuration does not change an existing namespace; use everspan apply"
+            );
+        }
+    }
 }
 
 async fn follow(meta: MetaHandle, config: Config, names: Vec<String>, mut waiting: Vec<String>) {
