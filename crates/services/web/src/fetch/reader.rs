@@ -141,7 +141,7 @@ async fn read_on(
         if pager.is_done() || reached == next {
             read.end = reached;
         } else if read.places.last().is_none_or(|(place, _)| *place < reached) {
-            read.places.push((reached, pager.request.next_page_token));
+            read.add_place(reached, &pager.request.next_page_token);
         }
     }
     // Later events are few, so they are read from the end.

@@ -33,6 +33,11 @@ pub(crate) struct ReadHistory {
 }
 
 impl ReadHistory {
+    /// Copies the token, which shares the memory of its whole page of events.
+    pub(crate) fn add_place(&mut self, next_event: i64, token: &[u8]) {
+        self.places.push((next_event, Bytes::copy_from_slice(token)));
+    }
+
     /// Adds events to the lanes, which count in the pool of calls.
     pub(crate) fn fold(&mut self, events: &[HistoryEvent]) {
         events.iter().for_each(|event| self.lanes.fold_with(event, &WORDING));
