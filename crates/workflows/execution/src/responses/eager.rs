@@ -15,9 +15,11 @@ impl Transaction<'_> {
         by: &RespondWorkflowTaskCompletedRequest,
     ) -> Vec<HistoryEvent> {
         let mut started = Vec::with_capacity(ids.len());
-        // If the run closed in the same change, it has no use for them.
-        let is_running = self.state.is_running();
-        for id in ids.into_iter().filter(|_| is_running) {
+        // No worker receives them if this change closes the run, or terminates it for its size.
+        let continues = !ids.is_empty()
+            && self.state.is_running()
+            && self.exceeded_limit(0, self.unwritten_bytes()).is_none();
+        for id in ids.into_iter().filter(|_| continues) {
             let Some(activity) = self.state.activities.get_mut(&id) else { continue };
             activity.withheld = false;
             let stamp = activity.stamp;
