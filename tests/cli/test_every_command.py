@@ -23,12 +23,18 @@ pytestmark = pytest.mark.everspan
 
 # Commands in one namespace, with the other flags that they need.
 IN_NAMESPACE = {
+    "activity complete": "-w w -a a --result 1",
+    "activity fail": "-w w -a a",
+    "apply": "empty.toml",
     "archive attach": "/nowhere -y",
     "archive give-up": "2026-12-31",
     "archive retention": "1d -y",
     "archive status": "",
     "archive take-over": "",
     "archive undelete": "-w w -y",
+    "batch describe": "--job-id j",
+    "batch list": "",
+    "batch terminate": "--job-id j --reason r",
     "export": "out",
     "keys create": "--role read",
     "limits clear": "",
@@ -38,16 +44,29 @@ IN_NAMESPACE = {
     "limits concurrency set": "--task-queue q --permits 1",
     "limits concurrency show": "--limit 1",
     "limits set": "--open 1",
+    "namespace delete": "",
     "namespace describe": "",
+    "namespace export": "",
     "namespace update": "--description d",
     "notify add": "-",
     "notify deliveries": "s",
     "notify list": "",
     "notify remove": "s",
     "notify test": "s",
+    "operator search-attribute create": "--name A --type Int",
+    "operator search-attribute list": "",
     "replay": "--port 0",
+    "schedule backfill": "-s s --start-time 2026-01-01T00:00:00Z --end-time 2026-01-02T00:00:00Z",
+    "schedule create": "-s s --type T -t q",
+    "schedule delete": "-s s",
+    "schedule describe": "-s s",
+    "schedule list": "",
+    "schedule toggle": "-s s --pause",
+    "schedule trigger": "-s s",
+    "schedule update": "-s s --type T -t q",
     "sql": "select*from(workflows)",
     "stuck": "",
+    "task-queue describe": "-t q",
     "worker deployment set-current-version": "--deployment-name d --build-id b -y",
     "workflow cancel": "-w w",
     "workflow count": "",
@@ -62,9 +81,11 @@ IN_NAMESPACE = {
     "workflow retry": "-w w",
     "workflow show": "-w w",
     "workflow signal": "-w w --name s",
+    "workflow signal-with-start": "--type T -t q --signal-name s",
     "workflow stack": "-w w",
     "workflow start": "--type T -t q",
     "workflow terminate": "-w w",
+    "workflow update execute": "-w w --name u",
 }
 # Without the flag, these cover all namespaces, whatever the variable says.
 IN_ALL_NAMESPACES = {"cluster restore", "import", "limits list"}
@@ -83,7 +104,9 @@ IN_NO_NAMESPACE = {
 ALL = "-q TaskQueue='q'"
 RESET = "--reason r -t FirstWorkflowTask"
 ASKS = {
+    "apply": ("shorter.toml", "0 closed runs"),
     "archive retention": ("1d", "0 runs of 2"),
+    "namespace delete": ("", "5 runs (3 running)"),
     "namespace update": ("--retention 1h", "0 closed runs"),
     "workflow cancel": (ALL, "3 open workflows"),
     "workflow delete": (ALL, "5 runs"),
@@ -102,20 +125,26 @@ NEEDS_ACCEPT_LOSS = {
 }
 DESTROYS_NO_WORK = {
     "": "completions config dev export import man replay server sql stuck test-server",
+    "activity": "complete fail",
     "archive": "abandon status take-over undelete",
     "backup": "list new-key reencrypt status take-over verify",
+    "batch": "describe list terminate",
     "cluster": "add-node backup drain drill merge nodes rebalance remove-node restore set-nodes "
     "shards split "
     "status switch-over thaw transfer-leader unshipped verify",
     "keys": "create list revoke",
     "limits": "clear list set",
     "limits concurrency": "list override remove set show",
-    "namespace": "create describe list",
+    "namespace": "create describe export list",
     "notify": "add deliveries list remove test",
     "operator cluster": "health",
+    "operator search-attribute": "create list",
+    "schedule": "backfill create delete describe list toggle trigger update",
     "server": "start-dev",
+    "task-queue": "describe",
     "worker deployment": "set-current-version",
-    "workflow": "count describe execute list query result retry show stack start",
+    "workflow": "count describe execute list query result retry show signal-with-start stack start",
+    "workflow update": "execute",
 }
 
 # Every command has the shared flags, except these.
@@ -132,12 +161,15 @@ NO_RESULT = {
 NO_CONNECTION = NO_RESULT | {"backup list", "backup new-key", "backup reencrypt", "backup verify"}
 CONNECTION_FLAGS = (
     "--address --api-key --tls --tls-ca-path --tls-cert-path --tls-key-path --tls-server-name "
-    "--grpc-meta --command-timeout --client-connect-timeout"
+    "--grpc-meta --command-timeout --client-connect-timeout --profile"
 )
 # One command of each group that calls a server.
 CALLS = [
+    "activity fail -w w -a a",
+    "apply empty.toml --dry-run",
     "archive status",
     "backup status",
+    "batch list",
     "cluster shards",
     "export exported",
     "import closed.json -n imported",
@@ -147,8 +179,10 @@ CALLS = [
     "notify list",
     "operator cluster health",
     "replay --port 0 -q WorkflowId='none' --allow-empty",
+    "schedule list",
     "sql select(status)from(workflows)",
     "stuck -n imported",
+    "task-queue describe -t q",
     "worker deployment set-current-version --deployment-name d --build-id b -y",
     "workflow list",
 ]
@@ -219,6 +253,8 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
         until(lambda: state(node) == (5, 0, 2, 0), lambda: str(state(node)))
         run(node, "export closed.json -w c0").check_returncode()
         run(node, "namespace create imported").check_returncode()
+        (node.log.parent / "empty.toml").write_text("")
+        (node.log.parent / "shorter.toml").write_text('retention = "1h"')
         yield node
 
 
@@ -303,8 +339,10 @@ def test_every_command_has_the_shared_flags() -> None:
         assert not commands().keys() - NO_RESULT - having(flag), flag
 
 
-# As in Temporal's CLI, `worker` prints no JSON. `replay` needs a worker.
-@pytest.mark.parametrize("line", [c for c in CALLS if not c.startswith(("worker", "replay"))])
+# As in Temporal's CLI, `worker` prints no JSON. `replay` and `activity` need a worker.
+@pytest.mark.parametrize(
+    "line", [c for c in CALLS if not c.startswith(("worker", "replay", "activity"))]
+)
 def test_the_output_formats_agree(node: Process, line: str) -> None:
     def fields(result: list[dict[str, object]] | dict[str, object]) -> list[set[str]]:
         return [set(item) for item in (result if isinstance(result, list) else [result])]

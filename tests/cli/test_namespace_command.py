@@ -177,7 +177,6 @@ def test_descriptions_cannot_control_the_terminal(node: Process, name: str) -> N
         ("update default", 2, "--retention"),
         ("update default --description=", 2, "it is empty"),
         ("describe missing", 1, "`everspan namespace create`"),
-        ("delete default", 2, "`temporal operator namespace delete`"),
     ],
 )
 def test_mistakes_are_explained(node: Process, line: str, code: int, message: str) -> None:

@@ -350,23 +350,24 @@ def test_all_of_temporal_is_there_or_is_named(shell: Shell, temporal: pathlib.Pa
                 paths.append((*path, command))
             else:
                 assert named in shell.run(*path, command, code=2)[1], (path, command)
-        if len(path) != 2 or path[0] != "workflow":
+        if len(path) < 2 or (commands and path != ("workflow", "reset")):
             continue
-        # The flags that all commands inherit are checked once.
-        theirs = theirs + inherited if path[1] == "list" else theirs.split("Global Flags:")[0]
+        # The flags that all commands inherit are checked once for each kind of group.
+        inherits = path in (("workflow", "list"), ("schedule", "list"))
+        theirs = theirs + inherited if inherits else theirs.split("Global Flags:")[0]
         for short, flag in re.findall(r"^ {2}(-\w, | {4})(--[\w-]+)", theirs, re.MULTILINE):
             checked.add(flag)
             if flag != "--color" and not re.search(rf"{short.strip()} {flag}(\s|\[)", ours):
                 assert named in shell.run(*path, f"{flag}=x", code=2)[1], (path, flag)
-    assert {"--input-file", "--codec-endpoint", "--reapply-exclude"} <= checked
-    assert named in shell.run("-o", "json", "schedule", "list", code=2)[1]
+    assert {"--input-file", "--codec-endpoint", "--reapply-exclude", "--jitter"} <= checked
+    assert named in shell.run("-o", "json", "activity", "list", code=2)[1]
     assert named not in shell.run("workflow", "lsit", code=2)[1]
     for words in ((), ("workflow",)):
         assert "need the `temporal` command" in shell.run(*words, "--help")[0]
 
 
 def test_settings_of_temporal_are_not_ignored(shell: Shell, tmp_path: pathlib.Path) -> None:
-    for variable in ("TEMPORAL_PROFILE", "TEMPORAL_ENV", "TEMPORAL_CODEC_ENDPOINT"):
+    for variable in ("TEMPORAL_ENV", "TEMPORAL_TLS_CLIENT_KEY_DATA"):
         _, err = shell.run("workflow", "count", env={variable: "x"}, code=1)
         assert variable in err and "`temporal`" in err
     file = tmp_path / ".config/temporalio/temporal.yaml"

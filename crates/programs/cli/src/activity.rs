@@ -6,9 +6,14 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_types::failure::manual_failure;
+use tonic::Code;
 
 use crate::api_client::{
-    self, ApiCommandArgs, error::Result, flags::not_blank, input::json_value, json::JsonObject,
+    self, ApiCommandArgs,
+    error::{ClientError, Result},
+    flags::not_blank,
+    input::json_value,
+    json::JsonObject,
     session::Session,
 };
 
@@ -53,7 +58,23 @@ pub(crate) struct ActivityFlags {
 
 /// Runs the command.
 pub(crate) fn run(args: &ActivityArgs) -> Result<()> {
-    api_client::run(&args.common, async |session| end(session, &args.command).await)
+    api_client::run(&args.common, async |session| {
+        end(session, &args.command).await.map_err(|error| explain(error, &args.command))
+    })
+}
+
+/// Adds the causes that the server's text lacks.
+fn explain(error: ClientError, command: &ActivityCommand) -> ClientError {
+    let (ActivityCommand::Complete { target, .. } | ActivityCommand::Fail { target, .. }) = command;
+    let hint = match command {
+        _ if !error.has_code(Code::NotFound) => return error,
+        _ if target.workflow_id.is_none() => "An activity of a workflow needs --workflow-id",
+        ActivityCommand::Fail { .. } => "An activity can fail only while a worker runs an attempt",
+        ActivityCommand::Complete { .. } => {
+            "`everspan workflow describe` shows the pending activities"
+        }
+    };
+    ClientError::Outcome(format!("{error}\n{hint}"))
 }
 
 async fn end(session: &Session<'_>, command: &ActivityCommand) -> Result<()> {

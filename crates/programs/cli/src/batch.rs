@@ -105,7 +105,13 @@ async fn describe(
     job: &JobFlag,
 ) -> Result<api::DescribeBatchOperationResponse> {
     let (namespace, job_id) = (session.namespace(), job.job_id.clone());
-    session.call(&api::DescribeBatchOperationRequest { namespace, job_id }).await
+    match session.call(&api::DescribeBatchOperationRequest { namespace, job_id }).await {
+        // The server has Temporal's text, since a job is a workflow there.
+        Err(ClientError::Call(status)) if status.message().starts_with("workflow not found") => {
+            Err(ClientError::Outcome(format!("there is no batch job {}", job.job_id)))
+        }
+        found => found,
+    }
 }
 
 async fn print(session: &Session<'_>, job: &JobFlag) -> Result<()> {

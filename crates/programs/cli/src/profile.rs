@@ -43,22 +43,25 @@ impl Profile {
         }
         let file = file.cloned().or_else(temporal_only::profiles_file);
         let file = file.ok_or("HOME is not set: name the profile's file with --config-file")?;
-        Self::read(&file, name.map_or("default", String::as_str))
+        Self::read(&file, name.map(String::as_str))
             .map(Some)
             .map_err(|why| format!("cannot use the profile in {}: {why}", file.display()))
     }
 
-    fn read(file: &Path, name: &str) -> Result<Self, String> {
+    fn read(file: &Path, name: Option<&str>) -> Result<Self, String> {
         let text = std::fs::File::open(file).and_then(local_path::read_text);
         Self::parse(&text.map_err(|error| error.to_string())?, name)
     }
 
-    fn parse(text: &str, name: &str) -> Result<Self, String> {
+    /// Without a name, it reads the default profile, which need not exist.
+    fn parse(text: &str, name: Option<&str>) -> Result<Self, String> {
         // The error's own text would quote the line, which may have a key.
         let document: DocumentMut =
             text.parse().map_err(|e: toml_edit::TomlError| e.message().to_owned())?;
         let all = document.get("profile").and_then(|all| all.as_table_like());
-        let Some(table) = all.and_then(|all| all.get(name)?.as_table_like()) else {
+        let Some(table) = all.and_then(|all| all.get(name.unwrap_or("default"))?.as_table_like())
+        else {
+            let Some(name) = name else { return Ok(Self::default()) };
             let names = all.into_iter().flat_map(|all| all.iter()).map(|(name, _)| name);
             return Err(format!("it has no [profile.{name}]{}", nearest(name, names)));
         };
@@ -118,17 +121,18 @@ mod tests {
         let defaults = [("address", "a:1"), ("grpc_meta", "x-team=t"), ("tls", "true")];
         let defaults = defaults.map(|(id, value)| (id, value.to_owned())).into();
         assert_eq!(
-            Profile::parse(text, "prod"),
+            Profile::parse(text, Some("prod")),
             Ok(Profile { namespace: Some("shop".into()), defaults })
         );
-        assert!(Profile::parse(text, "prd").unwrap_err().contains("did you mean `prod`"));
+        assert_eq!(Profile::parse(text, None), Ok(Profile::default()));
+        assert!(Profile::parse(text, Some("prd")).unwrap_err().contains("did you mean `prod`"));
         for (line, is_refused) in [
             ("disabled = true", false),
             ("disable_host_verification = false", false),
             ("disable_host_verification = true", true),
             ("client_key_data = 'secret'", true),
         ] {
-            let error = Profile::parse(&format!("{text}{line}"), "prod").err();
+            let error = Profile::parse(&format!("{text}{line}"), Some("prod")).err();
             assert_eq!(error.is_some(), is_refused, "{line}");
             assert!(!error.unwrap_or_default().contains("secret"));
         }

@@ -9,7 +9,7 @@ use everspan_client::{
 };
 use everspan_types::amount::exact_size;
 
-use crate::confirm::CommandTarget;
+use crate::{backup::progress::inform, confirm::CommandTarget};
 
 const FIELDS: [&str; 3] = ["payload_bytes", "history_bytes", "history_events"];
 
@@ -42,6 +42,11 @@ pub(super) async fn prepare(
         request.reset.retain(|name| !FIELDS.contains(&name.as_str()));
         let refusal = "the node runs release 0.6.0 or earlier, which has no size limits for single namespaces";
         return if set == [None; 3] { Ok(()) } else { Err(refusal.into()) };
+    }
+    if set[0].is_some_and(|new| Some(new) != in_force[0]) || (reset[0] && own[0].is_some()) {
+        inform(
+            "SDKs read the payload limit when they start, so restart the workers after this change.",
+        );
     }
     // The server refuses 0.
     let is_lower = |n: usize| set[n].is_some_and(|new| new > 0 && Some(new) < in_force[n]);

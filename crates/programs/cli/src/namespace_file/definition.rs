@@ -198,7 +198,12 @@ pub(super) fn read(text: &str, server: Option<&ServerAttributes<'_>>) -> FileRes
     }));
     for section in root.list("concurrency_limits")? {
         let (scope, limit) = ConcurrencyLimit::read(section)?;
-        section.parse("by_attribute", |name| usable.type_of(name))?;
+        section.parse("by_attribute", |name| match usable.type_of(name)?.as_deref() {
+            None | Some("Keyword" | "Int") => Ok(()),
+            Some(kind) => {
+                Err(format!("{name} has the type {kind}, but a limit needs Keyword or Int"))
+            }
+        })?;
         if file.limits.insert(scope.clone(), limit).is_some() {
             return Err(section.error("", format!("the file already has a limit on {scope}")));
         }

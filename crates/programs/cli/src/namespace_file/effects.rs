@@ -4,6 +4,7 @@ use everspan_admin_api::{
     ListConcurrencyLimitsRequest, ListNamespaceLimitsRequest, SetConcurrencyLimitRequest,
 };
 use everspan_api_json::visit::MessagePayloads;
+use everspan_calendar::Spec;
 use everspan_proto::schedule::Schedule;
 use everspan_types::concurrency::{RATES_UNSUPPORTED, SEVERAL_RATES_UNSUPPORTED};
 use prost::Message;
@@ -16,9 +17,11 @@ use super::{
 use crate::{
     api_client::{
         error::{ClientError, Result},
+        printer,
         session::Session,
     },
-    retention::{ApiClient, expired_runs},
+    plural::counted,
+    retention::{ApiClient, count_runs, expired_runs},
 };
 
 /// The encodings of the SDKs' own converters. A codec has made any other.
@@ -30,6 +33,7 @@ pub(super) async fn add(session: &Session<'_>, plan: &mut Plan, is_dry_run: bool
     let is_new =
         plan.changes.iter().any(|change| matches!(change.action, Action::CreateNamespace(_)));
     for change in &mut plan.changes {
+        check(session, &change.action, is_dry_run)?;
         change.effect = match &change.action {
             Action::UpdateNamespace { settings, old }
                 if settings.periods().is_shorter_than(*old) =>
@@ -44,26 +48,58 @@ pub(super) async fn add(session: &Session<'_>, plan: &mut Plan, is_dry_run: bool
                 lowered_history(session, name, *limit).await?
             }
             Action::SetLimit(request) if !is_new => replaced_runs(session, request).await?,
-            Action::PutNotification { new, .. } if new.url.is_none() && !is_dry_run => {
-                let (subject, variable) = (&change.subject, &new.variable);
-                return Err(ClientError::Input(format!(
-                    "the {subject} needs its URL in the variable {variable}"
-                )));
+            Action::DeleteAttribute(name) => {
+                let mut client = ApiClient::new(session.connection().await?);
+                match count_runs(
+                    &mut client,
+                    &session.namespace(),
+                    &format!("`{name}` IS NOT NULL"),
+                )
+                .await
+                {
+                    Some(0) => None,
+                    Some(count) => {
+                        Some(format!("make {name} unsearchable in {}", counted(count, "run")))
+                    }
+                    None => Some(format!("make {name} unsearchable in an unknown number of runs")),
+                }
             }
             Action::PutNotification { name, replaces: true, .. }
             | Action::DeleteNotification(name) => {
                 Some(format!("drop the undelivered events of {name}"))
             }
-            Action::CreateSchedule(id, new) | Action::UpdateSchedule(id, new)
-                if session.has_codec() && is_encoded(&new.schedule()) =>
-            {
+            _ => None,
+        };
+    }
+    Ok(())
+}
+
+fn check(session: &Session<'_>, action: &Action, is_dry_run: bool) -> Result<()> {
+    match action {
+        Action::PutNotification { name, new, .. } if new.url.is_none() => {
+            let mistake =
+                format!("the notification {name} needs its URL in the variable {}", new.variable);
+            if !is_dry_run {
+                return Err(ClientError::Input(mistake));
+            }
+            printer::warn(&mistake);
+        }
+        Action::CreateSchedule(id, new) | Action::UpdateSchedule(id, new) => {
+            let schedule = new.schedule();
+            if session.has_codec() && is_encoded(&schedule) {
                 let mistake = format!(
                     "the schedule {id} has an encoded payload: apply this file without a codec"
                 );
                 return Err(ClientError::Input(mistake));
             }
-            _ => None,
-        };
+            let spec = Spec::compile(&schedule.spec.unwrap_or_default());
+            if spec.is_ok_and(|spec| spec.next(id, everspan_clock::now()) == Ok(None)) {
+                printer::warn(&format!(
+                    "the schedule {id} has no future time, so it runs only when it is triggered"
+                ));
+            }
+        }
+        _ => {}
     }
     Ok(())
 }

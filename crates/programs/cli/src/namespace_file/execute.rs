@@ -52,7 +52,7 @@ pub(super) async fn all(session: &Session<'_>, plan: &Plan) -> Result<()> {
         while let Some((change, outcome)) = outcomes.next().await {
             if let Err(error) = outcome {
                 return Err(ClientError::Outcome(format!(
-                    "cannot {} the {}: {error}\nAt least {done} of {total} changes were made. The next `apply` makes the rest",
+                    "cannot {} the {}: {error}\nAt least {done} of {total} changes were made. Correct the cause, and apply the file again",
                     change.verb, change.subject
                 )));
             }

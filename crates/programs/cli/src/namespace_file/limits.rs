@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use everspan_admin_api as admin;
 use everspan_types::{
-    amount,
+    Limits, amount,
     concurrency::{ConcurrencyScope, PermitCount, StartRates},
+    size_limits::SizeOverrides,
 };
 use serde_json::Value;
 
@@ -40,7 +41,21 @@ pub(super) fn read_quotas(section: Section<'_>) -> FileResult<BTreeMap<String, u
         let number = if is_size { amount::size(&text) } else { amount::count(&text) };
         let wanted = if is_size { "a size such as \"10GB\"" } else { "a whole number above 0" };
         let or_none = if is_quota { ", or \"none\"" } else { "" };
-        number.filter(|number| *number > 0).ok_or(format!("must be {wanted}{or_none}"))
+        let number =
+            number.filter(|number| *number > 0).ok_or(format!("must be {wanted}{or_none}"))?;
+        let own = |field| Some(number).filter(|_| name == field);
+        let sizes = SizeOverrides {
+            payload_bytes: own("payload_bytes"),
+            history_bytes: own("history_bytes"),
+            history_events: own("history_events"),
+        };
+        // Only the server knows its memory budget.
+        match sizes.check(&Limits::default(), u64::MAX, false) {
+            Err(_) if name == "payload_bytes" => Err("must be from 1KiB to 64MiB".to_owned()),
+            Err(_) if name == "history_bytes" => Err("must be from 64KiB to 64GiB".to_owned()),
+            Err(_) => Err("must be at least 16".to_owned()),
+            Ok(()) => Ok(number),
+        }
     })
 }
 

@@ -111,11 +111,14 @@ pub(super) async fn trigger(session: &Session<'_>, flags: &TriggerFlags) -> Resu
     let overlap_policy = OverlapPolicy::number(flags.overlap_policy);
     let trigger = TriggerImmediatelyRequest { overlap_policy, scheduled_time: None };
     let change = SchedulePatch { trigger_immediately: Some(trigger), ..Default::default() };
-    patch(session, &flags.id.schedule_id, change, "Triggered").await
+    patch(session, &flags.id.schedule_id, change, "Requested a start of").await
 }
 
 pub(super) async fn backfill(session: &Session<'_>, flags: &BackfillFlags) -> Result<()> {
     let (id, end_time) = (&flags.trigger.id.schedule_id, Some(flags.end_time));
+    if Time::from_proto(&flags.end_time) < Time::from_proto(&flags.start_time) {
+        return Err(ClientError::Usage("--end-time is before --start-time"));
+    }
     // A backfill includes its start time, but this list does not.
     let after = Time::from_proto(&flags.start_time) - Duration::from_millis(1);
     let times = api::ListScheduleMatchingTimesRequest {

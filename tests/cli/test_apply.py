@@ -1,0 +1,326 @@
+"""`everspan apply` and `everspan namespace export`."""
+
+from __future__ import annotations
+
+import json
+import pathlib
+import random
+import re
+import subprocess
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+from temporalio import client as sdk
+from temporalio import common
+
+from support import harness
+from support.harness import Process, binary, process, run_everspan
+from support.polling import until
+from support.timing import sized
+
+pytestmark = pytest.mark.everspan
+
+URL = "http://127.0.0.1:9/secret-path"
+VARIABLES = {"OPS_WEBHOOK_URL": URL, "NOTIFY_OPS_URL": URL}
+GUIDE = (harness.ROOT / "docs/guides/apply.md").read_text().split("```toml\n")[1].split("```")[0]
+SCHEDULE = '[schedules.s]\ntype = "T"\ntask_queue = "q"\n'
+
+
+@dataclass
+class Namespace:
+    server: Process
+    name: str
+    file: pathlib.Path
+
+    def run(self, *words: object, code: int = 0, variables: dict[str, str] = VARIABLES) -> str:
+        flags = ("-n", self.name, "--address", self.server.address)
+        done = run_everspan(*words, *flags, environment=variables, input="")
+        assert done.returncode == code, done.stdout + done.stderr
+        return (
+            done.stdout if words[1] == "export" or "--json" in words else done.stdout + done.stderr
+        )
+
+    def apply(self, text: str, *flags: str, **more: Any) -> str:
+        self.file.write_text(text)
+        return self.run("apply", self.file, *(flags or ["--yes"]), **more)
+
+    def export(self) -> str:
+        return self.run("namespace", "export")
+
+    def json(self, *words: str) -> Any:
+        return json.loads(self.run(*words, "--json"))
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+    server = process(tmp_path_factory.mktemp("node"))
+    server.environment = {"EVERSPAN_NEXUS_ALLOWED_ADDRESSES": "http://127.0.0.1:9"}
+    with server:
+        yield server
+
+
+@pytest.fixture
+def shop(node: Process, name: str, tmp_path: pathlib.Path) -> Namespace:
+    return Namespace(node, re.sub(r"\W", "-", name)[-60:], tmp_path / "shop.toml")
+
+
+def test_the_guide(shop: Namespace) -> None:
+    assert "create schedule nightly\n  + cron" in shop.apply(GUIDE, "--dry-run", code=3)
+    assert "Make 6 changes in the namespace" in shop.apply(GUIDE, "--prune", code=1)
+    assert "OPS_WEBHOOK_URL" in shop.apply(GUIDE, variables={}, code=1)
+    shop.run("namespace", "describe", code=1)
+    assert "signing secret" in shop.apply(GUIDE)
+    assert "matches the file" in shop.apply(GUIDE, "--dry-run", "--prune", variables={})
+    exported = shop.export()
+    assert 'input = ["tea", { country = "Norway" }]' in exported and "secret-path" not in exported
+    assert len(exported.splitlines()) == len(GUIDE.splitlines())
+    assert "matches the file" in shop.apply(exported, "--prune")
+    changed = shop.apply(GUIDE.replace("permits = 1\n", "permits = 2\n"))
+    assert "  - permits = 1\n  + permits = 2\nMade 1 change" in changed
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_file_from_windows(shop: Namespace, encoding: str) -> None:
+    text = f'{SCHEDULE}input = ["""é\nb"""]\n'
+    shop.apply(text)
+    shop.file.write_text(text, encoding=encoding, newline="\r\n")
+    assert "matches the file" in shop.run("apply", shop.file)
+
+
+@pytest.mark.parametrize(
+    ("mistake", "message"),
+    [
+        ('[shedules.a]\ntype = "T"', "2: `shedules`: unknown key; did you mean `schedules`?"),
+        ('[schedules.a]\ntype = "T"\ntaskqueue = "q"', "4: `taskqueue`: unknown key; did you mean"),
+        ('[schedules.a]\ntype = "T"', "2: `task_queue`: this table needs it"),
+        (f'{SCHEDULE}cron = "61 * * * *"', "5: `cron`: Minute is not in range"),
+        (f'{SCHEDULE}time_zone = "Oslo"', "5: `time_zone`: unknown time zone"),
+        (f'{SCHEDULE}input = "tea"', "5: `input`: must be a list"),
+        (f"{SCHEDULE}search_attributes.Tier = 1", "5: `Tier`: [search_attributes] does not have"),
+        (f'{SCHEDULE}search_attributes.N = "x"\n[search_attributes]\nN = "Int"', "5: `N`: must be"),
+        ('[[concurrency_limits]]\ntask_queue = "q"\nrate = "5"', "4: `rate`: a rate is"),
+        ("[[concurrency_limits]]\npermits = 1", "2: a limit needs a task queue"),
+        ('[notifications.a]\nurl = "http://127.0.0.1:9"', "3: `url`: a URL is a secret"),
+        ('[notifications.a]\nurl_env = "A"\nquery = "Tier = 1"', "4: `query`:"),
+        ('retention_completed = "3d"', "2: `retention_completed`: the retention of completed"),
+        ('[limits]\nstored_bytes = "1,5 GB"', "3: `stored_bytes`: must be a size"),
+        ('[limits]\npayload_bytes = "1GiB"', "3: `payload_bytes`: must be from"),
+        ('search_attributes.N = "Text"\n[[concurrency_limits]]\nby_attribute = "N"', "4: `by_attr"),
+        ("[limits\n", "2: "),
+    ],
+    ids=range(17),
+)
+def test_a_mistake_changes_nothing(shop: Namespace, mistake: str, message: str) -> None:
+    assert f"shop.toml:{message}" in shop.apply(f'retention = "2d"\n{mistake}', code=1)
+    shop.run("namespace", "describe", code=1)
+
+
+def test_only_pruning_deletes(shop: Namespace) -> None:
+    shop.apply(GUIDE)
+    before, without_override = shop.export(), re.sub(r"overrides.*", "", GUIDE)
+    assert "kept without --prune: override acme" in shop.apply(without_override)
+    assert "kept without --prune: schedule nightly, notification ops" in shop.apply("")
+    assert shop.export() == before
+    shop.apply(without_override, "--prune", "--yes")
+    assert "acme =" not in shop.export()
+    shop.run("workflow", "start", "--type", "T", "-t", "q", "--search-attribute", 'Customer="a"')
+    pruned = shop.apply("", "--prune", "--yes")
+    assert pruned.count("delete ") == 5 and "make Customer unsearchable in 1 run" in pruned
+    assert shop.export() == f'namespace = "{shop.name}"\nretention = "30d"\n'
+
+
+def test_a_refused_notification_leaves_the_old_one(shop: Namespace) -> None:
+    shop.apply(GUIDE)
+    refused = shop.apply(GUIDE, variables={"OPS_WEBHOOK_URL": "http://127.0.0.1:10/"}, code=1)
+    assert "cannot change the notification ops: the server may not call" in refused
+    assert "undelivered events of ops" in shop.apply(GUIDE.replace(', "stuck"', ""))
+    assert [one["events"] for one in shop.json("notify", "list")] == [["failed"]]
+
+
+def test_the_plan_counts_the_runs_that_debounce_ends(shop: Namespace) -> None:
+    limit = '[[concurrency_limits]]\nworkflow_type = "T"\npermits = 0\n'
+    shop.apply(limit)
+    for _ in range(3):
+        shop.run("workflow", "start", "--type", "T", "-t", "q")
+    plan = shop.apply(f'{limit}keep = "newest"', "--dry-run", code=3)
+    assert "and terminate 2 runs that have not begun" in plan
+
+
+def test_a_pause_and_a_countdown_survive(shop: Namespace) -> None:
+    shop.apply(f'{SCHEDULE}remaining_actions = 1\nnotes = "n"\ninterval = "1s"')
+
+    def state() -> Any:
+        return shop.json("schedule", "describe", "-s", "s")["schedule"]["state"]
+
+    until(lambda: "remainingActions" not in state(), lambda: str(state()))
+    shop.run("schedule", "toggle", "-s", "s", "--pause", "--reason", "why")
+    shop.apply(f'{SCHEDULE}remaining_actions = 1\nnotes = "n"\ninterval = "2s"')
+    assert state() == {"paused": True, "notes": "why", "limitedActions": True}
+    assert "has no future time" in shop.apply(f'{SCHEDULE}paused = false\nnotes = "n"')
+    assert state() == {"notes": "n", "limitedActions": True}
+
+
+def test_updates_neither_repeat_nor_skip_an_action(shop: Namespace) -> None:
+    seconds, version = [], 0
+    while len(seconds) < 5:
+        version += 1
+        shop.apply(f'{SCHEDULE}interval = "1s"\noverlap_policy = "AllowAll"\ninput = [{version}]')
+        ids = [run["execution"]["workflowId"] for run in shop.json("workflow", "list")]
+        seconds = sorted(int(datetime.fromisoformat(id[2:]).timestamp()) for id in ids)
+    shop.run("schedule", "toggle", "-s", "s", "--pause")
+    ids = [run["execution"]["workflowId"] for run in shop.json("workflow", "list")]
+    seconds = sorted(int(datetime.fromisoformat(id[2:]).timestamp()) for id in ids)
+    assert seconds == list(range(seconds[0], seconds[-1] + 1))
+
+
+def test_the_next_apply_finishes_an_interrupted_one(shop: Namespace) -> None:
+    text = "".join(SCHEDULE.replace(".s]", f".s{n}]") + 'cron = "0 0 1 1 *"\n' for n in range(1000))
+    shop.apply("")
+    shop.file.write_text(text)
+    command = [
+        binary(),
+        "apply",
+        shop.file,
+        "-y",
+        "-n",
+        shop.name,
+        "--address",
+        shop.server.address,
+    ]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as first:
+        until(lambda: shop.json("schedule", "list") != [], lambda: "the first schedule")
+        first.kill()
+    shop.apply(text)
+    assert len(shop.json("schedule", "list")) == 1000
+    assert "matches the file" in shop.apply(text)
+
+
+def any_value(rng: random.Random, depth: int = 0) -> Any:
+    plain = [None, True, 1.0, -0.25, 1e300, 0.1 + 0.2, 2**70, 7, "", "it's", 'a"b\\', "é\n\x1b\x7f"]
+    if depth > 2 or rng.random() < 0.6:
+        return rng.choice(plain + [b"\x00\xff"] * (depth == 0))
+    items = [any_value(rng, depth + 1) for _ in range(rng.randrange(3))]
+    keys = rng.sample(["a", "a.b", "", "$json", "metadata", "ü"], len(items))
+    return rng.choice([items, dict(zip(keys, items, strict=True))])
+
+
+def any_schedule(rng: random.Random) -> sdk.Schedule:
+    def some(*values: Any) -> Any:
+        return rng.choice([None, *values])
+
+    def span() -> timedelta | None:
+        return some(timedelta(seconds=90), timedelta(milliseconds=20_500), timedelta(days=400))
+
+    def calendar() -> sdk.ScheduleCalendarSpec:
+        fields = {"minute": (0, 59), "hour": (0, 23), "day_of_week": (0, 6), "year": (2040, 2050)}
+        ranges = {
+            name: [
+                sdk.ScheduleRange(
+                    rng.choice([low, low + 1]), rng.choice([0, high]), rng.choice([0, 2, 7])
+                )
+                for _ in range(rng.choice([0, 1, 1, 1, 2]))
+            ]
+            for name, (low, high) in rng.sample(sorted(fields.items()), 2)
+        }
+        return sdk.ScheduleCalendarSpec(**ranges, comment=some("a # b", " padded", "two\nlines"))
+
+    tier = common.SearchAttributePair(common.SearchAttributeKey.for_int("Tier"), 3)
+    return sdk.Schedule(
+        action=sdk.ScheduleActionStartWorkflow(
+            "T",
+            args=[any_value(rng) for _ in range(rng.randrange(4))],
+            id="w",
+            task_queue="q",
+            run_timeout=span(),
+            retry_policy=some(common.RetryPolicy(), common.RetryPolicy(maximum_attempts=3)),
+            memo=some({"k y": any_value(rng)}),
+            typed_search_attributes=common.TypedSearchAttributes([tier] * rng.randrange(2)),
+            static_summary=some("a summary"),
+            priority=common.Priority(some(2), some("key"), some(0.1)),
+        ),
+        spec=sdk.ScheduleSpec(
+            calendars=[calendar() for _ in range(rng.randrange(3))],
+            skip=[calendar() for _ in range(rng.randrange(2))],
+            intervals=[sdk.ScheduleIntervalSpec(timedelta(days=500), span())] * rng.randrange(2),
+            cron_expressions=rng.sample(["@daily", "*/5 1-3 * Jan Sun", "1 2 3 * * */7 *"], 1),
+            start_at=datetime(2040, 1, 1, 0, 0, 0, rng.choice([0, 123]), UTC),
+            jitter=span(),
+            time_zone_name=some("Europe/Oslo"),
+        ),
+        policy=sdk.SchedulePolicy(
+            overlap=rng.choice(list(sdk.ScheduleOverlapPolicy)),
+            catchup_window=span() or timedelta(days=365),
+            pause_on_failure=rng.random() < 0.5,
+        ),
+        state=rng.choice([sdk.ScheduleState(), sdk.ScheduleState("why", True, True, 4)]),
+    )
+
+
+def behavior(described: Any) -> Any:
+    """A schedule without the order of its calendars, which has no effect."""
+    for key in ("structuredCalendar", "excludeStructuredCalendar"):
+        calendars = described["schedule"]["spec"].get(key, [])
+        for ranges in (r for one in calendars for r in one.values() if isinstance(r, list)):
+            for single in (r for r in ranges if r.get("start") == r.get("end")):
+                single["step"] = 1
+        calendars.sort(key=json.dumps)
+    started = described["schedule"]["action"]["startWorkflow"]
+    for key in [key for key, value in started.items() if value in ({}, [])]:
+        del started[key]
+    return described["schedule"], described.get("memo")
+
+
+@pytest.mark.parametrize("seed", range(sized(2, 20)))
+async def test_an_export_survives_a_round_trip(shop: Namespace, seed: int) -> None:
+    rng, copy = random.Random(seed), Namespace(shop.server, f"{shop.name}-copy", shop.file)
+    shop.apply(GUIDE.replace('Customer = "Keyword"', 'Customer = "Keyword"\nTier = "Int"'))
+    shop.run("namespace", "update", "--retention-completed", "1h", "--data", "a b=", "--yes")
+    shop.run("limits", "set", "--starts", "none", "--history-bytes", "100MiB")
+    client = await sdk.Client.connect(shop.server.address, namespace=shop.name)
+    ids = [f'{n}."é' for n in range(25)]
+    for id in ids:
+        await client.create_schedule(id, any_schedule(rng), memo={"m": any_value(rng)})
+    exported = shop.export()
+    assert "matches the file" in shop.apply(exported, "--prune")
+    copy.apply(exported)
+    assert copy.export() == exported.replace(shop.name, copy.name)
+    assert "matches the file" in copy.apply(exported, "--prune")
+    for id in ids:
+        ours, theirs = (one.json("schedule", "describe", "-s", id) for one in (shop, copy))
+        assert behavior(ours) == behavior(theirs), id
+
+
+def test_an_edited_configuration_is_reported(tmp_path: pathlib.Path) -> None:
+    def log_with(retention: str, permits: int) -> str:
+        server = process(tmp_path, tmp_path / "data")
+        server.environment = {
+            "EVERSPAN_NAMESPACES_RETENTION": retention,
+            "EVERSPAN_CONCURRENCY_LIMITS_CREATE": f"task-queue=q permits={permits}",
+        }
+        with server:
+            server.stop()
+        return server.log.read_text()
+
+    warning = "does not change an existing namespace"
+    assert warning not in log_with("2d", 3) + log_with("2d", 3)
+    log = log_with("9d", 4)
+    assert log.count(warning) == 2 and "is 2d, not 9d" in log and "has permits=3" in log
+
+
+def test_a_writer_applies_schedules(tmp_path: pathlib.Path) -> None:
+    admin = {"TEMPORAL_API_KEY": "a-long-enough-key-for-the-administrator", "TEMPORAL_TLS": "false"}
+    server = process(tmp_path)
+    server.environment = harness.admin_key_setting(tmp_path, admin["TEMPORAL_API_KEY"])
+    with server:
+        own = Namespace(server, "default", tmp_path / "default.toml")
+        key = json.loads(own.run("keys", "create", "--role", "write", "--json", variables=admin))
+        writer = admin | {"TEMPORAL_API_KEY": key["key"]}
+        assert "Made 1 change" in own.apply(SCHEDULE, variables=writer)
+        assert "skipped [limits]" in own.apply(
+            SCHEDULE, "--dry-run", "--prune", code=3, variables=writer
+        )
+        assert "[schedules.s]" in own.run("namespace", "export", variables=writer)
+        own.apply('retention = "9d"', variables=writer, code=1)
