@@ -22,12 +22,14 @@ const SHARED: &[(&str, &str, &str, &str)] = &[
     ("Connection flags", "cluster", "address", "client-connect-timeout"),
     ("Output flags", "cluster", "output", "json"),
     ("Backup storage flags", "backup list", "config", "allow-metadata-address"),
+    ("Restore point flags", "backup verify", "scratch-dir", "at"),
     ("Workflow selection flags", "workflow terminate", "workflow-id", "yes"),
     ("New workflow flags", "workflow start", "type", "fairness-weight"),
-    ("Workflow start flags", "workflow start", "fail-existing", "request-id"),
-    ("Client flags", "workflow", "namespace", "identity"),
-    ("Format flags", "workflow", "no-json-shorthand-payloads", "disable-config-file"),
+    ("Workflow start flags", "workflow start", "fail-existing", "cron"),
+    ("Namespace flag", "workflow", "namespace", "namespace"),
+    ("Client flags", "workflow", "identity", "disable-config-file"),
     ("Codec flags", "workflow", "codec-endpoint", "codec-header"),
+    ("Request ID flag", "workflow signal", "request-id", "request-id"),
     ("Run selection flags", "workflow result", "workflow-id", "run-id"),
     ("Namespace settings", "namespace create", "retention", "visibility-uri"),
     ("Schedule flags", "schedule update", "schedule-id", "remaining-actions"),
@@ -49,7 +51,10 @@ fn plain(text: &str) -> String {
 
 fn item(arg: &Arg) -> String {
     let takes_value = arg.get_action().takes_values();
+    let values = arg.get_possible_values().into_iter().filter(|value| !value.is_hide_set());
+    let values: Vec<String> = values.map(|value| value.get_name().to_owned()).collect();
     let value = match arg.get_value_names() {
+        _ if !values.is_empty() => values.join("|"),
         Some([name, ..]) => name.to_string(),
         _ => arg.get_id().as_str().to_uppercase(),
     };
@@ -62,11 +67,6 @@ fn item(arg: &Arg) -> String {
     let name: Vec<String> = short.into_iter().chain(long).chain(value).collect();
 
     let mut sentences = Vec::from_iter(arg.get_help().map(ToString::to_string));
-    let values = arg.get_possible_values().into_iter().filter(|value| !value.is_hide_set());
-    let values: Vec<String> = values.map(|value| format!("`{}`", value.get_name())).collect();
-    if takes_value && !values.is_empty() {
-        sentences.push(format!("One of {}", values.join(", ")));
-    }
     let default = arg.get_default_values().first().filter(|one| takes_value && !one.is_empty());
     sentences.extend(default.map(|value| format!("Default: `{}`", value.display())));
     sentences.extend(arg.get_env().map(|name| format!("Variable: `{}`", name.display())));
@@ -104,15 +104,25 @@ fn describe(command: &Command, path: &str, shared: &[(&str, Vec<String>)], page:
         let path = format!("{path} {}", command.get_name());
         let level = if path.split(' ').count() == 2 { "##" } else { "###" };
         let about = command.get_about().unwrap_or_else(|| panic!("{path} has no help"));
+        // A group within a group, without flags, needs no section.
+        if level == "###"
+            && command.is_subcommand_required_set()
+            && visible_args(command).is_empty()
+        {
+            describe(command, &path, shared, page);
+            continue;
+        }
         *page += &format!("\n{level} {path}\n\n{}.\n", plain(&about.to_string()));
         let mut items: Vec<String> = visible_args(command).into_iter().map(item).collect();
+        let mut links = Vec::new();
         for (title, flags) in shared {
             if flags.iter().all(|flag| items.contains(flag)) {
                 items.retain(|flag| !flags.contains(flag));
                 let anchor = title.to_lowercase().replace(' ', "-");
-                items.push(format!("- [{title}](#{anchor})\n"));
+                links.push(format!("[{title}](#{anchor})"));
             }
         }
+        items.extend((!links.is_empty()).then(|| format!("- {}\n", links.join(", "))));
         if !items.is_empty() {
             page.push('\n');
             page.push_str(&items.concat());

@@ -20,8 +20,6 @@ pub(crate) struct CommonFlags {
     /// Identity that the server records for changes [default: everspan:USER]
     #[arg(long, value_name = "TEXT", global = true)]
     pub(crate) identity: Option<String>,
-    #[command(flatten)]
-    pub(crate) output: OutputFlags,
     /// Write payloads in JSON with their metadata, and their data in base64
     #[arg(long, global = true)]
     pub(crate) no_json_shorthand_payloads: bool,
@@ -31,6 +29,8 @@ pub(crate) struct CommonFlags {
     /// Do not warn that the default profile is ignored
     #[arg(long, global = true)]
     pub(crate) disable_config_file: bool,
+    #[command(flatten)]
+    pub(crate) output: OutputFlags,
     #[command(flatten)]
     pub(crate) codec: CodecFlags,
     #[arg(long, value_parser = without_color, hide = true, global = true)]

@@ -20,38 +20,26 @@ macro_rules! side {
             #[doc = $address]
             #[arg(id = concat!($flag, "-address"), long = $flag, value_name = "HOST:PORT")]
             pub(crate) address: Option<String>,
-            #[arg(help = concat!(
-                "API key or token for the --", $flag,
-                " server. Prefer the environment variable, because other local users can see flags"
-            ))]
+            #[arg(help = concat!("Like --api-key, for the --", $flag, " server"))]
             #[arg(
                 id = concat!($flag, "-api-key"), long = concat!($flag, "-api-key"), value_name = "KEY",
                 env = concat!("EVERSPAN_", $variable, "_API_KEY"), hide_env_values = true
             )]
             pub(crate) api_key: Option<String>,
-            #[arg(help = concat!(
-                "Use TLS for the --", $flag,
-                " server. Enabled by default if you give an API key or another TLS flag for it"
-            ))]
+            #[arg(help = concat!("Like --tls, for the --", $flag, " server"))]
             #[arg(
                 id = concat!($flag, "-tls"), long = concat!($flag, "-tls"), value_name = "BOOL",
                 num_args = 0..=1, require_equals = true, default_missing_value = "true",
                 value_parser = BoolishValueParser::new()
             )]
             pub(crate) tls: Option<bool>,
-            #[arg(help = concat!(
-                "CA certificate for verifying the --", $flag,
-                " server [default: the system's CAs]"
-            ))]
+            #[arg(help = concat!("Like --tls-ca-path, for the --", $flag, " server"))]
             #[arg(
                 id = concat!($flag, "-tls-ca-path"), long = concat!($flag, "-tls-ca-path"),
                 value_name = "FILE"
             )]
             pub(crate) tls_ca_path: Option<PathBuf>,
-            #[arg(help = concat!(
-                "Client certificate for the --", $flag,
-                " server"
-            ))]
+            #[arg(help = concat!("Like --tls-cert-path, for the --", $flag, " server"))]
             #[arg(
                 id = concat!($flag, "-tls-cert-path"), long = concat!($flag, "-tls-cert-path"),
                 value_name = "FILE", requires = concat!($flag, "-tls-key-path")
@@ -63,10 +51,7 @@ macro_rules! side {
                 value_name = "FILE", requires = concat!($flag, "-tls-cert-path")
             )]
             pub(crate) tls_key_path: Option<PathBuf>,
-            #[arg(help = concat!(
-                "Name in the certificate of the --", $flag,
-                " server, if it differs from the host in its address"
-            ))]
+            #[arg(help = concat!("Like --tls-server-name, for the --", $flag, " server"))]
             #[arg(
                 id = concat!($flag, "-tls-server-name"), long = concat!($flag, "-tls-server-name"),
                 value_name = "NAME"
