@@ -126,6 +126,10 @@ impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
         if !is_large || row[0] != EVENT_TAG || looks_random(row) {
             return None;
         }
+        // A row of many small events is read once for each of them, which its bases would make slower.
+        if !events_in(0, row).flatten().any(|(_, event)| event.len() >= CHAINED_BYTES_MIN / 2) {
+            return None;
+        }
         let (_, last) = events_in(0, row).last()?.ok()?;
         let last_event_time = decode_event(last).ok()?.event_time.as_ref().map(Time::from_proto);
         let (base, number, frame) = match self.find_base(row, earlier) {
