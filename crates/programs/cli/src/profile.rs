@@ -4,11 +4,15 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::{ArgMatches, Command};
+use clap::{ArgMatches, Command, parser::ValueSource};
 use everspan_config::nearest;
 use toml_edit::{DocumentMut, TableLike};
 
-use crate::{local_path, namespace, temporal_only};
+use crate::{api_client::printer, local_path, namespace, temporal_only};
+
+/// Commands that also take a profile from the variables. The others ignored them in 0.6.0, so scripts may have them set.
+const READ_VARIABLES: [&str; 7] =
+    ["activity", "apply", "batch", "namespace", "schedule", "task-queue", "workflow"];
 
 /// Keys of a profile, and the flags that they set.
 const FLAGS: [(&str, &str); 8] = [
@@ -32,12 +36,26 @@ pub(crate) struct Profile {
 impl Profile {
     /// The profile that a command line names, if it names one.
     pub(crate) fn named_by(mut matches: &ArgMatches) -> Result<Option<Self>, String> {
-        while let Some((_, inner)) = matches.subcommand() {
+        let mut reads_variables = false;
+        let group = matches.subcommand_name().unwrap_or_default();
+        while let Some((name, inner)) = matches.subcommand() {
+            reads_variables |= READ_VARIABLES.contains(&group) || name == "search-attribute";
             matches = inner;
         }
-        let name =
-            matches.try_get_one::<String>("profile").ok().flatten().filter(|name| !name.is_empty());
-        let file = matches.try_get_one::<PathBuf>("config_file").ok().flatten();
+        let counts = |id: &str| {
+            matches.try_contains_id(id).unwrap_or(false)
+                && (reads_variables || matches.value_source(id) == Some(ValueSource::CommandLine))
+        };
+        let name = counts("profile").then(|| matches.get_one::<String>("profile")).flatten();
+        let name = name.filter(|name| !name.is_empty());
+        let file =
+            counts("config_file").then(|| matches.get_one::<PathBuf>("config_file")).flatten();
+        if name.is_none()
+            && matches.try_contains_id("profile").unwrap_or(false)
+            && !counts("profile")
+        {
+            printer::warn("this command ignores TEMPORAL_PROFILE; pass --profile");
+        }
         if name.is_none() && file.is_none() {
             return Ok(None);
         }
