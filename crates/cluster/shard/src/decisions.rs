@@ -30,6 +30,7 @@ mod retention;
 mod rules;
 mod schedule;
 pub(crate) mod schedule_import;
+mod spans;
 mod standalone;
 pub(crate) mod standalone_import;
 pub(crate) mod start;

@@ -42,7 +42,7 @@ use crate::{
 };
 use current::FetchScope;
 use definition::{Definition, ServerAttributes};
-use plan::Plan;
+use plan::ApplyPlan;
 
 /// Exit code of a dry run that finds differences.
 const DIFFERS: u8 = 3;
@@ -89,17 +89,17 @@ pub(crate) fn apply(args: &ApplyArgs) -> Result<ExitCode> {
         let existing =
             ServerAttributes { types: &current.definition.attributes, are_kept: !args.prune };
         let wanted = read(&args.file, &text, Some(&existing))?;
-        let mut plan = Plan::new(&session.namespace(), &wanted, &current, args.prune)
+        let mut plan = ApplyPlan::new(&session.namespace(), &wanted, &current, args.prune)
             .map_err(ClientError::Input)?;
         effects::add(session, &mut plan, args.dry_run).await?;
         follow(session, &plan, args).await
     })
 }
 
-async fn follow(session: &Session<'_>, plan: &Plan, args: &ApplyArgs) -> Result<ExitCode> {
+async fn follow(session: &Session<'_>, plan: &ApplyPlan, args: &ApplyArgs) -> Result<ExitCode> {
     let (out, count) = (&session.out, plan.changes.len());
     let report = |applied: bool| {
-        let changes: Vec<_> = plan.changes.iter().map(plan::Change::to_json).collect();
+        let changes: Vec<_> = plan.changes.iter().map(plan::PlannedChange::to_json).collect();
         let report =
             json!({ "namespace": session.namespace(), "changes": changes, "applied": applied });
         out.json(&report.to_string())

@@ -18,6 +18,8 @@ use everspan_types::{Error, Limits, Poller, RESERVED_QUEUE, Result, Time, Versio
 use prost::Message;
 use uuid::Uuid;
 
+/// Temporal's text for an oversized payload.
+pub(crate) const BLOB_TOO_LARGE: &str = "Blob data size exceeds limit.";
 /// Most links in a request.
 const LINKS_MAX: usize = 10;
 /// Largest link, in bytes; the Temporal server's default.
@@ -266,9 +268,7 @@ pub(crate) fn start(
     if let Some(exceeded) =
         limits.exceeded_payload(r.input.as_ref().map_or(0, Message::encoded_len))
     {
-        return Err(Error::invalid(
-            exceeded.message(crate::grpc::sizes::BLOB_TOO_LARGE, &namespace.name),
-        ));
+        return Err(Error::invalid(exceeded.message(BLOB_TOO_LARGE, &namespace.name)));
     }
     if r.memo.as_ref().map_or(0, Message::encoded_len) > limits.memo_size_max {
         return invalid("Memo size exceeds limit.");

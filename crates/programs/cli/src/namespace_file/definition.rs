@@ -15,7 +15,7 @@ use everspan_visibility::{self as visibility, AttributeType, Query};
 use toml_edit::Document;
 
 use super::{
-    entry::{Entry, key},
+    entry::{TomlEntry, key},
     limits::{self, ConcurrencyLimit},
     notifications::Notification,
     schedules::ScheduleDefinition,
@@ -110,8 +110,8 @@ impl Settings {
             .collect()
     }
 
-    pub(super) fn entry(&self) -> Entry {
-        let mut entry = Entry::default();
+    pub(super) fn entry(&self) -> TomlEntry {
+        let mut entry = TomlEntry::default();
         entry
             .put("description", self.description.clone())
             .put("email", self.email.clone())
@@ -228,7 +228,7 @@ pub(super) fn read(text: &str, server: Option<&ServerAttributes<'_>>) -> FileRes
 impl Definition {
     pub(super) fn write(&self, name: &str) -> String {
         let (mut head, mut attributes, mut quotas) =
-            (Entry::default(), Entry::default(), Entry::default());
+            (TomlEntry::default(), TomlEntry::default(), TomlEntry::default());
         for (name, kind) in &self.attributes {
             attributes.put(name, type_name(*kind));
         }

@@ -12,7 +12,7 @@ use tonic::Code;
 
 use super::{
     limits::QUOTAS,
-    plan::{Action, Plan},
+    plan::{ApplyPlan, PlannedAction},
 };
 use crate::{
     api_client::{
@@ -29,13 +29,19 @@ const PLAIN_ENCODINGS: [&str; 5] =
     ["json/plain", "json/protobuf", "binary/plain", "binary/protobuf", "binary/null"];
 
 /// Adds each change's effect.
-pub(super) async fn add(session: &Session<'_>, plan: &mut Plan, is_dry_run: bool) -> Result<()> {
-    let is_new =
-        plan.changes.iter().any(|change| matches!(change.action, Action::CreateNamespace(_)));
+pub(super) async fn add(
+    session: &Session<'_>,
+    plan: &mut ApplyPlan,
+    is_dry_run: bool,
+) -> Result<()> {
+    let is_new = plan
+        .changes
+        .iter()
+        .any(|change| matches!(change.action, PlannedAction::CreateNamespace(_)));
     for change in &mut plan.changes {
         check(session, &change.action, is_dry_run)?;
         change.effect = match &change.action {
-            Action::UpdateNamespace { settings, old }
+            PlannedAction::UpdateNamespace { settings, old }
                 if settings.periods().is_shorter_than(*old) =>
             {
                 let mut client = ApiClient::new(session.connection().await?);
@@ -44,11 +50,11 @@ pub(super) async fn add(session: &Session<'_>, plan: &mut Plan, is_dry_run: bool
                     expired_runs(&mut client, &session.namespace(), settings.periods()).await
                 ))
             }
-            Action::SetQuota(name, limit) if !is_new && name.starts_with("history_") => {
+            PlannedAction::SetQuota(name, limit) if !is_new && name.starts_with("history_") => {
                 lowered_history(session, name, *limit).await?
             }
-            Action::SetLimit(request) if !is_new => replaced_runs(session, request).await?,
-            Action::DeleteAttribute(name) => {
+            PlannedAction::SetLimit(request) if !is_new => replaced_runs(session, request).await?,
+            PlannedAction::DeleteAttribute(name) => {
                 let mut client = ApiClient::new(session.connection().await?);
                 match count_runs(
                     &mut client,
@@ -64,8 +70,8 @@ pub(super) async fn add(session: &Session<'_>, plan: &mut Plan, is_dry_run: bool
                     None => Some(format!("make {name} unsearchable in an unknown number of runs")),
                 }
             }
-            Action::PutNotification { name, replaces: true, .. }
-            | Action::DeleteNotification(name) => {
+            PlannedAction::PutNotification { name, replaces: true, .. }
+            | PlannedAction::DeleteNotification(name) => {
                 Some(format!("drop the undelivered events of {name}"))
             }
             _ => None,
@@ -74,9 +80,9 @@ pub(super) async fn add(session: &Session<'_>, plan: &mut Plan, is_dry_run: bool
     Ok(())
 }
 
-fn check(session: &Session<'_>, action: &Action, is_dry_run: bool) -> Result<()> {
+fn check(session: &Session<'_>, action: &PlannedAction, is_dry_run: bool) -> Result<()> {
     match action {
-        Action::PutNotification { name, new, .. } if new.url.is_none() => {
+        PlannedAction::PutNotification { name, new, .. } if new.url.is_none() => {
             let mistake =
                 format!("the notification {name} needs its URL in the variable {}", new.variable);
             if !is_dry_run {
@@ -84,7 +90,7 @@ fn check(session: &Session<'_>, action: &Action, is_dry_run: bool) -> Result<()>
             }
             printer::warn(&mistake);
         }
-        Action::CreateSchedule(id, new) | Action::UpdateSchedule(id, new) => {
+        PlannedAction::CreateSchedule(id, new) | PlannedAction::UpdateSchedule(id, new) => {
             let schedule = new.schedule();
             if session.has_codec() && is_encoded(&schedule) {
                 let mistake = format!(

@@ -8,9 +8,9 @@ use serde_json::Value;
 
 /// The lines of one table. Values that are empty, false or null are omitted.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Entry(Vec<String>);
+pub(super) struct TomlEntry(Vec<String>);
 
-impl Entry {
+impl TomlEntry {
     pub(super) fn put(&mut self, name: &str, value: impl Into<Value>) -> &mut Self {
         match value.into() {
             Value::Null | Value::Bool(false) => self,

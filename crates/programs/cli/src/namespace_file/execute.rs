@@ -18,7 +18,7 @@ use super::{
     current::CALLS_AT_ONCE,
     limits::QUOTAS,
     notifications::Notification,
-    plan::{Action, Change, Plan},
+    plan::{ApplyPlan, PlannedAction, PlannedChange},
     schedules::ScheduleDefinition,
 };
 use crate::{
@@ -30,18 +30,20 @@ use crate::{
     backup::progress::{BackupProgress, inform},
 };
 
-fn is_of_schedule(change: &Change) -> bool {
+fn is_of_schedule(change: &PlannedChange) -> bool {
     matches!(
         change.action,
-        Action::CreateSchedule(..) | Action::UpdateSchedule(..) | Action::DeleteSchedule(_)
+        PlannedAction::CreateSchedule(..)
+            | PlannedAction::UpdateSchedule(..)
+            | PlannedAction::DeleteSchedule(_)
     )
 }
 
-pub(super) async fn all(session: &Session<'_>, plan: &Plan) -> Result<()> {
+pub(super) async fn all(session: &Session<'_>, plan: &ApplyPlan) -> Result<()> {
     let (mut progress, mut done, total) =
         (BackupProgress::new(session.out.is_json()), 0, plan.changes.len());
     // Schedules do not depend on each other. Deletions still wait for all other changes.
-    let is_together = |one: &Change, other: &Change| {
+    let is_together = |one: &PlannedChange, other: &PlannedChange| {
         is_of_schedule(one)
             && is_of_schedule(other)
             && (one.verb == "delete") == (other.verb == "delete")
@@ -67,10 +69,10 @@ fn admin_done<T>(reply: std::result::Result<T, Status>) -> Result<()> {
     reply.map(drop).map_err(ClientError::Call)
 }
 
-async fn make(session: &Session<'_>, change: &Change) -> Result<()> {
+async fn make(session: &Session<'_>, change: &PlannedChange) -> Result<()> {
     let (namespace, mut admin) = (session.namespace(), session.admin().await?);
     match &change.action {
-        Action::CreateNamespace(settings) => {
+        PlannedAction::CreateNamespace(settings) => {
             let request = api::RegisterNamespaceRequest {
                 namespace,
                 description: settings.description.clone().unwrap_or_default(),
@@ -81,7 +83,7 @@ async fn make(session: &Session<'_>, change: &Change) -> Result<()> {
             };
             session.call(&request).await.map(drop)
         }
-        Action::UpdateNamespace { settings, .. } => {
+        PlannedAction::UpdateNamespace { settings, .. } => {
             let info = UpdateNamespaceInfo {
                 description: settings.description.clone().unwrap_or_default(),
                 owner_email: settings.email.clone().unwrap_or_default(),
@@ -100,21 +102,21 @@ async fn make(session: &Session<'_>, change: &Change) -> Result<()> {
             };
             session.call(&request).await.map(drop)
         }
-        Action::AddAttribute(name, kind) => {
+        PlannedAction::AddAttribute(name, kind) => {
             let search_attributes = [(name.clone(), *kind)].into();
             session
                 .call(&AddSearchAttributesRequest { namespace, search_attributes })
                 .await
                 .map(drop)
         }
-        Action::DeleteAttribute(name) => {
+        PlannedAction::DeleteAttribute(name) => {
             let search_attributes = vec![name.clone()];
             session
                 .call(&RemoveSearchAttributesRequest { namespace, search_attributes })
                 .await
                 .map(drop)
         }
-        Action::SetQuota(name, limit) => {
+        PlannedAction::SetQuota(name, limit) => {
             let mut set = Limits::default();
             for (_, field) in QUOTAS.iter().filter(|(known, _)| known == name) {
                 *field(&mut set) = *limit;
@@ -130,23 +132,23 @@ async fn make(session: &Session<'_>, change: &Change) -> Result<()> {
                     .await,
             )
         }
-        Action::SetLimit(request) => admin_done(
+        PlannedAction::SetLimit(request) => admin_done(
             admin
                 .set_concurrency_limit(SetConcurrencyLimitRequest { namespace, ..request.clone() })
                 .await,
         ),
-        Action::DeleteLimit(scope) => {
+        PlannedAction::DeleteLimit(scope) => {
             let request =
                 RemoveConcurrencyLimitRequest { namespace, scope: Some(scope.into()), number: 0 };
             admin_done(admin.remove_concurrency_limit(request).await)
         }
-        Action::PutNotification { name, new, replaces } => {
+        PlannedAction::PutNotification { name, new, replaces } => {
             put_notification(session, name, new, *replaces).await
         }
-        Action::DeleteNotification(name) => admin_done(
+        PlannedAction::DeleteNotification(name) => admin_done(
             admin.remove_subscription(SubscriptionRequest { namespace, name: name.clone() }).await,
         ),
-        Action::CreateSchedule(id, new) => {
+        PlannedAction::CreateSchedule(id, new) => {
             let request = api::CreateScheduleRequest {
                 namespace,
                 schedule_id: id.clone(),
@@ -161,7 +163,7 @@ async fn make(session: &Session<'_>, change: &Change) -> Result<()> {
             };
             session.call(&request).await.map(drop)
         }
-        Action::UpdateSchedule(id, new) => {
+        PlannedAction::UpdateSchedule(id, new) => {
             // The schedule may have been paused since the plan was made.
             let request = |old| api::UpdateScheduleRequest {
                 schedule: Some(new.over(&ScheduleDefinition::of(old)).schedule()),
@@ -173,7 +175,7 @@ async fn make(session: &Session<'_>, change: &Change) -> Result<()> {
             };
             session.update_schedule(id, request).await
         }
-        Action::DeleteSchedule(id) => session.delete_schedule(id).await,
+        PlannedAction::DeleteSchedule(id) => session.delete_schedule(id).await,
     }
 }
 

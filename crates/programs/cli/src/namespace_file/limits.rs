@@ -11,7 +11,7 @@ use everspan_types::{
 use serde_json::Value;
 
 use super::{
-    entry::Entry,
+    entry::TomlEntry,
     section::{FileResult, Section},
 };
 
@@ -155,8 +155,8 @@ impl ConcurrencyLimit {
         }
     }
 
-    pub(super) fn entry(&self, scope: &ConcurrencyScope) -> Entry {
-        let (scope, mut entry) = (admin::ConcurrencyScope::from(scope), Entry::default());
+    pub(super) fn entry(&self, scope: &ConcurrencyScope) -> TomlEntry {
+        let (scope, mut entry) = (admin::ConcurrencyScope::from(scope), TomlEntry::default());
         entry
             .put("task_queue", scope.task_queue)
             .put("activity_type", scope.activity_type)

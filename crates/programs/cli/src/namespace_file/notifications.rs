@@ -5,7 +5,7 @@ use everspan_types::notification::NotifyOn;
 use url::Url;
 
 use super::{
-    entry::Entry,
+    entry::TomlEntry,
     section::{FileResult, Section},
 };
 
@@ -89,9 +89,9 @@ impl Notification {
     }
 
     /// The keys, after one for the receiver.
-    fn entry_with(&self, key: &str, receiver: Option<&str>) -> Entry {
+    fn entry_with(&self, key: &str, receiver: Option<&str>) -> TomlEntry {
         let default = if self.origin.as_deref() == Some(SLACK) { "slack" } else { "webhook" };
-        let mut entry = Entry::default();
+        let mut entry = TomlEntry::default();
         entry
             .put(key, receiver)
             .put("on", (self.events != DEFAULT_EVENTS).then(|| self.event_names()))
@@ -100,12 +100,12 @@ impl Notification {
         entry
     }
 
-    pub(super) fn entry(&self) -> Entry {
+    pub(super) fn entry(&self) -> TomlEntry {
         self.entry_with("url_env", Some(&self.variable))
     }
 
     /// What can be compared with the server's subscription.
-    pub(super) fn compared(&self) -> Entry {
+    pub(super) fn compared(&self) -> TomlEntry {
         self.entry_with("origin", self.origin.as_deref())
     }
 

@@ -10,7 +10,7 @@ use everspan_proto::common::Payload;
 use prost::{Message, Name};
 use serde_json::{Value, json};
 
-use super::entry::Entry;
+use super::entry::TomlEntry;
 use crate::api_client::{
     input::{json_payload, json_value},
     json::is_valid,
@@ -74,14 +74,18 @@ pub(super) fn read(value: Value) -> Result<Payload, String> {
 }
 
 /// Adds a memo or headers, with one line for each field.
-pub(super) fn put_fields(entry: &mut Entry, name: &str, fields: &HashMap<String, Payload>) {
+pub(super) fn put_fields(entry: &mut TomlEntry, name: &str, fields: &HashMap<String, Payload>) {
     for (key, payload) in fields.iter().collect::<BTreeMap<_, _>>() {
         entry.put_at(&[name, key], &write(payload));
     }
 }
 
 /// The same for search attributes, whose types the server adds by itself.
-pub(super) fn put_attributes(entry: &mut Entry, name: &str, mut fields: HashMap<String, Payload>) {
+pub(super) fn put_attributes(
+    entry: &mut TomlEntry,
+    name: &str,
+    mut fields: HashMap<String, Payload>,
+) {
     for payload in fields.values_mut() {
         payload.metadata.remove("type");
     }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{
     current::CurrentNamespace,
     definition::{Definition, Settings},
-    entry::Entry,
+    entry::TomlEntry,
     limits::quota_value,
     notifications::Notification,
     schedules::ScheduleDefinition,
@@ -18,7 +18,7 @@ use crate::{retention::RETENTION_DEFAULT, search_attributes::type_name};
 const NAMED_MAX: usize = 5;
 
 #[derive(Debug)]
-pub(super) enum Action {
+pub(super) enum PlannedAction {
     CreateNamespace(Settings),
     UpdateNamespace {
         settings: Settings,
@@ -42,17 +42,17 @@ pub(super) enum Action {
 }
 
 #[derive(Debug)]
-pub(super) struct Change {
+pub(super) struct PlannedChange {
     /// "create", "change" or "delete".
     pub(super) verb: &'static str,
     pub(super) subject: String,
     differences: Vec<String>,
     /// What it destroys, such as "delete 5 closed runs".
     pub(super) effect: Option<String>,
-    pub(super) action: Action,
+    pub(super) action: PlannedAction,
 }
 
-impl Change {
+impl PlannedChange {
     pub(super) fn to_text(&self) -> String {
         let effect = self.effect.as_ref().map(|effect| format!(", and {effect}"));
         let differences: String =
@@ -67,20 +67,20 @@ impl Change {
 
 /// Each change comes after those that it needs, and deletions come last.
 #[derive(Debug, Default)]
-pub(super) struct Plan {
-    pub(super) changes: Vec<Change>,
+pub(super) struct ApplyPlan {
+    pub(super) changes: Vec<PlannedChange>,
     /// What only pruning would delete.
     pub(super) omitted: Vec<String>,
     prunes: bool,
 }
 
-fn single(name: &str, value: impl Into<Value>) -> Entry {
-    let mut entry = Entry::default();
+fn single(name: &str, value: impl Into<Value>) -> TomlEntry {
+    let mut entry = TomlEntry::default();
     entry.put(name, value);
     entry
 }
 
-impl Plan {
+impl ApplyPlan {
     pub(super) fn new(
         name: &str,
         wanted: &Definition,
@@ -97,12 +97,12 @@ impl Plan {
                 format!("search attribute {name}"),
                 None,
                 &entry,
-                Action::AddAttribute(name.clone(), *kind),
+                PlannedAction::AddAttribute(name.clone(), *kind),
             );
         }
         for (name, limit) in &wanted.quotas {
             let entry = |limit: &u64| single(name, quota_value(name, *limit));
-            let action = Action::SetQuota(name.clone(), Some(*limit));
+            let action = PlannedAction::SetQuota(name.clone(), Some(*limit));
             plan.put(
                 format!("limit {name}"),
                 old.quotas.get(name).map(entry),
@@ -116,7 +116,7 @@ impl Plan {
             let mut new = new.clone();
             new.origin = new.origin.or(old.and_then(|old| old.origin.clone()));
             let (entry, replaces) = (new.compared(), old.is_some());
-            let action = Action::PutNotification { name: name.clone(), new, replaces };
+            let action = PlannedAction::PutNotification { name: name.clone(), new, replaces };
             plan.put(
                 format!("notification {name}"),
                 old.map(Notification::compared),
@@ -128,14 +128,14 @@ impl Plan {
             let subject = format!("schedule {id}");
             match old.schedules.get(id) {
                 Some(old) => {
-                    let action = Action::UpdateSchedule(id.clone(), new.clone());
+                    let action = PlannedAction::UpdateSchedule(id.clone(), new.clone());
                     plan.put(subject, Some(old.entry(id)), &new.over(old).entry(id), action);
                 }
                 None => plan.put(
                     subject,
                     None,
                     &new.entry(id),
-                    Action::CreateSchedule(id.clone(), new.clone()),
+                    PlannedAction::CreateSchedule(id.clone(), new.clone()),
                 ),
             }
         }
@@ -143,17 +143,24 @@ impl Plan {
         Ok(plan)
     }
 
-    fn put(&mut self, subject: String, old: Option<Entry>, new: &Entry, action: Action) {
+    fn put(
+        &mut self,
+        subject: String,
+        old: Option<TomlEntry>,
+        new: &TomlEntry,
+        action: PlannedAction,
+    ) {
         let verb = if old.is_some() { "change" } else { "create" };
-        let differences = Entry::differences(old.as_ref().unwrap_or(&Entry::default()), new);
+        let differences =
+            TomlEntry::differences(old.as_ref().unwrap_or(&TomlEntry::default()), new);
         if old.is_none() || !differences.is_empty() {
-            self.changes.push(Change { verb, subject, differences, effect: None, action });
+            self.changes.push(PlannedChange { verb, subject, differences, effect: None, action });
         }
     }
 
-    fn delete(&mut self, subject: String, action: Action) {
+    fn delete(&mut self, subject: String, action: PlannedAction) {
         if self.prunes {
-            self.changes.push(Change {
+            self.changes.push(PlannedChange {
                 verb: "delete",
                 subject,
                 differences: Vec::new(),
@@ -183,8 +190,8 @@ impl Plan {
         new.periods().updated(None, None).map_err(|error| error.to_string())?;
         let entry = new.entry();
         let action = match current.exists {
-            true => Action::UpdateNamespace { settings: new, old: old.periods() },
-            false => Action::CreateNamespace(new),
+            true => PlannedAction::UpdateNamespace { settings: new, old: old.periods() },
+            false => PlannedAction::CreateNamespace(new),
         };
         self.put(format!("namespace {name}"), current.exists.then(|| old.entry()), &entry, action);
         Ok(())
@@ -199,7 +206,7 @@ impl Plan {
                     new.overrides.insert(key.clone(), own.clone());
                 }
             }
-            let action = Action::SetLimit(new.request(scope, old));
+            let action = PlannedAction::SetLimit(new.request(scope, old));
             self.put(
                 format!("limit on {scope}"),
                 old.map(|old| old.entry(scope)),
@@ -212,21 +219,27 @@ impl Plan {
     fn deletions(&mut self, wanted: &Definition, current: &CurrentNamespace) {
         let old = &current.definition;
         for id in current.schedule_ids.iter().filter(|id| !wanted.schedules.contains_key(*id)) {
-            self.delete(format!("schedule {id}"), Action::DeleteSchedule(id.clone()));
+            self.delete(format!("schedule {id}"), PlannedAction::DeleteSchedule(id.clone()));
         }
         for name in
             old.notifications.keys().filter(|name| !wanted.notifications.contains_key(*name))
         {
-            self.delete(format!("notification {name}"), Action::DeleteNotification(name.clone()));
+            self.delete(
+                format!("notification {name}"),
+                PlannedAction::DeleteNotification(name.clone()),
+            );
         }
         for scope in old.limits.keys().filter(|scope| !wanted.limits.contains_key(*scope)) {
-            self.delete(format!("limit on {scope}"), Action::DeleteLimit(scope.clone()));
+            self.delete(format!("limit on {scope}"), PlannedAction::DeleteLimit(scope.clone()));
         }
         for name in old.quotas.keys().filter(|name| !wanted.quotas.contains_key(*name)) {
-            self.delete(format!("limit {name}"), Action::SetQuota(name.clone(), None));
+            self.delete(format!("limit {name}"), PlannedAction::SetQuota(name.clone(), None));
         }
         for name in old.attributes.keys().filter(|name| !wanted.attributes.contains_key(*name)) {
-            self.delete(format!("search attribute {name}"), Action::DeleteAttribute(name.clone()));
+            self.delete(
+                format!("search attribute {name}"),
+                PlannedAction::DeleteAttribute(name.clone()),
+            );
         }
     }
 

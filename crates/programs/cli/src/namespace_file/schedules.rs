@@ -19,7 +19,7 @@ use everspan_proto::{
 use everspan_types::duration;
 
 use super::{
-    entry::Entry,
+    entry::TomlEntry,
     payloads,
     section::{FileResult, Section},
 };
@@ -155,8 +155,8 @@ impl ScheduleDefinition {
         Schedule { state: Some(state), ..self.schedule.clone() }
     }
 
-    pub(super) fn entry(&self, id: &str) -> Entry {
-        let mut entry = Entry::default();
+    pub(super) fn entry(&self, id: &str) -> TomlEntry {
+        let mut entry = TomlEntry::default();
         let spec = times::write(&mut entry, self.schedule.spec.clone().unwrap_or_default());
         let started = workflow::write(
             &mut entry,

@@ -198,7 +198,7 @@ impl Frontend {
         let size = memo.map_or(0, Message::encoded_len) + schedule.encoded_len();
         if let Some(exceeded) = self.limits_of(namespace.id).exceeded_payload(size) {
             return Err(Error::invalid(
-                exceeded.message(super::sizes::BLOB_TOO_LARGE, &namespace.name),
+                exceeded.message(validate::BLOB_TOO_LARGE, &namespace.name),
             ));
         }
         Ok(())

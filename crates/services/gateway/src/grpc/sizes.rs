@@ -11,9 +11,7 @@ use prost::Message;
 use tonic::{Code, Status};
 
 use super::Frontend;
-
-/// Temporal's text for an oversized payload.
-pub(crate) const BLOB_TOO_LARGE: &str = "Blob data size exceeds limit.";
+use crate::validate::BLOB_TOO_LARGE;
 
 impl Frontend {
     /// The limits of a namespace.

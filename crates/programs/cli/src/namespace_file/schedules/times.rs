@@ -9,7 +9,7 @@ use everspan_types::duration;
 use crate::{
     api_client::{flags::timestamp, new_workflow::proto_duration},
     namespace_file::{
-        entry::Entry,
+        entry::TomlEntry,
         section::{FileResult, Section},
     },
 };
@@ -65,7 +65,7 @@ fn take_crons(calendars: &mut Vec<StructuredCalendarSpec>) -> Vec<String> {
 }
 
 /// Returns what the keys cannot hold.
-pub(super) fn write(entry: &mut Entry, mut spec: ScheduleSpec) -> ScheduleSpec {
+pub(super) fn write(entry: &mut TomlEntry, mut spec: ScheduleSpec) -> ScheduleSpec {
     entry
         .put_list("cron", take_crons(&mut spec.structured_calendar))
         .put_list("interval", take(&mut spec.interval).iter().map(rules::write_interval).collect())

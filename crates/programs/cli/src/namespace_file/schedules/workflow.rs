@@ -12,7 +12,7 @@ use super::{AttributeCheck, any_field, read_fields, unless_default};
 use crate::{
     api_client::new_workflow::{normal_queue, proto_duration},
     namespace_file::{
-        entry::Entry,
+        entry::TomlEntry,
         payloads,
         section::{FileResult, Section},
     },
@@ -101,7 +101,7 @@ pub(super) fn read(
 
 /// Returns what the keys cannot hold.
 pub(super) fn write(
-    entry: &mut Entry,
+    entry: &mut TomlEntry,
     id: &str,
     mut info: NewWorkflowExecutionInfo,
 ) -> NewWorkflowExecutionInfo {

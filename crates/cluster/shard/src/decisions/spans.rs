@@ -1,0 +1,197 @@
+//! Makes the spans of the steps and runs that a change ends.
+
+use everspan_execution::{RetriedAttempt, Transition, state::Info};
+use everspan_proto::{
+    enums::WorkflowExecutionStatus as Status,
+    history::{HistoryEvent, history_event::Attributes},
+};
+use everspan_types::Time;
+
+use crate::{
+    outcome::{Effect, Outcome},
+    run::Run,
+    run_spans::{RunSpan, RunTrace, SpanSampling, span_id},
+    store::ShardStore,
+};
+
+/// For an event that ends a step: the event that began it, the one that started its last attempt, and the outcome.
+fn step_end(event: &HistoryEvent) -> Option<(i64, i64, &'static str)> {
+    use Attributes as A;
+    Some(match event.attributes.as_ref()? {
+        A::ActivityTaskCompletedEventAttributes(a) => {
+            (a.scheduled_event_id, a.started_event_id, "completed")
+        }
+        A::ActivityTaskFailedEventAttributes(a) => {
+            (a.scheduled_event_id, a.started_event_id, "failed")
+        }
+        A::ActivityTaskTimedOutEventAttributes(a) => {
+            (a.scheduled_event_id, a.started_event_id, "timed_out")
+        }
+        A::ActivityTaskCanceledEventAttributes(a) => {
+            (a.scheduled_event_id, a.started_event_id, "canceled")
+        }
+        A::TimerFiredEventAttributes(a) => (a.started_event_id, 0, "completed"),
+        A::TimerCanceledEventAttributes(a) => (a.started_event_id, 0, "canceled"),
+        A::StartChildWorkflowExecutionFailedEventAttributes(a) => {
+            (a.initiated_event_id, 0, "failed")
+        }
+        A::ChildWorkflowExecutionCompletedEventAttributes(a) => {
+            (a.initiated_event_id, 0, "completed")
+        }
+        A::ChildWorkflowExecutionFailedEventAttributes(a) => (a.initiated_event_id, 0, "failed"),
+        A::ChildWorkflowExecutionTimedOutEventAttributes(a) => {
+            (a.initiated_event_id, 0, "timed_out")
+        }
+        A::ChildWorkflowExecutionCanceledEventAttributes(a) => {
+            (a.initiated_event_id, 0, "canceled")
+        }
+        A::ChildWorkflowExecutionTerminatedEventAttributes(a) => {
+            (a.initiated_event_id, 0, "terminated")
+        }
+        A::NexusOperationCompletedEventAttributes(a) => (a.scheduled_event_id, 0, "completed"),
+        A::NexusOperationFailedEventAttributes(a) => (a.scheduled_event_id, 0, "failed"),
+        A::NexusOperationTimedOutEventAttributes(a) => (a.scheduled_event_id, 0, "timed_out"),
+        A::NexusOperationCanceledEventAttributes(a) => (a.scheduled_event_id, 0, "canceled"),
+        _ => return None,
+    })
+}
+
+fn time_of(event: &HistoryEvent) -> Time {
+    event.event_time.as_ref().map_or(Time::ZERO, Time::from_proto)
+}
+
+/// Makes the spans of one change.
+struct SpanMaker<'a> {
+    info: &'a Info,
+    trace: RunTrace,
+    store: &'a ShardStore,
+    out: &'a Outcome,
+}
+
+impl SpanMaker<'_> {
+    /// A child of the run's span.
+    fn span(
+        &self,
+        name: String,
+        span_id: u64,
+        (start, end): (Time, Time),
+        outcome: &str,
+    ) -> RunSpan {
+        let info = self.info;
+        RunSpan {
+            trace_id: self.trace.trace_id,
+            span_id,
+            parent_id: self::span_id(info.run_id, 0, 0),
+            name,
+            start,
+            end: end.max(start),
+            is_error: matches!(outcome, "failed" | "timed_out" | "terminated"),
+            texts: vec![
+                ("everspan.namespace", info.namespace_name.clone()),
+                ("everspan.workflow_id", info.workflow_id.clone()),
+                ("everspan.run_id", info.run_id.to_string()),
+                ("everspan.outcome", outcome.to_owned()),
+            ],
+            numbers: Vec::new(),
+        }
+    }
+
+    fn of_run(&self) -> RunSpan {
+        let info = self.info;
+        let status = Status::try_from(info.status).unwrap_or_default().as_str_name();
+        let outcome = status.trim_start_matches("WORKFLOW_EXECUTION_STATUS_").to_lowercase();
+        let times = (info.start_time, info.close_time.unwrap_or(info.start_time));
+        let name = format!("workflow {}", info.workflow_type);
+        let span = self.span(name, span_id(info.run_id, 0, 0), times, &outcome);
+        RunSpan { parent_id: self.trace.parent_id, ..span }
+    }
+
+    fn of_retried(&self, attempt: &RetriedAttempt) -> RunSpan {
+        let error = &attempt.error;
+        // An operator's reset repeats the numbers of attempts.
+        let nanos = i64::try_from(error.time.since(Time::ZERO).as_nanos()).unwrap_or(1);
+        let id = span_id(self.info.run_id, attempt.scheduled_event_id, nanos);
+        let name = format!("activity {}", attempt.activity_type);
+        let mut span = self.span(name, id, (attempt.scheduled_time, error.time), "failed");
+        span.texts.push(("everspan.task_queue", attempt.task_queue.clone()));
+        if let Some(started) = attempt.started_time {
+            add_attempt(&mut span, error.attempt, started, &error.worker);
+        }
+        span
+    }
+
+    /// None if the event ends no step, or if that step cannot be read.
+    fn of_step(&self, end: &HistoryEvent) -> Option<RunSpan> {
+        let (first, started, outcome) = step_end(end)?;
+        let run = self.info.run_id;
+        let read = |id| self.store.event_with(&self.out.batch, run, id).ok();
+        let begin = read(first)?;
+        let times = (time_of(&begin), time_of(end));
+        let mut span = self.span(String::new(), span_id(run, first, 0), times, outcome);
+        match begin.attributes? {
+            Attributes::ActivityTaskScheduledEventAttributes(a) => {
+                span.name = format!("activity {}", a.activity_type?.name);
+                span.texts.extend(a.task_queue.map(|queue| ("everspan.task_queue", queue.name)));
+                let errors = self.store.activity_errors(run, first).ok().flatten();
+                if let Some(previous) = errors.as_ref().and_then(|errors| errors.kept.last()) {
+                    span.start = previous.retry_time.min(span.end);
+                }
+                if let Some(event) = (started > 0).then(|| read(started)).flatten()
+                    && let Some(Attributes::ActivityTaskStartedEventAttributes(a)) =
+                        &event.attributes
+                {
+                    add_attempt(&mut span, a.attempt, time_of(&event), &a.identity);
+                }
+            }
+            Attributes::TimerStartedEventAttributes(_) => span.name = "timer".into(),
+            Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a) => {
+                span.name = format!("child {}", a.workflow_type?.name);
+                span.texts.push(("everspan.child_workflow_id", a.workflow_id));
+            }
+            Attributes::NexusOperationScheduledEventAttributes(a) => {
+                span.name = format!("nexus {}.{}", a.service, a.operation);
+            }
+            _ => return None,
+        }
+        Some(span)
+    }
+}
+
+fn add_attempt(span: &mut RunSpan, attempt: i32, started: Time, worker: &str) {
+    let queued = i64::try_from(started.since(span.start).as_millis()).unwrap_or(i64::MAX);
+    span.numbers.extend([("everspan.attempt", attempt.into()), ("everspan.queue_time_ms", queued)]);
+    span.texts.push(("everspan.worker", worker.to_owned()));
+}
+
+impl Run {
+    /// Adds the spans that a change ends. Its events must be in `out` already.
+    pub(crate) fn record_spans(
+        &mut self,
+        store: &ShardStore,
+        sampling: SpanSampling,
+        t: &Transition,
+        out: &mut Outcome,
+    ) {
+        let ends_something = t.closed
+            || !t.retried_attempts.is_empty()
+            || t.events.iter().any(|e| step_end(e).is_some());
+        if !ends_something || self.state.is_standalone() || self.state.schedule.is_some() {
+            return;
+        }
+        let info = &self.state.info;
+        let trace = *self.trace.get_or_insert_with(|| {
+            let Attributes::WorkflowExecutionStartedEventAttributes(started) =
+                store.event_with(&out.batch, info.run_id, 1).ok()?.attributes?
+            else {
+                return None;
+            };
+            RunTrace::of(info, &started.header.unwrap_or_default().fields, sampling)
+        });
+        let Some(trace) = trace else { return };
+        let maker = SpanMaker { info, trace, store, out };
+        let retried = t.retried_attempts.iter().map(|attempt| maker.of_retried(attempt));
+        let steps = t.events.iter().filter_map(|event| maker.of_step(event));
+        let spans: Vec<_> = retried.chain(steps).chain(t.closed.then(|| maker.of_run())).collect();
+        out.effects.extend(spans.into_iter().map(|span| Effect::Span(Box::new(span))));
+    }
+}
