@@ -40,6 +40,7 @@ def test_a_restore_without_backup_storage_is_not_promoted_silently(sites: Sites)
     old.kill()
     new.members[0].environment["EVERSPAN_BACKUP_TO"] = str(sites.store)
     new.members[0].restart()
-    assert new.does("cluster", "promote")["took_backup"]
+    # The old node marks its backup as outdated a few seconds after it has disabled it.
+    assert new.does("cluster", "promote", "--accept-loss")["took_backup"]
     new.await_state("working")
     assert warnings(new) == []
