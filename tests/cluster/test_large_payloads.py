@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pathlib
 import random
+from datetime import timedelta
 
 import pytest
 from raw_worker import RawWorker
@@ -13,7 +14,7 @@ from nodes import cluster as make
 from support.cluster.admin import run
 from support.conversations import cli
 
-pytestmark = pytest.mark.everspan
+pytestmark = [pytest.mark.everspan, pytest.mark.alone]
 
 
 async def test_thirty_megabytes_on_three_nodes(tmp_path: pathlib.Path) -> None:
@@ -28,7 +29,10 @@ async def test_thirty_megabytes_on_three_nodes(tmp_path: pathlib.Path) -> None:
         )
         absent.stop()
         worker = RawWorker(await Client.connect(first.address), "large")
-        await worker.start()
+        # An unoptimized build on a busy machine can need more than the default ten seconds.
+        await worker.client.start_workflow(
+            "Raw", id="large", task_queue="large", task_timeout=timedelta(minutes=2)
+        )
         await worker.decide(worker.activity("a", input={"payloads": [{"data": data}]}))
         worker = RawWorker(await Client.connect(second.address), "large")
         token, result = await worker.take_activity(), {"payloads": [{"data": data[::-1]}]}

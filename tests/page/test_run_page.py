@@ -113,7 +113,7 @@ def test_a_failed_run_and_its_steps(shop: Shop, tab: Page) -> None:
     expect(tab.locator("#step")).to_have_count(0)
 
     panel = open_step(tab, "charge")
-    expect(panel.locator("h2")).to_have_text(["Input", "Result", "Last error"])
+    expect(panel.locator("h2")).to_have_text(["Input", "Result", "Last error", "Earlier attempts"])
     expect(panel.locator("pre")).to_contain_text(["1250", "receipt-9", "silent in attempt 2"])
     expect(value(panel, "Attempts")).to_have_text("3")
     expect(value(panel, "Worker")).to_have_text("worker-3")
