@@ -21,7 +21,7 @@ pub(crate) async fn apply(meta: &MetaHandle, config: &Config) -> Result<()> {
 /// The configuration only creates what is missing, so an edit of it changes nothing else.
 fn warn_of_differences(snapshot: &Snapshot, config: &Config, names: &[String]) {
     let retention = config.namespaces.retention.get();
-    // Whoever left the default has set the retention in another way. Time skipping replaces it.
+    // With the default in the file, the retention is managed by commands. Time skipping replaces it.
     let is_chosen = retention != Config::default().namespaces.retention.get()
         && !everspan_clock::skipping::can_skip();
     for namespace in names.iter().filter_map(|name| snapshot.namespace(name).ok()) {
