@@ -30,7 +30,10 @@ async def test_other_nodes_take_over_from_a_stalled_thread(tmp_path: pathlib.Pat
         with ThreadPoolExecutor(len(names)) as pool:
             list(pool.map(lambda name: api.start(name, workflow_run_timeout={"seconds": 3}), names))
         becomes(cluster.causes, {("stalled", 3)})
-        assert {shard["leader"] for shard in cluster.look()["shards"]} <= {1, 2}
+        until(
+            lambda: {shard["leader"] for shard in cluster.look()["shards"]} <= {1, 2},
+            "nodes 1 and 2 lead all shards",
+        )
         assert not stalled.is_ready()
         assert "does not respond" in Api(stalled.address).refusal("ListWorkflowExecutions")
         becomes(
