@@ -268,7 +268,7 @@ impl NearLimit {
             _ => amount::exact_size(self.limit.unsigned_abs()),
         };
         format!(
-            "has used {}% of its history limit of {limit}. It is terminated there, unless it continues as new",
+            "has used {}% of its history limit of {limit}. At the limit it is terminated, unless it continues as new first",
             self.percent()
         )
     }
