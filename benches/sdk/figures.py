@@ -1,6 +1,7 @@
 """Turns measurements into figures and table cells."""
 
 import math
+import statistics
 from dataclasses import dataclass
 
 from go_driver import Load, Outcome
@@ -9,14 +10,22 @@ from go_driver import Load, Outcome
 RATE_SHARE_MIN = 0.9
 
 
-def cell(value: float, base: float | None) -> str:
-    """A figure, and its ratio to the first server's."""
+def cell(value: float) -> str:
     if value <= 0:
         return "-"
     if value == math.inf:
         return "failed"
-    figure = f"{value:,.0f}" if value >= 100 else f"{value:.{1 if value >= 10 else 2}f}"
-    return f"{figure} ({value / base:.2f}x)" if base and 0 < base < math.inf else figure
+    return f"{value:,.0f}" if value >= 100 else f"{value:.{1 if value >= 10 else 2}f}"
+
+
+def median_ratio(values: list[float], bases: list[float]) -> str:
+    """The median and the range of the ratios within each round. Empty if a round has none."""
+    pairs = list(zip(values, bases, strict=True))
+    if not all(0 < figure < math.inf for pair in pairs for figure in pair):
+        return ""
+    ratios = [value / base for value, base in pairs]
+    spread = f", {min(ratios):.2f}-{max(ratios):.2f}" if len(ratios) > 1 else ""
+    return f" ({statistics.median(ratios):.2f}x{spread})"
 
 
 @dataclass(frozen=True)
@@ -40,6 +49,10 @@ class Rounds:
         times = [math.inf if one.error else one.ended_ms - one.planned_ms for one in self.outcomes]
         return sorted(times)[math.ceil(len(times) * percentile / 100) - 1]
 
+    def step_ms(self) -> float:
+        """The median. It excludes the start and the end of each workflow."""
+        return statistics.median(math.inf if one.error else one.step_ms for one in self.outcomes)
+
     def rate(self) -> float:
         """Completions per second in the second half of the load. Catching up later is too late."""
         half_ms = self.load.count * self.load.interval_ms / 2
@@ -52,12 +65,13 @@ class Rounds:
         return self.counters.get(total, 0) / (self.counters.get(count) or 1)
 
     def figures(self) -> dict[str, float]:
-        workflows, steps = len(self.outcomes), self.load.steps
+        # A workflow's start and its last task together cost as many commits as a step.
+        workflows, steps = len(self.outcomes), self.load.steps + 1
         return {
             "per second": self.rate(),
             "median, ms": self.latency_ms(50),
             "p99, ms": self.latency_ms(99),
-            "per step, ms": self.latency_ms(50) / steps,
+            "per step, ms": self.step_ms(),
             "commits per step": self.counters.get("commits", 0) / workflows / steps,
             "CPU, ms": self.counters["processor_ms"] / workflows,
             "log write, ms": self.mean("write_ms", "writes"),

@@ -24,6 +24,8 @@ class Outcome:
     planned_ms: float
     ended_ms: float
     error: str
+    # From the start of one activity to that of the next; 0 with only one.
+    step_ms: float = 0
 
 
 @dataclass(frozen=True)

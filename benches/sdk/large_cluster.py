@@ -127,6 +127,15 @@ class Scenario:
             self.cluster.start(node)
             await self.settle()
 
+    async def upgrade(self) -> None:
+        before = self.cluster.status()["protocol"]
+        self.cluster.binary = str(shutil.which(self.options.server))
+        await self.restart_all()
+        async with asyncio.timeout(STALL_SECONDS_MAX):
+            while self.cluster.status().get("protocol", before) == before:
+                self.show(f"the cluster still uses protocol {before}")
+                await asyncio.sleep(0.5)
+
     async def replace_disk(self) -> None:
         await self.cluster.stop(2, signal.SIGKILL)
         shutil.rmtree(self.cluster.data(2))
@@ -193,6 +202,7 @@ async def run(options: argparse.Namespace, cluster: LocalCluster) -> AsyncIterat
         await scenario.settle()
         for name, step in {
             "Fill": scenario.fill,
+            **({"Rolling upgrade": scenario.upgrade} if options.upgrade_from else {}),
             "Kill and absence": scenario.kill,
             "Catch-up": scenario.catch_up,
             "Rolling restart": scenario.restart_all,
@@ -214,6 +224,7 @@ def positive(text: str) -> int:
 def parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--server", required=True, help="the everspan binary")
+    parser.add_argument("--upgrade-from", help="an older release, which runs until after the fill")
     parser.add_argument("--dir", type=Path, default=Path(), help="a directory on the disk to test")
     parser.add_argument("--split-all", action="store_true", help="split all shards instead of one")
     parser.add_argument("--keep", action="store_true", help="keep the nodes' data")
@@ -250,7 +261,8 @@ async def report(options: argparse.Namespace, cluster: LocalCluster) -> bool:
 
 def main() -> None:
     options = parser().parse_args()
-    for program in (options.server, "go"):
+    first = options.upgrade_from or options.server
+    for program in (options.server, first, "go"):
         if not shutil.which(program):
             parser().error(f"{program} is missing")
     needed = options.workflows * BYTES_PER_WORKFLOW + BYTES_FIXED
@@ -261,7 +273,7 @@ def main() -> None:
     directory = Path(tempfile.mkdtemp(prefix="large-cluster-", dir=options.dir)).resolve()
     print(f"The nodes' logs are in {directory}", file=sys.stderr)
     ports = list(range(options.first_port, options.first_port + 12))
-    cluster = LocalCluster(str(shutil.which(options.server)), directory, ports, {})
+    cluster = LocalCluster(str(shutil.which(first)), directory, ports, {})
     try:
         with closing(cluster):
             sys.exit(0 if asyncio.run(report(options, cluster)) else 1)

@@ -17,7 +17,7 @@ import go_driver
 import postgres
 from counters import usage
 from everspan_nodes import EverspanNodes
-from figures import Rounds, cell
+from figures import Rounds, cell, median_ratio
 from go_driver import Load
 from postgres import TemporalOnPostgres
 from processes import isolate, new_processes, require
@@ -46,6 +46,7 @@ async def measure(server: Candidate, load: Load, arguments: argparse.Namespace) 
         text = processes.data / "results.txt"
         text.write_text(RESULT * load.steps)
         options = [f"-text={text}", f"-pollers={arguments.pollers}", *addresses]
+        options.insert(0, f"-queued={arguments.queued}")
         workers = await stack.enter_async_context(go_driver.running("work", *options))
 
         async def counters() -> dict[str, float]:
@@ -66,16 +67,18 @@ async def measure(server: Candidate, load: Load, arguments: argparse.Namespace) 
     return measured
 
 
-def print_table(totals: dict[str, Rounds]) -> None:
-    first = next(iter(totals.values()))
-    rows = [["server", "workflows", "failed", *first.figures()]]
+def print_table(rounds: dict[str, list[Rounds]]) -> None:
+    first = next(iter(rounds.values()))
+    rows = [["server", "workflows", "failed", *first[0].figures()]]
     rows.append(["---"] + ["---:"] * (len(rows[0]) - 1))
-    for name, total in totals.items():
-        base = {} if total is first else first.figures()
-        cells = [cell(value, base.get(column)) for column, value in total.figures().items()]
-        rows.append([name, str(len(total.outcomes)), str(len(total.errors())), *cells])
+    for name, own in rounds.items():
+        total = sum(own[1:], own[0])
+        rows.append([name, str(len(total.outcomes)), str(len(total.errors()))])
+        for column, value in total.figures().items():
+            values, bases = ([one.figures()[column] for one in side] for side in (own, first))
+            rows[-1].append(cell(value) + ("" if own is first else median_ratio(values, bases)))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    print("\nCPU time is per workflow. In brackets: relative to the first server.\n")
+    print("\nCPU time is per workflow. In brackets: median and range of the ratios to the first.\n")
     for row in rows:
         print("|", " | ".join(map(str.rjust, row, widths)), "|", flush=True)
 
@@ -84,17 +87,17 @@ async def compare(servers: list[Candidate], arguments: argparse.Namespace) -> li
     """Prints the figures, and returns the problems."""
     count, interval_ms = round(arguments.rate * arguments.seconds), 1000 / arguments.rate
     load = Load(arguments.steps, len(RESULT), count, interval_ms, arguments.timeout * 1000)
-    totals: dict[str, Rounds] = {}
+    rounds: dict[str, list[Rounds]] = {server.name: [] for server in servers}
     problems = []
     for number in range(1, arguments.rounds + 1):
         # Every other round is reversed, so that a drift of the machine's speed cancels out.
         for server in servers if number % 2 else reversed(servers):
             measured, name = await measure(server, load, arguments), server.name
-            totals[name] = totals[name] + measured if name in totals else measured
+            rounds[name].append(measured)
             median, p99 = measured.latency_ms(50), measured.latency_ms(99)
             print(f"round {number}, {name}: median {median:.1f} ms, p99 {p99:.1f} ms", flush=True)
             problems += [f"round {number}, {name}: {text}" for text in measured.problems()]
-    print_table(totals)
+    print_table(rounds)
     return problems
 
 
@@ -105,7 +108,8 @@ def parse_arguments() -> argparse.Namespace:
     add("--rate", type=float, default=20, help="workflows per second (default: 20)")
     add("--steps", type=int, default=1, help="activities in a row (default: 1)")
     add("--seconds", type=float, default=10, help="for each server and round (default: 10)")
-    add("--rounds", type=int, default=2, help="(default: 2)")
+    add("--rounds", type=int, default=3, help="(default: 3)")
+    add("--queued", action="store_true", help="no eager activities: each goes through its queue")
     add("--nodes", type=int, choices=[1, 3, 5], default=1, help="(default: 1)")
     add("--sync-ms", type=float, default=0, help="added to each sync")
     add("--hop-ms", type=float, default=0, help="added between nodes, in each direction")

@@ -10,6 +10,7 @@ import os
 import statistics
 import tempfile
 import time
+from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,7 +18,7 @@ import english
 import go_driver
 import postgres
 from counters import Cost, cost
-from figures import cell
+from figures import cell, median_ratio
 from postgres import TemporalOnPostgres
 from processes import isolate, new_processes, require
 from servers import Everspan, Restate, Server, Temporal, go_worker, python_worker
@@ -37,7 +38,7 @@ WORKLOADS = [
 ]
 SERVERS = ["everspan", "temporal", "postgres", "restate"]
 SDKS = {"python": python_worker, "go": go_worker}
-COLUMNS = ["processor, ms", "latency, ms", "stored, kB", "written, kB", "dirtied, kB"]
+COLUMNS = ["CPU, ms", "latency, ms", "stored, kB", "written, kB", "dirtied, kB"]
 WARM_UP_WORKFLOWS = 5
 WORKFLOW_SECONDS_MAX = 300
 
@@ -79,24 +80,37 @@ async def measure(
 
 
 def print_row(workload: str, server: str, count: str, cells: list[str]) -> None:
-    figures = " | ".join(f"{text:>17}" for text in cells)
+    figures = " | ".join(f"{text:>26}" for text in cells)
     print(f"| {workload:<12} | {server:<20} | {count:>9} | {figures} |", flush=True)
 
 
 async def compare(servers: list[Server], text: Path, arguments: argparse.Namespace) -> None:
-    print("For each workflow; the latency is the median. In brackets: relative to Everspan.\n")
+    print("Per workflow. In brackets: median and range of the rounds' ratios to Everspan.\n")
     print_row("workload", "server", "workflows", COLUMNS)
     print_row("---", "---", "---:", ["---:"] * len(COLUMNS))
     empty = {server.name: await measure(server, None, text, arguments) for server in servers}
     for workload in WORKLOADS:
-        own: list[float | None] = [None] * len(COLUMNS)
-        for server in servers:
-            measured = await measure(server, workload, text, arguments)
-            values = measured.per_workflow(empty[server.name])
-            cells = [cell(value, base) for value, base in zip(values, own, strict=True)]
-            print_row(workload.name, server.name, str(len(measured.latencies_ms)), cells)
-            if isinstance(server, Everspan):
-                own = list(values)
+        rounds: dict[str, list[list[float]]] = {server.name: [] for server in servers}
+        counts = Counter[str]()
+        for number in range(arguments.rounds):
+            # Every other round is reversed, so that a drift of the machine's speed cancels out.
+            for server in reversed(servers) if number % 2 else servers:
+                measured = await measure(server, workload, text, arguments)
+                rounds[server.name].append(measured.per_workflow(empty[server.name]))
+                counts[server.name] += len(measured.latencies_ms)
+        for name, own in rounds.items():
+            bases = None if name == Everspan.name else rounds.get(Everspan.name)
+            print_row(workload.name, name, str(counts[name]), cells(own, bases))
+
+
+def cells(rounds: list[list[float]], bases: list[list[float]] | None) -> list[str]:
+    """The median of each column, and its ratio to the same column of `bases`."""
+    found = []
+    for column in range(len(COLUMNS)):
+        values = [figures[column] for figures in rounds]
+        ratio = median_ratio(values, [figures[column] for figures in bases]) if bases else ""
+        found.append(cell(statistics.median(values)) + ratio)
+    return found
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -106,12 +120,15 @@ def parse_arguments() -> argparse.Namespace:
     add("--temporal", default="temporal", metavar="FILE", help="Temporal's command line")
     add("--only", nargs="+", choices=SERVERS, help="(default: all; postgres with --temporal-bin)")
     add("--sdk", choices=SDKS, default="python", help="except for Restate (default: python)")
-    add("--seconds", type=float, default=6, help="for each server and workload (default: 6)")
+    add("--seconds", type=float, default=4, help="for each measurement (default: 4)")
+    add("--rounds", type=int, default=3, help="in which the servers alternate (default: 3)")
     add("--dir", type=Path, help="a directory on the disk to use (default: the temporary one)")
     add("--text", type=Path, metavar="FILE", help="4 MB of English (default: local manuals)")
     add("--is-alone", action="store_true", help=argparse.SUPPRESS)
     postgres.add_arguments(parser)
     arguments = parser.parse_args()
+    if arguments.rounds < 1:
+        parser.error("--rounds must be at least 1")
     needs = {"everspan": [arguments.server], "temporal": [arguments.temporal]}
     needs["restate"] = ["node", "npm"]
     if arguments.temporal_bin:

@@ -49,7 +49,7 @@ async def test_the_driver_reports_each_workflow(
     output = subprocess.check_output(command, input=lines, text=True, timeout=RUN_TIMEOUT)
     _, right, wrong, late = map(json.loads, output.splitlines())
     assert [(one["planned_ms"], one["error"]) for one in right] == [(0, ""), (50, ""), (100, "")]
-    assert all(one["ended_ms"] > one["planned_ms"] for one in right)
+    assert all(0 < one["step_ms"] < one["ended_ms"] - one["planned_ms"] for one in right)
     assert [one["error"] for one in wrong] == ["the results have 10 bytes instead of 12"] * 3
     assert ["deadline" in one["error"] for one in late] == [True] * 3
     client = await Client.connect(durable_server.address)
@@ -122,6 +122,20 @@ def test_failures_do_not_improve_the_latency() -> None:
     failing = one_round(5, failures=2)
     assert (failing.latency_ms(50), failing.latency_ms(99)) == (5, math.inf)
     assert failing.problems() == ["2 of 100 workflows failed: lost"]
+
+
+def test_ratios_pair_the_figures_of_one_round() -> None:
+    median_ratio = module("figures").median_ratio
+    assert median_ratio([1, 30, 2], [2, 10, 8]) == " (0.50x, 0.25-3.00)"
+    assert median_ratio([1], [2]) == " (0.50x)"
+    assert median_ratio([1, math.inf], [2, 2]) == median_ratio([1], [0]) == ""
+
+
+def test_a_step_excludes_the_start_and_the_end_of_its_workflow() -> None:
+    figures = module("figures")
+    outcomes, counters = [figures.Outcome(0, 500, "", 12)], {"commits": 33, "processor_ms": 1}
+    found = figures.Rounds(figures.Load(10, 5, interval_ms=10), outcomes, counters).figures()
+    assert (found["per step, ms"], found["commits per step"]) == (12, 3)
 
 
 def test_cpu_time_includes_running_and_ended_children() -> None:

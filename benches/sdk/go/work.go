@@ -31,6 +31,8 @@ type outcome struct {
 	PlannedMs float64 `json:"planned_ms"`
 	EndedMs   float64 `json:"ended_ms"`
 	Error     string  `json:"error"`
+	// The mean time from the start of one activity to that of the next; 0 with only one.
+	StepMs float64 `json:"step_ms"`
 }
 
 // work connects a client and a worker to each address, and runs loads.
@@ -38,6 +40,7 @@ func work(arguments []string) error {
 	flags := flag.NewFlagSet("work", flag.ExitOnError)
 	file := flags.String("text", "", "the file whose parts the activities return")
 	pollers := flags.Int("pollers", 0, "polls of each kind for each worker (0: the SDK's default)")
+	queued := flags.Bool("queued", false, "send activities through their queue, instead of eagerly")
 	flags.Parse(arguments)
 	if flags.NArg() == 0 {
 		return errors.New("expected the address of a server")
@@ -57,6 +60,7 @@ func work(arguments []string) error {
 		w := worker.New(c, queue, worker.Options{
 			MaxConcurrentWorkflowTaskPollers: *pollers,
 			MaxConcurrentActivityTaskPollers: *pollers,
+			DisableEagerActivities:           *queued,
 		})
 		w.RegisterWorkflow(Steps)
 		w.RegisterActivity(&reader{string(text)})
@@ -84,7 +88,8 @@ func (l load) run(clients []client.Client, alarm alarm) ([]outcome, error) {
 		running.Go(func() {
 			ctx, cancel := context.WithDeadline(context.Background(), at(own.PlannedMs+l.TimeoutMs))
 			defer cancel()
-			if err := l.execute(ctx, clients[number%len(clients)]); err != nil {
+			var err error
+			if own.StepMs, err = l.executeTimed(ctx, clients[number%len(clients)]); err != nil {
 				own.Error = err.Error()
 			}
 			own.EndedMs = time.Since(began).Seconds() * 1000
@@ -95,16 +100,28 @@ func (l load) run(clients []client.Client, alarm alarm) ([]outcome, error) {
 }
 
 func (l load) execute(ctx context.Context, c client.Client) error {
+	_, err := l.executeTimed(ctx, c)
+	return err
+}
+
+// executeTimed runs one workflow, and returns the milliseconds per step.
+func (l load) executeTimed(ctx context.Context, c client.Client) (float64, error) {
 	run, err := c.ExecuteWorkflow(ctx, client.StartWorkflowOptions{TaskQueue: queue}, Steps, l.Steps, l.Length)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	var total int
-	if err := run.Get(ctx, &total); err != nil {
-		return err
+	err = run.Get(ctx, &total)
+	known, isKnown := activitySpans.LoadAndDelete(run.GetID())
+	if err != nil {
+		return 0, err
 	}
 	if total != l.Steps*l.Length {
-		return fmt.Errorf("the results have %d bytes instead of %d", total, l.Steps*l.Length)
+		return 0, fmt.Errorf("the results have %d bytes instead of %d", total, l.Steps*l.Length)
 	}
-	return nil
+	if !isKnown || l.Steps < 2 {
+		return 0, nil
+	}
+	own := known.(activitySpan)
+	return own.latest.Sub(own.first).Seconds() * 1000 / float64(l.Steps-1), nil
 }
