@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pathlib
+import time
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -127,3 +128,44 @@ def test_a_read_waits_only_for_its_own_run(tmp_path: pathlib.Path) -> None:
         stub.RespondWorkflowTaskCompleted(done, timeout=PATIENCE)
         describe_and_query_resting(stub)
         until(lambda: read_during_a_signal(stub, flag), "the signal always came too late")
+
+
+def start_shares_the_sync(stub: WorkflowServiceStub, flag: pathlib.Path) -> bool:
+    """False if the task's start reached the shard only after the sync."""
+    name = str(uuid.uuid4())
+    queue = {"namespace": "default", "task_queue": {"name": name}}
+    stub.StartWorkflowExecution(start_request(name, "T", name), timeout=PATIENCE)
+    task = stub.PollWorkflowTaskQueue(api.PollWorkflowTaskQueueRequest(**queue), timeout=PATIENCE)
+    activity = {
+        "activity_id": "1",
+        "activity_type": {"name": "A"},
+        "task_queue": {"name": name},
+        "start_to_close_timeout": {"seconds": 120},
+    }
+    command = {
+        "command_type": "COMMAND_TYPE_SCHEDULE_ACTIVITY_TASK",
+        "schedule_activity_task_command_attributes": activity,
+    }
+    completion = api.RespondWorkflowTaskCompletedRequest(
+        namespace="default", task_token=task.task_token, commands=[command]
+    )
+    poll = stub.PollActivityTaskQueue.future(
+        api.PollActivityTaskQueueRequest(**queue), timeout=PATIENCE
+    )
+    with hanging(flag):
+        completed = stub.RespondWorkflowTaskCompleted.future(completion, timeout=PATIENCE)
+        # No worker may get a task before its start is committed.
+        with pytest.raises(grpc.FutureTimeoutError):
+            poll.result(0.3)
+        released_ns = time.time_ns()
+    completed.result()
+    return bool(0 < poll.result().started_time.ToNanoseconds() < released_ns)
+
+
+def test_a_task_starts_while_it_is_being_committed(tmp_path: pathlib.Path) -> None:
+    flag = tmp_path / "hang"
+    node = harness.process(tmp_path, tmp_path / "data", ["--shards", "1"])
+    node.environment = preloaded(tmp_path, "HANGING_SYNCS", flag)
+    with node, grpc.insecure_channel(node.address) as channel:
+        stub = WorkflowServiceStub(channel)
+        until(lambda: start_shares_the_sync(stub, flag), "each start waited for an earlier sync")

@@ -8,8 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use everspan_proto::taskqueue::PollerScalingDecision;
 use everspan_types::{
-    AllowedRate, Offer, PRIORITY_LAST, Poller, Priority, RateLimiter, RunId, ShardId, StartedTask,
-    TaskRef, Time,
+    AllowedRate, Offer, PRIORITY_LAST, Poller, RateLimiter, ShardId, StartedTask, Time,
 };
 use foldhash::HashMap;
 
@@ -82,20 +81,13 @@ pub enum StartOutcome {
     Elsewhere(ShardId),
 }
 
-type TaskKey = (RunId, TaskRef);
-
-/// A start that the shard has not answered yet.
+/// A start that the shard has not answered yet. Its offer may stem from a change that was never committed, so it must
+/// not hide a later offer of the same task.
 #[derive(Debug)]
 struct PendingStart {
     poll_id: u64,
-    task: TaskKey,
-    shard: ShardId,
-    priority: Priority,
     weight: u32,
     is_sync: bool,
-    /// True if the shard reserved the poll. Its task may never be committed, so it is not in `known`: it must not hide
-    /// the offer of a later task with the same key.
-    is_reserved: bool,
     offer: Offer,
 }
 
@@ -110,8 +102,6 @@ struct Rates {
 #[derive(Debug)]
 pub struct Queue {
     waiting: WaitingTasks,
-    /// The shard that last offered each task, in memory or starting. Tasks can move between shards.
-    known: HashMap<TaskKey, ShardId>,
     unread: UnreadBacklog,
     /// Tasks without a row whose shard did not answer, and when they wait again.
     later: Vec<(Time, Offer)>,
@@ -133,7 +123,6 @@ impl Queue {
     pub fn new(now: Time, shards: &[ShardId], config: Arc<QueueConfig>, rate_max: f64) -> Self {
         Self {
             waiting: WaitingTasks::default(),
-            known: HashMap::default(),
             unread: UnreadBacklog::everything(shards),
             later: Vec::new(),
             pollers: Pollers::default(),
@@ -184,21 +173,19 @@ impl Queue {
         if has_row && !offer.sticky && self.unread.covers(offer.shard, &place) {
             return;
         }
-        let key = (offer.run_id, offer.task.clone());
-        if self.known.insert(key, offer.shard).is_some() {
+        if let Some(known) = self.waiting.get_mut(&offer) {
+            // The task may have a new stamp, or another shard. If this offer is the older one, its start corrects that.
+            known.offer = offer;
             return;
         }
         if self.waiting.count() >= OFFERS_MAX && !self.make_room(&offer, &place) {
-            self.known.remove(&(offer.run_id, offer.task.clone()));
             if has_row {
                 let in_memory = self.waiting.in_lane(place.lane);
                 self.unread.resume_lane(offer.shard, place, in_memory);
             }
             return;
         }
-        if let Some(old) = self.waiting.insert(WaitingTask { offer, since: now }) {
-            self.known.remove(&(old.offer.run_id, old.offer.task));
-        }
+        self.waiting.insert(WaitingTask { offer, since: now });
         self.unread.lane_holds(place.lane, self.waiting.in_lane(place.lane));
     }
 
@@ -224,9 +211,7 @@ impl Queue {
         for old in evicted {
             let place = BacklogPosition::of(&old);
             let in_memory = self.waiting.in_lane(place.lane);
-            // The task may have moved to another shard since.
-            let shard = self.known.remove(&(old.run_id, old.task)).unwrap_or(old.shard);
-            self.unread.resume_lane(shard, place, in_memory);
+            self.unread.resume_lane(old.shard, place, in_memory);
         }
         has_room
     }
@@ -275,43 +260,36 @@ impl Queue {
         let Some(start) = self.starting.remove(&match_id) else {
             return Vec::new();
         };
-        let known = if start.is_reserved { None } else { self.known.remove(&start.task) };
-        let offered_by = known.unwrap_or(start.shard);
         let mut actions = Vec::new();
         match outcome {
             StartOutcome::Task(mut task) => {
-                self.rates(now, start.priority.key).dispatched.count(now);
+                self.rates(now, start.offer.priority.key).dispatched.count(now);
                 // If the poller went away meanwhile, the task runs into its timeout.
                 if let Some(poll) = self.pollers.remove(start.poll_id) {
-                    self.evicted.record(start.task.0, &task, &poll.poller);
+                    self.evicted.record(start.offer.run_id, &task, &poll.poller);
                     self.advise(now, poll.since, &mut task);
                     let (poll_id, is_sync) = (start.poll_id, start.is_sync);
                     actions.push(QueueAction::Answer { poll_id, task: Some(task), is_sync });
                 }
             }
             StartOutcome::Stale => {
-                self.limits.give_back(&start.priority.fairness_key, start.weight);
+                self.limits.give_back(&start.offer.priority.fairness_key, start.weight);
                 self.pollers.wait_again(start.poll_id);
             }
             StartOutcome::Elsewhere(shard) => {
-                self.limits.give_back(&start.priority.fairness_key, start.weight);
+                self.limits.give_back(&start.offer.priority.fairness_key, start.weight);
                 self.pollers.wait_again(start.poll_id);
                 self.take_in(now, Offer { shard, ..start.offer });
-                return self.work(now);
             }
             StartOutcome::Unavailable => {
-                self.limits.give_back(&start.priority.fairness_key, start.weight);
-                self.unread.failed(start.shard, now + SHARD_RETRY);
+                self.limits.give_back(&start.offer.priority.fairness_key, start.weight);
+                self.unread.failed(start.offer.shard, now + SHARD_RETRY);
                 // The shard's backlog has no row for this task. It is a query, for example.
                 if BacklogPosition::of(&start.offer).sequence == 0 {
                     self.later.push((now + SHARD_RETRY, start.offer));
                 }
                 self.pollers.wait_again(start.poll_id);
             }
-        }
-        if offered_by != start.shard {
-            // Another shard offered the task meanwhile, but that offer was dropped. So read that shard again.
-            self.unread.restart_shard(offered_by);
         }
         actions.extend(self.work(now));
         actions
@@ -492,25 +470,13 @@ impl Queue {
         let preferred = self.evicted.preferred(offer.run_id);
         let Some((poll_id, poll)) = self.pollers.next(preferred) else { return false };
         let poller = poll.poller.clone();
-        let Some(WaitingTask { mut offer, .. }) = self.waiting.take(next, weight) else {
+        let Some(WaitingTask { offer, .. }) = self.waiting.take(next, weight) else {
             return false;
         };
-        if let Some(shard) = self.known.get(&(offer.run_id, offer.task.clone())) {
-            offer.shard = *shard;
-        }
         self.limits.take(&next.key, weight, now);
         self.unread.lane_holds(next.place.lane, self.waiting.in_lane(next.place.lane));
         self.next_match += 1;
-        let start = PendingStart {
-            poll_id,
-            task: (offer.run_id, offer.task.clone()),
-            shard: offer.shard,
-            priority: offer.priority.clone(),
-            weight,
-            is_sync: false,
-            is_reserved: false,
-            offer: offer.clone(),
-        };
+        let start = PendingStart { poll_id, weight, is_sync: false, offer: offer.clone() };
         self.starting.insert(self.next_match, start);
         actions.push(QueueAction::Start { match_id: self.next_match, offer, poller });
         true
@@ -523,7 +489,6 @@ impl Queue {
             return;
         }
         for offer in self.waiting.take_all(|offer| offer.sticky) {
-            self.known.remove(&(offer.run_id, offer.task.clone()));
             actions.push(QueueAction::StickyUnavailable(offer));
         }
     }

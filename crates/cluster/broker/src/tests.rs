@@ -427,6 +427,31 @@ fn a_stale_task_costs_neither_poll_nor_token() {
 }
 
 #[test]
+fn a_pending_start_hides_no_later_offer_of_its_task() {
+    let mut harness = QueueHarness::new(1);
+    harness.poll();
+    // This offer's change is never committed. The next leader schedules the same task.
+    let actions = harness.queue.offer(T0, offer(1, 5, 3, ""));
+    let [QueueAction::Start { match_id, .. }] = actions[..] else { panic!("{actions:?}") };
+    harness.offer(offer(1, 5, 3, ""));
+    let actions = harness.queue.started(T0, match_id, StartOutcome::Stale);
+    harness.act(actions);
+    assert_eq!(harness.numbers(), [5]);
+}
+
+#[test]
+fn a_repeated_offer_waits_once_and_names_the_latest_shard() {
+    let mut harness = QueueHarness::new(2);
+    harness.poll();
+    harness.tick(Duration::from_secs(60));
+    harness.offer(offer(1, 5, 3, "tenant"));
+    harness.offer(offer(2, 5, 3, "tenant"));
+    assert_eq!(harness.queue.in_memory(), 1);
+    harness.poll();
+    assert_eq!(harness.started, [offer(2, 5, 3, "tenant")]);
+}
+
+#[test]
 fn sticky_tasks_go_back_when_nobody_polls() {
     let mut world = QueueHarness::new(1);
     let sticky = |n| Offer { sticky: true, ..offer(1, n, 3, "") };

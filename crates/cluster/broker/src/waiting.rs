@@ -87,17 +87,22 @@ impl WaitingTasks {
         self.lanes.get(&lane).copied().unwrap_or(0)
     }
 
-    /// Adds a task. Returns the task that it replaces.
-    pub(crate) fn insert(&mut self, held: WaitingTask) -> Option<WaitingTask> {
+    /// The task at the position of this offer.
+    pub(crate) fn get_mut(&mut self, offer: &Offer) -> Option<&mut WaitingTask> {
+        let level = self.levels.get_mut(&offer.priority.key)?;
+        let key = level.keys.get_mut(offer.priority.fairness_key.as_str())?;
+        key.tasks.get_mut(&BacklogPosition::of(offer))
+    }
+
+    /// Adds a task, or replaces the one at its position.
+    pub(crate) fn insert(&mut self, held: WaitingTask) {
         let place = BacklogPosition::of(&held.offer);
         let key: Arc<str> = held.offer.priority.fairness_key.as_str().into();
         let level = self.levels.entry(place.lane.priority).or_default();
-        let old = level.with(&key, |key| key.tasks.insert(place, held));
-        if old.is_none() {
+        if level.with(&key, |key| key.tasks.insert(place, held)).is_none() {
             self.count += 1;
             *self.lanes.entry(place.lane).or_default() += 1;
         }
-        old
     }
 
     /// The next task among keys that `is_ready` accepts.

@@ -23,7 +23,7 @@ pub enum Effect {
     Imported(CallId, Result<ImportProgress>),
     /// Answer a step of a schedule's import.
     ScheduleImported(CallId, Result<Option<Box<ScheduleSnapshot>>>),
-    /// Offer a task to its queue's broker.
+    /// Offer a task to its queue's broker. Most offers leave before the commit.
     Offer(Offer),
     /// Tell a worker to cancel an attempt.
     CancelAttempt(CancelCommand),

@@ -14,7 +14,8 @@ mod checkpoint;
 mod checkpoint_timer;
 mod damage;
 mod delivery;
-pub(crate) mod execution;
+pub(crate) mod early_offers;
+mod execution;
 mod frozen;
 mod gates;
 pub(crate) mod hold;
@@ -430,6 +431,7 @@ impl<D: Driver> Replica<D> {
         self.forget_gone(at);
         self.forget_answered_reads();
         self.write_rewind(at);
+        self.delete_delivered(at);
         self.tick += 1;
         self.panicked.expire(at.now);
         self.feeds.forget_idle(at.counted);

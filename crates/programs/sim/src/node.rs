@@ -6,6 +6,7 @@ pub(crate) mod disk;
 mod encoding;
 mod link;
 mod log;
+mod lost_offers;
 mod machine;
 mod mailboxes;
 mod members;

@@ -87,6 +87,8 @@ pub(crate) struct Setup {
     pub(crate) log_delay_us: u64,
     /// Syncs of a cluster's logs that take up to half a second, of a hundred.
     pub(crate) slow_syncs: u32,
+    /// Offers that are followed by one whose change was never committed, of a hundred.
+    pub(crate) lost_offers: u32,
     pub(crate) checkpoint_every: Duration,
     pub(crate) checkpoint_bytes: usize,
     /// Rows per write of a checkpoint.
@@ -268,6 +270,7 @@ impl Setup {
             kept_bytes_max: [0, 0, 0, 16 << 10, usize::MAX, usize::MAX][rng.below(6)],
             cut_every_ms: [300, 2_000, 5_000][rng.below(3)],
             slow_syncs: if nodes > 1 && rng.chance(30) { 2 } else { 0 },
+            lost_offers: [0, 0, 0, 10][rng.below(4)],
             limits_only_workflows: false,
             limits_by_key: false,
             debounces: false,

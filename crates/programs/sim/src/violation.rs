@@ -79,7 +79,7 @@ checks! {
     RequestIds,
     /// No task is handed out twice, or beyond its attempts.
     TaskOnce,
-    /// A task has a valid token and a complete history.
+    /// A task comes from its own queue, and has a valid token and a complete history.
     TaskContent,
     /// The next attempt receives the acknowledged heartbeats.
     Heartbeats,

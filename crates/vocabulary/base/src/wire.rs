@@ -205,6 +205,8 @@ pub const CHAINED_HISTORIES: u8 = 16;
 pub const NAMESPACE_SIZES: u8 = 16;
 /// First protocol in which a run has rows for the errors of its activities' earlier attempts.
 pub const ATTEMPT_ERRORS: u8 = 16;
+/// First protocol in which a shard offers a task before the change that schedules it is committed.
+pub const EARLY_OFFERS: u8 = 16;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 

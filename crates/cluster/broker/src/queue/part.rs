@@ -72,23 +72,9 @@ impl Queue {
     /// Drops the tasks of shards that `is_kept` rejects. Starts in flight continue.
     pub(crate) fn keep(&mut self, is_kept: impl Fn(ShardId) -> bool) -> Handover {
         let mut left = Handover { shards: self.unread.keep(&is_kept), ..Handover::default() };
-        // The task may have moved to another shard since.
-        let known = &self.known;
-        let shard_of = |offer: &Offer| {
-            known.get(&(offer.run_id, offer.task.clone())).copied().unwrap_or(offer.shard)
-        };
-        let mut offers = self.waiting.take_all(|offer| !is_kept(shard_of(offer)));
-        let (later, mut gone): (Vec<_>, Vec<_>) = std::mem::take(&mut self.later)
-            .into_iter()
-            .partition(|(_, offer)| is_kept(shard_of(offer)));
-        self.later = later;
-        for offer in offers.iter_mut().chain(gone.iter_mut().map(|(_, offer)| offer)) {
-            offer.shard = shard_of(offer);
-        }
-        for offer in &offers {
-            self.known.remove(&(offer.run_id, offer.task.clone()));
-        }
-        offers.extend(gone.into_iter().map(|(_, offer)| offer));
+        let mut offers = self.waiting.take_all(|offer| !is_kept(offer.shard));
+        let gone = self.later.extract_if(.., |(_, offer)| !is_kept(offer.shard));
+        offers.extend(gone.map(|(_, offer)| offer));
         for offer in offers {
             if offer.sequence == 0 || offer.sticky {
                 left.offers.push(offer);

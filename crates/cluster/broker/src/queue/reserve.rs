@@ -22,7 +22,7 @@ impl Queue {
         self.start(now, &next, &mut actions);
         let Some(QueueAction::Start { match_id, poller, .. }) = actions.pop() else { return None };
         let start = self.starting.get_mut(&match_id)?;
-        (start.is_sync, start.is_reserved) = (true, true);
+        start.is_sync = true;
         Some((match_id, poller))
     }
 }

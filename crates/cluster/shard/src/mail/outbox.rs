@@ -9,6 +9,8 @@ mod overtaking;
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+use everspan_storage::Batch;
 use everspan_types::{Error, Result, ShardId, wire::NAMESPACE_TURNS};
 use serde::{Deserialize, Serialize};
 use tracing::error;
@@ -60,6 +62,8 @@ struct OutboxLane {
 #[derive(Debug, Default)]
 pub struct Outbox {
     lanes: BTreeMap<ShardId, OutboxLane>,
+    /// Keys of delivered messages whose deletion waits for another change. They are the first rows of their lanes.
+    postponed: BTreeMap<ShardId, Vec<Bytes>>,
 }
 
 impl Outbox {
@@ -109,13 +113,13 @@ impl Outbox {
         mail: &Mail,
         to: ShardId,
     ) -> Result<Option<Delivery>> {
+        let start = self.undelivered(to);
         let Some(lane) = self.lanes.get_mut(&to).filter(|lane| !lane.is_busy) else {
             return Ok(None);
         };
-        let start = keys::outbox(to);
         let end = keys::outbox_message(to, lane.committed + 1);
         let mut rows = Vec::new();
-        let (mut start, mut bytes) = (start, 0);
+        let (mut start, mut bytes) = (start.min(end.clone()), 0);
         while rows.len() < DELIVERY_MAX && bytes < DELIVERY_BYTES {
             let page = store.scan_part(&start, &end, PAGE)?.rows;
             let Some((last, _)) = page.last() else { break };
@@ -149,9 +153,10 @@ impl Outbox {
         mail: &Mail,
         to: ShardId,
     ) -> Result<Option<Delivery>> {
+        let start = self.undelivered(to);
         let Some(lane) = self.lanes.get_mut(&to) else { return Ok(None) };
         let end = keys::outbox_message(to, lane.committed + 1);
-        let Some(key) = store.table.next_key(&keys::outbox(to), &end)? else { return Ok(None) };
+        let Some(key) = store.table.next_key(&start, &end)? else { return Ok(None) };
         let (_, sequence) = keys::parse_outbox(&key)
             .ok_or_else(|| Error::internal("a message's key is damaged"))?;
         let letter = match store.get(&key) {
@@ -197,8 +202,8 @@ impl Outbox {
             }
         }
         if let Some(taken) = taken {
-            let start = keys::outbox(to);
             let end = keys::outbox_message(to, taken + 1);
+            let start = self.undelivered(to).min(end.clone());
             match store.scan(&start, &end, usize::MAX) {
                 Ok(rows) => rows.into_iter().for_each(|(key, _)| out.batch.delete(key.to_vec())),
                 // The next delivery repeats the others.
@@ -211,5 +216,27 @@ impl Outbox {
             }
         }
         Ok(out)
+    }
+
+    /// The key from which the messages to a shard are not delivered yet.
+    fn undelivered(&self, to: ShardId) -> Vec<u8> {
+        let last = self.postponed.get(&to).and_then(|keys| keys.last());
+        last.map_or_else(|| keys::outbox(to), |last| keys::past(last))
+    }
+
+    /// Keeps the deletions of [`Outbox::delivered`] for [`Outbox::take_deletions`]. Returns how many wait now. If they
+    /// are lost with the leadership, the receiver ignores the repeated messages.
+    pub(crate) fn postpone(&mut self, to: ShardId, deletions: Batch) -> usize {
+        if !deletions.is_empty() {
+            self.postponed.entry(to).or_default().extend(deletions.ops.into_iter().map(|op| op.0));
+        }
+        self.postponed.values().map(Vec::len).sum()
+    }
+
+    /// Adds the postponed deletions to a change.
+    pub(crate) fn take_deletions(&mut self, batch: &mut Batch) {
+        while let Some((_, keys)) = self.postponed.pop_first() {
+            batch.ops.extend(keys.into_iter().map(|key| (key, None)));
+        }
     }
 }

@@ -199,7 +199,8 @@ impl<D: Driver> Replica<D> {
             Ok(run) => {
                 let id = self.admit(caller);
                 let note = self.start_note(&offer, &poller);
-                self.send_to_run(run, RunInput::Start { id, task: offer.task, poller, note });
+                let (queue, task) = (offer.queue.name, offer.task);
+                self.send_to_run(run, RunInput::Start { id, queue, task, poller, note });
             }
             Err(error) => self.act(Action::Answer(caller, Ok(ShardResponse::Started(Err(error))))),
         }

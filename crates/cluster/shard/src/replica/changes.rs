@@ -76,6 +76,9 @@ impl<D: Driver> Replica<D> {
                 }
             }
         }
+        if has_rows && !self.shard.mode.is_frozen() {
+            self.outbox.take_deletions(&mut outcome.batch);
+        }
         let runs = std::mem::take(&mut outcome.runs);
         let open_runs = self.shard.summaries.open_runs();
         self.shard.finish(&mut outcome.batch);
@@ -83,7 +86,7 @@ impl<D: Driver> Replica<D> {
         self.resume_scan(BackgroundScan::Orphans);
         // A sum that could not be read is counted again.
         self.resume_scan(BackgroundScan::Counting);
-        let note = outcome.note.take();
+        let (note, offers) = (outcome.note.take(), self.take_early_offers(&mut outcome));
         match self.pipeline.submit(&mut self.shard.store.table, outcome) {
             Submitted::Perform(effects) => self.perform_leading(at, effects),
             Submitted::Waits => {}
@@ -93,6 +96,9 @@ impl<D: Driver> Replica<D> {
                 }
                 self.log(LogAction::Propose { term, seq, data });
             }
+        }
+        if !offers.is_empty() {
+            self.act(Action::Offer(offers));
         }
         let delta = self.shard.summaries.open_runs() - open_runs;
         if delta != 0 {

@@ -456,7 +456,12 @@ impl<D: Driver> Replica<D> {
         }
         let last = taken.as_ref().ok().map(|taken| taken.last);
         match self.outbox.delivered(&self.shard.store, to, last) {
-            Ok(outcome) => self.submit(at, outcome),
+            Ok(outcome) => {
+                let count = self.outbox.postpone(to, outcome.batch);
+                if count >= DELIVERY_MAX || self.awaits_deletions() {
+                    self.delete_delivered(at);
+                }
+            }
             Err(error) => {
                 error!(shard = %self.shard.id, %error, "cannot read the messages for other shards")
             }
@@ -465,6 +470,25 @@ impl<D: Driver> Replica<D> {
         match taken {
             Ok(_) => self.send_messages(to),
             Err(_) => self.act(Action::After(RETRY, SelfMessage::Send(vec![to]))),
+        }
+    }
+
+    /// True if some work learns from the outbox's rows whether its messages have arrived.
+    fn awaits_deletions(&self) -> bool {
+        let mail = &self.shard.mail;
+        !mail.forwarded.is_empty()
+            || mail.posting.as_ref().is_some_and(|posting| !posting.draining.is_empty())
+            || self.shard.gates.has_work()
+            || !self.giver.is_idle()
+    }
+
+    /// Deletes the delivered messages now, instead of with the next change.
+    pub(super) fn delete_delivered(&mut self, at: &ReplicaContext<'_, D>) {
+        let mut outcome = Outcome::default();
+        self.outbox.take_deletions(&mut outcome.batch);
+        // The thaw sends the messages again.
+        if !outcome.batch.is_empty() && !self.shard.mode.is_frozen() {
+            self.propose(at, outcome);
         }
     }
 

@@ -245,10 +245,15 @@ impl<D: Driver> Replica<D> {
         if at.driver.has(ReplicaBug::MiscountBuffer) && run.state.buffered.is_empty() {
             run.state.info.buffered_bytes += 1;
         }
+        if let RunInput::Start { id, queue, task, .. } = &input
+            && let Some(correction) = self.correct_offer(at, run, *id, queue, task)
+        {
+            return Some(correction);
+        }
         let now = at.now;
         Some(match input {
             RunInput::Call(id, request) => return self.decide_call(at, run, id, request),
-            RunInput::Start { id, task, poller, note } if has_large_tasks(run) => {
+            RunInput::Start { id, task, poller, note, .. } if has_large_tasks(run) => {
                 if at.driver.defers_large_tasks() {
                     // The broker offers the task again.
                     let short = Error::unavailable("the node is short of memory");
@@ -259,7 +264,7 @@ impl<D: Driver> Replica<D> {
                 self.count_tasks(at, &outcome);
                 Outcome { note, ..outcome }
             }
-            RunInput::Start { id, task, poller, note } => {
+            RunInput::Start { id, task, poller, note, .. } => {
                 Outcome { note, ..run.start_task(&mut self.shard, now, id, &task, &poller) }
             }
             RunInput::StickyUnavailable(_) | RunInput::OfferSoft if self.shard.mode.is_frozen() => {

@@ -164,6 +164,8 @@ pub enum RunInput {
     Start {
         /// The call that waits for it.
         id: CallId,
+        /// The name of the queue that had the offer.
+        queue: String,
         task: TaskRef,
         /// The worker that gets the task.
         poller: Poller,

@@ -1,7 +1,7 @@
 //! Starts a workflow task in the commit that schedules it, if a poll waits for it on this node.
 //!
 //! The task's queue decides whether the poll may have the task. The worker gets it after the commit, like any other. If
-//! the commit fails, the poll waits again. Without a reservation, the task is offered after the commit.
+//! the commit fails, the poll waits again. Without a reservation, the task is offered: see [`super::early_offers`].
 
 use everspan_storage::Batch;
 use everspan_types::{Offer, TaskRef};

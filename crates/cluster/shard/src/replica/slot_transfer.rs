@@ -98,6 +98,7 @@ impl<D: Driver> Replica<D> {
     /// Continues the transfer, unless it is running.
     pub(super) fn go_on_giving(&mut self, at: &ReplicaContext<'_, D>) {
         if !std::mem::replace(&mut self.giver.is_running, true) {
+            self.delete_delivered(at);
             self.give(at);
         }
     }

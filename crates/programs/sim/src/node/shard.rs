@@ -19,6 +19,7 @@ use uuid::{Builder, Uuid};
 
 use super::{
     LogMessage, MailboxMessage, Mailboxes, NodeContext, api_bugs,
+    lost_offers::lost_offer,
     requests::{Purpose, reservations::PollReservations},
 };
 use crate::{
@@ -98,6 +99,8 @@ impl Driver for SimReplicaDriver {
             ReplicaBug::KeepRuns => Mutation::KeepRuns,
             ReplicaBug::MiscountBuffer => Mutation::MiscountBuffer,
             ReplicaBug::ForgetStart => Mutation::ForgetStarts,
+            ReplicaBug::TrustOfferedStamps => Mutation::TrustOfferedStamps,
+            ReplicaBug::TrustOfferedQueues => Mutation::TrustOfferedQueues,
             ReplicaBug::ForgetMessages => Mutation::ForgetMessages,
             ReplicaBug::ForgetReceipts => Mutation::ForgetReceipts,
             ReplicaBug::IgnoreCuts => Mutation::IgnoreCuts,
@@ -364,7 +367,10 @@ impl ShardShell {
                 Action::CancelAttempt(_) => {}
                 Action::Offer(offers) => {
                     for offer in offers {
-                        post.send_to_broker(cx, post.owners.offer(offer));
+                        let lost = lost_offer(cx, post.protocol(cx.setup), &offer);
+                        for offer in std::iter::once(offer).chain(lost) {
+                            post.send_to_broker(cx, post.owners.offer(offer));
+                        }
                     }
                 }
                 Action::Refresh { is_adopted } => {

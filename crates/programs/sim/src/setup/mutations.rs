@@ -145,6 +145,10 @@ mutations! {
     /// Brokers are not notified that a shard has a new leader.
     ForgetOffers: [Matching],
         |s| s.backlog().refusals().seconds(1).with(|s| (s.shards, s.clients, s.think_ms) = (1, 6, 100));
+    /// The offer of a change that was never committed hides the real task.
+    TrustOfferedStamps: [Matching], |s| s.backlog().with(|s| s.lost_offers = 50);
+    /// The offer of a change that was never committed starts the task of another queue.
+    TrustOfferedQueues: [TaskContent], |s| s.with(|s| (s.lost_offers, s.queue_rate) = (50, Some(1.0)));
     /// When slots move, the tasks of their runs are not offered again.
     ForgetAdopted: [Matching], |s| s.moving_slots().backlog().partitions(0.3).seconds(11);
     /// A node that others could not reach is not notified of that afterwards.

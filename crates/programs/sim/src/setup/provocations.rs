@@ -28,7 +28,7 @@ impl Setup {
         (self.keepers, self.versions, self.queue_rate) = (0, 0, None);
         (self.clients, self.think_ms, self.workflow_ids, self.workers) = (3, 300, 4, 2);
         self.faults = Some(&[]);
-        self.slow_syncs = 0;
+        (self.slow_syncs, self.lost_offers) = (0, 0);
         (self.retention, self.upgrade) = (FOREVER, None);
         self.seconds(10)
     }

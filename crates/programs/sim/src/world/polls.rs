@@ -2,14 +2,19 @@
 
 use std::time::Duration;
 
+use everspan_proto::{
+    history::history_event::Attributes, workflowservice::PollWorkflowTaskQueueResponse,
+};
 use everspan_types::{Poller as BrokerPoller, QueueKey, StartedTask};
 
 use super::Simulation;
 use crate::{
     message::{Packet, PollId},
+    record::decoded,
     sched::SimEvent,
-    setup::{Mutation, NAMESPACE},
+    setup::{Mutation, NAMESPACE, QUEUE},
     versions,
+    violation::Check,
     worker::WorkerContext,
 };
 
@@ -77,6 +82,13 @@ impl Simulation {
             return;
         }
         let worker = poller.worker;
+        if poller.is_sticky
+            && let Some(StartedTask::Workflow(task)) = &task
+            && let Some(queue) = scheduled_queue(&decoded(task))
+            && queue == QUEUE
+        {
+            self.record.fail(Check::TaskContent, format!("a sticky poll got a task of {queue}"));
+        }
         let wait = self.sched.rng.millis(1, 100);
         self.next_poll(id, wait);
         if let Some(task) = task {
@@ -84,5 +96,18 @@ impl Simulation {
             let mut cx = WorkerContext { sched, record, setup, is_calm: *is_calm };
             workers.take(&mut cx, worker, task);
         }
+    }
+}
+
+/// The queue for which a workflow task was scheduled, if the task's events say so.
+fn scheduled_queue(task: &PollWorkflowTaskQueueResponse) -> Option<String> {
+    let [.., scheduled, started] = &task.history.as_ref()?.events[..] else { return None };
+    match &scheduled.attributes {
+        Some(Attributes::WorkflowTaskScheduledEventAttributes(attributes))
+            if task.query.is_none() && started.event_id == task.started_event_id =>
+        {
+            Some(attributes.task_queue.as_ref()?.name.clone())
+        }
+        _ => None,
     }
 }

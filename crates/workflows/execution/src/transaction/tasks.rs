@@ -78,8 +78,19 @@ impl State {
     /// Returns the task if it waits for a worker.
     #[must_use]
     pub fn waiting_task(&self, task: &TaskRef) -> Option<PendingTask> {
-        let waiting = match task {
-            TaskRef::Workflow { .. } => pending_workflow_task(self),
+        self.similar_waiting_task(task).filter(|waiting| waiting.task == *task)
+    }
+
+    /// The waiting task that has the event of this one. A workflow task may also have only its stamp.
+    #[must_use]
+    pub fn similar_waiting_task(&self, task: &TaskRef) -> Option<PendingTask> {
+        match task {
+            TaskRef::Workflow { scheduled_event_id, stamp } => {
+                let own = self.info.workflow_task.as_ref()?;
+                let is_similar =
+                    own.scheduled_event_id == *scheduled_event_id || own.stamp == *stamp;
+                is_similar.then(|| pending_workflow_task(self))?
+            }
             TaskRef::Activity { scheduled_event_id, .. } => {
                 pending_activity(self, *scheduled_event_id)
             }
@@ -88,8 +99,7 @@ impl State {
                 None => nexus_task(self, self.nexus.get(scheduled_event_id)?),
             },
             TaskRef::Query { .. } => None,
-        };
-        waiting.filter(|waiting| waiting.task == *task)
+        }
     }
 }
 

@@ -96,6 +96,10 @@ pub enum ReplicaBug {
     MiscountBuffer,
     /// The worker gets a task before its start is recorded.
     ForgetStart,
+    /// A waiting task is not offered again after a start with another stamp.
+    TrustOfferedStamps,
+    /// Any queue may start a task.
+    TrustOfferedQueues,
     /// After a restart, the shard forgets its undelivered messages to other shards.
     ForgetMessages,
     /// The sender of messages is not notified that they may be lost.

@@ -1,0 +1,64 @@
+//! Offers tasks while the change that schedules them is being committed.
+//!
+//! The task's start then follows that change in the log, often within the same sync. The worker still gets the task only
+//! after its start is committed. But if the change is lost, brokers have an offer of a task that never existed, and the
+//! next leader may give the same event or stamp to another task. So each start is compared with the task that really waits.
+
+use everspan_execution::soft_task;
+use everspan_types::{Error, Offer, TaskRef, plain_queue, wire};
+
+use crate::{
+    call::CallId,
+    outcome::{Effect, Outcome},
+    replica::{
+        Replica,
+        message::{Driver, ReplicaBug, ReplicaContext},
+    },
+    run::Run,
+};
+
+impl<D: Driver> Replica<D> {
+    /// Removes the offers from an outcome that need not wait for its commit.
+    pub(super) fn take_early_offers(&self, outcome: &mut Outcome) -> Vec<Offer> {
+        if outcome.batch.is_empty() || self.shard.store.view.protocol() < wire::EARLY_OFFERS {
+            return Vec::new();
+        }
+        let is_early = |offer: &Offer| match offer.task {
+            // Messages that are about to arrive should join the task.
+            TaskRef::Workflow { .. } => !self.inbox.has_more_for(&offer.workflow_id),
+            TaskRef::Activity { .. } => true,
+            TaskRef::Query { .. } | TaskRef::Nexus { .. } => false,
+        };
+        let early = outcome
+            .effects
+            .extract_if(.., |e| matches!(e, Effect::Offer(offer) if is_early(offer)));
+        early
+            .filter_map(|e| if let Effect::Offer(offer) = e { Some(offer) } else { None })
+            .collect()
+    }
+
+    /// Rejects a start whose queue, event or stamp is not that of the waiting task. It offers that task again, since the wrong
+    /// offer may have replaced the right one in its broker.
+    pub(super) fn correct_offer(
+        &self,
+        at: &ReplicaContext<'_, D>,
+        run: &Run,
+        id: CallId,
+        queue: &str,
+        task: &TaskRef,
+    ) -> Option<Outcome> {
+        let waiting = run.state.similar_waiting_task(task)?;
+        let is_same_task = waiting.task == *task || at.driver.has(ReplicaBug::TrustOfferedStamps);
+        let has_queue = plain_queue(&waiting.queue) == plain_queue(queue)
+            || at.driver.has(ReplicaBug::TrustOfferedQueues);
+        if is_same_task && has_queue {
+            return None;
+        }
+        let mut offer = run.offer(&self.shard, &waiting);
+        if soft_task(&run.state) == Some(waiting) {
+            offer.sequence = 0;
+        }
+        let stale = Effect::Task(id, Err(Error::not_found("the task was scheduled again")));
+        Some(Outcome { effects: vec![Effect::Offer(offer), stale], ..Outcome::default() })
+    }
+}
