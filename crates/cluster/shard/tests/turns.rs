@@ -278,6 +278,8 @@ proptest! {
             sequences.sort_by_key(|sequence| namespaces[*sequence as usize - 1]);
         }
         prop_assert_eq!(&leader.received, &wanted);
+        // Without another change, the next tick deletes the delivered messages.
+        leader.handle(Input::FromSelf(SelfMessage::Tick));
         prop_assert_eq!((leader.rows(b'o'), leader.rows(b'I')), (0, 0));
     }
 }
