@@ -29,7 +29,7 @@ pub(crate) const ACTIVITY_TYPE: &str = "simulated";
 /// A retention that is longer than any seed.
 pub(crate) const FOREVER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// The protocol of the previous release.
-pub(crate) const RELEASED_PROTOCOL: u8 = 14;
+pub(crate) const RELEASED_PROTOCOL: u8 = 15;
 /// The oldest protocol that a simulated upgrade starts from.
 pub(crate) const OLDEST_PROTOCOL: u8 = 13;
 

@@ -163,7 +163,7 @@ fn simulate(seed: u64, mutation: Option<Mutation>, keeps_lines: bool) -> Report 
     setup.has_rates |= mutation.is_none() && seed % 12 == 7;
     setup.debounces |= mutation.is_none() && seed % 8 == 7;
     if mutation.is_none() && seed % 5 < 3 {
-        setup.old_protocol = RELEASED_PROTOCOL;
+        setup.old_protocol = RELEASED_PROTOCOL - u8::from(seed % 5 == 2);
     }
     if mutation.is_none() && seed % 16 == 6 {
         setup.any_lone_fault();

@@ -9,12 +9,12 @@ use everspan_storage::Batch;
 use crate::message::PeerRequest;
 
 /// The names of an enum's variants, by the first simulated protocol that has them.
-type VariantNames = [(u8, &'static str); 2];
+type VariantNames = &'static [(u8, &'static str)];
 
 /// First bytes of the keys of a shard.
 const SHARD_ROWS: &[u8] = b"crhtqvlLxXoOiMmgGnuUsdaAebfF";
 const SHARD_ROWS_14: &[u8] = b"kTyYIDNwWp";
-const MESSAGES: VariantNames = [
+const MESSAGES: VariantNames = &[
     (
         13,
         "StartChild ChildStarted ChildNotStarted ChildClosed Signal SignalAnswer \
@@ -26,9 +26,14 @@ const MESSAGES: VariantNames = [
         "CheckWaits CheckChild CheckOperation Missing Queued Lineage Ticket CheckPermit \
          TraceLineage Relay Hurry StartDescendant LenderSearch",
     ),
+    (15, "Replace RatedGrant"),
 ];
-const GATE_CALLS: VariantNames = [(13, "Request Claim Release ReleasePart"), (14, "Declare Relay")];
-const BROKER_REQUESTS: VariantNames = [
+const GATE_CALLS: VariantNames = &[
+    (13, "Request Claim Release ReleasePart"),
+    (14, "Declare Relay"),
+    (15, "Announce Withdraw Started"),
+];
+const BROKER_REQUESTS: VariantNames = &[
     (
         13,
         "LegacyPoll Offers Refresh Describe ShutDown Abandon Plan ToPartition \
@@ -41,7 +46,7 @@ const BROKER_REQUESTS: VariantNames = [
 fn new_variant(value: &dyn Debug, released: VariantNames, protocol: u8) -> Option<String> {
     let name: String =
         format!("{value:?}").chars().take_while(char::is_ascii_alphanumeric).collect();
-    let lists = released.into_iter().filter(|(since, _)| *since <= protocol);
+    let lists = released.iter().filter(|(since, _)| *since <= protocol);
     lists.flat_map(|(_, names)| names.split(' ')).all(|known| known != name).then_some(name)
 }
 
@@ -70,7 +75,9 @@ pub(super) fn new_row(batch: &Batch, protocol: u8) -> Option<String> {
             (b'c' | b'q' | b'o', version) => version == Some(&1),
             (kind, _) => SHARD_ROWS.contains(kind),
         };
-        let is_known = is_known || (protocol >= 14 && is_row_of_14(key, row));
+        let is_known = is_known
+            || (protocol >= 14 && is_row_of_14(key, row))
+            || (protocol >= 15 && is_row_of_15(key, row));
         (!is_known).then(|| format!("the new row {}", key.escape_ascii()))
     })
 }
@@ -83,6 +90,16 @@ fn is_row_of_14(key: &[u8], row: &[u8]) -> bool {
         ([b'r', ..], [3, ..]) => matches!(key.get(17), Some(0 | 24 | 50)),
         ([b'h', ..], [3, ..]) | ([b'g', 1, ..], [2, ..]) | ([b'g', 7 | 8, ..], [1, ..]) => true,
         _ => key.first().is_some_and(|kind| SHARD_ROWS_14.contains(kind)),
+    }
+}
+
+/// True for the kinds and versions of rows that protocol 15 added.
+fn is_row_of_15(key: &[u8], row: &[u8]) -> bool {
+    match (key, row) {
+        ([b'r', ..], [2, ..]) => key.get(17) == Some(&43),
+        ([b'r', ..], [4, ..]) => key.get(17) == Some(&24),
+        ([b'g', 1, ..], [3, ..]) | ([b'g', 9 | 10, ..], [1, ..]) => true,
+        _ => false,
     }
 }
 

@@ -81,7 +81,9 @@ impl Simulation {
 
     /// Creates, changes or removes a limit.
     pub(crate) fn limits_change(&mut self, node: u64) {
-        if !self.setup.has_concurrency_limits || (self.setup.has_rates && !self.is_upgraded()) {
+        let knows_rates =
+            self.setup.old_protocol >= everspan_types::wire::RATE_LIMITS || self.is_upgraded();
+        if !self.setup.has_concurrency_limits || (self.setup.has_rates && !knows_rates) {
             return;
         }
         if !self.decided().by_id.contains_key(&NAMESPACE) {
