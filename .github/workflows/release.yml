@@ -25,7 +25,7 @@ jobs:
           - { target: macos-x86_64, runner: macos-15-intel }
           - { target: macos-aarch64, runner: macos-15 }
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5
         with:
@@ -33,7 +33,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.12"
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
       - run: cargo xtask release tarball wheel npm --target ${{ matrix.target }}
       - uses: actions/upload-artifact@v6
         with:

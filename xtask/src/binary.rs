@@ -19,6 +19,41 @@ pub(crate) fn promised(platform: Platform) -> SystemVersion {
     if platform.is_mac { MACOS_OLDEST } else { GLIBC_OLDEST }
 }
 
+/// The `cargo rustc` command that builds the server of a release. For macOS, that needs a Mac.
+pub(crate) fn build_command(platform: Platform) -> Result<Command> {
+    let (triple, (major, minor)) = (platform.triple(), promised(platform));
+    tools::add_target(&triple)?;
+    let mut build = if platform.is_mac { cargo() } else { tools::cargo_with_zig()? };
+    if platform.is_mac {
+        build.args(["rustc", "--target", &triple]);
+        build.env("MACOSX_DEPLOYMENT_TARGET", format!("{major}.{minor}"));
+    } else {
+        build.args(["rustc", "--target", &format!("{triple}.{major}.{minor}")]);
+    }
+    build
+        .args([
+            "--profile",
+            "dist",
+            "--locked",
+            "--package",
+            "everspan-server",
+            "--bin",
+            "everspan",
+        ])
+        .env("CARGO_INCREMENTAL", "0")
+        // Packages have no debug information. Zig makes it for C unless it is told not to.
+        .env("CARGO_PROFILE_DIST_DEBUG", "false")
+        .env("CFLAGS", "-g0")
+        // Zig would also strip the names of functions, which backtraces show.
+        .env("CARGO_PROFILE_DIST_STRIP", "none");
+    Ok(build)
+}
+
+/// Where [`build_command`] puts the server.
+pub(crate) fn built_path(platform: Platform) -> Result<PathBuf> {
+    Ok(target_dir()?.join(platform.triple()).join("dist/everspan"))
+}
+
 pub(crate) struct Binary {
     pub(crate) path: PathBuf,
     pub(crate) platform: Platform,
@@ -29,26 +64,10 @@ pub(crate) struct Binary {
 }
 
 impl Binary {
-    /// Builds the server of a release. For macOS, that needs a Mac.
+    /// Builds the server without profile-guided optimisation.
     pub(crate) fn build(platform: Platform) -> Result<Self> {
-        let (triple, (major, minor)) = (platform.triple(), promised(platform));
-        tools::add_target(&triple)?;
-        let mut build = if platform.is_mac { cargo() } else { tools::zigbuild()? };
-        if platform.is_mac {
-            build.args(["build", "--target", &triple]);
-            build.env("MACOSX_DEPLOYMENT_TARGET", format!("{major}.{minor}"));
-        } else {
-            build.args(["--target", &format!("{triple}.{major}.{minor}")]);
-        }
-        run(build
-            .args(["--profile", "dist", "--locked", "--package", "everspan-server"])
-            .env("CARGO_INCREMENTAL", "0")
-            // Packages have no debug information. Zig makes it for C unless it is told not to.
-            .env("CARGO_PROFILE_DIST_DEBUG", "false")
-            .env("CFLAGS", "-g0")
-            // Zig would also strip the names of functions, which backtraces show.
-            .env("CARGO_PROFILE_DIST_STRIP", "none"))?;
-        Self::read(&target_dir()?.join(triple).join("dist/everspan"))
+        run(&mut build_command(platform)?)?;
+        Self::read(&built_path(platform)?)
     }
 
     pub(crate) fn read(path: &Path) -> Result<Self> {

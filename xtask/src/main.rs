@@ -49,19 +49,21 @@ cargo xtask COMMAND
   golden    write the golden files of stored bytes, except those of released versions
   train     build the fastest server, target/trained/everspan: a first build runs benchmarks, and
             the second is optimised for what they did; needs `rustup component add llvm-tools`
-  release [KIND…] [--target PLATFORM]… [--binary PATH]… [--url URL] [--base IMAGE] [--out DIR]
-            build each binary once, make the packages, install each, and run a workflow with it;
+  release [KIND…] [--target PLATFORM]… [--binary PATH]… [--no-pgo] [--url URL] [--base IMAGE]
+          [--out DIR]
+            build the binaries, make the packages, install each, and run a workflow with it;
             publishes nothing
       KIND      binary, tarball, wheel, npm, deb, formula, image or chart [default: all]
       --target  build for linux-x86_64, linux-aarch64, macos-x86_64 or macos-aarch64; `host` is
                 this machine, and `linux` its containers [default: all; with --binary, none]
       --binary  take this finished binary for its platform
+      --no-pgo  do not `train` the build for this machine: much less time, and a slower server
       --url     where people will download the archives; the Homebrew formula needs it
       --base    the image's base; `host` makes one from this machine's libraries
       --out     where the packages go [default: target/package]
   package [KIND…] [the options of release]
-            only make packages: by default a wheel, a Debian package and an archive;
-            without --binary or --target, run `train` first
+            only make packages: by default a wheel, a Debian package and an archive, for
+            this machine
 ";
 
 type Result<T = ()> = std::result::Result<T, String>;
@@ -80,7 +82,7 @@ fn main() -> ExitCode {
         ["ci", "--rest"] => checks::ci("--rest"),
         ["config"] => config(),
         ["golden"] => golden(),
-        ["train"] => training::Toolchain::find().and_then(|tools| tools.train()).map(drop),
+        ["train"] => training::train(),
         ["package", words @ ..] => release::package(words),
         ["release", words @ ..] => release::release(words),
         _ => Err(format!("unknown command\n\n{HELP}")),

@@ -13,6 +13,8 @@ pub(crate) struct Options {
     pub(crate) url: Option<String>,
     pub(crate) base: Option<String>,
     pub(crate) out: Option<PathBuf>,
+    /// True if no build uses profile-guided optimisation.
+    pub(crate) skips_pgo: bool,
 }
 
 impl Options {
@@ -27,6 +29,7 @@ impl Options {
                     options.targets.push(Platform::parse(name).ok_or_else(|| unknown(name))?);
                 }
                 "--binary" => options.binaries.push(value()?.into()),
+                "--no-pgo" => options.skips_pgo = true,
                 "--url" => options.url = Some(url(value()?)?),
                 "--base" => options.base = Some(value()?.into()),
                 "--out" => options.out = Some(value()?.into()),

@@ -12,7 +12,8 @@ use crate::{
     options::Options,
     package::{Kind, Packer, sha256},
     platform::Platform,
-    root, run, target_dir, tools, training,
+    root, run, target_dir, tools,
+    training::Trainer,
 };
 
 pub(crate) fn release(words: &[&str]) -> Result {
@@ -32,8 +33,12 @@ pub(crate) fn release(words: &[&str]) -> Result {
 }
 
 pub(crate) fn package(words: &[&str]) -> Result {
+    let mut options = Options::parse(words)?;
+    if options.targets.is_empty() && options.binaries.is_empty() {
+        options.targets.push(Platform::host());
+    }
     let mut gaps = Vec::new();
-    let made = make(&Options::parse(words)?, &[Kind::Tarball, Kind::Wheel, Kind::Deb], &mut gaps);
+    let made = make(&options, &[Kind::Tarball, Kind::Wheel, Kind::Deb], &mut gaps);
     report(&gaps);
     made.map(drop)
 }
@@ -71,16 +76,11 @@ fn make(options: &Options, defaults: &[Kind], gaps: &mut Vec<String>) -> Result<
             to_build.push(platform);
         }
     }
-    let is_trained = platforms.is_empty();
-    platforms.extend(is_trained.then(Platform::host));
     let kinds = possible_kinds(options, defaults, &platforms, gaps)?;
 
     if kinds != [Kind::Chart] {
-        if is_trained {
-            binaries.push(Binary::read(&training::fastest()?)?);
-        }
         for platform in to_build {
-            binaries.push(Binary::build(platform)?);
+            binaries.push(build(platform, options, gaps)?);
         }
     }
     for binary in binaries.iter().filter(|binary| binary.needs > promised(binary.platform)) {
@@ -105,6 +105,24 @@ fn make(options: &Options, defaults: &[Kind], gaps: &mut Vec<String>) -> Result<
         files::write(&out.join("SHA256SUMS"), sums, 0o644)?;
     }
     Ok(made)
+}
+
+/// Builds the fastest server that this machine can build for a platform.
+fn build(platform: Platform, options: &Options, gaps: &mut Vec<String>) -> Result<Binary> {
+    let trainer = if options.skips_pgo { Err("--no-pgo".into()) } else { Trainer::find(platform) };
+    match trainer {
+        Ok(trainer) => {
+            eprintln!("── profile-guided optimization builds twice; --no-pgo skips it");
+            trainer.build()
+        }
+        Err(reason) => {
+            let gap = format!("NOT profile-guided, and so slower: {platform}: {reason}");
+            // Also now, while there is time to install the tool.
+            eprintln!("── {gap}");
+            gaps.push(gap);
+            Binary::build(platform)
+        }
+    }
 }
 
 fn possible_kinds(

@@ -49,14 +49,14 @@ pub(crate) fn python_with(name: &str, requirements: &str) -> Result<PathBuf> {
     Ok(python)
 }
 
-/// Like `cargo build`, but zig compiles the C code and links. It has every version of glibc for every processor.
-pub(crate) fn zigbuild() -> Result<Command> {
+/// Like `cargo`, but zig compiles the C code and links. It has every version of glibc for every processor.
+pub(crate) fn cargo_with_zig() -> Result<Command> {
     let mut programs = python_with("zig", ZIG)?;
     programs.pop();
     let mut command = without_package_variables(Command::new(programs.join("cargo-zigbuild")));
     let others = env::var_os("PATH").unwrap_or_default();
     let path = env::join_paths([programs].into_iter().chain(env::split_paths(&others)));
-    command.arg("zigbuild").env("PATH", path.map_err(|e| e.to_string())?).current_dir(root());
+    command.env("PATH", path.map_err(|e| e.to_string())?).current_dir(root());
     Ok(command)
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn llvm(program: &str) -> Result<PathBuf> {
 }
 
 /// What `rustc --print` says.
-pub(crate) fn rustc(what: &str) -> Result<String> {
+fn rustc(what: &str) -> Result<String> {
     let program = env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
     Ok(output(Command::new(program).args(["--print", what]))?.trim().to_owned())
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask train`: builds the server with profile-guided optimisation.
+//! Profile-guided optimisation of the server.
 //!
 //! A first build counts which of its code runs in some benchmarks. The compiler arranges the second build by
 //! these counts.
@@ -6,8 +6,12 @@
 use std::{env, fs, path::PathBuf, process::Command};
 
 use crate::{
-    Result, binaries, cargo, run, target_dir,
-    tools::{llvm, rustc},
+    Result, binaries,
+    binary::{Binary, build_command, built_path},
+    cargo, files,
+    platform::Platform,
+    run, target_dir,
+    tools::llvm,
 };
 
 /// The benchmarks that the first build serves. The compiler makes code small instead of fast if they never run
@@ -17,57 +21,52 @@ const WORKLOADS: &str = include_str!("../../benches/training.txt");
 /// Free memory for a link that optimises all crates as one unit. The compiler takes nearly 8 GB.
 const FAT_LTO_GB: u64 = 10;
 
-/// Builds the fastest server that this machine can build, for this machine.
-pub(crate) fn fastest() -> Result<PathBuf> {
-    match Toolchain::find() {
-        Ok(toolchain) => toolchain.train(),
-        Err(reason) => {
-            eprintln!("── this build is not trained, so the server is slower: {reason}");
-            let server = ["--package", "everspan-server"];
-            run(cargo().args(["build", "--profile", "dist", "--locked"]).args(server))?;
-            Ok(target_dir()?.join("dist/everspan"))
-        }
-    }
+/// `cargo xtask train`.
+pub(crate) fn train() -> Result {
+    let built = Trainer::find(Platform::host())?.build()?;
+    let trained = target_dir()?.join("trained/everspan");
+    files::copy(&built.path, &trained, 0o755)?;
+    eprintln!("built {}", trained.display());
+    Ok(())
 }
 
-/// The programs for a trained build on this machine.
-pub(crate) struct Toolchain {
-    host: String,
+/// Builds a server with profile-guided optimisation, for the same systems as [`Binary::build`].
+pub(crate) struct Trainer {
+    platform: Platform,
     profdata: PathBuf,
 }
 
-impl Toolchain {
-    /// Finds the programs, or tells why this machine cannot train a build.
-    pub(crate) fn find() -> Result<Self> {
-        if !cfg!(target_os = "linux") {
-            return Err("the benchmarks that train a build run only on Linux".into());
+impl Trainer {
+    /// Finds the programs, or tells why this machine cannot train a build for the platform.
+    pub(crate) fn find(platform: Platform) -> Result<Self> {
+        if let Some(reason) = obstacle(platform, Platform::host()) {
+            return Err(reason.into());
         }
         // Only the compiler's own version of the program writes a format that it reads.
         let profdata = llvm("llvm-profdata")?;
         if !profdata.exists() {
             return Err("llvm-profdata is missing: rustup component add llvm-tools".into());
         }
-        Ok(Self { host: rustc("host-tuple")?, profdata })
+        Ok(Self { platform, profdata })
     }
 
-    /// Builds the trained server, and returns its path.
-    pub(crate) fn train(&self) -> Result<PathBuf> {
-        let binaries = binaries()?;
-        let target = target_dir()?;
-        let built = target.join(&self.host).join("dist/everspan");
-        let (work, counts) = (target.join("trained"), target.join("trained/counts"));
-        let failed = |e: std::io::Error| format!("{}: {e}", work.display());
+    pub(crate) fn build(&self) -> Result<Binary> {
+        let built = built_path(self.platform)?;
+        let work = target_dir()?.join("trained");
+        let counts = work.join("counts");
         if work.exists() {
-            fs::remove_dir_all(&work).map_err(failed)?;
+            fs::remove_dir_all(&work).map_err(files::failed(&work))?;
         }
-        fs::create_dir_all(&counts).map_err(failed)?;
+        fs::create_dir_all(&counts).map_err(files::failed(&counts))?;
 
+        // Zig cannot link the library that writes the counters.
+        let mut first = self.command(&["-Cprofile-generate", "-Clinker=cc"])?;
         // The counters are in place before the link, so a slow optimisation of the link would gain nothing. The
         // flag also applies to `main.rs`, whose few counts the second build discards with a warning.
-        run(self.build("-Cprofile-generate").args(["--", "-Copt-level=0"]))?;
+        run(first.args(["--", "-Copt-level=0"]))?;
         run(cargo().args(["build", "--locked", "--workspace", "--bin", "everspan-benches"]))?;
         for workload in WORKLOADS.lines() {
-            run(Command::new(binaries.join("everspan-benches"))
+            run(Command::new(binaries()?.join("everspan-benches"))
                 .args(workload.split(' '))
                 .arg("--stop-gently")
                 .env("EVERSPAN_BIN", &built)
@@ -75,9 +74,9 @@ impl Toolchain {
         }
         let profile = work.join("everspan.profdata");
         run(Command::new(&self.profdata).arg("merge").arg("-o").arg(&profile).arg(&counts))?;
-        fs::remove_dir_all(&counts).map_err(failed)?;
+        fs::remove_dir_all(&counts).map_err(files::failed(&counts))?;
 
-        let mut second = self.build(&format!("-Cprofile-use={}", profile.display()));
+        let mut second = self.command(&[&format!("-Cprofile-use={}", profile.display())])?;
         let read = |path| fs::read_to_string(path).unwrap_or_default();
         if fits_fat_lto(&read("/proc/meminfo"), &read("/sys/fs/cgroup/memory.max")) {
             second.args(["--", "-Clto=fat"]);
@@ -85,24 +84,26 @@ impl Toolchain {
             eprintln!("less than {FAT_LTO_GB} GB of memory are free, so the link uses thin LTO");
         }
         run(&mut second)?;
-        let trained = work.join("everspan");
-        fs::copy(&built, &trained).map_err(failed)?;
-        eprintln!("built {}", trained.display());
-        Ok(trained)
+        Binary::read(&built)
     }
 
-    /// The command that builds the server with one more flag for all of its crates.
-    fn build(&self, flag: &str) -> Command {
+    /// Builds with more flags for all crates. Any other difference between the two builds would change the
+    /// names of functions, and the compiler would silently ignore their counts.
+    fn command(&self, flags: &[&str]) -> Result<Command> {
         let given = env::var("RUSTFLAGS").unwrap_or_default();
-        let flags: Vec<&str> = given.split_whitespace().chain([flag]).collect();
-        let mut build = cargo();
-        // With a target, build scripts and macros do not get the flags.
-        build
-            .args(["rustc", "--profile", "dist", "--locked", "--target", &self.host])
-            .args(["--package", "everspan-server", "--bin", "everspan"])
-            .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
-        build
+        let flags: Vec<&str> = given.split_whitespace().chain(flags.iter().copied()).collect();
+        let mut build = build_command(self.platform)?;
+        // The command names a target, so build scripts and macros do not get the flags.
+        build.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
+        Ok(build)
     }
+}
+
+fn obstacle(platform: Platform, host: Platform) -> Option<&'static str> {
+    if platform.is_mac {
+        return Some("the benchmarks that train a build run only on Linux");
+    }
+    (platform != host).then_some("a build is trained on its own platform")
 }
 
 /// True if the machine has [`FAT_LTO_GB`] free, and its container, if any, may use them.
@@ -116,6 +117,16 @@ fn fits_fat_lto(meminfo: &str, container_limit: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_linux_host_trains_and_only_its_own_platform() {
+        for (platform, host) in
+            Platform::ALL.into_iter().flat_map(|p| Platform::ALL.map(|h| (p, h)))
+        {
+            let is_possible = obstacle(platform, host).is_none();
+            assert_eq!(is_possible, platform == host && !host.is_mac, "{platform} on {host}");
+        }
+    }
 
     #[test]
     fn fat_lto_needs_memory_in_the_machine_and_in_the_container() {
