@@ -19,7 +19,7 @@ from temporalio.common import Priority
 from support.concurrency_limits import Limits, Refused
 from support.harness import Process, process, run_everspan
 from support.polling import until
-from support.tools import release_0_5
+from support.tools import last_release, release_0_5
 
 pytestmark = pytest.mark.everspan
 
@@ -307,3 +307,38 @@ def test_limits_of_the_released_build_open_whole(tmp_path: pathlib.Path) -> None
         words = f"limits concurrency set --workflow-type W --places 4 --address {own.address}"
         subprocess.run([release_0_5(), *words.split()], check=True, timeout=60)
         assert settings(as_json(own, "show --workflow-type W")["limit"]) == (4, PER_MINUTE, True)
+
+
+async def test_rates_and_used_starts_of_the_last_release_open_whole(tmp_path: pathlib.Path) -> None:
+    scope, own = "--workflow-type Mail --by-fairness-key", process(tmp_path, tmp_path / "data")
+    poll = PollWorkflowTaskQueueRequest(namespace="default", task_queue={"name": "mail"})
+
+    def next_start() -> Any:
+        gate = as_json(own, f"show {scope} --key acme")["gate"]
+        return gate["recent_starts"] == 1 and gate["next_start_time"]
+
+    own.release = last_release()
+    with own:
+        limits(own, f"set {scope} --rate 1/10d")
+        limits(own, "set --activity-type A --rate 100/1m --permits 2")
+        limits(own, "set --workflow-type Sync --keep newest")
+        client = await Client.connect(own.address)
+        for name in "ab":
+            priority = Priority(fairness_key="acme")
+            await client.start_workflow("Mail", id=name, task_queue="mail", priority=priority)
+        first = await client.workflow_service.poll_workflow_task_queue(poll)
+        await client.get_workflow_handle(first.workflow_execution.workflow_id).terminate()
+        due = until(next_start)
+
+        own.release = None
+        own.restart()
+        assert [settings(limit) for limit in as_json(own, "list")] == [
+            (None, {"starts": 1, "period_ms": 864_000_000}, False),
+            (2, PER_MINUTE, False),
+            (None, None, True),
+        ]
+        assert until(next_start) == due
+
+        limits(own, f"override {scope} --key acme --rate unlimited")
+        second = await client.workflow_service.poll_workflow_task_queue(poll)
+        assert {task.workflow_execution.workflow_id for task in (first, second)} == {"a", "b"}
