@@ -26,7 +26,7 @@ pub const RATES_UNSUPPORTED: &str = "a limit with a rate, an activity type or \"
     upgrade all nodes to release 0.6.0 or later, and remove cluster.protocol_max if it is set";
 /// Why a server refuses the settings of protocol 16.
 pub const SEVERAL_RATES_UNSUPPORTED: &str = "a limit with several rates or with rates for single keys needs protocol 16: \
-    upgrade all nodes to a release after 0.6.0, and remove cluster.protocol_max if it is set";
+    upgrade all nodes to release 0.7.0 or later, and remove cluster.protocol_max if it is set";
 
 /// What a concurrency limit counts. A namespace has at most one limit for each scope.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
