@@ -321,7 +321,7 @@ async def test_rates_and_used_starts_of_the_last_release_open_whole(tmp_path: pa
     with own:
         limits(own, f"set {scope} --rate 1/10d")
         limits(own, "set --activity-type A --rate 100/1m --permits 2")
-        limits(own, "set --workflow-type Sync --keep newest")
+        limits(own, "set --workflow-type Sync --keep newest --yes")
         client = await Client.connect(own.address)
         for name in "ab":
             priority = Priority(fairness_key="acme")
