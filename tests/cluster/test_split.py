@@ -136,7 +136,8 @@ async def test_lists_and_counts_succeed_while_full_shards_split(tmp_path: pathli
 
         def read() -> None:
             assert api.call("CountWorkflowExecutions", query="WorkflowId != 'x'").count == total
-            assert len(api.call("ListWorkflowExecutions", page_size=20).executions) == 20
+            page = api.call("ListWorkflowExecutions", page_size=20).executions
+            assert len({run.execution.run_id for run in page}) == 20
 
         def transfers() -> int:
             return sum(times(node, "moving hash slots to another shard") for node in cluster.nodes)

@@ -199,5 +199,7 @@ pub fn merge_pages(pages: Vec<ListPage>, limit: usize, order: ListOrder) -> List
         records.retain(|r| position(order, r) <= known);
     }
     records.sort_by_cached_key(|r| position(order, r));
+    // A run that moves between shards meanwhile can be in both pages.
+    records.dedup_by(|a, b| a.run_id == b.run_id && position(order, a) == position(order, b));
     cut(records, limit, order, known)
 }

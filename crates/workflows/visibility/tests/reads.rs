@@ -287,6 +287,15 @@ fn tokens_and_pages_of_others() {
 }
 
 #[test]
+fn a_run_in_the_pages_of_two_shards_is_listed_once() {
+    let (all, order) = (many(), parse("").order());
+    let page = |records: &[Record]| ListPage { records: records.to_vec(), next: None };
+    let merged = merge_pages(vec![page(&all[..6]), page(&all[4..10])], 20, order);
+    assert_eq!(merged, merge_pages(vec![page(&all[..10])], 20, order));
+    assert_eq!(merged.records.len(), 10);
+}
+
+#[test]
 fn infos_are_complete() {
     let record = Record {
         workflow_id: "w".into(),

@@ -292,9 +292,14 @@ impl Shards {
     ) -> Result<(Vec<(ShardId, Slots)>, Vec<T>)> {
         let until = Instant::now() + ANSWER_MAX;
         loop {
-            let shards: Vec<ShardId> = self.routes().shards().collect();
-            let requests: Vec<F> = shards.iter().copied().map(&send).collect();
-            let (slots, answers): (Vec<_>, _) = try_join_all(requests).await?.into_iter().unzip();
+            let mut replies = BTreeMap::new();
+            for shards in self.receivers_first() {
+                let requests: Vec<F> = shards.iter().copied().map(&send).collect();
+                let group = try_join_all(requests).await?;
+                replies.extend(shards.into_iter().zip(group));
+            }
+            let shards: Vec<ShardId> = replies.keys().copied().collect();
+            let (slots, answers): (Vec<_>, _) = replies.into_values().unzip();
             if Slots::are_all(slots.iter().copied()) || self.is_frozen() {
                 return Ok((shards.into_iter().zip(slots).collect(), answers));
             }
@@ -303,5 +308,15 @@ impl Shards {
             }
             tokio::time::sleep(SLOTS_MOVE).await;
         }
+    }
+
+    /// The shards that receive slots, and then all others. While slots are in transit, both shards have some of their
+    /// runs, and neither reports the slots. If the giver replied first, the other reply could hide that gap, and those
+    /// runs would count twice.
+    fn receivers_first(&self) -> [Vec<ShardId>; 2] {
+        let moves = self.moves();
+        let is_receiver = |shard: &ShardId| moves.iter().any(|planned| planned.to == *shard);
+        let (receivers, others) = self.routes().shards().partition(is_receiver);
+        [receivers, others]
     }
 }
