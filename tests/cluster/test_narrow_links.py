@@ -29,7 +29,7 @@ async def test_a_copying_node_reaches_the_leaders_and_is_not_ready(tmp_path: pat
         await spawn_narrow(cluster, proxies)
 
         def watch() -> None:
-            warning = "node 3 responds, but its replicas lag"
+            warning = "node 3 is copying"
             until(lambda: warning in cluster.command("status").stdout, three.tail)
             leaders = "4 of 4 have a leader"
             until(lambda: leaders in cluster.command("status", node=three).stdout, three.tail)

@@ -56,14 +56,17 @@ def shop(shown: Process) -> Iterator[Shop]:
     own.close()
 
 
-def test_tools_can_be_told_apart_and_keep_their_first_error(shop: Shop, tab: Page) -> None:
+def test_tools_can_be_told_apart_and_keep_their_first_error(
+    codec: object, shop: Shop, tab: Page
+) -> None:
     shop.do(shop.client.execute_workflow(Tools.run, id="tools", task_queue="tools"))
     tab.goto(f"{LIST}/tools")
     expect(tab.locator("#timeline li > a > b")).to_have_text(
         ["call tool: search", "call tool: fetch"]
     )
     tab.get_by_role("link", name="call tool: search").first.click()
-    expect(tab.locator(".attempts p.fail")).to_have_text([f"<b>error {n}" for n in (1, 4, 5, 6)])
+    errors = ["(encoded message)" if codec else f"<b>error {n}" for n in (1, 4, 5, 6)]
+    expect(tab.locator(".attempts p.fail")).to_have_text(errors)
     expect(tab.locator(".attempts")).to_contain_text("2 more, not kept")
 
 
