@@ -141,15 +141,16 @@ def test_a_zone_is_cut_off(willing: Cluster) -> None:
 
 async def test_failing_calls_end_a_drill(willing: Cluster) -> None:
     """Callers who cannot wait for a new leader fail, long before the drill's time is up."""
-    one, two, _ = willing.nodes
+    # After the drills above, node 2 may still turn out slow, and hand its shards to others.
+    one, _, three = willing.nodes
     willing.await_settled({1: 4, 2: 4, 3: 4})
 
     def leads() -> bool:
-        return two.metric("everspan_shard_actors") > 0
+        return three.metric("everspan_shard_actors") > 0
 
-    until(lambda: willing.command("rebalance").returncode == 0 and leads(), two.tail)
+    until(lambda: willing.command("rebalance").returncode == 0 and leads(), three.tail)
     client = await Client.connect(one.address)
-    command = begin(willing, "cut-off", "2", "--for", "4m", "--failures-max", "0")
+    command = begin(willing, "cut-off", "3", "--for", "4m", "--failures-max", "0")
 
     async def ask(workflow_id: str) -> None:
         while command.poll() is None:
@@ -164,7 +165,7 @@ async def test_failing_calls_end_a_drill(willing: Cluster) -> None:
         command.send_signal(signal.SIGINT)
     text, _ = command.communicate(timeout=90)
     assert command.returncode == 1 and "calls failed" in text, text
-    assert sees(willing, one, two)
+    assert sees(willing, one, three)
 
 
 @pytest.mark.long

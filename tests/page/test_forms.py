@@ -100,7 +100,13 @@ def test_a_double_click_and_the_way_back(shop: Shop, tab: Page) -> None:
 
 def test_a_suggested_name_chooses_its_kind(shop: Shop, tab: Page) -> None:
     run = shop.start("suggested")
-    tab.goto(f"{LIST}/suggested/{run}/signal")
+
+    def has_suggestions() -> bool:
+        """The form waits only briefly for a worker to name its handlers."""
+        tab.goto(f"{LIST}/suggested/{run}/signal")
+        return tab.locator("#names option").count() > 0
+
+    until(has_suggestions, "suggested names")
     for name, kind in [("add", "update"), ("address_changed", "signal"), ("add", "update")]:
         field(tab, "Name").fill(name)
         expect(tab.locator("#kind")).to_have_value(kind)

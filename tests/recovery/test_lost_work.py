@@ -69,9 +69,12 @@ async def namer(client: Client, name: str) -> tuple[WorkflowHandle, str]:
 async def test_a_restore_to_an_earlier_moment(sites: Sites) -> None:
     [east] = await primary_with_standbys(sites)
     old = await Client.connect(east.address)
-    await begin(east, "erased", "signalled")
+    await begin(east, "signalled")
     action = ScheduleActionStartWorkflow("any", id="any", task_queue=QUEUE)
     schedule = await old.create_schedule("nightly", Schedule(action, ScheduleSpec()))
+    # A run that starts while the chosen restore point is being taken counts as new.
+    await await_shipped(east.members[0])
+    await begin(east, "erased")
     moment = (await await_shipped(east.members[0]))["manifest"]
     erase(east, "erased")
     await begin(east, "late")

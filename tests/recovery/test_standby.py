@@ -199,6 +199,8 @@ async def test_promote_fences_the_old_primary(
     await begin(east, *shipped)
     old = await Client.connect(east.address)
     await old.get_workflow_handle("deleted").terminate()
+    # A run that starts while the last restore point is being taken counts as new.
+    await await_listed(west, shipped)
     await begin(east, "last")
     shipped.add("last")
     await await_listed(west, shipped)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 from temporalio.client import (
     Schedule,
     ScheduleActionStartWorkflow,
     ScheduleBackfill,
+    ScheduleDescription,
     ScheduleHandle,
     ScheduleIntervalSpec,
     ScheduleOverlapPolicy,
@@ -25,9 +28,14 @@ from generated.acts import (
 )
 from generated.clients import Clients
 from generated.interpreter import ACTION, Action, action_time
-from generated.sites import QUEUE, await_all
+from generated.sites import QUEUE, WAIT_MAX, await_all
 
 SCHEDULE = "schedule"
+
+
+async def describe(handle: ScheduleHandle) -> ScheduleDescription:
+    """Temporal queries its scheduler for this, which can outlast the SDK's default timeout."""
+    return await handle.describe(rpc_timeout=timedelta(seconds=WAIT_MAX))
 
 
 class ScheduleClient:
@@ -64,7 +72,7 @@ class ScheduleClient:
                 handle = await self._handle()
                 await handle.backfill(ScheduleBackfill(act.start, act.end))
                 # Temporal answers this once its scheduler has seen the backfill.
-                await handle.describe()
+                await describe(handle)
             case DeleteSchedule():
                 await self._delete()
                 self.is_deleted = True
@@ -101,21 +109,21 @@ class ScheduleClient:
     async def _delete(self) -> None:
         """Deletes the paused original too, or the command would report a lost schedule."""
         original = self.clients.old.clients[0].get_schedule_handle(SCHEDULE)
-        if (await original.describe()).schedule.state.paused:
+        if (await describe(original)).schedule.state.paused:
             await (await self._handle()).delete()
         await original.delete()
 
     async def _handle(self) -> ScheduleHandle:
         """No script pauses a schedule, so one that is paused on the old server has moved."""
         handles = [site.clients[0].get_schedule_handle(SCHEDULE) for site in self.clients.sites]
-        return handles[-1] if (await handles[0].describe()).schedule.state.paused else handles[0]
+        return handles[-1] if (await describe(handles[0])).schedule.state.paused else handles[0]
 
     async def _skipped(self) -> int:
-        return (await (await self._handle()).describe()).info.num_actions_skipped_overlap
+        return (await describe(await self._handle())).info.num_actions_skipped_overlap
 
     async def _is_spent(self) -> bool:
         """An undo returns a buffered action as a backfill, and takes it off the remaining ones."""
-        state = (await (await self._handle()).describe()).schedule.state
+        state = (await describe(await self._handle())).schedule.state
         return state.limited_actions and not state.remaining_actions
 
     async def _lacking(self, act: AwaitActions) -> object:
@@ -124,7 +132,7 @@ class ScheduleClient:
         if not act.are_all:
             return None
         if not self.is_deleted:
-            described = await (await self._handle()).describe()
+            described = await describe(await self._handle())
             if remaining := described.schedule.state.remaining_actions:
                 return f"{remaining} remain"
         return [one for site in self.clients.sites for one in await site.open_runs(self.actions)]
