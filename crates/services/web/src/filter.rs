@@ -17,7 +17,7 @@ const WORDS: [&str; 5] = [" IN ", " IS ", " BETWEEN ", " STARTS_WITH ", " NOT "]
 /// Most beginnings of IDs, and most types, in the filter for a part of a name.
 pub(crate) const NAMES_MAX: usize = 30;
 /// The hint in a search box. Its example works for every kind of execution, without custom search attributes.
-pub(crate) const PLACEHOLDER: &str = "ID, type, or a filter such as ExecutionStatus = 'Failed'";
+pub(crate) const PLACEHOLDER: &str = "ID, type, or filter: ExecutionStatus = 'Failed'";
 
 /// Executions of some statuses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
