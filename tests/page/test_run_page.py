@@ -191,7 +191,7 @@ def test_the_example_in_the_search_box_works(shop: Shop, tab: Page) -> None:
     for kind, answer in answers.items():
         tab.goto(f"/ui/default/{kind}")
         box = tab.get_by_role("searchbox")
-        box.fill((box.get_attribute("placeholder") or "").split("such as ")[1])
+        box.fill((box.get_attribute("placeholder") or "").split("filter: ")[1])
         box.press("Enter")
         expect(tab.locator("h1")).to_have_text("Search results")
         expect(tab.locator("td.lead, .note")).to_contain_text([answer])
