@@ -91,6 +91,9 @@ impl Setup {
     /// More copies overlap than a node runs at a time.
     pub(super) fn many_copies(&mut self) -> &mut Self {
         (self.shards, self.workflow_ids) = (12, 50);
+        // A slow mailbox takes 100 messages a second. Eight partitions of two queues send each other that many
+        // requests for polls, so polls would wait behind them.
+        self.partitions.max = self.partitions.max.min(4);
         self.slow_steps()
     }
 
