@@ -28,10 +28,22 @@ FILL_BATCH = 10_000
 BYTES_PER_WORKFLOW, BYTES_FIXED = 10_000, 4 << 30
 # How long the cluster's status may stay the same while a step waits.
 STALL_SECONDS_MAX = 900
-HEADER = (
-    "| Step | Time, s | CPU time, s | Written, MB | Read from disk, MB | Copied, MB "
-    "| Slowest workflow, s | Failed | Peak memory, MiB |\n" + "|---" * 9 + "|"
-)
+COLUMNS = [
+    "Step".ljust(len("Kill and absence")),
+    "Time, s",
+    "CPU time, s",
+    "Written, MB",
+    "Read from disk, MB",
+    "Copied, MB",
+    "Slowest workflow, s",
+    "Failed",
+    "Peak memory, MiB",
+]
+
+
+def table_row(name: str, *figures: str) -> str:
+    cells = [text.rjust(len(title)) for text, title in zip(figures, COLUMNS[1:], strict=True)]
+    return f"| {name.ljust(len(COLUMNS[0]))} | {' | '.join(cells)} |"
 
 
 @dataclass(frozen=True)
@@ -52,13 +64,13 @@ class StepResult:
             str(len(self.errors)),
             f"{self.peak_bytes >> 20:,}",
         ]
-        return f"| {self.name} | {' | '.join(cells)} |"
+        return table_row(self.name, *cells)
 
 
 def pending_change(status: dict[str, Any], nodes: int) -> str:
     """What keeps the cluster from being healthy and balanced; empty if nothing does."""
     if len(status.get("nodes", [])) < nodes:
-        return "waiting for nodes"
+        return "nodes are missing"
     if findings := status["health"]["findings"]:
         return str(findings[0]["summary"])
     if status["moves"]:
@@ -67,7 +79,9 @@ def pending_change(status: dict[str, Any], nodes: int) -> str:
     replicas, leads = ([node[name] for node in status["nodes"]] for name in ("replicas", "leads"))
     has_shares = min(replicas) >= 3 * len(shards) // nodes and min(leads) >= len(shards) // nodes
     is_settled = sum(replicas) == 3 * len(shards) and all(shard["is_settled"] for shard in shards)
-    return "" if has_shares and is_settled else f"the nodes have {replicas} shards and lead {leads}"
+    if has_shares and is_settled:
+        return ""
+    return f"balancing; replicas per node: {replicas}, leaders per node: {leads}"
 
 
 @dataclass
@@ -98,7 +112,7 @@ class Scenario:
                 last, changed_at = pending, time.monotonic()
             if time.monotonic() > changed_at + STALL_SECONDS_MAX:
                 raise RuntimeError(f"{self.step} makes no progress: {pending}")
-            self.show(pending)
+            self.show(f"waiting for the cluster ({pending})")
             await asyncio.sleep(0.5)
 
     async def fill(self) -> None:
@@ -225,7 +239,9 @@ def parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--server", required=True, help="the everspan binary")
     parser.add_argument("--upgrade-from", help="an older release, which runs until after the fill")
-    parser.add_argument("--dir", type=Path, default=Path(), help="a directory on the disk to test")
+    parser.add_argument(
+        "--dir", type=Path, default=Path(), help="a directory on the disk to test (the current one)"
+    )
     parser.add_argument("--split-all", action="store_true", help="split all shards instead of one")
     parser.add_argument("--keep", action="store_true", help="keep the nodes' data")
     parser.add_argument(
@@ -247,15 +263,24 @@ def parser() -> argparse.ArgumentParser:
 
 async def report(options: argparse.Namespace, cluster: LocalCluster) -> bool:
     """Returns true if nothing failed."""
-    print(HEADER, flush=True)
+    print(table_row(*COLUMNS))
+    print(table_row(*("-" * len(title) for title in COLUMNS)), flush=True)
     errors, largest = Counter[str](), 0
     async for result in run(options, cluster):
         print(result.row(), flush=True)
         errors.update(f"{result.name}: {error}" for error in result.errors)
         largest = max(largest, *(path.stat().st_size for path in cluster.databases()))
-    print(f"\nThe largest database had {largest / 1e9:.1f} GB.")
+    print(
+        f"\nThe largest database had {largest / 1e6:,.0f} MB, with {options.workflows:,} workflows "
+        f"and {options.missed_mb:,} MB of payloads."
+    )
     for error, count in errors.items():
         print(f"{error} ({count} times)", file=sys.stderr)
+    passed = (
+        "Passed: no workflow was lost, no call failed, all replicas are equal, "
+        f"and no node exceeded {options.memory_mib:,} MiB."
+    )
+    print(f"Failed. Errors: {errors.total():,}." if errors else passed)
     return not errors
 
 
@@ -264,10 +289,13 @@ def main() -> None:
     first = options.upgrade_from or options.server
     for program in (options.server, first, "go"):
         if not shutil.which(program):
-            parser().error(f"{program} is missing")
+            parser().error(f"{program} is missing, or is not a program")
     needed = options.workflows * BYTES_PER_WORKFLOW + BYTES_FIXED
-    if not options.dir.is_dir() or shutil.disk_usage(options.dir).free < needed:
-        parser().error(f"--dir must be a directory with {needed / 1e9:.0f} GB of free space")
+    if not options.dir.is_dir():
+        parser().error(f"{options.dir} is not a directory")
+    if (free := shutil.disk_usage(options.dir).free) < needed:
+        parser().error(f"{options.dir} has {free >> 20:,} MiB free, and needs {needed >> 20:,}")
+    print("Building the Go worker", file=sys.stderr)
     go_driver.build()
     _withheld = b"\x01" * ((options.withhold_mib or 0) << 20)
     directory = Path(tempfile.mkdtemp(prefix="large-cluster-", dir=options.dir)).resolve()
@@ -279,6 +307,9 @@ def main() -> None:
             sys.exit(0 if asyncio.run(report(options, cluster)) else 1)
     except RuntimeError as error:
         sys.exit(str(error))
+    except KeyboardInterrupt:
+        print("\nInterrupted. The nodes have stopped.", file=sys.stderr)
+        sys.exit(128 + signal.SIGINT)
     finally:
         for node in () if options.keep else (*INITIAL_NODES, 4):
             shutil.rmtree(cluster.data(node), ignore_errors=True)
