@@ -20,7 +20,7 @@ from support.cluster.admin import run
 from support.cluster.log_truncation import times
 from support.cluster.signal_workflow import Talk
 from support.newer_api import Api
-from support.polling import until
+from support.polling import PATIENCE, until
 from support.timing import sized
 
 pytestmark = pytest.mark.everspan
@@ -132,7 +132,9 @@ async def test_lists_and_counts_succeed_while_full_shards_split(tmp_path: pathli
             )
         # Unlike the SDK, this client does not retry.
         api = Api(cluster.nodes[1].address)
-        split = asyncio.create_task(asyncio.to_thread(run, cluster, "split"))
+        # The command returns when all runs have moved, so ten times the runs get ten times as long.
+        patience = sized(PATIENCE, 10 * PATIENCE)
+        split = asyncio.create_task(asyncio.to_thread(cluster.command, "split", patience=patience))
 
         def read() -> None:
             assert api.call("CountWorkflowExecutions", query="WorkflowId != 'x'").count == total
@@ -147,7 +149,8 @@ async def test_lists_and_counts_succeed_while_full_shards_split(tmp_path: pathli
             await asyncio.to_thread(read)
             progress.add(transfers())
             await asyncio.wait([split], timeout=0.5)
-        assert "8 shards have slots" in split.result()
+        done = split.result()
+        assert done.returncode == 0 and "8 shards have slots" in done.stdout, done
         assert len(progress - {0, transfers()}) >= 2, "the reads waited for the end of the split"
 
 
