@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import pathlib
 import re
 from collections.abc import Iterator
@@ -17,7 +18,7 @@ from nodes import Cluster
 from nodes import cluster as make
 from support.cluster.disk_faults import empty
 from support.cluster.log_truncation import FORGETFUL, fill, let_go, times
-from support.cluster.narrow_links import spawn_narrow
+from support.cluster.narrow_links import narrow_proxy, spawn_narrow
 from support.polling import until
 from support.timing import long_case
 
@@ -100,3 +101,38 @@ async def test_a_slow_copy_shows_its_progress_and_outlasts_the_writes(
         await asyncio.to_thread(until, lambda: retained() == [0, 0], status)
         assert times(three, "copying data from another node") <= cluster.shards
         (await asyncio.to_thread(cluster.command, "verify")).check_returncode()
+
+
+async def test_a_node_that_missed_a_few_large_changes_degrades_the_cluster(
+    tmp_path: pathlib.Path,
+) -> None:
+    retaining = FORGETFUL | {"EVERSPAN_CLUSTER_LAG_DISK_BYTES_MAX": str(1 << 30)}
+    with make(tmp_path, environment=retaining) as cluster, contextlib.ExitStack() as proxies:
+        one, two, three = cluster.nodes
+        # Leaders send entries on connections that they open, so the proxy stands before node 3.
+        proxy = await narrow_proxy(cluster.founders[3], 2_000_000)
+        proxies.callback(proxy.close)
+        founders = cluster.founders | {3: f"127.0.0.1:{proxy.sockets[0].getsockname()[1]}"}
+        peers = ",".join(f"{number}={address}" for number, address in founders.items())
+        for node in (one, two):
+            await asyncio.to_thread(node.stop)
+            node.environment = retaining | {"EVERSPAN_CLUSTER_NODES": peers}
+            await asyncio.to_thread(node.start)
+        await fill(one, 50)
+        three.kill9()
+        await asyncio.to_thread(cluster.await_leaders)
+        client = await Client.connect(one.address)
+        # One ID, so that one shard gets all 30 MB.
+        handle = await client.start_workflow("Kept", id="large", task_queue="nobody")
+        for _ in range(60):
+            await handle.signal("data", os.urandom(500_000))
+        three.spawn()
+
+        def status() -> str:
+            return cluster.command("status").stdout
+
+        lag = re.compile(r"degraded.*node 3 is catching up: it lacks about [\d.]+ MB", re.DOTALL)
+        await asyncio.to_thread(until, lambda: lag.search(status()), status)
+        await asyncio.to_thread(until, three.is_ready, three.tail)
+        await asyncio.to_thread(until, lambda: cluster.command("status").returncode == 0, status)
+        assert times(three, "copying data from another node") == 0

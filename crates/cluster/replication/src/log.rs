@@ -78,6 +78,12 @@ impl Log {
         chunk.filter(|chunk| chunk.before.0 < index)
     }
 
+    /// The sizes of the retained chunks with entries after `index`.
+    pub(crate) fn retained_sizes_after(&self, index: u64) -> impl Iterator<Item = u64> {
+        let first = self.retained.partition_point(|chunk| chunk.last.0 <= index);
+        self.retained.range(first..).map(RetainedChunk::bytes)
+    }
+
     /// The oldest entries in memory, up to `index`, that have one term and fit into one message.
     pub(crate) fn next_chunk(&self, index: u64) -> Vec<Entry> {
         let (term, mut bytes) = (self.entries.front().map(|entry| entry.term), 0);

@@ -13,7 +13,7 @@
 //! members outside the log, and only on the remaining voters. All other replicas learn of it from the change that adds
 //! them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use everspan_base::incarnation::node_of;
 use protobuf::Message as _;
@@ -34,6 +34,8 @@ use crate::{
 /// Number of entries that a replica may lag behind and still count as up to date, because new entries arrive
 /// all the time.
 pub(crate) const CLOSE: u64 = 256;
+/// The same in bytes, since a few entries can be large. Only those that no longer fit into memory count.
+pub(crate) const CLOSE_RETAINED_BYTES: u64 = 4 << 20;
 
 /// The wanted members of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -124,6 +126,8 @@ pub struct GroupStatus {
     pub is_settled: bool,
     /// Reachable nodes with all entries but the latest. Only a leader knows.
     pub caught_up: BTreeSet<u64>,
+    /// The bytes of log entries that nodes lack, if megabytes of them no longer fit into memory. Only a leader knows.
+    pub missing_bytes: BTreeMap<u64, u64>,
     /// True if rows of the replica are damaged; see [`crate::RaftNode::set_damaged`].
     pub is_damaged: bool,
     /// True while the replica copies rows or waits to, because the log no longer has the entries that it lacks.

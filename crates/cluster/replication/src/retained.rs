@@ -72,6 +72,10 @@ impl RetainedChunk {
         Ok(Message::parse_from_carllerche_bytes(&Bytes::from(bytes))?.entries.into_vec())
     }
 
+    pub(crate) fn bytes(&self) -> u64 {
+        self.length as u64
+    }
+
     /// Older files have lower numbers.
     pub(crate) fn file_number(&self) -> u64 {
         self.file.number

@@ -28,6 +28,8 @@ struct Cluster {
     groups: u64,
     /// The node that is cut off, or 0.
     absent: u64,
+    /// The node that gets all messages except those with entries, or 0.
+    starved: u64,
     /// So many of the next messages with entries get lost.
     losses: usize,
     seq: u64,
@@ -45,7 +47,7 @@ impl Cluster {
                 .for_each(|group| log.add_replica(group, RowsAt::default(), &[1, 2, 3]).unwrap());
             Member { log, data: BTreeMap::new(), copies: BTreeMap::new(), received_bytes: 0, disk }
         });
-        let mut cluster = Self { nodes, groups, absent: 0, losses: 0, seq: 0 };
+        let mut cluster = Self { nodes, groups, absent: 0, starved: 0, losses: 0, seq: 0 };
         cluster.tick(15);
         cluster.absent = 3;
         cluster
@@ -81,6 +83,9 @@ impl Cluster {
         let (count, absent) = (messages.len(), self.absent);
         let arrives = |to: u64| from != absent && to != absent;
         for (group, message) in messages.into_iter().filter(|(_, message)| arrives(message.to)) {
+            if message.to == self.starved && !message.entries.is_empty() {
+                continue;
+            }
             if self.losses > 0 && !message.entries.is_empty() {
                 self.losses -= 1;
                 continue;
@@ -147,6 +152,30 @@ fn catching_up_costs_what_was_missed_even_if_messages_get_lost() {
         cluster.assert_caught_up();
         let missed = 6 * 50 * ENTRY_BYTES;
         assert!((missed..missed * 11 / 10).contains(&cluster.nodes[2].received_bytes));
+    }
+}
+
+#[test]
+fn a_node_that_lacks_a_few_large_entries_has_not_caught_up() {
+    for (entries, is_far_behind) in [(3, false), (10, true)] {
+        let mut cluster = Cluster::new(1, AMPLE);
+        cluster.reconnect();
+        // Node 3 answers, but gets no entries.
+        cluster.starved = 3;
+        for seq in 1..=entries {
+            cluster.nodes[0].log.propose(1, seq, vec![7; 1 << 20].into()).unwrap();
+            cluster.tick(1);
+        }
+        let leader = cluster.nodes[0].log.statuses().remove(0);
+        let missing_mib: Vec<_> = leader.missing_bytes.iter().map(|(n, b)| (*n, b >> 20)).collect();
+        assert_eq!(missing_mib, Vec::from_iter(is_far_behind.then_some((3, entries))));
+        assert_eq!(leader.caught_up.contains(&3), !is_far_behind);
+
+        cluster.starved = 0;
+        cluster.tick(60);
+        cluster.assert_caught_up();
+        let leader = cluster.nodes[0].log.statuses().remove(0);
+        assert!(leader.caught_up.contains(&3) && leader.missing_bytes.is_empty());
     }
 }
 

@@ -159,11 +159,12 @@ impl HealthFacts {
                     && own.committed > 0
                     && own.committed + lag_max >= leader.committed
             };
-            // The log is trimmed by bytes, so a replica may need a copy although it lacks few entries.
+            // Entries can be large, so a replica that lacks few may still need a copy, or much of the retained log.
             let copies = |own: &ReplicaStatus| own.shard == shard && own.details.is_copying;
             let counts = |node: &&u64| {
                 leader.voters.contains(node)
                     && !self.replicas_of(**node).iter().any(copies)
+                    && !leader.details.missing_bytes.contains_key(node)
                     && (leader.caught_up.contains(node)
                         || self.replicas_of(**node).iter().any(follows))
             };

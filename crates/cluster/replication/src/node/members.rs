@@ -9,7 +9,10 @@ use super::RaftNode;
 use crate::{
     error::{Error, Result},
     group::{FLOOR, RaftGroup, put_removed, read_index, trace},
-    members::{CLOSE, GroupStatus, MemberStep, Members, Trace, Votes, apply, next_step, propose},
+    members::{
+        CLOSE, CLOSE_RETAINED_BYTES, GroupStatus, MemberStep, Members, Trace, Votes, apply,
+        next_step, propose,
+    },
     witness::Witness,
 };
 
@@ -48,6 +51,14 @@ fn is_caught_up(group: &RaftGroup, node: u64) -> bool {
     (progress.recent_active || group.answered.contains_key(&node))
         && progress.matched + CLOSE >= raft.raft_log.committed
         && progress.matched >= group.raw.store().conf_index()
+        && missing_bytes(group, node).is_none()
+}
+
+/// The bytes of entries that a node lacks, if they are too many for it to count as up to date.
+fn missing_bytes(group: &RaftGroup, node: u64) -> Option<u64> {
+    let (log, matched) = (group.raw.store(), group.raw.raft.prs().get(node)?.matched);
+    let retained: u64 = log.retained_sizes_after(matched).sum();
+    (retained > CLOSE_RETAINED_BYTES).then(|| retained + log.bytes() as u64)
 }
 
 /// Like [`apply`], but idempotent. A change that does not decode breaks the group.
@@ -110,6 +121,10 @@ impl<F: FileSystem> RaftNode<F> {
                 caught_up: all()
                     .filter(|id| does_lead && is_caught_up(group, *id))
                     .filter_map(node)
+                    .collect(),
+                missing_bytes: all()
+                    .filter(|_| does_lead)
+                    .filter_map(|id| node(id).zip(missing_bytes(group, id)))
                     .collect(),
                 is_damaged: group.is_damaged,
                 is_copying: group.behind.is_some() || group.deferred_offer.is_some(),

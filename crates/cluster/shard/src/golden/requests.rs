@@ -88,6 +88,7 @@ fn golden_shard_requests() {
             copied_bytes: 2,
             copied_bytes_per_second: 3,
             stored_bytes: 4,
+            missing_bytes: [(5, 6)].into(),
         })])
         .and(
             [

@@ -63,7 +63,7 @@ pub struct ReplicaStatus {
 }
 
 /// The part of a [`ReplicaStatus`] that can grow. Give a new field the next tag.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct ReplicaDetails {
     /// The replica copies its shard from another node, or waits for its turn to.
     #[prost(bool, tag = "1")]
@@ -78,6 +78,9 @@ pub struct ReplicaDetails {
     /// lagging replica.
     #[prost(uint64, tag = "4")]
     pub stored_bytes: u64,
+    /// The bytes of log entries that replicas lack, by node, if they are far behind; only a leader knows.
+    #[prost(btree_map = "uint64, uint64", tag = "5")]
+    pub missing_bytes: BTreeMap<u64, u64>,
 }
 
 impl ReplicaStatus {
@@ -94,7 +97,11 @@ impl ReplicaStatus {
             can_write,
             is_damaged: s.is_damaged,
             slots: None,
-            details: ReplicaDetails { is_copying: s.is_copying, ..ReplicaDetails::default() },
+            details: ReplicaDetails {
+                is_copying: s.is_copying,
+                missing_bytes: s.missing_bytes,
+                ..ReplicaDetails::default()
+            },
         })
     }
 

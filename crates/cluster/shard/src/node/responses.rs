@@ -86,7 +86,7 @@ impl Shards {
             }
             NodeRequest::DetailedStatuses {} => {
                 let statuses = self.local_statuses().await.into_iter().map(|status| {
-                    let details = everspan_types::wire::Tagged(status.details);
+                    let details = everspan_types::wire::Tagged(status.details.clone());
                     (status, details)
                 });
                 respond::<to::DetailedStatuses>(Ok(statuses.collect()))

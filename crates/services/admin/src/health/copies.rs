@@ -21,6 +21,11 @@ pub(super) fn describe_lag(node: u64, replicas: &BTreeMap<u64, Vec<ReplicaStatus
         return format!("node {node} is copying {copying} of its {} shards{progress}", own.len());
     }
     let leaders = leaders(replicas);
+    let missing =
+        leaders.values().filter_map(|(_, leader)| leader.details.missing_bytes.get(&node));
+    if let bytes @ 1.. = missing.sum::<u64>() {
+        return format!("node {node} is catching up: it lacks about {} of changes", size(bytes));
+    }
     let lag = |own: &ReplicaStatus| leaders.get(&own.shard)?.1.committed.checked_sub(own.committed);
     match own.iter().filter_map(lag).sum::<u64>() {
         ..=1 => format!("node {node} responds, but its replicas lag"),

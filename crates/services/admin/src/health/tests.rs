@@ -81,6 +81,17 @@ fn a_small_lag_is_healthy_unless_it_may_need_a_copy() {
 }
 
 #[test]
+fn a_replica_that_lacks_a_few_large_entries_degrades_the_cluster() {
+    let lagging = cluster(3).with(2, |r| r.committed -= 50);
+    let lagging = lagging.with(1, |r| r.details.missing_bytes = [(2, 100_000_000)].into());
+    assert_eq!(lagging.summary(), "degraded replica_lags:2");
+    assert_eq!(
+        lagging.assess().findings[0].summary,
+        "node 2 is catching up: it lacks about 100.0 MB of changes"
+    );
+}
+
+#[test]
 fn a_sleeping_leader_without_a_majority_serves_nothing() {
     let alone = cluster(3).without(2).without(3);
     assert_eq!(alone.summary(), "unavailable no_majority:0");
