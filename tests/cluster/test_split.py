@@ -17,6 +17,7 @@ from nodes import Cluster
 from nodes import cluster as make
 from starts import Load
 from support.cluster.admin import run
+from support.cluster.failing_syncs import preloaded
 from support.cluster.log_truncation import times
 from support.cluster.signal_workflow import Talk
 from support.newer_api import Api
@@ -121,8 +122,10 @@ async def test_workflows_talk_while_slots_go_back_and_forth(tmp_path: pathlib.Pa
 
 
 async def test_lists_and_counts_succeed_while_full_shards_split(tmp_path: pathlib.Path) -> None:
-    with make(tmp_path) as cluster:
-        client, total = await Client.connect(cluster.nodes[0].address), sized(2_000, 20_000)
+    # Slow syncs make the smaller split last for many reads, however fast the machine is.
+    slow = tmp_path / "slow"
+    with make(tmp_path, environment=sized(preloaded(tmp_path, "SLOW_SYNCS", slow), {})) as cluster:
+        client, total = await Client.connect(cluster.nodes[0].address), sized(4_000, 20_000)
         for first in range(0, total, 100):
             await asyncio.gather(
                 *(
@@ -132,7 +135,8 @@ async def test_lists_and_counts_succeed_while_full_shards_split(tmp_path: pathli
             )
         # Unlike the SDK, this client does not retry.
         api = Api(cluster.nodes[1].address)
-        # The command returns when all runs have moved, so ten times the runs get ten times as long.
+        slow.touch()
+        # The command returns when all runs have moved, so the larger split gets more time.
         patience = sized(PATIENCE, 10 * PATIENCE)
         split = asyncio.create_task(asyncio.to_thread(cluster.command, "split", patience=patience))
 
@@ -148,10 +152,12 @@ async def test_lists_and_counts_succeed_while_full_shards_split(tmp_path: pathli
         while not split.done():
             await asyncio.to_thread(read)
             progress.add(transfers())
-            await asyncio.wait([split], timeout=0.5)
+            await asyncio.wait([split], timeout=0.1)
         done = split.result()
         assert done.returncode == 0 and "8 shards have slots" in done.stdout, done
-        assert len(progress - {0, transfers()}) >= 2, "the reads waited for the end of the split"
+        # Near the end, few shards still move slots, and a read succeeds even without a pause.
+        early = progress & set(range(1, transfers() * 3 // 4))
+        assert len(early) >= 3, f"the reads waited for the end of the split: {sorted(progress)}"
 
 
 async def test_what_cannot_split_is_refused(tmp_path: pathlib.Path) -> None:
