@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import pathlib
 import re
 import struct
@@ -22,7 +23,12 @@ def release(directory: pathlib.Path, words: str) -> subprocess.CompletedProcess[
     if not xtask.exists():
         pytest.skip("xtask is not built")
     command = [xtask, "release", "--out", "out", *words.split()]
-    return subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=280)
+    # As under cargo, the compiler's LLVM programs need to find its libraries.
+    sysroot = subprocess.check_output(["rustc", "--print", "sysroot"], text=True).strip()
+    environment = {"LD_LIBRARY_PATH": f"{sysroot}/lib"} | dict(os.environ)
+    return subprocess.run(
+        command, cwd=directory, env=environment, capture_output=True, text=True, timeout=280
+    )
 
 
 @pytest.fixture
