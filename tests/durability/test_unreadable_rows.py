@@ -54,6 +54,17 @@ def flip(db: sqlite3.Connection, prefix: bytes, column: str = "v", skip: int = 0
     db.execute(f"UPDATE rows SET {column} = ? WHERE k = ?", [old[:-1] + bytes([old[-1] ^ 1]), key])
 
 
+async def await_set_aside(server: harness.Process, messages: int = 1) -> None:
+    """Waits until the shard has committed that these many messages are set aside."""
+    until(
+        lambda: server.log.read_text().count("shards is postponed") >= messages,
+        "too few messages are set aside",
+    )
+    # The log line comes before the commit. Only a later write waits for that; a read does not.
+    client = await Client.connect(server.address)
+    await client.start_workflow("Idle", id=str(uuid.uuid4()), task_queue="idle")
+
+
 async def damaged_parent(server: harness.Process, name: str) -> bytes:
     """Ends the child of a parent with an unreadable row, and returns the row's prefix."""
     client = await Client.connect(server.address)
@@ -100,7 +111,7 @@ async def test_an_unreadable_gate_keeps_no_place_of_another(own: harness.Process
             [head] = db.execute(first, [SHARD + b"g\x01"]).fetchone()
             flip(db, head)
         await client.get_workflow_handle("damaged").terminate()
-        until(lambda: "shards is postponed" in own.log.read_text(), "the release is not set aside")
+        await await_set_aside(own)
         await begin("healthy")
         with stopped(own) as db:
             flip(db, head)
@@ -139,7 +150,7 @@ async def test_an_unreadable_message_is_asked_for_again(
         # A damaged key puts its neighbours in doubt. This task's row shields those of the runs.
         client = await Client.connect(own.address)
         await client.start_workflow("Idle", id="idle", task_queue="idle")
-        until(lambda: "shards is postponed" in own.log.read_text(), "the report is not set aside")
+        await await_set_aside(own)
         with stopped(own) as db:
             flip(db, prefix)
             damage(db)
@@ -189,8 +200,7 @@ async def test_a_lost_close_policy_is_repeated(
         with stopped(own) as db:
             flip(db, prefix)
         await parent.terminate()
-        until(lambda: "shards is postponed" in own.log.read_text(), "the policy is not set aside")
-        await parent.describe()
+        await await_set_aside(own)
         with stopped(own) as db:
             flip(db, prefix)
             set_aside(db)
@@ -228,9 +238,7 @@ async def test_a_child_outlives_the_loss_of_its_adoption(own: harness.Process) -
             flip_runs(db, *children)
         latest = await reset()
         await ended.terminate()
-        until(lambda: own.log.read_text().count("shards is postponed") == 2, "nothing is set aside")
-        # The log's line comes before the commit, and a read after it.
-        await ended.describe()
+        await await_set_aside(own, 2)
         with stopped(own) as db:
             flip_runs(db, latest, *children)
             # The adoption and both policies.
