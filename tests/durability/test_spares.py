@@ -178,22 +178,24 @@ async def test_damage_while_the_node_runs(tmp_path: pathlib.Path) -> None:
     server, file = node(tmp_path)
     repair_receivers = await hold_messages(server, file)
     server.environment["EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS"] = "50"
-
-    looks = itertools.count()
+    wal = file.with_name("rows.db-wal")
 
     async def is_restored() -> bool:
-        # Readers use their cached pages until the next write. That write may also renew the damaged
-        # page from the writer's cache, so the damage is repeated far more often.
-        if next(looks) % 50 == 0:
-            await client.start_workflow(Ward.run, id=str(uuid.uuid4()), task_queue="idle")
+        # Readers use their cached pages until the next write, which also renews the damaged page
+        # from the writer's cache. No restore runs right after it, so no restored row is damaged.
+        name = str(uuid.uuid4())
+        await client.start_workflow(Ward.run, id=name, task_queue="idle")
+        until(lambda: name.encode() in wal.read_bytes() + file.read_bytes(), "no checkpoint")
+        if RESTORED in server.log.read_text():
+            return True
         # This also hits the sender's history.
         overwrite(file, b"farewell", 0, PAGE)
-        overwrite(file.with_name("rows.db-wal"), b"farewell", WAL_HEADER + FRAME, FRAME + PAGE)
-        return RESTORED in server.log.read_text()
+        overwrite(wal, b"farewell", WAL_HEADER + FRAME, FRAME + PAGE)
+        return False
 
     with server:
         client = await Client.connect(server.address)
-        await eventually(is_restored, "no spare is used", timeout=120, every=0.02)
+        await eventually(is_restored, "no spare is used", timeout=120, every=1)
     repair_receivers()
     with server:
         await assert_delivered_once(server)
