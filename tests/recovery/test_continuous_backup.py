@@ -26,7 +26,7 @@ from archives import Clock
 from nodes import cluster as make
 from support import stores
 from support.harness import run_everspan
-from support.polling import until
+from support.polling import eventually, until
 
 pytestmark = [pytest.mark.everspan, pytest.mark.overlap]
 
@@ -301,9 +301,12 @@ async def test_nodes_with_directories_of_their_own_make_no_moment(tmp_path: path
         await asyncio.to_thread(cluster.start)
         async with Chain().growing(cluster.nodes[0]):
             seen = await await_status(cluster.nodes[0], "behind")
-        assert "all nodes need the same storage" in seen["detail"]
-        ages = [metric(node, "age_seconds") for node in cluster.nodes]
-        assert min(ages) > INTERVAL
+            assert "all nodes need the same storage" in seen["detail"]
+            # The status can come within the first interval. A restore point would reset the age.
+            await eventually(
+                lambda: min(metric(node, "age_seconds") for node in cluster.nodes) > 5 * INTERVAL,
+                "the age of the backup does not grow",
+            )
     finally:
         cluster.stop()
 
