@@ -55,10 +55,10 @@ def flip(db: sqlite3.Connection, prefix: bytes, column: str = "v", skip: int = 0
 
 
 async def await_set_aside(server: harness.Process, messages: int = 1) -> None:
-    """Waits until the shard has committed that these many messages are set aside."""
+    """Waits until exactly this many messages are set aside, and that change is committed."""
     until(
-        lambda: server.log.read_text().count("shards is postponed") >= messages,
-        "too few messages are set aside",
+        lambda: server.log.read_text().count("shards is postponed") == messages,
+        server.tail,
     )
     # The log line comes before the commit. Only a later write waits for that; a read does not.
     client = await Client.connect(server.address)
