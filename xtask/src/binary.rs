@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_linux_binary_needs_its_newest_version_of_glibc() {
+    fn linux_binary_requires_newest_glibc_version_in_its_symbols() {
         let read = |names: &[u8]| elf(&[b"\x7fELF", &[0; 14][..], b"\xb7\0", names].concat());
         let arm = Platform::parse("linux-aarch64").unwrap();
         assert_eq!(read(b"\0GLIBC_2.9\0GLIBC_2.34\0GLIBC_2.3.4\0"), Some((arm, (2, 34))));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mac_binary_names_its_oldest_system() {
+    fn minimum_macos_version_is_read_from_mach_o_load_commands() {
         let header = [0xfeed_facf_u32, 0x0100_0007, 0, 2, 2, 0, 0, 0, 0x19, 8];
         let intel = Platform::parse("macos-x86_64").unwrap();
         for (command, version) in

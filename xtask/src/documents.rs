@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_package_has_every_page_that_its_documents_name() {
+    fn packaged_documents_have_no_dead_links_and_index_lists_every_page() {
         let documents = without_dead_links(crate::package::documents().unwrap());
         let paths: Vec<String> = documents.iter().map(|document| document.path.clone()).collect();
         for document in documents.iter().filter(|document| document.path.ends_with(".md")) {

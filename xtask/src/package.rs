@@ -220,7 +220,7 @@ pub(crate) fn sha256(file: &Path) -> Result<String> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_package_that_cargo_installs_is_the_server() {
+    fn cargo_install_manifest_matches_workspace_and_server_manifests() {
         let [package, workspace, server] =
             ["deploy/cargo/Cargo.toml", "Cargo.toml", "crates/server/Cargo.toml"]
                 .map(|path| super::read(path).unwrap());

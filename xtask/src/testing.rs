@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_choose_the_suite() {
+    fn flags_select_suite_and_languages_or_are_rejected() {
         for (words, wanted) in [
             ("", Some((Suite::Quick, true, true))),
             ("--no-sdk", Some((Suite::Quick, true, false))),

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_linux_host_trains_and_only_its_own_platform() {
+    fn pgo_training_requires_linux_host_of_the_target_platform() {
         for (platform, host) in
             Platform::ALL.into_iter().flat_map(|p| Platform::ALL.map(|h| (p, h)))
         {

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_are_those_that_pip_accepts() {
+    fn wheel_platform_tags_are_those_that_pip_accepts() {
         let tag = |name, version| platform_tag(Platform::parse(name).unwrap(), version);
         assert_eq!(tag("linux-aarch64", (2, 17)), "manylinux_2_17_aarch64");
         assert_eq!(tag("macos-aarch64", (11, 0)), "macosx_11_0_arm64");

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reserve_counts_on_top_of_what_tests_write() {
+    fn required_disk_space_is_test_output_plus_reserve() {
         let twelve_of_hundred = "Filesystem\n/dev/a disk 104857600 92274688 12582912 88% /\n";
         assert_eq!(missing_gib(twelve_of_hundred, 5, 0), Some(0));
         assert_eq!(missing_gib(twelve_of_hundred, 5, 10), Some(3));

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repetition_only_labels_a_failure() {
+    fn rerun_labels_failure_as_flaky_or_broken_and_run_still_fails() {
         for (second, line) in [
             (outcomes("b", ""), "FAILED b (flaky"),
             (outcomes("", "b"), "FAILED b (broken"),
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_fails_the_run_without_a_failed_test() {
+    fn crashed_command_fails_the_run_even_if_no_test_failed() {
         let crashed = Outcomes { error: Some("signal: 9".into()), ..outcomes("a", "") };
         let (has_passed, summary) = verdict(crashed);
         assert!(!has_passed && summary.contains("FAILED signal: 9"), "{summary}");
