@@ -29,7 +29,7 @@ fn spec(hexadecimal: &str) -> ScheduleSpec {
     ScheduleSpec::decode(bytes.as_slice()).unwrap()
 }
 
-/// The answer of a spec to a question, in the format of `temporal.txt`.
+/// The next time of a spec after `after`, in the format of `temporal.txt`.
 fn spec_answer(spec: &Spec, after: i64) -> String {
     let start = Time::from_millis(u64::try_from(after).unwrap() * 1000);
     match spec.next(SEED, start) {
@@ -50,7 +50,7 @@ fn cron_answer(cron: &Cron, scheduled: u64, now: u64) -> String {
     }
 }
 
-enum Question {
+enum Subject {
     Nothing,
     Spec(ScheduleSpec),
     Compiled(Box<Spec>),
@@ -60,17 +60,17 @@ enum Question {
 #[test]
 fn as_the_temporal_server() {
     let (mut refused, mut compared, mut wrong) = (0, 0, Vec::new());
-    let mut question = Question::Nothing;
+    let mut subject = Subject::Nothing;
     for line in include_str!("temporal.txt").lines().filter(|line| !line.starts_with('#')) {
         if let Some(bytes) = line.strip_prefix('=') {
-            question = Question::Spec(spec(bytes));
+            subject = Subject::Spec(spec(bytes));
             continue;
         }
         if let Some(cron) = line.strip_prefix('?') {
-            question = Question::Cron(Cron::parse(cron).unwrap());
+            subject = Subject::Cron(Cron::parse(cron).unwrap());
             continue;
         }
-        if let (Some(words), Question::Spec(spec)) = (line.strip_prefix('!'), &question) {
+        if let (Some(words), Subject::Spec(spec)) = (line.strip_prefix('!'), &subject) {
             let message = Spec::compile(spec).map(drop).map_err(|e| e.to_string());
             if message != Err(words.to_owned()) {
                 wrong.push(format!("{spec:?}: {message:?}, not {words:?}"));
@@ -78,7 +78,7 @@ fn as_the_temporal_server() {
             refused += 1;
             continue;
         }
-        if let (Some(bytes), Question::Spec(given)) = (line.strip_prefix('~'), &question) {
+        if let (Some(bytes), Subject::Spec(given)) = (line.strip_prefix('~'), &subject) {
             match Spec::compile(given) {
                 Ok(compiled) => {
                     let mut canonical = compiled.canonical().clone();
@@ -87,26 +87,26 @@ fn as_the_temporal_server() {
                     if canonical != expected {
                         wrong.push(format!("{canonical:?}, not {expected:?}"));
                     }
-                    question = Question::Compiled(Box::new(compiled));
+                    subject = Subject::Compiled(Box::new(compiled));
                 }
                 Err(error) => {
                     wrong.push(format!("{given:?}: {error}"));
-                    question = Question::Nothing;
+                    subject = Subject::Nothing;
                 }
             }
             continue;
         }
         let words: Vec<&str> = line.split(' ').collect();
-        let answer = match &question {
-            Question::Compiled(spec) => spec_answer(spec, number(words[0])),
-            Question::Cron(cron) => cron_answer(cron, number(words[0]), number(words[1])),
+        let answer = match &subject {
+            Subject::Compiled(spec) => spec_answer(spec, number(words[0])),
+            Subject::Cron(cron) => cron_answer(cron, number(words[0]), number(words[1])),
             _ => continue,
         };
         compared += 1;
         if answer != line && !ONLY_THE_SECOND.contains(&line) {
-            let what = match &question {
-                Question::Compiled(spec) => format!("{:?}", spec.canonical()),
-                Question::Cron(cron) => format!("{cron:?}"),
+            let what = match &subject {
+                Subject::Compiled(spec) => format!("{:?}", spec.canonical()),
+                Subject::Cron(cron) => format!("{cron:?}"),
                 _ => continue,
             };
             wrong.push(format!("{answer}, not {line}: {what}"));

@@ -305,8 +305,8 @@ pub enum Body {
     LenderSearch(LenderSearch),
     /// A newer run replaces the receiver, unless the receiver has begun. Sent since [`everspan_types::wire::DEBOUNCE`].
     Replace { gate: GateId, successor: DebounceCandidate },
-    /// A [`Body::Grant`] that also reserves a start of the limit's rate, so the gate expects [`GateCall::Started`]. Sent
-    /// since [`everspan_types::wire::RATE_LIMITS`].
+    /// A [`Body::Grant`] that also reserves a start of the limit's rate, so the gate expects [`GateCall::Started`].
+    /// Sent since [`everspan_types::wire::RATE_LIMITS`].
     RatedGrant { gate: GateId, number: u64 },
 }
 
@@ -598,8 +598,8 @@ impl Message {
                 answer.sender.workflow_id.clone_from(parent_workflow_id);
                 Some(Message { run_id: None, ..answer })
             }
-            Body::LenderSearch(LenderSearch::Question(ref question)) => {
-                let chains = [question.lenders.as_slice(), &question.remembered].concat();
+            Body::LenderSearch(LenderSearch::Question(ref request)) => {
+                let chains = [request.lenders.as_slice(), &request.remembered].concat();
                 Some(self.answer(Body::LenderSearch(LenderSearch::Answer(chains))))
             }
             Body::Grant { ref gate, number }

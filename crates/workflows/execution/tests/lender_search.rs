@@ -33,14 +33,14 @@ fn run(number: u128, parent: Option<u128>, workflow_type: &str) -> State {
     state
 }
 
-fn question() -> Message {
+fn lender_request() -> Message {
     let scope = ConcurrencyScope::Workflows { workflow_type: "limited".into() };
     run(0, Some(1), "limited").ask_for_lenders(&gate(), &scope).unwrap()
 }
 
 /// The number of runs that were asked, and the answer.
 fn search(ancestor: impl Fn(u128) -> State) -> (usize, Vec<u64>) {
-    let mut message = question();
+    let mut message = lender_request();
     for hops in 0..10_000 {
         if let Body::LenderSearch(LenderSearch::Answer(chains)) = message.body {
             assert_eq!(message.run_id, Some(id(0)));
@@ -83,9 +83,9 @@ fn a_search_ends_in_a_circle_of_parents() {
 fn golden_lender_search() {
     let mut parent = run(1, Some(2), "limited");
     *parent.ancestry = vec![4, 3];
-    let passed = parent.pass_lender_request(question()).unwrap();
+    let passed = parent.pass_lender_request(lender_request()).unwrap();
     let body = Body::LenderSearch(LenderSearch::Due { gate: gate(), cohort: 7 });
-    let messages = vec![Message { body, ..question() }, passed.not_found().unwrap(), passed];
+    let messages = vec![Message { body, ..lender_request() }, passed.not_found().unwrap(), passed];
     let rows: Vec<_> = messages.iter().map(|message| (Vec::new(), message.to_bytes())).collect();
     let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "lender-search");
     RecordKind { manifest_dir, name, version: 1 }.check(&messages, &rows, |rows| {

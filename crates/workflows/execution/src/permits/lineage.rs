@@ -45,7 +45,7 @@ impl State {
         all.take(ANCESTORS_MAX - 1).collect()
     }
 
-    /// A child's questions for its ancestors. A run forgets them when it closes, and only a parent
+    /// A child's requests for its ancestors. A run forgets them when it closes, and only a parent
     /// that still waits for it tells it of a later limit.
     #[must_use]
     pub fn lineage_requests(&self) -> Vec<Message> {
@@ -53,7 +53,7 @@ impl State {
         let Some(parent) = self.parent_in_namespace().filter(|_| self.is_running()) else {
             return Vec::new();
         };
-        let question = |workflow_id: &str, run_id: RunId, known: &[u64]| Message {
+        let request = |workflow_id: &str, run_id: RunId, known: &[u64]| Message {
             namespace: info.namespace,
             workflow_id: workflow_id.to_owned(),
             run_id: Some(run_id),
@@ -71,13 +71,13 @@ impl State {
             .as_ref()
             .filter(|root| root.workflow_id != parent.workflow_id || !self.ancestry.is_empty());
         let to_root = root.and_then(|root| {
-            Some(question(&root.workflow_id, RunId(root.run_id.parse().ok()?), &self.ancestry))
+            Some(request(&root.workflow_id, RunId(root.run_id.parse().ok()?), &self.ancestry))
         });
-        [question(&parent.workflow_id, parent.run_id, &[])].into_iter().chain(to_root).collect()
+        [request(&parent.workflow_id, parent.run_id, &[])].into_iter().chain(to_root).collect()
     }
 
-    /// Questions on behalf of the children, if they can find some ancestors only through this run, since it has no
-    /// ancestry. `known` are those of its ancestors that need no question.
+    /// Requests on behalf of the children, if they can find some ancestors only through this run, since it has no
+    /// ancestry. `known` are those of its ancestors that need no request.
     #[must_use]
     pub fn requests_for_children(&self, known: &[u64]) -> Vec<Message> {
         let info = &self.info;
@@ -92,7 +92,7 @@ impl State {
             .children
             .iter()
             .filter(|(id, child)| !self.is_foreign(**id) && !child.run_id.is_empty());
-        let questions = children.map(|(_, child)| Message {
+        let requests = children.map(|(_, child)| Message {
             namespace: info.namespace,
             workflow_id: parent.workflow_id.clone(),
             run_id: Some(parent.run_id),
@@ -104,15 +104,15 @@ impl State {
                 asked: parent.run_id,
             },
         });
-        questions.collect()
+        requests.collect()
     }
 
-    /// Adds this run to a [`Body::TraceLineage`]. Returns the question to its parent, or else the answer.
+    /// Adds this run to a [`Body::TraceLineage`]. Returns the request to its parent, or else the answer.
     #[must_use]
-    pub fn trace_lineage(&self, mut question: Message) -> Option<Message> {
-        let Body::TraceLineage { ancestors, asked, .. } = &mut question.body else { return None };
-        if question.run_id.is_none() && !self.may_follow(*asked) {
-            return question.not_found();
+    pub fn trace_lineage(&self, mut request: Message) -> Option<Message> {
+        let Body::TraceLineage { ancestors, asked, .. } = &mut request.body else { return None };
+        if request.run_id.is_none() && !self.may_follow(*asked) {
+            return request.not_found();
         }
         // Adoptions after resets can make a circle of parents.
         let is_new = !ancestors.contains(&self.chain());
@@ -124,10 +124,10 @@ impl State {
                 Some(Message {
                     workflow_id: next.workflow_id.clone(),
                     run_id: Some(next.run_id),
-                    ..question
+                    ..request
                 })
             }
-            None => question.not_found(),
+            None => request.not_found(),
         }
     }
 

@@ -34,11 +34,11 @@ impl State {
             && self.awaited_permit(WORKFLOW).is_some_and(|permit| permit.gate == *gate)
     }
 
-    /// The question to the parent that begins a search.
+    /// The request to the parent that begins a search.
     #[must_use]
     pub fn ask_for_lenders(&self, gate: &GateId, scope: &ConcurrencyScope) -> Option<Message> {
         let parent = self.parent_in_namespace()?;
-        let question = LenderRequest {
+        let request = LenderRequest {
             gate: gate.clone(),
             scope: scope.clone(),
             asked: parent.run_id,
@@ -53,47 +53,47 @@ impl State {
             workflow_id: parent.workflow_id.clone(),
             run_id: Some(parent.run_id),
             sender: self.at_event(0),
-            body: Body::LenderSearch(LenderSearch::Question(Box::new(question))),
+            body: Body::LenderSearch(LenderSearch::Question(Box::new(request))),
         })
     }
 
-    /// Adds this run to a [`LenderRequest`]. Returns the question to the next run, or else the answer.
+    /// Adds this run to a [`LenderRequest`]. Returns the request to the next run, or else the answer.
     #[must_use]
     pub fn pass_lender_request(&self, mut message: Message) -> Option<Message> {
-        let Body::LenderSearch(LenderSearch::Question(question)) = &mut message.body else {
+        let Body::LenderSearch(LenderSearch::Question(request)) = &mut message.body else {
             return None;
         };
-        let is_stranger = message.run_id.is_none() && !self.may_follow(question.asked);
-        if is_stranger || question.landmark == self.info.run_id {
+        let is_stranger = message.run_id.is_none() && !self.may_follow(request.asked);
+        if is_stranger || request.landmark == self.info.run_id {
             return message.not_found();
         }
-        question.hops += 1;
-        if question.hops.is_power_of_two() {
-            question.landmark = self.info.run_id;
+        request.hops += 1;
+        if request.hops.is_power_of_two() {
+            request.landmark = self.info.run_id;
         }
-        let Some((workflow_id, run_id)) = self.add_to(question) else { return message.not_found() };
-        question.asked = run_id;
+        let Some((workflow_id, run_id)) = self.add_to(request) else { return message.not_found() };
+        request.asked = run_id;
         Some(Message { workflow_id: workflow_id.to_owned(), run_id: Some(run_id), ..message })
     }
 
     /// Returns the run to ask next.
-    fn add_to(&self, question: &mut LenderRequest) -> Option<(&str, RunId)> {
+    fn add_to(&self, request: &mut LenderRequest) -> Option<(&str, RunId)> {
         if let Some(to) = &self.info.reset_to {
             return Some((&self.info.workflow_id, to.run_id));
         }
-        if self.may_hold(&question.gate, &question.scope) {
-            question.lenders.push(self.chain());
+        if self.may_hold(&request.gate, &request.scope) {
+            request.lenders.push(self.chain());
         }
         if self.info.close_time.is_none() {
             let others = self.lineage().iter().filter(|chain| !self.ancestry.contains(chain));
-            question.remembered =
+            request.remembered =
                 self.ancestry.iter().chain(others).copied().take(ANCESTORS_MAX).collect();
-            question.closed_in_row = 0;
+            request.closed_in_row = 0;
         } else {
-            question.closed_in_row += 1;
+            request.closed_in_row += 1;
         }
         let goes_on =
-            question.closed_in_row < CLOSED_IN_ROW_MAX && question.lenders.len() < ANCESTORS_MAX;
+            request.closed_in_row < CLOSED_IN_ROW_MAX && request.lenders.len() < ANCESTORS_MAX;
         let parent = self.parent_in_namespace().filter(|_| goes_on)?;
         Some((&parent.workflow_id, parent.run_id))
     }
