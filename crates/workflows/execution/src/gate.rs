@@ -32,7 +32,7 @@ impl GateId {
     }
 
     /// None unless its limit exists.
-    pub(crate) fn places(&self, limits: &ConcurrencyLimits) -> Option<PermitCount> {
+    pub(crate) fn permit_count(&self, limits: &ConcurrencyLimits) -> Option<PermitCount> {
         Some(limits.limits.get(&self.limit)?.permits_of(&self.key))
     }
 }
@@ -45,7 +45,7 @@ pub struct PermitId {
     pub number: u64,
 }
 
-/// The workflow or activity that holds a place, or waits for one.
+/// The workflow or activity that holds a permit, or waits for one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitOwner {
     pub permit: PermitId,
@@ -55,19 +55,19 @@ pub struct PermitOwner {
     pub activity_id: Option<String>,
 }
 
-/// A request for a place.
+/// A request for a permit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitRequest {
     pub owner: PermitOwner,
     pub priority: Priority,
-    /// Waiters of one priority get their places in the order of this time. It is the server's, without skipped time.
+    /// Waiters of one priority get their permits in the order of this time. It is the server's, without skipped time.
     pub time: Time,
     /// True if fairness keys take weighted turns within a priority, as at the gate of a whole task queue or type.
     pub takes_turns: bool,
 }
 
-/// A part of a closed workflow's place. The parts travel through its descendants, behind the message on which those
-/// claim places of their own. The place is free once the gate has all parts.
+/// A part of a closed workflow's permit. The parts travel through its descendants, behind the message on which those
+/// claim permits of their own. The permit is free once the gate has all parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitPart {
     pub permit: PermitId,
@@ -76,25 +76,25 @@ pub struct PermitPart {
 }
 
 impl PermitPart {
-    /// The size of an undivided place.
+    /// The size of an undivided permit.
     pub const WHOLE: u64 = u64::MAX;
 }
 
 /// A run's message to a gate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GateCall {
-    /// Wait for a place. The gate answers with a grant. It ignores a permit that it has already.
+    /// Wait for a permit. The gate answers with a grant. It ignores a permit that it has already.
     Request(PermitRequest),
-    /// Hold a place at once, even beyond the limit. The gate does not answer.
+    /// Hold a permit at once, even beyond the limit. The gate does not answer.
     Claim {
         /// It may be a waiter.
         owner: PermitOwner,
-        /// A permit of the same workflow ID that passes its place on, and ends.
+        /// A permit of the same workflow ID that passes its permit on, and ends.
         replaces: Option<PermitId>,
     },
-    /// Free the place, or stop waiting. The gate ignores a permit that it does not have.
+    /// Free the permit, or stop waiting. The gate ignores a permit that it does not have.
     Release(PermitId),
-    /// Free the place if this is its last part. The gate ignores a permit that holds no place.
+    /// Free the permit if this is its last part. The gate ignores a permit that holds no permit.
     ReleasePart(PermitPart),
     /// Replaces requests and most claims since [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Declare(Box<Declaration>),
@@ -122,8 +122,8 @@ impl DebounceCandidate {
     pub const RETRY: Time = Time::ZERO;
 }
 
-/// Releases places at several gates in the order of acquisition. It travels behind the messages of the waiter that gets
-/// the first place. So that waiter is in line at the next gate before the place there is free.
+/// Releases permits at several gates in the order of acquisition. It travels behind the messages of the waiter that
+/// gets the first permit. So that waiter is in line at the next gate before the permit there is free.
 ///
 /// It must not overtake the owner's earlier messages. So the owner releases a [`PermitPart`] at each later gate, and a
 /// gate that lacks the part sends the relay through the owner.
@@ -133,7 +133,7 @@ pub struct ReleaseRelay {
     pub run_id: RunId,
     /// The gates that are left, each with the number of the permit to release, if any.
     pub stops: Vec<(GateId, Option<u64>)>,
-    /// The workflow ID of the latest waiter that got one of the places.
+    /// The workflow ID of the latest waiter that got one of the permits.
     pub recipient: Option<String>,
     /// True if it reaches the first stop behind all messages of the owner.
     pub is_from_owner: bool,
@@ -149,11 +149,11 @@ pub struct Declaration {
     pub cohort: u64,
     /// The [`fingerprint`] of the first run ID of a workflow's chain. None for an activity.
     pub chain: Option<u64>,
-    /// The chains from which it may borrow a place.
+    /// The chains from which it may borrow a permit.
     pub ancestors: Vec<u64>,
-    /// True if the gate must tell the run that the permit has to wait, because the run holds other places meanwhile.
+    /// True if the gate must tell the run that the permit has to wait, because the run holds other permits meanwhile.
     pub wants_notice: bool,
-    /// True for a reset run. It gets back a place that its descendant has kept.
+    /// True for a reset run. It gets back a permit that its descendant has kept.
     pub is_reset: bool,
 }
 
@@ -162,11 +162,11 @@ pub struct Declaration {
 pub enum PermitIntent {
     /// Wait for a grant. After a yield, wait at the front of the priority. A permit whose grant is on its way keeps it.
     Wait,
-    /// Hold a place at once, even beyond the limit.
+    /// Hold a permit at once, even beyond the limit.
     Hold,
-    /// Leave the place to other cohorts, since the work waits for something else.
+    /// Leave the permit to other cohorts, since the work waits for something else.
     Yield,
-    /// Return the place, and wait behind the earlier waiters of the cohort.
+    /// Return the permit, and wait behind the earlier waiters of the cohort.
     Requeue,
     /// Yield, since no worker has taken the task.
     Standby,
@@ -186,7 +186,7 @@ pub enum LenderSearch {
     Answer(Vec<u64>),
 }
 
-/// Asks which ancestors may hold a place at a gate.
+/// Asks which ancestors may hold a permit at a gate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LenderRequest {
     pub gate: GateId,

@@ -38,7 +38,7 @@ impl InFlightTasks {
             return Self { until: callbacks, ..Self::default() };
         }
         let soon = |since: Time| state.wall_clock(since) + TAKEN_WITHIN;
-        // A waiter's place may be on its way, so its task counts from when it is due.
+        // A waiter's permit may be on its way, so its task counts from when it is due.
         let due = |owner, at| state.admitted_time(owner, at).unwrap_or(state.wall_clock(at));
         let task = state.info.workflow_task.as_ref().and_then(|task| match task.started_time {
             Some(_) if task.attempt == 1 => Some(Time::MAX),

@@ -204,23 +204,23 @@ pub enum Body {
     /// For a gate, not for a run. Sent since protocol 13, like the next two: see
     /// [`everspan_types::wire::CONCURRENCY_LIMITS`].
     ToGate { gate: GateId, call: GateCall },
-    /// A permit of the receiver holds a place now. A receiver without that permit releases it.
+    /// A permit of the receiver holds a permit now. A receiver without that permit releases it.
     Grant {
         gate: GateId,
         /// Number of the permit in the receiver.
         number: u64,
     },
-    /// The namespace has a new concurrency limit: claim or request the places that are missing.
+    /// The namespace has a new concurrency limit: claim or request the permits that are missing.
     ReviewPermits,
-    /// The sender, a parent, or its ancestors now hold places at these gates. The child runs within them. Sent since
+    /// The sender, a parent, or its ancestors now hold permits at these gates. The child runs within them. Sent since
     /// protocol 13.
     SharePlaces {
         gates: Vec<GateId>,
         /// First run of the child; empty if the parent has not learned it yet.
         first_run_id: String,
     },
-    /// A part of a closed ancestor's place. The receiver divides it among its children, or else releases it. Sent since
-    /// protocol 13.
+    /// A part of a closed ancestor's permit. The receiver divides it among its children, or else releases it. Sent
+    /// since protocol 13.
     PassPlace {
         gate: GateId,
         part: PermitPart,
@@ -255,7 +255,7 @@ pub enum Body {
     /// A permit of the receiver has to wait. Sent since protocol 14, like the next two: see
     /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Queued { gate: GateId, number: u64 },
-    /// The ancestors from which the receiver, a child of the sender, may borrow places.
+    /// The ancestors from which the receiver, a child of the sender, may borrow permits.
     Lineage {
         /// See [`crate::gate::Declaration::ancestors`].
         ancestors: Vec<u64>,
@@ -288,7 +288,7 @@ pub enum Body {
     /// The receiver's shard sends this to its first stop, whether the run exists or not. Sent since
     /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
     Relay(Box<ReleaseRelay>),
-    /// Others wait for the receiver's place, and workers have left a task like its own. Sent since the same protocol.
+    /// Others wait for the receiver's permit, and workers have left a task like its own. Sent since the same protocol.
     Hurry { gate: GateId, number: u64 },
     /// Start a run as the child of a sender that has a parent itself. Sent since [`everspan_types::wire::ANCESTRIES`].
     StartDescendant {

@@ -87,7 +87,7 @@ impl State {
 
 impl Transaction<'_> {
     /// Checks all permits at the end of this change, not only those of what it touches. What runs already claims its
-    /// places under the limits that still count.
+    /// permits under the limits that still count.
     pub fn review_permits(&mut self) {
         self.permit_check = self.permit_check.max(PermitCheck::All);
     }
@@ -99,11 +99,11 @@ impl Transaction<'_> {
             return;
         }
         self.settle_speculative_workflow_task();
-        let is_only_place = matches!(self.ctx.concurrency,
-            KnownLimits::Some(all) if gate.places(all) == Some(PermitCount::AtMost(1)));
+        let is_only_permit = matches!(self.ctx.concurrency,
+            KnownLimits::Some(all) if gate.permit_count(all) == Some(PermitCount::AtMost(1)));
         let Some(own) = self.state.waiter_mut(gate, number) else { return };
         if let Some(until) =
-            own.standing.contested_until.filter(|until| is_only_place && now < *until)
+            own.standing.contested_until.filter(|until| is_only_permit && now < *until)
             && !own.admits_offer()
         {
             own.standing.phase = PermitPhase::Returning { until };
@@ -130,7 +130,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Requests, claims and releases places, so that the permits fit the state.
+    /// Requests, claims and releases permits, so that the permits fit the state.
     pub(crate) fn settle_permits(&mut self) {
         self.settle_debounce();
         if self.state.permits.is_empty() && !matches!(self.ctx.concurrency, KnownLimits::Some(_)) {

@@ -87,7 +87,7 @@ pub struct ResetState {
     base_run_id: RunId,
     /// The events of unanswered requests, each with the request ID that it was sent with.
     requests: Vec<(HistoryEvent, String)>,
-    places: PassedPermits,
+    permits: PassedPermits,
 }
 
 /// The event types that the request excludes from being applied again, in either of its two fields.
@@ -230,14 +230,14 @@ impl ResetState {
             ..WorkflowTask::default()
         });
         let requests = state.pending_requests(events);
-        let places = PassedPermits::default();
-        Ok(Self { state, task, started, base_run_id: of_base.run_id, requests, places })
+        let permits = PassedPermits::default();
+        Ok(Self { state, task, started, base_run_id: of_base.run_id, requests, permits })
     }
 
-    /// Gives the new run the places of the run that it replaces.
+    /// Gives the new run the permits of the run that it replaces.
     #[must_use]
-    pub fn with_permits(self, places: PassedPermits) -> Self {
-        Self { places, ..self }
+    pub fn with_permits(self, permits: PassedPermits) -> Self {
+        Self { permits, ..self }
     }
 
     /// Gives the new run the parent of the chain's latest run, which a reset parent may have adopted.
@@ -263,13 +263,13 @@ impl ResetState {
         after: impl IntoIterator<Item = &'a HistoryEvent>,
         operations: &[OptionsUpdate],
     ) -> (State, Transition) {
-        let Self { mut state, task, started, base_run_id, requests, places } = self;
+        let Self { mut state, task, started, base_run_id, requests, permits } = self;
         state.info.reset_request_id.clone_from(&request.request_id);
         let run_id = state.info.run_id;
         let ids = task.as_ref().map(|task| (task.scheduled_event_id, task.started_event_id));
         state.info.workflow_task = task;
         let mut tx = Transaction::new(&mut state, ctx);
-        tx.take_passed_permits(places, true);
+        tx.take_passed_permits(permits, true);
         let (scheduled_event_id, mut started_event_id) = ids.unwrap_or_else(|| {
             tx.state.info.workflow_task_attempt = 1;
             tx.schedule_workflow_task(None);

@@ -83,14 +83,14 @@ pub struct Chain {
 /// # Errors
 /// `INVALID_ARGUMENT` for an invalid retry policy or cron schedule.
 pub fn start(ctx: Ctx<'_>, start: Start<'_>) -> Result<(State, Transition)> {
-    start_with_places(ctx, start, PassedPermits::default())
+    start_with_permits(ctx, start, PassedPermits::default())
 }
 
-/// Like [`start`], for a run that gets places from the previous one.
-fn start_with_places(
+/// Like [`start`], for a run that gets permits from the previous one.
+fn start_with_permits(
     ctx: Ctx<'_>,
     start: Start<'_>,
-    places: PassedPermits,
+    permits: PassedPermits,
 ) -> Result<(State, Transition)> {
     let request = start.request;
     let retry_policy = request.retry_policy.as_ref().map(RetryPolicy::from_proto).transpose()?;
@@ -141,7 +141,7 @@ fn start_with_places(
     };
 
     let mut tx = Transaction::new(&mut state, wall_clock);
-    tx.take_passed_permits(places, false);
+    tx.take_passed_permits(permits, false);
     let mut attributes = WorkflowExecutionStartedEventAttributes {
         workflow_type: request.workflow_type.clone(),
         parent_workflow_namespace: parent

@@ -106,7 +106,7 @@ pub struct State {
     /// Failures in a row: of activities by `scheduled_event_id`, and of workflow tasks under 0. A schedule has its
     /// skipped starts here, by the number of the action that runs.
     pub streaks: Tracked<i64, Streak>,
-    /// Places under concurrency limits: of activities by `scheduled_event_id`, and of the workflow under 0.
+    /// Permits under concurrency limits: of activities by `scheduled_event_id`, and of the workflow under 0.
     pub permits: Tracked<i64, Permits>,
     /// The chains of the ancestors below the root, nearest first. A later limit needs them, and their runs may be gone
     /// by then. Imported runs have none, nor those from before [`everspan_types::wire::ANCESTRIES`].

@@ -480,9 +480,9 @@ fn golden_reserved_permit_row() {
     });
 }
 
-/// A parent's message about the places that its child runs within.
+/// A parent's message about the permits that its child runs within.
 #[test]
-fn golden_shared_places() {
+fn golden_shared_permits() {
     let gates = vec![GateId { limit: 1, key: "customer".into() }];
     let sample = Message {
         namespace: NamespaceId(Uuid::from_u128(1)),

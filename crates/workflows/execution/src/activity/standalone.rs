@@ -98,7 +98,7 @@ impl Transaction<'_> {
             activity.last_attempt_reported = is_reported;
             activity.last_failure = Some(truncate_failure(failure, limit));
         }
-        // The next attempt may have the same number, and must not inherit the places.
+        // The next attempt may have the same number, and must not inherit the permits.
         if let Some(own) = self.state.permits.get_mut(&SCHEDULED_EVENT_ID) {
             own.attempt = 0;
         }

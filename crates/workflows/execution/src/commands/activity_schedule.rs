@@ -107,7 +107,7 @@ pub(super) fn apply(
         ),
         summary,
     );
-    // A worker can only start activities of its own queue and version eagerly, and none that needs a place.
+    // A worker can only start activities of its own queue and version eagerly, and none that needs a permit.
     let is_eager = a.request_eager_execution
         && *queue == tx.state.info.task_queue
         && tx.state.is_settled()

@@ -25,12 +25,12 @@ pub struct PassedPermits {
     ancestry: Vec<u64>,
     /// True if the new run goes on with the work of a run that has begun. Its keys are then fixed already.
     has_begun: bool,
-    /// True if the new run yields the places unless a worker takes its first task.
+    /// True if the new run yields the permits unless a worker takes its first task.
     pub(crate) is_provisional: bool,
 }
 
 impl State {
-    /// The places of the ancestors, for a later run of the same chain.
+    /// The permits of the ancestors, for a later run of the same chain.
     #[must_use]
     pub fn ancestors_permits(&self) -> PassedPermits {
         let passed = PassedPermits { ancestry: self.ancestry.to_vec(), ..PassedPermits::default() };
@@ -39,7 +39,7 @@ impl State {
         PassedPermits { inherited, ancestors, ..passed }
     }
 
-    /// `passed` with the workflow's own places. Call [`Transaction::forget_passed_permits`] once a successor has them.
+    /// `passed` with the workflow's own permits. Call [`Transaction::forget_passed_permits`] once a successor has them.
     #[must_use]
     pub fn with_own_permits(&self, passed: PassedPermits) -> PassedPermits {
         let run_id = self.info.run_id;
@@ -70,7 +70,8 @@ impl State {
             .is_some_and(|parent| parent.workflow_id == sender.workflow_id && is_its_run(parent))
     }
 
-    /// Only records the ancestors' gates. For an imported run that has not begun: others use [`Transaction::inherit_permits`].
+    /// Only records the ancestors' gates. For an imported run that has not begun: others use
+    /// [`Transaction::inherit_permits`].
     pub fn set_inherited_permits(&mut self, gates: &[GateId]) {
         let mut own = self.permits.remove(&WORKFLOW).unwrap_or_default();
         own.lost.append(&mut own.inherited);
@@ -78,7 +79,7 @@ impl State {
         self.permits.insert(WORKFLOW, Permits { inherited: gates.to_vec(), ..own });
     }
 
-    /// The messages that divide a part of a place among the run's children. If it has none, or the part is too small,
+    /// The messages that divide a part of a permit among the run's children. If it has none, or the part is too small,
     /// one message releases the part.
     #[must_use]
     pub fn divide_permit(&self, gate: &GateId, part: PermitPart) -> Vec<Message> {
@@ -116,7 +117,7 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// Drops the workflow's places without a release, because its successor has them. The run closes in this change.
+    /// Drops the workflow's permits without a release, because its successor has them. The run closes in this change.
     pub fn forget_passed_permits(&mut self) {
         if let Some(own) = self.state.permits.get_mut(&WORKFLOW)
             && own.reserved.is_empty()
@@ -125,7 +126,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Takes over places in the first change of a run. Its end releases those that the run does not need.
+    /// Takes over permits in the first change of a run. Its end releases those that the run does not need.
     pub(crate) fn take_passed_permits(&mut self, passed: PassedPermits, is_reset: bool) {
         let PassedPermits { held, inherited, ancestors, ancestry, has_begun, is_provisional } =
             passed;
@@ -143,7 +144,7 @@ impl Transaction<'_> {
             own.admitted_time = self.wall_clock();
         }
         let number = Permit::number(self.state.info.transitions, WORKFLOW);
-        // The same change may request a place at one of these gates, with the next number.
+        // The same change may request a permit at one of these gates, with the next number.
         self.state.info.transitions += i64::from(is_successor);
         for (gate, before) in held {
             let info = &self.state.info;
@@ -160,15 +161,15 @@ impl Transaction<'_> {
         }
     }
 
-    /// Records the gates at which the ancestors now hold places. The workflow gives up its own places there. If it
+    /// Records the gates at which the ancestors now hold permits. The workflow gives up its own permits there. If it
     /// loses one, it claims or requests its own.
     pub fn inherit_permits(&mut self, gates: &[GateId]) {
         self.state.set_inherited_permits(gates);
         self.review_permits();
     }
 
-    /// Releases the places of a run that closes by way of its children. So no waiter gets one of those places before the
-    /// descendants that go on have claimed theirs.
+    /// Releases the permits of a run that closes by way of its children. So no waiter gets one of those permits before
+    /// the descendants that go on have claimed theirs.
     pub(super) fn release_through_children(&mut self) {
         let lends = self.state.permits.get(&WORKFLOW).is_some_and(Permits::is_declared);
         if lends || self.state.children.is_empty() || self.state.held_permits().next().is_none() {
@@ -183,8 +184,8 @@ impl Transaction<'_> {
         self.forget_passed_permits();
     }
 
-    /// Shares the places again with a child whose start a reset run learns. The child has ignored this run so far, since
-    /// an earlier run started it.
+    /// Shares the permits again with a child whose start a reset run learns. The child has ignored this run so far,
+    /// since an earlier run started it.
     pub(crate) fn share_permits_after_reset(&mut self, event_id: i64, child: &str, run_id: RunId) {
         let own =
             self.state.permits.get(&WORKFLOW).filter(|own| !own.standing.sent_lineage.is_empty());
@@ -202,7 +203,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Sends children the gates at which this workflow or its ancestors hold places: to all if those changed, and
+    /// Sends children the gates at which this workflow or its ancestors hold permits: to all if those changed, and
     /// otherwise to the new ones. Such a message follows the child's start.
     pub(super) fn share_permits(&mut self) {
         let state = &*self.state;

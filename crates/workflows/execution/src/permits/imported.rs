@@ -25,7 +25,7 @@ pub struct FixedKeys {
     priority: Option<Priority>,
     search_attributes: SearchAttributes,
     is_complete: bool,
-    /// True if no task has completed since a reset. The run may have waited for its places, so it joins the line.
+    /// True if no task has completed since a reset. The run may have waited for its permits, so it joins the line.
     pub is_reset: bool,
 }
 
@@ -75,14 +75,14 @@ impl FixedKeys {
 }
 
 impl State {
-    /// True if the run is open and ready to begin. It then holds places, but requests none.
+    /// True if the run is open and ready to begin. It then holds permits, but requests none.
     #[must_use]
     pub fn is_ready_to_begin(&self) -> bool {
         self.info.close_time.is_none()
             && self.import.as_ref().is_some_and(|import| import.stage == ImportStage::Ready)
     }
 
-    /// Claims the missing places of what a worker has started, if the run is ready to begin. Returns the messages to
+    /// Claims the missing permits of what a worker has started, if the run is ready to begin. Returns the messages to
     /// the gates.
     #[must_use]
     pub fn claim_imported_permits(
@@ -123,7 +123,8 @@ impl State {
         messages
     }
 
-    /// Releases the places of a deleted run, or of an imported run that will not begin. Returns the messages to the gates.
+    /// Releases the permits of a deleted run, or of an imported run that will not begin. Returns the messages to the
+    /// gates.
     #[must_use]
     pub fn release_all_permits(&mut self) -> Vec<Message> {
         let mut messages = self.set_debounce_gates(Vec::new());

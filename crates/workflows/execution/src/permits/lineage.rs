@@ -140,12 +140,12 @@ impl State {
         first != self.info.run_id && times.is_none_or(|(first, earlier)| first <= earlier)
     }
 
-    /// Places do not cross namespaces.
+    /// Permits do not cross namespaces.
     pub(super) fn parent_in_namespace(&self) -> Option<&Parent> {
         self.info.parent.as_ref().filter(|parent| parent.namespace == self.info.namespace)
     }
 
-    /// Records the ancestors that hold places. The next change tells the gates. `now` is by the node's clock.
+    /// Records the ancestors that hold permits. The next change tells the gates. `now` is by the node's clock.
     pub fn set_ancestors(&mut self, ancestors: &[u64], now: Time) {
         self.change_lineage(now, |nearest, _| {
             // A run gets several answers in any order, each with some of them.
@@ -193,7 +193,7 @@ impl Transaction<'_> {
         let state = &*self.state;
         let own = state.permits.get(&WORKFLOW).filter(|own| own.is_declared());
         let Some(own) = own.filter(|_| !state.children.is_empty()) else { return };
-        // A run that closes may have passed its places on within its chain.
+        // A run that closes may have passed its permits on within its chain.
         let may_lend = |chain: &u64| {
             own.all().next().is_some()
                 || self.next.is_some()

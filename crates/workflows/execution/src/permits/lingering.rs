@@ -23,7 +23,7 @@ impl State {
         self.permits.first_deadline()
     }
 
-    /// The scheduled event of the attempt that a worker reports on, if it holds places in a closed run.
+    /// The scheduled event of the attempt that a worker reports on, if it holds permits in a closed run.
     #[must_use]
     pub fn lingering_attempt(&self, which: ActivityRef<'_>) -> Option<i64> {
         self.info.close_time?;
@@ -50,7 +50,7 @@ impl Transaction<'_> {
 }
 
 impl PermitPlan<'_> {
-    /// Until when the owner keeps its places in a closed run. None if it keeps none.
+    /// Until when the owner keeps its permits in a closed run. None if it keeps none.
     pub(super) fn lingers_until(&self) -> Option<Time> {
         self.state.info.close_time.filter(|_| self.declares && !self.next.permits.is_empty())?;
         // A standalone activity keeps its entry after the end of its attempt.

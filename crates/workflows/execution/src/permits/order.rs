@@ -13,7 +13,7 @@ use crate::{
     transaction::{Ctx, Transaction},
 };
 
-/// How long after its ticket a workflow returns a gate's only place, since an earlier ticket may be on its way there.
+/// How long after its ticket a workflow returns a gate's only permit, since an earlier ticket may be on its way there.
 pub(super) const CONTEST: Duration = Duration::from_millis(250);
 
 /// Puts a ticket behind each start that a limit may count, if there are several. `ctx.now` is by the node's clock.

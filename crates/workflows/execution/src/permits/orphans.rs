@@ -54,7 +54,7 @@ impl OrphanedAttempt {
         self.until = self.deadline.min(now + STOP_WAIT);
     }
 
-    /// The messages that free its places.
+    /// The messages that free its permits.
     pub fn releases(&self) -> impl Iterator<Item = Message> {
         self.permits.iter().map(|Permit { gate, number, .. }| {
             let call = GateCall::Release(PermitId { run_id: self.run_id, number: *number });

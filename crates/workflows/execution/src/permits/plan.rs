@@ -26,16 +26,16 @@ use crate::{
     transaction::Ctx,
 };
 
-/// How long a waiter keeps its places if one is of a later gate. Of two that wait for each other, the other one yields
+/// How long a waiter keeps its permits if one is of a later gate. Of two that wait for each other, the other one yields
 /// first.
 pub(super) const LATER_PATIENCE: Duration = Duration::from_secs(1);
 
-/// What a workflow or an activity does, as far as places are concerned.
+/// What a workflow or an activity does, as far as permits are concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// It needs no place: it has ended, is paused before its start, or is not due yet.
+    /// It needs no permit: it has ended, is paused before its start, or is not due yet.
     Idle,
-    /// Its task may start once it has its places. The time is by the run's clock.
+    /// Its task may start once it has its permits. The time is by the run's clock.
     Due { since: Time, attempt: i32 },
     /// A worker has started it.
     Running { attempt: i32 },
@@ -57,7 +57,7 @@ pub(super) struct PermitPlan<'a> {
 }
 
 impl<'a> PermitPlan<'a> {
-    /// None if the permits of `owner` are right. What runs already claims missing places only in a review: its gates
+    /// None if the permits of `owner` are right. What runs already claims missing permits only in a review: its gates
     /// stay the same when its options or search attributes change.
     ///
     /// `change` is none for a mere check, in which no phase ends and no cohort changes.
@@ -202,7 +202,7 @@ impl<'a> PermitPlan<'a> {
         }
     }
 
-    /// Requests the first place that is missing. A permit that has yielded is missing once nothing else is awaited.
+    /// Requests the first permit that is missing. A permit that has yielded is missing once nothing else is awaited.
     fn request_next(&mut self, mut needed: Vec<GateId>, limits: Option<&ConcurrencyLimits>) {
         let request = self.pending_request();
         let is_outdated = |r: &PendingRequest| r.priority != request.priority;
@@ -363,7 +363,7 @@ fn intent_of(permit: &Permit) -> PermitIntent {
     if permit.is_held() { PermitIntent::Hold } else { PermitIntent::Wait }
 }
 
-/// True if a worker has started the workflow or the activity, so that it waits for no place any more.
+/// True if a worker has started the workflow or the activity, so that it waits for no permit any more.
 pub(super) fn has_started(state: &State, owner: i64) -> bool {
     matches!(stage(state, owner), Stage::Running { .. })
 }
@@ -405,7 +405,7 @@ fn workflow_stage(state: &State) -> Stage {
 pub(super) fn priority(state: &State, owner: i64) -> Priority {
     let own = state.activities.get(&owner).and_then(|activity| activity.priority.as_ref());
     let priority = Priority::of(own, state.info.priority.as_ref());
-    // A canceled workflow needs its places to compensate, but should not wait for the whole line.
+    // A canceled workflow needs its permits to compensate, but should not wait for the whole line.
     if owner == WORKFLOW && state.info.cancel_requested {
         Priority { key: 1, ..priority }
     } else {

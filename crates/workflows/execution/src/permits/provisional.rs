@@ -31,25 +31,26 @@ use crate::{
     transaction::Transaction,
 };
 
-/// How long a task keeps its places while no worker takes it.
+/// How long a task keeps its permits while no worker takes it.
 const WORKER_PATIENCE: Duration = Duration::from_secs(1);
-/// That time doubles whenever a worker has waited in vain, up to so many times. So a slow cluster still starts the task.
+/// That time doubles whenever a worker has waited in vain, up to so many times. So a slow cluster still starts the
+/// task.
 const DOUBLINGS_MAX: u8 = 4;
 /// How long it keeps them after a gate has hurried it. That is enough for a poll that waits.
 const HURRIED_PATIENCE: Duration = Duration::from_millis(20);
-/// How long a waiter keeps the places of earlier gates.
+/// How long a waiter keeps the permits of earlier gates.
 const EARLIER_PATIENCE: Duration = Duration::from_millis(200);
-/// How long a worker waits for the places that its task has yielded.
+/// How long a worker waits for the permits that its task has yielded.
 const CONFIRMATION_WAIT: Duration = Duration::from_millis(500);
 
 impl State {
-    /// True if the task is offered without its places. See [`Transaction::confirm_permits`].
+    /// True if the task is offered without its permits. See [`Transaction::confirm_permits`].
     #[must_use]
     pub fn is_on_standby(&self, task: &TaskRef) -> bool {
         self.permit_phase(task) == Some(PermitPhase::Standby)
     }
 
-    /// Until when a worker should wait for the places of this task, by the node's clock.
+    /// Until when a worker should wait for the permits of this task, by the node's clock.
     #[must_use]
     pub fn confirmation_deadline(&self, task: &TaskRef) -> Option<Time> {
         match self.permit_phase(task)? {
@@ -64,7 +65,7 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// Asks for the places of a task on standby, because a worker is ready for it.
+    /// Asks for the permits of a task on standby, because a worker is ready for it.
     pub fn confirm_permits(&mut self, task: &TaskRef) {
         let until = self.wall_clock() + CONFIRMATION_WAIT;
         let owner = owner_of(task).filter(|_| self.state.is_on_standby(task));
@@ -95,7 +96,7 @@ impl Transaction<'_> {
             let until = now + if holds_later { LATER_PATIENCE } else { EARLIER_PATIENCE };
             own.standing.phase = PermitPhase::Queued { until };
         } else if let PermitPhase::Confirming { until } = &mut own.standing.phase {
-            // Others wait for those places too, so the worker had better try its next task.
+            // Others wait for those permits too, so the worker had better try its next task.
             *until = now;
         }
     }
@@ -146,13 +147,14 @@ impl PermitPlan<'_> {
         let keep_for = self.time_to_keep_starts(limits);
         let (now, request, own) = (self.now, self.pending_request(), &mut self.next);
         let phase = own.standing.phase;
-        // The places of the previous run are not provisional: the workflow has begun. After a wait or on another
+        // The permits of the previous run are not provisional: the workflow has begun. After a wait or on another
         // task queue, they are once it has a task.
         let has_task =
             self.state.info.workflow_task.as_ref().is_some_and(|task| !task.is_speculative);
         let is_handed_over = own.is_successor && (own.admitted_time == Time::ZERO || !has_task);
-        let is_closed =
-            |gate: &GateId| limits.and_then(|all| gate.places(all)) == Some(PermitCount::AtMost(0));
+        let is_closed = |gate: &GateId| {
+            limits.and_then(|all| gate.permit_count(all)) == Some(PermitCount::AtMost(0))
+        };
         own.standing.phase = if own.waiting().is_some() {
             match (phase, keep_for) {
                 (PermitPhase::Steady, Some(time)) => PermitPhase::Keeping { until: now + time },

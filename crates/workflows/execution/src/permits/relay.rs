@@ -6,7 +6,7 @@ use super::plan::PermitPlan;
 use crate::gate::{GateCall, PermitId, PermitPart, ReleaseRelay};
 
 impl PermitPlan<'_> {
-    /// Releases the places if there are several, and none is awaited.
+    /// Releases the permits if there are several, and none is awaited.
     pub(super) fn release_by_relay(&mut self) {
         if !self.declares || self.next.permits.len() < 2 || self.next.waiting().is_some() {
             return;
@@ -17,7 +17,7 @@ impl PermitPlan<'_> {
         for (at, permit) in held.iter().enumerate() {
             stops.push((permit.gate.clone(), Some(permit.number)));
             if at + 1 < held.len() {
-                // The recipient first asks again for the places that it has yielded.
+                // The recipient first asks again for the permits that it has yielded.
                 stops.extend(held[..at].iter().map(|earlier| (earlier.gate.clone(), None)));
             }
         }

@@ -98,7 +98,7 @@ impl State {
         Some((&parent.workflow_id, parent.run_id))
     }
 
-    /// Also true before the run has claimed its place under a new limit, and after it has passed it to its next run.
+    /// Also true before the run has claimed its permit under a new limit, and after it has passed it to its next run.
     fn may_hold(&self, gate: &GateId, scope: &ConcurrencyScope) -> bool {
         let fairness_key = super::plan::priority(self, WORKFLOW).fairness_key;
         let attribute = |name: &str| self.info.search_attributes.indexed_fields.get(name);

@@ -15,7 +15,7 @@ use everspan_proto::{
 use everspan_types::{Result, RunId, Time};
 use uuid::Uuid;
 
-use super::{Chain, Start, start_with_places};
+use super::{Chain, Start, start_with_permits};
 use crate::{
     convert::{normal_queue, proto_duration},
     cron,
@@ -260,16 +260,16 @@ impl Transaction<'_> {
         };
         let ctx = Ctx { now: self.wall_clock(), ..self.ctx };
         // A retry, a cron run and a delayed run queue again.
-        let keeps_places = next.initiator == Initiator::Workflow && next.backoff.is_zero();
-        let mut places = self.state.ancestors_permits();
-        places.is_provisional = request
+        let keeps_permits = next.initiator == Initiator::Workflow && next.backoff.is_zero();
+        let mut permits = self.state.ancestors_permits();
+        permits.is_provisional = request
             .task_queue
             .as_ref()
             .is_some_and(|queue| queue.name != self.state.info.task_queue);
-        let places = if keeps_places { self.state.with_own_permits(places) } else { places };
-        let (mut state, mut transition) = start_with_places(ctx, begin, places)?;
+        let permits = if keeps_permits { self.state.with_own_permits(permits) } else { permits };
+        let (mut state, mut transition) = start_with_permits(ctx, begin, permits)?;
         self.announce_first(&mut transition);
-        if keeps_places {
+        if keeps_permits {
             self.forget_passed_permits();
         }
         state.info.scheduled_by.clone_from(&self.state.info.scheduled_by);

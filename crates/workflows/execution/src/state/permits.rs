@@ -34,13 +34,13 @@ const DECLARED: u8 = 3;
 /// Version of a row with [`Permits::reserved`].
 const RESERVED: u8 = 4;
 
-/// A run's record that it has requested or holds a place.
+/// A run's record that it has requested or holds a permit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permit {
     pub gate: GateId,
     /// See [`crate::gate::PermitId::number`].
     pub number: u64,
-    /// None once it holds the place.
+    /// None once it holds the permit.
     pub request: Option<PendingRequest>,
 }
 
@@ -61,21 +61,21 @@ pub struct Permits {
     pub attempt: i32,
     /// When the last wait ended, by the node's clock. The task waits for a worker only since then.
     pub admitted_time: Time,
-    /// The gates at which an ancestor holds a place. The workflow runs within those places.
+    /// The gates at which an ancestor holds a permit. The workflow runs within those permits.
     pub inherited: Vec<GateId>,
-    /// The gates at which the ancestors gave up their places, until a change knows whether the workflow needs them.
+    /// The gates at which the ancestors gave up their permits, until a change knows whether the workflow needs them.
     pub lost: Vec<GateId>,
     /// The gates that the workflow last sent to its children.
     pub shared: Vec<GateId>,
-    /// True if the previous run passed its places on. They stay during the delay of the first task.
+    /// True if the previous run passed its permits on. They stay during the delay of the first task.
     pub is_successor: bool,
     /// True from a reset until a worker starts a task. The run has a history, but waits like a new one. A reset within
     /// an open run that has begun does not set it.
     pub is_reset: bool,
     #[serde(skip)]
     pub standing: PermitStanding,
-    /// The numbers of the limits whose gates have reserved a start, and must be told when it happens. The permit may have
-    /// yielded since.
+    /// The numbers of the limits whose gates have reserved a start, and must be told when it happens. The permit may
+    /// have yielded since.
     #[serde(skip)]
     pub reserved: BTreeSet<u64>,
 }
@@ -84,7 +84,7 @@ pub struct Permits {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitStanding {
     pub phase: PermitPhase,
-    /// The permits that have left their places to others.
+    /// The permits that have left their permits to others.
     pub yielded: Vec<Permit>,
     /// See [`crate::gate::Declaration::cohort`]. None while the gates need a new declaration.
     pub cohort: Option<u64>,
@@ -96,7 +96,7 @@ pub struct PermitStanding {
     pub ticket: Option<Time>,
     /// Until when an earlier ticket may be on its way to the gates.
     pub contested_until: Option<Time>,
-    /// How often a worker has waited for the places in vain.
+    /// How often a worker has waited for the permits in vain.
     pub misses: u8,
 }
 
@@ -108,11 +108,11 @@ pub enum PermitPhase {
     Steady,
     /// One waits, and the others will yield.
     Queued { until: Time },
-    /// All hold their places, and will yield unless a worker takes the task.
+    /// All hold their permits, and will yield unless a worker takes the task.
     Offered { until: Time },
     /// All have yielded, and the task is still offered.
     Standby,
-    /// A worker waits for the places. The task will leave the backlog unless they come.
+    /// A worker waits for the permits. The task will leave the backlog unless they come.
     Confirming { until: Time },
     /// The one that waits has a grant that it must not use, and will join the line again.
     Returning { until: Time },
@@ -146,7 +146,7 @@ impl PermitPhase {
 pub(crate) enum PermitCheck {
     /// Those of what it touches.
     Touched,
-    /// All. What runs already claims places under the limits that still count.
+    /// All. What runs already claims permits under the limits that still count.
     All,
 }
 
@@ -162,7 +162,7 @@ impl Permit {
         i64::from(number as u32)
     }
 
-    /// True if it holds its place.
+    /// True if it holds its permit.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.request.is_none()
@@ -237,7 +237,7 @@ impl State {
         self.permits.get(&owner)?.waiting()
     }
 
-    /// True if the run has this permit, whether it waits or holds its place.
+    /// True if the run has this permit, whether it waits or holds its permit.
     #[must_use]
     pub fn has_permit(&self, gate: &GateId, number: u64) -> bool {
         let own = self.permits.get(&Permit::owner(number));
@@ -254,7 +254,8 @@ impl State {
         self.permits.get_mut(&owner)
     }
 
-    /// Since when a task that is due at `due` waits for a worker, by the node's clock. None while it waits for a place.
+    /// Since when a task that is due at `due` waits for a worker, by the node's clock. None while it waits for a
+    /// permit.
     pub(crate) fn admitted_time(&self, owner: i64, due: Time) -> Option<Time> {
         let due = self.wall_clock(due);
         match self.permits.get(&owner) {

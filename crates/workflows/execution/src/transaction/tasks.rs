@@ -116,7 +116,7 @@ pub fn waiting_tasks(state: &State) -> Vec<PendingTask> {
     own.chain(waiting_deliveries(state)).collect()
 }
 
-/// None while the workflow waits for a place.
+/// None while the workflow waits for a permit.
 fn workflow_task(state: &State, task: &WorkflowTask) -> Option<PendingTask> {
     let since = state.admitted_time(WORKFLOW, task.scheduled_time)?;
     Some(PendingTask {
@@ -130,7 +130,7 @@ fn workflow_task(state: &State, task: &WorkflowTask) -> Option<PendingTask> {
     })
 }
 
-/// None while the activity waits for a place.
+/// None while the activity waits for a permit.
 fn activity_task(state: &State, activity: &Activity) -> Option<PendingTask> {
     let since =
         state.admitted_time(activity.scheduled_event_id, activity.attempt_scheduled_time)?;

@@ -80,7 +80,7 @@ impl Model {
         self.keep(transition);
 
         if !self.state.is_running() {
-            // It was canceled before it got a place.
+            // It was canceled before it got a permit.
             return;
         }
 

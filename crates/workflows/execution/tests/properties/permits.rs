@@ -116,7 +116,7 @@ fn limits(count: usize) -> KnownLimits {
 }
 
 impl Model {
-    /// Since when a task that is due at `due` is offered. None while it waits for a place.
+    /// Since when a task that is due at `due` is offered. None while it waits for a permit.
     pub(crate) fn offered_since(&self, owner: i64, due: Time) -> Option<u64> {
         let admitted = self.state.permits.get(&owner).map_or(Time::ZERO, |own| own.admitted_time);
         let since = self.state.wall_clock(due).max(admitted).as_nanos();
