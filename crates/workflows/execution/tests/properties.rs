@@ -271,9 +271,9 @@ impl Model {
                     scheduled_event_id: o.scheduled_event_id,
                     stamp: o.stamp,
                 };
-                let place =
+                let position =
                     format!("{}/{}", endpoint.queue, self.state.wall_clock(*since).as_nanos());
-                expected.push((TaskKind::Nexus, task, place));
+                expected.push((TaskKind::Nexus, task, position));
             }
             let progress =
                 self.state.info.workflow_task.is_some() || self.state.buffered.is_empty();

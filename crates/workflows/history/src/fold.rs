@@ -27,7 +27,7 @@ pub struct RunSteps {
     pub all: Vec<RunStep>,
     /// The next event to fold.
     pub next: i64,
-    /// Places in `all`, by the event that began the step.
+    /// Positions in `all`, by the event that began the step.
     by_event: HashMap<i64, usize>,
     names: HashSet<Arc<str>>,
     /// The events that ended workflow tasks. A reset can go to each.
@@ -398,12 +398,12 @@ impl RunSteps {
     }
 
     fn by_event_mut(&mut self, event: i64) -> Option<&mut RunStep> {
-        self.by_event.get(&event).and_then(|place| self.all.get_mut(*place))
+        self.by_event.get(&event).and_then(|position| self.all.get_mut(*position))
     }
 
     /// The step that an event began.
     pub fn by_event(&self, event: i64) -> Option<&RunStep> {
-        self.by_event.get(&event).and_then(|place| self.all.get(*place))
+        self.by_event.get(&event).and_then(|position| self.all.get(*position))
     }
 
     /// The open timer that fires first.

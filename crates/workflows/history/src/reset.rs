@@ -70,13 +70,13 @@ pub fn point(steps: &RunSteps, event: Option<i64>) -> Option<i64> {
 
 /// Adds up steps of the same kind and name, in the order of their first.
 pub fn counted<'s>(steps: impl Iterator<Item = (StepKind, &'s str, usize)>) -> StepCounts {
-    let (mut places, mut all) = (HashMap::new(), StepCounts::new());
+    let (mut positions, mut all) = (HashMap::new(), StepCounts::new());
     for (kind, name, count) in steps {
-        let place = *places.entry((kind, name)).or_insert_with(|| {
+        let position = *positions.entry((kind, name)).or_insert_with(|| {
             all.push((kind, name.to_owned(), 0));
             all.len() - 1
         });
-        all[place].2 += count;
+        all[position].2 += count;
     }
     all
 }

@@ -174,7 +174,7 @@ impl Filter {
 }
 
 /// Open runs first, then the latest close, then the latest start.
-fn place(r: &Record) -> (Reverse<u64>, Reverse<u64>, Uuid) {
+fn list_position(r: &Record) -> (Reverse<u64>, Reverse<u64>, Uuid) {
     let micros = |t: Time| t.as_nanos() / 1_000;
     (Reverse(r.close_time.map_or(u64::MAX, micros)), Reverse(micros(r.start_time)), r.run_id.0)
 }
@@ -182,7 +182,7 @@ fn place(r: &Record) -> (Reverse<u64>, Reverse<u64>, Uuid) {
 fn expected(runs: &BTreeMap<u8, Record>, filter: &Filter) -> Vec<Record> {
     let found = runs.values().filter(|r| filter.holds(r) == Some(true));
     let mut found: Vec<Record> = found.cloned().collect();
-    found.sort_by_key(place);
+    found.sort_by_key(list_position);
     found
 }
 
@@ -358,13 +358,13 @@ proptest! {
             let page = |t: &Table| list_in_parts(t, &query, after, size);
             let page = merge_pages(cluster.shards.iter().map(page).collect(), size, query.order());
             let mut wanted = expected(&cluster.runs, &filter);
-            wanted.retain(|r| last.as_ref().is_none_or(|last| place(r) > *last));
+            wanted.retain(|r| last.as_ref().is_none_or(|last| list_position(r) > *last));
             let has_more = wanted.len() > size;
             wanted.truncate(size);
             prop_assert_eq!(&page.records, &wanted, "{}", text);
             prop_assert_eq!(page.next.is_some(), has_more, "{}", text);
             let Some(next) = page.next else { break };
-            last = page.records.last().map(place);
+            last = page.records.last().map(list_position);
             after = Some(next);
             cluster.apply(between);
         }

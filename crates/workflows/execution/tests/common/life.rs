@@ -69,8 +69,8 @@ impl Life {
             match change {
                 TaskChange::Add(task) | TaskChange::Keep(task) => self.offered.push(task.clone()),
                 TaskChange::Remove(task) => {
-                    let place = self.offered.iter().position(|other| other == task);
-                    self.offered.remove(place.expect("only what is offered is taken back"));
+                    let position = self.offered.iter().position(|other| other == task);
+                    self.offered.remove(position.expect("only what is offered is taken back"));
                 }
             }
         }
