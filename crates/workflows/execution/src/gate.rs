@@ -123,7 +123,7 @@ impl DebounceCandidate {
 }
 
 /// Releases permits at several gates in the order of acquisition. It travels behind the messages of the waiter that
-/// gets the first permit. So that waiter is in line at the next gate before the permit there is free.
+/// gets the first permit. So that waiter is in the queue at the next gate before the permit there is free.
 ///
 /// It must not overtake the owner's earlier messages. So the owner releases a [`PermitPart`] at each later gate, and a
 /// gate that lacks the part sends the relay through the owner.
@@ -178,7 +178,7 @@ pub enum PermitIntent {
 /// A step in the search for the lenders that a waiter's [`Declaration::ancestors`] have no room for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LenderSearch {
-    /// From the gate: the receiver's declaration with this cohort has left it in line.
+    /// From the gate: the receiver's declaration with this cohort has left it in the queue.
     Due { gate: GateId, cohort: u64 },
     /// From the waiter, by way of each of its ancestors.
     Question(Box<LenderRequest>),

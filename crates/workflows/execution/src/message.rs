@@ -262,7 +262,7 @@ pub enum Body {
         /// First run of the child; empty if the parent has not learned it yet.
         first_run_id: String,
     },
-    /// The time in line of one of several workflows that the sender started together.
+    /// The time in the queue of one of several workflows that the sender started together.
     Ticket {
         /// That of the start.
         request_id: String,

@@ -25,7 +25,7 @@ pub struct FixedKeys {
     priority: Option<Priority>,
     search_attributes: SearchAttributes,
     is_complete: bool,
-    /// True if no task has completed since a reset. The run may have waited for its permits, so it joins the line.
+    /// True if no task has completed since a reset. The run may have waited for its permits, so it joins the queue.
     pub is_reset: bool,
 }
 

@@ -51,7 +51,7 @@ pub fn add_tickets(ctx: Ctx<'_>, messages: &mut Vec<Message>) {
 }
 
 impl Transaction<'_> {
-    /// Records the workflow's time in line, unless it is in none.
+    /// Records the workflow's time in the queue, unless it is in none.
     pub fn take_ticket(&mut self, time: Time, is_first: bool) {
         let until = self.wall_clock() + CONTEST;
         if !has_started(self.state, WORKFLOW)

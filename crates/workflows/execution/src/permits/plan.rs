@@ -405,7 +405,7 @@ fn workflow_stage(state: &State) -> Stage {
 pub(super) fn priority(state: &State, owner: i64) -> Priority {
     let own = state.activities.get(&owner).and_then(|activity| activity.priority.as_ref());
     let priority = Priority::of(own, state.info.priority.as_ref());
-    // A canceled workflow needs its permits to compensate, but should not wait for the whole line.
+    // A canceled workflow needs its permits to compensate, but should not wait for the whole queue.
     if owner == WORKFLOW && state.info.cancel_requested {
         Priority { key: 1, ..priority }
     } else {

@@ -98,7 +98,7 @@ impl State {
     /// Since when an activity keeps failing, if it does and is not paused.
     pub(crate) fn failing_since(&self, activity: &Activity) -> Option<Time> {
         let (since, failures) = self.activity_streak(activity)?;
-        // The time between a waiter's failures may have passed in line.
+        // The time between a waiter's failures may have passed in the queue.
         let is_waiter = self.awaited_permit(activity.scheduled_event_id).is_some();
         let lost =
             if is_waiter { Duration::ZERO } else { activity.attempt_scheduled_time.since(since) };

@@ -92,7 +92,7 @@ pub struct PermitStanding {
     pub ancestors: Vec<u64>,
     /// The ancestors that the workflow last sent to its children.
     pub sent_lineage: Vec<u64>,
-    /// The time in line of a workflow that was started together with others.
+    /// The time in the queue of a workflow that was started together with others.
     pub ticket: Option<Time>,
     /// Until when an earlier ticket may be on its way to the gates.
     pub contested_until: Option<Time>,
@@ -114,7 +114,7 @@ pub enum PermitPhase {
     Standby,
     /// A worker waits for the permits. The task will leave the backlog unless they come.
     Confirming { until: Time },
-    /// The one that waits has a grant that it must not use, and will join the line again.
+    /// The one that waits has a grant that it must not use, and will join the queue again.
     Returning { until: Time },
     /// The run has closed while a worker had the attempt. They will end.
     Lingering { until: Time },
