@@ -20,9 +20,9 @@ use everspan_proto::{
 };
 use everspan_types::{NexusToken, OWN_NAMESPACE, Poller, TaskRef};
 
-use crate::common::life::Life;
+use crate::common::test_run::TestRun;
 
-impl Life {
+impl TestRun {
     /// A closed workflow with callbacks to outside addresses.
     /// `names_targets` is false while a node runs an older release.
     fn with_callbacks(urls: &[&str], names_targets: bool) -> Self {
@@ -34,14 +34,14 @@ impl Life {
             completion_callbacks: urls.iter().map(callback).collect(),
             ..Default::default()
         };
-        let mut life = Self::new(request);
-        life.endpoints = Endpoints::new(move |wanted| {
+        let mut run = Self::new(request);
+        run.endpoints = Endpoints::new(move |wanted| {
             (names_targets && matches!(wanted, EndpointQuery::Callbacks)).then(callbacks_endpoint)
         });
-        life.apply(|tx| {
+        run.apply(|tx| {
             tx.terminate(&api::TerminateWorkflowExecutionRequest::default()).unwrap();
         });
-        life
+        run
     }
 
     /// The fairness keys of the waiting requests.
@@ -85,36 +85,36 @@ impl Life {
 #[test]
 fn each_target_has_its_turns() {
     let urls = ["http://a", "http://a:80/b", "https://a", "http://a:81", "http://b"];
-    let keys = Life::with_callbacks(&urls, true).fairness_keys();
+    let keys = TestRun::with_callbacks(&urls, true).fairness_keys();
     assert_eq!(keys[0], keys[1]);
     let others = [&keys[0], &keys[2], &keys[3], &keys[4]];
     assert!((0..4).all(|n| !others[..n].contains(&others[n])), "{keys:?}");
     // Older releases identify rows by the host.
-    assert_eq!(Life::with_callbacks(&urls, false).fairness_keys(), ["a", "a", "a", "a", "b"]);
+    assert_eq!(TestRun::with_callbacks(&urls, false).fairness_keys(), ["a", "a", "a", "a", "b"]);
 }
 
 #[test]
 fn a_request_that_is_not_made_is_no_attempt() {
     for names_targets in [false, true] {
-        let mut life = Life::with_callbacks(&["http://a"], names_targets);
+        let mut run = TestRun::with_callbacks(&["http://a"], names_targets);
         let second = Duration::from_secs(1);
-        life.answer_callback(HandlerReply::Error(Box::new(handler_error("UNAVAILABLE", "busy"))));
-        assert_eq!((life.callback().attempt, life.await_retry()), (1, second));
+        run.answer_callback(HandlerReply::Error(Box::new(handler_error("UNAVAILABLE", "busy"))));
+        assert_eq!((run.callback().attempt, run.await_retry()), (1, second));
         for wait in [10, 20, 40] {
             let blocked = BlockReason::Unanswered.failure(second * 10);
-            life.answer_callback(HandlerReply::Error(Box::new(blocked)));
-            let reported = life.callback();
+            run.answer_callback(HandlerReply::Error(Box::new(blocked)));
+            let reported = run.callback();
             assert_eq!(reported.state, CallbackState::Blocked as i32);
             assert_eq!(reported.blocked_reason, "The circuit breaker is open.");
             assert_eq!(reported.attempt, 1);
             let failure = reported.last_attempt_failure.unwrap();
             assert_eq!(failure.message, "handler error (UNAVAILABLE): busy");
-            assert_eq!(life.await_retry(), second * wait);
-            assert_eq!(life.callback().state, CallbackState::Scheduled as i32);
+            assert_eq!(run.await_retry(), second * wait);
+            assert_eq!(run.callback().state, CallbackState::Scheduled as i32);
         }
-        life.answer_callback(HandlerReply::Error(Box::new(handler_error("UNAVAILABLE", "busy"))));
-        assert_eq!((life.callback().attempt, life.await_retry()), (2, second * 2));
-        life.answer_callback(HandlerReply::Canceling);
-        assert_eq!(life.callback().state, CallbackState::Succeeded as i32);
+        run.answer_callback(HandlerReply::Error(Box::new(handler_error("UNAVAILABLE", "busy"))));
+        assert_eq!((run.callback().attempt, run.await_retry()), (2, second * 2));
+        run.answer_callback(HandlerReply::Canceling);
+        assert_eq!(run.callback().state, CallbackState::Succeeded as i32);
     }
 }

@@ -2,7 +2,7 @@
 
 #![allow(dead_code, clippy::unwrap_used, missing_docs)]
 
-pub(crate) mod life;
+pub(crate) mod test_run;
 
 use std::sync::LazyLock;
 

@@ -22,7 +22,7 @@ use everspan_proto::{
 use everspan_types::{Poller, Time};
 use proptest::prelude::*;
 
-use crate::common::life::Life;
+use crate::common::test_run::TestRun;
 
 /// All durations of an activity in seconds; zero means none.
 #[derive(Clone, Copy, Debug)]
@@ -110,10 +110,10 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-impl Life {
+impl TestRun {
     /// A run with one activity.
     fn with_activity(durations: Durations) -> Self {
-        let mut life = Self::new(api::StartWorkflowExecutionRequest::default());
+        let mut run = Self::new(api::StartWorkflowExecutionRequest::default());
         let (options, _) = durations.options();
         let attributes = ScheduleActivityTaskCommandAttributes {
             activity_id: "a".into(),
@@ -131,8 +131,8 @@ impl Life {
             attributes: Some(Commands::ScheduleActivityTaskCommandAttributes(attributes)),
             ..Default::default()
         };
-        life.decide(vec![command]).reply.unwrap();
-        life
+        run.decide(vec![command]).reply.unwrap();
+        run
     }
 
     /// The type and the retry state of the event that closed the activity.
@@ -199,7 +199,7 @@ proptest! {
         before in 0..3_usize,
         steps in prop::collection::vec(step(), 1..30),
     ) {
-        let (mut changed, mut first) = (Life::with_activity(LONG), Life::with_activity(wanted));
+        let (mut changed, mut first) = (TestRun::with_activity(LONG), TestRun::with_activity(wanted));
         for step in [Step::Start, Step::Fail].into_iter().take(before).chain([Step::Wait(1)]) {
             changed.step(step);
             first.step(step);
@@ -220,54 +220,55 @@ proptest! {
         has_started in any::<bool>(),
         requested in 0..3_u8,
     ) {
-        let mut life = Life::with_activity(durations);
+        let mut run = TestRun::with_activity(durations);
         if has_started {
-            life.step(Step::Start);
-            life.step(Step::Fail);
+            run.step(Step::Start);
+            run.step(Step::Fail);
         }
-        life.pass(Duration::from_secs(1));
-        let (before, left) = (life.stands(), next_deadline(&life.state).map(|at| at.since(life.now)));
-        let pause = Pause { time: life.now, request_id: "p".into(), ..Pause::default() };
+        run.pass(Duration::from_secs(1));
+        let (before, left) = (run.stands(), next_deadline(&run.state).map(|at| at.since(run.now)));
+        let pause = Pause { time: run.now, request_id: "p".into(), ..Pause::default() };
         match requested {
-            0 => life.set_durations(durations),
+            0 => run.set_durations(durations),
             1 => {
-                life.change(|t| t.pause(&Default::default())).unwrap();
-                life.change(|t| t.unpause(&Default::default())).unwrap();
+                run.change(|t| t.pause(&Default::default())).unwrap();
+                run.change(|t| t.unpause(&Default::default())).unwrap();
             }
             // By the API, an unpause starts the next attempt at once.
             _ if has_started => return Ok(()),
             _ => {
-                life.change(|t| t.pause_activities(Selector::All, &pause)).unwrap();
-                life.pass(Duration::from_secs(100_000));
-                life.change(|t| t.unpause_activities(Selector::All, UnpauseOptions::default())).unwrap();
-                let now = next_deadline(&life.state).map(|at| at.since(life.now));
+                run.change(|t| t.pause_activities(Selector::All, &pause)).unwrap();
+                run.pass(Duration::from_secs(100_000));
+                run.change(|t| t.unpause_activities(Selector::All, UnpauseOptions::default())).unwrap();
+                let now = next_deadline(&run.state).map(|at| at.since(run.now));
                 // The time in the queue starts again.
                 prop_assert!(now >= left, "{now:?}, before {left:?}");
                 return Ok(());
             }
         }
-        prop_assert_eq!(life.stands(), before);
+        prop_assert_eq!(run.stands(), before);
     }
 }
 
 #[test]
 fn a_reset_activity_has_its_time_whole() {
-    let mut life = Life::with_activity(Durations { whole: 100, queue: 0, first_wait: 20, ..LONG });
-    life.pass(Duration::from_secs(90));
-    life.change(|t| t.reset_activities(Selector::All, ResetOptions::default(), &[])).unwrap();
-    life.pass(Duration::from_secs(90));
-    assert_eq!(life.activity_end(), None);
-    life.step(Step::Start);
-    life.step(Step::Fail);
-    let end = life.activity_end().expect("no attempt fits into what is left");
+    let mut run =
+        TestRun::with_activity(Durations { whole: 100, queue: 0, first_wait: 20, ..LONG });
+    run.pass(Duration::from_secs(90));
+    run.change(|t| t.reset_activities(Selector::All, ResetOptions::default(), &[])).unwrap();
+    run.pass(Duration::from_secs(90));
+    assert_eq!(run.activity_end(), None);
+    run.step(Step::Start);
+    run.step(Step::Fail);
+    let end = run.activity_end().expect("no attempt fits into what is left");
     assert_eq!(end.1, everspan_proto::enums::RetryState::Timeout as i32);
 }
 
 #[test]
 fn a_longer_whole_lengthens_the_wait_for_a_worker_but_no_attempt() {
-    let mut life =
-        Life::with_activity(Durations { whole: 10, queue: 0, attempt: 0, heartbeat: 0, ..LONG });
-    let change = |life: &mut Life, whole| {
+    let mut run =
+        TestRun::with_activity(Durations { whole: 10, queue: 0, attempt: 0, heartbeat: 0, ..LONG });
+    let change = |run: &mut TestRun, whole| {
         let options = ActivityOptions {
             schedule_to_close_timeout: Some(proto_duration(Duration::from_secs(whole))),
             ..Default::default()
@@ -279,24 +280,24 @@ fn a_longer_whole_lengthens_the_wait_for_a_worker_but_no_attempt() {
             ..Default::default()
         };
         let reported =
-            life.change(|t| t.update_activity_options(Selector::All, &request, &[])).unwrap();
+            run.change(|t| t.update_activity_options(Selector::All, &request, &[])).unwrap();
         let seconds = |d: Option<prost_types::Duration>| d.unwrap_or_default().seconds;
         [seconds(reported.start_to_close_timeout), seconds(reported.schedule_to_start_timeout)]
     };
-    assert_eq!(change(&mut life, 1_000), [10, 1_000]);
-    life.pass(Duration::from_secs(999));
-    assert_eq!(life.activity_end(), None);
+    assert_eq!(change(&mut run, 1_000), [10, 1_000]);
+    run.pass(Duration::from_secs(999));
+    assert_eq!(run.activity_end(), None);
     // Without a schedule-to-close timeout, only those of an attempt are left.
-    assert_eq!(change(&mut life, 0), [10, 1_000]);
+    assert_eq!(change(&mut run, 0), [10, 1_000]);
 }
 
 #[test]
 fn a_closed_run_refuses_to_restore_options() {
-    let mut life = Life::with_activity(LONG);
-    life.change(|t| t.terminate(&api::TerminateWorkflowExecutionRequest::default())).unwrap();
+    let mut run = TestRun::with_activity(LONG);
+    run.change(|t| t.terminate(&api::TerminateWorkflowExecutionRequest::default())).unwrap();
     let request =
         api::UpdateActivityOptionsRequest { restore_original: true, ..Default::default() };
     let refusal =
-        life.change(|t| t.update_activity_options(Selector::All, &request, &[])).unwrap_err();
+        run.change(|t| t.update_activity_options(Selector::All, &request, &[])).unwrap_err();
     assert!(refusal.to_string().contains("already completed"), "{refusal}");
 }

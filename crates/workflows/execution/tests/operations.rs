@@ -22,14 +22,14 @@ use everspan_types::{Error, Poller};
 
 use crate::common::{
     NOW,
-    life::{Life, kinds},
+    test_run::{TestRun, kinds},
 };
 
-fn start(request: api::StartWorkflowExecutionRequest) -> Life {
-    Life::new(api::StartWorkflowExecutionRequest { request_id: "r".into(), ..request })
+fn start(request: api::StartWorkflowExecutionRequest) -> TestRun {
+    TestRun::new(api::StartWorkflowExecutionRequest { request_id: "r".into(), ..request })
 }
 
-impl Life {
+impl TestRun {
     /// Completes the workflow task with commands for activities, the first one eager.
     fn schedule(&mut self, activities: &[(&str, &str)]) -> WorkflowTaskCompletion {
         let command = |(n, (id, queue)): (usize, &(&str, &str))| Command {
@@ -60,28 +60,28 @@ fn by(request_id: &str) -> Pause {
 
 #[test]
 fn an_eager_activity_is_started_with_the_completion() {
-    let mut life = start(Default::default());
-    let done = life.schedule(&[("a", "q"), ("b", "q")]);
+    let mut run = start(Default::default());
+    let done = run.schedule(&[("a", "q"), ("b", "q")]);
     assert_eq!(done.eager.len(), 1);
-    let activity = life.state.activities.get(&done.eager[0].event_id).unwrap();
+    let activity = run.state.activities.get(&done.eager[0].event_id).unwrap();
     assert_eq!(activity.started.as_ref().unwrap().identity, "worker");
-    assert_eq!(life.offers(), 1, "only the other waits for a worker");
+    assert_eq!(run.offers(), 1, "only the other waits for a worker");
 }
 
 #[test]
 fn an_activity_of_another_queue_is_never_eager() {
-    let mut life = start(Default::default());
-    let done = life.schedule(&[("a", "elsewhere")]);
-    assert_eq!((done.eager.len(), life.offers()), (0, 1));
+    let mut run = start(Default::default());
+    let done = run.schedule(&[("a", "elsewhere")]);
+    assert_eq!((done.eager.len(), run.offers()), (0, 1));
 }
 
 #[test]
 fn an_eager_start_has_its_task_started() {
     let eager =
         api::StartWorkflowExecutionRequest { request_eager_execution: true, ..Default::default() };
-    let life = start(eager.clone());
-    assert_eq!(life.state.started_workflow_task().unwrap().started_event_id, 3);
-    assert!(life.last.tasks.is_empty(), "nothing is offered");
+    let run = start(eager.clone());
+    assert_eq!(run.state.started_workflow_task().unwrap().started_event_id, 3);
+    assert!(run.last.tasks.is_empty(), "nothing is offered");
     let delayed = api::StartWorkflowExecutionRequest {
         workflow_start_delay: Some(proto_duration(Duration::from_secs(9))),
         ..eager
@@ -91,31 +91,31 @@ fn an_eager_start_has_its_task_started() {
 
 #[test]
 fn a_paused_activity_has_no_deadline_after_its_attempt() {
-    let mut life = start(Default::default());
-    let done = life.schedule(&[("a", "q")]);
-    assert!(next_deadline(&life.state).is_some());
-    life.change(|t| t.pause_activities(Selector::All, &by("one"))).unwrap();
-    assert!(next_deadline(&life.state).is_some(), "its worker may be dead");
-    let refused = life.change(|t| t.pause_activities(Selector::Id("a"), &by("two")));
+    let mut run = start(Default::default());
+    let done = run.schedule(&[("a", "q")]);
+    assert!(next_deadline(&run.state).is_some());
+    run.change(|t| t.pause_activities(Selector::All, &by("one"))).unwrap();
+    assert!(next_deadline(&run.state).is_some(), "its worker may be dead");
+    let refused = run.change(|t| t.pause_activities(Selector::Id("a"), &by("two")));
     assert!(matches!(refused, Err(Error::FailedPrecondition(_))));
     let id = ActivityRef::Id("a");
-    life.change(|t| t.fail_activity(id, Some(Failure::default()), None, "worker", None)).unwrap();
-    assert_eq!((life.offers(), next_deadline(&life.state)), (0, None));
+    run.change(|t| t.fail_activity(id, Some(Failure::default()), None, "worker", None)).unwrap();
+    assert_eq!((run.offers(), next_deadline(&run.state)), (0, None));
     let how = UnpauseOptions { jitter: Duration::from_secs(8), ..UnpauseOptions::default() };
-    life.change(|t| t.unpause_activities(Selector::Type("act"), how)).unwrap();
-    let at = next_deadline(&life.state).unwrap();
-    assert!(at > life.now && at < life.now + how.jitter, "within the jitter");
-    assert_eq!(life.state.activities.get(&done.eager[0].event_id).unwrap().attempt, 2);
+    run.change(|t| t.unpause_activities(Selector::Type("act"), how)).unwrap();
+    let at = next_deadline(&run.state).unwrap();
+    assert!(at > run.now && at < run.now + how.jitter, "within the jitter");
+    assert_eq!(run.state.activities.get(&done.eager[0].event_id).unwrap().attempt, 2);
 }
 
 #[test]
 fn a_paused_run_records_and_offers_nothing() {
-    let mut life = start(Default::default());
+    let mut run = start(Default::default());
     let pause = api::PauseWorkflowExecutionRequest::default();
-    life.change(|t| t.pause(&pause)).unwrap();
-    assert!(life.state.is_paused() && life.state.is_running());
+    run.change(|t| t.pause(&pause)).unwrap();
+    assert!(run.state.is_paused() && run.state.is_running());
     assert_eq!(
-        kinds(&life.events[1..]),
+        kinds(&run.events[1..]),
         [
             EventType::WorkflowTaskScheduled,
             EventType::WorkflowTaskFailed,
@@ -124,31 +124,31 @@ fn a_paused_run_records_and_offers_nothing() {
     );
     let signal =
         api::SignalWorkflowExecutionRequest { signal_name: "s".into(), ..Default::default() };
-    life.change(|t| t.signal((&signal).into())).unwrap();
-    assert_eq!(life.offers(), 0);
-    life.change(|t| t.unpause(&Default::default())).unwrap();
-    assert_eq!(life.offers(), 1);
-    assert_eq!(life.events.last().unwrap().event_type(), EventType::WorkflowTaskScheduled);
-    assert!(!life.state.is_paused());
-    let refused = life.change(|t| t.unpause(&Default::default()));
+    run.change(|t| t.signal((&signal).into())).unwrap();
+    assert_eq!(run.offers(), 0);
+    run.change(|t| t.unpause(&Default::default())).unwrap();
+    assert_eq!(run.offers(), 1);
+    assert_eq!(run.events.last().unwrap().event_type(), EventType::WorkflowTaskScheduled);
+    assert!(!run.state.is_paused());
+    let refused = run.change(|t| t.unpause(&Default::default()));
     assert_eq!(refused, Err(Error::FailedPrecondition("workflow is not paused.".into())));
 }
 
 #[test]
 fn a_completion_in_a_paused_run_schedules_but_offers_nothing() {
-    let mut life = start(Default::default());
-    life.start_task();
-    life.change(|t| t.pause(&Default::default())).unwrap();
-    let done = life.schedule(&[("a", "q"), ("b", "q")]);
-    assert_eq!((done.eager.len(), life.offers()), (0, 0));
-    life.change(|t| t.unpause(&Default::default())).unwrap();
-    assert_eq!(life.offers(), 3, "two activities and a workflow task");
+    let mut run = start(Default::default());
+    run.start_task();
+    run.change(|t| t.pause(&Default::default())).unwrap();
+    let done = run.schedule(&[("a", "q"), ("b", "q")]);
+    assert_eq!((done.eager.len(), run.offers()), (0, 0));
+    run.change(|t| t.unpause(&Default::default())).unwrap();
+    assert_eq!(run.offers(), 3, "two activities and a workflow task");
 }
 
 #[test]
 fn a_request_is_attached_with_the_event_that_tells_of_it() {
-    let mut life = start(Default::default());
-    life.start_task();
+    let mut run = start(Default::default());
+    run.start_task();
     let r = api::StartWorkflowExecutionRequest {
         request_id: "again".into(),
         on_conflict_options: Some(everspan_proto::workflow::OnConflictOptions {
@@ -157,17 +157,17 @@ fn a_request_is_attached_with_the_event_that_tells_of_it() {
         }),
         ..Default::default()
     };
-    life.change(|t| t.attach_start(&r)).unwrap();
-    assert_eq!(life.state.attached_requests.get("again").unwrap().event_id, 0, "held back");
-    life.schedule(&[]);
-    assert_eq!(life.state.attached_requests.get("again").unwrap().event_id, 5);
+    run.change(|t| t.attach_start(&r)).unwrap();
+    assert_eq!(run.state.attached_requests.get("again").unwrap().event_id, 0, "held back");
+    run.schedule(&[]);
+    assert_eq!(run.state.attached_requests.get("again").unwrap().event_id, 5);
 }
 
 #[test]
 fn a_new_priority_of_the_run_moves_the_activities_that_wait() {
-    let mut life = start(Default::default());
-    life.schedule(&[("a", "elsewhere"), ("b", "elsewhere")]);
-    let added: Vec<_> = life.last.tasks.clone();
+    let mut run = start(Default::default());
+    run.schedule(&[("a", "elsewhere"), ("b", "elsewhere")]);
+    let added: Vec<_> = run.last.tasks.clone();
     let options = everspan_proto::workflow::WorkflowExecutionOptions {
         priority: Some(everspan_proto::common::Priority {
             priority_key: 1,
@@ -181,13 +181,13 @@ fn a_new_priority_of_the_run_moves_the_activities_that_wait() {
         update_mask: Some(prost_types::FieldMask { paths: vec!["priority".into()] }),
         ..Default::default()
     };
-    life.change(|t| t.update_options(&request)).unwrap();
+    run.change(|t| t.update_options(&request)).unwrap();
     // The withdrawn task must equal the offered one, since its row has the old priority.
     for change in &added {
         let TaskChange::Add(task) = change else { continue };
-        assert!(life.last.tasks.contains(&TaskChange::Remove(task.clone())));
+        assert!(run.last.tasks.contains(&TaskChange::Remove(task.clone())));
     }
-    let moved = life.last.tasks.iter().filter(|change| match change {
+    let moved = run.last.tasks.iter().filter(|change| match change {
         TaskChange::Add(task) => {
             task.queue == "elsewhere"
                 && (task.priority.key, &*task.priority.fairness_key) == (1, "tenant")
@@ -199,91 +199,91 @@ fn a_new_priority_of_the_run_moves_the_activities_that_wait() {
 
 #[test]
 fn only_the_poll_that_took_a_task_is_told_of_it_again() {
-    let mut life = start(Default::default());
+    let mut run = start(Default::default());
     let poll = |id: &str| Poller { request_id: id.into(), ..Poller::default() };
-    let stamp = life.state.info.workflow_task_stamp;
-    life.change(|t| t.start_workflow_task(stamp, &poll("a"))).unwrap();
-    let events = life.events.len();
-    life.change(|t| t.start_workflow_task(stamp, &poll("a"))).unwrap();
-    assert_eq!(life.events.len(), events);
-    assert!(life.change(|t| t.start_workflow_task(stamp, &poll("b"))).is_err());
+    let stamp = run.state.info.workflow_task_stamp;
+    run.change(|t| t.start_workflow_task(stamp, &poll("a"))).unwrap();
+    let events = run.events.len();
+    run.change(|t| t.start_workflow_task(stamp, &poll("a"))).unwrap();
+    assert_eq!(run.events.len(), events);
+    assert!(run.change(|t| t.start_workflow_task(stamp, &poll("b"))).is_err());
 
-    life.schedule(&[("eager", "other"), ("b", "q")]);
-    let activities = life.state.activities.iter();
+    run.schedule(&[("eager", "other"), ("b", "q")]);
+    let activities = run.state.activities.iter();
     let (id, stamp) = activities.map(|(id, a)| (*id, a.stamp)).max().expect("two activities");
-    let taken = life.change(|t| t.start_activity(id, stamp, &poll("c"))).unwrap();
-    let again = life.change(|t| t.start_activity(id, stamp, &poll("c"))).unwrap();
+    let taken = run.change(|t| t.start_activity(id, stamp, &poll("c"))).unwrap();
+    let again = run.change(|t| t.start_activity(id, stamp, &poll("c"))).unwrap();
     assert_eq!(taken.activity.attempt, again.activity.attempt);
-    assert!(life.change(|t| t.start_activity(id, stamp, &poll("d"))).is_err());
+    assert!(run.change(|t| t.start_activity(id, stamp, &poll("d"))).is_err());
     // The start has a stamp of its own, but only for this offer.
-    assert!(life.change(|t| t.start_activity(id, stamp + 1, &poll("c"))).is_err());
+    assert!(run.change(|t| t.start_activity(id, stamp + 1, &poll("c"))).is_err());
     // An earlier release stored the offer's stamp.
-    life.state.activities.get_mut(&id).unwrap().started.as_mut().unwrap().stamp = stamp;
-    life.change(|t| t.start_activity(id, stamp, &poll("c"))).unwrap();
+    run.state.activities.get_mut(&id).unwrap().started.as_mut().unwrap().stamp = stamp;
+    run.change(|t| t.start_activity(id, stamp, &poll("c"))).unwrap();
 }
 
 #[test]
 fn a_workflow_that_tries_to_close_takes_no_signals() {
-    let mut life = start(Default::default());
-    life.start_task();
-    life.state.info.close_attempted = true;
+    let mut run = start(Default::default());
+    run.start_task();
+    run.state.info.close_attempted = true;
     let signal =
         api::SignalWorkflowExecutionRequest { signal_name: "s".into(), ..Default::default() };
-    let refused = life.change(|t| t.signal((&signal).into())).expect_err("a caller may ask again");
+    let refused = run.change(|t| t.signal((&signal).into())).expect_err("a caller may ask again");
     assert!(matches!(refused, Error::ResourceExhausted { .. }));
     let sender = Parent {
-        namespace: life.state.info.namespace,
+        namespace: run.state.info.namespace,
         namespace_name: "n".into(),
         workflow_id: "other".into(),
-        run_id: life.state.info.run_id,
+        run_id: run.state.info.run_id,
         initiated_event_id: 5,
     };
-    let sent = life.change(|t| t.signal_from(&sender, &signal, false));
+    let sent = run.change(|t| t.signal_from(&sender, &signal, false));
     assert!(matches!(sent, Err(Error::ResourceExhausted { .. })), "its shard sets it aside");
-    assert_eq!(life.state.info.signal_count, 0);
+    assert_eq!(run.state.info.signal_count, 0);
 }
 
 #[test]
 fn a_repeated_signal_is_known_when_the_workflow_has_ended() {
-    let mut life = start(Default::default());
+    let mut run = start(Default::default());
     let signal = |id: &str| api::SignalWorkflowExecutionRequest {
         signal_name: "s".into(),
         request_id: id.into(),
         ..Default::default()
     };
-    life.change(|t| t.signal((&signal("a")).into())).unwrap();
-    life.change(|t| t.terminate(&Default::default())).unwrap();
-    life.change(|t| t.signal((&signal("a")).into())).expect("its sender did not hear of it");
-    assert!(matches!(life.change(|t| t.signal((&signal("b")).into())), Err(Error::NotFound(_))));
-    assert_eq!(life.state.info.signal_count, 1);
+    run.change(|t| t.signal((&signal("a")).into())).unwrap();
+    run.change(|t| t.terminate(&Default::default())).unwrap();
+    run.change(|t| t.signal((&signal("a")).into())).expect("its sender did not hear of it");
+    assert!(matches!(run.change(|t| t.signal((&signal("b")).into())), Err(Error::NotFound(_))));
+    assert_eq!(run.state.info.signal_count, 1);
 }
 
 #[test]
 fn a_pause_ends_no_start_delay() {
     let delay = Duration::from_secs(36_000);
-    let mut life = start(api::StartWorkflowExecutionRequest {
+    let mut run = start(api::StartWorkflowExecutionRequest {
         workflow_start_delay: Some(proto_duration(delay)),
         ..Default::default()
     });
-    life.change(|t| t.pause(&Default::default())).unwrap();
-    life.change(|t| t.unpause(&Default::default())).unwrap();
-    assert!(life.state.info.workflow_task.is_none());
-    assert_eq!(next_deadline(&life.state), Some(NOW + delay));
+    run.change(|t| t.pause(&Default::default())).unwrap();
+    run.change(|t| t.unpause(&Default::default())).unwrap();
+    assert!(run.state.info.workflow_task.is_none());
+    assert_eq!(next_deadline(&run.state), Some(NOW + delay));
     // A start delay that ends during the pause is over when the run resumes.
-    life.change(|t| t.pause(&Default::default())).unwrap();
-    life.now = NOW + delay;
-    life.apply(|t| t.wake());
-    assert!(life.state.info.workflow_task.is_none());
-    life.change(|t| t.unpause(&Default::default())).unwrap();
-    assert_eq!(life.offers(), 1);
+    run.change(|t| t.pause(&Default::default())).unwrap();
+    run.now = NOW + delay;
+    run.apply(|t| t.wake());
+    assert!(run.state.info.workflow_task.is_none());
+    run.change(|t| t.unpause(&Default::default())).unwrap();
+    assert_eq!(run.offers(), 1);
 }
 
-fn signal_with_start(life: &mut Life, request_id: &str) {
+fn signal_with_start(run: &mut TestRun, request_id: &str) {
     let request = api::SignalWithStartWorkflowExecutionRequest {
         request_id: request_id.into(),
         ..Default::default()
     };
-    life.change(|t| t.signal_with_start((&request).into())).unwrap();
+    run.change(|t| t.signal_with_start((&request).into())).unwrap();
 }
 
 #[test]
@@ -297,56 +297,56 @@ fn only_a_new_signal_with_start_ends_the_wait_for_the_first_task() {
         ..Default::default()
     };
     for request in [delayed, cron] {
-        let mut life = start(request);
-        let due = life.state.info.first_task_at.unwrap();
+        let mut run = start(request);
+        let due = run.state.info.first_task_at.unwrap();
         let plain =
             api::SignalWorkflowExecutionRequest { request_id: "a".into(), ..Default::default() };
-        life.change(|t| t.signal((&plain).into())).unwrap();
-        signal_with_start(&mut life, "a");
-        assert_eq!((life.offers(), next_deadline(&life.state)), (0, Some(due)));
-        signal_with_start(&mut life, "b");
-        assert_eq!((life.offers(), next_deadline(&life.state)), (1, None));
-        assert_eq!(life.state.info.execution_time, due, "the next cron run counts from it");
+        run.change(|t| t.signal((&plain).into())).unwrap();
+        signal_with_start(&mut run, "a");
+        assert_eq!((run.offers(), next_deadline(&run.state)), (0, Some(due)));
+        signal_with_start(&mut run, "b");
+        assert_eq!((run.offers(), next_deadline(&run.state)), (1, None));
+        assert_eq!(run.state.info.execution_time, due, "the next cron run counts from it");
     }
 }
 
 #[test]
 fn a_signal_with_start_ends_the_start_delay_but_not_the_pause() {
-    let mut life = start(api::StartWorkflowExecutionRequest {
+    let mut run = start(api::StartWorkflowExecutionRequest {
         workflow_start_delay: Some(proto_duration(Duration::from_secs(36_000))),
         ..Default::default()
     });
-    life.change(|t| t.pause(&Default::default())).unwrap();
-    signal_with_start(&mut life, "a");
-    assert!(life.state.info.workflow_task.is_none());
-    life.change(|t| t.unpause(&Default::default())).unwrap();
-    assert_eq!(life.offers(), 1);
+    run.change(|t| t.pause(&Default::default())).unwrap();
+    signal_with_start(&mut run, "a");
+    assert!(run.state.info.workflow_task.is_none());
+    run.change(|t| t.unpause(&Default::default())).unwrap();
+    assert_eq!(run.offers(), 1);
 }
 
 #[test]
 fn an_operation_that_comes_again_changes_nothing() {
-    let mut life = start(Default::default());
-    life.schedule(&[("a", "q"), ("b", "q")]);
+    let mut run = start(Default::default());
+    run.schedule(&[("a", "q"), ("b", "q")]);
     let pause = api::PauseWorkflowExecutionRequest { request_id: "1".into(), ..Default::default() };
     let unpause =
         api::UnpauseWorkflowExecutionRequest { request_id: "1".into(), ..Default::default() };
     let (a, b) = (Selector::Id("a"), Selector::Id("b"));
-    life.change(|t| t.pause(&pause)).unwrap();
-    life.change(|t| t.unpause(&unpause)).unwrap();
-    life.change(|t| t.pause_activities(a, &by("1"))).unwrap();
-    life.change(|t| t.unpause_activities(a, UnpauseOptions::default())).unwrap();
+    run.change(|t| t.pause(&pause)).unwrap();
+    run.change(|t| t.unpause(&unpause)).unwrap();
+    run.change(|t| t.pause_activities(a, &by("1"))).unwrap();
+    run.change(|t| t.unpause_activities(a, UnpauseOptions::default())).unwrap();
     // The same ID belongs to another request if the activity differs.
-    life.change(|t| t.pause_activities(b, &by("1"))).unwrap();
-    assert!(life.state.activities.values().any(|activity| activity.paused.is_some()));
-    let mut as_it_is = life.state.clone();
+    run.change(|t| t.pause_activities(b, &by("1"))).unwrap();
+    assert!(run.state.activities.values().any(|activity| activity.paused.is_some()));
+    let mut as_it_is = run.state.clone();
     for is_open in [true, false] {
-        life.change(|t| t.pause(&pause)).unwrap();
-        life.change(|t| t.unpause(&unpause)).unwrap();
-        life.change(|t| t.pause_activities(a, &by("1"))).unwrap();
-        assert_eq!(life.state, as_it_is, "open: {is_open}");
+        run.change(|t| t.pause(&pause)).unwrap();
+        run.change(|t| t.unpause(&unpause)).unwrap();
+        run.change(|t| t.pause_activities(a, &by("1"))).unwrap();
+        assert_eq!(run.state, as_it_is, "open: {is_open}");
         if is_open {
-            life.change(|t| t.terminate(&Default::default())).unwrap();
-            as_it_is = life.state.clone();
+            run.change(|t| t.terminate(&Default::default())).unwrap();
+            as_it_is = run.state.clone();
         }
     }
 }

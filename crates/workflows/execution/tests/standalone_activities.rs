@@ -1,4 +1,4 @@
-//! Standalone activities: their life, and that their rows restore them.
+//! Standalone activities: their lifecycle, and that their rows restore them.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -25,10 +25,10 @@ use prost_types::FieldMask;
 
 use common::{
     NOW, ctx,
-    life::{Life, SECOND, seconds},
+    test_run::{SECOND, TestRun, seconds},
 };
 
-fn start(request: api::StartActivityExecutionRequest) -> Life {
+fn start(request: api::StartActivityExecutionRequest) -> TestRun {
     let limits = Limits::default();
     let mut request = api::StartActivityExecutionRequest {
         namespace: "default".into(),
@@ -42,10 +42,10 @@ fn start(request: api::StartActivityExecutionRequest) -> Life {
     activity::prepare(&mut request, &limits).unwrap();
     let ids = (NamespaceId(uuid::Uuid::nil()), RunId(uuid::Uuid::from_u128(1)));
     let begun = activity::start(ctx(NOW, &limits), ids.0, ids.1, &request);
-    Life::of(limits, begun)
+    TestRun::of(limits, begun)
 }
 
-impl Life {
+impl TestRun {
     /// Hands the activity to a worker.
     fn start_attempt(&mut self) -> TaskToken {
         assert!(self.is_offered(), "nobody is to have it");
@@ -109,93 +109,93 @@ fn unpause() -> api::UnpauseActivityExecutionRequest {
 
 #[test]
 fn a_command_names_the_token_of_a_renumbered_attempt() {
-    let mut life = start(api::StartActivityExecutionRequest::default());
+    let mut run = start(api::StartActivityExecutionRequest::default());
     let queue = ControlQueue { name: "control".into(), attempt: 2, stamp: 7 };
-    life.state.control_queues.insert(SCHEDULED_EVENT_ID, queue);
-    let number = |stamp| life.state.activity_token(SCHEDULED_EVENT_ID, 1, stamp).attempt;
+    run.state.control_queues.insert(SCHEDULED_EVENT_ID, queue);
+    let number = |stamp| run.state.activity_token(SCHEDULED_EVENT_ID, 1, stamp).attempt;
     assert_eq!((number(7), number(8)), (2, 1));
 }
 
 #[test]
 fn a_result_ends_it() {
-    let mut life = start(api::StartActivityExecutionRequest::default());
-    let token = life.start_attempt();
+    let mut run = start(api::StartActivityExecutionRequest::default());
+    let token = run.start_attempt();
     let result = Some(Payloads::default());
-    life.change(|tx| {
+    run.change(|tx| {
         tx.complete_activity(ActivityRef::Token(&token), result.clone(), "worker", None)
     })
     .unwrap();
-    assert_eq!(life.described().status(), Status::Completed);
-    assert_eq!(life.activity_outcome().unwrap().value, result.map(Value::Result));
-    assert_eq!(life.events.len(), 3, "scheduled, started, completed");
-    assert!(life.fail(&token, false).is_err(), "it is over");
-    assert_eq!(next_deadline(&life.state), None);
+    assert_eq!(run.described().status(), Status::Completed);
+    assert_eq!(run.activity_outcome().unwrap().value, result.map(Value::Result));
+    assert_eq!(run.events.len(), 3, "scheduled, started, completed");
+    assert!(run.fail(&token, false).is_err(), "it is over");
+    assert_eq!(next_deadline(&run.state), None);
 }
 
 #[test]
 fn attempts_wait_longer_and_longer() {
-    let mut life = start(api::StartActivityExecutionRequest::default());
+    let mut run = start(api::StartActivityExecutionRequest::default());
     for wait in [1, 2, 4] {
-        let token = life.start_attempt();
-        life.fail(&token, false).unwrap();
-        assert!(!life.is_offered());
-        assert_eq!(life.described().current_retry_interval, seconds(wait));
-        life.pass(SECOND * u32::try_from(wait).unwrap());
+        let token = run.start_attempt();
+        run.fail(&token, false).unwrap();
+        assert!(!run.is_offered());
+        assert_eq!(run.described().current_retry_interval, seconds(wait));
+        run.pass(SECOND * u32::try_from(wait).unwrap());
     }
-    let token = life.start_attempt();
-    life.fail(&token, true).unwrap();
-    assert_eq!(life.described().status(), Status::Failed);
+    let token = run.start_attempt();
+    run.fail(&token, true).unwrap();
+    assert_eq!(run.described().status(), Status::Failed);
 }
 
 #[test]
 fn a_pause_does_not_put_the_end_off() {
-    let mut life = start(api::StartActivityExecutionRequest {
+    let mut run = start(api::StartActivityExecutionRequest {
         schedule_to_close_timeout: seconds(60),
         ..Default::default()
     });
-    life.change(|tx| tx.pause_the_activity(&pause())).unwrap();
-    assert_eq!(life.described().status(), Status::Paused);
-    assert!(!life.is_offered());
-    life.pass(SECOND * 30);
-    life.change(|tx| tx.unpause_the_activity(&unpause())).unwrap();
-    assert!(life.is_offered());
-    life.change(|tx| tx.pause_the_activity(&pause())).unwrap();
-    assert!(life.is_offered(), "that request was done before");
-    life.pass(SECOND * 30);
-    assert_eq!(life.activity_timeout(), Some(TimeoutType::ScheduleToClose));
+    run.change(|tx| tx.pause_the_activity(&pause())).unwrap();
+    assert_eq!(run.described().status(), Status::Paused);
+    assert!(!run.is_offered());
+    run.pass(SECOND * 30);
+    run.change(|tx| tx.unpause_the_activity(&unpause())).unwrap();
+    assert!(run.is_offered());
+    run.change(|tx| tx.pause_the_activity(&pause())).unwrap();
+    assert!(run.is_offered(), "that request was done before");
+    run.pass(SECOND * 30);
+    assert_eq!(run.activity_timeout(), Some(TimeoutType::ScheduleToClose));
 }
 
 #[test]
 fn a_pause_keeps_the_worker_and_its_time() {
-    let mut life = start(api::StartActivityExecutionRequest::default());
-    life.start_attempt();
-    life.change(|tx| tx.pause_the_activity(&pause())).unwrap();
-    assert_eq!(life.described().run_state(), Standing::PauseRequested);
-    life.pass(SECOND * 11);
-    assert_eq!(life.described().run_state(), Standing::Paused, "the worker took too long");
-    assert!(!life.is_offered());
-    life.change(|tx| tx.unpause_the_activity(&unpause())).unwrap();
-    life.pass(SECOND);
-    assert_eq!(life.start_attempt().attempt, 2);
+    let mut run = start(api::StartActivityExecutionRequest::default());
+    run.start_attempt();
+    run.change(|tx| tx.pause_the_activity(&pause())).unwrap();
+    assert_eq!(run.described().run_state(), Standing::PauseRequested);
+    run.pass(SECOND * 11);
+    assert_eq!(run.described().run_state(), Standing::Paused, "the worker took too long");
+    assert!(!run.is_offered());
+    run.change(|tx| tx.unpause_the_activity(&unpause())).unwrap();
+    run.pass(SECOND);
+    assert_eq!(run.start_attempt().attempt, 2);
 }
 
 #[test]
 fn nothing_begins_before_the_start_delay_is_over() {
-    let mut life = start(api::StartActivityExecutionRequest {
+    let mut run = start(api::StartActivityExecutionRequest {
         start_delay: seconds(20),
         schedule_to_start_timeout: seconds(5),
         ..Default::default()
     });
-    life.pass(SECOND * 10);
-    life.change(|tx| tx.pause_the_activity(&pause())).unwrap();
-    life.change(|tx| tx.unpause_the_activity(&unpause())).unwrap();
-    assert!(!life.is_offered());
-    life.pass(SECOND * 9);
-    assert!(!life.is_offered());
-    life.pass(SECOND);
-    assert!(life.is_offered());
-    life.pass(SECOND * 5);
-    assert_eq!(life.activity_timeout(), Some(TimeoutType::ScheduleToStart));
+    run.pass(SECOND * 10);
+    run.change(|tx| tx.pause_the_activity(&pause())).unwrap();
+    run.change(|tx| tx.unpause_the_activity(&unpause())).unwrap();
+    assert!(!run.is_offered());
+    run.pass(SECOND * 9);
+    assert!(!run.is_offered());
+    run.pass(SECOND);
+    assert!(run.is_offered());
+    run.pass(SECOND * 5);
+    assert_eq!(run.activity_timeout(), Some(TimeoutType::ScheduleToStart));
 }
 
 #[test]
@@ -204,24 +204,24 @@ fn a_reset_waits_for_the_attempt_under_way() {
         request_id: id.into(),
         ..Default::default()
     };
-    let mut life = start(api::StartActivityExecutionRequest::default());
-    let token = life.start_attempt();
-    life.fail(&token, false).unwrap();
-    life.pass(SECOND);
-    let second = life.start_attempt();
+    let mut run = start(api::StartActivityExecutionRequest::default());
+    let token = run.start_attempt();
+    run.fail(&token, false).unwrap();
+    run.pass(SECOND);
+    let second = run.start_attempt();
     assert_eq!(second.attempt, 2);
-    life.change(|tx| tx.reset_the_activity(&reset("one"), None)).unwrap();
-    life.change(|tx| tx.reset_the_activity(&reset("one"), None)).unwrap();
-    assert!(life.change(|tx| tx.reset_the_activity(&reset("two"), None)).is_err());
-    let reported = life
+    run.change(|tx| tx.reset_the_activity(&reset("one"), None)).unwrap();
+    run.change(|tx| tx.reset_the_activity(&reset("one"), None)).unwrap();
+    assert!(run.change(|tx| tx.reset_the_activity(&reset("two"), None)).is_err());
+    let reported = run
         .change(|tx| tx.heartbeat_activity(ActivityRef::Token(&second), None, "worker"))
         .unwrap();
     assert!(reported.reset);
-    life.fail(&second, true).unwrap();
-    let token = life.start_attempt();
+    run.fail(&second, true).unwrap();
+    let token = run.start_attempt();
     assert_eq!(token.attempt, 1, "at once, whatever the failure says");
-    life.fail(&token, true).unwrap();
-    assert_eq!(life.described().status(), Status::Failed, "there is one reset a request");
+    run.fail(&token, true).unwrap();
+    assert_eq!(run.described().status(), Status::Failed, "there is one reset a request");
 }
 
 #[test]
@@ -231,35 +231,34 @@ fn who_waits_is_cancelled_at_once() {
         reason: "why".into(),
         ..Default::default()
     };
-    let mut life = start(api::StartActivityExecutionRequest::default());
-    life.change(|tx| tx.request_cancel_activity(&cancel("one"))).unwrap();
-    assert!(!life.is_offered());
-    assert_eq!(life.described().status(), Status::Canceled);
-    assert_eq!(life.described().canceled_reason, "why");
-    let events = life.events.len();
-    life.change(|tx| tx.request_cancel_activity(&cancel("one"))).unwrap();
-    assert_eq!(life.events.len(), events);
-    assert!(life.change(|tx| tx.request_cancel_activity(&cancel("two"))).is_err());
+    let mut run = start(api::StartActivityExecutionRequest::default());
+    run.change(|tx| tx.request_cancel_activity(&cancel("one"))).unwrap();
+    assert!(!run.is_offered());
+    assert_eq!(run.described().status(), Status::Canceled);
+    assert_eq!(run.described().canceled_reason, "why");
+    let events = run.events.len();
+    run.change(|tx| tx.request_cancel_activity(&cancel("one"))).unwrap();
+    assert_eq!(run.events.len(), events);
+    assert!(run.change(|tx| tx.request_cancel_activity(&cancel("two"))).is_err());
 }
 
 #[test]
 fn a_cancellation_ends_a_pause() {
     let cancel = api::RequestCancelActivityExecutionRequest::default();
-    let mut life = start(api::StartActivityExecutionRequest::default());
-    let token = life.start_attempt();
-    life.change(|tx| tx.pause_the_activity(&pause())).unwrap();
-    life.change(|tx| tx.request_cancel_activity(&cancel)).unwrap();
-    assert!(life.change(|tx| tx.unpause_the_activity(&unpause())).is_err());
-    let reported = life
-        .change(|tx| tx.heartbeat_activity(ActivityRef::Token(&token), None, "worker"))
-        .unwrap();
+    let mut run = start(api::StartActivityExecutionRequest::default());
+    let token = run.start_attempt();
+    run.change(|tx| tx.pause_the_activity(&pause())).unwrap();
+    run.change(|tx| tx.request_cancel_activity(&cancel)).unwrap();
+    assert!(run.change(|tx| tx.unpause_the_activity(&unpause())).is_err());
+    let reported =
+        run.change(|tx| tx.heartbeat_activity(ActivityRef::Token(&token), None, "worker")).unwrap();
     assert!(reported.cancel_requested && !reported.paused);
-    assert_eq!(life.described().run_state(), Standing::CancelRequested);
+    assert_eq!(run.described().run_state(), Standing::CancelRequested);
 }
 
 #[test]
 fn a_new_policy_leaves_the_wait_that_a_worker_asked_for() {
-    let mut life = start(api::StartActivityExecutionRequest::default());
+    let mut run = start(api::StartActivityExecutionRequest::default());
     let update = |interval| api::UpdateActivityExecutionOptionsRequest {
         activity_options: Some(ActivityOptions {
             retry_policy: Some(RetryPolicy {
@@ -271,41 +270,41 @@ fn a_new_policy_leaves_the_wait_that_a_worker_asked_for() {
         update_mask: Some(FieldMask { paths: vec!["retry_policy.initial_interval".into()] }),
         ..Default::default()
     };
-    let token = life.start_attempt();
+    let token = run.start_attempt();
     // As long as the delay of the policy.
     let info = ApplicationFailureInfo { next_retry_delay: seconds(1), ..Default::default() };
-    life.fail_with(&token, info).unwrap();
-    life.change(|tx| tx.update_the_activity(&update(10), None)).unwrap();
-    assert_eq!(life.described().current_retry_interval, seconds(1));
-    life.pass(SECOND);
-    let token = life.start_attempt();
-    life.fail(&token, false).unwrap();
-    assert_eq!(life.described().current_retry_interval, seconds(20));
-    life.change(|tx| tx.update_the_activity(&update(20), None)).unwrap();
-    assert_eq!(life.described().current_retry_interval, seconds(40));
+    run.fail_with(&token, info).unwrap();
+    run.change(|tx| tx.update_the_activity(&update(10), None)).unwrap();
+    assert_eq!(run.described().current_retry_interval, seconds(1));
+    run.pass(SECOND);
+    let token = run.start_attempt();
+    run.fail(&token, false).unwrap();
+    assert_eq!(run.described().current_retry_interval, seconds(20));
+    run.change(|tx| tx.update_the_activity(&update(20), None)).unwrap();
+    assert_eq!(run.described().current_retry_interval, seconds(40));
 }
 
 #[test]
 fn the_sdk_of_the_last_worker_is_known() {
-    let mut life = start(api::StartActivityExecutionRequest::default());
-    let stamp = life.state.the_activity().unwrap().stamp;
+    let mut run = start(api::StartActivityExecutionRequest::default());
+    let stamp = run.state.the_activity().unwrap().stamp;
     let sdk = Sdk { name: "temporal-go".into(), version: "1.39.0".into() };
     let poller = Poller { sdk, ..Poller::default() };
-    life.change(|tx| tx.start_activity(SCHEDULED_EVENT_ID, stamp, &poller)).unwrap();
-    let described = life.described();
+    run.change(|tx| tx.start_activity(SCHEDULED_EVENT_ID, stamp, &poller)).unwrap();
+    let described = run.described();
     assert_eq!((&*described.sdk_name, &*described.sdk_version), ("temporal-go", "1.39.0"));
 }
 
 #[test]
 fn a_cancelled_worker_may_run_out_of_time() {
     let cancel = api::RequestCancelActivityExecutionRequest::default();
-    let mut life = start(api::StartActivityExecutionRequest::default());
-    life.start_attempt();
-    life.change(|tx| tx.request_cancel_activity(&cancel)).unwrap();
-    assert_eq!(life.described().run_state(), Standing::CancelRequested);
-    life.pass(SECOND * 10);
+    let mut run = start(api::StartActivityExecutionRequest::default());
+    run.start_attempt();
+    run.change(|tx| tx.request_cancel_activity(&cancel)).unwrap();
+    assert_eq!(run.described().run_state(), Standing::CancelRequested);
+    run.pass(SECOND * 10);
     assert_eq!(
-        life.activity_timeout(),
+        run.activity_timeout(),
         Some(TimeoutType::StartToClose),
         "there is no other attempt"
     );

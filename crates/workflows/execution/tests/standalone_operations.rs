@@ -1,4 +1,4 @@
-//! Standalone Nexus operations: their life, and that their rows restore them.
+//! Standalone Nexus operations: their lifecycle, and that their rows restore them.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -36,7 +36,7 @@ use everspan_types::{
 
 use common::{
     NOW, ctx,
-    life::{Life, SECOND, seconds},
+    test_run::{SECOND, TestRun, seconds},
 };
 
 type Start = api::StartNexusOperationExecutionRequest;
@@ -55,11 +55,11 @@ fn prepared(request: Start) -> Result<Start> {
     operation::prepare(&mut request, &Limits::default()).map(|()| request)
 }
 
-fn start(request: Start) -> Life {
+fn start(request: Start) -> TestRun {
     let limits = Limits::default();
     let ids = (NamespaceId(uuid::Uuid::nil()), RunId(uuid::Uuid::from_u128(1)));
     let begun = operation::start(ctx(NOW, &limits), ids.0, ids.1, &prepared(request).unwrap());
-    Life::of(limits, begun)
+    TestRun::of(limits, begun)
 }
 
 fn payload(text: &'static str) -> Payload {
@@ -87,7 +87,7 @@ fn terminate(id: &str) -> api::TerminateNexusOperationExecutionRequest {
     }
 }
 
-impl Life {
+impl TestRun {
     /// Hands the next request to a worker.
     fn take(&mut self) -> NexusToken {
         assert!(self.is_offered(), "nobody is to have it");
@@ -159,48 +159,48 @@ impl Life {
 
 #[test]
 fn a_result_at_once_ends_it() {
-    let mut life = start(Start::default());
-    assert_eq!((life.info().status(), life.info().state()), (Status::Running, Pending::Scheduled));
-    assert_eq!(life.info().attempt, 1);
-    assert_eq!(life.stage(), Stage::Unspecified);
-    let token = life.take();
+    let mut run = start(Start::default());
+    assert_eq!((run.info().status(), run.info().state()), (Status::Running, Pending::Scheduled));
+    assert_eq!(run.info().attempt, 1);
+    assert_eq!(run.stage(), Stage::Unspecified);
+    let token = run.take();
     let result = Some(payload("paid"));
-    life.answer(&token, HandlerReply::Completed { result, links: Vec::new() }).unwrap();
-    assert_eq!(life.outcome(), Some(OperationOutcome::Result(payload("paid"))));
-    let info = life.info();
+    run.answer(&token, HandlerReply::Completed { result, links: Vec::new() }).unwrap();
+    assert_eq!(run.outcome(), Some(OperationOutcome::Result(payload("paid"))));
+    let info = run.info();
     assert_eq!(
         (info.status(), info.state(), info.attempt),
         (Status::Completed, Pending::Unspecified, 1)
     );
     assert_eq!(info.last_attempt_complete_time, info.close_time);
-    assert_eq!(life.stage(), Stage::Closed);
-    let events = life.events.len();
-    life.answer(&token, begun()).unwrap();
-    assert_eq!(life.events.len(), events, "it is over");
-    assert_eq!(next_deadline(&life.state), None);
+    assert_eq!(run.stage(), Stage::Closed);
+    let events = run.events.len();
+    run.answer(&token, begun()).unwrap();
+    assert_eq!(run.events.len(), events, "it is over");
+    assert_eq!(next_deadline(&run.state), None);
 }
 
 #[test]
 fn a_callback_ends_what_goes_on() {
-    let mut life = start(Start::default());
-    let token = life.take();
-    life.answer(&token, begun()).unwrap();
-    assert!(!life.is_offered(), "there is no workflow that would look at it");
-    let info = life.info();
+    let mut run = start(Start::default());
+    let token = run.take();
+    run.answer(&token, begun()).unwrap();
+    assert!(!run.is_offered(), "there is no workflow that would look at it");
+    let info = run.info();
     assert_eq!((info.state(), info.operation_token.as_str()), (Pending::Started, "order-7"));
     assert_eq!(info.links, [Link::default()]);
-    assert_eq!(life.stage(), Stage::Started);
-    life.complete("paid").unwrap();
-    assert_eq!(life.outcome(), Some(OperationOutcome::Result(payload("paid"))));
-    assert!(life.complete("paid twice").is_err());
+    assert_eq!(run.stage(), Stage::Started);
+    run.complete("paid").unwrap();
+    assert_eq!(run.outcome(), Some(OperationOutcome::Result(payload("paid"))));
+    assert!(run.complete("paid twice").is_err());
 }
 
 #[test]
 fn a_callback_may_come_before_the_answer() {
-    let mut life = start(Start::default());
-    let token = life.take();
-    life.complete("paid").unwrap();
-    let kinds: Vec<_> = life.events.iter().map(HistoryEvent::event_type).collect();
+    let mut run = start(Start::default());
+    let token = run.take();
+    run.complete("paid").unwrap();
+    let kinds: Vec<_> = run.events.iter().map(HistoryEvent::event_type).collect();
     assert_eq!(
         kinds,
         [
@@ -209,152 +209,152 @@ fn a_callback_may_come_before_the_answer() {
             EventType::NexusOperationCompleted
         ]
     );
-    life.answer(&token, begun()).unwrap();
-    assert_eq!(life.events.len(), 3);
+    run.answer(&token, begun()).unwrap();
+    assert_eq!(run.events.len(), 3);
 }
 
 #[test]
 fn requests_that_fail_are_made_again_later_and_later() {
-    let mut life = start(Start::default());
+    let mut run = start(Start::default());
     for wait in [1, 2, 4] {
-        let token = life.take();
+        let token = run.take();
         let failure = handler_error("INTERNAL", "no");
-        life.answer(&token, HandlerReply::Error(Box::new(failure.clone()))).unwrap();
-        let info = life.info();
+        run.answer(&token, HandlerReply::Error(Box::new(failure.clone()))).unwrap();
+        let info = run.info();
         assert_eq!((info.state(), info.last_attempt_failure), (Pending::BackingOff, Some(failure)));
-        let next = life.now + SECOND * wait;
+        let next = run.now + SECOND * wait;
         assert_eq!(info.next_attempt_schedule_time, Some(next.to_proto()));
-        life.pass(SECOND * wait);
+        run.pass(SECOND * wait);
     }
-    assert_eq!(life.info().attempt, 4);
-    let token = life.take();
+    assert_eq!(run.info().attempt, 4);
+    let token = run.take();
     let failure = handler_error("BAD_REQUEST", "never");
-    life.answer(&token, HandlerReply::Error(Box::new(failure.clone()))).unwrap();
-    assert_eq!(life.failure(), failure);
-    let info = life.info();
+    run.answer(&token, HandlerReply::Error(Box::new(failure.clone()))).unwrap();
+    assert_eq!(run.failure(), failure);
+    let info = run.info();
     assert_eq!((info.status(), info.attempt), (Status::Failed, 4));
     assert_eq!(info.last_attempt_failure, Some(failure));
 }
 
 #[test]
 fn each_time_limit_ends_it() {
-    let mut life = start(Start { schedule_to_start_timeout: seconds(5), ..Start::default() });
-    life.pass(SECOND * 5);
-    assert_eq!(life.timeout(), TimeoutType::ScheduleToStart);
-    assert_eq!(life.info().status(), Status::TimedOut);
-    assert!(!life.is_offered());
+    let mut run = start(Start { schedule_to_start_timeout: seconds(5), ..Start::default() });
+    run.pass(SECOND * 5);
+    assert_eq!(run.timeout(), TimeoutType::ScheduleToStart);
+    assert_eq!(run.info().status(), Status::TimedOut);
+    assert!(!run.is_offered());
 
     let request = Start {
         schedule_to_start_timeout: seconds(5),
         start_to_close_timeout: seconds(7),
         ..Start::default()
     };
-    let mut life = start(request);
-    let token = life.take();
-    life.answer(&token, begun()).unwrap();
-    life.pass(SECOND * 6);
-    assert_eq!(life.outcome(), None);
-    life.pass(SECOND);
-    assert_eq!(life.timeout(), TimeoutType::StartToClose);
+    let mut run = start(request);
+    let token = run.take();
+    run.answer(&token, begun()).unwrap();
+    run.pass(SECOND * 6);
+    assert_eq!(run.outcome(), None);
+    run.pass(SECOND);
+    assert_eq!(run.timeout(), TimeoutType::StartToClose);
 
-    let mut life = start(Start {
+    let mut run = start(Start {
         schedule_to_close_timeout: seconds(9),
         start_to_close_timeout: seconds(20),
         ..Start::default()
     });
-    assert_eq!(life.info().start_to_close_timeout, seconds(9), "no part is longer than the whole");
-    assert_eq!(life.info().expiration_time, Some((NOW + SECOND * 9).to_proto()));
-    life.pass(SECOND);
-    let token = life.take();
-    life.answer(&token, begun()).unwrap();
-    life.pass(SECOND * 8);
-    assert_eq!(life.timeout(), TimeoutType::ScheduleToClose);
+    assert_eq!(run.info().start_to_close_timeout, seconds(9), "no part is longer than the whole");
+    assert_eq!(run.info().expiration_time, Some((NOW + SECOND * 9).to_proto()));
+    run.pass(SECOND);
+    let token = run.take();
+    run.answer(&token, begun()).unwrap();
+    run.pass(SECOND * 8);
+    assert_eq!(run.timeout(), TimeoutType::ScheduleToClose);
 }
 
 #[test]
 fn a_worker_that_does_not_answer_is_not_waited_for() {
-    let mut life = start(Start::default());
-    let token = life.take();
-    life.pass(SECOND * 10);
-    assert_eq!(life.info().state(), Pending::BackingOff);
-    assert!(life.answer(&token, begun()).is_err(), "another request is under way");
-    life.pass(SECOND);
-    assert!(life.is_offered());
+    let mut run = start(Start::default());
+    let token = run.take();
+    run.pass(SECOND * 10);
+    assert_eq!(run.info().state(), Pending::BackingOff);
+    assert!(run.answer(&token, begun()).is_err(), "another request is under way");
+    run.pass(SECOND);
+    assert!(run.is_offered());
 }
 
 #[test]
 fn its_handler_decides_whether_it_is_cancelled() {
-    let mut life = start(Start::default());
-    life.change(|tx| tx.request_cancel_operation(&cancel("one"))).unwrap();
-    life.change(|tx| tx.request_cancel_operation(&cancel("one"))).unwrap();
-    assert!(life.change(|tx| tx.request_cancel_operation(&cancel("two"))).is_err());
-    let info = life.info().cancellation_info.unwrap();
+    let mut run = start(Start::default());
+    run.change(|tx| tx.request_cancel_operation(&cancel("one"))).unwrap();
+    run.change(|tx| tx.request_cancel_operation(&cancel("one"))).unwrap();
+    assert!(run.change(|tx| tx.request_cancel_operation(&cancel("two"))).is_err());
+    let info = run.info().cancellation_info.unwrap();
     assert_eq!((info.reason.as_str(), info.attempt), ("why", 0));
     assert_eq!(info.requested_time, Some(NOW.to_proto()));
-    life.pass(SECOND);
-    let token = life.take();
-    life.answer(&token, begun()).unwrap();
-    assert_eq!(life.info().cancellation_info.unwrap().state(), CancelState::Scheduled);
-    let token = life.take();
-    life.answer(&token, HandlerReply::Error(Box::new(handler_error("UNAVAILABLE", "busy"))))
+    run.pass(SECOND);
+    let token = run.take();
+    run.answer(&token, begun()).unwrap();
+    assert_eq!(run.info().cancellation_info.unwrap().state(), CancelState::Scheduled);
+    let token = run.take();
+    run.answer(&token, HandlerReply::Error(Box::new(handler_error("UNAVAILABLE", "busy"))))
         .unwrap();
-    assert_eq!(life.info().cancellation_info.unwrap().state(), CancelState::BackingOff);
-    life.pass(SECOND);
-    let token = life.take();
-    life.answer(&token, HandlerReply::Canceling).unwrap();
-    let info = life.info();
+    assert_eq!(run.info().cancellation_info.unwrap().state(), CancelState::BackingOff);
+    run.pass(SECOND);
+    let token = run.take();
+    run.answer(&token, HandlerReply::Canceling).unwrap();
+    let info = run.info();
     assert_eq!(info.status(), Status::Running, "until the handler says so");
     let cancellation = info.cancellation_info.unwrap();
     assert_eq!((cancellation.state(), cancellation.attempt), (CancelState::Succeeded, 2));
     assert_eq!(cancellation.requested_time, Some(NOW.to_proto()));
-    life.complete("paid").unwrap();
-    assert_eq!(life.info().status(), Status::Completed);
+    run.complete("paid").unwrap();
+    assert_eq!(run.info().status(), Status::Completed);
 }
 
 #[test]
 fn a_handler_may_end_it_as_cancelled() {
-    let mut life = start(Start::default());
-    let token = life.take();
+    let mut run = start(Start::default());
+    let token = run.take();
     let info = FailureInfo::CanceledFailureInfo(CanceledFailureInfo::default());
     let canceled = Failure { failure_info: Some(info), ..Failure::default() };
-    life.answer(&token, HandlerReply::Unsuccessful(Box::new(canceled.clone()))).unwrap();
-    assert_eq!((life.info().status(), life.failure()), (Status::Canceled, canceled));
-    let refused = life.change(|tx| tx.request_cancel_operation(&cancel("one")));
+    run.answer(&token, HandlerReply::Unsuccessful(Box::new(canceled.clone()))).unwrap();
+    assert_eq!((run.info().status(), run.failure()), (Status::Canceled, canceled));
+    let refused = run.change(|tx| tx.request_cancel_operation(&cancel("one")));
     assert!(matches!(refused, Err(Error::FailedPrecondition(_))));
 }
 
 #[test]
 fn a_termination_tells_nobody() {
     for is_taken in [false, true] {
-        let mut life = start(Start::default());
-        let token = is_taken.then(|| life.take());
-        life.change(|tx| tx.terminate_operation(&terminate("one"))).unwrap();
-        assert!(!life.is_offered());
-        let failure = life.failure();
+        let mut run = start(Start::default());
+        let token = is_taken.then(|| run.take());
+        run.change(|tx| tx.terminate_operation(&terminate("one"))).unwrap();
+        assert!(!run.is_offered());
+        let failure = run.failure();
         assert_eq!(failure.message, "enough");
         assert!(matches!(&failure.failure_info,
             Some(FailureInfo::TerminatedFailureInfo(info)) if info.identity == "operator"));
-        let events = life.events.len();
-        life.change(|tx| tx.terminate_operation(&terminate("one"))).unwrap();
-        assert_eq!(life.events.len(), events);
-        assert!(life.change(|tx| tx.terminate_operation(&terminate("two"))).is_err());
+        let events = run.events.len();
+        run.change(|tx| tx.terminate_operation(&terminate("one"))).unwrap();
+        assert_eq!(run.events.len(), events);
+        assert!(run.change(|tx| tx.terminate_operation(&terminate("two"))).is_err());
         if let Some(token) = token {
-            life.answer(&token, begun()).unwrap();
-            assert_eq!(life.info().status(), Status::Terminated);
+            run.answer(&token, begun()).unwrap();
+            assert_eq!(run.info().status(), Status::Terminated);
         }
     }
 }
 
 #[test]
 fn later_starts_attach_their_links() {
-    let mut life = start(Start { links: vec![Link::default()], ..Start::default() });
+    let mut run = start(Start { links: vec![Link::default()], ..Start::default() });
     let options = OnConflictOptions { attach_links: true, ..OnConflictOptions::default() };
     let links = [Link::default(), Link::default()];
     for _ in 0..2 {
-        life.change(|tx| tx.attach_to_standalone("other", Some(options), &links, &[])).unwrap();
-        assert_eq!(life.info().links.len(), 3);
+        run.change(|tx| tx.attach_to_standalone("other", Some(options), &links, &[])).unwrap();
+        assert_eq!(run.info().links.len(), 3);
     }
-    assert!(life.state.attached_requests.contains("other"));
+    assert!(run.state.attached_requests.contains("other"));
 }
 
 #[test]
@@ -372,27 +372,27 @@ fn callbacks_are_told_of_the_end_as_of_a_workflow() {
         Callback { variant: Some(callback::Variant::Nexus(nexus)), ..Callback::default() }
     };
     let first = vec![callback("first")];
-    let mut life = start(Start { completion_callbacks: first, ..Start::default() });
+    let mut run = start(Start { completion_callbacks: first, ..Start::default() });
     let options = OnConflictOptions { attach_completion_callbacks: true, ..Default::default() };
     for _ in 0..2 {
         let later = [callback("later")];
-        life.change(|tx| tx.attach_to_standalone("other", Some(options), &[], &later)).unwrap();
+        run.change(|tx| tx.attach_to_standalone("other", Some(options), &[], &later)).unwrap();
     }
-    let states = |life: &Life| -> Vec<CallbackState> {
+    let states = |run: &TestRun| -> Vec<CallbackState> {
         let request = api::DescribeNexusOperationExecutionRequest::default();
-        let shown = operation::describe(&life.state, &life.events, life.now, &request);
+        let shown = operation::describe(&run.state, &run.events, run.now, &request);
         shown.completion_callbacks.iter().map(|c| c.info.as_ref().unwrap().state()).collect()
     };
-    assert_eq!(states(&life), [CallbackState::Standby; 2]);
+    assert_eq!(states(&run), [CallbackState::Standby; 2]);
     let many = vec![callback("many"); 31];
-    let too_many = life.change(|tx| tx.attach_to_standalone("many", Some(options), &[], &many));
+    let too_many = run.change(|tx| tx.attach_to_standalone("many", Some(options), &[], &many));
     assert!(matches!(too_many, Err(Error::FailedPrecondition(_))));
 
-    life.change(|tx| tx.terminate_operation(&terminate("one"))).unwrap();
-    assert_eq!(states(&life), [CallbackState::Scheduled; 2]);
-    let reported: Vec<&str> = life.messages.iter().map(|m| m.workflow_id.as_str()).collect();
+    run.change(|tx| tx.terminate_operation(&terminate("one"))).unwrap();
+    assert_eq!(states(&run), [CallbackState::Scheduled; 2]);
+    let reported: Vec<&str> = run.messages.iter().map(|m| m.workflow_id.as_str()).collect();
     assert_eq!(reported, ["first", "later"]);
-    for message in &life.messages {
+    for message in &run.messages {
         let Body::Complete(completion) = &message.body else { panic!("{}", message.name()) };
         assert_eq!(completion.request_id, "of the caller");
         assert_eq!(completion.event.event_type(), EventType::WorkflowExecutionFailed);
@@ -405,9 +405,9 @@ fn callbacks_are_told_of_the_end_as_of_a_workflow() {
         tx.callback_answered(n, is_taken);
         Ok(())
     };
-    life.change(|tx| answer(tx, 0, true)).unwrap();
-    life.change(|tx| answer(tx, 1, false)).unwrap();
-    assert_eq!(states(&life), [CallbackState::Succeeded, CallbackState::Failed]);
+    run.change(|tx| answer(tx, 0, true)).unwrap();
+    run.change(|tx| answer(tx, 1, false)).unwrap();
+    assert_eq!(states(&run), [CallbackState::Succeeded, CallbackState::Failed]);
 }
 
 #[test]
@@ -415,12 +415,12 @@ fn an_endpoint_that_is_gone_is_looked_for_once_more() {
     let limits = Limits::default();
     let request = Start { endpoint: "gone".into(), ..prepared(Start::default()).unwrap() };
     let ids = (NamespaceId(uuid::Uuid::nil()), RunId(uuid::Uuid::from_u128(1)));
-    let mut life =
-        Life::of(limits.clone(), operation::start(ctx(NOW, &limits), ids.0, ids.1, &request));
-    life.pass(SECOND);
-    assert_eq!(life.info().state(), Pending::BackingOff);
-    life.pass(SECOND * 5);
-    assert_eq!(life.failure(), handler_error("NOT_FOUND", "endpoint not registered"));
+    let mut run =
+        TestRun::of(limits.clone(), operation::start(ctx(NOW, &limits), ids.0, ids.1, &request));
+    run.pass(SECOND);
+    assert_eq!(run.info().state(), Pending::BackingOff);
+    run.pass(SECOND * 5);
+    assert_eq!(run.failure(), handler_error("NOT_FOUND", "endpoint not registered"));
 }
 
 #[test]

@@ -29,7 +29,7 @@ use everspan_types::{Poller, Time};
 
 use crate::common::{
     NOW,
-    life::{Life, kinds},
+    test_run::{TestRun, kinds},
 };
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -76,7 +76,7 @@ fn activity() -> Attributes {
     })
 }
 
-impl Life {
+impl TestRun {
     fn skipping(time_skipping_config: Option<TimeSkippingConfig>) -> Self {
         Self::new(api::StartWorkflowExecutionRequest { time_skipping_config, ..Default::default() })
     }
@@ -135,38 +135,38 @@ impl Life {
 
 #[test]
 fn time_is_skipped_to_the_next_timer_alone() {
-    let mut life = Life::skipping(skipping());
-    life.work([timer("a", HOUR), timer("b", HOUR * 3)]);
-    let reported = life.transitioned().unwrap();
+    let mut run = TestRun::skipping(skipping());
+    run.work([timer("a", HOUR), timer("b", HOUR * 3)]);
+    let reported = run.transitioned().unwrap();
     assert_eq!(reported.target_time, Some((NOW + HOUR).to_proto()));
     assert_eq!(reported.wall_clock_time, Some(NOW.to_proto()));
-    assert!(life.last.events.last().unwrap().worker_may_ignore);
-    assert_eq!((life.skipped(), next_deadline(&life.state)), (HOUR, Some(NOW)));
+    assert!(run.last.events.last().unwrap().worker_may_ignore);
+    assert_eq!((run.skipped(), next_deadline(&run.state)), (HOUR, Some(NOW)));
 
-    life.wake();
-    assert_eq!(kinds(&life.last.events), [EventType::TimerFired, EventType::WorkflowTaskScheduled]);
-    let fired = life.last.events[0].event_time.unwrap();
+    run.wake();
+    assert_eq!(kinds(&run.last.events), [EventType::TimerFired, EventType::WorkflowTaskScheduled]);
+    let fired = run.last.events[0].event_time.unwrap();
     assert_eq!(Time::from_proto(&fired), NOW + HOUR);
-    assert_eq!(life.only_offer().sequence, NOW.as_nanos(), "its turn in the queue is by real time");
-    let described = describe(&life.state, NOW).workflow_extended_info.unwrap();
+    assert_eq!(run.only_offer().sequence, NOW.as_nanos(), "its turn in the queue is by real time");
+    let described = describe(&run.state, NOW).workflow_extended_info.unwrap();
     let info = described.time_skipping_info.unwrap();
     assert_eq!(info.current_time, Some((NOW + HOUR).to_proto()));
     assert_eq!(info.current_session_skip_count, 1);
 
-    life.work([]);
-    assert_eq!(life.skipped(), HOUR * 3);
+    run.work([]);
+    assert_eq!(run.skipped(), HOUR * 3);
 }
 
 #[test]
 fn what_a_worker_has_takes_real_time_and_what_is_retried_does_not() {
-    let mut life = Life::skipping(skipping());
-    life.work([timer("a", HOUR), activity()]);
-    assert_eq!(life.skipped(), Duration::ZERO);
+    let mut run = TestRun::skipping(skipping());
+    run.work([timer("a", HOUR), activity()]);
+    assert_eq!(run.skipped(), Duration::ZERO);
     let (id, stamp) =
-        life.state.activities.values().map(|a| (a.scheduled_event_id, a.stamp)).next().unwrap();
-    life.change(|t| t.start_activity(id, stamp, &Poller::default())).unwrap();
-    life.now = life.now + HOUR / 2;
-    life.change(|t| {
+        run.state.activities.values().map(|a| (a.scheduled_event_id, a.stamp)).next().unwrap();
+    run.change(|t| t.start_activity(id, stamp, &Poller::default())).unwrap();
+    run.now = run.now + HOUR / 2;
+    run.change(|t| {
         t.fail_activity(
             everspan_execution::ActivityRef::Id("a"),
             Some(Failure::default()),
@@ -176,99 +176,99 @@ fn what_a_worker_has_takes_real_time_and_what_is_retried_does_not() {
         )
     })
     .unwrap();
-    assert_eq!(life.skipped(), Duration::from_secs(1), "the backoff");
-    life.wake();
-    assert_eq!(life.only_offer().sequence, life.now.as_nanos());
-    assert_eq!(life.skipped(), Duration::from_secs(1), "another worker is to get it");
+    assert_eq!(run.skipped(), Duration::from_secs(1), "the backoff");
+    run.wake();
+    assert_eq!(run.only_offer().sequence, run.now.as_nanos());
+    assert_eq!(run.skipped(), Duration::from_secs(1), "another worker is to get it");
 }
 
 #[test]
 fn a_fast_forward_ends_where_it_is_to() {
-    let mut life = Life::skipping(fast_forward(HOUR * 2));
-    life.work([timer("a", HOUR), timer("b", HOUR * 3)]);
-    life.wake();
-    life.work([]);
-    let reported = life.transitioned().unwrap();
+    let mut run = TestRun::skipping(fast_forward(HOUR * 2));
+    run.work([timer("a", HOUR), timer("b", HOUR * 3)]);
+    run.wake();
+    run.work([]);
+    let reported = run.transitioned().unwrap();
     assert_eq!(reported.target_time, Some((NOW + HOUR * 2).to_proto()));
     assert!(reported.disabled_after_fast_forward);
-    assert_eq!(next_deadline(&life.state), Some(NOW + HOUR), "from here on in real time");
-    let known = life.state.time_skipping.fast_forward().unwrap();
-    assert!(known.has_completed && !life.state.time_skipping.is_enabled());
+    assert_eq!(next_deadline(&run.state), Some(NOW + HOUR), "from here on in real time");
+    let known = run.state.time_skipping.fast_forward().unwrap();
+    assert!(known.has_completed && !run.state.time_skipping.is_enabled());
 
-    life.set_skipping(fast_forward(HOUR / 2));
-    assert_eq!(life.skipped(), HOUR * 5 / 2, "another one counts from now");
-    life.set_skipping(skipping());
-    assert_eq!(kinds(&life.last.events)[0], EventType::WorkflowExecutionOptionsUpdated);
-    assert_eq!(life.skipped(), HOUR * 3);
+    run.set_skipping(fast_forward(HOUR / 2));
+    assert_eq!(run.skipped(), HOUR * 5 / 2, "another one counts from now");
+    run.set_skipping(skipping());
+    assert_eq!(kinds(&run.last.events)[0], EventType::WorkflowExecutionOptionsUpdated);
+    assert_eq!(run.skipped(), HOUR * 3);
 }
 
 #[test]
 fn a_fast_forward_ends_in_real_time_where_none_is_skipped() {
-    let mut life = Life::skipping(fast_forward(HOUR));
-    life.work([activity()]);
-    assert_eq!(next_deadline(&life.state), Some(NOW + HOUR));
-    life.now = NOW + HOUR;
-    life.wake();
-    let reported = life.transitioned().unwrap();
+    let mut run = TestRun::skipping(fast_forward(HOUR));
+    run.work([activity()]);
+    assert_eq!(next_deadline(&run.state), Some(NOW + HOUR));
+    run.now = NOW + HOUR;
+    run.wake();
+    let reported = run.transitioned().unwrap();
     assert_eq!((reported.target_time, reported.disabled_after_fast_forward), (None, true));
-    assert!(!life.state.time_skipping.is_enabled());
+    assert!(!run.state.time_skipping.is_enabled());
 }
 
 #[test]
 fn a_paused_run_skips_nothing() {
-    let mut life = Life::skipping(None);
-    life.work([timer("a", HOUR)]);
-    life.change(|t| t.pause(&api::PauseWorkflowExecutionRequest::default())).unwrap();
-    life.set_skipping(skipping());
-    assert_eq!(life.skipped(), Duration::ZERO);
-    life.change(|t| t.unpause(&api::UnpauseWorkflowExecutionRequest::default())).unwrap();
-    life.work([]);
-    assert_eq!(life.skipped(), HOUR);
+    let mut run = TestRun::skipping(None);
+    run.work([timer("a", HOUR)]);
+    run.change(|t| t.pause(&api::PauseWorkflowExecutionRequest::default())).unwrap();
+    run.set_skipping(skipping());
+    assert_eq!(run.skipped(), Duration::ZERO);
+    run.change(|t| t.unpause(&api::UnpauseWorkflowExecutionRequest::default())).unwrap();
+    run.work([]);
+    assert_eq!(run.skipped(), HOUR);
 }
 
 #[test]
 fn time_is_skipped_as_often_as_allowed() {
     let config = skipping().map(|c| TimeSkippingConfig { max_session_skip_count: 2, ..c });
-    let mut life = Life::skipping(config);
+    let mut run = TestRun::skipping(config);
     for n in 1..=2 {
-        life.work([timer(&n.to_string(), HOUR)]);
-        life.wake();
+        run.work([timer(&n.to_string(), HOUR)]);
+        run.wake();
     }
-    assert!(!life.state.time_skipping.is_enabled());
-    life.work([timer("3", HOUR)]);
-    assert_eq!((life.skipped(), next_deadline(&life.state)), (HOUR * 2, Some(NOW + HOUR)));
+    assert!(!run.state.time_skipping.is_enabled());
+    run.work([timer("3", HOUR)]);
+    assert_eq!((run.skipped(), next_deadline(&run.state)), (HOUR * 2, Some(NOW + HOUR)));
 }
 
 #[test]
 fn a_run_that_waits_for_nobody_times_out_at_once() {
-    let mut life = Life::new(api::StartWorkflowExecutionRequest {
+    let mut run = TestRun::new(api::StartWorkflowExecutionRequest {
         workflow_run_timeout: Some(proto_duration(HOUR)),
         workflow_start_delay: Some(proto_duration(HOUR)),
         time_skipping_config: skipping(),
         ..Default::default()
     });
-    assert_eq!(life.skipped(), HOUR, "the delay");
-    life.wake();
-    assert_eq!(kinds(&life.last.events), [EventType::WorkflowTaskScheduled]);
-    life.work([]);
-    life.wake();
-    assert_eq!(kinds(&life.last.events), [EventType::WorkflowExecutionTimedOut]);
-    assert_eq!(life.state.info.close_time, Some(NOW + HOUR * 2));
+    assert_eq!(run.skipped(), HOUR, "the delay");
+    run.wake();
+    assert_eq!(kinds(&run.last.events), [EventType::WorkflowTaskScheduled]);
+    run.work([]);
+    run.wake();
+    assert_eq!(kinds(&run.last.events), [EventType::WorkflowExecutionTimedOut]);
+    assert_eq!(run.state.info.close_time, Some(NOW + HOUR * 2));
 }
 
 #[test]
 fn the_next_run_goes_on_with_the_clock_and_the_fast_forward() {
-    let mut life = Life::skipping(fast_forward(HOUR * 2));
-    life.work([timer("a", HOUR)]);
-    life.wake();
+    let mut run = TestRun::skipping(fast_forward(HOUR * 2));
+    run.work([timer("a", HOUR)]);
+    run.wake();
     let command = ContinueAsNewWorkflowExecutionCommandAttributes {
         workflow_type: Some(WorkflowType { name: "W".into() }),
         ..Default::default()
     };
-    life.work([Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(command)]);
-    let next = &life.next_run().state;
+    run.work([Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(command)]);
+    let next = &run.next_run().state;
     assert_eq!(next.info.start_time, NOW + HOUR);
-    let (before, after) = (&*life.state.time_skipping, &*next.time_skipping);
+    let (before, after) = (&*run.state.time_skipping, &*next.time_skipping);
     assert_eq!((after.skipped, after.target, after.skips), (HOUR, Some(NOW + HOUR * 2), 1));
     assert_eq!(before.config, after.config);
 }
@@ -278,20 +278,20 @@ fn a_child_begins_with_the_clock_of_its_parent() {
     for (disable_propagation, inherits) in [(false, true), (true, false)] {
         let config = fast_forward(HOUR * 9);
         let config = config.map(|c| TimeSkippingConfig { disable_propagation, ..c });
-        let mut life = Life::skipping(config);
-        life.work([timer("a", HOUR)]);
-        life.wake();
+        let mut run = TestRun::skipping(config);
+        run.work([timer("a", HOUR)]);
+        run.wake();
         let command = StartChildWorkflowExecutionCommandAttributes {
             workflow_id: "child".into(),
             workflow_type: Some(WorkflowType { name: "W".into() }),
             ..Default::default()
         };
-        life.work([
+        run.work([
             timer("b", HOUR),
             Attributes::StartChildWorkflowExecutionCommandAttributes(command),
         ]);
-        assert_eq!(life.skipped(), HOUR, "the child is waited for");
-        let [message] = life.last.messages.as_slice() else { panic!("no single message") };
+        assert_eq!(run.skipped(), HOUR, "the child is waited for");
+        let [message] = run.last.messages.as_slice() else { panic!("no single message") };
         let Body::StartChildAhead { request, time_skipping, .. } = &message.body else {
             panic!("{message:?}")
         };

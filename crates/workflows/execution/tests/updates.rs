@@ -19,18 +19,18 @@ use prost::Message as _;
 
 use crate::common::{
     begin,
-    life::{Life, kinds},
+    test_run::{TestRun, kinds},
     token,
 };
 
-impl Life {
+impl TestRun {
     /// A run with a completed first workflow task.
     fn idle(limits: Limits) -> Self {
         let begun = begin(&limits, api::StartWorkflowExecutionRequest::default());
-        let mut life = Self::of(limits, begun);
-        life.start_task();
-        life.complete_task(&[]);
-        life
+        let mut run = Self::of(limits, begun);
+        run.start_task();
+        run.complete_task(&[]);
+        run
     }
 
     fn request_update(&mut self, id: &str) -> Result<Transition> {
@@ -89,58 +89,58 @@ fn respond(id: &str) -> Message {
 
 #[test]
 fn a_closing_workflow_refuses_only_new_updates() {
-    let mut life = Life::idle(Limits::default());
-    life.update("completed");
-    life.request_update("accepted").unwrap();
-    life.start_task();
-    life.complete_task(&[accept("accepted")]);
-    life.request_update("sent").unwrap();
-    life.start_task();
-    life.state.info.close_attempted = true;
+    let mut run = TestRun::idle(Limits::default());
+    run.update("completed");
+    run.request_update("accepted").unwrap();
+    run.start_task();
+    run.complete_task(&[accept("accepted")]);
+    run.request_update("sent").unwrap();
+    run.start_task();
+    run.state.info.close_attempted = true;
     for id in ["completed", "accepted", "sent"] {
-        assert!(life.request_update(id).unwrap().is_soft, "{id}");
+        assert!(run.request_update(id).unwrap().is_soft, "{id}");
     }
-    assert!(matches!(life.request_update("new"), Err(Error::ResourceExhausted { .. })));
+    assert!(matches!(run.request_update("new"), Err(Error::ResourceExhausted { .. })));
 }
 
 #[test]
 fn a_refused_update_leaves_nothing_to_store() {
-    let mut life = Life::idle(Limits::default());
-    let before = life.state.stored();
-    let admitted = life.request_update("u").unwrap();
+    let mut run = TestRun::idle(Limits::default());
+    let before = run.state.stored();
+    let admitted = run.request_update("u").unwrap();
     assert!(admitted.is_soft);
     assert!(matches!(admitted.tasks.as_slice(), [TaskChange::Add(_)]));
-    assert!(life.start_task().is_soft);
-    assert_eq!(life.state.registry.messages(6)[0].id, "u/request");
-    let done = life.complete_task(&[reject("u")]);
+    assert!(run.start_task().is_soft);
+    assert_eq!(run.state.registry.messages(6)[0].id, "u/request");
+    let done = run.complete_task(&[reject("u")]);
     assert!(done.is_soft);
     assert!(matches!(done.updates[0].what, UpdateEvent::Rejected(_)));
-    assert_eq!(life.state.update_status("u"), None);
-    let mut after = life.state.stored();
+    assert_eq!(run.state.update_status("u"), None);
+    let mut after = run.state.stored();
     after.info.workflow_task_stamp = before.info.workflow_task_stamp;
     assert_eq!(before, after);
 }
 
 #[test]
 fn a_poll_that_asks_again_for_a_speculative_task_writes_nothing() {
-    let mut life = Life::idle(Limits::default());
-    life.request_update("u").unwrap();
-    let stamp = life.state.info.workflow_task.as_ref().unwrap().stamp;
+    let mut run = TestRun::idle(Limits::default());
+    run.request_update("u").unwrap();
+    let stamp = run.state.info.workflow_task.as_ref().unwrap().stamp;
     let poller = Poller { request_id: "poll".into(), ..Poller::default() };
     for _ in 0..2 {
-        life.change(|t| t.start_workflow_task(stamp, &poller)).unwrap();
-        assert!(life.last.is_soft);
-        assert_eq!(kinds(&life.last.events), []);
+        run.change(|t| t.start_workflow_task(stamp, &poller)).unwrap();
+        assert!(run.last.is_soft);
+        assert_eq!(kinds(&run.last.events), []);
     }
-    assert!(life.complete_task(&[reject("u")]).is_soft);
+    assert!(run.complete_task(&[reject("u")]).is_soft);
 }
 
 #[test]
 fn an_accepted_update_writes_the_whole_task() {
-    let mut life = Life::idle(Limits::default());
-    life.request_update("u").unwrap();
-    life.start_task();
-    let done = life.complete_task(&[accept("u")]);
+    let mut run = TestRun::idle(Limits::default());
+    run.request_update("u").unwrap();
+    run.start_task();
+    let done = run.complete_task(&[accept("u")]);
     assert_eq!(
         kinds(&done.events),
         [
@@ -150,34 +150,34 @@ fn an_accepted_update_writes_the_whole_task() {
             EventType::WorkflowExecutionUpdateAccepted,
         ]
     );
-    assert_eq!(life.state.update_status("u"), Some(UpdateStatus::Accepted));
+    assert_eq!(run.state.update_status("u"), Some(UpdateStatus::Accepted));
 }
 
 #[test]
 fn a_lost_speculative_task_cannot_be_completed() {
-    let mut life = Life::idle(Limits::default());
-    life.request_update("u").unwrap();
-    life.start_task();
-    let old = token(&life.state);
-    life.crash();
-    assert_eq!(life.state.update_status("u"), None);
-    life.now = life.now + Duration::from_secs(1);
-    life.request_update("u").unwrap();
-    life.start_task();
+    let mut run = TestRun::idle(Limits::default());
+    run.request_update("u").unwrap();
+    run.start_task();
+    let old = token(&run.state);
+    run.crash();
+    assert_eq!(run.state.update_status("u"), None);
+    run.now = run.now + Duration::from_secs(1);
+    run.request_update("u").unwrap();
+    run.start_task();
     let request = api::RespondWorkflowTaskCompletedRequest::default();
-    let refused = life.change(|t| t.complete_workflow_task(&old, &request));
+    let refused = run.change(|t| t.complete_workflow_task(&old, &request));
     assert!(matches!(refused, Err(Error::NotFound(_))));
-    life.complete_task(&[accept("u"), respond("u")]);
+    run.complete_task(&[accept("u"), respond("u")]);
 }
 
 #[test]
 fn a_speculative_task_waits_five_seconds() {
-    let mut life = Life::idle(Limits::default());
-    life.request_update("u").unwrap();
-    assert_eq!(speculative_deadline(&life.state), Some(life.now + Duration::from_secs(5)));
-    assert_eq!(everspan_execution::next_deadline(&life.state), None, "no row for it");
-    life.now = life.now + Duration::from_secs(5);
-    let woken = life.apply(|t| t.wake());
+    let mut run = TestRun::idle(Limits::default());
+    run.request_update("u").unwrap();
+    assert_eq!(speculative_deadline(&run.state), Some(run.now + Duration::from_secs(5)));
+    assert_eq!(everspan_execution::next_deadline(&run.state), None, "no row for it");
+    run.now = run.now + Duration::from_secs(5);
+    let woken = run.apply(|t| t.wake());
     assert_eq!(
         kinds(&woken.events),
         [
@@ -186,28 +186,28 @@ fn a_speculative_task_waits_five_seconds() {
             EventType::WorkflowTaskScheduled,
         ]
     );
-    assert_eq!(life.state.update_status("u"), Some(UpdateStatus::Admitted));
+    assert_eq!(run.state.update_status("u"), Some(UpdateStatus::Admitted));
 }
 
 #[test]
 fn limits_are_kept_and_told_before() {
     let limits = Limits { updates_max: 4, suggest_continue_as_new_updates: 3, ..Limits::default() };
-    let mut life = Life::idle(limits);
+    let mut run = TestRun::idle(limits);
     for id in ["a", "b"] {
-        life.update(id);
+        run.update(id);
     }
-    life.request_update("c").unwrap();
-    life.start_task();
-    let done = life.complete_task(&[accept("c"), respond("c")]);
+    run.request_update("c").unwrap();
+    run.start_task();
+    let done = run.complete_task(&[accept("c"), respond("c")]);
     let Some(Attributes::WorkflowTaskStartedEventAttributes(started)) = &done.events[1].attributes
     else {
         panic!("not started")
     };
     let too_many = SuggestContinueAsNewReason::TooManyUpdates as i32;
     assert_eq!(started.suggest_continue_as_new_reasons, [too_many]);
-    life.update("d");
-    assert!(life.request_update("d").is_ok(), "a known one is not another");
-    let refused = life.request_update("e").unwrap_err();
+    run.update("d");
+    assert!(run.request_update("d").is_ok(), "a known one is not another");
+    let refused = run.request_update("e").unwrap_err();
     assert!(matches!(&refused, Error::FailedPrecondition(m) if m.starts_with(
         "The limit on the total number of distinct updates in this workflow has been reached (4)."
     )));
@@ -215,42 +215,42 @@ fn limits_are_kept_and_told_before() {
 
 #[test]
 fn refused_updates_do_not_count() {
-    let mut life = Life::idle(Limits { updates_max: 1, ..Limits::default() });
+    let mut run = TestRun::idle(Limits { updates_max: 1, ..Limits::default() });
     for id in ["a", "b", "c"] {
-        life.request_update(id).unwrap();
-        life.start_task();
-        life.complete_task(&[reject(id)]);
+        run.request_update(id).unwrap();
+        run.start_task();
+        run.complete_task(&[reject(id)]);
     }
-    life.update("d");
+    run.update("d");
 }
 
 #[test]
 fn bytes_in_flight_are_bounded() {
-    let mut life = Life::idle(Limits { updates_in_flight_bytes_max: 12, ..Limits::default() });
-    life.request_update("u").unwrap();
-    let refused = life.request_update("v").unwrap_err();
+    let mut run = TestRun::idle(Limits { updates_in_flight_bytes_max: 12, ..Limits::default() });
+    run.request_update("u").unwrap();
+    let refused = run.request_update("v").unwrap_err();
     assert!(refused.to_string().contains("total payload size of in-flight updates"), "{refused}");
 }
 
 #[test]
 fn an_update_that_nobody_waits_for_is_forgotten() {
-    let mut life = Life::idle(Limits::default());
-    life.request_update("wanted").unwrap();
-    life.request_update("unwanted").unwrap();
-    let later = life.now + Duration::from_secs(1);
-    let t = life.apply(|t| t.forget_updates(later, |id| id == "wanted"));
+    let mut run = TestRun::idle(Limits::default());
+    run.request_update("wanted").unwrap();
+    run.request_update("unwanted").unwrap();
+    let later = run.now + Duration::from_secs(1);
+    let t = run.apply(|t| t.forget_updates(later, |id| id == "wanted"));
     assert!(t.is_soft);
-    assert!(life.state.registry.get("wanted").is_some());
-    assert!(life.state.registry.get("unwanted").is_none());
+    assert!(run.state.registry.get("wanted").is_some());
+    assert!(run.state.registry.get("unwanted").is_none());
 }
 
 #[test]
 fn a_failing_workflow_refuses_only_new_updates() {
-    let mut life = Life::idle(Limits::default());
-    life.update("done");
-    life.request_update("waits").unwrap();
-    life.state.info.workflow_task_attempt = 3;
-    assert!(life.request_update("done").is_ok());
-    assert!(life.request_update("waits").is_ok());
-    assert!(life.request_update("new").is_err());
+    let mut run = TestRun::idle(Limits::default());
+    run.update("done");
+    run.request_update("waits").unwrap();
+    run.state.info.workflow_task_attempt = 3;
+    assert!(run.request_update("done").is_ok());
+    assert!(run.request_update("waits").is_ok());
+    assert!(run.request_update("new").is_err());
 }

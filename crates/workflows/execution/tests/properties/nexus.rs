@@ -1,4 +1,4 @@
-//! Nexus operations in a run's life: a worker takes a request and answers it, and the workflow that it
+//! Nexus operations in a test run: a worker takes a request and answers it, and the workflow that it
 //! started closes.
 
 use std::{cell::Cell, sync::LazyLock};

@@ -1,4 +1,4 @@
-//! The steps in a run's life, and their frequency.
+//! The steps in a test run, and their frequency.
 
 use proptest::prelude::*;
 

@@ -29,7 +29,7 @@ pub(crate) fn kinds(events: &[HistoryEvent]) -> Vec<EventType> {
 }
 
 /// The execution, its stored rows and its history.
-pub(crate) struct Life {
+pub(crate) struct TestRun {
     pub(crate) limits: Limits,
     pub(crate) state: State,
     pub(crate) now: Time,
@@ -44,7 +44,7 @@ pub(crate) struct Life {
     pub(crate) messages: Vec<Message>,
 }
 
-impl Life {
+impl TestRun {
     /// Starts a workflow with the default limits.
     pub(crate) fn new(request: api::StartWorkflowExecutionRequest) -> Self {
         Self::of(Limits::default(), begin(&Limits::default(), request))
@@ -55,10 +55,10 @@ impl Life {
         let (rows, events) = (BTreeMap::new(), Vec::new());
         let (offered, messages) = (Vec::new(), Vec::new());
         let (endpoints, last) = (ctx(NOW, &limits).endpoints.clone(), Transition::default());
-        let mut life =
+        let mut run =
             Self { limits, state, now: NOW, endpoints, last, rows, events, offered, messages };
-        life.follow(begun);
-        life
+        run.follow(begun);
+        run
     }
 
     /// Applies a transition, and checks that the offers and the rows match the state.
