@@ -55,8 +55,8 @@ impl Endpoints {
 
     /// Returns an endpoint if it exists.
     #[must_use]
-    pub fn find(&self, wanted: EndpointQuery<'_>) -> Option<Endpoint> {
-        (self.0)(wanted)
+    pub fn find(&self, query: EndpointQuery<'_>) -> Option<Endpoint> {
+        (self.0)(query)
     }
 }
 

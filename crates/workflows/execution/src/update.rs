@@ -307,12 +307,12 @@ impl Transaction<'_> {
         }
     }
 
-    /// Forgets updates admitted before `before` that `is_wanted` rejects. Otherwise an update whose caller is
+    /// Forgets updates admitted before `before` that `is_awaited` rejects. Otherwise an update whose caller is
     /// long gone would keep the run in memory.
-    pub fn forget_updates(&mut self, before: Time, is_wanted: impl Fn(&str) -> bool) {
+    pub fn forget_updates(&mut self, before: Time, is_awaited: impl Fn(&str) -> bool) {
         self.state
             .registry
-            .retain(|id, p| p.request.is_none() || p.admitted_time >= before || is_wanted(id));
+            .retain(|id, p| p.request.is_none() || p.admitted_time >= before || is_awaited(id));
         self.is_soft = true;
     }
 }

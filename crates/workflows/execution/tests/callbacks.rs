@@ -35,8 +35,8 @@ impl TestRun {
             ..Default::default()
         };
         let mut run = Self::new(request);
-        run.endpoints = Endpoints::new(move |wanted| {
-            (names_targets && matches!(wanted, EndpointQuery::Callbacks)).then(callbacks_endpoint)
+        run.endpoints = Endpoints::new(move |query| {
+            (names_targets && matches!(query, EndpointQuery::Callbacks)).then(callbacks_endpoint)
         });
         run.apply(|tx| {
             tx.terminate(&api::TerminateWorkflowExecutionRequest::default()).unwrap();

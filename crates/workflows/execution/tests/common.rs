@@ -20,8 +20,8 @@ use everspan_types::{
 pub(crate) const NOW: Time = Time::from_millis(1_700_000_000_000);
 
 /// The only endpoint, with workers on queue "handlers".
-fn endpoint(wanted: EndpointQuery<'_>) -> Option<Endpoint> {
-    let is_it = matches!(wanted, EndpointQuery::Name("shop") | EndpointQuery::Id("1"));
+fn endpoint(query: EndpointQuery<'_>) -> Option<Endpoint> {
+    let is_it = matches!(query, EndpointQuery::Name("shop") | EndpointQuery::Id("1"));
     is_it.then(|| Endpoint::new("1", NamespaceId(uuid::Uuid::nil()), "handlers"))
 }
 

@@ -194,17 +194,17 @@ proptest! {
 
     #[test]
     fn changed_options_are_as_good_as_the_first(
-        wanted in durations(),
+        requested in durations(),
         // Before the change there was nothing, a start, or a failed attempt.
         before in 0..3_usize,
         steps in prop::collection::vec(step(), 1..30),
     ) {
-        let (mut changed, mut first) = (TestRun::with_activity(LONG), TestRun::with_activity(wanted));
+        let (mut changed, mut first) = (TestRun::with_activity(LONG), TestRun::with_activity(requested));
         for step in [Step::Start, Step::Fail].into_iter().take(before).chain([Step::Wait(1)]) {
             changed.step(step);
             first.step(step);
         }
-        changed.set_durations(wanted);
+        changed.set_durations(requested);
         prop_assert_eq!(changed.stands(), first.stands());
         for step in steps {
             changed.step(step);

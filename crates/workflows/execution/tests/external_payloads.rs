@@ -73,8 +73,8 @@ fn every_payload_of_every_event_counts() {
         let mut message = DynamicMessage::new(event.clone());
         let count = fill(&mut message, &field, DEPTH);
         let typed = HistoryEvent::decode(&message.encode_to_vec()[..]).unwrap();
-        let wanted = ExternalPayloads { count, bytes: 10 * count };
-        assert_eq!(ExternalPayloads::of(&typed), wanted, "{}", field.name());
+        let expected = ExternalPayloads { count, bytes: 10 * count };
+        assert_eq!(ExternalPayloads::of(&typed), expected, "{}", field.name());
         with_payloads += i32::from(count > 0);
     }
     assert!(with_payloads > 30, "{with_payloads}");

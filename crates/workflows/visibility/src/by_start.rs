@@ -32,7 +32,8 @@ const PLAIN_READS: usize = 16;
 /// Largest record that is kept from the scan for its check, in bytes. A larger one is read again.
 const KEPT_BYTES_MAX: usize = 4 << 10;
 
-/// The encoded records of candidates, by position. They are valid only within one part, since rows change between parts.
+/// The encoded records of candidates, by position. They are valid only within one part, since rows change between
+/// parts.
 type KeptRecords = BTreeMap<Sort, Bytes>;
 
 /// The state of a search between its parts.
@@ -62,9 +63,9 @@ enum BatchPhase {
 }
 
 impl StartSearch {
-    pub(crate) fn new(after: Option<Cursor>, wanted: usize) -> Self {
+    pub(crate) fn new(after: Option<Cursor>, requested: usize) -> Self {
         let mut search = Self { after, ..Self::default() };
-        search.begin_batch(wanted);
+        search.begin_batch(requested);
         search
     }
 
@@ -133,10 +134,10 @@ impl StartSearch {
         let uses_classes = !is_plain && search.indexes().has_extra;
         let plan = search.plan().started_in(self.span(search.query.order), uses_classes);
         // One row after a full batch usually ends the scan of open runs, and then that of closed ones.
-        let wanted = self.size + 1;
+        let requested = self.size + 1;
         let reads = budget / STEPS_PER_READ;
-        let reads = if is_plain { reads.min(wanted) } else { reads };
-        let rows = IndexScan::open(search, &plan, wanted, reads, &mut self.scan)?;
+        let reads = if is_plain { reads.min(requested) } else { reads };
+        let rows = IndexScan::open(search, &plan, requested, reads, &mut self.scan)?;
         let mut steps = budget;
         match self.collect(search.query.order, rows, &mut steps, kept)? {
             Some(next) => self.scan.after = preceding(next).map(Cursor),

@@ -292,15 +292,15 @@ fn compare_mixed(whole: i64, float: f64) -> Option<Ordering> {
     Some(rough.then_with(|| i128::from(whole).cmp(&(float as i128))))
 }
 
-/// Splits `wanted` at spaces. True if the text contains all words of one part in sequence. An underscore
+/// Splits `requested` at spaces. True if the text contains all words of one part in sequence. An underscore
 /// belongs to its word, as in PostgreSQL, MySQL and Elasticsearch.
-fn has_words(text: &str, wanted: &str) -> bool {
+fn has_words(text: &str, requested: &str) -> bool {
     let words = |s: &str| -> Vec<String> {
         let all = s.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|w| !w.is_empty());
         all.map(str::to_lowercase).collect()
     };
     let there = words(text);
-    wanted.split(' ').map(words).any(|phrase| {
+    requested.split(' ').map(words).any(|phrase| {
         !phrase.is_empty() && there.windows(phrase.len()).any(|w| w == phrase.as_slice())
     })
 }

@@ -52,7 +52,7 @@ pub fn closed_query(request: &ListClosedWorkflowExecutionsRequest) -> Result<Que
                     "StatusFilter must be specified and must be not Running.",
                 ));
             }
-            Ok(wanted) => tests.push(status(wanted, false)),
+            Ok(requested) => tests.push(status(requested, false)),
             Err(_) => {
                 return Err(Error::invalid(format!(
                     "invalid query: invalid expression: invalid ExecutionStatus value '{}'",

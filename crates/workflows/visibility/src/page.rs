@@ -122,14 +122,14 @@ pub fn list_part(
         found.push(record);
         found.len() <= limit && (bytes <= PAGE_BYTES || found.len() == 1)
     };
-    let wanted = limit.saturating_add(1);
+    let requested = limit.saturating_add(1);
     if !search.query.order.is_by_start() {
-        let next = walk(search, (from.scan, reads), wanted, visit)?;
+        let next = walk(search, (from.scan, reads), requested, visit)?;
         return Ok(next.map(|scan| SearchPosition { scan, by_start: None }));
     }
     let state = match from.by_start {
         Some(state) => *state,
-        None => StartSearch::new(from.scan.after, wanted),
+        None => StartSearch::new(from.scan.after, requested),
     };
     let next = state.walk(search, reads, visit)?;
     Ok(next.map(|next| SearchPosition { scan: next.after.into(), by_start: Some(Box::new(next)) }))

@@ -162,10 +162,10 @@ fn duration_classes(rows: &dyn Rows, prefix: &[u8], namespace: NamespaceId) -> R
 fn sets_of<'a>(
     search: Search<'a>,
     plan: &Plan,
-    wanted: usize,
+    requested: usize,
     position: &mut ScanPosition,
 ) -> Result<Vec<Merged<'a>>> {
-    let chunk = |streams: usize| (wanted.min(CHUNK) / streams.max(1)).max(CHUNK_MIN);
+    let chunk = |streams: usize| (requested.min(CHUNK) / streams.max(1)).max(CHUNK_MIN);
     let order = ScanOrder::of(search.query.order);
     let mut sets = Vec::with_capacity(plan.sets.len());
     let mut has_narrow_range = false;
@@ -236,16 +236,16 @@ impl<'a> IndexScan<'a> {
     pub(crate) fn open(
         search: Search<'a>,
         plan: &Plan,
-        wanted: usize,
+        requested: usize,
         reads: usize,
         position: &mut ScanPosition,
     ) -> Result<Self> {
         let Search { rows, prefix, namespace, query, .. } = search;
         let order = ScanOrder::of(query.order);
-        let mut sets = sets_of(search, plan, wanted, position)?;
+        let mut sets = sets_of(search, plan, requested, position)?;
         let has_records = sets.is_empty();
         if has_records {
-            let chunk = wanted.min(CHUNK_FIRST);
+            let chunk = requested.min(CHUNK_FIRST);
             // A short part reads no more records than it can check.
             let slowdown = if query.texts() == 0 { 1 } else { TEXT_SLOWDOWN };
             let chunk_max = (reads / slowdown).max(CHUNK_MIN);
@@ -322,12 +322,12 @@ impl<'a> RecordFilter<'a> {
 pub(crate) fn walk(
     search: Search<'_>,
     (mut position, reads): (ScanPosition, usize),
-    wanted: usize,
+    requested: usize,
     mut visit: impl FnMut(Record) -> bool,
 ) -> Result<Option<ScanPosition>> {
     let (plan, filter) = (search.plan(), RecordFilter::new(search));
     let primary = rows::primary(search.prefix, search.namespace);
-    let mut scan = IndexScan::open(search, &plan, wanted, reads, &mut position)?;
+    let mut scan = IndexScan::open(search, &plan, requested, reads, &mut position)?;
     let mut steps = reads.saturating_mul(STEPS_PER_READ);
     let Some(mut from) = position.next() else { return Ok(None) };
     loop {

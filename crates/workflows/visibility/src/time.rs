@@ -142,9 +142,9 @@ fn clock(text: &str) -> Option<i64> {
 struct Scanner<'a>(&'a [u8]);
 
 impl Scanner<'_> {
-    fn byte(&mut self, wanted: u8) -> Option<()> {
+    fn byte(&mut self, expected: u8) -> Option<()> {
         let (first, rest) = self.0.split_first()?;
-        (*first == wanted).then(|| self.0 = rest)
+        (*first == expected).then(|| self.0 = rest)
     }
 
     fn digits(&mut self, count: usize) -> Option<i128> {

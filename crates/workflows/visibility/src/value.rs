@@ -173,8 +173,8 @@ pub fn is_several_keywords(payload: &Payload) -> bool {
         && serde_json::from_slice::<Vec<String>>(&payload.data).is_ok_and(|all| all.len() > 1)
 }
 
-/// True if a payload may keep the type in its metadata, although its attribute has the type `registered`. A record takes
-/// the type from the payload, so filters must find the same value with either.
+/// True if a payload may keep the type in its metadata, although its attribute has the type `registered`. A record
+/// takes the type from the payload, so filters must find the same value with either.
 #[must_use]
 pub fn keeps_type(name: &str, payload: &Payload, registered: AttributeType) -> bool {
     let Some(given) = named_type(payload) else { return false };
@@ -235,8 +235,8 @@ mod tests {
                 );
             }
         }
-        let wanted = [("Double", "Int"), ("KeywordList", "Keyword"), ("Text", "Keyword")];
-        assert_eq!(kept, wanted.into());
+        let expected = [("Double", "Int"), ("KeywordList", "Keyword"), ("Text", "Keyword")];
+        assert_eq!(kept, expected.into());
         assert!(!keeps_type("x", &payload("Nonsense", "1"), T::Int));
     }
 

@@ -121,10 +121,10 @@ fn is_set(name: &str) -> bool {
     matches!(name, "MyKeywordList" | "MyText")
 }
 
-fn equals(found: &FieldValue, wanted: &FieldValue) -> bool {
-    match (found, wanted) {
+fn equals(found: &FieldValue, operand: &FieldValue) -> bool {
+    match (found, operand) {
         (FieldValue::Set(all), FieldValue::Text(one)) => all.contains(one),
-        (found, wanted) => found == wanted,
+        (found, operand) => found == operand,
     }
 }
 
@@ -136,15 +136,15 @@ impl Filter {
             found => found,
         };
         Some(match self {
-            Filter::Compare(name, order, Constant(_, wanted)) => {
+            Filter::Compare(name, order, Constant(_, operand)) => {
                 let found = found(name)?;
                 match *order {
-                    "=" => equals(&found, wanted),
-                    "!=" => !equals(&found, wanted),
-                    "<" => found < *wanted,
-                    "<=" => found <= *wanted,
-                    ">" => found > *wanted,
-                    _ => found >= *wanted,
+                    "=" => equals(&found, operand),
+                    "!=" => !equals(&found, operand),
+                    "<" => found < *operand,
+                    "<=" => found <= *operand,
+                    ">" => found > *operand,
+                    _ => found >= *operand,
                 }
             }
             Filter::Between(name, is_not, from, to) => {
@@ -357,11 +357,11 @@ proptest! {
         for between in rest {
             let page = |t: &Table| list_in_parts(t, &query, after, size);
             let page = merge_pages(cluster.shards.iter().map(page).collect(), size, query.order());
-            let mut wanted = expected(&cluster.runs, &filter);
-            wanted.retain(|r| last.as_ref().is_none_or(|last| list_position(r) > *last));
-            let has_more = wanted.len() > size;
-            wanted.truncate(size);
-            prop_assert_eq!(&page.records, &wanted, "{}", text);
+            let mut expected_page = expected(&cluster.runs, &filter);
+            expected_page.retain(|r| last.as_ref().is_none_or(|last| list_position(r) > *last));
+            let has_more = expected_page.len() > size;
+            expected_page.truncate(size);
+            prop_assert_eq!(&page.records, &expected_page, "{}", text);
             prop_assert_eq!(page.next.is_some(), has_more, "{}", text);
             let Some(next) = page.next else { break };
             last = page.records.last().map(list_position);

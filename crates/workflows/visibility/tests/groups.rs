@@ -53,9 +53,10 @@ fn groups_within_the_limits_are_exact_and_the_rest_is_summed() {
         customers.iter().for_each(|customer| *all.entry(customer.clone()).or_default() += 1);
         let first_cut = all.keys().nth(groups).unwrap().clone();
         let rest = all.split_off(&first_cut).values().sum();
-        let wanted = all.into_iter().map(|(value, n)| (Some(CountGroup::Keyword(value)), n));
-        let wanted: Counts = wanted.chain([(Some(CountGroup::Rest(first_cut)), rest)]).collect();
-        assert!(by_customer(&customers) == wanted, "with a padding of {padding}");
+        let expected = all.into_iter().map(|(value, n)| (Some(CountGroup::Keyword(value)), n));
+        let expected: Counts =
+            expected.chain([(Some(CountGroup::Rest(first_cut)), rest)]).collect();
+        assert!(by_customer(&customers) == expected, "with a padding of {padding}");
     }
 }
 

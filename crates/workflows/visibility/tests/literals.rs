@@ -155,7 +155,7 @@ proptest! {
 
     #[test]
     fn a_value_finds_itself_and_nothing_else(values in values(), at in any::<prop::sample::Index>()) {
-        let wanted = at.get(&values);
+        let target = at.get(&values);
         for (field, kind) in keywords() {
             let records: Vec<Record> =
                 values.iter().enumerate().map(|(n, v)| record(field, kind, v, n)).collect();
@@ -174,9 +174,9 @@ proptest! {
             let those = |is: &dyn Fn(&str) -> bool| -> Vec<&String> {
                 values.iter().filter(|v| is(v)).collect()
             };
-            for literal in literals(wanted) {
-                let one = those(&|v| v == wanted);
-                let others = those(&|v| v != wanted);
+            for literal in literals(target) {
+                let one = those(&|v| v == target);
+                let others = those(&|v| v != target);
                 prop_assert_eq!(found(&format!("{field} = {literal}")), one.clone(), "{} {}", field, literal);
                 prop_assert_eq!(found(&format!("{field} != {literal}")), others.clone());
                 prop_assert_eq!(found(&format!("{field} IN ({literal}, {literal})")), one.clone());
@@ -184,10 +184,10 @@ proptest! {
                 prop_assert_eq!(found(&format!("NOT ({field} != {literal})")), one.clone());
                 prop_assert_eq!(found(&format!("({field} = {literal}) OR {field} = {literal}")), one.clone());
                 if kind == AttributeType::Keyword {
-                    let begin = those(&|v| v.starts_with(wanted.as_str()));
+                    let begin = those(&|v| v.starts_with(target.as_str()));
                     prop_assert_eq!(found(&format!("{field} STARTS_WITH {literal}")), begin);
                     prop_assert_eq!(found(&format!("{field} BETWEEN {literal} AND {literal}")), one);
-                    let after = those(&|v| v > wanted.as_str());
+                    let after = those(&|v| v > target.as_str());
                     prop_assert_eq!(found(&format!("{field} > {literal}")), after);
                 }
             }
@@ -196,9 +196,9 @@ proptest! {
 
     #[test]
     fn a_worker_is_found_by_its_own_values(values in values(), at in any::<prop::sample::Index>()) {
-        let wanted = at.get(&values);
+        let target = at.get(&values);
         // The Temporal server refuses empty texts.
-        prop_assume!(!wanted.is_empty());
+        prop_assume!(!target.is_empty());
         let workers: Vec<WorkerHeartbeat> = values
             .iter()
             .map(|v| WorkerHeartbeat {
@@ -207,12 +207,12 @@ proptest! {
                 ..WorkerHeartbeat::default()
             })
             .collect();
-        for literal in literals(wanted) {
+        for literal in literals(target) {
             for field in ["TaskQueue", "WorkerIdentity"] {
                 let query = WorkerQuery::parse(&format!("{field} = {literal}")).unwrap();
                 let found = workers.iter().filter(|worker| query.matches(worker));
                 let found: Vec<&String> = found.map(|worker| &worker.task_queue).collect();
-                prop_assert_eq!(found, [wanted], "{}", literal);
+                prop_assert_eq!(found, [target], "{}", literal);
             }
         }
     }

@@ -208,19 +208,19 @@ proptest! {
     ) {
         let query = parse(&filter);
         let table = Table::of(&records);
-        let wanted = naive(&records, &query);
-        prop_assert_eq!(&table.pages(&query, &sizes), &wanted, "{}", filter);
+        let expected = naive(&records, &query);
+        prop_assert_eq!(&table.pages(&query, &sizes), &expected, "{}", filter);
 
         // A shard that has no derived indexes yet.
         let plain = Search { extra_prefix: None, value_prefix: None, ..search(&table, &query) };
-        prop_assert_eq!(&list(plain, None, 99).unwrap().records, &wanted, "{}", filter);
+        prop_assert_eq!(&list(plain, None, 99).unwrap().records, &expected, "{}", filter);
 
         let counts = count(search(&table, &query)).unwrap();
         prop_assert_eq!(&count(plain).unwrap(), &counts, "{}", filter);
-        prop_assert_eq!(counts.values().sum::<i64>(), wanted.len() as i64, "{}", filter);
+        prop_assert_eq!(counts.values().sum::<i64>(), expected.len() as i64, "{}", filter);
         let grouped = parse(&format!("{filter} GROUP BY ExecutionStatus"));
         let mut by_status = Counts::new();
-        for r in &wanted {
+        for r in &expected {
             *by_status.entry(Some(CountGroup::Status(r.status))).or_default() += 1;
         }
         prop_assert_eq!(count(search(&table, &grouped)).unwrap(), by_status);
@@ -244,8 +244,8 @@ proptest! {
             last = state;
         }
         let all = |r| [rows(PREFIX, r), extra_rows(EXTRA, r), value_rows(VALUES, r)].concat();
-        let wanted = last.iter().flat_map(all).collect();
-        prop_assert_eq!(table.rows, wanted);
+        let expected = last.iter().flat_map(all).collect();
+        prop_assert_eq!(table.rows, expected);
     }
 
     #[test]
@@ -273,11 +273,11 @@ proptest! {
             let Some(next) = merged.next else { break };
             after = Some(next);
         }
-        let wanted = naive(&records, &query);
-        prop_assert_eq!(all, wanted.clone());
+        let expected = naive(&records, &query);
+        prop_assert_eq!(all, expected.clone());
         let counts = tables.iter().map(|t| count(search(t, &query)).unwrap());
         let sum = merge_counts(counts.collect());
-        prop_assert_eq!(sum.values().sum::<i64>(), wanted.len() as i64);
+        prop_assert_eq!(sum.values().sum::<i64>(), expected.len() as i64);
     }
 
     /// Shards end their searches early, each after its own number of records.
@@ -336,8 +336,8 @@ proptest! {
         let table = Table::of(&records);
         for span in [format!("BETWEEN {from} AND {to}"), format!("< {to}"), format!(">= {from}")] {
             let query = parse(&format!("StartTime {span} {status}"));
-            let wanted = naive(&records, &query);
-            prop_assert_eq!(&table.pages(&query, &[4]), &wanted);
+            let expected = naive(&records, &query);
+            prop_assert_eq!(&table.pages(&query, &[4]), &expected);
             let (mut counts, mut from) = (Counts::new(), CountCursor::default());
             for part in 0.. {
                 let extra_prefix = (part >= parts_without).then_some(EXTRA);
@@ -345,7 +345,7 @@ proptest! {
                 let Some(next) = count_part(search, (from, 3), &mut counts).unwrap() else { break };
                 from = next;
             }
-            prop_assert_eq!(counts.values().sum::<i64>(), wanted.len() as i64);
+            prop_assert_eq!(counts.values().sum::<i64>(), expected.len() as i64);
         }
     }
 

@@ -158,9 +158,9 @@ proptest! {
                 table.change(Some(old), Some(&new));
             }
         }
-        let mut wanted = sorted(&records, "", order);
-        wanted.truncate(limit + 1);
-        prop_assert_eq!(ids(&found), wanted);
+        let mut expected = sorted(&records, "", order);
+        expected.truncate(limit + 1);
+        prop_assert_eq!(ids(&found), expected);
     }
 }
 

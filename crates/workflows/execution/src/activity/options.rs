@@ -163,8 +163,8 @@ impl Activity {
     /// it would end a waiting activity at the old deadline.
     fn follow_whole(&self, options: &mut ActivityOptions, mask: &BTreeSet<String>) {
         let whole = self.schedule_to_close;
-        let wanted = duration(options.schedule_to_close_timeout.as_ref());
-        if whole.is_zero() || wanted.is_zero() || wanted == whole {
+        let requested = duration(options.schedule_to_close_timeout.as_ref());
+        if whole.is_zero() || requested.is_zero() || requested == whole {
             return;
         }
         if self.schedule_to_start == whole && !mask.contains("scheduleToStartTimeout") {

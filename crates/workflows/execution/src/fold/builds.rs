@@ -162,9 +162,9 @@ mod tests {
             state.record_build(4, (*build).to_owned(), true, "", Time::ZERO);
         }
         state.record_versioned_builds(None);
-        let wanted = odd.map(|build| format!("unversioned:{build}"));
+        let expected = odd.map(|build| format!("unversioned:{build}"));
         let fields = &state.info.search_attributes.indexed_fields;
-        assert_eq!(fields["BuildIds"], crate::convert::keyword_list(&wanted));
+        assert_eq!(fields["BuildIds"], crate::convert::keyword_list(&expected));
     }
 
     #[test]

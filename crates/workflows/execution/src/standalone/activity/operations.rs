@@ -167,8 +167,9 @@ impl Transaction<'_> {
             return Err(standing.refuse("Cannot update options for activity in state"));
         }
         let mask = r.update_mask.as_ref().map(field_mask::paths).unwrap_or_default();
-        let wanted = r.activity_options.as_ref().and_then(|options| options.start_delay.as_ref());
-        let new_delay = mask.contains("startDelay").then(|| duration(wanted));
+        let requested =
+            r.activity_options.as_ref().and_then(|options| options.start_delay.as_ref());
+        let new_delay = mask.contains("startDelay").then(|| duration(requested));
         let waits =
             self.state.info.execution_time > self.ctx.now || standing == StandaloneStatus::Paused;
         if new_delay.is_some() && !(is_first && waits) {
