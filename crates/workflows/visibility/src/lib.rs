@@ -49,12 +49,12 @@ mod page;
 mod parse;
 mod plan;
 mod record;
+mod record_totals;
 mod rows;
 mod rules;
 mod scan;
 mod starts;
 mod stream;
-mod sums;
 mod syntax;
 mod time;
 mod value;
@@ -76,6 +76,7 @@ pub use page::{
 };
 pub use parse::{QUERY_BYTES_MAX, Query};
 pub use record::Record;
+pub use record_totals::{Sum, count_sums, is_record_key, record_key, records_after};
 pub use rows::{
     change, closed_keys, closed_run, extra_change, extra_rows, rows, run_in_id_key, status_keys,
     value_change, value_rows,
@@ -83,6 +84,5 @@ pub use rows::{
 pub use rules::{RuleQuery, RuleSubject};
 pub use scan::{Cursor, Search};
 pub use stream::Rows;
-pub use sums::{Sum, count_sums, is_record_key, record_key, records_after};
 pub use value::{Value, attributes, is_several_keywords, is_valid, keeps_type};
 pub use workers::WorkerQuery;

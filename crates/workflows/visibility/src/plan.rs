@@ -188,7 +188,7 @@ impl Query {
 
     /// True if the query only has conditions on, and groups by, what [`crate::Sum`]s distinguish.
     #[must_use]
-    pub fn has_sums(&self) -> bool {
+    pub fn has_totals(&self) -> bool {
         let is_summed = |test: &Test| match &test.field {
             Field::Status | Field::WorkflowType => true,
             Field::Attribute(name, _) => name == DIVISION,

@@ -85,8 +85,8 @@ fn a_run_with_several_keywords_is_in_each_group_and_once_in_the_total() {
 
 #[test]
 fn only_counts_group_by_keywords_and_only_types_have_sums() {
-    assert!(parse("ExecutionStatus = 'Failed' GROUP BY WorkflowType").has_sums());
-    assert!(!parse("GROUP BY TaskQueue").has_sums());
+    assert!(parse("ExecutionStatus = 'Failed' GROUP BY WorkflowType").has_totals());
+    assert!(!parse("GROUP BY TaskQueue").has_totals());
     assert!(!parse("GROUP BY ExecutionStatus").groups_by_keyword());
     assert!(Query::parse_at("GROUP BY WorkflowType", &|_| None, Time::ZERO).is_err());
     for field in ["StartTime", "HistoryLength", "EverspanWaitsInQueue"] {

@@ -12,5 +12,5 @@ mod now;
 mod planner;
 mod reads;
 mod sorted;
-mod sums;
 mod table;
+mod totals;

@@ -1,4 +1,4 @@
-//! Compares sums with counts of all records.
+//! Compares totals with counts of all records.
 #![allow(clippy::unwrap_used)]
 
 #[allow(dead_code, reason = "other tests list pages")]
@@ -57,22 +57,22 @@ fn record() -> impl Strategy<Value = Record> {
         })
 }
 
-const SUMS: &[u8] = b"l";
+const TOTALS: &[u8] = b"l";
 
-/// A table with these records and their sums.
+/// A table with these records and their totals.
 fn table_of(records: &[Record]) -> Table {
-    let mut sums: BTreeMap<Vec<u8>, Sum> = BTreeMap::new();
+    let mut totals: BTreeMap<Vec<u8>, Sum> = BTreeMap::new();
     for record in records {
-        sums.entry(Sum::key(SUMS, record)).or_default().add(record.status, 1);
+        totals.entry(Sum::key(TOTALS, record)).or_default().add(record.status, 1);
     }
     let mut table = Table::of(records);
-    table.rows.extend(sums.into_iter().map(|(key, sum)| (key.into(), sum.to_row().unwrap())));
+    table.rows.extend(totals.into_iter().map(|(key, total)| (key.into(), total.to_row().unwrap())));
     table
 }
 
-fn summed(table: &Table, text: &str) -> Option<Counts> {
+fn counts_from_totals(table: &Table, text: &str) -> Option<Counts> {
     let query = Query::parse(text, &|_| None).unwrap();
-    count_sums(Search { prefix: SUMS, ..search(table, &query) }).unwrap()
+    count_sums(Search { prefix: TOTALS, ..search(table, &query) }).unwrap()
 }
 
 /// Records of different runs, some in the namespaces before and after the one that is counted.
@@ -102,7 +102,7 @@ proptest! {
         for text in QUERIES {
             let query = Query::parse(text, &|_| None).unwrap();
             let counted = count(search(&table, &query)).unwrap();
-            prop_assert_eq!(summed(&table, text), Some(counted), "{}", text);
+            prop_assert_eq!(counts_from_totals(&table, text), Some(counted), "{}", text);
         }
     }
 
@@ -125,25 +125,25 @@ proptest! {
 
 #[test]
 fn a_sum_without_records_has_no_row() {
-    let mut sum = Sum::default();
-    sum.add(1, 1);
-    assert!(sum.to_row().is_some());
-    sum.add(1, -1);
-    assert_eq!(sum.to_row(), None);
+    let mut total = Sum::default();
+    total.add(1, 1);
+    assert!(total.to_row().is_some());
+    total.add(1, -1);
+    assert_eq!(total.to_row(), None);
 }
 
 #[test]
 fn other_conditions_have_no_sums() {
     let table = Table::default();
-    assert_eq!(summed(&table, ""), Some(Counts::new()));
+    assert_eq!(counts_from_totals(&table, ""), Some(Counts::new()));
     for text in
         ["WorkflowId = 'a'", "ExecutionStatus = 'Running' AND StartTime > '2020-01-01T00:00:00Z'"]
     {
-        assert_eq!(summed(&table, text), None, "{text}");
+        assert_eq!(counts_from_totals(&table, text), None, "{text}");
     }
 }
 
-/// Sums of runs that each have a type of their own would hold up the shard for as long as all records.
+/// Totals of runs that each have a type of their own would hold up the shard for as long as all records.
 #[test]
 fn too_many_sums_are_not_read() {
     let record = |n: u32| Record {
@@ -153,5 +153,8 @@ fn too_many_sums_are_not_read() {
         status: 1,
         ..Record::default()
     };
-    assert_eq!(summed(&table_of(&(0..10_001).map(record).collect::<Vec<_>>()), ""), None);
+    assert_eq!(
+        counts_from_totals(&table_of(&(0..10_001).map(record).collect::<Vec<_>>()), ""),
+        None
+    );
 }

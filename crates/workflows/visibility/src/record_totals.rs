@@ -18,8 +18,8 @@ use crate::{
 };
 
 const VERSION: u8 = 1;
-/// Most sums that a count reads. It reads the index of a namespace with more, since it can do that in steps.
-const SUMS_MAX: usize = 10_000;
+/// Most totals that a count reads. It reads the index of a namespace with more, since it can do that in steps.
+const TOTALS_MAX: usize = 10_000;
 /// Bytes of a namespace in a key.
 const NAMESPACE: usize = size_of::<Uuid>();
 
@@ -28,7 +28,7 @@ const NAMESPACE: usize = size_of::<Uuid>();
 pub struct Sum(Vec<(i32, i64)>);
 
 impl Sum {
-    /// The key of the sum that includes a record.
+    /// The key of the total that includes a record.
     #[must_use]
     pub fn key(prefix: &[u8], record: &Record) -> Vec<u8> {
         let (length, division) = match record.search_attributes.get(DIVISION) {
@@ -48,7 +48,7 @@ impl Sum {
         self.0.retain(|(_, number)| *number != 0);
     }
 
-    /// The value of the sum's row; none if the sum includes no record.
+    /// The value of the total's row; none if the total includes no record.
     #[must_use]
     pub fn to_row(&self) -> Option<Bytes> {
         (!self.0.is_empty()).then(|| encode(VERSION, self).into())
@@ -63,25 +63,25 @@ impl Sum {
     }
 }
 
-/// Counts the records of a query from the sums under the search's prefix. None if the namespace has too many sums, or
-/// they do not separate the query's matches from other runs: see [`crate::Query::has_sums`].
+/// Counts the records of a query from the totals under the search's prefix. None if the namespace has too many totals,
+/// or they do not separate the query's matches from other runs: see [`crate::Query::has_totals`].
 ///
 /// # Errors
 /// If rows are unreadable.
 pub fn count_sums(search: Search<'_>) -> Result<Option<Counts>> {
     let Search { rows, prefix, namespace, query, .. } = search;
-    if !query.has_sums() {
+    if !query.has_totals() {
         return Ok(None);
     }
     let start = [prefix, namespace.0.as_bytes()].concat();
     // No division is so long that its length begins with this byte.
     let end = [&start[..], &[u8::MAX]].concat();
-    let sums = rows.scan(&start, &end, SUMS_MAX + 1)?;
-    if sums.len() > SUMS_MAX {
+    let totals = rows.scan(&start, &end, TOTALS_MAX + 1)?;
+    if totals.len() > TOTALS_MAX {
         return Ok(None);
     }
     let mut counts = Counts::new();
-    for (key, raw) in sums {
+    for (key, raw) in totals {
         let record = sample_of(&key[start.len()..]);
         let mut record =
             record.ok_or_else(|| Error::internal("the key of a visibility count is damaged"))?;
@@ -96,7 +96,7 @@ pub fn count_sums(search: Search<'_>) -> Result<Option<Counts>> {
     Ok(Some(counts))
 }
 
-/// A record with the type and division in a sum's key, after its namespace.
+/// A record with the type and division in a total's key, after its namespace.
 fn sample_of(key: &[u8]) -> Option<Record> {
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
     let (length, rest) = key.split_first_chunk()?;
