@@ -69,13 +69,13 @@ pub struct RunStep {
     /// The event that began it.
     pub first: i64,
     pub begun: Time,
-    /// When its last try started.
+    /// When its last attempt started.
     pub started: Option<Time>,
     /// The event that ended it.
     pub last: i64,
     pub closed: Option<Time>,
     pub outcome: Option<StepOutcome>,
-    /// Number of the last try, from 1.
+    /// Number of the last attempt, from 1.
     pub tries: i32,
     /// How long a timer waits.
     pub timeout: Option<Duration>,
@@ -83,18 +83,18 @@ pub struct RunStep {
     pub is_named: bool,
     /// What the workflow's code says about it, without markup. A timer has that as its name.
     pub summary: Option<Arc<str>>,
-    /// The event that started its last try; 0 if there is none.
+    /// The event that started its last attempt; 0 if there is none.
     pub started_event: i64,
     /// The event by which the run requested to cancel an activity; 0 if there is none.
     pub cancel_event: i64,
     /// The message of its failure's innermost cause.
     pub failure: Option<Arc<str>>,
-    /// The type and the message of its latest failure, which may be that of an earlier try.
+    /// The type and the message of its latest failure, which may be that of an earlier attempt.
     pub last_failure: Option<[Arc<str>; 2]>,
     /// The type of an activity or a child.
     pub type_name: Option<Arc<str>>,
     pub task_queue: Option<Arc<str>>,
-    /// The worker of an activity's last try. `None` if no try is known.
+    /// The worker of an activity's last attempt. `None` if no attempt is known.
     pub worker: Option<Arc<str>>,
     pub child: Option<ChildOptions>,
 }
