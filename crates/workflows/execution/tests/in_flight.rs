@@ -16,7 +16,7 @@ use everspan_proto::{
 };
 use everspan_types::{Limits, Poller, Result, Time};
 
-const SOON: Time = Time::from_millis(1_700_000_005_000);
+const START_DEADLINE: Time = Time::from_millis(1_700_000_005_000);
 
 fn change<T>(state: &mut State, now: Time, f: impl FnOnce(&mut Transaction<'_>) -> Result<T>) -> T {
     let limits = Limits::default();
@@ -35,7 +35,7 @@ fn take(state: &mut State, now: Time) {
 fn tasks_hold_the_time_until_they_are_done() {
     let request = api::StartWorkflowExecutionRequest::default();
     let mut state = begin(&Limits::default(), request).0;
-    let offered = InFlightTasks { until: SOON, ..InFlightTasks::default() };
+    let offered = InFlightTasks { until: START_DEADLINE, ..InFlightTasks::default() };
     assert_eq!(InFlightTasks::of(&state), offered, "a worker is about to take it");
     take(&mut state, NOW);
     assert_eq!(InFlightTasks::of(&state).until, Time::MAX);

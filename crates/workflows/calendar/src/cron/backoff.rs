@@ -6,7 +6,7 @@ use super::{Cron, CronKind, SECOND};
 
 /// A search starts at most this long before now. Earlier times make no difference, and there may be very
 /// many.
-const LOOK_BACK: Duration = Duration::from_secs(2 * 24 * 60 * 60);
+const SEARCH_WINDOW: Duration = Duration::from_secs(2 * 24 * 60 * 60);
 
 /// The delay before the next run of a cron workflow, in whole seconds, rounded up. `None` if it is never due
 /// again.
@@ -32,7 +32,7 @@ fn due(cron: &Cron, scheduled: Time, now: Time) -> Option<Time> {
         let nanos = u64::try_from(more).ok()?.checked_mul(delay)?.checked_mul(SECOND)?;
         return first.as_nanos().checked_add(nanos).map(Time::from_nanos);
     }
-    let mut due = cron.next(scheduled.max(now - LOOK_BACK))?;
+    let mut due = cron.next(scheduled.max(now - SEARCH_WINDOW))?;
     while due < now {
         due = cron.next(due)?;
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use everspan_proto::failure::{ApplicationFailureInfo, Failure, failure::FailureInfo};
 use everspan_types::Time;
 
-use super::request::RETRY_MAX;
+use super::request::RETRY_DELAY_MAX;
 use crate::{
     convert::{duration, proto_duration},
     state::nexus::{HandlerRequest, Phase},
@@ -79,7 +79,7 @@ impl HandlerRequest {
             // The longer a target is down, the less often each waiting request tries it.
             wait = wait.max(before * 2);
         }
-        let wait = wait.min(RETRY_MAX);
+        let wait = wait.min(RETRY_DELAY_MAX);
         let cause = self.last_attempt_failure().cloned().map(Box::new);
         self.last_failure = Some(Failure { cause, ..why.failure(wait) });
         self.phase = Phase::BackingOff { until: now + wait };

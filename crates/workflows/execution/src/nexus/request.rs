@@ -25,11 +25,11 @@ use crate::{
 };
 
 /// Delay before the second attempt. It doubles with each attempt.
-pub(super) const RETRY_MIN: Duration = Duration::from_secs(1);
+pub(super) const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 /// Delay before a missing endpoint is looked up again. Nodes catch up with changes in less time.
-const MISSED: Duration = Duration::from_secs(5);
-/// Longest delay. This and [`RETRY_MIN`] are as in the Temporal server.
-pub(super) const RETRY_MAX: Duration = Duration::from_secs(3600);
+const MISSING_ENDPOINT_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Longest delay. This and [`RETRY_DELAY_MIN`] are as in the Temporal server.
+pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// What a worker receives in addition to the operation's scheduled event.
 #[derive(Clone, Debug, PartialEq)]
@@ -48,7 +48,7 @@ pub struct NexusTask {
 
 /// `first`, doubled with each finished attempt.
 pub(super) fn doubled(first: Duration, attempts: i32) -> Duration {
-    Backoff { first, max: RETRY_MAX }.nth(attempts.max(0).unsigned_abs())
+    Backoff { first, max: RETRY_DELAY_MAX }.nth(attempts.max(0).unsigned_abs())
 }
 
 impl Transaction<'_> {
@@ -85,7 +85,7 @@ impl Transaction<'_> {
             // This node may not know the endpoint yet.
             Some(request) if request.last_failure.as_ref() != Some(&gone) => {
                 request.end(now, Some(gone));
-                request.phase = Phase::BackingOff { until: now + MISSED };
+                request.phase = Phase::BackingOff { until: now + MISSING_ENDPOINT_RETRY_DELAY };
             }
             _ => self.nexus_request_failed(id, gone),
         }
@@ -160,7 +160,7 @@ impl Transaction<'_> {
             if request.wait_if_blocked(now, &failure) {
                 return;
             }
-            let until = now + doubled(RETRY_MIN, request.attempt);
+            let until = now + doubled(RETRY_DELAY_MIN, request.attempt);
             request.end(now, Some(truncate_failure(&failure, limit)));
             request.phase = Phase::BackingOff { until };
             return;

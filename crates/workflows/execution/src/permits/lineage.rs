@@ -5,7 +5,7 @@
 
 use everspan_types::{RunId, Time};
 
-use super::order::CONTEST;
+use super::order::TICKET_REORDER_WINDOW;
 use crate::{
     gate::fingerprint,
     message::{Body, Message},
@@ -176,7 +176,7 @@ impl State {
         }
         standing.cohort = None;
         // Siblings now race for the loan.
-        standing.contested_until = standing.contested_until.map(|_| now + CONTEST);
+        standing.contested_until = standing.contested_until.map(|_| now + TICKET_REORDER_WINDOW);
         self.permits.insert(WORKFLOW, own);
     }
 }

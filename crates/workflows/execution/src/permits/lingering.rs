@@ -14,7 +14,7 @@ use crate::{
 
 /// How long an attempt may take to stop after a heartbeat has told it that its run is closed. Most SDKs send no reply
 /// then.
-pub(super) const STOP_WAIT: Duration = Duration::from_secs(5);
+pub(super) const STOP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 impl State {
     /// When a phase of the run's permits ends next, by the node's clock. A closed run may have one too.
@@ -40,7 +40,7 @@ impl Transaction<'_> {
     pub fn take_late_report(&mut self, owner: i64, is_heartbeat: bool) {
         let Some(mut activity) = self.state.activities.get(&owner).cloned() else { return };
         activity.last_heartbeat_time = Some(self.ctx.now);
-        let stop = self.ctx.now + if is_heartbeat { STOP_WAIT } else { Duration::ZERO };
+        let stop = self.ctx.now + if is_heartbeat { STOP_GRACE_PERIOD } else { Duration::ZERO };
         let until =
             self.state.wall_clock(activity.timeouts(true).map(|(at, _)| at).fold(stop, Time::min));
         if let Some(own) = self.state.permits.get_mut(&owner) {

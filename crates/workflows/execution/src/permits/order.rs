@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// How long after its ticket a workflow returns a gate's only permit, since an earlier ticket may be on its way there.
-pub(super) const CONTEST: Duration = Duration::from_millis(250);
+pub(super) const TICKET_REORDER_WINDOW: Duration = Duration::from_millis(250);
 
 /// Puts a ticket behind each start that a limit may count, if there are several. `ctx.now` is by the node's clock.
 pub fn add_tickets(ctx: Ctx<'_>, messages: &mut Vec<Message>) {
@@ -53,7 +53,7 @@ pub fn add_tickets(ctx: Ctx<'_>, messages: &mut Vec<Message>) {
 impl Transaction<'_> {
     /// Records the workflow's time in the queue, unless it is in none.
     pub fn take_ticket(&mut self, time: Time, is_first: bool) {
-        let until = self.wall_clock() + CONTEST;
+        let until = self.wall_clock() + TICKET_REORDER_WINDOW;
         if !has_started(self.state, WORKFLOW)
             && let Some(own) = self.state.permits.get_mut(&WORKFLOW)
         {

@@ -7,7 +7,7 @@ use everspan_proto::enums::TimeoutType;
 use everspan_types::{NamespaceId, RunId, TaskRef, Time};
 use serde::{Deserialize, Serialize};
 
-use super::lingering::STOP_WAIT;
+use super::lingering::STOP_GRACE_PERIOD;
 use crate::{
     activity::{ActivityRef, AttemptIdentity},
     gate::{GateCall, PermitId},
@@ -51,7 +51,7 @@ impl OrphanedAttempt {
 
     /// Records a heartbeat, whose refusal tells the worker to stop.
     pub fn take_heartbeat(&mut self, now: Time) {
-        self.until = self.deadline.min(now + STOP_WAIT);
+        self.until = self.deadline.min(now + STOP_GRACE_PERIOD);
     }
 
     /// The messages that free its permits.

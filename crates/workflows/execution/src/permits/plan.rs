@@ -28,7 +28,7 @@ use crate::{
 
 /// How long a waiter keeps its permits if one is of a later gate. Of two that wait for each other, the other one yields
 /// first.
-pub(super) const LATER_PATIENCE: Duration = Duration::from_secs(1);
+pub(super) const LATER_GATE_YIELD_DELAY: Duration = Duration::from_secs(1);
 
 /// What a workflow or an activity does, as far as permits are concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -223,7 +223,7 @@ impl<'a> PermitPlan<'a> {
         if self.next.waiting().is_some_and(|permit| permit.gate == *gate) {
             return;
         }
-        let patience = yielded_at(gate).and_then(|_| self.rate_patience(gate, limits?));
+        let yield_delay = yielded_at(gate).and_then(|_| self.rate_yield_delay(gate, limits?));
         let number = if let Some(at) = yielded_at(gate) {
             self.next.standing.yielded.remove(at).number
         } else {
@@ -238,8 +238,8 @@ impl<'a> PermitPlan<'a> {
             self.next.standing.phase,
             PermitPhase::Confirming { .. } | PermitPhase::Hurried
         ) {
-            self.next.standing.phase = match patience {
-                Some(patience) => PermitPhase::Queued { until: self.now + patience },
+            self.next.standing.phase = match yield_delay {
+                Some(yield_delay) => PermitPhase::Queued { until: self.now + yield_delay },
                 None => PermitPhase::Steady,
             };
         }

@@ -18,9 +18,9 @@ use everspan_types::{
 };
 
 use super::{
-    order::CONTEST,
+    order::TICKET_REORDER_WINDOW,
     owner_of,
-    plan::{LATER_PATIENCE, PermitPlan, has_started},
+    plan::{LATER_GATE_YIELD_DELAY, PermitPlan, has_started},
 };
 use crate::{
     gate::{GateId, PermitIntent},
@@ -32,16 +32,16 @@ use crate::{
 };
 
 /// How long a task keeps its permits while no worker takes it.
-const WORKER_PATIENCE: Duration = Duration::from_secs(1);
+const NO_WORKER_YIELD_DELAY: Duration = Duration::from_secs(1);
 /// That time doubles whenever a worker has waited in vain, up to so many times. So a slow cluster still starts the
 /// task.
 const DOUBLINGS_MAX: u8 = 4;
 /// How long it keeps them after a gate has hurried it. That is enough for a poll that waits.
-const HURRIED_PATIENCE: Duration = Duration::from_millis(20);
+const HURRIED_YIELD_DELAY: Duration = Duration::from_millis(20);
 /// How long a waiter keeps the permits of earlier gates.
-const EARLIER_PATIENCE: Duration = Duration::from_millis(200);
+const EARLIER_GATE_YIELD_DELAY: Duration = Duration::from_millis(200);
 /// How long a worker waits for the permits that its task has yielded.
-const CONFIRMATION_WAIT: Duration = Duration::from_millis(500);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl State {
     /// True if the task is offered without its permits. See [`Transaction::confirm_permits`].
@@ -67,7 +67,7 @@ impl State {
 impl Transaction<'_> {
     /// Asks for the permits of a task on standby, because a worker is ready for it.
     pub fn confirm_permits(&mut self, task: &TaskRef) {
-        let until = self.wall_clock() + CONFIRMATION_WAIT;
+        let until = self.wall_clock() + CONFIRMATION_TIMEOUT;
         let owner = owner_of(task).filter(|_| self.state.is_on_standby(task));
         if let Some(own) = owner.and_then(|owner| self.state.permits.get_mut(&owner)) {
             own.standing.phase = PermitPhase::Confirming { until };
@@ -93,7 +93,8 @@ impl Transaction<'_> {
         let Some(own) = self.state.waiter_mut(gate, number) else { return };
         if matches!(own.standing.phase, PermitPhase::Steady | PermitPhase::Hurried) {
             let holds_later = own.permits.iter().any(|permit| permit.gate.rank() > gate.rank());
-            let until = now + if holds_later { LATER_PATIENCE } else { EARLIER_PATIENCE };
+            let until =
+                now + if holds_later { LATER_GATE_YIELD_DELAY } else { EARLIER_GATE_YIELD_DELAY };
             own.standing.phase = PermitPhase::Queued { until };
         } else if let PermitPhase::Confirming { until } = &mut own.standing.phase {
             // Others wait for those permits too, so the worker had better try its next task.
@@ -131,7 +132,7 @@ impl PermitPlan<'_> {
                 for permit in self.next.standing.yielded.clone() {
                     self.declare(&permit, self.yield_intent(&permit));
                 }
-                PermitPhase::Queued { until: self.now + EARLIER_PATIENCE }
+                PermitPhase::Queued { until: self.now + EARLIER_GATE_YIELD_DELAY }
             }
             (PermitPhase::Returning { .. }, Some(permit)) => {
                 self.release(|other| other.gate.rank() > permit.gate.rank());
@@ -168,14 +169,14 @@ impl PermitPlan<'_> {
         } else if let Some(permit) = own.permits.iter_mut().find(|permit| is_closed(&permit.gate)) {
             // The delay paces the messages while the gate's node has other limits than this one.
             permit.request = Some(request);
-            PermitPhase::Returning { until: now + CONTEST }
+            PermitPhase::Returning { until: now + TICKET_REORDER_WINDOW }
         } else if matches!(phase, PermitPhase::Offered { .. }) {
             phase
         } else if phase == PermitPhase::Hurried {
-            PermitPhase::Offered { until: now + HURRIED_PATIENCE }
+            PermitPhase::Offered { until: now + HURRIED_YIELD_DELAY }
         } else {
             PermitPhase::Offered {
-                until: now + WORKER_PATIENCE * (1 << own.standing.misses.min(DOUBLINGS_MAX)),
+                until: now + NO_WORKER_YIELD_DELAY * (1 << own.standing.misses.min(DOUBLINGS_MAX)),
             }
         };
     }

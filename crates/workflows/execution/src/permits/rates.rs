@@ -1,16 +1,17 @@
 //! A run's side of rates. It reports starts to the gates that have reserved them. The grant asks for the report, so the
 //! node's copy of the limits may lag.
 //!
-//! Two exhausted limits are rarely free at the same moment, so one must wait for the other. Work whose turn under a rate
-//! has come keeps that start for one period while it asks again for an earlier permit, and holds no permit meanwhile.
-//! If that is not enough, the earlier limit moves more slowly than the rate. The work then gives the start up, and keeps
-//! the earlier permit for at most one period instead. Either way, the limit that waits is idle for less than its own cycle.
+//! Two exhausted limits are rarely free at the same moment, so one must wait for the other. Work whose turn under a
+//! rate has come keeps that start for one period while it asks again for an earlier permit, and holds no permit
+//! meanwhile. If that is not enough, the earlier limit moves more slowly than the rate. The work then gives the start
+//! up, and keeps the earlier permit for at most one period instead. Either way, the limit that waits is idle for less
+//! than its own cycle.
 
 use std::time::Duration;
 
 use everspan_types::concurrency::ConcurrencyLimits;
 
-use super::plan::{LATER_PATIENCE, PermitPlan};
+use super::plan::{LATER_GATE_YIELD_DELAY, PermitPlan};
 use crate::{
     gate::{GateCall, GateId, PermitId, PermitIntent},
     state::permits::{Permit, PermitPhase},
@@ -52,8 +53,8 @@ impl PermitPlan<'_> {
         self.next.reserved.retain(|limit| kept.clone().any(|permit| permit.gate.limit == *limit));
     }
 
-    /// Decides which held permits keep their starts when they yield. The waiter has passed the gate that it awaits before
-    /// it got those of later gates, so it is at the front of that queue.
+    /// Decides which held permits keep their starts when they yield. The waiter has passed the gate that it awaits
+    /// before it got those of later gates, so it is at the front of that queue.
     pub(super) fn keep_starts_after(&mut self, awaited: &GateId) {
         for Permit { gate, .. } in &self.next.permits {
             if !self.keeps_starts || gate.rank() <= awaited.rank() {
@@ -91,7 +92,7 @@ impl PermitPlan<'_> {
     ///
     /// The waiter is at the front of the queue, so one period is enough. Per-key gates come first, so it never keeps a
     /// shared permit for a key's rate.
-    pub(super) fn rate_patience(
+    pub(super) fn rate_yield_delay(
         &self,
         gate: &GateId,
         limits: &ConcurrencyLimits,
@@ -100,6 +101,6 @@ impl PermitPlan<'_> {
         let has_missed = self.next.standing.phase == PermitPhase::Missed
             || (!self.keeps_starts && period <= UNKEPT_PERIOD_MAX);
         let are_earlier = held.iter().all(|permit| permit.gate.rank() < gate.rank());
-        (has_missed && are_earlier && !held.is_empty()).then_some(period + LATER_PATIENCE)
+        (has_missed && are_earlier && !held.is_empty()).then_some(period + LATER_GATE_YIELD_DELAY)
     }
 }

@@ -25,11 +25,11 @@ use crate::{
     },
 };
 
-/// Most overlapping workflows that start in one change. The next ones follow after [`PAUSE`].
+/// Most overlapping workflows that start in one change. The next ones follow after [`NEXT_CHANGE_DELAY`].
 const STARTS_MAX: usize = 100;
 /// Size limit of their start requests, in bytes. All writes of a change form one log entry.
 const STARTS_BYTES_MAX: usize = 8 << 20;
-const PAUSE: Duration = Duration::from_secs(1);
+const NEXT_CHANGE_DELAY: Duration = Duration::from_secs(1);
 /// Most times of the spec that one change handles.
 const TIMES_MAX: usize = 10_000;
 
@@ -121,7 +121,7 @@ impl<'a> ScheduleTransaction<'a> {
         };
         // This may have been the last of a limited number of actions.
         let next = next.filter(|_| self.can_act());
-        let held = self.is_held.then(|| self.now + PAUSE);
+        let held = self.is_held.then(|| self.now + NEXT_CHANGE_DELAY);
         next.into_iter().chain(more).chain(held).min()
     }
 
@@ -214,7 +214,7 @@ impl<'a> ScheduleTransaction<'a> {
     /// True if this transaction has done enough. Returns when the next one follows.
     fn is_enough(&mut self) -> Option<Time> {
         if self.starts_left == 0 {
-            return Some(self.now + PAUSE);
+            return Some(self.now + NEXT_CHANGE_DELAY);
         }
         if self.times_left == 0 {
             return Some(self.now);
@@ -233,7 +233,7 @@ impl<'a> ScheduleTransaction<'a> {
             // A full search found no time. There is none until the next update.
             Err(_) if is_first => Ok(None),
             // Leave time for others between two such searches.
-            Err(_) => Err(self.now + PAUSE),
+            Err(_) => Err(self.now + NEXT_CHANGE_DELAY),
         }
     }
 

@@ -50,21 +50,21 @@ pub const ERROR: &str = "error=";
 /// Failures in a row that count however quickly they come.
 const FAILURES_MAX: u32 = 5;
 /// How long two to four failures in a row must hold a run up to count.
-const FAILING_MAX: Duration = Duration::from_secs(10);
+const FAILING_TIME_THRESHOLD: Duration = Duration::from_secs(10);
 /// How long an attempt must send heartbeats at least to outweigh the failures before it.
-const RECOVERY_MIN: Duration = Duration::from_secs(30);
+const RECOVERY_TIME_MIN: Duration = Duration::from_secs(30);
 
 /// True if the running attempt has sent heartbeats for twice the average time between the failures.
 fn has_recovered(activity: &Activity, failures: u32, lost: Duration) -> bool {
     let (Some(started), Some(heartbeat)) = (&activity.started, activity.last_heartbeat_time) else {
         return false;
     };
-    heartbeat.since(started.time) >= RECOVERY_MIN.max(lost.saturating_mul(2) / failures.max(1))
+    heartbeat.since(started.time) >= RECOVERY_TIME_MIN.max(lost.saturating_mul(2) / failures.max(1))
 }
 
 /// True if this many failures in a row are more than a hiccup. `lost` is the time that they cost.
 fn is_lasting(failures: u32, lost: Duration) -> bool {
-    failures >= FAILURES_MAX || failures >= 2 && lost >= FAILING_MAX
+    failures >= FAILURES_MAX || failures >= 2 && lost >= FAILING_TIME_THRESHOLD
 }
 
 impl Operation {

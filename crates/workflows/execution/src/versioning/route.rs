@@ -14,11 +14,11 @@ use crate::{
 };
 
 /// First wait before a run checks again for late workers of its version.
-const RECHECK_MIN: Duration = Duration::from_secs(10);
+const RECHECK_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// Later waits are this fraction of the time that the activity has waited already.
 const RECHECK_DIVISOR: u32 = 8;
 /// After this long, the run stops looking.
-const LATE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const LATE_WORKER_WAIT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// A move to another version that must happen before a worker there may get the run's activity.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl State {
     pub(crate) fn next_worker_check(&self, now: Time) -> Option<Time> {
         self.pinned().filter(|_| self.is_running())?;
         let elsewhere = &self.versioning.elsewhere;
-        let earliest = self.wall_clock(now + RECHECK_MIN);
+        let earliest = self.wall_clock(now + RECHECK_INTERVAL_MIN);
         // If the run wakes before that, it checks then.
         if elsewhere.is_empty() || self.info.wake_at.is_some_and(|at| at <= earliest) {
             return None;
@@ -78,8 +78,8 @@ impl State {
         let activities = self.activities.values();
         let waiting = activities.filter(|a| a.is_offered() && elsewhere.contains(&a.task_queue));
         let waited = now.since(waiting.map(|activity| activity.attempt_scheduled_time).max()?);
-        let wait = (waited / RECHECK_DIVISOR).max(RECHECK_MIN);
-        (waited < LATE_MAX).then(|| self.wall_clock(now + wait))
+        let wait = (waited / RECHECK_DIVISOR).max(RECHECK_INTERVAL_MIN);
+        (waited < LATE_WORKER_WAIT_MAX).then(|| self.wall_clock(now + wait))
     }
 
     /// True if a worker may get a waiting task. Tasks of a pinned run go to no other version.
