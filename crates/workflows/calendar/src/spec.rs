@@ -153,12 +153,12 @@ impl Spec {
         // The first second of the range counts.
         let mut nominal = after.max(self.start - 1);
         while *left > 0 {
-            nominal = match self.following(nominal) {
+            nominal = match self.next_candidate(nominal) {
                 Some(next) if !self.is_past(next) => next,
                 _ => return Ok(None),
             };
             if !self.excluded.iter().any(|calendar| calendar.matches(nominal)) {
-                return Ok(self.due(seed, nominal));
+                return Ok(self.due_time(seed, nominal));
             }
             *left = left.saturating_sub(cost);
         }
@@ -166,7 +166,7 @@ impl Spec {
     }
 
     /// The first time after `unix` of any calendar or interval, even if it is excluded.
-    fn following(&self, unix: i64) -> Option<i64> {
+    fn next_candidate(&self, unix: i64) -> Option<i64> {
         let calendars = self.calendars.iter().filter_map(|calendar| {
             if self.skips_first_pass {
                 calendar.next_without_first_pass(unix)
@@ -185,9 +185,9 @@ impl Spec {
         self.end.is_some_and(|end| unix > end) || Zone::UTC.local(unix).year > YEAR_MAX
     }
 
-    fn due(&self, seed: &str, nominal: i64) -> Option<DueTime> {
+    fn due_time(&self, seed: &str, nominal: i64) -> Option<DueTime> {
         let mut range_ms = self.jitter_ms;
-        if let Some(following) = self.following(nominal) {
+        if let Some(following) = self.next_candidate(nominal) {
             let until = u64::try_from(following - nominal).unwrap_or(0);
             range_ms = range_ms.min(until.saturating_mul(1000));
         }
@@ -225,10 +225,10 @@ fn canonical(spec: &ScheduleSpec) -> Result<ScheduleSpec, Error> {
     let conflict = || Error::new("conflicting timezone names");
     let mut spec = spec.clone();
     for calendar in std::mem::take(&mut spec.calendar) {
-        spec.structured_calendar.push(text::structured(&calendar)?);
+        spec.structured_calendar.push(text::to_structured(&calendar)?);
     }
     for calendar in std::mem::take(&mut spec.exclude_calendar) {
-        spec.exclude_structured_calendar.push(text::structured(&calendar)?);
+        spec.exclude_structured_calendar.push(text::to_structured(&calendar)?);
     }
     // All cron strings must name the same zone, or none.
     let mut cron_zone: Option<String> = None;
@@ -355,8 +355,8 @@ fn zone(spec: &ScheduleSpec) -> Result<Zone, Error> {
 
 /// Makes a spec keep the times that it has on a Temporal server, if [`Spec::next_extra_repetition`] finds one.
 ///
-/// No calendar can tell the two passes of an hour apart, so a comment marks the exclusion. Other servers take it for a day
-/// in the past.
+/// No calendar can tell the two passes of an hour apart, so a comment marks the exclusion. Other servers take it for a
+/// day in the past.
 pub fn exclude_first_pass(spec: &mut ScheduleSpec, now: Time) {
     if Spec::compile(spec)
         .is_ok_and(|own| !own.skips_first_pass && own.next_extra_repetition(now).is_some())

@@ -65,7 +65,7 @@ pub fn lines(spec: &ScheduleSpec) -> Vec<String> {
 }
 
 /// "a, b and c".
-fn joined(all: &[String]) -> String {
+fn join_with_and(all: &[String]) -> String {
     match all {
         [] => String::new(),
         [one] => one.clone(),
@@ -82,7 +82,7 @@ fn values(ranges: &[Range], min: i32, max: i32) -> Vec<i32> {
 }
 
 /// The distance between values that go evenly around a clock of this size.
-fn even(values: &[i32], size: i32) -> Option<i32> {
+fn even_step(values: &[i32], size: i32) -> Option<i32> {
     let [first, second, ..] = values else { return None };
     let step = second - first;
     let is_even = values.windows(2).all(|pair| pair[1] - pair[0] == step);
@@ -122,7 +122,7 @@ fn hours(hour: &[i32], minute: &[i32], second: &[i32]) -> (String, bool) {
     if count <= NAMED_MAX {
         let times = hour.iter().flat_map(|h| minute.iter().map(move |m| (h, m)));
         let times = times.flat_map(|(h, m)| second.iter().map(move |s| clock(*h, *m, *s)));
-        return (format!("at {}", joined(&times.collect::<Vec<_>>())), true);
+        return (format!("at {}", join_with_and(&times.collect::<Vec<_>>())), true);
     }
     let during = match hour.len() {
         24 => String::new(),
@@ -130,17 +130,17 @@ fn hours(hour: &[i32], minute: &[i32], second: &[i32]) -> (String, bool) {
     };
     let is_row = is_row(hour);
     let often = match (minute, second) {
-        (_, [0]) if is_row && even(minute, 60).is_some() => {
-            even(minute, 60).map(|step| each(step, "minute"))
+        (_, [0]) if is_row && even_step(minute, 60).is_some() => {
+            even_step(minute, 60).map(|step| each(step, "minute"))
         }
         ([0], [0]) if is_row => Some("Hourly".to_owned()),
         ([30], [0]) if is_row => Some("Hourly, at half past".to_owned()),
         ([minute], [0]) if is_row => Some(format!("Hourly, at :{minute:02}")),
-        ([minute], [0]) if even(hour, 24).is_some() => {
-            let step = even(hour, 24).unwrap_or(1);
+        ([minute], [0]) if even_step(hour, 24).is_some() => {
+            let step = even_step(hour, 24).unwrap_or(1);
             return (format!("{}, from {}", each(step, "hour"), clock(*first, *minute, 0)), false);
         }
-        _ if is_row && minute.len() == 60 => even(second, 60).map(|step| each(step, "second")),
+        _ if is_row && minute.len() == 60 => even_step(second, 60).map(|step| each(step, "second")),
         _ => None,
     };
     let often = often.map(|often| often + &during);
@@ -162,12 +162,12 @@ fn ordinal(day: i32) -> String {
 }
 
 /// Names of values: "Mondays and Fridays", "Mondays to Thursdays".
-fn named(values: &[i32], name: impl Fn(i32) -> String) -> String {
+fn list_names(values: &[i32], name: impl Fn(i32) -> String) -> String {
     match values {
         [first, .., last] if values.len() > 2 && is_row(values) => {
             format!("{} to {}", name(*first), name(*last))
         }
-        _ => joined(&values.iter().map(|value| name(*value)).collect::<Vec<_>>()),
+        _ => join_with_and(&values.iter().map(|value| name(*value)).collect::<Vec<_>>()),
     }
 }
 
@@ -185,12 +185,15 @@ fn days(calendar: &StructuredCalendarSpec) -> Option<String> {
         _ if weekdays.len() == 7 => None,
         [1, 2, 3, 4, 5] => Some("Weekdays".to_owned()),
         [0, 6] => Some("Weekends".to_owned()),
-        some => Some(named(some, |day| DAYS[usize::try_from(day).unwrap_or(0) % 7].to_owned())),
+        some => {
+            Some(list_names(some, |day| DAYS[usize::try_from(day).unwrap_or(0) % 7].to_owned()))
+        }
     };
-    let dates = (dates.len() < 31).then(|| named(&dates, ordinal));
-    let in_months = (months.len() < 12).then(|| format!(" in {}", named(&months, month_name)));
+    let dates = (dates.len() < 31).then(|| list_names(&dates, ordinal));
+    let in_months = (months.len() < 12).then(|| format!(" in {}", list_names(&months, month_name)));
     let years = values(&calendar.year, 2000, 2100);
-    let in_years = (!years.is_empty()).then(|| format!(" in {}", named(&years, |y| y.to_string())));
+    let in_years =
+        (!years.is_empty()).then(|| format!(" in {}", list_names(&years, |y| y.to_string())));
     let in_years = in_years.unwrap_or_default();
     let line = match (weekdays, dates, in_months) {
         (None, None, None) if in_years.is_empty() => return None,

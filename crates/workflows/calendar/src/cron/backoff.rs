@@ -17,7 +17,7 @@ const SEARCH_WINDOW: Duration = Duration::from_secs(2 * 24 * 60 * 60);
 /// is due then.
 #[must_use]
 pub fn backoff(cron: &Cron, scheduled: Time, now: Time) -> Option<Duration> {
-    let due = if now < scheduled { scheduled } else { due(cron, scheduled, now)? };
+    let due = if now < scheduled { scheduled } else { next_due_time(cron, scheduled, now)? };
     let wait = due.since(now);
     // Through a float, as in the Temporal server: matters after 2^53 nanoseconds.
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
@@ -25,7 +25,7 @@ pub fn backoff(cron: &Cron, scheduled: Time, now: Time) -> Option<Duration> {
     Some(Duration::from_secs(seconds))
 }
 
-fn due(cron: &Cron, scheduled: Time, now: Time) -> Option<Time> {
+fn next_due_time(cron: &Cron, scheduled: Time, now: Time) -> Option<Time> {
     if let CronKind::Every(delay) = cron.0 {
         let first = cron.next(scheduled)?;
         let more = now.since(first).as_nanos().div_ceil(u128::from(delay) * u128::from(SECOND));

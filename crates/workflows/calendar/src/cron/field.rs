@@ -57,7 +57,7 @@ pub(super) const DAY_OF_WEEK: Bounds = Bounds {
 impl Bounds {
     /// All values, and the star.
     pub(super) fn all(&self) -> Set {
-        Set(stepped(self.min, self.max, 1) | STAR)
+        Set(step_bits(self.min, self.max, 1) | STAR)
     }
 
     /// Parses a field. An empty part between commas adds nothing, so a lone comma never matches.
@@ -96,7 +96,7 @@ impl Bounds {
             return None;
         }
         let star = if starred && step == 1 { STAR } else { 0 };
-        Some(stepped(start, end, step) | star)
+        Some(step_bits(start, end, step) | star)
     }
 
     fn value(&self, text: &str) -> Option<u64> {
@@ -108,7 +108,7 @@ impl Bounds {
 }
 
 /// One bit for each `step` from `start` to `end`; all are below 63.
-fn stepped(start: u64, end: u64, step: u64) -> u64 {
+fn step_bits(start: u64, end: u64, step: u64) -> u64 {
     let step = usize::try_from(step).unwrap_or(usize::MAX);
     (start..=end).step_by(step).fold(0, |bits, value| bits | 1 << value)
 }

@@ -56,7 +56,7 @@ const DAY_OF_WEEK: CalendarField =
     CalendarField { names: (&DAYS, 2), ..CalendarField::new("DayOfWeek", "*", 0, 7) };
 
 /// The structured form of a calendar.
-pub(super) fn structured(calendar: &CalendarSpec) -> Result<StructuredCalendarSpec, Error> {
+pub(super) fn to_structured(calendar: &CalendarSpec) -> Result<StructuredCalendarSpec, Error> {
     let mut errors = Vec::new();
     let mut ranges = |field: &CalendarField, text: &str| {
         field.ranges(text).unwrap_or_else(|error| {
@@ -109,7 +109,7 @@ pub(super) fn cron(text: &str) -> Result<(CompiledCron, String), Error> {
         [second, a, b, c, d, e, year] => (second, [a, b, c, d, e], year),
         _ => return Err(Error::new("CronString does not have 5-7 fields")),
     };
-    let calendar = structured(&CalendarSpec {
+    let calendar = to_structured(&CalendarSpec {
         second: second.to_owned(),
         minute: minute.to_owned(),
         hour: hour.to_owned(),
