@@ -127,7 +127,7 @@ impl RunSteps {
         self.fold_tasks(event, attributes);
         if let Some(mut step) = self.new_step(event, wording) {
             if !matches!(step.kind, StepKind::Timer | StepKind::Signal) {
-                step.summary = (wording.summary)(event).map(|summary| self.shared(&summary));
+                step.summary = (wording.summary)(event).map(|summary| self.intern(&summary));
             }
             self.by_event.insert(event.event_id, self.all.len());
             self.all.push(RunStep { first: event.event_id, begun: at, ..step });
@@ -207,9 +207,13 @@ impl RunSteps {
             A::ActivityTaskScheduledEventAttributes(a) => {
                 let name = a.activity_type.as_ref().map(|t| t.name.as_str());
                 RunStep {
-                    type_name: name.map(|name| self.shared(name)),
-                    task_queue: a.task_queue.as_ref().map(|queue| self.shared(&queue.name)),
-                    ..self.named(StepKind::Activity, name.unwrap_or_default(), &a.activity_id)
+                    type_name: name.map(|name| self.intern(name)),
+                    task_queue: a.task_queue.as_ref().map(|queue| self.intern(&queue.name)),
+                    ..self.new_named_step(
+                        StepKind::Activity,
+                        name.unwrap_or_default(),
+                        &a.activity_id,
+                    )
                 }
             }
             A::TimerStartedEventAttributes(a) => {
@@ -218,13 +222,17 @@ impl RunSteps {
                 let name = (wording.timer)(event, &a.timer_id);
                 let is_named = name.is_some();
                 let name = name.unwrap_or_else(|| (wording.duration)(timeout.unwrap_or_default()));
-                RunStep { timeout, is_named, ..self.named(StepKind::Timer, &name, &a.timer_id) }
+                RunStep {
+                    timeout,
+                    is_named,
+                    ..self.new_named_step(StepKind::Timer, &name, &a.timer_id)
+                }
             }
             A::MarkerRecordedEventAttributes(a) => {
-                self.named(StepKind::LocalActivity, &local_activity(a, wording)?, "")
+                self.new_named_step(StepKind::LocalActivity, &local_activity(a, wording)?, "")
             }
             A::SignalExternalWorkflowExecutionInitiatedEventAttributes(a) => {
-                self.named(StepKind::SentSignal, &a.signal_name, "")
+                self.new_named_step(StepKind::SentSignal, &a.signal_name, "")
             }
             A::WorkflowExecutionUpdateAdmittedEventAttributes(a) => {
                 let request = a.request.as_ref()?;
@@ -233,27 +241,29 @@ impl RunSteps {
                 return None;
             }
             A::StartChildWorkflowExecutionInitiatedEventAttributes(a) => RunStep {
-                type_name: a.workflow_type.as_ref().map(|t| self.shared(&t.name)),
-                task_queue: a.task_queue.as_ref().map(|queue| self.shared(&queue.name)),
+                type_name: a.workflow_type.as_ref().map(|t| self.intern(&t.name)),
+                task_queue: a.task_queue.as_ref().map(|queue| self.intern(&queue.name)),
                 child: Some(ChildOptions {
-                    namespace: self.shared(&a.namespace),
+                    namespace: self.intern(&a.namespace),
                     run_id: None,
                     close: a.parent_close_policy(),
                     reuse: a.workflow_id_reuse_policy(),
                 }),
-                ..self.named(StepKind::Child, &a.workflow_id, &a.workflow_id)
+                ..self.new_named_step(StepKind::Child, &a.workflow_id, &a.workflow_id)
             },
-            A::NexusOperationScheduledEventAttributes(a) => {
-                self.named(StepKind::Operation, &format!("{}.{}", a.service, a.operation), "")
-            }
+            A::NexusOperationScheduledEventAttributes(a) => self.new_named_step(
+                StepKind::Operation,
+                &format!("{}.{}", a.service, a.operation),
+                "",
+            ),
             A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
                 let input = a.accepted_request.as_ref().and_then(|r| r.input.as_ref());
                 let admitted = self.admitted.remove(&a.protocol_instance_id);
                 let name = input.map(|input| input.name.clone()).or(admitted).unwrap_or_default();
-                self.named(StepKind::Update, &name, &a.protocol_instance_id)
+                self.new_named_step(StepKind::Update, &name, &a.protocol_instance_id)
             }
             A::WorkflowExecutionSignaledEventAttributes(a) => {
-                self.named(StepKind::Signal, &a.signal_name, "")
+                self.new_named_step(StepKind::Signal, &a.signal_name, "")
             }
             _ => return None,
         })
@@ -330,8 +340,8 @@ impl RunSteps {
             }
             _ => return,
         };
-        let texts = texts.map(|texts| texts.map(|text| self.shared(text)));
-        let failure = failure_in(attributes).map(|f| self.shared(&failure::root_message(f)));
+        let texts = texts.map(|texts| texts.map(|text| self.intern(text)));
+        let failure = failure_in(attributes).map(|f| self.intern(&failure::root_message(f)));
         if let Some(step) = self.by_event_mut(first) {
             (step.last, step.closed, step.outcome) = (id, Some(at), Some(outcome));
             (step.failure, step.last_failure) = (failure, texts.or(step.last_failure.take()));
@@ -339,7 +349,7 @@ impl RunSteps {
     }
 
     /// One copy of a text for all steps that have it.
-    fn shared(&mut self, text: &str) -> Arc<str> {
+    fn intern(&mut self, text: &str) -> Arc<str> {
         if let Some(known) = self.names.get(text) {
             return known.clone();
         }
@@ -348,8 +358,8 @@ impl RunSteps {
         shared
     }
 
-    fn named(&mut self, kind: StepKind, name: &str, id: &str) -> RunStep {
-        let name = self.shared(name);
+    fn new_named_step(&mut self, kind: StepKind, name: &str, id: &str) -> RunStep {
+        let name = self.intern(name);
         RunStep { kind, name, id: id.into(), tries: 1, is_named: true, ..RunStep::default() }
     }
 
@@ -361,8 +371,8 @@ impl RunSteps {
         worker: &str,
         failure: Option<&Failure>,
     ) -> Option<&mut RunStep> {
-        let worker = self.shared(worker);
-        let texts = failure.map(|f| failure::type_and_message(f).map(|text| self.shared(text)));
+        let worker = self.intern(worker);
+        let texts = failure.map(|f| failure::type_and_message(f).map(|text| self.intern(text)));
         let step = self.by_event_mut(first)?;
         (step.tries, step.worker) = (attempt.max(1), Some(worker));
         step.last_failure = texts.or(step.last_failure.take());
