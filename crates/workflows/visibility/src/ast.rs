@@ -73,7 +73,7 @@ pub(crate) fn leaf(node: AstNode) -> Ast {
 
 pub(crate) fn above(inner: Ast, node: impl FnOnce(Box<Ast>) -> AstNode) -> ParseResult {
     let height = inner.height + 1;
-    checked(node(Box::new(inner)), height)
+    node_within_depth(node(Box::new(inner)), height)
 }
 
 pub(crate) fn both(
@@ -82,10 +82,10 @@ pub(crate) fn both(
     node: impl FnOnce(Box<Ast>, Box<Ast>) -> AstNode,
 ) -> ParseResult {
     let height = left.height.max(right.height) + 1;
-    checked(node(Box::new(left), Box::new(right)), height)
+    node_within_depth(node(Box::new(left), Box::new(right)), height)
 }
 
-pub(crate) fn checked(node: AstNode, height: u16) -> ParseResult {
+pub(crate) fn node_within_depth(node: AstNode, height: u16) -> ParseResult {
     if height + ROOT_DEPTH >= DEPTH_MAX {
         return Err("max ast depth reached".into());
     }

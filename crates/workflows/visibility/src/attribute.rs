@@ -144,7 +144,7 @@ pub(crate) fn is_hidden(name: &str) -> bool {
 }
 
 /// The type of a system attribute that is stored like custom ones.
-pub(crate) fn predefined(name: &str) -> Option<AttributeType> {
+pub(crate) fn predefined_type(name: &str) -> Option<AttributeType> {
     let known = PREDEFINED
         .iter()
         .map(|(known, kind, _)| (known, kind))
@@ -157,7 +157,7 @@ impl Field {
         if let Some((_, field)) = FIELDS.iter().find(|(n, _)| *n == name) {
             return Some(field.clone());
         }
-        predefined(name).map(|kind| Field::Attribute(name.to_owned(), kind))
+        predefined_type(name).map(|kind| Field::Attribute(name.to_owned(), kind))
     }
 
     /// Finds the field for a name in a filter. System attributes take precedence over custom ones. Their

@@ -16,7 +16,7 @@ use everspan_types::{Result, filter::ListOrder};
 use crate::{
     Record,
     intersection::Meeting,
-    order::{following, position_of, preceding, start_at},
+    order::{next_position, position_of, previous_position, start_at},
     plan::{ALWAYS, Span, Window},
     rows::{self, FIRST_CLOSED, RUN_ID, SORT, Sort},
     scan::{Cursor, IndexScan, RecordFilter, STEPS_PER_READ, ScanPosition, Search},
@@ -140,7 +140,7 @@ impl StartSearch {
         let rows = IndexScan::open(search, &plan, requested, reads, &mut self.scan)?;
         let mut steps = budget;
         match self.collect(search.query.order, rows, &mut steps, kept)? {
-            Some(next) => self.scan.after = preceding(next).map(Cursor),
+            Some(next) => self.scan.after = previous_position(next).map(Cursor),
             None => self.phase = BatchPhase::Check { is_last: self.candidates.len() < self.size },
         }
         let taken = budget - steps;
@@ -186,7 +186,7 @@ impl StartSearch {
                 None if is_past(rows::start_in(&sort)) => Some(FIRST_CLOSED),
                 // No run starts after its close.
                 Some(close) if !order.is_ascending() && is_past(close) => None,
-                _ => following(at),
+                _ => next_position(at),
             };
         }
         Ok(next)

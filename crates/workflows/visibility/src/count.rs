@@ -10,7 +10,7 @@ use everspan_types::Result;
 use crate::{
     Record,
     groups::{Counts, limit_groups},
-    order::following,
+    order::next_position,
     plan::{NEVER, OPEN, Window},
     rows::{self, DURATION, DerivedIndexes, HIDDEN, STATUS},
     scan::{Cursor, ScanPosition, Search, walk},
@@ -111,7 +111,7 @@ pub fn count_part(
                 let position = Some(Cursor(sort)).into();
                 return Ok(Some(CountCursor { index: number, position, derived }));
             }
-            next = following(sort);
+            next = next_position(sort);
         }
     }
     Ok(None)

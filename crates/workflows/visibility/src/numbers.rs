@@ -17,7 +17,7 @@ const SIGN: u64 = 1 << 63;
 /// False for attributes that the server sets. A loaded run may not know their stored values, and so could not delete
 /// their rows.
 pub(crate) fn is_indexed(name: &str) -> bool {
-    attribute::predefined(name).is_none()
+    attribute::predefined_type(name).is_none()
         && !matches!(name, "ScheduleNextActionTime" | "ScheduleRunningWorkflowCount")
 }
 
@@ -69,6 +69,6 @@ pub(crate) fn range(op: &Op) -> Option<RangeInclusive<u64>> {
 }
 
 /// The name and the ordinal of an attribute, as one indexed value.
-pub(crate) fn indexed(name: &str, ordinal: u64) -> Vec<u8> {
+pub(crate) fn index_value(name: &str, ordinal: u64) -> Vec<u8> {
     [name.as_bytes(), &[0], &ordinal.to_be_bytes()].concat()
 }

@@ -55,7 +55,7 @@ pub(crate) fn start_at(order: ListOrder, position: &Sort) -> i64 {
 }
 
 /// The position right after another one.
-pub(crate) fn following(mut sort: Sort) -> Option<Sort> {
+pub(crate) fn next_position(mut sort: Sort) -> Option<Sort> {
     for byte in sort.iter_mut().rev() {
         let (next, wraps) = byte.overflowing_add(1);
         *byte = next;
@@ -67,7 +67,7 @@ pub(crate) fn following(mut sort: Sort) -> Option<Sort> {
 }
 
 /// The position right before another one.
-pub(crate) fn preceding(mut sort: Sort) -> Option<Sort> {
+pub(crate) fn previous_position(mut sort: Sort) -> Option<Sort> {
     for byte in sort.iter_mut().rev() {
         let (next, wraps) = byte.overflowing_sub(1);
         *byte = next;

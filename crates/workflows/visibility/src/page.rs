@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Record,
     by_start::StartSearch,
-    order::{position, preceding},
+    order::{position, previous_position},
     scan::{Cursor, ScanPosition, Search, walk},
 };
 
@@ -145,7 +145,7 @@ pub fn page_of(found: Vec<Record>, limit: usize, order: ListOrder) -> ListPage {
 /// if it needs that record.
 #[must_use]
 pub fn source_page(found: Vec<Record>, limit: usize, order: ListOrder) -> ListPage {
-    let before_next = found.get(limit).and_then(|next| preceding(position(order, next)));
+    let before_next = found.get(limit).and_then(|next| previous_position(position(order, next)));
     let page = page_of(found, limit, order);
     let next = before_next.filter(|_| page.records.len() == limit).map(Cursor).or(page.next);
     ListPage { next, ..page }

@@ -261,7 +261,7 @@ fn bad<T>(what: impl std::fmt::Display) -> ReadResult<T> {
     Err(format!("invalid expression: {what}"))
 }
 
-fn unsupported<T>(what: impl std::fmt::Display) -> ReadResult<T> {
+fn unsupported_error<T>(what: impl std::fmt::Display) -> ReadResult<T> {
     Err(format!("operation is not supported: {what}"))
 }
 
@@ -277,7 +277,7 @@ impl<'a> FilterReader<'a> {
 
     fn statement(&mut self, s: &syntax::Statement) -> ReadResult<(Option<Expr>, Grouping)> {
         if s.has_limit {
-            return unsupported("'LIMIT' clause");
+            return unsupported_error("'LIMIT' clause");
         }
         let filter = s.filter.as_ref().map(|f| self.condition(f, false)).transpose()?;
         let grouping = match &s.group_by[..] {
@@ -297,14 +297,14 @@ impl<'a> FilterReader<'a> {
                         Grouping::Keyword { field: field.clone(), prefix: String::new() }
                     }
                     _ => {
-                        return unsupported(format!(
+                        return unsupported_error(format!(
                             "'GROUP BY' clause is not supported for search attribute {}",
                             named.name
                         ));
                     }
                 }
             }
-            _ => return unsupported("'GROUP BY' clause supports only a single field"),
+            _ => return unsupported_error("'GROUP BY' clause supports only a single field"),
         };
         Ok((filter, grouping))
     }
@@ -312,12 +312,12 @@ impl<'a> FilterReader<'a> {
     fn order(&mut self, s: &syntax::Statement) -> ReadResult<ListOrder> {
         const COLUMNS: &str =
             "lists sort by either StartTime or CloseTime. For other orders, use `everspan sql`";
-        let refuse = |why: &str| unsupported(format!("'ORDER BY' clause; {why}"));
+        let refuse = |why: &str| unsupported_error(format!("'ORDER BY' clause; {why}"));
         let mut columns = Vec::new();
         for (column, is_descending) in &s.order_by {
             let named = self.name(column)?;
             if named.kind == AttributeType::Text {
-                return unsupported(format!(
+                return unsupported_error(format!(
                     "unable to sort by search attribute type Text; {COLUMNS}"
                 ));
             }
@@ -388,9 +388,9 @@ impl<'a> FilterReader<'a> {
                 self.name(inner)?;
                 bad("'IS' operator can only be used as 'IS NULL' or 'IS NOT NULL'")
             }
-            AstNode::Function | AstNode::Now(_) => unsupported("function expression"),
+            AstNode::Function | AstNode::Now(_) => unsupported_error("function expression"),
             AstNode::Column(_) => bad("incomplete expression"),
-            other => unsupported(format!("expression of type {}", other.type_name())),
+            other => unsupported_error(format!("expression of type {}", other.type_name())),
         }
     }
 
@@ -418,12 +418,12 @@ impl<'a> FilterReader<'a> {
             }
             AstNode::Unary(op, inner) => {
                 if !matches!(*op, "+" | "-") {
-                    return unsupported(format!("unary operator {}", quoted(op)));
+                    return unsupported_error(format!("unary operator {}", quote(op)));
                 }
                 match &inner.node {
                     AstNode::Value(literal, _) if *literal != Literal::Text => {}
                     _ => {
-                        let shown = quoted(&ast.to_string());
+                        let shown = quote(&ast.to_string());
                         return bad(format!("unary operator not supported in {shown}"));
                     }
                 }
@@ -431,23 +431,23 @@ impl<'a> FilterReader<'a> {
                     (Constant::Int(n), "-") => Ok(Constant::Int(n.wrapping_neg())),
                     (Constant::Double(n), "-") => Ok(Constant::Double(-n)),
                     (same @ (Constant::Int(_) | Constant::Double(_)), _) => Ok(same),
-                    _ => bad(format!("unary expression {}", quoted(&ast.to_string()))),
+                    _ => bad(format!("unary expression {}", quote(&ast.to_string()))),
                 }
             }
             AstNode::Now(relative) => self.relative_time(relative, named),
-            AstNode::GroupConcat => unsupported("'group_concat'"),
-            AstNode::Function => unsupported("nested func"),
-            AstNode::Column(_) => unsupported(format!(
+            AstNode::GroupConcat => unsupported_error("'group_concat'"),
+            AstNode::Function => unsupported_error("nested func"),
+            AstNode::Column(_) => unsupported_error(format!(
                 "column name on the right side of comparison expression (did you forget to \
                  quote {}?)",
-                quoted(&ast.to_string())
+                quote(&ast.to_string())
             )),
             other => bad(format!("unexpected value type {}", other.type_name())),
         }
     }
 
     fn relative_time(&mut self, time: &RelativeTime, named: &NamedField) -> ReadResult<Constant> {
-        let Some(times) = &mut self.times else { return unsupported("nested func") };
+        let Some(times) = &mut self.times else { return unsupported_error("nested func") };
         if named.kind != AttributeType::Datetime {
             return bad(format!(
                 "NOW() is a time, but search attribute {} has the type {}",
@@ -480,14 +480,14 @@ fn raw(ast: &Ast, literal: Literal, text: &str) -> ReadResult<Constant> {
     }
     // These digits have another base. Reading them as decimal would give another number.
     if matches!(literal, Literal::Hex | Literal::Bits) {
-        return bad(format!("unable to parse value {}", quoted(&ast.to_string())));
+        return bad(format!("unable to parse value {}", quote(&ast.to_string())));
     }
     if let Ok(n) = text.parse() {
         return Ok(Constant::Int(n));
     }
     match text.parse::<f64>() {
         Ok(n) if n.is_finite() => Ok(Constant::Double(n)),
-        _ => bad(format!("unable to parse value {}", quoted(&ast.to_string()))),
+        _ => bad(format!("unable to parse value {}", quote(&ast.to_string()))),
     }
 }
 
@@ -536,7 +536,7 @@ fn fit(raw: Constant, named: &NamedField) -> ReadResult<Constant> {
         (T::Text, raw @ Constant::Text(_)) => Ok(raw),
         (kind, raw) => {
             let (shown, of) = match &raw {
-                Constant::Text(text) => (quoted(text), "string"),
+                Constant::Text(text) => (quote(text), "string"),
                 Constant::Int(n) => (n.to_string(), "int64"),
                 Constant::Double(n) => (n.to_string(), "float64"),
                 other => (other.to_string(), "bool"),
@@ -565,7 +565,7 @@ fn comparison(
         _ => false,
     };
     if !is_supported {
-        return unsupported(format!(
+        return unsupported_error(format!(
             "operator '{}' not supported for {} type search attribute '{}'",
             operator.to_uppercase(),
             named.kind.name(),
@@ -618,7 +618,7 @@ fn scalar(value: Constant) -> ReadResult<Constant> {
 }
 
 /// Quotes a string like Go.
-fn quoted(text: &str) -> String {
+fn quote(text: &str) -> String {
     let mut out = String::from("\"");
     for c in text.chars() {
         match c {

@@ -131,7 +131,7 @@ impl Query {
     pub(crate) fn plan(&self, indexes: DerivedIndexes) -> Plan {
         let all = Window { open: ALWAYS, closed: ALWAYS };
         let window = self.filter.as_ref().map_or(all, window);
-        let started = self.filter.as_ref().map_or(ALWAYS, started);
+        let started = self.filter.as_ref().map_or(ALWAYS, start_span);
         let mut ranked = self.filter.as_ref().map(|f| sets(f, indexes)).unwrap_or_default();
         ranked.retain(|(_, set)| !is_whole(set, window));
         intersect_ranges(&mut ranked);
@@ -211,7 +211,7 @@ impl Query {
     /// Contains the start times of all matches, in microseconds. None if no run matches.
     #[must_use]
     pub fn start_times(&self) -> Option<RangeInclusive<i64>> {
-        self.filter.as_ref().map_or(ALWAYS, started).to_range()
+        self.filter.as_ref().map_or(ALWAYS, start_span).to_range()
     }
 
     /// Contains the workflow IDs of all matches. None if the filter does not limit them to a few.
@@ -358,7 +358,8 @@ fn number_set(name: &str, op: &Op) -> Option<(Rank, IndexSet)> {
         Op::In(all) if all.len() <= MERGED_MAX => all.as_slice(),
         _ => return Some((4, IndexSet::Range(name.to_owned(), numbers::range(op)?))),
     };
-    let value = |constant| Some((NUMBER, numbers::indexed(name, numbers::of_constant(constant)?)));
+    let value =
+        |constant| Some((NUMBER, numbers::index_value(name, numbers::of_constant(constant)?)));
     Some((2, IndexSet::Values(constants.iter().map(value).collect::<Option<_>>()?)))
 }
 
@@ -393,10 +394,10 @@ fn is_open(status: i32) -> Option<bool> {
 }
 
 /// A span that includes the start times of all runs for which a condition holds.
-fn started(expr: &Expr) -> Span {
+fn start_span(expr: &Expr) -> Span {
     match expr {
-        Expr::And(parts) => parts.iter().map(started).fold(ALWAYS, Span::and),
-        Expr::Or(parts) => parts.iter().map(started).fold(NEVER, Span::or),
+        Expr::And(parts) => parts.iter().map(start_span).fold(ALWAYS, Span::and),
+        Expr::Or(parts) => parts.iter().map(start_span).fold(NEVER, Span::or),
         Expr::Test(test) if test.field == Field::StartTime => span(test),
         Expr::Test(_) => ALWAYS,
     }

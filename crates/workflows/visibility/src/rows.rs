@@ -91,13 +91,13 @@ fn sort_of(close: Option<Time>, start: Time, run: RunId) -> Sort {
     // Treat a run as closed no earlier than it started, even if the clocks disagree. Then a filter on the start
     // time also limits the close time.
     let close = close.map(|t| t.max(start));
-    key[..8].copy_from_slice(&close.map_or(0, inverted).to_be_bytes());
-    key[8..16].copy_from_slice(&inverted(start).to_be_bytes());
+    key[..8].copy_from_slice(&close.map_or(0, descending_micros).to_be_bytes());
+    key[8..16].copy_from_slice(&descending_micros(start).to_be_bytes());
     key[16..].copy_from_slice(run.0.as_bytes());
     key
 }
 
-fn inverted(time: Time) -> u64 {
+fn descending_micros(time: Time) -> u64 {
     !micros_of(time).cast_unsigned()
 }
 
@@ -289,7 +289,7 @@ pub fn value_rows(prefix: &[u8], record: &Record) -> Vec<(Bytes, Bytes)> {
         if let Some(ordinal) = numbers::of_value(value)
             && numbers::is_indexed(name)
         {
-            rows.push(row(NUMBER, &numbers::indexed(name, ordinal)));
+            rows.push(row(NUMBER, &numbers::index_value(name, ordinal)));
         }
     }
     rows

@@ -10,13 +10,13 @@ use crate::{
     AttributeType, Query, Record,
     intersection::{Meeting, Merged, meet},
     numbers,
-    order::{ScanOrder, following, preceding},
+    order::{ScanOrder, next_position, previous_position},
     plan::{IndexSet, NEVER, OPEN, Plan, Span, Window},
     rows::{
         self, DURATION, DerivedIndexes, HIDDEN, NUMBER, PARENT_WORKFLOW_ID, SORT, STATUS, Sort,
         TASK_QUEUE,
     },
-    stream::{CHUNK, CHUNK_MIN, Rows, Stream, sorted},
+    stream::{CHUNK, CHUNK_MIN, Rows, Stream, sorted_stream},
 };
 
 /// Most streams that a short part of a search opens.
@@ -84,7 +84,7 @@ impl From<Option<Cursor>> for ScanPosition {
 impl ScanPosition {
     /// The first position that is left; none at the end of all lists.
     pub(crate) fn next(&self) -> Option<Sort> {
-        self.after.map_or(Some([0; SORT]), |Cursor(sort)| following(sort))
+        self.after.map_or(Some([0; SORT]), |Cursor(sort)| next_position(sort))
     }
 }
 
@@ -183,7 +183,7 @@ fn sets_of<'a>(
                 let streams = prefixes.iter().map(|(tag, value)| {
                     let prefix = search.prefix_of(*tag);
                     let base = rows::index_from(prefix, search.namespace, *tag, value);
-                    sorted(search.rows, &base, &base, PREFIX_ROWS_MAX)
+                    sorted_stream(search.rows, &base, &base, PREFIX_ROWS_MAX)
                 });
                 match streams.collect::<Result<Option<_>>>()? {
                     Some(streams) => sets.push(Merged::new(streams, order)),
@@ -193,10 +193,10 @@ fn sets_of<'a>(
             IndexSet::Range(..) if position.has_wide_ranges => {}
             IndexSet::Range(name, range) => {
                 let [first, last] = [range.start(), range.end()].map(|ordinal| {
-                    let value = numbers::indexed(name, *ordinal);
+                    let value = numbers::index_value(name, *ordinal);
                     rows::index_from(search.prefix_of(NUMBER), search.namespace, NUMBER, &value)
                 });
-                if let Some(stream) = sorted(search.rows, &first, &last, RANGE_ROWS_MAX)? {
+                if let Some(stream) = sorted_stream(search.rows, &first, &last, RANGE_ROWS_MAX)? {
                     sets.push(Merged::new(vec![stream], order));
                     has_narrow_range = true;
                 }
@@ -334,7 +334,7 @@ pub(crate) fn walk(
         let at = match scan.seek(from, &mut steps)? {
             Meeting::At(at) => at,
             Meeting::NotBefore(at) => {
-                position.after = preceding(at).map(Cursor);
+                position.after = previous_position(at).map(Cursor);
                 return Ok(Some(position));
             }
             Meeting::End => return Ok(None),
@@ -347,7 +347,7 @@ pub(crate) fn walk(
                 let record = search.rows.get(&[&primary, &sort[..]].concat())?;
                 // Release 0.5 misreads some Doubles, and so fails to delete the rows that later releases write.
                 if record.is_none() && plan.reads_numbers() {
-                    let Some(next) = following(at) else { return Ok(None) };
+                    let Some(next) = next_position(at) else { return Ok(None) };
                     from = next;
                     continue;
                 }
@@ -365,7 +365,7 @@ pub(crate) fn walk(
             position.after = Some(Cursor(at));
             return Ok(Some(position));
         }
-        let Some(next) = following(at) else { return Ok(None) };
+        let Some(next) = next_position(at) else { return Ok(None) };
         from = next;
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use everspan_types::{Error, Result, RunId};
 
 use crate::{
-    order::{ScanOrder, following},
+    order::{ScanOrder, next_position},
     plan::{Span, Window},
     rows::{FIRST_CLOSED, SORT, Sort},
 };
@@ -72,9 +72,9 @@ impl<'a> Stream<'a> {
             sort[8..16].copy_from_slice(&start.to_be_bytes());
             sort
         };
-        let open =
-            inverted(window.open).map(|(from, to)| (position(0, from, 0), position(0, to, 0xFF)));
-        let closed = inverted(window.closed).map(|(from, to)| {
+        let open = descending_range(window.open)
+            .map(|(from, to)| (position(0, from, 0), position(0, to, 0xFF)));
+        let closed = descending_range(window.closed).map(|(from, to)| {
             (position(from, 0, 0).max(FIRST_CLOSED), position(to, u64::MAX, 0xFF))
         });
         let ranges = open.into_iter().chain(closed).filter(|(first, last)| first <= last).collect();
@@ -92,7 +92,7 @@ impl<'a> Stream<'a> {
             return self;
         }
         for range in &mut self.ranges {
-            *range = converted(order, *range);
+            *range = convert_range(order, *range);
         }
         for (sort, _) in &mut self.read {
             *sort = order.convert(*sort);
@@ -155,7 +155,7 @@ impl<'a> Stream<'a> {
             if first > last {
                 continue;
             }
-            let (low, high) = converted(self.order, (first, last));
+            let (low, high) = convert_range(self.order, (first, last));
             let start = [&self.base[..], &low[..]].concat();
             let end = [&self.base[..], &high[..], &[0][..]].concat();
             let limit = self.chunk.min(self.chunk_max).min(self.fit);
@@ -165,7 +165,7 @@ impl<'a> Stream<'a> {
             };
             (self.taken, self.sought) = (0, 0);
             if let Some((key, _)) = found.last().filter(|_| found.len() >= limit)
-                && let Some(next) = following(self.position_in(key)?)
+                && let Some(next) = next_position(self.position_in(key)?)
             {
                 self.ranges.push_front((next, last));
                 self.taken = found.len();
@@ -190,7 +190,7 @@ impl<'a> Stream<'a> {
 }
 
 /// Converts both ends of a range, and returns the lower one first.
-fn converted(order: ScanOrder, (first, last): (Sort, Sort)) -> (Sort, Sort) {
+fn convert_range(order: ScanOrder, (first, last): (Sort, Sort)) -> (Sort, Sort) {
     let (first, last) = (order.convert(first), order.convert(last));
     (first.min(last), first.max(last))
 }
@@ -201,7 +201,7 @@ fn sort_in(key: &[u8], from: usize) -> Result<Sort> {
 }
 
 /// The part of the order of lists for a span of times, latest first.
-fn inverted(span: Span) -> Option<(u64, u64)> {
+fn descending_range(span: Span) -> Option<(u64, u64)> {
     if span.is_empty() {
         return None;
     }
@@ -210,7 +210,7 @@ fn inverted(span: Span) -> Option<(u64, u64)> {
 }
 
 /// Index rows from one key prefix to another, both included, in the order of lists. None if there are more than `most`.
-pub(crate) fn sorted<'a>(
+pub(crate) fn sorted_stream<'a>(
     rows: &'a dyn Rows,
     first: &[u8],
     last: &[u8],

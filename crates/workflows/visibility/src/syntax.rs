@@ -2,7 +2,7 @@
 //! including parts that filters cannot contain. This gives the same errors.
 
 use crate::{
-    ast::{Ast, AstNode, Literal, ParseResult, RelativeTime, above, both, checked, leaf},
+    ast::{Ast, AstNode, Literal, ParseResult, RelativeTime, above, both, leaf, node_within_depth},
     keyword::Class,
     lex::{Lexer, Token, TokenKind},
 };
@@ -187,7 +187,7 @@ impl Parser<'_> {
             let to = self.value(0)?;
             let height = left.height.max(from.height).max(to.height) + 1;
             let (left, from, to) = (Box::new(left), Box::new(from), Box::new(to));
-            return checked(AstNode::Range { left, is_not, from, to }, height);
+            return node_within_depth(AstNode::Range { left, is_not, from, to }, height);
         }
         let op = if self.take("like") {
             op("like", "not like")
@@ -215,14 +215,14 @@ impl Parser<'_> {
         if !self.is_symbol("(") {
             return Err(self.syntax());
         }
-        self.parenthesised(|all| {
+        self.parse_parentheses(|all| {
             let height = all.iter().map(|a| a.height).max().unwrap_or(0) + 2;
-            checked(AstNode::Tuple(all), height)
+            node_within_depth(AstNode::Tuple(all), height)
         })
     }
 
     /// Parses parentheses: a subquery, or a list that `make` converts to a node.
-    fn parenthesised(&mut self, make: impl FnOnce(Vec<Ast>) -> ParseResult) -> ParseResult {
+    fn parse_parentheses(&mut self, make: impl FnOnce(Vec<Ast>) -> ParseResult) -> ParseResult {
         self.enter()?;
         self.advance();
         if self.is("select") {
@@ -262,7 +262,7 @@ impl Parser<'_> {
             (&mut left.node, operator)
         {
             self.offset(time, if sign == "-" { -1 } else { 1 }, priority)?;
-            return checked(left.node, left.height + 1);
+            return node_within_depth(left.node, left.height + 1);
         }
         let (name, right) = if priority == COLLATE {
             if !matches!(self.token.kind, TokenKind::Name | TokenKind::Text) {
@@ -273,7 +273,7 @@ impl Parser<'_> {
         } else {
             ("*sqlparser.BinaryExpr", self.value(priority + 1)?.height)
         };
-        checked(AstNode::Other(name), left.height.max(right) + 1)
+        node_within_depth(AstNode::Other(name), left.height.max(right) + 1)
     }
 
     /// Parses the operand after `NOW() +` or `NOW() -`.
@@ -289,14 +289,14 @@ impl Parser<'_> {
 
     fn parentheses_or_tuple(&mut self) -> ParseResult {
         let start = self.lexer.token_start;
-        let mut ast = self.parenthesised(|mut all| {
+        let mut ast = self.parse_parentheses(|mut all| {
             let height = all.iter().map(|a| a.height).max().unwrap_or(0);
             match (all.pop(), all.is_empty()) {
                 (Some(one), true) if matches!(one.node, AstNode::Now(_)) => Ok(one),
-                (Some(one), true) => checked(AstNode::Paren(Box::new(one)), height + 1),
+                (Some(one), true) => node_within_depth(AstNode::Paren(Box::new(one)), height + 1),
                 (last, _) => {
                     all.extend(last);
-                    checked(AstNode::Tuple(all), height + 2)
+                    node_within_depth(AstNode::Tuple(all), height + 2)
                 }
             }
         })?;

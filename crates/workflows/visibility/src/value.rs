@@ -100,7 +100,7 @@ impl Value {
     pub fn from_payload(name: &str, payload: &Payload) -> Option<Value> {
         let json: Json = serde_json::from_slice(&payload.data).ok()?;
         let named = || named_type(payload);
-        let kind = attribute::predefined(name).or_else(named).or_else(|| guess(&json))?;
+        let kind = attribute::predefined_type(name).or_else(named).or_else(|| guess(&json))?;
         from_json(kind, json)
     }
 }
@@ -179,7 +179,7 @@ pub fn is_several_keywords(payload: &Payload) -> bool {
 pub fn keeps_type(name: &str, payload: &Payload, registered: AttributeType) -> bool {
     let Some(given) = named_type(payload) else { return false };
     let Ok(json) = serde_json::from_slice::<Json>(&payload.data) else { return true };
-    let read = from_json(attribute::predefined(name).unwrap_or(given), json.clone());
+    let read = from_json(attribute::predefined_type(name).unwrap_or(given), json.clone());
     read.and_then(|value| value.as_kind(registered)) == from_json(registered, json)
 }
 

@@ -179,7 +179,7 @@ fn list_position(r: &Record) -> (Reverse<u64>, Reverse<u64>, Uuid) {
     (Reverse(r.close_time.map_or(u64::MAX, micros)), Reverse(micros(r.start_time)), r.run_id.0)
 }
 
-fn expected(runs: &BTreeMap<u8, Record>, filter: &Filter) -> Vec<Record> {
+fn expected_records(runs: &BTreeMap<u8, Record>, filter: &Filter) -> Vec<Record> {
     let found = runs.values().filter(|r| filter.holds(r) == Some(true));
     let mut found: Vec<Record> = found.cloned().collect();
     found.sort_by_key(list_position);
@@ -349,7 +349,7 @@ proptest! {
         cluster.apply(first);
         let counts: Vec<Counts> =
             cluster.shards.iter().map(|t| count_in_parts(t, &query)).collect();
-        let all = expected(&cluster.runs, &filter);
+        let all = expected_records(&cluster.runs, &filter);
         prop_assert_eq!(merge_counts(counts).values().sum::<i64>(), all.len() as i64, "{}", text);
 
         let mut after = None;
@@ -357,7 +357,7 @@ proptest! {
         for between in rest {
             let page = |t: &Table| list_in_parts(t, &query, after, size);
             let page = merge_pages(cluster.shards.iter().map(page).collect(), size, query.order());
-            let mut expected_page = expected(&cluster.runs, &filter);
+            let mut expected_page = expected_records(&cluster.runs, &filter);
             expected_page.retain(|r| last.as_ref().is_none_or(|last| list_position(r) > *last));
             let has_more = expected_page.len() > size;
             expected_page.truncate(size);

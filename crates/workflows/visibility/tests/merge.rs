@@ -55,7 +55,7 @@ fn shard_page(table: &Table, kind: ShardKind, query: &Query, request: SourceRequ
 }
 
 /// A page, and the number of rounds that it took. A node that merges for another does not continue paused searches.
-fn merged(
+fn merged_page(
     shards: &[usize],
     (after, limit): (Option<Cursor>, usize),
     is_for_client: bool,
@@ -112,11 +112,11 @@ proptest! {
                 let shard = request.source * per_node + inner.source;
                 shard_page(&tables[shard], kinds[shard], &query, inner)
             };
-            merged(&vec![1; nodes[request.source]], (request.after, request.limit), false, send).0
+            merged_page(&vec![1; nodes[request.source]], (request.after, request.limit), false, send).0
         };
         let (mut listed, mut after) = (Vec::new(), None);
         loop {
-            let (page, _) = merged(&nodes, (after, limit), true, node_page);
+            let (page, _) = merged_page(&nodes, (after, limit), true, node_page);
             prop_assert!(page.records.len() <= limit);
             if page.next.is_some() {
                 let least = if all_fast { limit } else { 1 };
@@ -142,7 +142,7 @@ fn cost(shards: usize, shard_of: impl Fn(u32) -> usize) -> (usize, usize, usize)
     (0..5_000)
         .for_each(|n| tables[shard_of(n) % shards].change(None, Some(&record(n, false, "q"))));
     let (query, mut requests, mut sent) = (query(""), 0, 0);
-    let (page, rounds) = merged(&vec![1; shards], (None, 100), true, |request| {
+    let (page, rounds) = merged_page(&vec![1; shards], (None, 100), true, |request| {
         let page = shard_page(&tables[request.source], ShardKind::Current, &query, request);
         (requests, sent) = (requests + 1, sent + page.records.len());
         page
@@ -172,7 +172,7 @@ fn a_run_that_closes_between_two_rounds_is_listed_once() {
     let mut first = Table::of(&[open.clone(), record(2, true, "q"), record(1, true, "q")]);
     let (empty, query) = (Table::default(), query(""));
     let mut is_closed = false;
-    let (page, _) = merged(&[1; 20], (None, 10), true, |request| {
+    let (page, _) = merged_page(&[1; 20], (None, 10), true, |request| {
         if request.source > 0 {
             return shard_page(&empty, ShardKind::Current, &query, request);
         }
@@ -192,7 +192,7 @@ fn large_records_end_the_requests_at_the_size_of_a_page() {
         (0..4).map(|shard| (0..10).map(|n| large(n * 4 + shard)).collect::<Vec<_>>()).collect();
     let (tables, query): (Vec<_>, _) =
         (tables.iter().map(|records| Table::of(records)).collect(), query(""));
-    let (page, rounds) = merged(&[1; 4], (None, 12), true, |request| {
+    let (page, rounds) = merged_page(&[1; 4], (None, 12), true, |request| {
         shard_page(&tables[request.source], ShardKind::Current, &query, request)
     });
     let listed: Vec<_> = page.records.iter().map(|record| record.run_id.0.as_u128()).collect();

@@ -117,7 +117,7 @@ pub(crate) fn records(max: usize) -> impl Strategy<Value = Vec<Record>> {
     })
 }
 
-fn quoted() -> impl Strategy<Value = String> {
+fn quoted_id() -> impl Strategy<Value = String> {
     select(IDS).prop_map(|s| format!("'{}'", s.replace('\0', "\\0")))
 }
 
@@ -147,14 +147,14 @@ fn test() -> impl Strategy<Value = String> {
         prop::collection::vec(item, 1..4).prop_map(|all| format!("({})", all.join(", ")))
     };
     prop_oneof![
-        4 => (keyword(), order(), quoted()).prop_map(|(f, o, v)| format!("{f} {o} {v}")),
-        3 => (keyword(), is_in(), list(quoted().boxed())).prop_map(|(f, o, v)| format!("{f} {o} {v}")),
-        3 => (keyword(), select(vec!["STARTS_WITH", "NOT STARTS_WITH"]), quoted())
+        4 => (keyword(), order(), quoted_id()).prop_map(|(f, o, v)| format!("{f} {o} {v}")),
+        3 => (keyword(), is_in(), list(quoted_id().boxed())).prop_map(|(f, o, v)| format!("{f} {o} {v}")),
+        3 => (keyword(), select(vec!["STARTS_WITH", "NOT STARTS_WITH"]), quoted_id())
             .prop_map(|(f, o, v)| format!("{f} {o} {v}")),
-        1 => (keyword(), between(), quoted(), quoted()).prop_map(|(f, o, a, b)| format!("{f} {o} {a} AND {b}")),
-        2 => (select(vec!["MyKeywordList", "BuildIds"]), is_in(), list(quoted().boxed()))
+        1 => (keyword(), between(), quoted_id(), quoted_id()).prop_map(|(f, o, a, b)| format!("{f} {o} {a} AND {b}")),
+        2 => (select(vec!["MyKeywordList", "BuildIds"]), is_in(), list(quoted_id().boxed()))
             .prop_map(|(f, o, v)| format!("{f} {o} {v}")),
-        2 => (select(vec!["=", "!="]), quoted()).prop_map(|(o, v)| format!("MyKeywordList {o} {v}")),
+        2 => (select(vec!["=", "!="]), quoted_id()).prop_map(|(o, v)| format!("MyKeywordList {o} {v}")),
         1 => (select(vec!["=", "!="]), select(vec!["'a'", "'c d'", "'B c'"]))
             .prop_map(|(o, v)| format!("MyText {o} {v}")),
         4 => (order(), status()).prop_map(|(o, v)| format!("ExecutionStatus {o} {v}")),

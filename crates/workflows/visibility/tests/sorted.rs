@@ -39,7 +39,7 @@ fn ids(records: &[Record]) -> Vec<RunId> {
     records.iter().map(|record| record.run_id).collect()
 }
 
-fn sorted(records: &[Record], filter: &str, order: &str) -> Vec<RunId> {
+fn expected_order(records: &[Record], filter: &str, order: &str) -> Vec<RunId> {
     let rounded = |time: Time| time.as_nanos() / 1_000;
     let close = |r: &Record| r.close_time.filter(|_| order.starts_with("Close")).map(rounded);
     let mut all = naive(records, &parse(filter, order));
@@ -118,7 +118,7 @@ proptest! {
     fn any_filter_is_sorted(records in records(90), filter in filter(), limit in 1..9_usize, pace in pace()) {
         for order in ORDERS {
             let listed = pages(&records, &parse(&filter, order), limit, pace);
-            prop_assert_eq!(listed, sorted(&records, &filter, order), "{}", order);
+            prop_assert_eq!(listed, expected_order(&records, &filter, order), "{}", order);
         }
     }
 
@@ -138,7 +138,7 @@ proptest! {
         pace in pace(),
     ) {
         let listed = pages(&records, &parse(filter, order), limit, pace);
-        prop_assert_eq!(listed, sorted(&records, filter, order));
+        prop_assert_eq!(listed, expected_order(&records, filter, order));
     }
 
     #[test]
@@ -158,7 +158,7 @@ proptest! {
                 table.change(Some(old), Some(&new));
             }
         }
-        let mut expected = sorted(&records, "", order);
+        let mut expected = expected_order(&records, "", order);
         expected.truncate(limit + 1);
         prop_assert_eq!(ids(&found), expected);
     }
@@ -196,7 +196,7 @@ fn a_page_of_the_latest_starts_reads_no_record_twice() {
     let records: Vec<_> = (1..1_000).map(nth).collect();
     let (query, table) = (parse("", "StartTime DESC"), Table::of(&records));
     let page = list(search(&table, &query), None, 20).unwrap();
-    assert_eq!(ids(&page.records), &sorted(&records, "", "StartTime DESC")[..20]);
+    assert_eq!(ids(&page.records), &expected_order(&records, "", "StartTime DESC")[..20]);
     // Of open runs and of closed ones: the page, the first of the next page, and one that ends the scan.
     assert_eq!(table.reads.get(), 2 * 22);
 }
