@@ -42,7 +42,7 @@ pub(crate) use self::{
 use crate::{
     RetriedAttempt,
     convert::{timeout_failure, truncate_failure},
-    errors::closed,
+    errors::run_closed_error,
     state::{Activity, ActivityStarted},
     transaction::{Transaction, is_same_poll, start_stamp, took_offer},
 };
@@ -133,16 +133,20 @@ impl Transaction<'_> {
 
     /// Finds the activity of a worker's report. `must_be_started` is false only for a completion by ID, which
     /// may come before a worker starts the activity.
-    fn reported(&self, which: ActivityRef<'_>, must_be_started: bool) -> Result<&Activity> {
+    fn reported_activity(
+        &self,
+        which: ActivityRef<'_>,
+        must_be_started: bool,
+    ) -> Result<&Activity> {
         if self.state.is_standalone() && !self.state.is_running() {
-            return Err(self.state.missing());
+            return Err(self.state.not_found_error());
         }
         if !self.state.is_running() {
-            return Err(closed());
+            return Err(run_closed_error());
         }
         let gone = || {
             if self.state.is_standalone() {
-                return self.state.missing();
+                return self.state.not_found_error();
             }
             Error::not_found(
                 "invalid activityID or activity already timed out or invoking workflow is \
@@ -184,7 +188,7 @@ impl Transaction<'_> {
         if by_id && self.state.is_standalone() && !self.state.is_running() {
             return Err(StandaloneStatus::of(self.state).refuse("invalid transition from"));
         }
-        let id = self.reported(which, !by_id)?.scheduled_event_id;
+        let id = self.reported_activity(which, !by_id)?.scheduled_event_id;
         self.record_worker();
         self.state.control_queues.remove(&id);
         self.withdraw_activity(id);
@@ -230,7 +234,7 @@ impl Transaction<'_> {
         identity: &str,
         worker_version: Option<WorkerVersionStamp>,
     ) -> Result<()> {
-        let id = self.reported(which, true)?.scheduled_event_id;
+        let id = self.reported_activity(which, true)?.scheduled_event_id;
         self.record_worker();
         let names_reporter = self.state.is_standalone() && !identity.is_empty();
         self.state.control_queues.remove(&id);
@@ -285,7 +289,7 @@ impl Transaction<'_> {
         details: Option<Payloads>,
         identity: &str,
     ) -> Result<()> {
-        let activity = self.reported(which, true)?;
+        let activity = self.reported_activity(which, true)?;
         if !activity.cancel_requested {
             return Err(Error::invalid(
                 "unable to mark activity as canceled without activity being request canceled \
@@ -336,7 +340,7 @@ impl Transaction<'_> {
         details: Option<Payloads>,
         identity: &str,
     ) -> Result<Heartbeat> {
-        let id = self.reported(which, true)?.scheduled_event_id;
+        let id = self.reported_activity(which, true)?.scheduled_event_id;
         let now = self.ctx.now;
         let Some(activity) = self.state.activities.get_mut(&id) else {
             return Ok(Heartbeat::default());

@@ -7,7 +7,7 @@ use everspan_proto::{
 use everspan_types::{Error, error_text::WORKFLOW_CLOSING};
 
 /// The error for requests to a closed run.
-pub(crate) fn closed() -> Error {
+pub(crate) fn run_closed_error() -> Error {
     Error::not_found("workflow execution already completed")
 }
 

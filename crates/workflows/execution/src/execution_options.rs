@@ -20,7 +20,7 @@ use prost_types::FieldMask;
 
 use crate::{
     convert::{camel, normal_override},
-    errors::closed,
+    errors::run_closed_error,
     field_mask,
     nexus::{callback::CALLBACKS_MAX, link},
     state::State,
@@ -122,7 +122,7 @@ impl Transaction<'_> {
         request: &UpdateWorkflowExecutionOptionsRequest,
     ) -> Result<UpdateWorkflowExecutionOptionsResponse> {
         if !self.state.is_running() {
-            return Err(closed());
+            return Err(run_closed_error());
         }
         let mut update = OptionsUpdate::new(
             request.workflow_execution_options.as_ref(),
@@ -186,7 +186,7 @@ impl Transaction<'_> {
     /// `NOT_FOUND` on a closed run; `FAILED_PRECONDITION` for too many callbacks.
     pub fn attach_start(&mut self, request: &StartWorkflowExecutionRequest) -> Result<()> {
         if !self.state.is_running() {
-            return Err(closed());
+            return Err(run_closed_error());
         }
         let Some(options) = &request.on_conflict_options else { return Ok(()) };
         let (attached, _) = self.state.count_callbacks();
@@ -250,7 +250,7 @@ impl Transaction<'_> {
         if !moves {
             return self.hold_event(event);
         }
-        self.rerouting(|tx| {
+        self.with_rerouting(|tx| {
             let versioning_before = (tx.state.behavior(), tx.state.version().cloned());
             tx.hold_event(event);
             let versioning_after = (tx.state.behavior(), tx.state.version().cloned());

@@ -43,7 +43,7 @@ impl Transaction<'_> {
     /// `SignalExternalWorkflowExecutionFailedCause`, or 0 for success.
     pub fn signal_answered(&mut self, initiated_event_id: i64, failed: i32) {
         let sent = self.state.external_signals.get(&initiated_event_id);
-        let Some(to) = self.awaited(sent) else { return };
+        let Some(to) = self.awaited_target(sent) else { return };
         if failed == 0 {
             self.hold(
                 EventType::ExternalWorkflowExecutionSignaled,
@@ -81,7 +81,7 @@ impl Transaction<'_> {
     /// `CancelExternalWorkflowExecutionFailedCause`, or 0 for success.
     pub fn cancel_answered(&mut self, initiated_event_id: i64, failed: i32) {
         let sent = self.state.external_cancels.get(&initiated_event_id);
-        let Some(to) = self.awaited(sent) else { return };
+        let Some(to) = self.awaited_target(sent) else { return };
         if failed == 0 {
             self.hold(
                 EventType::ExternalWorkflowExecutionCancelRequested,
@@ -114,7 +114,7 @@ impl Transaction<'_> {
     }
 
     /// The receiver of a message, if this run is open and still waits for the answer.
-    fn awaited(&self, sent: Option<&ExternalRequest>) -> Option<ExternalTarget> {
+    fn awaited_target(&self, sent: Option<&ExternalRequest>) -> Option<ExternalTarget> {
         let sent = sent.filter(|_| self.state.is_running())?;
         let (id, name) = self.state.namespace_of(sent.initiated_event_id);
         Some(ExternalTarget {

@@ -24,7 +24,7 @@ use everspan_proto::{
 use everspan_types::Time;
 
 pub use self::durable::{Durable, durable};
-pub(crate) use self::options::numbered;
+pub(crate) use self::options::record_event_id;
 
 use crate::state::{ExternalPayloads, State, nexus::Operation};
 
@@ -40,11 +40,11 @@ pub fn apply(state: &mut State, event: &HistoryEvent) {
     let Some(attributes) = &event.attributes else { return };
     match attributes {
         Attributes::WorkflowExecutionStartedEventAttributes(a) => {
-            workflow::started(state, a, event, time);
+            workflow::apply_started(state, a, event, time);
         }
         Attributes::WorkflowTaskCompletedEventAttributes(a) => {
             state.info.previous_started_event_id = a.started_event_id;
-            versioning::completed(state, a);
+            versioning::apply_completed(state, a);
         }
         Attributes::WorkflowTaskFailedEventAttributes(a)
             // A worker may also send that cause, but without a run.
@@ -74,16 +74,16 @@ pub fn apply(state: &mut State, event: &HistoryEvent) {
         Attributes::WorkflowPropertiesModifiedEventAttributes(a) => {
             workflow::memo_changed(state, a);
         }
-        Attributes::WorkflowExecutionPausedEventAttributes(a) => pause::paused(state, a, time),
-        Attributes::WorkflowExecutionUnpausedEventAttributes(_) => pause::unpaused(state),
+        Attributes::WorkflowExecutionPausedEventAttributes(a) => pause::apply_paused(state, a, time),
+        Attributes::WorkflowExecutionUnpausedEventAttributes(_) => pause::apply_unpaused(state),
         Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
-            options::updated(state, event, a);
+            options::apply_updated(state, event, a);
         }
         Attributes::WorkflowExecutionTimeSkippingTransitionedEventAttributes(a) => {
-            time_skipping::transitioned(state, a, time);
+            time_skipping::apply_transitioned(state, a, time);
         }
         Attributes::ActivityTaskScheduledEventAttributes(a) => {
-            activity::scheduled(state, id, a, time);
+            activity::apply_scheduled(state, id, a, time);
         }
         Attributes::ActivityTaskCancelRequestedEventAttributes(a) => {
             activity::cancel_requested(state, id, a);
@@ -100,18 +100,18 @@ pub fn apply(state: &mut State, event: &HistoryEvent) {
         Attributes::ActivityTaskCanceledEventAttributes(a) => {
             state.close_activity(a.scheduled_event_id, Status::Canceled, time);
         }
-        Attributes::TimerStartedEventAttributes(a) => timer::started(state, id, a, time),
+        Attributes::TimerStartedEventAttributes(a) => timer::apply_started(state, id, a, time),
         Attributes::TimerFiredEventAttributes(a) => {
-            timer::ended(state, &a.timer_id, a.started_event_id);
+            timer::apply_ended(state, &a.timer_id, a.started_event_id);
         }
         Attributes::TimerCanceledEventAttributes(a) => {
-            timer::ended(state, &a.timer_id, a.started_event_id);
+            timer::apply_ended(state, &a.timer_id, a.started_event_id);
         }
         Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a) => {
-            child::initiated(state, id, a);
+            child::apply_initiated(state, id, a);
         }
         Attributes::ChildWorkflowExecutionStartedEventAttributes(a) => {
-            child::started(state, id, a);
+            child::apply_started(state, id, a);
         }
         Attributes::StartChildWorkflowExecutionFailedEventAttributes(a) => {
             state.children.remove(&a.initiated_event_id);
@@ -150,11 +150,11 @@ pub fn apply(state: &mut State, event: &HistoryEvent) {
             state.external_cancels.remove(&a.initiated_event_id);
         }
         Attributes::NexusOperationScheduledEventAttributes(a) => {
-            state.nexus.insert(id, Operation::scheduled(id, time, a));
+            state.nexus.insert(id, Operation::from_scheduled_event(id, time, a));
         }
         Attributes::NexusOperationStartedEventAttributes(a) => {
             if let Some(operation) = state.nexus.get_mut(&a.scheduled_event_id) {
-                operation.started(time, &a.operation_token);
+                operation.apply_started(time, &a.operation_token);
             }
         }
         Attributes::NexusOperationCancelRequestedEventAttributes(a) => {
@@ -182,13 +182,13 @@ pub fn apply(state: &mut State, event: &HistoryEvent) {
             state.close_operation(a.scheduled_event_id, Status::TimedOut, time, failure);
         }
         Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(a) => {
-            update::admitted(state, a, time);
+            update::apply_admitted(state, a, time);
         }
         Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
-            update::accepted(state, id, a, time);
+            update::apply_accepted(state, id, a, time);
         }
         Attributes::WorkflowExecutionUpdateCompletedEventAttributes(a) => {
-            update::completed(state, id, a);
+            update::apply_completed(state, id, a);
         }
         _ => {}
     }

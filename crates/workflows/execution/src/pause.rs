@@ -17,7 +17,7 @@ use everspan_types::{Error, Result};
 
 use crate::{
     convert::keyword_list,
-    errors::closed,
+    errors::run_closed_error,
     requests::RequestKind,
     state::{
         State,
@@ -37,7 +37,7 @@ impl Transaction<'_> {
             return Ok(());
         }
         if !self.state.is_running() {
-            return Err(closed());
+            return Err(run_closed_error());
         }
         if self.state.is_paused() {
             // The first release did not record completed requests.
@@ -85,7 +85,7 @@ impl Transaction<'_> {
             return Ok(());
         }
         if !self.state.is_running() {
-            return Err(closed());
+            return Err(run_closed_error());
         }
         if !self.state.is_paused() {
             return Err(Error::FailedPrecondition("workflow is not paused.".into()));

@@ -4,7 +4,7 @@
 use everspan_proto::enums::TimeoutType;
 use everspan_types::{Error, Result, retry_now::RetryScope};
 
-use crate::{errors::closed, transaction::Transaction};
+use crate::{errors::run_closed_error, transaction::Transaction};
 
 impl Transaction<'_> {
     /// Retries a failing workflow task, and activities that are in backoff. Returns false if there are none.
@@ -13,7 +13,7 @@ impl Transaction<'_> {
     /// `NOT_FOUND` on a closed run, `FAILED_PRECONDITION` on a paused one.
     pub fn retry_now(&mut self, scope: RetryScope<'_>) -> Result<bool> {
         if !self.state.is_running() {
-            return Err(closed());
+            return Err(run_closed_error());
         }
         if self.state.is_paused() {
             return Err(Error::FailedPrecondition("the workflow is paused".into()));

@@ -105,7 +105,7 @@ impl ScheduleProgress {
     /// The time in the workflow ID of a triggered action. A client may ask for a whole second. Otherwise it
     /// is the time of the call with a fraction, which no other action has: times of the spec are whole
     /// seconds.
-    fn moment_of(&self, requested: Option<&prost_types::Timestamp>, now: Time) -> Time {
+    fn trigger_time(&self, requested: Option<&prost_types::Timestamp>, now: Time) -> Time {
         if let Some(second) = requested.filter(|time| time.nanos == 0) {
             return Time::from_proto(second);
         }

@@ -15,7 +15,7 @@ use everspan_proto::{
 use everspan_types::{Error, Result};
 
 use crate::{
-    errors::{closed, workflow_closing},
+    errors::{run_closed_error, workflow_closing},
     requests::RequestKind,
     transaction::Transaction,
 };
@@ -133,7 +133,7 @@ impl Transaction<'_> {
             return Ok(false);
         }
         if !self.state.is_running() {
-            return Err(closed());
+            return Err(run_closed_error());
         }
         if self.state.info.signal_count >= self.ctx.limits.signals_max {
             return Err(Error::invalid("exceeded workflow execution limit for signal events"));

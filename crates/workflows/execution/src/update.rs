@@ -34,7 +34,9 @@ use prost::Message as _;
 pub use crate::transaction::{UpdateChange, UpdateEvent};
 
 use crate::{
-    errors::{closed, server_application_failure, workflow_closed_failure, workflow_closing},
+    errors::{
+        run_closed_error, server_application_failure, workflow_closed_failure, workflow_closing,
+    },
     nexus::{
         callback::{CALLBACKS_MAX, UPDATE_CALLBACKS_MAX},
         link,
@@ -103,7 +105,7 @@ impl Transaction<'_> {
         let is_known = self.state.update_status(id).is_some();
         if !self.state.is_running() {
             if !is_known {
-                return Err(closed());
+                return Err(run_closed_error());
             }
             self.is_soft = true;
             return Ok(());
@@ -258,7 +260,7 @@ impl Transaction<'_> {
 
     /// Rejects updates that a worker received but did not answer: it does not know them.
     pub(crate) fn reject_unprocessed_updates(&mut self) {
-        for id in self.state.registry.sent() {
+        for id in self.state.registry.sent_ids() {
             self.state.registry.take(&id);
             self.report_rejection(id, unprocessed_failure());
         }
@@ -274,7 +276,7 @@ impl Transaction<'_> {
     /// Aborts updates that went out with a workflow task whose response was bad. Updates that wait for the
     /// next task stay. So do those in history, since the worker reads them again.
     pub(crate) fn abort_sent_updates(&mut self) {
-        for id in self.state.registry.sent() {
+        for id in self.state.registry.sent_ids() {
             if self.state.updates.get(&id).is_some() {
                 continue;
             }

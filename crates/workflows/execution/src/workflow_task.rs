@@ -22,7 +22,7 @@ pub use self::{
 
 use self::events::{scheduled_attributes, started_attributes};
 use crate::{
-    errors::closed,
+    errors::run_closed_error,
     state::{WorkflowTask, permits::WORKFLOW},
     transaction::{Transaction, is_same_poll, start_stamp, took_offer},
     versioning::Upgrade,
@@ -226,7 +226,7 @@ impl Transaction<'_> {
     /// `NOT_FOUND` on a closed run.
     pub fn reset_sticky(&mut self) -> Result<()> {
         if !self.state.is_running() {
-            return Err(closed());
+            return Err(run_closed_error());
         }
         // Write nothing if no worker was set.
         self.is_soft = self.state.info.sticky.take().is_none();
@@ -258,8 +258,8 @@ impl Transaction<'_> {
     }
 }
 
-/// Extra time for a task of a long history. Any task may need it, since the server cannot know that a worker has evicted
-/// the run. A Python worker replays about four times as fast.
+/// Extra time for a task of a long history. Any task may need it, since the server cannot know that a worker has
+/// evicted the run. A Python worker replays about four times as fast.
 fn replay_time(events: i64, bytes: i64) -> Duration {
     let of_events = (events - 10_240).max(0) / 1_000;
     let of_bytes = (bytes - (10 << 20)).max(0) / 2_500_000;

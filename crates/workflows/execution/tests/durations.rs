@@ -137,7 +137,7 @@ impl TestRun {
 
     /// The type and the retry state of the event that closed the activity.
     fn activity_end(&self) -> Option<(i32, i32)> {
-        self.events.iter().find_map(ending)
+        self.events.iter().find_map(close_outcome)
     }
 
     fn set_durations(&mut self, durations: Durations) {
@@ -172,7 +172,7 @@ impl TestRun {
     }
 
     /// The activity's state after time and workers acted on it, and its next deadline.
-    fn stands(&self) -> (Option<(i32, bool)>, Option<Time>, Option<(i32, i32)>) {
+    fn observed_state(&self) -> (Option<(i32, bool)>, Option<Time>, Option<(i32, i32)>) {
         let activity = self.state.activities.values().next();
         let activity = activity.map(|a| (a.attempt, a.started.is_some()));
         (activity, next_deadline(&self.state), self.activity_end())
@@ -180,7 +180,7 @@ impl TestRun {
 }
 
 /// The type and the retry state of a closing event.
-fn ending(event: &HistoryEvent) -> Option<(i32, i32)> {
+fn close_outcome(event: &HistoryEvent) -> Option<(i32, i32)> {
     let state = match event.attributes.as_ref()? {
         Attributes::ActivityTaskFailedEventAttributes(a) => a.retry_state,
         Attributes::ActivityTaskTimedOutEventAttributes(a) => a.retry_state,
@@ -205,11 +205,11 @@ proptest! {
             first.step(step);
         }
         changed.set_durations(requested);
-        prop_assert_eq!(changed.stands(), first.stands());
+        prop_assert_eq!(changed.observed_state(), first.observed_state());
         for step in steps {
             changed.step(step);
             first.step(step);
-            prop_assert_eq!(changed.stands(), first.stands(), "after {:?}", step);
+            prop_assert_eq!(changed.observed_state(), first.observed_state(), "after {:?}", step);
         }
     }
 
@@ -226,7 +226,7 @@ proptest! {
             run.step(Step::Fail);
         }
         run.pass(Duration::from_secs(1));
-        let (before, left) = (run.stands(), next_deadline(&run.state).map(|at| at.since(run.now)));
+        let (before, left) = (run.observed_state(), next_deadline(&run.state).map(|at| at.since(run.now)));
         let pause = Pause { time: run.now, request_id: "p".into(), ..Pause::default() };
         match requested {
             0 => run.set_durations(durations),
@@ -246,7 +246,7 @@ proptest! {
                 return Ok(());
             }
         }
-        prop_assert_eq!(run.stands(), before);
+        prop_assert_eq!(run.observed_state(), before);
     }
 }
 

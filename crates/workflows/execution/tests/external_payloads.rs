@@ -24,7 +24,7 @@ const SMALL: [&str; 3] = [
 const DEPTH: usize = 8;
 
 /// Builds a message with an external payload in each possible field, and counts them.
-fn filled(of: &MessageDescriptor, depth: usize) -> (DynamicMessage, i64) {
+fn filled_message(of: &MessageDescriptor, depth: usize) -> (DynamicMessage, i64) {
     let mut message = DynamicMessage::new(of.clone());
     if of.full_name() == "temporal.api.common.v1.Payload" {
         let external_payloads = vec![ExternalPayloadDetails { size_bytes: 10 }];
@@ -43,7 +43,7 @@ fn filled(of: &MessageDescriptor, depth: usize) -> (DynamicMessage, i64) {
 
 /// Fills one field. In a `oneof`, the last one stays.
 fn fill(message: &mut DynamicMessage, field: &FieldDescriptor, depth: usize) -> i64 {
-    let of = |kind: Kind| kind.as_message().map(|of| filled(of, depth));
+    let of = |kind: Kind| kind.as_message().map(|of| filled_message(of, depth));
     let (value, count) = if field.is_map() {
         let Some(entry) = field.kind().as_message().cloned() else { return 0 };
         let Some((value, count)) = of(entry.map_entry_value_field().kind()) else { return 0 };

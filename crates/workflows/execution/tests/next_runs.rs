@@ -290,7 +290,7 @@ fn state(first: &State, last: &State, next: &State) -> Vec<Part> {
 
 fn first_event(before: &HistoryEvent, next: &HistoryEvent) -> Vec<Part> {
     type Started = WorkflowExecutionStartedEventAttributes;
-    let (before, next) = (started(before), started(next));
+    let (before, next) = (started_attributes(before), started_attributes(next));
     parts!(Started {
         workflow_type, parent_workflow_namespace, parent_workflow_namespace_id,
         parent_workflow_execution, parent_initiated_event_id, task_queue, input,
@@ -307,7 +307,7 @@ fn first_event(before: &HistoryEvent, next: &HistoryEvent) -> Vec<Part> {
     }: before, before, next)
 }
 
-fn started(event: &HistoryEvent) -> &WorkflowExecutionStartedEventAttributes {
+fn started_attributes(event: &HistoryEvent) -> &WorkflowExecutionStartedEventAttributes {
     match &event.attributes {
         Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => a,
         other => panic!("no first event: {other:?}"),
@@ -602,7 +602,7 @@ fn commands_of_every_kind() -> Vec<(CommandType, Commands)> {
 
 /// The command as SDKs build it: with the workflow's own choices, and otherwise the values of this run.
 fn continues(before: &Before) -> (CommandType, Commands) {
-    let (a, info) = (started(&before.events[0]), &before.state.info);
+    let (a, info) = (started_attributes(&before.events[0]), &before.state.info);
     let attributes = ContinueAsNewWorkflowExecutionCommandAttributes {
         workflow_type: a.workflow_type.clone(),
         input: a.input.clone(),
@@ -682,7 +682,7 @@ fn no_retry_or_cron_run_follows_a_cancel_request() {
 fn the_last_outcome_is_told() {
     let reported = |close: fn(&Before) -> (CommandType, Commands)| {
         let event = after(close).0;
-        let a = started(&event).clone();
+        let a = started_attributes(&event).clone();
         let text = |result: Payloads| String::from_utf8(result.payloads[0].data.to_vec()).unwrap();
         let result = a.last_completion_result.map(text).unwrap_or_default();
         (result, a.continued_failure.map(|f| f.message).unwrap_or_default())
@@ -701,7 +701,7 @@ fn who_waits_for_a_result() {
         let (event, closed) = after(close);
         let is_scheduled =
             closed.callbacks.values().all(|c| c.state == CallbackState::Scheduled as i32);
-        (started(&event).completion_callbacks.clone(), is_scheduled)
+        (started_attributes(&event).completion_callbacks.clone(), is_scheduled)
     };
     // Callers that wait for the end of the workflow now wait for the next run.
     assert_eq!(waiting(continues), (all.to_vec(), false));

@@ -135,7 +135,7 @@ fn a_point_without_a_workflow_task_is_refused() {
 }
 
 /// The event that accepted an update, as it may follow the reset point.
-fn accepted(id: &str) -> HistoryEvent {
+fn accepted_event(id: &str) -> HistoryEvent {
     let meta = Some(update::Meta { update_id: id.into(), ..Default::default() });
     let attributes = WorkflowExecutionUpdateAcceptedEventAttributes {
         protocol_instance_id: id.into(),
@@ -152,7 +152,7 @@ fn accepted(id: &str) -> HistoryEvent {
 #[test]
 fn updates_since_the_point_are_admitted_anew() {
     let mut base = Base::new();
-    base.events.extend([accepted("u"), accepted("v"), accepted("u")]);
+    base.events.extend([accepted_event("u"), accepted_event("v"), accepted_event("u")]);
     let (mut state, events) = base.reset(3, &api::ResetWorkflowExecutionRequest::default());
     assert_eq!(
         kinds(&events),
@@ -186,7 +186,7 @@ fn updates_can_be_left_behind() {
         ..Default::default()
     };
     let mut base = Base::new();
-    base.events.push(accepted("u"));
+    base.events.push(accepted_event("u"));
     let (state, events) = base.reset(3, &request);
     assert!(!kinds(&events).contains(&EventType::WorkflowExecutionUpdateAdmitted));
     assert_eq!(state.update_status("u"), None);
@@ -210,7 +210,7 @@ fn with_message(
 #[test]
 fn who_waits_for_an_update_hears_that_the_new_run_refused_it() {
     let mut base = Base::new();
-    let mut event = accepted("u");
+    let mut event = accepted_event("u");
     let Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a)) = &mut event.attributes
     else {
         panic!()
@@ -245,7 +245,7 @@ fn who_waits_for_an_update_hears_that_the_new_run_refused_it() {
 #[test]
 fn what_a_worker_says_of_an_admitted_update_counts_after_a_failed_task_too() {
     let mut base = Base::new();
-    base.events.push(accepted("u"));
+    base.events.push(accepted_event("u"));
     let (state, _) = base.reset(3, &api::ResetWorkflowExecutionRequest::default());
     base.state = state;
     let started = |base: &mut Base| {

@@ -197,7 +197,7 @@ impl World {
     }
 
     /// Runs everything that happens until `end`, in order.
-    fn live(&mut self, end: Time) {
+    fn run_until(&mut self, end: Time) {
         loop {
             let wake = everspan_execution::next_deadline(&self.state);
             let close = self.running.iter().map(|(id, w)| (w.ends_at, id.clone())).min();
@@ -268,7 +268,7 @@ proptest! {
         let (mut due, mut since, mut has_paused) = (0, Some(START), false);
         for step in steps {
             match step {
-                Step::Up(n) => world.live(world.now + Duration::from_secs(n)),
+                Step::Up(n) => world.run_until(world.now + Duration::from_secs(n)),
                 Step::Down(n) => world.now = world.now + Duration::from_secs(n),
                 Step::Crash => world.reload(),
                 Step::Pause => {
@@ -294,7 +294,7 @@ proptest! {
             }
         }
         // Actions from an outage run later.
-        world.live(world.now + Duration::from_secs(10));
+        world.run_until(world.now + Duration::from_secs(10));
         due += since.map_or(0, |since| world.times(since, world.now));
 
         let mut unique = world.taken.clone();
@@ -326,7 +326,7 @@ fn an_update_right_after_an_outage_loses_no_time() {
     let schedule = schedule::describe(&world.state, world.now).unwrap().schedule;
     let request = api::UpdateScheduleRequest { schedule, ..Default::default() };
     world.transact(|t| t.update(&request).unwrap());
-    world.live(START + Duration::from_secs(260));
+    world.run_until(START + Duration::from_secs(260));
     assert_eq!(world.taken.len(), 260);
 }
 
@@ -335,7 +335,7 @@ fn a_pause_right_after_an_outage_counts_every_time() {
     let mut world = World::new(1, 0, 0, Policy::AllowAll);
     world.now = START + Duration::from_secs(250);
     world.patch(SchedulePatch { pause: "p".into(), ..Default::default() });
-    world.live(START + Duration::from_secs(260));
+    world.run_until(START + Duration::from_secs(260));
     let info = world.info();
     assert_eq!(info.action_count + info.overlap_skipped, 250);
 }
@@ -352,7 +352,7 @@ fn a_long_backfill_takes_every_time_once() {
             overlap_policy: 0,
         };
         world.patch(SchedulePatch { backfill_request: vec![request], ..Default::default() });
-        world.live(START + Duration::from_secs(2_100));
+        world.run_until(START + Duration::from_secs(2_100));
         let info = world.info();
         assert_eq!((info.action_count, info.overlap_skipped), (started, skipped), "{policy:?}");
         assert_eq!((info.buffer_dropped, info.buffer_size), (0, 0));
@@ -368,7 +368,7 @@ fn a_schedule_without_a_future_ends_after_a_week() {
     let request = api::UpdateScheduleRequest { schedule, ..Default::default() };
     world.transact(|t| t.update(&request).unwrap());
     let day = Duration::from_secs(24 * 3_600);
-    world.live(START + day * 6);
+    world.run_until(START + day * 6);
     assert_eq!(world.taken.len(), 2);
     let end = everspan_execution::next_deadline(&world.state).unwrap();
     assert!(end > START + day * 7 && end < START + day * 8);
@@ -380,7 +380,7 @@ fn a_schedule_without_a_future_ends_after_a_week() {
 fn a_transaction_starts_no_more_than_a_log_entry_holds() {
     let mut world = World::new(1, 1_000_000, 0, Policy::BufferAll);
     let mut schedule = schedule::describe(&world.state, world.now).unwrap().schedule.unwrap();
-    world.live(START + Duration::from_secs(200));
+    world.run_until(START + Duration::from_secs(200));
     let info = world.info();
     assert_eq!((info.action_count, info.buffer_size), (1, 199));
 
@@ -418,7 +418,7 @@ fn a_transaction_starts_no_more_than_a_log_entry_holds() {
 #[test]
 fn an_update_with_a_large_jitter_walks_no_old_times() {
     let mut world = World::new(1, 1, 30 * 24 * 3_600, Policy::Skip);
-    world.live(START + Duration::from_secs(10));
+    world.run_until(START + Duration::from_secs(10));
     world.now = START + Duration::from_secs(40 * 24 * 3_600);
     let schedule = schedule::describe(&world.state, world.now).unwrap().schedule;
     let request = api::UpdateScheduleRequest { schedule, ..Default::default() };
@@ -440,7 +440,7 @@ fn triggers_within_a_moment_start_a_workflow_each() {
         for _ in 0..5 {
             world.patch(trigger());
         }
-        world.live(START + Duration::from_secs(60));
+        world.run_until(START + Duration::from_secs(60));
         let (info, mut ids) = (world.info(), world.taken.clone());
         ids.sort();
         ids.dedup();
@@ -458,7 +458,7 @@ fn a_trigger_takes_no_action_of_the_spec() {
     world.now = nominal + Duration::from_millis(1);
     let trigger_immediately = Some(TriggerImmediatelyRequest::default());
     world.patch(SchedulePatch { trigger_immediately, ..Default::default() });
-    world.live(due);
+    world.run_until(due);
     assert_eq!(world.taken, ["w-2023-11-14T22:14:00.001Z", "w-2023-11-14T22:14:00Z"]);
 }
 
@@ -470,7 +470,7 @@ fn a_pause_that_ends_within_the_jitter_changes_nothing() {
     world.patch(SchedulePatch { pause: "p".into(), ..Default::default() });
     world.now = due - Duration::from_millis(1);
     world.patch(SchedulePatch { unpause: "u".into(), ..Default::default() });
-    world.live(due);
+    world.run_until(due);
     assert_eq!(world.taken, ["w-2023-11-14T22:14:00Z"]);
 }
 
@@ -482,7 +482,7 @@ fn an_action_whose_workflow_runs_already_is_left_out_and_counted() {
     let request = api::UpdateScheduleRequest { schedule: Some(schedule), ..Default::default() };
     world.transact(|t| t.update(&request).unwrap());
     // Due after 40, 100, 160 and 220 seconds.
-    world.live(START + Duration::from_secs(230));
+    world.run_until(START + Duration::from_secs(230));
     let info = world.info();
     assert_eq!((world.taken.len(), info.action_count, info.overlap_skipped), (2, 2, 2));
 }

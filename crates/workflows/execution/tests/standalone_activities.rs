@@ -79,7 +79,7 @@ impl TestRun {
         })
     }
 
-    fn described(&self) -> ActivityExecutionInfo {
+    fn activity_info(&self) -> ActivityExecutionInfo {
         let request = api::DescribeActivityExecutionRequest::default();
         activity::describe(&self.state, &self.events, self.now, &request).info.unwrap()
     }
@@ -125,7 +125,7 @@ fn a_result_ends_it() {
         tx.complete_activity(ActivityRef::Token(&token), result.clone(), "worker", None)
     })
     .unwrap();
-    assert_eq!(run.described().status(), Status::Completed);
+    assert_eq!(run.activity_info().status(), Status::Completed);
     assert_eq!(run.activity_outcome().unwrap().value, result.map(Value::Result));
     assert_eq!(run.events.len(), 3, "scheduled, started, completed");
     assert!(run.fail(&token, false).is_err(), "it is over");
@@ -139,12 +139,12 @@ fn attempts_wait_longer_and_longer() {
         let token = run.start_attempt();
         run.fail(&token, false).unwrap();
         assert!(!run.is_offered());
-        assert_eq!(run.described().current_retry_interval, seconds(wait));
+        assert_eq!(run.activity_info().current_retry_interval, seconds(wait));
         run.pass(SECOND * u32::try_from(wait).unwrap());
     }
     let token = run.start_attempt();
     run.fail(&token, true).unwrap();
-    assert_eq!(run.described().status(), Status::Failed);
+    assert_eq!(run.activity_info().status(), Status::Failed);
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn a_pause_does_not_put_the_end_off() {
         ..Default::default()
     });
     run.change(|tx| tx.pause_the_activity(&pause())).unwrap();
-    assert_eq!(run.described().status(), Status::Paused);
+    assert_eq!(run.activity_info().status(), Status::Paused);
     assert!(!run.is_offered());
     run.pass(SECOND * 30);
     run.change(|tx| tx.unpause_the_activity(&unpause())).unwrap();
@@ -170,9 +170,9 @@ fn a_pause_keeps_the_worker_and_its_time() {
     let mut run = start(api::StartActivityExecutionRequest::default());
     run.start_attempt();
     run.change(|tx| tx.pause_the_activity(&pause())).unwrap();
-    assert_eq!(run.described().run_state(), Standing::PauseRequested);
+    assert_eq!(run.activity_info().run_state(), Standing::PauseRequested);
     run.pass(SECOND * 11);
-    assert_eq!(run.described().run_state(), Standing::Paused, "the worker took too long");
+    assert_eq!(run.activity_info().run_state(), Standing::Paused, "the worker took too long");
     assert!(!run.is_offered());
     run.change(|tx| tx.unpause_the_activity(&unpause())).unwrap();
     run.pass(SECOND);
@@ -221,7 +221,7 @@ fn a_reset_waits_for_the_attempt_under_way() {
     let token = run.start_attempt();
     assert_eq!(token.attempt, 1, "at once, whatever the failure says");
     run.fail(&token, true).unwrap();
-    assert_eq!(run.described().status(), Status::Failed, "there is one reset a request");
+    assert_eq!(run.activity_info().status(), Status::Failed, "there is one reset a request");
 }
 
 #[test]
@@ -234,8 +234,8 @@ fn who_waits_is_cancelled_at_once() {
     let mut run = start(api::StartActivityExecutionRequest::default());
     run.change(|tx| tx.request_cancel_activity(&cancel("one"))).unwrap();
     assert!(!run.is_offered());
-    assert_eq!(run.described().status(), Status::Canceled);
-    assert_eq!(run.described().canceled_reason, "why");
+    assert_eq!(run.activity_info().status(), Status::Canceled);
+    assert_eq!(run.activity_info().canceled_reason, "why");
     let events = run.events.len();
     run.change(|tx| tx.request_cancel_activity(&cancel("one"))).unwrap();
     assert_eq!(run.events.len(), events);
@@ -253,7 +253,7 @@ fn a_cancellation_ends_a_pause() {
     let reported =
         run.change(|tx| tx.heartbeat_activity(ActivityRef::Token(&token), None, "worker")).unwrap();
     assert!(reported.cancel_requested && !reported.paused);
-    assert_eq!(run.described().run_state(), Standing::CancelRequested);
+    assert_eq!(run.activity_info().run_state(), Standing::CancelRequested);
 }
 
 #[test]
@@ -275,13 +275,13 @@ fn a_new_policy_leaves_the_wait_that_a_worker_asked_for() {
     let info = ApplicationFailureInfo { next_retry_delay: seconds(1), ..Default::default() };
     run.fail_with(&token, info).unwrap();
     run.change(|tx| tx.update_the_activity(&update(10), None)).unwrap();
-    assert_eq!(run.described().current_retry_interval, seconds(1));
+    assert_eq!(run.activity_info().current_retry_interval, seconds(1));
     run.pass(SECOND);
     let token = run.start_attempt();
     run.fail(&token, false).unwrap();
-    assert_eq!(run.described().current_retry_interval, seconds(20));
+    assert_eq!(run.activity_info().current_retry_interval, seconds(20));
     run.change(|tx| tx.update_the_activity(&update(20), None)).unwrap();
-    assert_eq!(run.described().current_retry_interval, seconds(40));
+    assert_eq!(run.activity_info().current_retry_interval, seconds(40));
 }
 
 #[test]
@@ -291,7 +291,7 @@ fn the_sdk_of_the_last_worker_is_known() {
     let sdk = Sdk { name: "temporal-go".into(), version: "1.39.0".into() };
     let poller = Poller { sdk, ..Poller::default() };
     run.change(|tx| tx.start_activity(SCHEDULED_EVENT_ID, stamp, &poller)).unwrap();
-    let described = run.described();
+    let described = run.activity_info();
     assert_eq!((&*described.sdk_name, &*described.sdk_version), ("temporal-go", "1.39.0"));
 }
 
@@ -301,7 +301,7 @@ fn a_cancelled_worker_may_run_out_of_time() {
     let mut run = start(api::StartActivityExecutionRequest::default());
     run.start_attempt();
     run.change(|tx| tx.request_cancel_activity(&cancel)).unwrap();
-    assert_eq!(run.described().run_state(), Standing::CancelRequested);
+    assert_eq!(run.activity_info().run_state(), Standing::CancelRequested);
     run.pass(SECOND * 10);
     assert_eq!(
         run.activity_timeout(),

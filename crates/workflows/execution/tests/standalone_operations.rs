@@ -41,7 +41,7 @@ use common::{
 
 type Start = api::StartNexusOperationExecutionRequest;
 
-fn prepared(request: Start) -> Result<Start> {
+fn prepared_request(request: Start) -> Result<Start> {
     let mut request = Start {
         namespace: "default".into(),
         operation_id: "o".into(),
@@ -58,7 +58,8 @@ fn prepared(request: Start) -> Result<Start> {
 fn start(request: Start) -> TestRun {
     let limits = Limits::default();
     let ids = (NamespaceId(uuid::Uuid::nil()), RunId(uuid::Uuid::from_u128(1)));
-    let begun = operation::start(ctx(NOW, &limits), ids.0, ids.1, &prepared(request).unwrap());
+    let begun =
+        operation::start(ctx(NOW, &limits), ids.0, ids.1, &prepared_request(request).unwrap());
     TestRun::of(limits, begun)
 }
 
@@ -66,7 +67,7 @@ fn payload(text: &'static str) -> Payload {
     Payload { data: text.into(), ..Payload::default() }
 }
 
-fn begun() -> HandlerReply {
+fn started_reply() -> HandlerReply {
     HandlerReply::Started { token: "order-7".into(), links: vec![Link::default()] }
 }
 
@@ -175,7 +176,7 @@ fn a_result_at_once_ends_it() {
     assert_eq!(info.last_attempt_complete_time, info.close_time);
     assert_eq!(run.stage(), Stage::Closed);
     let events = run.events.len();
-    run.answer(&token, begun()).unwrap();
+    run.answer(&token, started_reply()).unwrap();
     assert_eq!(run.events.len(), events, "it is over");
     assert_eq!(next_deadline(&run.state), None);
 }
@@ -184,7 +185,7 @@ fn a_result_at_once_ends_it() {
 fn a_callback_ends_what_goes_on() {
     let mut run = start(Start::default());
     let token = run.take();
-    run.answer(&token, begun()).unwrap();
+    run.answer(&token, started_reply()).unwrap();
     assert!(!run.is_offered(), "there is no workflow that would look at it");
     let info = run.info();
     assert_eq!((info.state(), info.operation_token.as_str()), (Pending::Started, "order-7"));
@@ -209,7 +210,7 @@ fn a_callback_may_come_before_the_answer() {
             EventType::NexusOperationCompleted
         ]
     );
-    run.answer(&token, begun()).unwrap();
+    run.answer(&token, started_reply()).unwrap();
     assert_eq!(run.events.len(), 3);
 }
 
@@ -251,7 +252,7 @@ fn each_time_limit_ends_it() {
     };
     let mut run = start(request);
     let token = run.take();
-    run.answer(&token, begun()).unwrap();
+    run.answer(&token, started_reply()).unwrap();
     run.pass(SECOND * 6);
     assert_eq!(run.outcome(), None);
     run.pass(SECOND);
@@ -266,7 +267,7 @@ fn each_time_limit_ends_it() {
     assert_eq!(run.info().expiration_time, Some((NOW + SECOND * 9).to_proto()));
     run.pass(SECOND);
     let token = run.take();
-    run.answer(&token, begun()).unwrap();
+    run.answer(&token, started_reply()).unwrap();
     run.pass(SECOND * 8);
     assert_eq!(run.timeout(), TimeoutType::ScheduleToClose);
 }
@@ -277,7 +278,7 @@ fn a_worker_that_does_not_answer_is_not_waited_for() {
     let token = run.take();
     run.pass(SECOND * 10);
     assert_eq!(run.info().state(), Pending::BackingOff);
-    assert!(run.answer(&token, begun()).is_err(), "another request is under way");
+    assert!(run.answer(&token, started_reply()).is_err(), "another request is under way");
     run.pass(SECOND);
     assert!(run.is_offered());
 }
@@ -293,7 +294,7 @@ fn its_handler_decides_whether_it_is_cancelled() {
     assert_eq!(info.requested_time, Some(NOW.to_proto()));
     run.pass(SECOND);
     let token = run.take();
-    run.answer(&token, begun()).unwrap();
+    run.answer(&token, started_reply()).unwrap();
     assert_eq!(run.info().cancellation_info.unwrap().state(), CancelState::Scheduled);
     let token = run.take();
     run.answer(&token, HandlerReply::Error(Box::new(handler_error("UNAVAILABLE", "busy"))))
@@ -339,7 +340,7 @@ fn a_termination_tells_nobody() {
         assert_eq!(run.events.len(), events);
         assert!(run.change(|tx| tx.terminate_operation(&terminate("two"))).is_err());
         if let Some(token) = token {
-            run.answer(&token, begun()).unwrap();
+            run.answer(&token, started_reply()).unwrap();
             assert_eq!(run.info().status(), Status::Terminated);
         }
     }
@@ -413,7 +414,7 @@ fn callbacks_are_told_of_the_end_as_of_a_workflow() {
 #[test]
 fn an_endpoint_that_is_gone_is_looked_for_once_more() {
     let limits = Limits::default();
-    let request = Start { endpoint: "gone".into(), ..prepared(Start::default()).unwrap() };
+    let request = Start { endpoint: "gone".into(), ..prepared_request(Start::default()).unwrap() };
     let ids = (NamespaceId(uuid::Uuid::nil()), RunId(uuid::Uuid::from_u128(1)));
     let mut run =
         TestRun::of(limits.clone(), operation::start(ctx(NOW, &limits), ids.0, ids.1, &request));
@@ -428,7 +429,7 @@ fn bad_starts_are_refused() {
     let long = "x".repeat(1_001);
     let header = |name: &str, value: String| [(name.to_owned(), value)].into();
     let with = |change: &dyn Fn(&mut Start)| {
-        let mut request = prepared(Start::default()).unwrap();
+        let mut request = prepared_request(Start::default()).unwrap();
         change(&mut request);
         operation::prepare(&mut request, &Limits::default()).map(|()| request)
     };

@@ -34,7 +34,7 @@ use crate::common::{
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-fn skipping() -> Option<TimeSkippingConfig> {
+fn skipping_config() -> Option<TimeSkippingConfig> {
     let (enabled, max_session_skip_count) = (true, 100);
     Some(TimeSkippingConfig { enabled, max_session_skip_count, ..TimeSkippingConfig::default() })
 }
@@ -45,7 +45,8 @@ fn fast_forward(length: Duration) -> Option<TimeSkippingConfig> {
         duration: Some(proto_duration(length)),
         ..Default::default()
     };
-    skipping().map(|config| TimeSkippingConfig { fast_forward_config: Some(given), ..config })
+    skipping_config()
+        .map(|config| TimeSkippingConfig { fast_forward_config: Some(given), ..config })
 }
 
 fn timer(id: &str, length: Duration) -> Attributes {
@@ -77,7 +78,7 @@ fn activity() -> Attributes {
 }
 
 impl TestRun {
-    fn skipping(time_skipping_config: Option<TimeSkippingConfig>) -> Self {
+    fn with_time_skipping(time_skipping_config: Option<TimeSkippingConfig>) -> Self {
         Self::new(api::StartWorkflowExecutionRequest { time_skipping_config, ..Default::default() })
     }
 
@@ -110,11 +111,11 @@ impl TestRun {
         self.change(|t| t.update_options(&request)).unwrap();
     }
 
-    fn skipped(&self) -> Duration {
+    fn skipped_time(&self) -> Duration {
         self.state.time_skipping.skipped
     }
 
-    fn transitioned(&self) -> Option<Transitioned> {
+    fn last_transition_event(&self) -> Option<Transitioned> {
         match self.last.events.last()?.attributes.as_ref()? {
             Event::WorkflowExecutionTimeSkippingTransitionedEventAttributes(a) => Some(*a),
             _ => None,
@@ -135,13 +136,13 @@ impl TestRun {
 
 #[test]
 fn time_is_skipped_to_the_next_timer_alone() {
-    let mut run = TestRun::skipping(skipping());
+    let mut run = TestRun::with_time_skipping(skipping_config());
     run.work([timer("a", HOUR), timer("b", HOUR * 3)]);
-    let reported = run.transitioned().unwrap();
+    let reported = run.last_transition_event().unwrap();
     assert_eq!(reported.target_time, Some((NOW + HOUR).to_proto()));
     assert_eq!(reported.wall_clock_time, Some(NOW.to_proto()));
     assert!(run.last.events.last().unwrap().worker_may_ignore);
-    assert_eq!((run.skipped(), next_deadline(&run.state)), (HOUR, Some(NOW)));
+    assert_eq!((run.skipped_time(), next_deadline(&run.state)), (HOUR, Some(NOW)));
 
     run.wake();
     assert_eq!(kinds(&run.last.events), [EventType::TimerFired, EventType::WorkflowTaskScheduled]);
@@ -154,14 +155,14 @@ fn time_is_skipped_to_the_next_timer_alone() {
     assert_eq!(info.current_session_skip_count, 1);
 
     run.work([]);
-    assert_eq!(run.skipped(), HOUR * 3);
+    assert_eq!(run.skipped_time(), HOUR * 3);
 }
 
 #[test]
 fn what_a_worker_has_takes_real_time_and_what_is_retried_does_not() {
-    let mut run = TestRun::skipping(skipping());
+    let mut run = TestRun::with_time_skipping(skipping_config());
     run.work([timer("a", HOUR), activity()]);
-    assert_eq!(run.skipped(), Duration::ZERO);
+    assert_eq!(run.skipped_time(), Duration::ZERO);
     let (id, stamp) =
         run.state.activities.values().map(|a| (a.scheduled_event_id, a.stamp)).next().unwrap();
     run.change(|t| t.start_activity(id, stamp, &Poller::default())).unwrap();
@@ -176,19 +177,19 @@ fn what_a_worker_has_takes_real_time_and_what_is_retried_does_not() {
         )
     })
     .unwrap();
-    assert_eq!(run.skipped(), Duration::from_secs(1), "the backoff");
+    assert_eq!(run.skipped_time(), Duration::from_secs(1), "the backoff");
     run.wake();
     assert_eq!(run.only_offer().sequence, run.now.as_nanos());
-    assert_eq!(run.skipped(), Duration::from_secs(1), "another worker is to get it");
+    assert_eq!(run.skipped_time(), Duration::from_secs(1), "another worker is to get it");
 }
 
 #[test]
 fn a_fast_forward_ends_where_it_is_to() {
-    let mut run = TestRun::skipping(fast_forward(HOUR * 2));
+    let mut run = TestRun::with_time_skipping(fast_forward(HOUR * 2));
     run.work([timer("a", HOUR), timer("b", HOUR * 3)]);
     run.wake();
     run.work([]);
-    let reported = run.transitioned().unwrap();
+    let reported = run.last_transition_event().unwrap();
     assert_eq!(reported.target_time, Some((NOW + HOUR * 2).to_proto()));
     assert!(reported.disabled_after_fast_forward);
     assert_eq!(next_deadline(&run.state), Some(NOW + HOUR), "from here on in real time");
@@ -196,47 +197,47 @@ fn a_fast_forward_ends_where_it_is_to() {
     assert!(known.has_completed && !run.state.time_skipping.is_enabled());
 
     run.set_skipping(fast_forward(HOUR / 2));
-    assert_eq!(run.skipped(), HOUR * 5 / 2, "another one counts from now");
-    run.set_skipping(skipping());
+    assert_eq!(run.skipped_time(), HOUR * 5 / 2, "another one counts from now");
+    run.set_skipping(skipping_config());
     assert_eq!(kinds(&run.last.events)[0], EventType::WorkflowExecutionOptionsUpdated);
-    assert_eq!(run.skipped(), HOUR * 3);
+    assert_eq!(run.skipped_time(), HOUR * 3);
 }
 
 #[test]
 fn a_fast_forward_ends_in_real_time_where_none_is_skipped() {
-    let mut run = TestRun::skipping(fast_forward(HOUR));
+    let mut run = TestRun::with_time_skipping(fast_forward(HOUR));
     run.work([activity()]);
     assert_eq!(next_deadline(&run.state), Some(NOW + HOUR));
     run.now = NOW + HOUR;
     run.wake();
-    let reported = run.transitioned().unwrap();
+    let reported = run.last_transition_event().unwrap();
     assert_eq!((reported.target_time, reported.disabled_after_fast_forward), (None, true));
     assert!(!run.state.time_skipping.is_enabled());
 }
 
 #[test]
 fn a_paused_run_skips_nothing() {
-    let mut run = TestRun::skipping(None);
+    let mut run = TestRun::with_time_skipping(None);
     run.work([timer("a", HOUR)]);
     run.change(|t| t.pause(&api::PauseWorkflowExecutionRequest::default())).unwrap();
-    run.set_skipping(skipping());
-    assert_eq!(run.skipped(), Duration::ZERO);
+    run.set_skipping(skipping_config());
+    assert_eq!(run.skipped_time(), Duration::ZERO);
     run.change(|t| t.unpause(&api::UnpauseWorkflowExecutionRequest::default())).unwrap();
     run.work([]);
-    assert_eq!(run.skipped(), HOUR);
+    assert_eq!(run.skipped_time(), HOUR);
 }
 
 #[test]
 fn time_is_skipped_as_often_as_allowed() {
-    let config = skipping().map(|c| TimeSkippingConfig { max_session_skip_count: 2, ..c });
-    let mut run = TestRun::skipping(config);
+    let config = skipping_config().map(|c| TimeSkippingConfig { max_session_skip_count: 2, ..c });
+    let mut run = TestRun::with_time_skipping(config);
     for n in 1..=2 {
         run.work([timer(&n.to_string(), HOUR)]);
         run.wake();
     }
     assert!(!run.state.time_skipping.is_enabled());
     run.work([timer("3", HOUR)]);
-    assert_eq!((run.skipped(), next_deadline(&run.state)), (HOUR * 2, Some(NOW + HOUR)));
+    assert_eq!((run.skipped_time(), next_deadline(&run.state)), (HOUR * 2, Some(NOW + HOUR)));
 }
 
 #[test]
@@ -244,10 +245,10 @@ fn a_run_that_waits_for_nobody_times_out_at_once() {
     let mut run = TestRun::new(api::StartWorkflowExecutionRequest {
         workflow_run_timeout: Some(proto_duration(HOUR)),
         workflow_start_delay: Some(proto_duration(HOUR)),
-        time_skipping_config: skipping(),
+        time_skipping_config: skipping_config(),
         ..Default::default()
     });
-    assert_eq!(run.skipped(), HOUR, "the delay");
+    assert_eq!(run.skipped_time(), HOUR, "the delay");
     run.wake();
     assert_eq!(kinds(&run.last.events), [EventType::WorkflowTaskScheduled]);
     run.work([]);
@@ -258,7 +259,7 @@ fn a_run_that_waits_for_nobody_times_out_at_once() {
 
 #[test]
 fn the_next_run_goes_on_with_the_clock_and_the_fast_forward() {
-    let mut run = TestRun::skipping(fast_forward(HOUR * 2));
+    let mut run = TestRun::with_time_skipping(fast_forward(HOUR * 2));
     run.work([timer("a", HOUR)]);
     run.wake();
     let command = ContinueAsNewWorkflowExecutionCommandAttributes {
@@ -278,7 +279,7 @@ fn a_child_begins_with_the_clock_of_its_parent() {
     for (disable_propagation, inherits) in [(false, true), (true, false)] {
         let config = fast_forward(HOUR * 9);
         let config = config.map(|c| TimeSkippingConfig { disable_propagation, ..c });
-        let mut run = TestRun::skipping(config);
+        let mut run = TestRun::with_time_skipping(config);
         run.work([timer("a", HOUR)]);
         run.wake();
         let command = StartChildWorkflowExecutionCommandAttributes {
@@ -290,13 +291,13 @@ fn a_child_begins_with_the_clock_of_its_parent() {
             timer("b", HOUR),
             Attributes::StartChildWorkflowExecutionCommandAttributes(command),
         ]);
-        assert_eq!(run.skipped(), HOUR, "the child is waited for");
+        assert_eq!(run.skipped_time(), HOUR, "the child is waited for");
         let [message] = run.last.messages.as_slice() else { panic!("no single message") };
         let Body::StartChildAhead { request, time_skipping, .. } = &message.body else {
             panic!("{message:?}")
         };
         assert_eq!(time_skipping.initial_skipped_duration, Some(proto_duration(HOUR)));
         assert_eq!(time_skipping.fast_forward_target_time, None);
-        assert_eq!(request.time_skipping_config, skipping().filter(|_| inherits));
+        assert_eq!(request.time_skipping_config, skipping_config().filter(|_| inherits));
     }
 }

@@ -17,7 +17,7 @@ impl Transaction<'_> {
         started: Time,
         failure: &Failure,
     ) -> Result<()> {
-        let activity = self.reported(ActivityRef::Id(activity_id), true)?;
+        let activity = self.reported_activity(ActivityRef::Id(activity_id), true)?;
         if activity.started.as_ref().is_none_or(|attempt| attempt.time != started) {
             return Err(Error::not_found("that attempt has ended"));
         }

@@ -20,7 +20,7 @@ use everspan_types::{Error, RESERVED_QUEUE, Result, Time, splitmix};
 use super::ActivityTimeouts;
 use crate::{
     convert::{duration, normal_queue, proto_duration},
-    errors::closed,
+    errors::run_closed_error,
     execution_options::change_priority,
     field_mask,
     requests::RequestKind,
@@ -219,7 +219,7 @@ impl Transaction<'_> {
         if self.is_repeated(RequestKind::PauseActivity, &named) {
             return Ok(());
         }
-        let ids = self.selected(which)?;
+        let ids = self.selected_ids(which)?;
         let is_others = |a: &Activity| {
             a.paused.as_ref().is_some_and(|other| other.request_id != pause.request_id)
         };
@@ -252,7 +252,7 @@ impl Transaction<'_> {
     /// # Errors
     /// `NOT_FOUND` if no activity matches or the run is closed.
     pub fn unpause_activities(&mut self, which: Selector<'_>, how: UnpauseOptions) -> Result<()> {
-        for id in self.selected(which)? {
+        for id in self.selected_ids(which)? {
             let at = self.ctx.now + jitter(self.ctx.now, id, how.jitter);
             let Some(activity) = self.state.activities.get_mut(&id) else { continue };
             if activity.paused.is_none() {
@@ -283,7 +283,7 @@ impl Transaction<'_> {
         how: ResetOptions,
         originals: &[OriginalOptions],
     ) -> Result<()> {
-        for id in self.selected(which)? {
+        for id in self.selected_ids(which)? {
             let at = self.ctx.now + jitter(self.ctx.now, id, how.jitter);
             self.withdraw_activity(id);
             let Some(activity) = self.state.activities.get_mut(&id) else { continue };
@@ -319,7 +319,7 @@ impl Transaction<'_> {
         originals: &[OriginalOptions],
     ) -> Result<ActivityOptions> {
         let changes = if request.restore_original {
-            self.selected(which)?
+            self.selected_ids(which)?
                 .iter()
                 .filter_map(|id| original_of(originals, *id))
                 .map(|o| (o.scheduled_event_id, original_options(&o.attributes)))
@@ -365,7 +365,7 @@ impl Transaction<'_> {
         request: &UpdateActivityOptionsRequest,
     ) -> Result<Vec<(i64, ActivityOptions)>> {
         if !self.state.is_running() {
-            return Err(closed());
+            return Err(run_closed_error());
         }
         let Some(given) = &request.activity_options else {
             return Err(Error::invalid("ActivityOptions are not provided"));
@@ -425,9 +425,9 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn selected(&self, which: Selector<'_>) -> Result<Vec<i64>> {
+    fn selected_ids(&self, which: Selector<'_>) -> Result<Vec<i64>> {
         if !self.state.is_running() {
-            return Err(closed());
+            return Err(run_closed_error());
         }
         select(self.state, which)
     }

@@ -201,17 +201,17 @@ fn check_state(
     ))
 }
 
-fn missing(message: &str, field: &str) -> CommandError {
+fn missing_field_error(message: &str, field: &str) -> CommandError {
     CommandError::task(CAUSE, format!("invalid *update.{message}: {field} is not set"))
 }
 
 fn accept(tx: &mut Transaction<'_>, id: &str, a: &Acceptance) -> Result<(), CommandError> {
     check_state(tx, id, "Acceptance", tx.state.registry.get(id).is_some())?;
     if a.accepted_request_sequencing_event_id == 0 {
-        return Err(missing("Acceptance", "accepted_request_sequencing_event_id"));
+        return Err(missing_field_error("Acceptance", "accepted_request_sequencing_event_id"));
     }
     if a.accepted_request_message_id.is_empty() {
-        return Err(missing("Acceptance", "accepted_request_message_id"));
+        return Err(missing_field_error("Acceptance", "accepted_request_message_id"));
     }
     let Some(pending) = tx.state.registry.take(id) else { return Ok(()) };
     let links = pending.request.as_ref().map(links_of).unwrap_or_default();
@@ -242,9 +242,9 @@ fn respond(tx: &mut Transaction<'_>, id: &str, mut r: Response) -> Result<(), Co
     let accepted_event_id =
         tx.state.updates.get(id).filter(|u| u.is_open()).map(|u| u.accepted_event_id);
     check_state(tx, id, "Response", accepted_event_id.is_some())?;
-    let Some(meta) = &r.meta else { return Err(missing("Response", "meta")) };
+    let Some(meta) = &r.meta else { return Err(missing_field_error("Response", "meta")) };
     if meta.update_id.is_empty() {
-        return Err(missing("Response", "meta.update_id"));
+        return Err(missing_field_error("Response", "meta.update_id"));
     }
     if meta.update_id != id {
         return Err(CommandError::task(
@@ -253,7 +253,7 @@ fn respond(tx: &mut Transaction<'_>, id: &str, mut r: Response) -> Result<(), Co
         ));
     }
     let Some(outcome) = &mut r.outcome else {
-        return Err(missing("Response", "outcome"));
+        return Err(missing_field_error("Response", "outcome"));
     };
     if let Some(outcome::Value::Failure(failure)) = &mut outcome.value {
         cut_causes(Some(failure));

@@ -12,7 +12,7 @@ use everspan_proto::{
 use everspan_types::Result;
 
 use crate::{
-    errors::closed,
+    errors::run_closed_error,
     state::ResetTo,
     transaction::{SERVER_IDENTITY, Transaction},
 };
@@ -30,7 +30,7 @@ impl Transaction<'_> {
     /// `NOT_FOUND` on a closed run.
     pub fn terminate(&mut self, request: &TerminateWorkflowExecutionRequest) -> Result<()> {
         if !self.state.is_running() {
-            return Err(closed());
+            return Err(run_closed_error());
         }
         self.abandon_workflow_task();
         self.withdraw_all();

@@ -12,7 +12,7 @@ use crate::{
     state::{Activity, State},
 };
 
-pub(super) fn scheduled(
+pub(super) fn apply_scheduled(
     state: &mut State,
     id: i64,
     a: &ActivityTaskScheduledEventAttributes,

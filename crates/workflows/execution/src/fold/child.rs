@@ -7,7 +7,7 @@ use everspan_proto::history::{
 
 use crate::state::{Child, State};
 
-pub(super) fn initiated(
+pub(super) fn apply_initiated(
     state: &mut State,
     id: i64,
     a: &StartChildWorkflowExecutionInitiatedEventAttributes,
@@ -24,7 +24,7 @@ pub(super) fn initiated(
     state.children.insert(id, child);
 }
 
-pub(super) fn started(
+pub(super) fn apply_started(
     state: &mut State,
     id: i64,
     a: &ChildWorkflowExecutionStartedEventAttributes,

@@ -20,7 +20,11 @@ use crate::{
 impl Operation {
     /// Builds an operation from its scheduled event.
     #[must_use]
-    pub fn scheduled(id: i64, time: Time, a: &NexusOperationScheduledEventAttributes) -> Self {
+    pub fn from_scheduled_event(
+        id: i64,
+        time: Time,
+        a: &NexusOperationScheduledEventAttributes,
+    ) -> Self {
         Self {
             scheduled_event_id: id,
             endpoint: a.endpoint.clone(),
@@ -37,7 +41,7 @@ impl Operation {
     }
 
     /// Applies the started event.
-    pub(crate) fn started(&mut self, time: Time, token: &str) {
+    pub(crate) fn apply_started(&mut self, time: Time, token: &str) {
         if self.started_time.is_none() {
             self.start.end(time, None);
             self.start.phase = Phase::Succeeded;

@@ -9,7 +9,7 @@ use super::{time_skipping, versioning};
 use crate::state::{AttachedRequest, State};
 
 /// Applies an options-updated event to the state.
-pub(super) fn updated(
+pub(super) fn apply_updated(
     state: &mut State,
     event: &HistoryEvent,
     a: &WorkflowExecutionOptionsUpdatedEventAttributes,
@@ -34,12 +34,12 @@ pub(super) fn updated(
     }
     versioning::options_updated(state, a);
     if a.time_skipping_config_updated {
-        time_skipping::updated(state, a.time_skipping_config.as_ref(), time);
+        time_skipping::apply_updated(state, a.time_skipping_config.as_ref(), time);
     }
 }
 
 /// Records the ID that a buffered event got.
-pub(crate) fn numbered(state: &mut State, event: &HistoryEvent) {
+pub(crate) fn record_event_id(state: &mut State, event: &HistoryEvent) {
     let Some(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(a)) = &event.attributes
     else {
         return;

@@ -8,7 +8,11 @@ use everspan_types::Time;
 use crate::state::{State, pause::Pause};
 
 /// Applies a paused event.
-pub(super) fn paused(state: &mut State, a: &WorkflowExecutionPausedEventAttributes, time: Time) {
+pub(super) fn apply_paused(
+    state: &mut State,
+    a: &WorkflowExecutionPausedEventAttributes,
+    time: Time,
+) {
     state.info.status = WorkflowExecutionStatus::Paused as i32;
     state.info.paused = Some(Pause {
         time,
@@ -19,7 +23,7 @@ pub(super) fn paused(state: &mut State, a: &WorkflowExecutionPausedEventAttribut
 }
 
 /// Applies an unpaused event.
-pub(super) fn unpaused(state: &mut State) {
+pub(super) fn apply_unpaused(state: &mut State) {
     state.info.status = WorkflowExecutionStatus::Running as i32;
     state.info.paused = None;
 }

@@ -12,7 +12,11 @@ use everspan_types::Time;
 use crate::state::{State, time_skipping::skipped_before};
 
 /// Applies the event that starts a run.
-pub(super) fn started(state: &mut State, a: &WorkflowExecutionStartedEventAttributes, time: Time) {
+pub(super) fn apply_started(
+    state: &mut State,
+    a: &WorkflowExecutionStartedEventAttributes,
+    time: Time,
+) {
     let passed_on = a.time_skipping_state_propagation.as_ref();
     if a.time_skipping_config.is_none() && passed_on.is_none() {
         return;
@@ -25,14 +29,14 @@ pub(super) fn started(state: &mut State, a: &WorkflowExecutionStartedEventAttrib
 }
 
 /// Applies an event with a new config.
-pub(super) fn updated(state: &mut State, config: Option<&TimeSkippingConfig>, time: Time) {
+pub(super) fn apply_updated(state: &mut State, config: Option<&TimeSkippingConfig>, time: Time) {
     let skipping = &mut *state.time_skipping;
     skipping.set(config.cloned(), None, time);
     skipping.skips = 0;
 }
 
 /// Applies an event that skips time or ends time skipping.
-pub(super) fn transitioned(
+pub(super) fn apply_transitioned(
     state: &mut State,
     a: &WorkflowExecutionTimeSkippingTransitionedEventAttributes,
     time: Time,

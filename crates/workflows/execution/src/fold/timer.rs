@@ -8,14 +8,19 @@ use crate::{
     state::{State, UserTimer},
 };
 
-pub(super) fn started(state: &mut State, id: i64, a: &TimerStartedEventAttributes, time: Time) {
+pub(super) fn apply_started(
+    state: &mut State,
+    id: i64,
+    a: &TimerStartedEventAttributes,
+    time: Time,
+) {
     let fires_at = time + duration(a.start_to_fire_timeout.as_ref());
     state.timers.insert(a.timer_id.clone(), UserTimer { started_event_id: id, fires_at });
 }
 
 /// Frees a timer's ID once it fired, even while the event is buffered. So that event may come after the start
 /// of another timer with the same ID.
-pub(super) fn ended(state: &mut State, timer_id: &str, started_event_id: i64) {
+pub(super) fn apply_ended(state: &mut State, timer_id: &str, started_event_id: i64) {
     let is_same = |t: &UserTimer| t.started_event_id == started_event_id;
     if state.timers.get(timer_id).is_some_and(is_same) {
         state.timers.remove(&timer_id.to_owned());

@@ -12,7 +12,7 @@ use everspan_types::Time;
 
 use crate::state::{AttachedRequest, State, update::UpdateRecord};
 
-pub(super) fn admitted(
+pub(super) fn apply_admitted(
     state: &mut State,
     a: &WorkflowExecutionUpdateAdmittedEventAttributes,
     time: Time,
@@ -37,7 +37,7 @@ pub(super) fn admitted(
     state.registry.admit(id, None, time);
 }
 
-pub(super) fn accepted(
+pub(super) fn apply_accepted(
     state: &mut State,
     event_id: i64,
     a: &WorkflowExecutionUpdateAcceptedEventAttributes,
@@ -56,7 +56,7 @@ pub(super) fn accepted(
     state.updates.insert(id.clone(), record);
 }
 
-pub(super) fn completed(
+pub(super) fn apply_completed(
     state: &mut State,
     event_id: i64,
     a: &WorkflowExecutionUpdateCompletedEventAttributes,

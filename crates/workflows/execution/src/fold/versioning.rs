@@ -22,7 +22,7 @@ use crate::{
 const USED_BYTES_MAX: usize = 2 * 1024;
 
 /// Applies a started event.
-pub(super) fn started(state: &mut State, a: &WorkflowExecutionStartedEventAttributes) {
+pub(super) fn apply_started(state: &mut State, a: &WorkflowExecutionStartedEventAttributes) {
     state.info.is_auto_upgrade = false;
     set_override(state, a.versioning_override.as_ref());
     if let Some(version) = &a.inherited_pinned_version {
@@ -53,7 +53,7 @@ pub(super) fn started(state: &mut State, a: &WorkflowExecutionStartedEventAttrib
 }
 
 /// Applies a completed workflow task.
-pub(super) fn completed(state: &mut State, a: &WorkflowTaskCompletedEventAttributes) {
+pub(super) fn apply_completed(state: &mut State, a: &WorkflowTaskCompletedEventAttributes) {
     let by = a.deployment_version.as_ref().map(Version::from_proto);
     if by.is_none() && *state.versioning == Versioning::default() {
         if !a.worker_deployment_name.is_empty() {

@@ -13,7 +13,7 @@ use crate::{
     state::{ResetPoint, Root, State},
 };
 
-pub(super) fn started(
+pub(super) fn apply_started(
     state: &mut State,
     a: &WorkflowExecutionStartedEventAttributes,
     event: &HistoryEvent,
@@ -55,8 +55,8 @@ pub(super) fn started(
     info.priority = a.priority.clone();
     info.user_metadata = event.user_metadata.clone();
     state.set_nexus_context(a.propagated_nexus_serialization_context.as_ref());
-    versioning::started(state, a);
-    time_skipping::started(state, a, time);
+    versioning::apply_started(state, a);
+    time_skipping::apply_started(state, a, time);
     state.add_callbacks(&a.completion_callbacks, time, "", "");
 }
 

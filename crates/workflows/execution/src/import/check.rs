@@ -33,8 +33,8 @@ pub(super) fn refusal(state: &State, event: &HistoryEvent) -> Option<String> {
         return Some("its attributes do not match its event type".into());
     }
     // Most runs from files never begin. The command checks those that do.
-    let lacking = unsupported(attributes).filter(|_| !state.is_from_file());
-    lacking.map(str::to_owned).or_else(|| dangling(state, attributes))
+    let lacking = unsupported_feature(attributes).filter(|_| !state.is_from_file());
+    lacking.map(str::to_owned).or_else(|| dangling_reference(state, attributes))
 }
 
 /// True for an event of an unknown type in a file. It is stored, and has no effect.
@@ -48,11 +48,11 @@ pub fn obstacle_to_begin(event: &HistoryEvent) -> Option<&'static str> {
     if event.event_type() == EventType::Unspecified {
         return (!event.worker_may_ignore).then_some(UNKNOWN);
     }
-    unsupported(event.attributes.as_ref()?)
+    unsupported_feature(event.attributes.as_ref()?)
 }
 
 /// Returns the feature of the event that this server lacks, if any.
-fn unsupported(attributes: &Attributes) -> Option<&'static str> {
+fn unsupported_feature(attributes: &Attributes) -> Option<&'static str> {
     const OLD: &str = "it uses worker versioning by build ID, which this server does not have";
     const SESSIONS: &str = "it uses worker sessions, which this server does not have";
     match attributes {
@@ -83,7 +83,7 @@ fn unsupported(attributes: &Attributes) -> Option<&'static str> {
 }
 
 /// Checks that the item which the event ends or continues exists.
-fn dangling(state: &State, attributes: &Attributes) -> Option<String> {
+fn dangling_reference(state: &State, attributes: &Attributes) -> Option<String> {
     let (what, id, is_there) = match attributes {
         Attributes::ActivityTaskStartedEventAttributes(a) => activity(state, a.scheduled_event_id),
         Attributes::ActivityTaskCompletedEventAttributes(a) => {

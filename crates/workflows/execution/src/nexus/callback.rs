@@ -95,7 +95,7 @@ impl CompletionCallback {
                 last_attempt_complete_time: request.last_attempt_complete_time.map(Time::to_proto),
                 last_attempt_failure: request
                     .last_attempt_failure()
-                    .map(|failure| shown(failure, request.phase == Phase::Failed)),
+                    .map(|failure| display_failure(failure, request.phase == Phase::Failed)),
                 next_attempt_schedule_time: next,
                 ..info
             };
@@ -113,7 +113,7 @@ impl CompletionCallback {
 }
 
 /// Converts the failure of a request to the Temporal server's form, with the handler's error in the text.
-fn shown(failure: &Failure, is_final: bool) -> Failure {
+fn display_failure(failure: &Failure, is_final: bool) -> Failure {
     let message = match &failure.failure_info {
         Some(FailureInfo::NexusHandlerFailureInfo(info)) => {
             format!("handler error ({}): {}", info.r#type, failure.message)

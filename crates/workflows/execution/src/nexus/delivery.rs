@@ -16,7 +16,7 @@ pub use crate::transaction::{callback_id, callback_of, waiting_deliveries};
 use super::{
     HandlerReply, REQUEST_MAX,
     failure::{is_retryable, no_answer},
-    request::{RETRY_DELAY_MIN, doubled},
+    request::{RETRY_DELAY_MIN, doubled_delay},
 };
 use crate::{
     convert::truncate_failure,
@@ -125,7 +125,7 @@ impl Transaction<'_> {
         if request.wait_if_blocked(now, failure) {
             return;
         }
-        let until = now + doubled(RETRY_DELAY_MIN, request.attempt);
+        let until = now + doubled_delay(RETRY_DELAY_MIN, request.attempt);
         request.end(now, Some(truncate_failure(failure, limit)));
         request.phase = if is_retryable { Phase::BackingOff { until } } else { Phase::Failed };
         if !is_retryable {

@@ -47,7 +47,7 @@ pub struct NexusTask {
 }
 
 /// `first`, doubled with each finished attempt.
-pub(super) fn doubled(first: Duration, attempts: i32) -> Duration {
+pub(super) fn doubled_delay(first: Duration, attempts: i32) -> Duration {
     Backoff { first, max: RETRY_DELAY_MAX }.nth(attempts.max(0).unsigned_abs())
 }
 
@@ -101,7 +101,7 @@ impl Transaction<'_> {
             cancel.requested_time.get_or_insert(now);
         }
         let Some(request) = operation.request_mut() else { return };
-        let until = now + doubled(REQUEST_MAX, request.attempt);
+        let until = now + doubled_delay(REQUEST_MAX, request.attempt);
         request.phase = Phase::Offered { since: now, until, endpoint };
         let task = self.state.nexus.get(&id).and_then(|o| nexus_task(self.state, o));
         self.tasks.extend(task.map(TaskChange::Add));
@@ -160,7 +160,7 @@ impl Transaction<'_> {
             if request.wait_if_blocked(now, &failure) {
                 return;
             }
-            let until = now + doubled(RETRY_DELAY_MIN, request.attempt);
+            let until = now + doubled_delay(RETRY_DELAY_MIN, request.attempt);
             request.end(now, Some(truncate_failure(&failure, limit)));
             request.phase = Phase::BackingOff { until };
             return;

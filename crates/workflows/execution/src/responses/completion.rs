@@ -39,7 +39,7 @@ pub struct WorkflowTaskCompletion {
 }
 
 impl WorkflowTaskCompletion {
-    fn refused(error: Error) -> Self {
+    fn from_error(error: Error) -> Self {
         Self {
             reply: Err(error),
             started_next: false,
@@ -82,7 +82,7 @@ impl Transaction<'_> {
             self.time_out_workflow_task(TimeoutType::StartToClose);
             self.state.info.sticky = None;
             self.schedule_next_workflow_task();
-            return Ok(WorkflowTaskCompletion::refused(Error::not_found(
+            return Ok(WorkflowTaskCompletion::from_error(Error::not_found(
                 "workflow task heartbeat timeout",
             )));
         }
@@ -143,7 +143,9 @@ impl Transaction<'_> {
                 if task.is_transient() && failed.0 != WorkflowTaskFailedCause::UnhandledCommand {
                     // The task will time out. Only in-memory state changed.
                     self.is_soft = true;
-                    return Ok(WorkflowTaskCompletion::refused(Error::InvalidArgument(failed.1)));
+                    return Ok(WorkflowTaskCompletion::from_error(Error::InvalidArgument(
+                        failed.1,
+                    )));
                 }
                 (Some(failed), true)
             }
@@ -250,7 +252,7 @@ impl Transaction<'_> {
         let id = if is_moved {
             let versioning_before = (self.state.behavior(), self.state.version().cloned());
             let was_on_its_way = self.state.versioning.transition.is_some();
-            self.rerouting(|tx| {
+            self.with_rerouting(|tx| {
                 let id = tx.write(EventType::WorkflowTaskCompleted, attributes);
                 let has_arrived = was_on_its_way && tx.state.versioning.transition.is_none();
                 let versioning_after = (tx.state.behavior(), tx.state.version().cloned());

@@ -33,7 +33,7 @@ impl Transaction<'_> {
                 ..Poller::default()
             };
             self.take_activity(id, stamp, &poller);
-            started.extend(self.written(id).cloned());
+            started.extend(self.written_event(id).cloned());
         }
         started
     }

@@ -10,7 +10,7 @@ use everspan_types::{Result, TaskToken};
 
 use super::completion::command_failure;
 use crate::{
-    errors::closed,
+    errors::run_closed_error,
     transaction::{SERVER_IDENTITY, Transaction},
 };
 
@@ -25,7 +25,7 @@ impl Transaction<'_> {
         request: &RespondWorkflowTaskFailedRequest,
     ) -> Result<()> {
         if !self.state.is_running() {
-            return Err(closed());
+            return Err(run_closed_error());
         }
         self.task_of(token)?;
         if request.cause() == WorkflowTaskFailedCause::GrpcMessageTooLarge {

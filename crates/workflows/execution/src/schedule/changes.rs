@@ -92,7 +92,8 @@ impl ScheduleTransaction<'_> {
         }
     }
 
-    /// Applies a patch that [only pauses](only_pauses), and ends the transaction. The next wake-up skips the overdue actions.
+    /// Applies a patch that [only pauses](only_pauses), and ends the transaction. The next wake-up skips the overdue
+    /// actions.
     pub fn pause_without_acting(mut self, request: &PatchScheduleRequest) {
         if let Some(patch) = request.patch.as_ref().filter(|_| !self.is_known(&request.request_id))
         {
@@ -106,7 +107,7 @@ impl ScheduleTransaction<'_> {
     pub fn apply(&mut self, patch: &SchedulePatch) {
         if let Some(trigger) = &patch.trigger_immediately {
             let requested = trigger.scheduled_time.as_ref();
-            let time = self.schedule.progress.moment_of(requested, self.now);
+            let time = self.schedule.progress.trigger_time(requested, self.now);
             let policy = trigger.overlap_policy;
             self.buffer(DueAction { nominal: time, actual: time, policy, is_manual: true });
         }

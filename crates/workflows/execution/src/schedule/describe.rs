@@ -29,7 +29,7 @@ const TIMES_MAX: usize = 1_000;
 /// Notes of a schedule that stands still.
 const ON_ITS_WAY: &str = "on its way between two servers: everspan import has not finished";
 
-fn missing() -> Error {
+fn schedule_not_found() -> Error {
     Error::not_found("schedule not found")
 }
 
@@ -38,7 +38,7 @@ fn missing() -> Error {
 /// # Errors
 /// `NOT_FOUND` if the execution is no schedule.
 pub fn describe(state: &State, now: Time) -> Result<DescribeScheduleResponse> {
-    let schedule = state.schedule.as_deref().ok_or_else(missing)?;
+    let schedule = state.schedule.as_deref().ok_or_else(schedule_not_found)?;
     let (info, p) = (&state.info, &schedule.progress);
     let mut shown =
         api::Schedule { state: Some(shown_state(schedule)), ..schedule.definition.clone() };
@@ -47,7 +47,7 @@ pub fn describe(state: &State, now: Time) -> Result<DescribeScheduleResponse> {
         schedule: Some(shown),
         info: Some(ScheduleInfo {
             state_size_bytes: schedule.state_bytes(),
-            ..described(info, schedule, now)
+            ..schedule_info(info, schedule, now)
         }),
         memo: Some(info.memo.clone()).filter(|memo| !memo.fields.is_empty()),
         search_attributes: Some(state.shown_attributes())
@@ -66,7 +66,7 @@ fn shown_state(schedule: &Schedule) -> ScheduleState {
 }
 
 #[allow(deprecated)]
-pub(super) fn described(info: &Info, schedule: &Schedule, now: Time) -> ScheduleInfo {
+pub(super) fn schedule_info(info: &Info, schedule: &Schedule, now: Time) -> ScheduleInfo {
     let p = &schedule.progress;
     // A paused schedule takes no times. Times that pass meanwhile are not future actions.
     let from = if p.state.paused { p.reached.max(now) } else { p.reached };
@@ -82,7 +82,7 @@ pub(super) fn described(info: &Info, schedule: &Schedule, now: Time) -> Schedule
         buffer_dropped: p.dropped,
         buffer_size: i64::try_from(p.buffer.len()).unwrap_or(i64::MAX),
         running_workflows: running.collect(),
-        recent_actions: p.recent.iter().map(taken).collect(),
+        recent_actions: p.recent.iter().map(action_result).collect(),
         future_action_times: schedule.future(info, from, SHOWN_MAX),
         create_time: Some(p.created.to_proto()),
         update_time: p.updated.map(Time::to_proto),
@@ -109,7 +109,7 @@ pub fn list_memo(info: &Info, schedule: &Schedule) -> Memo {
         workflow_type: schedule.action().and_then(|action| action.workflow_type.clone()),
         notes,
         paused,
-        recent_actions: recent.map(taken).collect(),
+        recent_actions: recent.map(action_result).collect(),
         future_action_times: schedule.future(info, p.reached, LISTED_MAX),
         ..ScheduleListInfo::default()
     };
@@ -169,7 +169,7 @@ pub fn matching_times(
     state: &State,
     request: &ListScheduleMatchingTimesRequest,
 ) -> Result<Vec<Timestamp>> {
-    let schedule = state.schedule.as_deref().ok_or_else(missing)?;
+    let schedule = state.schedule.as_deref().ok_or_else(schedule_not_found)?;
     let (Some(start), Some(end)) = (&request.start_time, &request.end_time) else {
         return Err(Error::invalid("missing or invalid query"));
     };
@@ -227,7 +227,7 @@ fn execution(workflow_id: &str, run_id: everspan_types::RunId) -> WorkflowExecut
     WorkflowExecution { workflow_id: workflow_id.to_owned(), run_id: run_id.to_string() }
 }
 
-fn taken(taken: &RecentAction) -> ScheduleActionResult {
+fn action_result(taken: &RecentAction) -> ScheduleActionResult {
     ScheduleActionResult {
         schedule_time: Some(taken.time.to_proto()),
         actual_time: Some(taken.started.to_proto()),

@@ -10,7 +10,7 @@ use everspan_proto::{
 use everspan_types::{EnvelopeError, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
-use super::describe::described;
+use super::describe::schedule_info;
 use crate::{
     proto_serde,
     state::{
@@ -64,7 +64,7 @@ impl ScheduleSnapshot {
             schedule: definition,
             memo: state.info.memo.clone(),
             search_attributes: state.shown_attributes(),
-            info: described(&state.info, schedule, now),
+            info: schedule_info(&state.info, schedule, now),
             seed: schedule.seed(&state.info),
             reached: progress.reached,
             buffer: progress.buffer.clone(),

@@ -10,7 +10,7 @@ impl Transaction<'_> {
     /// # Errors
     /// `closed` if the execution is closed, and `FAILED_PRECONDITION` after another cancel request.
     pub(super) fn record_cancel_request(&mut self, by: EndRequest, closed: Error) -> Result<bool> {
-        let known = &self.state.endings().ok_or_else(|| self.state.missing())?.cancel;
+        let known = &self.state.endings().ok_or_else(|| self.state.not_found_error())?.cancel;
         match known {
             Some(known) if known.request_id == by.request_id => {
                 self.is_soft = true;
@@ -36,7 +36,7 @@ impl Transaction<'_> {
     /// # Errors
     /// `FAILED_PRECONDITION` if another request terminated it, and `closed` if it closed otherwise.
     pub(super) fn terminate_standalone(&mut self, by: EndRequest, closed: Error) -> Result<()> {
-        let known = &self.state.endings().ok_or_else(|| self.state.missing())?.terminate;
+        let known = &self.state.endings().ok_or_else(|| self.state.not_found_error())?.terminate;
         match known {
             Some(known) if known.request_id == by.request_id => {
                 self.is_soft = true;

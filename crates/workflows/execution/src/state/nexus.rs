@@ -149,7 +149,7 @@ impl Operation {
 
 impl HandlerRequest {
     /// Number of started attempts.
-    pub(crate) fn begun(&self) -> i32 {
+    pub(crate) fn started_attempts(&self) -> i32 {
         let is_under_way = matches!(self.phase, Phase::Offered { .. } | Phase::Taken { .. });
         self.attempt + i32::from(is_under_way)
     }

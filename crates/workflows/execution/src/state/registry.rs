@@ -148,7 +148,7 @@ impl Registry {
     }
 
     /// IDs of the updates that were sent to a worker, in order of admission.
-    pub(crate) fn sent(&self) -> Vec<String> {
+    pub(crate) fn sent_ids(&self) -> Vec<String> {
         self.in_order(|p| p.stage == Stage::Sent)
     }
 

@@ -102,7 +102,7 @@ impl State {
     }
 
     /// The error for a call that does not fit the type or state of this execution.
-    pub(crate) fn missing(&self) -> Error {
+    pub(crate) fn not_found_error(&self) -> Error {
         unknown(&self.info.workflow_id)
     }
 

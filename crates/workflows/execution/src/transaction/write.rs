@@ -15,7 +15,7 @@ use crate::{fold, state::BufferedEvent};
 
 impl Transaction<'_> {
     /// Returns an event that this change wrote.
-    pub(crate) fn written(&self, event_id: i64) -> Option<&HistoryEvent> {
+    pub(crate) fn written_event(&self, event_id: i64) -> Option<&HistoryEvent> {
         let first = self.events.first()?.event_id;
         self.events.get(usize::try_from(event_id - first).ok()?)
     }
@@ -134,7 +134,7 @@ impl Transaction<'_> {
             };
             let id = self.number(event);
             if let Some(event) = self.events.last() {
-                fold::numbered(self.state, event);
+                fold::record_event_id(self.state, event);
             }
             if let Some(scheduled) = scheduled {
                 started.insert(scheduled, id);

@@ -31,7 +31,7 @@ impl Transaction<'_> {
     ) -> (InheritedVersion, Option<VersioningOverride>) {
         let state = &*self.state;
         let pin = state.versioning.pin.as_ref().filter(|pin| self.polls(queue, pin.version()));
-        (self.inherited(queue, 0), pin.map(pinned_to))
+        (self.inherited_version(queue, 0), pin.map(pinned_to))
     }
 
     /// What the next run inherits after continue-as-new on a task queue. `initial` is a
@@ -41,7 +41,7 @@ impl Transaction<'_> {
         queue: &str,
         initial: i32,
     ) -> (InheritedVersion, Option<VersioningOverride>) {
-        let mut inherited = self.inherited(queue, initial);
+        let mut inherited = self.inherited_version(queue, initial);
         if inherited.pinned.is_some() {
             let versioning = &*self.state.versioning;
             inherited.declined =
@@ -56,7 +56,7 @@ impl Transaction<'_> {
         lasts.then(|| pinned_to(pin))
     }
 
-    fn inherited(&self, queue: &str, initial: i32) -> InheritedVersion {
+    fn inherited_version(&self, queue: &str, initial: i32) -> InheritedVersion {
         let state = &*self.state;
         let Some(version) = state.version().filter(|version| self.polls(queue, version)) else {
             return InheritedVersion::default();
@@ -93,7 +93,7 @@ impl Transaction<'_> {
             _ if initiator != Initiator::Retry => InheritedVersion::default(),
             Behavior::Pinned if !was_pinned => InheritedVersion::default(),
             _ => {
-                let mut inherited = self.inherited(queue, 0);
+                let mut inherited = self.inherited_version(queue, 0);
                 if let Some((.., initial)) = &mut inherited.auto_upgrade {
                     *initial = self.state.versioning.initial;
                 }

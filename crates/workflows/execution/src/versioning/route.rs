@@ -145,7 +145,7 @@ impl State {
 impl Transaction<'_> {
     /// Runs a change that may affect the routing of waiting tasks, and offers them on their new queues.
     /// `change` only changes the state. Each call scans all waiting tasks, so do not call it once per task.
-    pub(crate) fn rerouting<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
+    pub(crate) fn with_rerouting<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
         let before = waiting_tasks(self.state);
         let value = change(self);
         let after = waiting_tasks(self.state);
@@ -160,7 +160,7 @@ impl Transaction<'_> {
     /// Starts the move to another version. A workflow task on the sticky queue of the old worker now waits
     /// for any worker of the new version.
     pub(crate) fn begin_transition(&mut self, Upgrade(to): Upgrade) {
-        self.rerouting(|tx| {
+        self.with_rerouting(|tx| {
             let versioning = &mut *tx.state.versioning;
             versioning.transition = Some(to.version);
             versioning.revision = to.revision;
@@ -193,7 +193,7 @@ impl Transaction<'_> {
             self.state.pinned().is_some() || self.state.version() == target.version.as_ref();
         let is_kept = self.state.info.workflow_task.as_ref().is_some_and(|t| !t.is_speculative);
         if !is_there && is_kept {
-            self.rerouting(|tx| {
+            self.with_rerouting(|tx| {
                 let versioning = &mut *tx.state.versioning;
                 versioning.transition = Some(target.version);
                 versioning.revision = target.revision;
@@ -248,7 +248,7 @@ impl Transaction<'_> {
         let changed: Vec<&str> =
             queues.into_iter().filter(|queue| state.is_queue_outdated(routing, queue)).collect();
         if !changed.is_empty() {
-            self.rerouting(|tx| changed.into_iter().for_each(|q| tx.record_activity_queue(q)));
+            self.with_rerouting(|tx| changed.into_iter().for_each(|q| tx.record_activity_queue(q)));
         }
     }
 
@@ -264,7 +264,7 @@ impl Transaction<'_> {
     /// Moves waiting activities to late workers of the run's version, if there are any.
     pub fn follow_late_workers(&mut self) {
         if self.state.has_late_workers(self.ctx.routing) {
-            self.rerouting(|tx| tx.settle_activities(None));
+            self.with_rerouting(|tx| tx.settle_activities(None));
         }
     }
 

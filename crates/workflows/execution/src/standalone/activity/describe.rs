@@ -73,7 +73,7 @@ pub fn describe(
     info.header = scheduled.and_then(|a| a.header.clone());
     info.user_metadata = events.first().and_then(|event| event.user_metadata.clone());
     info.links = link::of_history(events);
-    let principal = |event: Option<&HistoryEvent>| event?.principal.clone().map(resolved);
+    let principal = |event: Option<&HistoryEvent>| event?.principal.clone().map(resolved_principal);
     info.started_by_principal = principal(events.first());
     info.closed_by_principal = principal(events.last().filter(|_| !state.is_running()));
     if let Some(activity) = state.the_activity() {
@@ -100,7 +100,7 @@ pub fn describe(
     }
 }
 
-fn resolved(principal: common::Principal) -> ResolvedPrincipal {
+fn resolved_principal(principal: common::Principal) -> ResolvedPrincipal {
     ResolvedPrincipal { r#type: principal.r#type, name_at_write_time: principal.name }
 }
 
@@ -152,7 +152,7 @@ fn describe_info(state: &State, now: Time) -> ActivityExecutionInfo {
         sdk_version: state.worker_sdk.version.clone(),
         propagated_nexus_serialization_context: state.nexus_context(),
         eager_execution_accepted: state.activity_workers.is_first_eager,
-        last_worker_principal: last_worker.map(resolved),
+        last_worker_principal: last_worker.map(resolved_principal),
         ..ActivityExecutionInfo::default()
     }
 }

@@ -31,7 +31,7 @@ impl Transaction<'_> {
     /// # Errors
     /// `FAILED_PRECONDITION` if the activity is closed, paused, or about to be cancelled or reset.
     pub fn pause_the_activity(&mut self, r: &PauseActivityExecutionRequest) -> Result<()> {
-        self.state.standalone_activity().ok_or_else(|| self.state.missing())?;
+        self.state.standalone_activity().ok_or_else(|| self.state.not_found_error())?;
         if self.is_repeated(RequestKind::PauseActivity, &r.request_id) {
             return Ok(());
         }
@@ -59,7 +59,7 @@ impl Transaction<'_> {
     /// # Errors
     /// `FAILED_PRECONDITION` if the activity is closed or not paused.
     pub fn unpause_the_activity(&mut self, r: &UnpauseActivityExecutionRequest) -> Result<()> {
-        self.state.standalone_activity().ok_or_else(|| self.state.missing())?;
+        self.state.standalone_activity().ok_or_else(|| self.state.not_found_error())?;
         if self.is_repeated(RequestKind::UnpauseActivity, &r.request_id) {
             return Ok(());
         }
@@ -95,7 +95,8 @@ impl Transaction<'_> {
         r: &ResetActivityExecutionRequest,
         original: Option<&ActivityTaskScheduledEventAttributes>,
     ) -> Result<()> {
-        let standalone = self.state.standalone_activity().ok_or_else(|| self.state.missing())?;
+        let standalone =
+            self.state.standalone_activity().ok_or_else(|| self.state.not_found_error())?;
         let delay = standalone.original_delay;
         if self.is_repeated(RequestKind::ResetActivity, &r.request_id) {
             return Ok(());
@@ -151,7 +152,8 @@ impl Transaction<'_> {
         r: &UpdateActivityExecutionOptionsRequest,
         original: Option<&ActivityTaskScheduledEventAttributes>,
     ) -> Result<ActivityOptions> {
-        let standalone = self.state.standalone_activity().ok_or_else(|| self.state.missing())?;
+        let standalone =
+            self.state.standalone_activity().ok_or_else(|| self.state.not_found_error())?;
         let (delay, is_first) = (standalone.start_delay, standalone.first_started.is_none());
         let original_delay = standalone.original_delay;
         if self.is_repeated(RequestKind::UpdateActivity, &r.request_id) {

@@ -20,7 +20,7 @@ impl Transaction<'_> {
     /// # Errors
     /// `NOT_FOUND` if a poll could not take it now either.
     pub fn start_the_activity_eagerly(&mut self, r: &StartActivityExecutionRequest) -> Result<()> {
-        let stamp = self.state.the_activity().ok_or_else(|| self.state.missing())?.stamp;
+        let stamp = self.state.the_activity().ok_or_else(|| self.state.not_found_error())?.stamp;
         let poller = Poller {
             identity: r.identity.clone(),
             request_id: r.request_id.clone(),

@@ -122,7 +122,7 @@ fn describe_info(state: &State, now: Time) -> NexusOperationExecutionInfo {
     let (reason, cancel) = (standalone.endings.cancel, operation.cancel.as_ref());
     let cancellation = shown.cancellation_info.zip(cancel).map(|(info, cancel)| {
         let reason = reason.map(|cancel| cancel.reason).unwrap_or_default();
-        describe_cancellation(info, cancel.request.begun(), reason)
+        describe_cancellation(info, cancel.request.started_attempts(), reason)
     });
     let expiration = (!operation.schedule_to_close.is_zero())
         .then(|| (i.start_time + operation.schedule_to_close).to_proto());
@@ -137,7 +137,7 @@ fn describe_info(state: &State, now: Time) -> NexusOperationExecutionInfo {
         schedule_to_close_timeout: shown.schedule_to_close_timeout,
         schedule_to_start_timeout: shown.schedule_to_start_timeout,
         start_to_close_timeout: shown.start_to_close_timeout,
-        attempt: operation.start.begun(),
+        attempt: operation.start.started_attempts(),
         schedule_time: Some(i.start_time.to_proto()),
         expiration_time: expiration,
         close_time: i.close_time.map(Time::to_proto),

@@ -13,7 +13,7 @@ use crate::{
     standalone_id::SCHEDULED_EVENT_ID, state::standalone::EndRequest, transaction::Transaction,
 };
 
-fn closed() -> Error {
+fn operation_closed_error() -> Error {
     Error::FailedPrecondition("operation already completed".into())
 }
 
@@ -29,7 +29,7 @@ impl Transaction<'_> {
     ) -> Result<()> {
         if !self.record_cancel_request(
             EndRequest::new(&r.request_id, &r.identity, &r.reason),
-            closed(),
+            operation_closed_error(),
         )? {
             return Ok(());
         }
@@ -59,6 +59,9 @@ impl Transaction<'_> {
         &mut self,
         r: &TerminateNexusOperationExecutionRequest,
     ) -> Result<()> {
-        self.terminate_standalone(EndRequest::new(&r.request_id, &r.identity, &r.reason), closed())
+        self.terminate_standalone(
+            EndRequest::new(&r.request_id, &r.identity, &r.reason),
+            operation_closed_error(),
+        )
     }
 }
