@@ -184,13 +184,13 @@ impl ContinuousBackup {
         reply.await.map_err(|_| stopped())?
     }
 
-    /// Answers a question of another node.
+    /// Answers a request of another node.
     ///
     /// # Errors
     /// If it is malformed.
-    pub async fn answer(&self, question: Bytes) -> RawResponse {
+    pub async fn answer(&self, request: Bytes) -> RawResponse {
         let context = &self.context;
-        Ok(match wire::from_bytes(&question)? {
+        Ok(match wire::from_bytes(&request)? {
             BackupPeerRequest::Upload(order) => {
                 wire::to_bytes(&uploads::poll(context, order).await)
             }

@@ -13,8 +13,8 @@ use uuid::Uuid;
 
 #[test]
 fn golden_messages() {
-    let (questions, answers) = everspan_backup::continuous::message_samples();
-    questions.check(env!("CARGO_MANIFEST_DIR"), "backup-questions");
+    let (requests, answers) = everspan_backup::continuous::message_samples();
+    requests.check(env!("CARGO_MANIFEST_DIR"), "backup-questions");
     answers.check(env!("CARGO_MANIFEST_DIR"), "backup-answers");
 }
 

@@ -35,8 +35,8 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 const DISCOVERY_TTL: Duration = Duration::from_secs(600);
 /// How long a failure to get them counts, so that readers do not wait for one another.
 const FAILURE_TTL: Duration = Duration::from_secs(2);
-/// Most questions at a time. Anybody can cause one.
-const QUESTIONS_MAX: usize = 100;
+/// Most requests at a time. Anybody can cause one.
+const REQUESTS_MAX: usize = 100;
 /// The scope that makes a request one of OpenID Connect.
 const OPENID: &str = "openid";
 
@@ -86,7 +86,7 @@ impl IdentityProvider {
         Self(Arc::new(ProviderState {
             options,
             discovery: AsyncMutex::default(),
-            places: Semaphore::new(QUESTIONS_MAX),
+            places: Semaphore::new(REQUESTS_MAX),
             renewals: Renewals::default(),
             last_error: Mutex::default(),
         }))

@@ -21,7 +21,7 @@ const TTL: Duration = Duration::from_secs(30);
 /// Most answers that are kept. Others are renewed alone.
 const CACHED_MAX: usize = 10_000;
 
-/// Answers by the hash of their refresh token, with the time of the first question.
+/// Answers by the hash of their refresh token, with the time of the first request.
 #[derive(Debug, Default)]
 pub(crate) struct Renewals(Mutex<HashMap<Vec<u8>, (Instant, RenewalAnswer)>>);
 

@@ -60,7 +60,7 @@ pub fn needs(path: &str) -> Option<Needs> {
     NEEDS.iter().find(|(known, _)| *known == path).map(|(_, needs)| *needs)
 }
 
-/// The answer of a single node to questions about its cluster.
+/// The answer of a single node to requests about its cluster.
 pub const NO_CLUSTER: &str = "this node is not part of a cluster";
 
 /// The status with which the service answers an error.

@@ -107,7 +107,7 @@ pub(super) struct Context {
     /// A node's log needs a cut before the interval ends.
     pub(super) log_fills: Notify,
     pub(super) successor: watch::Sender<bool>,
-    /// This node's uploads by name. A receiver exists while a question waits for the result.
+    /// This node's uploads by name. A receiver exists while a request waits for the result.
     pub(super) uploads: Mutex<HashMap<String, watch::Sender<Option<Result<Uploaded>>>>>,
     pub(super) base_permits: Semaphore,
     /// The timeline that this node has seen in its store.
@@ -180,16 +180,16 @@ impl Context {
         store.put(name, body).await.map(|bytes| metrics::count_object(kind, bytes))
     }
 
-    /// Sends a question to another node.
+    /// Sends a request to another node.
     pub(super) async fn request<T: DeserializeOwned>(
         &self,
         node: u64,
-        question: &BackupPeerRequest,
+        request: &BackupPeerRequest,
         wait: Duration,
     ) -> Result<T> {
-        let request =
-            self.placement.peers.request(node, Topic::Backup, wire::to_bytes(question), wait);
-        let answer = request.await.map_err(|e| Error::unavailable(e.to_string()))?;
+        let response =
+            self.placement.peers.request(node, Topic::Backup, wire::to_bytes(request), wait);
+        let answer = response.await.map_err(|e| Error::unavailable(e.to_string()))?;
         wire::from_bytes(&answer).map_err(|e| Error::internal(e.to_string()))
     }
 }

@@ -24,8 +24,8 @@ pub(super) async fn request(context: Arc<Context>) {
             context.log_fills.notify_one();
         } else if meta.leader() != 0 {
             // The next check repeats a lost request.
-            let question = BackupPeerRequest::EarlyCut;
-            let _ = context.request::<()>(meta.leader(), &question, CHECK_INTERVAL).await;
+            let request = BackupPeerRequest::EarlyCut;
+            let _ = context.request::<()>(meta.leader(), &request, CHECK_INTERVAL).await;
         }
     }
 }

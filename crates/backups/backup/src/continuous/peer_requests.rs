@@ -118,7 +118,7 @@ impl Freshness {
     }
 }
 
-/// A sample of each question and of each answer, for their golden files.
+/// A sample of each request and of each answer, for their golden files.
 #[must_use]
 pub fn message_samples() -> (MessageSamples, MessageSamples) {
     let (shard, name) = (ShardId(3), "name".to_owned());
@@ -129,7 +129,7 @@ pub fn message_samples() -> (MessageSamples, MessageSamples) {
     let ranges = vec![RangeOrder { shard, after: at(4), last: at(5) }];
     let freshness =
         Some(Freshness { began_at: Time::from_millis(6), whole_at: Some(Time::from_millis(7)) });
-    let questions = MessageSamples::default().and([
+    let requests = MessageSamples::default().and([
         upload(UploadWork::Segment { name: name.clone(), ranges, halvings: 1 }),
         upload(UploadWork::ShardSnapshot(SnapshotOrder { shard, name, index: 8 })),
         BackupPeerRequest::Announce(freshness),
@@ -155,5 +155,5 @@ pub fn message_samples() -> (MessageSamples, MessageSamples) {
         .and([EncodedStatus(BackupStatus { state: "off".into(), ..BackupStatus::default() })])
         .and([Ok::<(), Error>(())])
         .and(checks.map(|progress| CheckReport { progress, repair_obstacle: Some("disk".into()) }));
-    (questions, answers)
+    (requests, answers)
 }

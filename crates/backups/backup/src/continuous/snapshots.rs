@@ -21,7 +21,7 @@ use super::{
 
 /// Delays after a shard's failed copies.
 const RETRY_DELAYS: Backoff = Backoff::from_millis(500, 32_000);
-/// Questions in a row without an answer, after which another node copies.
+/// Requests in a row without an answer, after which another node copies.
 const SILENCES_MAX: u32 = 3;
 /// Time with answers after which earlier silences do not count.
 const SILENCES_FORGOTTEN: Duration = Duration::from_secs(60);
@@ -158,7 +158,7 @@ impl SnapshotCopies {
     }
 }
 
-/// Lets a node copy a base. A few lost questions do not end a long copy.
+/// Lets a node copy a base. A few lost requests do not end a long copy.
 async fn copy(context: Arc<Context>, node: u64, order: UploadOrder) -> EndedCopy {
     let mut silences = 0;
     loop {

@@ -57,10 +57,10 @@ pub(super) async fn receive(context: &Context, known: Option<Freshness>) -> Node
 async fn exchange(context: &Context) -> u64 {
     let Placement { peers, shards, .. } = &context.placement;
     let own = receive(context, None).await;
-    let question = BackupPeerRequest::Announce(own.freshness);
+    let request = BackupPeerRequest::Announce(own.freshness);
     let others =
         peers.statuses().into_keys().filter(|node| *node != peers.me() && shards.can_hold());
-    let reports = others.map(|node| context.request::<NodeReport>(node, &question, REPORT_MAX));
+    let reports = others.map(|node| context.request::<NodeReport>(node, &request, REPORT_MAX));
     let mut kept = own.kept_log_bytes;
     for report in join_all(reports).await.into_iter().flatten() {
         context.merge_freshness(report.freshness);

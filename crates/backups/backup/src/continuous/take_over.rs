@@ -213,9 +213,9 @@ impl ContinuousBackup {
         }
         let epoch =
             checked.epoch.filter(|_| self.context.placement.peers.protocol() >= STORE_OWNERS);
-        let question = epoch.map_or(BackupPeerRequest::TakeOver, BackupPeerRequest::TakeOverEpoch);
+        let request = epoch.map_or(BackupPeerRequest::TakeOver, BackupPeerRequest::TakeOverEpoch);
         let wait = TAKE_OVER_MAX + STATUS_MAX;
-        self.context.request::<Result<()>>(meta.leader(), &question, wait).await??;
+        self.context.request::<Result<()>>(meta.leader(), &request, wait).await??;
         meta.catch_up().await
     }
 

@@ -29,11 +29,11 @@ use crate::{
     retry::{is_unavailable, retry_until},
 };
 
-/// How long a question waits for an upload.
+/// How long a request waits for an upload.
 const POLL_MAX: Duration = Duration::from_secs(3);
-/// Timeout of that question.
+/// Timeout of that request.
 const ANSWER_MAX: Duration = Duration::from_secs(8);
-/// An upload ends, and its result is dropped, if no question has waited for it for so long.
+/// An upload ends, and its result is dropped, if no request has waited for it for so long.
 const UNWANTED_MAX: Duration = Duration::from_secs(10);
 /// Size below which failures do not shrink an object.
 const OBJECT_BYTES_MIN: usize = 256 << 10;
