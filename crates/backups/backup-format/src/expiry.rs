@@ -9,8 +9,8 @@ use crate::{manifest::Manifest, names};
 pub struct Expiry {
     oldest: u64,
     floor: u64,
-    /// For each shard, the number of the oldest base in use, or `oldest` if that is lower.
-    bases: BTreeMap<u32, u64>,
+    /// For each shard, the number of the oldest snapshot in use, or `oldest` if that is lower.
+    snapshots: BTreeMap<u32, u64>,
     named: BTreeSet<String>,
 }
 
@@ -22,18 +22,18 @@ impl Expiry {
         let mut this = Self {
             oldest: oldest.number,
             floor: oldest.number,
-            bases: BTreeMap::new(),
+            snapshots: BTreeMap::new(),
             named: BTreeSet::new(),
         };
         for manifest in take_overs.iter().chain([oldest]) {
             this.named.insert(manifest.meta.clone());
             for at in &manifest.shards {
-                let Some(base) = &at.base else { continue };
-                let number = names::number(&base.name).unwrap_or(0);
-                let known = this.bases.entry(at.shard.0).or_insert(oldest.number);
+                let Some(snapshot) = &at.base else { continue };
+                let number = names::number(&snapshot.name).unwrap_or(0);
+                let known = this.snapshots.entry(at.shard.0).or_insert(oldest.number);
                 *known = number.min(*known);
-                this.floor = this.floor.min(base.after);
-                this.named.insert(base.name.clone());
+                this.floor = this.floor.min(snapshot.after);
+                this.named.insert(snapshot.name.clone());
             }
         }
         oldest.is_moment().then_some(this)
@@ -45,7 +45,7 @@ impl Expiry {
         self.floor
     }
 
-    /// True if no kept moment needs this object, or this folder of a base. False for a name of another form.
+    /// True if no kept moment needs this object, or this folder of a snapshot. False for a name of another form.
     #[must_use]
     pub fn is_expired(&self, name: &str) -> bool {
         let Some(number) = names::number(name).filter(|_| !self.named.contains(name)) else {
@@ -53,10 +53,12 @@ impl Expiry {
         };
         match name.split('/').collect::<Vec<_>>()[..] {
             [names::MANIFESTS | names::SEGMENTS | names::META, _, _] => number < self.floor,
-            [names::BASES, base] => {
-                let shard = base.split('-').nth(1).and_then(|shard| shard.parse().ok());
-                // A copy that began after the shard's oldest base in use may be named by a later manifest.
-                shard.is_some_and(|shard| number <= *self.bases.get(&shard).unwrap_or(&self.oldest))
+            [names::SNAPSHOTS, snapshot] => {
+                let shard = snapshot.split('-').nth(1).and_then(|shard| shard.parse().ok());
+                // A copy that began after the shard's oldest snapshot in use may be named by a later manifest.
+                shard.is_some_and(|shard| {
+                    number <= *self.snapshots.get(&shard).unwrap_or(&self.oldest)
+                })
             }
             _ => false,
         }

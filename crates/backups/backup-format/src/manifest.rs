@@ -79,11 +79,12 @@ pub struct ShardPosition {
     pub index: u64,
     /// Identifies that entry, so that the writer notices a log that went back in time; 0 if it is unknown.
     pub fingerprint: u64,
-    /// The segments of all later manifests have every change of the shard. A follower at an earlier one needs the base.
+    /// The segments of all later manifests have every change of the shard. A follower at an earlier one needs the
+    /// snapshot.
     pub continuous_since: u64,
-    /// None until a base is whole, at the start and after a gap.
+    /// None until a snapshot is whole, at the start and after a gap.
     pub base: Option<ShardSnapshot>,
-    /// Bytes of changes that a restore applies to the base.
+    /// Bytes of changes that a restore applies to the snapshot.
     pub changed_bytes: u64,
 }
 

@@ -10,8 +10,8 @@ pub const MANIFESTS: &str = "manifests";
 pub const SEGMENTS: &str = "segments";
 /// Folder of the meta group's rows.
 pub const META: &str = "meta";
-/// Folder of the bases.
-pub const BASES: &str = "bases";
+/// Folder of the snapshots.
+pub const SNAPSHOTS: &str = "bases";
 /// The object with the number of the oldest manifest that can be restored, in decimal digits. Expiry writes it before
 /// it deletes. Earlier manifests stay only as long as their segments are needed.
 pub const OLDEST: &str = "oldest";
@@ -54,16 +54,16 @@ pub fn meta(number: u64, id: Uuid) -> String {
     format!("{}/{number:012}-{}", group(META, number), id.simple())
 }
 
-/// The folder of a new base.
+/// The folder of a new snapshot.
 #[must_use]
-pub fn base(number: u64, shard: ShardId, id: Uuid) -> String {
-    format!("{BASES}/{number:012}-{}-{}", shard.0, id.simple())
+pub fn snapshot(number: u64, shard: ShardId, id: Uuid) -> String {
+    format!("{SNAPSHOTS}/{number:012}-{}-{}", shard.0, id.simple())
 }
 
-/// The name of a part of a base, counted from 0.
+/// The name of a part of a snapshot, counted from 0.
 #[must_use]
-pub fn snapshot_part(base: &str, part: u32) -> String {
-    format!("{base}/{part:08}")
+pub fn snapshot_part(snapshot: &str, part: u32) -> String {
+    format!("{snapshot}/{part:08}")
 }
 
 /// The number with which the last part of a name begins.

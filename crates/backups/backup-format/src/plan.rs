@@ -12,8 +12,8 @@ use crate::{Manifest, SegmentPart, ShardPosition, ShardSnapshot};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
     #[error("shard {} has no snapshot in manifest {number}", shard.0)]
-    NoBase { number: u64, shard: ShardId },
-    /// The follower needs all bases again.
+    NoSnapshot { number: u64, shard: ShardId },
+    /// The follower needs all snapshots again.
     #[error("manifest {applied} is not an ancestor of manifest {number}")]
     NotAnAncestor { number: u64, applied: u64 },
     #[error("manifest {number} is inconsistent: {reason}")]
@@ -35,7 +35,7 @@ impl PlanError {
     #[must_use]
     pub fn number(&self) -> u64 {
         match self {
-            Self::NoBase { number, .. }
+            Self::NoSnapshot { number, .. }
             | Self::NotAnAncestor { number, .. }
             | Self::Inconsistent { number, .. }
             | Self::Gap { number, .. }
@@ -45,11 +45,11 @@ impl PlanError {
     }
 }
 
-/// What brings shards to a manifest: the bases of the refilled shards, and then the segments of each step.
+/// What brings shards to a manifest: the snapshots of the refilled shards, and then the segments of each step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestorePlan {
     pub target: Manifest,
-    /// The shards that begin empty and get their base: all of them, except for a follower.
+    /// The shards that begin empty and get their snapshot: all of them, except for a follower.
     pub refilled: Vec<ShardId>,
     /// The manifests that matter, oldest first.
     pub steps: Vec<PlanStep>,
@@ -70,16 +70,17 @@ pub struct PlanStep {
 }
 
 impl RestorePlan {
-    /// The bases of the refilled shards.
+    /// The snapshots of the refilled shards.
     pub fn bases(&self) -> impl Iterator<Item = (ShardId, &ShardSnapshot)> {
-        let base = |shard: &ShardId| Some((*shard, position(&self.target, *shard)?.base.as_ref()?));
-        self.refilled.iter().filter_map(base)
+        let snapshot =
+            |shard: &ShardId| Some((*shard, position(&self.target, *shard)?.base.as_ref()?));
+        self.refilled.iter().filter_map(snapshot)
     }
 
-    /// The number of base parts and segments.
+    /// The number of snapshot parts and segments.
     #[must_use]
     pub fn objects(&self) -> u64 {
-        let parts: u64 = self.bases().map(|(_, base)| u64::from(base.parts)).sum();
+        let parts: u64 = self.bases().map(|(_, snapshot)| u64::from(snapshot.parts)).sum();
         parts + self.steps.iter().map(|step| step.segments.len() as u64).sum::<u64>()
     }
 }
@@ -88,8 +89,8 @@ impl Manifest {
     /// The lowest number of a manifest that a restore of this one reads; 0 if it goes back to the beginning.
     #[must_use]
     pub fn first_needed(&self) -> u64 {
-        let bases = self.shards.iter().filter_map(|shard| shard.base.as_ref());
-        bases.map(|base| base.after).fold(self.number, u64::min)
+        let snapshots = self.shards.iter().filter_map(|shard| shard.base.as_ref());
+        snapshots.map(|snapshot| snapshot.after).fold(self.number, u64::min)
     }
 }
 
@@ -119,7 +120,12 @@ fn validate(manifest: &Manifest) -> Result<(), PlanError> {
     if manifest.shards.iter().enumerate().any(|(at, shard)| offset(shard.shard) != at) {
         return fail("its shards are not in order");
     }
-    if manifest.shards.iter().filter_map(|s| s.base.as_ref()).any(|base| base.after > number) {
+    if manifest
+        .shards
+        .iter()
+        .filter_map(|s| s.base.as_ref())
+        .any(|snapshot| snapshot.after > number)
+    {
         return fail("a snapshot is newer than the manifest");
     }
     Ok(())
@@ -140,7 +146,7 @@ impl Planner {
     /// Plans the way to `target`: for empty shards, or for a follower that has `applied` an earlier manifest.
     ///
     /// # Errors
-    /// If a shard needs a base that the target lacks, or the follower is ahead of the target.
+    /// If a shard needs a snapshot that the target lacks, or the follower is ahead of the target.
     pub fn new(target: Manifest, applied: Option<u64>) -> Result<Self, PlanError> {
         validate(&target)?;
         let number = target.number;
@@ -153,11 +159,11 @@ impl Planner {
             let kept = applied.filter(|applied| shard.continuous_since <= *applied);
             match (kept, &shard.base) {
                 (Some(applied), _) => after.push(applied),
-                (None, Some(base)) => {
-                    after.push(base.after);
+                (None, Some(snapshot)) => {
+                    after.push(snapshot.after);
                     refilled.push(shard.shard);
                 }
-                (None, None) => return Err(PlanError::NoBase { number, shard: shard.shard }),
+                (None, None) => return Err(PlanError::NoSnapshot { number, shard: shard.shard }),
             }
         }
         let applied = applied.filter(|_| refilled.len() < after.len());

@@ -14,10 +14,10 @@ use crate::{
     names,
 };
 
-/// Bytes of changes below which their size is no reason for a new base.
+/// Bytes of changes below which their size is no reason for a new snapshot.
 const CHANGED_BYTES_MIN: u64 = 64 << 20;
-/// Age at which a base with changes is replaced, unless `keep` demands less.
-const BASE_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// Age at which a snapshot with changes is replaced, unless `keep` demands less.
+const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// An entry of a shard's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +48,7 @@ pub struct ShippedRange {
     pub bytes: u64,
 }
 
-/// A base to copy.
+/// A snapshot to copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotOrder {
     pub shard: ShardId,
@@ -58,7 +58,7 @@ pub struct SnapshotOrder {
     pub index: u64,
 }
 
-/// A base whose parts are all stored.
+/// A snapshot whose parts are all stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedSnapshot {
     pub parts: u32,
@@ -67,11 +67,11 @@ pub struct CopiedSnapshot {
     pub applied: u64,
 }
 
-/// A base that no manifest names yet.
+/// A snapshot that no manifest names yet.
 #[derive(Clone, Debug)]
 struct PendingSnapshot {
-    base: ShardSnapshot,
-    /// Bytes of the shard's changes in the manifests since `base.after`.
+    snapshot: ShardSnapshot,
+    /// Bytes of the shard's changes in the manifests since `snapshot.after`.
     changed_bytes: u64,
     /// The index from which it counts, once it is copied.
     applied: Option<u64>,
@@ -91,7 +91,7 @@ pub struct Progress {
     shipped: BTreeMap<ShardId, ShippedRange>,
     gaps: BTreeSet<ShardId>,
     pending: BTreeMap<ShardId, PendingSnapshot>,
-    /// Names of bases that the store no longer has.
+    /// Names of snapshots that the store no longer has.
     lost: BTreeSet<String>,
 }
 
@@ -120,13 +120,13 @@ impl Progress {
         Self { epoch: last.epoch, is_continued: true, last: Some(last), ..begun }
     }
 
-    /// Continues in the same epoch with new bases, because something that `last` needs is lost.
+    /// Continues in the same epoch with new snapshots, because something that `last` needs is lost.
     #[must_use]
     pub fn restart(last: Manifest, writer: Writer) -> Self {
         Self { is_continued: false, ..Self::resume(last, writer) }
     }
 
-    /// Begins the next epoch with new bases, after a manifest of any cluster.
+    /// Begins the next epoch with new snapshots, after a manifest of any cluster.
     #[must_use]
     pub fn take_over(last: Manifest, writer: Writer) -> Self {
         Self { epoch: last.epoch + 1, ..Self::restart(last, writer) }
@@ -233,10 +233,10 @@ impl Progress {
         }
         if let Some(before) = self.before(shard) {
             next.continuous_since = before.continuous_since;
-            next.base = before.base.clone().filter(|base| !self.lost.contains(&base.name));
+            next.base = before.base.clone().filter(|snapshot| !self.lost.contains(&snapshot.name));
             next.changed_bytes = before.changed_bytes;
         } else {
-            let name = names::base(number, shard, Uuid::nil());
+            let name = names::snapshot(number, shard, Uuid::nil());
             next.continuous_since = number - 1;
             next.base =
                 Some(ShardSnapshot { name, parts: 0, bytes: 0, began_at: now, after: number - 1 });
@@ -244,12 +244,12 @@ impl Progress {
         if let Some(pending) = self.pending.get(&shard)
             && pending.applied.is_some_and(|applied| applied <= at.index)
         {
-            next.base = Some(pending.base.clone());
+            next.base = Some(pending.snapshot.clone());
             next.changed_bytes = pending.changed_bytes;
         }
         next.changed_bytes += self.shipped.get(&shard).map_or(0, |range| range.bytes);
-        if let Some(base) = next.base.as_mut().filter(|_| next.changed_bytes == 0) {
-            base.after = number;
+        if let Some(snapshot) = next.base.as_mut().filter(|_| next.changed_bytes == 0) {
+            snapshot.after = number;
         }
         next
     }
@@ -259,11 +259,12 @@ impl Progress {
         let shipped = std::mem::take(&mut self.shipped);
         let mut named = BTreeSet::new();
         for at in &manifest.shards {
-            let name = at.base.as_ref().map(|base| &base.name);
+            let name = at.base.as_ref().map(|snapshot| &snapshot.name);
             named.extend(name);
             let Some(pending) = self.pending.get_mut(&at.shard) else { continue };
             pending.changed_bytes += shipped.get(&at.shard).map_or(0, |range| range.bytes);
-            if at.continuous_since > pending.base.after || name == Some(&pending.base.name) {
+            if at.continuous_since > pending.snapshot.after || name == Some(&pending.snapshot.name)
+            {
                 self.pending.remove(&at.shard);
             }
         }
@@ -274,21 +275,21 @@ impl Progress {
         self.last = Some(manifest);
     }
 
-    /// The shards that need a base and have none under way. Those without any come first.
+    /// The shards that need a snapshot and have none under way. Those without any come first.
     #[must_use]
     pub fn wanted_snapshots(&self, now: Time, keep: Duration) -> Vec<ShardId> {
-        let age_max = BASE_AGE_MAX.min(keep / 2);
+        let age_max = SNAPSHOT_AGE_MAX.min(keep / 2);
         let is_wanted = |at: &&ShardPosition| {
-            let is_outdated = |base: &ShardSnapshot| {
-                at.changed_bytes > base.bytes.max(CHANGED_BYTES_MIN)
-                    || (at.changed_bytes > 0 && now.since(base.began_at) >= age_max)
-                    || is_in_future(base.began_at, now)
+            let is_outdated = |snapshot: &ShardSnapshot| {
+                at.changed_bytes > snapshot.bytes.max(CHANGED_BYTES_MIN)
+                    || (at.changed_bytes > 0 && now.since(snapshot.began_at) >= age_max)
+                    || is_in_future(snapshot.began_at, now)
             };
             self.can_copy(at.shard) && at.base.as_ref().is_none_or(is_outdated)
         };
         let shards = self.continued().into_iter().flat_map(|last| &last.shards);
         let mut wanted: Vec<&ShardPosition> = shards.filter(is_wanted).collect();
-        wanted.sort_by_key(|at| at.base.as_ref().map(|base| base.began_at));
+        wanted.sort_by_key(|at| at.base.as_ref().map(|snapshot| snapshot.began_at));
         wanted.into_iter().map(|at| at.shard).collect()
     }
 
@@ -296,37 +297,40 @@ impl Progress {
         !self.pending.contains_key(&shard) && !self.gaps.contains(&shard)
     }
 
-    /// Begins a base of a shard from [`Self::wanted_snapshots`]. `None` if the shard can have none now.
+    /// Begins a snapshot of a shard from [`Self::wanted_snapshots`]. `None` if the shard can have none now.
     pub fn begin_snapshot(&mut self, shard: ShardId, id: Uuid, now: Time) -> Option<SnapshotOrder> {
-        // Expiry relies on it: a new base never needs older changes than the base that it replaces.
+        // Expiry relies on it: a new snapshot never needs older changes than the snapshot that it replaces.
         let has_use = |at: &&ShardPosition| at.base.is_none() || at.changed_bytes > 0;
         let index = self.before(shard).filter(has_use).filter(|_| self.can_copy(shard))?.index;
-        let (name, after) = (names::base(self.number(), shard, id), self.number() - 1);
-        let base = ShardSnapshot { name: name.clone(), parts: 0, bytes: 0, began_at: now, after };
-        self.pending.insert(shard, PendingSnapshot { base, changed_bytes: 0, applied: None });
+        let (name, after) = (names::snapshot(self.number(), shard, id), self.number() - 1);
+        let snapshot =
+            ShardSnapshot { name: name.clone(), parts: 0, bytes: 0, began_at: now, after };
+        self.pending.insert(shard, PendingSnapshot { snapshot, changed_bytes: 0, applied: None });
         Some(SnapshotOrder { shard, name, index })
     }
 
     /// True if a copy is still of use.
     #[must_use]
     pub fn awaits_snapshot(&self, name: &str) -> bool {
-        self.pending.values().any(|pending| pending.base.name == name)
+        self.pending.values().any(|pending| pending.snapshot.name == name)
     }
 
-    /// Records that all parts of a base are stored.
+    /// Records that all parts of a snapshot are stored.
     pub fn finish_snapshot(&mut self, name: &str, copied: CopiedSnapshot) {
-        if let Some(pending) = self.pending.values_mut().find(|pending| pending.base.name == name) {
-            (pending.base.parts, pending.base.bytes) = (copied.parts, copied.bytes);
+        if let Some(pending) =
+            self.pending.values_mut().find(|pending| pending.snapshot.name == name)
+        {
+            (pending.snapshot.parts, pending.snapshot.bytes) = (copied.parts, copied.bytes);
             pending.applied = Some(copied.applied);
         }
     }
 
     /// Records that a copy has failed.
     pub fn abandon_snapshot(&mut self, name: &str) {
-        self.pending.retain(|_, pending| pending.base.name != name);
+        self.pending.retain(|_, pending| pending.snapshot.name != name);
     }
 
-    /// Records that a base cannot be restored any more. Later manifests do not name it.
+    /// Records that a snapshot cannot be restored any more. Later manifests do not name it.
     pub fn lose_snapshot(&mut self, name: &str) {
         self.lost.insert(name.to_owned());
     }

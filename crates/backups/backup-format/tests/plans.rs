@@ -19,7 +19,7 @@ type Rows = Vec<u64>;
 enum Event {
     Changes(Vec<usize>),
     Gap(usize),
-    NewBase(usize),
+    NewSnapshot(usize),
     AddShard,
     /// A standby goes on from this many manifests back.
     TakeOver(usize),
@@ -29,7 +29,7 @@ fn events() -> impl Strategy<Value = Vec<Event>> {
     let event = prop_oneof![
         12 => prop::collection::vec(0..8_usize, 0..5).prop_map(Event::Changes),
         1 => (0..8_usize).prop_map(Event::Gap),
-        5 => (0..8_usize).prop_map(Event::NewBase),
+        5 => (0..8_usize).prop_map(Event::NewSnapshot),
         1 => Just(Event::AddShard),
         1 => (0..3_usize).prop_map(Event::TakeOver),
     ];
@@ -40,7 +40,7 @@ fn events() -> impl Strategy<Value = Vec<Event>> {
 struct Model {
     manifests: BTreeMap<u64, Manifest>,
     truth: BTreeMap<u64, Vec<Rows>>,
-    bases: BTreeMap<String, Rows>,
+    snapshots: BTreeMap<String, Rows>,
     segments: BTreeMap<String, Vec<SegmentPart>>,
 }
 
@@ -70,7 +70,7 @@ impl Model {
         for (number, event) in (1..).zip([Event::AddShard, Event::AddShard].iter().chain(events)) {
             (next.number, next.previous, next.segments) = (number, number - 1, Vec::new());
             let count = rows.len();
-            let base = |name: String, parts, after| {
+            let snapshot = |name: String, parts, after| {
                 Some(ShardSnapshot { name, parts, bytes: 0, began_at: Time::ZERO, after })
             };
             let mut changed = Vec::new();
@@ -82,9 +82,9 @@ impl Model {
                     let shard = &mut next.shards[at % count];
                     (shard.index, shard.continuous_since, shard.base) = (change % 7, number, None);
                 }
-                Event::NewBase(at) => {
-                    model.bases.insert(number.to_string(), rows[at % count].clone());
-                    next.shards[at % count].base = base(number.to_string(), 1, number - 1);
+                Event::NewSnapshot(at) => {
+                    model.snapshots.insert(number.to_string(), rows[at % count].clone());
+                    next.shards[at % count].base = snapshot(number.to_string(), 1, number - 1);
                     changed.push(at % count);
                 }
                 Event::AddShard => {
@@ -94,7 +94,7 @@ impl Model {
                         index: 0,
                         fingerprint: 0,
                         continuous_since: number - 1,
-                        base: base(String::new(), 0, number - 1),
+                        base: snapshot(String::new(), 0, number - 1),
                         changed_bytes: 0,
                     });
                     changed.push(count);
@@ -138,8 +138,9 @@ impl Model {
 
     fn apply(&self, plan: &RestorePlan, mut shards: Vec<Rows>) -> Result<Vec<Rows>, PlanError> {
         shards.resize(plan.target.shards.len(), Rows::new());
-        for (shard, base) in plan.bases() {
-            shards[shard.0 as usize - 1] = self.bases.get(&base.name).cloned().unwrap_or_default();
+        for (shard, snapshot) in plan.bases() {
+            shards[shard.0 as usize - 1] =
+                self.snapshots.get(&snapshot.name).cloned().unwrap_or_default();
         }
         let mut ranges = RangeCheck::new(plan);
         for step in &plan.steps {
@@ -179,7 +180,7 @@ proptest! {
                     prop_assert_eq!(&model.apply(&plan, Vec::new())?, &model.truth[number]);
                     prop_assert!(plan.steps.iter().all(|s| s.number > manifest.first_needed()));
                 }
-                Err(PlanError::NoBase { .. }) => prop_assert!(!manifest.is_moment()),
+                Err(PlanError::NoSnapshot { .. }) => prop_assert!(!manifest.is_moment()),
                 Err(other) => prop_assert!(false, "{other}"),
             }
         }
@@ -197,7 +198,7 @@ proptest! {
                         prop_assert_eq!(&rows, &model.truth[&number]);
                         prop_assert_eq!(plan.refilled, gaps().map(|s| s.shard).collect::<Vec<_>>());
                     }
-                    Err(PlanError::NoBase { .. }) => prop_assert!(gaps().any(|s| s.base.is_none())),
+                    Err(PlanError::NoSnapshot { .. }) => prop_assert!(gaps().any(|s| s.base.is_none())),
                     Err(PlanError::NotAnAncestor { .. }) => prop_assert!(!model.descends(number, applied)),
                     Err(other) => prop_assert!(false, "{other}"),
                 }

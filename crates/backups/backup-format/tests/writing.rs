@@ -179,7 +179,7 @@ impl World {
         assert!(self.cuts.insert(manifest.number, rows).is_none());
     }
 
-    /// Begins the wanted bases, and reads one more row of some.
+    /// Begins the wanted snapshots, and reads one more row of some.
     fn copy(&mut self) {
         for shard in self.progress.wanted_snapshots(self.now, KEEP) {
             let id = self.id();
@@ -246,12 +246,13 @@ impl World {
             planner.add(self.manifest(number).clone()).unwrap();
         }
         let plan = planner.finish().unwrap();
-        let base = |(_, base): (ShardId, &ShardSnapshot)| match self.store.get(&base.name) {
-            Some(Object::ShardSnapshot(rows)) => *rows,
-            _ if base.parts == 0 => Rows::default(),
-            _ => panic!("{} is missing", base.name),
-        };
-        let mut shards: Vec<Rows> = plan.bases().map(base).collect();
+        let snapshot =
+            |(_, snapshot): (ShardId, &ShardSnapshot)| match self.store.get(&snapshot.name) {
+                Some(Object::ShardSnapshot(rows)) => *rows,
+                _ if snapshot.parts == 0 => Rows::default(),
+                _ => panic!("{} is missing", snapshot.name),
+            };
+        let mut shards: Vec<Rows> = plan.bases().map(snapshot).collect();
         let mut check = RangeCheck::new(&plan);
         for step in &plan.steps {
             check.begin(step);
@@ -280,7 +281,7 @@ impl World {
         let (shard, last) = (self.below(self.logs.len()), self.progress.last().cloned());
         match (self.below(8), last) {
             (0, _) => self.logs[shard].first = self.logs[shard].end().index,
-            // A shard that is made again has other entries. Bases that are being copied mix both lives.
+            // A shard that is made again has other entries. Snapshots that are being copied mix both lives.
             (1, _) => {
                 let life = self.below(usize::MAX / 2) as u64;
                 let entries = (0..=self.below(20)).map(|at| (None, life + at as u64 + 1));
@@ -293,8 +294,10 @@ impl World {
             (4, Some(_)) if self.progress.continued().is_some() => self.promote(),
             (5, Some(last)) => self.progress = Progress::take_over(last, writer()),
             (6, Some(last)) => {
-                let base = last.shards.get(shard).and_then(|at| at.base.as_ref());
-                base.into_iter().for_each(|base| self.progress.lose_snapshot(&base.name));
+                let snapshot = last.shards.get(shard).and_then(|at| at.base.as_ref());
+                snapshot
+                    .into_iter()
+                    .for_each(|snapshot| self.progress.lose_snapshot(&snapshot.name));
             }
             _ => self.now = self.now + KEEP * self.below(3) as u32,
         }
@@ -368,19 +371,19 @@ fn an_idle_shard_needs_no_new_snapshot_and_no_old_manifest() {
 
 #[test]
 fn golden_manifest() {
-    let base = ShardSnapshot {
-        name: names::base(40, ShardId(1), Uuid::from_u128(5)),
+    let snapshot = ShardSnapshot {
+        name: names::snapshot(40, ShardId(1), Uuid::from_u128(5)),
         parts: 2,
         bytes: 300,
         began_at: Time::from_millis(900),
         after: 39,
     };
-    let at = |shard, base| ShardPosition {
+    let at = |shard, snapshot| ShardPosition {
         shard: ShardId(shard),
         index: 77,
         fingerprint: 0xfeed,
         continuous_since: 3,
-        base,
+        base: snapshot,
         changed_bytes: 1_000,
     };
     let manifest = |kind| Manifest {
@@ -394,7 +397,7 @@ fn golden_manifest() {
         protocol: 12,
         founded_shards: 2,
         meta: names::meta(41, Uuid::from_u128(3)),
-        shards: vec![at(1, Some(base.clone())), at(2, None)],
+        shards: vec![at(1, Some(snapshot.clone())), at(2, None)],
         segments: vec![names::segment(1_042, Uuid::from_u128(4))],
     };
     let offer = ManifestKind::HandOver { to: Uuid::from_u128(6), until: Time::from_millis(7) };

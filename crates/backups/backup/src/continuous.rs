@@ -113,16 +113,17 @@ impl ContinuousBackup {
     /// Cuts all shards, and offers the timeline to a standby in the manifest with exactly this number.
     ///
     /// # Errors
-    /// If this node does not lead the meta group, the number is not the next, or a shard has no base. After any error,
-    /// the offer may exist.
+    /// If this node does not lead the meta group, the number is not the next, or a shard has no snapshot. After any
+    /// error, the offer may exist.
     pub async fn hand_over(&self, to: Uuid, number: u64) -> Result<Manifest> {
         self.command(|done| Command::HandOver { to, number, done }).await
     }
 
-    /// On the coordinator, replaces each base that began for a manifest before `up_to`. A repetition changes nothing.
+    /// On the coordinator, replaces each snapshot that began for a manifest before `up_to`. A repetition changes
+    /// nothing.
     pub fn renew_snapshots(&self, up_to: u64) {
         // The standby repeats its report.
-        let _ = self.commands.try_send(Command::RenewBases { up_to });
+        let _ = self.commands.try_send(Command::RenewSnapshots { up_to });
     }
 
     /// The state of the backup, as its coordinator knows it.

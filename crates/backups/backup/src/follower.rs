@@ -81,8 +81,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Writes an encoded batch at once, unless the shard has it. `manifest` is 0 for a base. The parts of a shard count
-    /// from 0 in each manifest.
+    /// Writes an encoded batch at once, unless the shard has it. `manifest` is 0 for a snapshot. The parts of a shard
+    /// count from 0 in each manifest.
     pub async fn apply(&self, shard: ShardId, manifest: u64, part: u64, rows: Bytes) -> Result<()> {
         self.step(shard, FollowStep::Rows { manifest, part, rows }).await.map(drop)
     }

@@ -50,7 +50,8 @@ impl Loss {
             }
             Self::Shard(shard) => {
                 let at = newest.shards.iter().find(|at| at.shard == *shard);
-                at.and_then(|at| at.base.as_ref()).is_none_or(|base| manifest.number <= base.after)
+                at.and_then(|at| at.base.as_ref())
+                    .is_none_or(|snapshot| manifest.number <= snapshot.after)
             }
         }
     }
@@ -102,11 +103,11 @@ impl LossSearch {
             rows.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
         self.meta = Meta::load(&rows)?;
         if let Loss::Shard(shard) = loss {
-            let base =
+            let snapshot =
                 newest.shards.iter().find(|at| at.shard == *shard).and_then(|at| at.base.as_ref());
-            let base = base.ok_or("the backup has no copy of the shard")?;
-            for part in 0..base.parts {
-                let rows = timeline.get(&names::snapshot_part(&base.name, part)).await?;
+            let snapshot = snapshot.ok_or("the backup has no copy of the shard")?;
+            for part in 0..snapshot.parts {
+                let rows = timeline.get(&names::snapshot_part(&snapshot.name, part)).await?;
                 self.record(*shard, &rows)?;
             }
         }

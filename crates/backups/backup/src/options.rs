@@ -17,7 +17,7 @@ pub struct ContinuousOptions {
     pub interval: Duration,
     /// How long moments stay restorable.
     pub keep: Duration,
-    /// Bytes of rows at which a segment or a part of a base is full.
+    /// Bytes of rows at which a segment or a part of a snapshot is full.
     pub object_bytes: usize,
     /// Most bytes of entries that this node's log keeps for the backup.
     pub kept_log_bytes_max: usize,

@@ -60,7 +60,7 @@ pub async fn reencrypt(
 
 async fn numbered_objects(store: &ObjectStore) -> Result<BTreeSet<String>, StoreError> {
     let mut objects = BTreeSet::new();
-    for kind in [names::MANIFESTS, names::SEGMENTS, names::META, names::BASES] {
+    for kind in [names::MANIFESTS, names::SEGMENTS, names::META, names::SNAPSHOTS] {
         for folder in store.list(kind).await? {
             objects.extend(store.list(&folder).await?);
         }

@@ -34,8 +34,8 @@ pub struct StandbyRecord {
     pub taken_at: Time,
     /// Why it does not follow; empty if it does.
     pub problem: String,
-    /// Only bases that need no manifest before this one get it past a damaged object; 0 if there is none.
-    pub needs_bases_from: u64,
+    /// Only snapshots that need no manifest before this one get it past a damaged object; 0 if there is none.
+    pub needs_snapshots_from: u64,
     pub written_at: Time,
 }
 

@@ -28,10 +28,10 @@ fn time(number: u64) -> Time {
     Time::from_millis(number * 5_000)
 }
 
-/// A manifest of one shard whose base needs the manifests after `after`.
+/// A manifest of one shard whose snapshot needs the manifests after `after`.
 fn manifest(number: u64, after: u64) -> Manifest {
-    let name = names::base(after, SHARD, Uuid::nil());
-    let base = Some(ShardSnapshot { name, parts: 1, bytes: 0, began_at: time(after), after });
+    let name = names::snapshot(after, SHARD, Uuid::nil());
+    let snapshot = Some(ShardSnapshot { name, parts: 1, bytes: 0, began_at: time(after), after });
     let (index, fingerprint, continuous_since, changed_bytes) = (number, 0, 1, 0);
     let text = String::new;
     Manifest {
@@ -50,7 +50,7 @@ fn manifest(number: u64, after: u64) -> Manifest {
             index,
             fingerprint,
             continuous_since,
-            base,
+            base: snapshot,
             changed_bytes,
         }],
         segments: vec![names::segment(number, Uuid::nil())],
@@ -90,7 +90,7 @@ impl TestStore {
         std::fs::write(self.dir.path().join(name), b"damage").unwrap();
     }
 
-    /// Thirty moments. Each writes the row of its number, and deletes the one before. A base that begins after
+    /// Thirty moments. Each writes the row of its number, and deletes the one before. A snapshot that begins after
     /// manifest 15 counts from 20.
     async fn with_rows(value_bytes: usize) -> Self {
         let store = Self::new();
@@ -107,7 +107,10 @@ impl TestStore {
                 .await;
             if n == 1 || n == 15 {
                 store
-                    .put(&names::snapshot_part(&names::base(number, SHARD, Uuid::nil()), 0), change)
+                    .put(
+                        &names::snapshot_part(&names::snapshot(number, SHARD, Uuid::nil()), 0),
+                        change,
+                    )
                     .await;
             }
         }
@@ -211,7 +214,7 @@ async fn the_newest_whole_restore_point_lacks_each_faulty_object() {
     assert_eq!(newest().await.unwrap().0.target.number, 27);
     store.damage(&names::manifest(25));
     assert_eq!(newest().await.unwrap().0.target.number, 24);
-    store.remove(&names::snapshot_part(&names::base(15, SHARD, Uuid::nil()), 0));
+    store.remove(&names::snapshot_part(&names::snapshot(15, SHARD, Uuid::nil()), 0));
     let (plan, faults) = newest().await.unwrap();
     assert_eq!((plan.target.number, numbers(&faults)), (19, vec![(15, 0), (25, 0)]));
 

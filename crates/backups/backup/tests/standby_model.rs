@@ -282,7 +282,7 @@ impl Model {
             applied,
             taken_at,
             problem: String::new(),
-            needs_bases_from: 0,
+            needs_snapshots_from: 0,
             written_at: self.now,
         };
         let timeout = Duration::from_millis(self.below(8_000) as u64);
@@ -600,7 +600,7 @@ fn golden_standby_record() {
         applied: 41,
         taken_at: Time::from_millis(1_000),
         problem: "object meta/1 is missing".into(),
-        needs_bases_from: 43,
+        needs_snapshots_from: 43,
         written_at: Time::from_millis(2_000),
     };
     let kind = RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name: "standby", version: 1 };

@@ -22,8 +22,8 @@ use super::{
 };
 use crate::{options::ContinuousOptions, restore_points::RestorePointError};
 
-/// Most bases that one node copies at the same time.
-pub(super) const BASES_PER_NODE: usize = 2;
+/// Most snapshots that one node copies at the same time.
+pub(super) const SNAPSHOTS_PER_NODE: usize = 2;
 /// Why a node takes no part.
 pub(super) const NO_STORE: &str = "the node has no backup storage: set backup.to on all nodes";
 
@@ -87,7 +87,7 @@ pub(super) struct CoordinatorView {
     /// Why the store belongs to another cluster.
     pub(super) blocked: Option<String>,
     pub(super) round_error: Option<RoundError>,
-    pub(super) base_error: Option<String>,
+    pub(super) snapshot_error: Option<String>,
     pub(super) upkeep_error: Option<String>,
     pub(super) can_fence: Option<bool>,
 }
@@ -109,7 +109,7 @@ pub(super) struct Context {
     pub(super) successor: watch::Sender<bool>,
     /// This node's uploads by name. A receiver exists while a request waits for the result.
     pub(super) uploads: Mutex<HashMap<String, watch::Sender<Option<Result<Uploaded>>>>>,
-    pub(super) base_permits: Semaphore,
+    pub(super) snapshot_permits: Semaphore,
     /// The timeline that this node has seen in its store.
     pub(super) seen_timeline: Mutex<Option<Uuid>>,
 }
@@ -127,7 +127,7 @@ impl Context {
             log_fills: Notify::new(),
             successor: watch::Sender::new(false),
             uploads: Mutex::default(),
-            base_permits: Semaphore::new(BASES_PER_NODE),
+            snapshot_permits: Semaphore::new(SNAPSHOTS_PER_NODE),
             seen_timeline: Mutex::default(),
         };
         this.merge_freshness(None);

@@ -57,7 +57,7 @@ pub(super) enum Command {
         epoch: Option<u64>,
         done: oneshot::Sender<Result<()>>,
     },
-    RenewBases {
+    RenewSnapshots {
         up_to: u64,
     },
     /// The node stops.
@@ -78,7 +78,7 @@ pub(super) struct Coordinator {
     meta: Option<(String, Bytes)>,
     cutter: Cutter,
     shipper: Shipper,
-    bases: SnapshotCopies,
+    snapshots: SnapshotCopies,
     upkeep: JoinSet<()>,
     losses: (mpsc::Sender<Loss>, mpsc::Receiver<Loss>),
     /// The indices that the logs may free next, and when they were read.
@@ -101,7 +101,7 @@ impl Coordinator {
             meta: None,
             cutter: Cutter::default(),
             shipper: Shipper::default(),
-            bases: SnapshotCopies::default(),
+            snapshots: SnapshotCopies::default(),
             upkeep: JoinSet::new(),
             losses: mpsc::channel(1),
             releasable: None,
@@ -123,12 +123,12 @@ impl Coordinator {
                 biased;
                 Some(command) = commands.recv() => self.command(command).await,
                 Some(loss) = self.losses.1.recv() => self.record_loss(loss),
-                ended = self.bases.next() => {
+                ended = self.snapshots.next() => {
                     let Some(progress) = &mut self.progress else { continue };
-                    self.bases.record(&self.context, progress, ended);
-                    self.bases.reconcile(&self.context, progress);
+                    self.snapshots.record(&self.context, progress, ended);
+                    self.snapshots.reconcile(&self.context, progress);
                     let lacks_moment = progress.last().is_some_and(|last| !last.is_moment());
-                    if lacks_moment && self.bases.is_idle() && self.bases.has_copied() {
+                    if lacks_moment && self.snapshots.is_idle() && self.snapshots.has_copied() {
                         next = Instant::now();
                     }
                 }
@@ -216,7 +216,7 @@ impl Coordinator {
         self.context.round_ended.notify_one();
     }
 
-    /// Frees log entries of a cluster that will need new bases anyway, or that continues from a promotion.
+    /// Frees log entries of a cluster that will need new snapshots anyway, or that continues from a promotion.
     async fn release_logs(&mut self) {
         let placement = &self.context.placement;
         // A fenced cluster lists its unshipped changes from its logs.
@@ -246,7 +246,7 @@ impl Coordinator {
         self.record_epoch().await?;
         self.write(ManifestKind::Cut, None).await?;
         if let Some(progress) = &mut self.progress {
-            self.bases.reconcile(&self.context, progress);
+            self.snapshots.reconcile(&self.context, progress);
         }
         self.record_epoch().await
     }
@@ -375,7 +375,7 @@ impl Coordinator {
             return Err(RoundError::Overtaken);
         }
         let last = progress.continued().cloned();
-        let must_hold = progress.has_news() || self.bases.has_copied() || number.is_some();
+        let must_hold = progress.has_news() || self.snapshots.has_copied() || number.is_some();
         let cut = ClusterCut::take(&mut self.cutter, &context, last.as_ref(), must_hold).await;
         let cut = cut.map_err(RoundError::Void)?;
         let snapshot = context.placement.meta.snapshot().clone();
@@ -391,7 +391,7 @@ impl Coordinator {
             };
         }
         context.view.lock().is_continued = true;
-        self.bases.finish(progress, &cut.survey);
+        self.snapshots.finish(progress, &cut.survey);
         let stored = self.meta.clone().filter(|(_, rows)| *rows == cut.meta).map(|(name, _)| name);
         if let Some(last) = last.as_ref().filter(|last| stored.as_ref() == Some(&last.meta))
             && cut.is_idle
@@ -479,7 +479,7 @@ impl Coordinator {
     fn record_loss(&mut self, loss: Loss) {
         let Some(progress) = &mut self.progress else { return };
         let last = progress.continued();
-        let bases = last.iter().flat_map(|last| &last.shards).filter_map(|at| at.base.clone());
+        let snapshots = last.iter().flat_map(|last| &last.shards).filter_map(|at| at.base.clone());
         let (object, lost): (_, Vec<_>) = match loss {
             Loss::Meta(name) => {
                 if self.meta.take_if(|(stored, _)| *stored == name).is_some() {
@@ -488,22 +488,23 @@ impl Coordinator {
                 return;
             }
             Loss::ShardSnapshot(name) => {
-                (name.clone(), bases.filter(|base| base.name == name).collect())
+                (name.clone(), snapshots.filter(|snapshot| snapshot.name == name).collect())
             }
             Loss::Changes { number, object } => {
-                (object, bases.filter(|base| base.after <= number).collect())
+                (object, snapshots.filter(|snapshot| snapshot.after <= number).collect())
             }
-            // The base of a shard without changes may be the damaged object, whatever its `after`.
+            // The snapshot of a shard without changes may be the damaged object, whatever its `after`.
             Loss::UpTo(number) => {
-                let is_old =
-                    |base: &ShardSnapshot| names::number(&base.name).is_none_or(|n| n <= number);
-                (format!("an object of manifest {number}"), bases.filter(is_old).collect())
+                let is_old = |snapshot: &ShardSnapshot| {
+                    names::number(&snapshot.name).is_none_or(|n| n <= number)
+                };
+                (format!("an object of manifest {number}"), snapshots.filter(is_old).collect())
             }
         };
         if !lost.is_empty() {
             report_loss(&object);
         }
-        lost.iter().for_each(|base| progress.lose_snapshot(&base.name));
+        lost.iter().for_each(|snapshot| progress.lose_snapshot(&snapshot.name));
     }
 
     async fn command(&mut self, command: Command) {
@@ -517,7 +518,7 @@ impl Coordinator {
             Command::TakeOver { epoch, done } => {
                 let _ = done.send(self.take_over(epoch).await);
             }
-            Command::RenewBases { up_to } => {
+            Command::RenewSnapshots { up_to } => {
                 self.record_loss(Loss::UpTo(up_to.saturating_sub(1)));
             }
             Command::Finish { done } => {
@@ -602,7 +603,7 @@ impl Coordinator {
         Ok(self.record_epoch().await?)
     }
 
-    /// Writes the last changes, and a first moment if the bases are quick.
+    /// Writes the last changes, and a first moment if the snapshots are quick.
     async fn finish(&mut self) -> Result<(), RoundError> {
         while let Some(role) = self.role() {
             match self.round(&role).await {
@@ -613,13 +614,13 @@ impl Coordinator {
                 other => other?,
             }
             let Some(progress) = &mut self.progress else { break };
-            if self.bases.is_idle() || progress.last().is_some_and(Manifest::is_moment) {
+            if self.snapshots.is_idle() || progress.last().is_some_and(Manifest::is_moment) {
                 break;
             }
-            while !self.bases.is_idle() {
-                let ended = self.bases.next().await;
-                self.bases.record(&self.context, progress, ended);
-                self.bases.reconcile(&self.context, progress);
+            while !self.snapshots.is_idle() {
+                let ended = self.snapshots.next().await;
+                self.snapshots.record(&self.context, progress, ended);
+                self.snapshots.reconcile(&self.context, progress);
             }
         }
         Ok(())

@@ -45,8 +45,8 @@ pub(super) fn diverged_shard(
     })
 }
 
-/// The take-over of a recovered cluster whose logs have all of `newest`: the same cut in the next epoch. Its bases stay,
-/// so standbys go on following. None for any other cluster.
+/// The take-over of a recovered cluster whose logs have all of `newest`: the same cut in the next epoch. Its snapshots
+/// stay, so standbys go on following. None for any other cluster.
 pub(super) async fn lossless_take_over(
     context: &Context,
     store: &ObjectStore,

@@ -76,7 +76,7 @@ impl Shipper {
                     }
                     lacking
                 }
-                // A lost follower must not delay the new base of a shard whose leader lacks the entries.
+                // A lost follower must not delay the new snapshot of a shard whose leader lacks the entries.
                 Err(_) if cut.iter().all(|at| at.leader != node) => shards,
                 Err(error) => {
                     let what = format!("node {node} did not upload its logs: {error}");

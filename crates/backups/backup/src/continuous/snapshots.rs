@@ -13,7 +13,7 @@ use tracing::warn;
 use uuid::Uuid;
 
 use super::{
-    context::{BASES_PER_NODE, Context},
+    context::{Context, SNAPSHOTS_PER_NODE},
     metrics::{self, FailedWork},
     peer_requests::{StoredParts, UploadOrder, UploadWork, Uploaded},
     uploads,
@@ -26,7 +26,7 @@ const SILENCES_MAX: u32 = 3;
 /// Time with answers after which earlier silences do not count.
 const SILENCES_FORGOTTEN: Duration = Duration::from_secs(60);
 
-/// The name of a base, and the result of its copy.
+/// The name of a snapshot, and the result of its copy.
 pub(super) type EndedCopy = (String, Result<Uploaded>);
 
 struct RunningCopy {
@@ -35,7 +35,7 @@ struct RunningCopy {
     task: AbortHandle,
 }
 
-/// The failures of a shard's copies since its last base.
+/// The failures of a shard's copies since its last snapshot.
 struct CopyFailures {
     count: u32,
     node: u64,
@@ -93,9 +93,12 @@ impl SnapshotCopies {
         let now = everspan_clock::now();
         for shard in progress.wanted_snapshots(now, context.options.keep) {
             let Some(node) = self.source(context, shard) else { continue };
-            let Some(base) = progress.begin_snapshot(shard, Uuid::new_v4(), now) else { continue };
-            let (name, context) = (base.name.clone(), context.clone());
-            let order = UploadOrder { timeline, manifest, work: UploadWork::ShardSnapshot(base) };
+            let Some(snapshot) = progress.begin_snapshot(shard, Uuid::new_v4(), now) else {
+                continue;
+            };
+            let (name, context) = (snapshot.name.clone(), context.clone());
+            let order =
+                UploadOrder { timeline, manifest, work: UploadWork::ShardSnapshot(snapshot) };
             let task = self.tasks.spawn(copy(context, node, order));
             self.running.insert(name, RunningCopy { shard, node, task });
         }
@@ -113,7 +116,7 @@ impl SnapshotCopies {
         let nodes = routes.replicas(shard).into_iter();
         let free = nodes
             .filter(|node| *node == peers.me() || peers.is_reachable(*node))
-            .filter(|node| copies(*node) < BASES_PER_NODE);
+            .filter(|node| copies(*node) < SNAPSHOTS_PER_NODE);
         match failed {
             // Each replica gets its turn.
             Some(failed) => free.min_by_key(|node| (*node <= failed.node, *node)),
@@ -140,7 +143,7 @@ impl SnapshotCopies {
             self.copied.push((shard, name, copied));
             self.failures.remove(&shard);
             if self.failures.is_empty() {
-                context.view.lock().base_error = None;
+                context.view.lock().snapshot_error = None;
             }
             return;
         }
@@ -153,12 +156,12 @@ impl SnapshotCopies {
         }
         let retry_at = Instant::now() + RETRY_DELAYS.nth(count);
         self.failures.insert(shard, CopyFailures { count: count + 1, node, retry_at });
-        context.view.lock().base_error =
+        context.view.lock().snapshot_error =
             Some(format!("the snapshot of shard {shard} on node {node}: {error}"));
     }
 }
 
-/// Lets a node copy a base. A few lost requests do not end a long copy.
+/// Lets a node copy a snapshot. A few lost requests do not end a long copy.
 async fn copy(context: Arc<Context>, node: u64, order: UploadOrder) -> EndedCopy {
     let mut silences = 0;
     loop {

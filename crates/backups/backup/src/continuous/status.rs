@@ -107,7 +107,11 @@ pub(super) async fn describe(context: &Context) -> BackupStatus {
         age_ms: age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
         is_encrypted: context.options.is_encrypted,
         can_fence: view.can_fence,
-        last_error: view.round_error.map(|e| e.to_string()).or(view.base_error).unwrap_or_default(),
+        last_error: view
+            .round_error
+            .map(|e| e.to_string())
+            .or(view.snapshot_error)
+            .unwrap_or_default(),
         upkeep_error: view.upkeep_error.unwrap_or_default(),
         keep_seconds: view.keep.unwrap_or(context.options.keep).as_secs(),
         ..status

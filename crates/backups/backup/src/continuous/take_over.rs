@@ -194,7 +194,7 @@ impl ContinuousBackup {
         block_until_taken(&self.context.placement.meta, &self.context.options).await
     }
 
-    /// Begins a new epoch with new bases, which fences the store's other writer.
+    /// Begins a new epoch with new snapshots, which fences the store's other writer.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` unless the backup is blocked; `UNAVAILABLE` if the store does not answer.

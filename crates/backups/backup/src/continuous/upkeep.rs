@@ -20,18 +20,19 @@ const CHECK_ROUNDS: u32 = 12;
 const CHECK_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Longest time between two expiries.
 const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
-/// Bases whose parts one check lists.
-const CHECKED_BASES: usize = 4;
+/// Snapshots whose parts one check lists.
+const CHECKED_SNAPSHOTS: usize = 4;
 /// Manifests whose segments one check looks for. More than are written meanwhile.
 const CHECKED_MANIFESTS: usize = 32;
 
-/// Checks from the start of one reading of all bases to the next: a day by default. Reads across regions cost money.
+/// Checks from the start of one reading of all snapshots to the next: a day by default. Reads across regions cost
+/// money.
 const READ_BACK_CHECKS: u32 = 1_440;
 
 /// Something that the newest moment needs is missing or damaged.
 #[derive(Debug)]
 pub(super) enum Loss {
-    /// A part of the base with this name.
+    /// A part of the snapshot with this name.
     ShardSnapshot(String),
     /// The meta group's rows with this name.
     Meta(String),
@@ -47,14 +48,15 @@ pub(super) struct Upkeep {
     store: ObjectStore,
     timeline: Timeline,
     losses: mpsc::Sender<Loss>,
-    /// The next base and the next manifest to check.
-    next_base: usize,
+    /// The next snapshot and the next manifest to check.
+    next_snapshot: usize,
     next_manifest: u64,
     /// The oldest moment at the end of the last expiry.
     expired_before: u64,
-    /// The keys with which the oldest base was last read.
+    /// The keys with which the oldest snapshot was last read.
     checked_keys: Vec<String>,
-    /// The bases and the numbers of their parts that are not read back yet, and the checks until they are listed again.
+    /// The snapshots and the numbers of their parts that are not read back yet, and the checks until they are listed
+    /// again.
     unread: Vec<(String, u32)>,
     read_back_pause: u32,
 }
@@ -71,7 +73,7 @@ impl Upkeep {
             store,
             timeline,
             losses,
-            next_base: 0,
+            next_snapshot: 0,
             next_manifest: 0,
             expired_before: 0,
             checked_keys: Vec::new(),
@@ -149,66 +151,67 @@ impl Upkeep {
         }
     }
 
-    /// Reads one part of a base.
+    /// Reads one part of a snapshot.
     async fn read_back(&mut self, last: &Manifest) -> Result<(), RestorePointError> {
-        let bases: Vec<_> = last.shards.iter().filter_map(|at| at.base.as_ref()).collect();
+        let snapshots: Vec<_> = last.shards.iter().filter_map(|at| at.base.as_ref()).collect();
         self.read_back_pause = self.read_back_pause.saturating_sub(1);
         if self.unread.is_empty() && self.read_back_pause == 0 && last.is_moment() {
-            for base in &bases {
-                self.unread.extend((0..base.parts).map(|part| (base.name.clone(), part)));
+            for snapshot in &snapshots {
+                self.unread.extend((0..snapshot.parts).map(|part| (snapshot.name.clone(), part)));
             }
             // In any order, so that frequent changes of the coordinator skip no part for good.
             self.unread.sort_by_cached_key(|_| uuid::Uuid::new_v4());
             self.read_back_pause = READ_BACK_CHECKS;
         }
-        let current: BTreeSet<&String> = bases.iter().map(|base| &base.name).collect();
-        self.unread.retain(|(base, _)| current.contains(base));
-        if let Some((base, part)) = self.unread.last()
-            && !self.is_readable(&names::snapshot_part(base, *part)).await?
+        let current: BTreeSet<&String> = snapshots.iter().map(|snapshot| &snapshot.name).collect();
+        self.unread.retain(|(snapshot, _)| current.contains(snapshot));
+        if let Some((snapshot, part)) = self.unread.last()
+            && !self.is_readable(&names::snapshot_part(snapshot, *part)).await?
         {
-            self.report(Loss::ShardSnapshot(base.clone())).await;
+            self.report(Loss::ShardSnapshot(snapshot.clone())).await;
         }
         self.unread.pop();
         Ok(())
     }
 
-    /// Reports the bases whose key has left the key file. Keys leave oldest first, so it stops at a base that it can
-    /// read, and reads none while the keys stay the same.
+    /// Reports the snapshots whose key has left the key file. Keys leave oldest first, so it stops at a snapshot that
+    /// it can read, and reads none while the keys stay the same.
     async fn check_keys(&mut self, last: &Manifest) -> Result<(), RestorePointError> {
         let keys = self.store.key_ids().await?;
         if keys == self.checked_keys {
             return Ok(());
         }
-        let bases = last.shards.iter().filter_map(|at| at.base.as_ref());
-        let mut bases: Vec<_> = bases.filter(|base| base.parts > 0).collect();
-        bases.sort_by_key(|base| base.began_at);
-        for base in bases {
-            if self.is_readable(&names::snapshot_part(&base.name, 0)).await? {
+        let snapshots = last.shards.iter().filter_map(|at| at.base.as_ref());
+        let mut snapshots: Vec<_> = snapshots.filter(|snapshot| snapshot.parts > 0).collect();
+        snapshots.sort_by_key(|snapshot| snapshot.began_at);
+        for snapshot in snapshots {
+            if self.is_readable(&names::snapshot_part(&snapshot.name, 0)).await? {
                 break;
             }
-            self.report(Loss::ShardSnapshot(base.name.clone())).await;
+            self.report(Loss::ShardSnapshot(snapshot.name.clone())).await;
         }
         self.checked_keys = keys;
         Ok(())
     }
 
     async fn check_snapshots(&mut self, last: &Manifest) -> Result<(), RestorePointError> {
-        let bases = last.shards.iter().filter_map(|at| at.base.as_ref());
-        let bases: Vec<_> = bases.filter(|base| base.parts > 0).collect();
-        let folders = self.list(names::BASES).await?;
-        let first = if self.next_base < bases.len() { self.next_base } else { 0 };
-        self.next_base = first + CHECKED_BASES;
+        let snapshots = last.shards.iter().filter_map(|at| at.base.as_ref());
+        let snapshots: Vec<_> = snapshots.filter(|snapshot| snapshot.parts > 0).collect();
+        let folders = self.list(names::SNAPSHOTS).await?;
+        let first = if self.next_snapshot < snapshots.len() { self.next_snapshot } else { 0 };
+        self.next_snapshot = first + CHECKED_SNAPSHOTS;
         let mut has_losses = false;
-        for (at, base) in bases.iter().enumerate().cycle().skip(first).take(bases.len()) {
-            let mut is_whole = folders.contains(&base.name);
-            if is_whole && (has_losses || (first..self.next_base).contains(&at)) {
-                let parts = self.list(&base.name).await?;
-                is_whole =
-                    (0..base.parts).all(|n| parts.contains(&names::snapshot_part(&base.name, n)));
+        for (at, snapshot) in snapshots.iter().enumerate().cycle().skip(first).take(snapshots.len())
+        {
+            let mut is_whole = folders.contains(&snapshot.name);
+            if is_whole && (has_losses || (first..self.next_snapshot).contains(&at)) {
+                let parts = self.list(&snapshot.name).await?;
+                is_whole = (0..snapshot.parts)
+                    .all(|n| parts.contains(&names::snapshot_part(&snapshot.name, n)));
             }
             if !is_whole {
                 has_losses = true;
-                self.report(Loss::ShardSnapshot(base.name.clone())).await;
+                self.report(Loss::ShardSnapshot(snapshot.name.clone())).await;
             }
         }
         Ok(())
@@ -251,7 +254,7 @@ impl Upkeep {
                 return Ok(());
             }
         }
-        // A sample is enough, since new bases replace all segments within a day.
+        // A sample is enough, since new snapshots replace all segments within a day.
         if let Some((number, object)) = passed.into_iter().min_by_key(|_| uuid::Uuid::new_v4())
             && !self.is_readable(&object).await?
         {
@@ -320,9 +323,9 @@ impl Upkeep {
                 }
             }
         }
-        for base in self.store.list(names::BASES).await? {
-            if expiry.is_expired(&base) {
-                self.delete(self.store.list(&base).await?).await?;
+        for snapshot in self.store.list(names::SNAPSHOTS).await? {
+            if expiry.is_expired(&snapshot) {
+                self.delete(self.store.list(&snapshot).await?).await?;
             }
         }
         self.expired_before = oldest.number;

@@ -39,7 +39,7 @@ const UNWANTED_MAX: Duration = Duration::from_secs(10);
 const OBJECT_BYTES_MIN: usize = 256 << 10;
 /// Most bytes per second read from one shard, so that its replica can keep working.
 const BYTES_PER_SECOND: f64 = 64e6;
-/// Attempts to store one part of a base. The delay between them doubles.
+/// Attempts to store one part of a snapshot. The delay between them doubles.
 const PART_TRIES: u32 = 6;
 const PART_DELAYS: Backoff = Backoff::from_millis(250, 4_000);
 /// How long a replica may take to reach an entry that its leader has committed.
@@ -125,8 +125,8 @@ async fn upload(context: &Context, order: &UploadOrder) -> Result<Uploaded> {
             let room = context.options.object_bytes.checked_shr(*halvings).unwrap_or(0);
             upload_segment(context, store, name, ranges, room.max(OBJECT_BYTES_MIN)).await
         }
-        UploadWork::ShardSnapshot(base) => {
-            upload_snapshot(context, store, base).await.map(Uploaded::ShardSnapshot)
+        UploadWork::ShardSnapshot(snapshot) => {
+            upload_snapshot(context, store, snapshot).await.map(Uploaded::ShardSnapshot)
         }
     }
 }
@@ -184,7 +184,7 @@ async fn upload_snapshot(
     store: &ObjectStore,
     order: &SnapshotOrder,
 ) -> Result<StoredParts> {
-    let _permit = context.base_permits.acquire().await.map_err(unavailable)?;
+    let _permit = context.snapshot_permits.acquire().await.map_err(unavailable)?;
     let (shards, me) = (&context.placement.shards, context.placement.peers.me());
     let mut copied = StoredParts { parts: 0, bytes: 0 };
     let (mut next, mut part, mut part_bytes) = (Some(bytes::Bytes::new()), Batch::default(), 0);
@@ -216,7 +216,7 @@ async fn upload_snapshot(
     Ok(copied)
 }
 
-/// Repeats a failed write, because a large base would never end on a store that fails now and then.
+/// Repeats a failed write, because a large snapshot would never end on a store that fails now and then.
 async fn put_part(store: &ObjectStore, name: &str, part: Batch) -> Result<()> {
     let body = tokio::task::spawn_blocking(move || part.encode()).await.map_err(unavailable)?;
     let mut tries = 1;

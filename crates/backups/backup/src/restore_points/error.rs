@@ -29,7 +29,7 @@ impl Fault {
     #[must_use]
     pub fn number(&self) -> u64 {
         let object = self.object.as_str();
-        let folder = object.rsplit_once('/').filter(|_| object.starts_with(names::BASES));
+        let folder = object.rsplit_once('/').filter(|_| object.starts_with(names::SNAPSHOTS));
         names::number(folder.map_or(object, |(folder, _)| folder)).unwrap_or(0)
     }
 }
@@ -59,9 +59,9 @@ pub enum RestorePointError {
     /// No readable manifest in the searched range is a moment.
     #[error("the backup storage has no such restore point{}", listed(.unreadable))]
     NoMoment { unreadable: Vec<Fault> },
-    /// The manifest is no moment, and a shard needs its base.
+    /// The manifest is no moment, and a shard needs its snapshot.
     #[error("manifest {number} is not a restore point: shard {shard} has no snapshot yet")]
-    NoBase { number: u64, shard: u32 },
+    NoSnapshot { number: u64, shard: u32 },
     /// Expiry has deleted objects of the moment, or is about to.
     #[error("restore point {number} has expired: the oldest is now {oldest}")]
     Expired { number: u64, oldest: u64 },
@@ -97,7 +97,7 @@ impl From<StoreError> for RestorePointError {
 impl From<PlanError> for RestorePointError {
     fn from(error: PlanError) -> Self {
         match error {
-            PlanError::NoBase { number, shard } => Self::NoBase { number, shard: shard.0 },
+            PlanError::NoSnapshot { number, shard } => Self::NoSnapshot { number, shard: shard.0 },
             other => Self::Fault(Fault::damaged(names::manifest(other.number()), other)),
         }
     }

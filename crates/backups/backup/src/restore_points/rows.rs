@@ -39,7 +39,7 @@ pub struct ShardRows {
 pub(super) struct PlanReader {
     plan: Arc<RestorePlan>,
     fetcher: Fetcher,
-    base_parts: Box<dyn Iterator<Item = (ShardId, String)> + Send>,
+    snapshot_parts: Box<dyn Iterator<Item = (ShardId, String)> + Send>,
     ranges: RangeCheck,
     step: usize,
     segment: usize,
@@ -47,18 +47,19 @@ pub(super) struct PlanReader {
 
 /// What the shards need of one object.
 pub(super) struct ObjectRows {
-    pub(super) is_base: bool,
+    pub(super) is_snapshot: bool,
     pub(super) bytes: u64,
     pub(super) batches: Vec<(ShardId, Batch)>,
 }
 
-fn base_parts(plan: &RestorePlan) -> impl Iterator<Item = (ShardId, String)> + Send + use<> {
-    let bases: Vec<_> = plan.bases().map(|(shard, base)| (shard, base.clone())).collect();
-    let parts_max = bases.iter().map(|(_, base)| base.parts).max().unwrap_or(0);
+fn snapshot_parts(plan: &RestorePlan) -> impl Iterator<Item = (ShardId, String)> + Send + use<> {
+    let snapshots: Vec<_> =
+        plan.bases().map(|(shard, snapshot)| (shard, snapshot.clone())).collect();
+    let parts_max = snapshots.iter().map(|(_, snapshot)| snapshot.parts).max().unwrap_or(0);
     // The shards take turns, so that a receiver can fill them side by side.
     (0..parts_max).flat_map(move |part| {
-        let long = bases.iter().filter(|(_, base)| part < base.parts);
-        long.map(|(shard, base)| (*shard, names::snapshot_part(&base.name, part)))
+        let long = snapshots.iter().filter(|(_, snapshot)| part < snapshot.parts);
+        long.map(|(shard, snapshot)| (*shard, names::snapshot_part(&snapshot.name, part)))
             .collect::<Vec<_>>()
     })
 }
@@ -67,10 +68,10 @@ impl PlanReader {
     pub(super) fn new(timeline: &Timeline, plan: Arc<RestorePlan>) -> Self {
         let steps = plan.clone();
         let segments = (0..plan.steps.len()).flat_map(move |at| steps.steps[at].segments.clone());
-        let names = base_parts(&plan).map(|(_, name)| name).chain(segments);
+        let names = snapshot_parts(&plan).map(|(_, name)| name).chain(segments);
         Self {
             fetcher: Fetcher::new(timeline.clone(), names),
-            base_parts: Box::new(base_parts(&plan)),
+            snapshot_parts: Box::new(snapshot_parts(&plan)),
             ranges: RangeCheck::new(&plan),
             plan,
             step: 0,
@@ -79,10 +80,10 @@ impl PlanReader {
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<ObjectRows>, RestorePointError> {
-        if let Some((shard, name)) = self.base_parts.next() {
+        if let Some((shard, name)) = self.snapshot_parts.next() {
             let raw = self.fetcher.next().await?;
             let batches = vec![(shard, decode_batch(&name, &raw)?)];
-            return Ok(Some(ObjectRows { is_base: true, bytes: raw.len() as u64, batches }));
+            return Ok(Some(ObjectRows { is_snapshot: true, bytes: raw.len() as u64, batches }));
         }
         while let Some(step) = self.plan.steps.get(self.step) {
             if self.segment == 0 {
@@ -103,7 +104,7 @@ impl PlanReader {
                     batches.push((part.shard, decode_batch(name, &part.rows)?));
                 }
             }
-            return Ok(Some(ObjectRows { is_base: false, bytes: raw.len() as u64, batches }));
+            return Ok(Some(ObjectRows { is_snapshot: false, bytes: raw.len() as u64, batches }));
         }
         Ok(None)
     }
@@ -192,7 +193,7 @@ impl RowStream {
             };
             self.objects_read += 1;
             for (shard, batch) in object.batches {
-                if object.is_base {
+                if object.is_snapshot {
                     self.merger.ready.push_back((shard, batch));
                 } else {
                     self.merger.add(shard, batch);
@@ -203,8 +204,8 @@ impl RowStream {
 }
 
 impl Timeline {
-    /// The rows of a plan: its bases, then its merged changes. The batches of a shard are in order. The shards are at
-    /// the target only once the stream has ended without an error.
+    /// The rows of a plan: its snapshots, then its merged changes. The batches of a shard are in order. The shards are
+    /// at the target only once the stream has ended without an error.
     #[must_use]
     pub fn rows(
         &self,

@@ -200,12 +200,14 @@ impl Timeline {
         while let Some(manifest) = &last
             && let Some(at) = manifest.shards.iter().position(|shard| shard.base.is_none())
         {
-            // The shard has had no base since its gap, unless the store lost a later one.
+            // The shard has had no snapshot since its gap, unless the store lost a later one.
             let low = manifest.shards[at].continuous_since.clamp(1, manifest.number).max(oldest);
-            let has_base = |m: &Manifest| m.shards.get(at).is_none_or(|shard| shard.base.is_some());
-            let (with_base, passed) = self.last_where(low, manifest.number - 1, has_base).await?;
+            let has_snapshot =
+                |m: &Manifest| m.shards.get(at).is_none_or(|shard| shard.base.is_some());
+            let (with_snapshot, passed) =
+                self.last_where(low, manifest.number - 1, has_snapshot).await?;
             faults.extend(passed);
-            last = match with_base {
+            last = match with_snapshot {
                 None => self.last_readable(oldest, low - 1, &mut faults).await?,
                 found => found,
             };
@@ -232,7 +234,7 @@ impl Timeline {
     }
 }
 
-/// True if a shard lacks its base in both manifests, and in all between them.
+/// True if a shard lacks its snapshot in both manifests, and in all between them.
 pub(super) fn shares_a_gap(first: &Manifest, later: &Manifest) -> bool {
     first.shards.iter().zip(&later.shards).any(|(was, is)| {
         was.base.is_none() && is.base.is_none() && is.continuous_since <= first.number

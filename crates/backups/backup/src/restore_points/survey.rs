@@ -121,7 +121,7 @@ fn stretch_of(manifest: &Manifest) -> Stretch {
 
 /// True if the two manifests and all between them belong to one stretch.
 fn is_uniform(first: &Manifest, last: &Manifest) -> bool {
-    let kept_its_bases = || {
+    let kept_its_snapshots = || {
         let is_continuous = last.shards.iter().all(|s| s.continuous_since <= first.number);
         first.is_moment()
             && last.is_moment()
@@ -130,11 +130,11 @@ fn is_uniform(first: &Manifest, last: &Manifest) -> bool {
     };
     first.epoch == last.epoch
         && last.taken_at.since(first.taken_at) <= GAP_MIN
-        && (kept_its_bases() || shares_a_gap(first, last))
+        && (kept_its_snapshots() || shares_a_gap(first, last))
 }
 
 impl Timeline {
-    /// Surveys the manifests that expiry keeps. It reads no segments or bases.
+    /// Surveys the manifests that expiry keeps. It reads no segments or snapshots.
     ///
     /// # Errors
     /// [`RestorePointError::Empty`]; [`RestorePointError::Store`], also if the reader refuses manifests and reads none.
@@ -170,7 +170,7 @@ impl Timeline {
         Ok(survey)
     }
 
-    /// Removes the manifests up to `high` that are readable, but whose bases began within `range` or before it.
+    /// Removes the manifests up to `high` that are readable, but whose snapshots began within `range` or before it.
     async fn remove_dependents(
         &self,
         range: &mut RefusedRange,
@@ -188,7 +188,7 @@ impl Timeline {
         stretches.retain(|stretch| stretch.first <= end || stretch.last > number);
         let cut = stretches.iter_mut().find(|s| (end + 1..=number).contains(&s.first));
         let Some(cut) = cut else { return Ok(()) };
-        // The manifests that wait for the new bases are no moments, and the samples may have missed them.
+        // The manifests that wait for the new snapshots are no moments, and the samples may have missed them.
         let mut low = number + 1;
         if cut.are_moments {
             let (waiting, _) = self.last_where(low, cut.last, |m| !m.is_moment()).await?;

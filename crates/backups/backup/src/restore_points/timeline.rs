@@ -136,7 +136,7 @@ impl Timeline {
     /// all shards of a follower whose manifest is no ancestor of the target, or from which the way is broken or expired.
     ///
     /// # Errors
-    /// [`RestorePointError::Fault`], [`RestorePointError::NoBase`], [`RestorePointError::Store`].
+    /// [`RestorePointError::Fault`], [`RestorePointError::NoSnapshot`], [`RestorePointError::Store`].
     pub async fn plan(
         &self,
         target: Manifest,

@@ -14,7 +14,7 @@ use super::{
 const CHECKS_MAX: usize = 32;
 
 impl Timeline {
-    /// Reads and checks every object of a plan, and returns their unpacked size. `progress` gets the number of base
+    /// Reads and checks every object of a plan, and returns their unpacked size. `progress` gets the number of snapshot
     /// parts and segments read so far.
     ///
     /// # Errors
@@ -38,7 +38,7 @@ impl Timeline {
     /// None if there is none, or after 32 moments with different faults.
     ///
     /// # Errors
-    /// [`RestorePointError::NoBase`] if `target` is no moment, [`RestorePointError::Store`].
+    /// [`RestorePointError::NoSnapshot`] if `target` is no moment, [`RestorePointError::Store`].
     pub async fn newest_whole(
         &self,
         mut target: Manifest,
@@ -72,11 +72,11 @@ impl Timeline {
     ) -> Result<Option<Manifest>, RestorePointError> {
         let written = fault.number().clamp(1, target.number.max(1));
         let mut last = written - 1;
-        if fault.object.starts_with(names::BASES) {
-            // The moments during a base's copy still have the base before it.
+        if fault.object.starts_with(names::SNAPSHOTS) {
+            // The moments during a snapshot's copy still have the snapshot before it.
             let lacks_it = |manifest: &Manifest| {
-                let mut bases = manifest.shards.iter().filter_map(|shard| shard.base.as_ref());
-                !bases.any(|base| fault.object.starts_with(&base.name))
+                let mut snapshots = manifest.shards.iter().filter_map(|shard| shard.base.as_ref());
+                !snapshots.any(|snapshot| fault.object.starts_with(&snapshot.name))
             };
             let (found, _) = self.last_where(written, target.number - 1, lacks_it).await?;
             last = found.map_or(last, |found| found.number);

@@ -89,11 +89,11 @@ pub(super) async fn try_update_role<E: From<Error>>(
     }
 }
 
-/// True if the bases of a moment, with their changes, include the object of a fault.
+/// True if the snapshots of a moment, with their changes, include the object of a fault.
 fn needs(moment: &Manifest, fault: &Fault) -> bool {
-    if fault.object.starts_with(names::BASES) {
-        let mut bases = moment.shards.iter().filter_map(|shard| shard.base.as_ref());
-        bases.any(|base| fault.object.starts_with(&base.name))
+    if fault.object.starts_with(names::SNAPSHOTS) {
+        let mut snapshots = moment.shards.iter().filter_map(|shard| shard.base.as_ref());
+        snapshots.any(|snapshot| fault.object.starts_with(&snapshot.name))
     } else if fault.object.starts_with(names::META) {
         moment.meta == fault.object
     } else {

@@ -30,7 +30,7 @@ pub struct Succession {
 }
 
 impl Succession {
-    /// The take-over, if its writer was a standby. Any other cluster begins without bases, since it has other rows.
+    /// The take-over, if its writer was a standby. Any other cluster begins without snapshots, since it has other rows.
     pub(super) fn inherited(&self) -> Option<&Manifest> {
         self.take_over.as_ref().filter(|take_over| take_over.is_moment())
     }
@@ -340,7 +340,7 @@ pub fn withdrawal(newest: &Manifest) -> Manifest {
     }
 }
 
-/// The first manifest of a promoted standby. It has the rows and the bases of `applied`, at the positions of the
+/// The first manifest of a promoted standby. It has the rows and the snapshots of `applied`, at the positions of the
 /// standby's own `logs`. `taken_at` must not be before that of the newest manifest.
 #[must_use]
 pub fn take_over(
@@ -356,8 +356,8 @@ pub fn take_over(
             return ShardPosition { index, fingerprint, ..known.clone() };
         }
         // The timeline lacks this shard, so it is empty.
-        let name = names::base(claim.number, shard, Uuid::nil());
-        let base = Some(ShardSnapshot {
+        let name = names::snapshot(claim.number, shard, Uuid::nil());
+        let snapshot = Some(ShardSnapshot {
             name,
             parts: 0,
             bytes: 0,
@@ -365,7 +365,14 @@ pub fn take_over(
             after: claim.number,
         });
         let continuous_since = claim.number;
-        ShardPosition { shard, index, fingerprint, continuous_since, base, changed_bytes: 0 }
+        ShardPosition {
+            shard,
+            index,
+            fingerprint,
+            continuous_since,
+            base: snapshot,
+            changed_bytes: 0,
+        }
     };
     Manifest {
         number: claim.number,
@@ -380,7 +387,7 @@ pub fn take_over(
     }
 }
 
-/// The take-over of a standby whose moment the store no longer has. Its backup begins again with new bases.
+/// The take-over of a standby whose moment the store no longer has. Its backup begins again with new snapshots.
 pub(super) fn without_snapshots(mut take_over: Manifest) -> Manifest {
     for shard in &mut take_over.shards {
         (shard.base, shard.continuous_since, shard.changed_bytes) = (None, take_over.number, 0);

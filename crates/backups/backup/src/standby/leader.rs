@@ -54,7 +54,7 @@ struct LeaderState {
     caught_up_at: Time,
     /// The primary's last heartbeat. None if it writes none.
     primary_wrote_at: Option<Time>,
-    needs_bases_from: u64,
+    needs_snapshots_from: u64,
 }
 
 impl StandbyService {
@@ -140,7 +140,7 @@ impl StandbyService {
             applied,
             taken_at,
             problem,
-            needs_bases_from: 0,
+            needs_snapshots_from: 0,
             written_at: now(),
         })
     }
@@ -174,7 +174,7 @@ impl StandbyService {
             } else if record.problem.is_empty() && record.applied > 0 && self.is_refilling() {
                 record.problem = REFILLING.into();
             }
-            record.needs_bases_from = state.borrow().needs_bases_from;
+            record.needs_snapshots_from = state.borrow().needs_snapshots_from;
             if answer.is_none()
                 && last.as_ref().is_some_and(|last| !is_due(last, &record, self.interval))
             {
@@ -196,7 +196,7 @@ impl StandbyService {
         }
     }
 
-    /// On a primary, watches the standbys, and orders new bases for those that have met a damaged object.
+    /// On a primary, watches the standbys, and orders new snapshots for those that have met a damaged object.
     async fn serve_standbys(&self, store: &ObjectStore) {
         let (mut ordered, mut pause, mut has_read) = (BTreeMap::new(), Duration::ZERO, false);
         loop {
@@ -218,7 +218,7 @@ impl StandbyService {
             let oldest = records.iter().map(|record| record.written_at).min();
             metrics::set_silence(now().since(oldest.unwrap_or(Time::MAX)));
             for record in records {
-                let from = record.needs_bases_from;
+                let from = record.needs_snapshots_from;
                 if from > 0
                     && record.timeline.is_none_or(|timeline| timeline == writes.timeline)
                     && !record.is_silent(now())
@@ -237,7 +237,7 @@ impl StandbyService {
 /// True if a record is worth a write.
 fn is_due(last: &StandbyRecord, next: &StandbyRecord, interval: Duration) -> bool {
     let age = next.written_at.since(last.written_at);
-    let state = |r: &StandbyRecord| (r.applied == 0, r.problem.is_empty(), r.needs_bases_from);
+    let state = |r: &StandbyRecord| (r.applied == 0, r.problem.is_empty(), r.needs_snapshots_from);
     age >= RECORD_INTERVAL_MAX
         || state(last) != state(next)
         || next.taken_at.since(last.taken_at) >= interval * 2
@@ -378,11 +378,11 @@ impl Leader<'_> {
         Ok(true)
     }
 
-    /// Asks the primary for new bases while a damaged object is in the way.
+    /// Asks the primary for new snapshots while a damaged object is in the way.
     fn request_snapshots(&self) {
         let faults = self.applier.fault.iter().chain(&self.applier.repair_fault);
         let from = faults.map(|(_, from)| *from).max().unwrap_or(0);
-        self.state.send_modify(|state| state.needs_bases_from = from);
+        self.state.send_modify(|state| state.needs_snapshots_from = from);
     }
 
     /// Records that the standby is up to date, if it has the end of the store as of `read_at`.

@@ -82,7 +82,7 @@ impl StandbyService {
         self.placement.meta.snapshot().role.clone()
     }
 
-    /// True while a standby fills all of its shards from their bases.
+    /// True while a standby fills all of its shards from their snapshots.
     #[must_use]
     pub fn is_refilling(&self) -> bool {
         matches!(self.role(), ClusterRole::Standby { progress, .. }
