@@ -15,8 +15,8 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// Keeps what the moment `oldest` and all later ones need. `take_overs` are the first manifests of all later
-    /// epochs, which may build on a manifest before `oldest`. `None` if `oldest` is no moment.
+    /// Keeps what the restore point `oldest` and all later ones need. `take_overs` are the first manifests of all later
+    /// epochs, which may build on a manifest before `oldest`. `None` if `oldest` is no restore point.
     #[must_use]
     pub fn new(oldest: &Manifest, take_overs: &[Manifest]) -> Option<Self> {
         let mut this = Self {
@@ -45,7 +45,7 @@ impl Expiry {
         self.floor
     }
 
-    /// True if no kept moment needs this object, or this folder of a snapshot. False for a name of another form.
+    /// True if no kept restore point needs this object, or this folder of a snapshot. False for a name of another form.
     #[must_use]
     pub fn is_expired(&self, name: &str) -> bool {
         let Some(number) = names::number(name).filter(|_| !self.named.contains(name)) else {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 const VERSION: u8 = 1;
-/// The bits of a moment's ID that hold its number. The others are those of the timeline's ID.
+/// The bits of a restore point's ID that hold its number. The others are those of the timeline's ID.
 pub const NUMBER_MASK: u128 = (1 << 48) - 1;
 /// Largest difference between the clocks of two writers.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
@@ -110,13 +110,13 @@ impl Manifest {
         self.shards.iter().all(|shard| shard.base.is_some())
     }
 
-    /// The ID by which a restore names this moment.
+    /// The ID by which a restore names this restore point.
     #[must_use]
     pub fn restore_point_id(&self) -> Uuid {
         Uuid::from_u128((self.timeline.as_u128() & !NUMBER_MASK) | u128::from(self.number))
     }
 
-    /// True if an ID names a moment of this manifest's timeline.
+    /// True if an ID names a restore point of this manifest's timeline.
     #[must_use]
     pub fn has_restore_point(&self, id: Uuid) -> bool {
         id.as_u128() ^ self.timeline.as_u128() <= NUMBER_MASK

@@ -15,9 +15,9 @@ pub const SNAPSHOTS: &str = "bases";
 /// The object with the number of the oldest manifest that can be restored, in decimal digits. Expiry writes it before
 /// it deletes. Earlier manifests stay only as long as their segments are needed.
 pub const OLDEST: &str = "oldest";
-/// The object that says how long moments stay.
+/// The object that says how long restore points stay.
 pub const RETENTION: &str = "retention";
-/// Folder of the pins with which restores keep their moments from expiry.
+/// Folder of the pins with which restores keep their restore points from expiry.
 pub const PINS: &str = "pins";
 /// Folder with an empty object for each manifest whose time is before that of the previous one.
 pub const CLOCK_RESETS: &str = "clock-resets";

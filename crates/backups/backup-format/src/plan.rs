@@ -8,7 +8,7 @@ use everspan_base::ShardId;
 
 use crate::{Manifest, SegmentPart, ShardPosition, ShardSnapshot};
 
-/// Why manifests and segments do not add up to a moment.
+/// Why manifests and segments do not add up to a restore point.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
     #[error("shard {} has no snapshot in manifest {number}", shard.0)]

@@ -205,12 +205,12 @@ impl World {
         }
     }
 
-    /// A standby continues from an earlier moment, with logs of its own.
+    /// A standby continues from an earlier restore point, with logs of its own.
     fn promote(&mut self) {
         let epoch = self.progress.last().map_or(0, |last| last.epoch);
         let skipped = self.below(12);
-        let moments = self.kept().rev().filter(|m| m.is_moment() && m.epoch == epoch);
-        let Some(applied) = moments.take(skipped + 1).last().cloned() else { return };
+        let restore_points = self.kept().rev().filter(|m| m.is_moment() && m.epoch == epoch);
+        let Some(applied) = restore_points.take(skipped + 1).last().cloned() else { return };
         let rows = self.cuts[&applied.number].clone();
         let log = |start: &Rows| Log { start: *start, entries: vec![(None, 7)], first: 1 };
         self.logs = rows.iter().map(log).collect();
@@ -239,9 +239,9 @@ impl World {
         self.store.retain(|name, _| !expiry.is_expired(name));
     }
 
-    fn restore(&self, moment: &Manifest) -> Vec<Rows> {
-        assert!(self.store.contains_key(&moment.meta), "{} is missing", moment.meta);
-        let mut planner = Planner::new(moment.clone(), None).unwrap();
+    fn restore(&self, restore_point: &Manifest) -> Vec<Rows> {
+        assert!(self.store.contains_key(&restore_point.meta), "{} is missing", restore_point.meta);
+        let mut planner = Planner::new(restore_point.clone(), None).unwrap();
         while let Some(number) = planner.wanted() {
             planner.add(self.manifest(number).clone()).unwrap();
         }
@@ -272,9 +272,9 @@ impl World {
     }
 
     fn check(&self) -> usize {
-        let moments = self.kept().filter(|manifest| manifest.is_moment());
+        let restore_points = self.kept().filter(|manifest| manifest.is_moment());
         let check = |m: &&Manifest| assert_eq!(self.restore(m), self.cuts[&m.number], "{m:?}");
-        moments.inspect(check).count()
+        restore_points.inspect(check).count()
     }
 
     fn fault(&mut self) {

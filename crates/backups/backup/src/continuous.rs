@@ -214,8 +214,8 @@ impl ContinuousBackup {
         })
     }
 
-    /// Waits up to two seconds for a moment with all that the cluster has acknowledged. A node of a cluster calls it
-    /// before it leaves, since the majority may go with it.
+    /// Waits up to two seconds for a restore point with all that the cluster has acknowledged. A node of a cluster
+    /// calls it before it leaves, since the majority may go with it.
     pub async fn flush(&self) {
         let (context, since) = (&self.context, everspan_clock::now());
         let Placement { meta, peers, shards, .. } = &context.placement;

@@ -31,7 +31,7 @@ type SearchResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 /// What a cluster lacks.
 #[derive(Clone, Debug)]
 pub enum Loss {
-    /// What earlier owners of the store changed after this moment.
+    /// What earlier owners of the store changed after this restore point.
     After(Time),
     /// The entries of its own shards after these indices.
     Entries(BTreeMap<ShardId, u64>),
@@ -156,7 +156,8 @@ impl LossSearch {
     }
 }
 
-/// Searches the backup of the cluster `me`. The page's moment is the backup's last, and its omissions have any failure.
+/// Searches the backup of the cluster `me`. The page's restore point is the backup's last, and its omissions have any
+/// failure.
 pub fn lost_work(store: ObjectStore, me: Uuid, loss: Loss) -> BoxFuture<'static, UnshippedPage> {
     async move {
         let (timeline, mut search) = (Timeline::new(store), LossSearch::default());

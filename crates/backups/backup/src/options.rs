@@ -15,7 +15,7 @@ pub struct ContinuousOptions {
     pub is_encrypted: bool,
     /// Time between two cuts.
     pub interval: Duration,
-    /// How long moments stay restorable.
+    /// How long restore points stay restorable.
     pub keep: Duration,
     /// Bytes of rows at which a segment or a part of a snapshot is full.
     pub object_bytes: usize,

@@ -105,13 +105,13 @@ impl Backup {
             while self.shards.values().any(|step| *step == CopyStep::Copying) {
                 self.receive_step().await?;
             }
-            let moment = self.moment().await;
-            if !matches!(moment, Ok(Some(_))) {
+            let final_cut = self.final_cut().await;
+            if !matches!(final_cut, Ok(Some(_))) {
                 // Withdraw this cut. Copiers that reached it continue, and the next cut has another number.
                 self.wanted.send_replace(CopyGoal::Follow);
             }
-            match moment {
-                Ok(Some(moment)) => break moment,
+            match final_cut {
+                Ok(Some(final_cut)) => break final_cut,
                 // Each copier limits its own attempts.
                 Ok(None) if self.shards.values().any(|step| *step == CopyStep::Copying) => {
                     unled_since = None
@@ -158,7 +158,7 @@ impl Backup {
     }
 
     /// Cuts all shards, and returns the meta group's rows at that moment; `None` if the cut failed.
-    async fn moment(&mut self) -> Result<Option<(Bytes, Time)>> {
+    async fn final_cut(&mut self) -> Result<Option<(Bytes, Time)>> {
         let (mut cutter, number) = (Cutter::default(), self.placement.meta.cut().await?);
         let (start, taken_at) = (cutter.begin(&self.placement).await?, now());
         if !start.snapshot.moves.is_empty() || !self.cut(number).await? {

@@ -121,7 +121,7 @@ impl StandbyRecord {
     }
 }
 
-/// True if a standby follows the store, and has a whole moment.
+/// True if a standby follows the store, and has a whole restore point.
 pub(crate) async fn has_living_standby(store: &ObjectStore) -> everspan_types::Result<bool> {
     let records = StandbyRecord::read_all(store, Uuid::nil()).await;
     let records = records.map_err(|error| everspan_types::Error::unavailable(error.to_string()))?;

@@ -90,8 +90,8 @@ impl TestStore {
         std::fs::write(self.dir.path().join(name), b"damage").unwrap();
     }
 
-    /// Thirty moments. Each writes the row of its number, and deletes the one before. A snapshot that begins after
-    /// manifest 15 counts from 20.
+    /// Thirty restore points. Each writes the row of its number, and deletes the one before. A snapshot that begins
+    /// after manifest 15 counts from 20.
     async fn with_rows(value_bytes: usize) -> Self {
         let store = Self::new();
         store.put_manifests((1..=30).map(|n| manifest(n, if n < 20 { 1 } else { 15 }))).await;

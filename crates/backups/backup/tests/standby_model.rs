@@ -428,7 +428,7 @@ impl Model {
             role,
             take_over_at: None,
             head: (!is_silent).then_some(&head),
-            moment: (!is_silent).then_some(&head.newest),
+            restore_point: (!is_silent).then_some(&head.newest),
             succession: &succession,
         };
         let request = match (decide(&seen), role) {
@@ -538,7 +538,8 @@ fn a_standby_stays_behind_a_newer_protocol_until_it_is_upgraded() {
     let newest = Manifest { protocol: 13, ..withdrawal(&model.head().newest) };
     let head = StoreHead { number: newest.number, newest, fault: String::new() };
     let step = |role: &ClusterRole, protocol| {
-        let (head, moment, succession) = (Some(&head), Some(&head.newest), &Succession::default());
+        let (head, restore_point, succession) =
+            (Some(&head), Some(&head.newest), &Succession::default());
         decide(&Observation {
             now: model.now,
             me: id(1),
@@ -546,7 +547,7 @@ fn a_standby_stays_behind_a_newer_protocol_until_it_is_upgraded() {
             role,
             take_over_at: None,
             head,
-            moment,
+            restore_point,
             succession,
         })
     };
@@ -571,7 +572,8 @@ fn a_claim_to_an_offer_lapses_with_the_offer() {
     let (mut head, until) = (model.head(), model.now + INTERVAL);
     head.newest.kind = ManifestKind::HandOver { to: id(1), until };
     let step = |role: &ClusterRole, now| {
-        let (head, moment, succession) = (Some(&head), Some(&head.newest), &Succession::default());
+        let (head, restore_point, succession) =
+            (Some(&head), Some(&head.newest), &Succession::default());
         decide(&Observation {
             now,
             me: id(1),
@@ -579,7 +581,7 @@ fn a_claim_to_an_offer_lapses_with_the_offer() {
             role,
             take_over_at: None,
             head,
-            moment,
+            restore_point,
             succession,
         })
     };

@@ -82,7 +82,7 @@ pub(super) async fn attach(
     Ok(Attachment::Blocked { newest: Manifest { number: last, ..newest }, reason })
 }
 
-/// Logs and counts the loss of something that the newest moment needs.
+/// Logs and counts the loss of something that the newest restore point needs.
 pub(super) fn report_loss(object: &str) {
     warn!(object, "the backup storage has lost an object; copying new snapshots");
     metrics::update(|metrics| metrics.losses.inc());

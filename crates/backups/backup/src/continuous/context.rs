@@ -80,10 +80,10 @@ pub(super) struct CoordinatorView {
     pub(super) last: Option<Arc<Manifest>>,
     /// True once a cut has shown that the logs continue that manifest.
     pub(super) is_continued: bool,
-    /// How long the store keeps moments.
+    /// How long the store keeps restore points.
     pub(super) keep: Option<Duration>,
-    pub(super) newest_moment: Option<Time>,
-    pub(super) oldest_moment: Option<Time>,
+    pub(super) newest_restore_point: Option<Time>,
+    pub(super) oldest_restore_point: Option<Time>,
     /// Why the store belongs to another cluster.
     pub(super) blocked: Option<String>,
     pub(super) round_error: Option<RoundError>,

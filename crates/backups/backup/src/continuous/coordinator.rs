@@ -127,8 +127,8 @@ impl Coordinator {
                     let Some(progress) = &mut self.progress else { continue };
                     self.snapshots.record(&self.context, progress, ended);
                     self.snapshots.reconcile(&self.context, progress);
-                    let lacks_moment = progress.last().is_some_and(|last| !last.is_moment());
-                    if lacks_moment && self.snapshots.is_idle() && self.snapshots.has_copied() {
+                    let lacks_restore_point = progress.last().is_some_and(|last| !last.is_moment());
+                    if lacks_restore_point && self.snapshots.is_idle() && self.snapshots.has_copied() {
                         next = Instant::now();
                     }
                 }
@@ -307,14 +307,14 @@ impl Coordinator {
         Ok(Some(newest))
     }
 
-    /// Lets the status show the last moment before a gap.
+    /// Lets the status show the last restore point before a gap.
     async fn find_newest_restore_point(&self, timeline: &Timeline) {
         let last = self.progress.as_ref().and_then(Progress::continued);
         if last.is_some_and(|last| !last.is_moment())
             && let Ok(found) = timeline.newest_moment().await
             && found.manifest.writer.cluster_id == self.context.writer().cluster_id
         {
-            self.context.view.lock().newest_moment = Some(found.manifest.taken_at);
+            self.context.view.lock().newest_restore_point = Some(found.manifest.taken_at);
             self.context.record_whole(found.manifest.taken_at);
         }
     }
@@ -325,7 +325,7 @@ impl Coordinator {
         let mut view = self.context.view.lock();
         view.last = Some(Arc::new(last.clone()));
         if last.is_moment() {
-            view.newest_moment = Some(last.taken_at);
+            view.newest_restore_point = Some(last.taken_at);
             self.context.record_whole(last.taken_at);
         }
         if self.upkeep.is_empty() {
@@ -364,7 +364,7 @@ impl Coordinator {
         }
     }
 
-    /// Writes the next manifest, unless the cluster is idle. With `number`, it writes that moment or nothing.
+    /// Writes the next manifest, unless the cluster is idle. With `number`, it writes that restore point or nothing.
     async fn write(&mut self, kind: ManifestKind, number: Option<u64>) -> Result<(), RoundError> {
         if let Some(manifest) = self.unsettled.clone() {
             self.create(manifest).await?;
@@ -603,7 +603,7 @@ impl Coordinator {
         Ok(self.record_epoch().await?)
     }
 
-    /// Writes the last changes, and a first moment if the snapshots are quick.
+    /// Writes the last changes, and a first restore point if the snapshots are quick.
     async fn finish(&mut self) -> Result<(), RoundError> {
         while let Some(role) = self.role() {
             match self.round(&role).await {

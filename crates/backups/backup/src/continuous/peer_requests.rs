@@ -79,9 +79,9 @@ pub(super) struct StoredParts {
 /// How much a restore would lose. All nodes know it, so it outlasts a change of the coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Freshness {
-    /// Since when the cluster should have a moment.
+    /// Since when the cluster should have a restore point.
     pub(super) began_at: Time,
-    /// The newest moment has everything that was acknowledged before this time.
+    /// The newest restore point has everything that was acknowledged before this time.
     pub(super) whole_at: Option<Time>,
 }
 

@@ -45,7 +45,7 @@ impl StoredRetention {
     }
 }
 
-/// Brings the record up to date, and returns how long to keep moments.
+/// Brings the record up to date, and returns how long to keep restore points.
 pub(super) async fn settle(
     store: &ObjectStore,
     owner: Uuid,
@@ -66,7 +66,7 @@ pub(super) async fn settle(
     Ok(wanted.keep)
 }
 
-/// How long a former owner that left no record has kept moments, at least.
+/// How long a former owner that left no record has kept restore points, at least.
 async fn inherited(store: &ObjectStore, owner: Uuid) -> Result<Duration, RestorePointError> {
     match Timeline::new(store.clone()).oldest_moment().await {
         Ok(oldest) if oldest.manifest.writer.cluster_id != owner => {

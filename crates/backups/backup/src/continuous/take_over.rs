@@ -30,7 +30,7 @@ pub struct BackupTakeOver {
     is_store_empty: bool,
     /// The epoch that the guard has seen. The writer of a later one has passed no guard.
     epoch: Option<u64>,
-    /// The time of the moment to which the cluster was restored or recovered, if this store has it.
+    /// The time of the restore point to which the cluster was restored or recovered, if this store has it.
     pub restored_moment: Option<Time>,
 }
 
@@ -147,7 +147,7 @@ impl ContinuousBackup {
             }
             let is_recovered_owner =
                 claim.is_recovered() && other.cluster_id == snapshot.cluster_id;
-            // An earlier moment is usually the operator's choice. These are the signs of a forgotten trial.
+            // An earlier restore point is usually the operator's choice. These are the signs of a forgotten trial.
             let is_outdated = snapshot.restore.is_some()
                 && !is_recovered_owner
                 && restored != Some(newest.number)
@@ -176,7 +176,9 @@ impl ContinuousBackup {
                 let search = last_common_restore_point(&self.context, &timeline, newest);
                 timeout(STATUS_MAX, search).await.ok().flatten()
             }
-            Some(number) => timeline.manifest(number).await.ok().map(|moment| moment.taken_at),
+            Some(number) => {
+                timeline.manifest(number).await.ok().map(|restore_point| restore_point.taken_at)
+            }
             None => None,
         };
         Ok(Some(BackupTakeOver {

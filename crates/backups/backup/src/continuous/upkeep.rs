@@ -29,7 +29,7 @@ const CHECKED_MANIFESTS: usize = 32;
 /// money.
 const READ_BACK_CHECKS: u32 = 1_440;
 
-/// Something that the newest moment needs is missing or damaged.
+/// Something that the newest restore point needs is missing or damaged.
 #[derive(Debug)]
 pub(super) enum Loss {
     /// A part of the snapshot with this name.
@@ -51,7 +51,7 @@ pub(super) struct Upkeep {
     /// The next snapshot and the next manifest to check.
     next_snapshot: usize,
     next_manifest: u64,
-    /// The oldest moment at the end of the last expiry.
+    /// The oldest restore point at the end of the last expiry.
     expired_before: u64,
     /// The keys with which the oldest snapshot was last read.
     checked_keys: Vec<String>,
@@ -94,7 +94,9 @@ impl Upkeep {
                 view.last.filter(|_| view.is_continued && view.round_error.is_none())
             {
                 let mut result = self.check(&last).await;
-                if result.is_ok() && (Instant::now() >= expire_at || view.oldest_moment.is_none()) {
+                if result.is_ok()
+                    && (Instant::now() >= expire_at || view.oldest_restore_point.is_none())
+                {
                     result = self.expire(&last).await;
                     expire_at =
                         Instant::now() + result.as_ref().map_or(pause, |()| expiry_interval);
@@ -107,12 +109,12 @@ impl Upkeep {
                 }
                 self.context.view.lock().upkeep_error = result.err().map(|e| e.to_string());
             }
-            // The status should not lack the oldest moment for long after the first one.
+            // The status should not lack the oldest restore point for long after the first one.
             let until = Instant::now() + pause;
             while Instant::now() < until {
                 tokio::time::sleep(self.context.options.interval.min(pause)).await;
                 let now = self.context.view.lock();
-                if (view.newest_moment.is_none() && now.newest_moment.is_some())
+                if (view.newest_restore_point.is_none() && now.newest_restore_point.is_some())
                     || now.is_continued != view.is_continued
                 {
                     break;
@@ -274,7 +276,7 @@ impl Upkeep {
         self.context.view.lock().keep = Some(keep);
         let now = everspan_clock::now();
         let mut found = self.timeline.restore_point_at(now - keep).await;
-        // A clock that was behind makes a later moment look older than the first.
+        // A clock that was behind makes a later restore point look older than the first.
         if found.is_ok() {
             let first = self.timeline.oldest_moment().await?;
             if first.manifest.taken_at > now - keep && first.manifest.taken_at <= now {
@@ -295,7 +297,7 @@ impl Upkeep {
             Err(RestorePointError::NoMoment { .. }) => self.timeline.oldest_moment().await,
             Err(error) => Err(error),
         };
-        self.context.view.lock().oldest_moment = match oldest {
+        self.context.view.lock().oldest_restore_point = match oldest {
             Err(RestorePointError::NoMoment { .. }) => None,
             other => Some(other?.manifest.taken_at),
         };

@@ -46,7 +46,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Why a moment cannot be found or read.
+/// Why a restore point cannot be found or read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestorePointError {
     /// The store does not answer, or the URL or a key is wrong.
@@ -56,13 +56,13 @@ pub enum RestorePointError {
     Fault(Fault),
     #[error("the backup storage has no manifests")]
     Empty,
-    /// No readable manifest in the searched range is a moment.
+    /// No readable manifest in the searched range is a restore point.
     #[error("the backup storage has no such restore point{}", listed(.unreadable))]
     NoMoment { unreadable: Vec<Fault> },
-    /// The manifest is no moment, and a shard needs its snapshot.
+    /// The manifest is no restore point, and a shard needs its snapshot.
     #[error("manifest {number} is not a restore point: shard {shard} has no snapshot yet")]
     NoSnapshot { number: u64, shard: u32 },
-    /// Expiry has deleted objects of the moment, or is about to.
+    /// Expiry has deleted objects of the restore point, or is about to.
     #[error("restore point {number} has expired: the oldest is now {oldest}")]
     Expired { number: u64, oldest: u64 },
 }

@@ -39,14 +39,14 @@ fn load(manifest: &Manifest, rows: &Batch) -> Result<NumberedMeta, RestorePointE
 }
 
 impl Timeline {
-    /// The meta group's `rows` of a moment for nodes of this protocol, with the later erasures and revocations of API
-    /// keys. A bisection of the manifests finds the erasures that the newest one has forgotten.
+    /// The meta group's `rows` of a restore point for nodes of this protocol, with the later erasures and revocations
+    /// of API keys. A bisection of the manifests finds the erasures that the newest one has forgotten.
     ///
     /// # Errors
     /// If the newest manifest's rows cannot be read.
     pub async fn with_lasting_changes(
         &self,
-        moment: &Manifest,
+        restore_point: &Manifest,
         rows: Batch,
         protocol: u8,
     ) -> Result<LastingRows, RestorePointError> {
@@ -55,11 +55,11 @@ impl Timeline {
         let newest_rows = self.meta_rows(&newest).await?;
         let rows = everspan_meta::without_revoked_keys(rows, &newest_rows);
         let mut incomplete = BTreeSet::new();
-        // An earlier moment may go to nodes that know no erasures.
+        // An earlier restore point may go to nodes that know no erasures.
         if protocol < wire::ERASURES {
             return Ok(LastingRows { rows, incomplete, unreadable });
         }
-        let (first, last) = (load(moment, &rows)?, load(&newest, &newest_rows)?);
+        let (first, last) = (load(restore_point, &rows)?, load(&newest, &newest_rows)?);
         let mut erasures = LaterErasures::default();
         erasures.add(first.1.snapshot());
         erasures.add(last.1.snapshot());

@@ -22,22 +22,22 @@ pub struct RestorePointPin {
     task: JoinHandle<()>,
 }
 
-async fn write(store: &ObjectStore, moment: u64) -> Result<String, StoreError> {
-    let name = format!("{}/{moment:012}-{}", names::PINS, (now() + LIFETIME).as_nanos());
+async fn write(store: &ObjectStore, restore_point: u64) -> Result<String, StoreError> {
+    let name = format!("{}/{restore_point:012}-{}", names::PINS, (now() + LIFETIME).as_nanos());
     store.put(&name, Bytes::new()).await.map(|_| name)
 }
 
 impl RestorePointPin {
-    /// Pins a moment.
+    /// Pins a restore point.
     ///
     /// # Errors
     /// If the store takes no write.
-    pub async fn place(store: ObjectStore, moment: u64) -> Result<Self, StoreError> {
-        let mut written = vec![write(&store, moment).await?];
+    pub async fn place(store: ObjectStore, restore_point: u64) -> Result<Self, StoreError> {
+        let mut written = vec![write(&store, restore_point).await?];
         let (release, mut released) = oneshot::channel();
         let task = tokio::spawn(async move {
             while timeout(RENEWAL_INTERVAL, &mut released).await.is_err() {
-                written.extend(write(&store, moment).await.ok());
+                written.extend(write(&store, restore_point).await.ok());
             }
             // What stays behind lapses.
             let _ = store.delete(written).await;
@@ -51,7 +51,7 @@ impl RestorePointPin {
         let _ = self.task.await;
     }
 
-    /// The oldest pinned moment. Deletes the pins that have lapsed.
+    /// The oldest pinned restore point. Deletes the pins that have lapsed.
     pub(crate) async fn oldest(store: &ObjectStore) -> Result<Option<u64>, StoreError> {
         let end = |name: &str| name.rsplit_once('-')?.1.parse().ok().map(Time::from_nanos);
         let pins = store.list(names::PINS).await?.into_iter().filter(|name| end(name).is_some());

@@ -140,7 +140,7 @@ impl Timeline {
         Ok((best, faults))
     }
 
-    /// The newest readable manifest, which need not be a moment.
+    /// The newest readable manifest, which need not be a restore point.
     ///
     /// # Errors
     /// [`RestorePointError::Empty`], [`RestorePointError::NoMoment`] if none is readable, [`RestorePointError::Store`].
@@ -150,7 +150,7 @@ impl Timeline {
         found(self.last_readable(1, newest, &mut faults).await?, faults)
     }
 
-    /// The newest moment.
+    /// The newest restore point.
     ///
     /// # Errors
     /// [`RestorePointError::Empty`], [`RestorePointError::NoMoment`], [`RestorePointError::Store`].
@@ -158,7 +158,7 @@ impl Timeline {
         self.restore_point_up_to(u64::MAX).await
     }
 
-    /// The newest moment whose number is at most `number`.
+    /// The newest restore point whose number is at most `number`.
     ///
     /// # Errors
     /// [`RestorePointError::Empty`], [`RestorePointError::NoMoment`], [`RestorePointError::Store`].
@@ -172,7 +172,7 @@ impl Timeline {
         self.back_to_restore_point(oldest, last, faults).await
     }
 
-    /// The newest moment that was taken at or before `time`.
+    /// The newest restore point that was taken at or before `time`.
     ///
     /// # Errors
     /// [`RestorePointError::Empty`], [`RestorePointError::NoMoment`], [`RestorePointError::Store`].
@@ -215,7 +215,7 @@ impl Timeline {
         found(last, faults)
     }
 
-    /// The oldest moment that expiry keeps.
+    /// The oldest restore point that expiry keeps.
     ///
     /// # Errors
     /// [`RestorePointError::Empty`], [`RestorePointError::NoMoment`], [`RestorePointError::Store`].

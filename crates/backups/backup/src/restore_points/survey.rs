@@ -16,7 +16,7 @@ use super::{
 /// A longer time between two manifests is a gap. An idle cluster writes one every five minutes.
 pub const GAP_MIN: Duration = Duration::from_secs(6 * 60);
 
-/// Manifests of one writer that follow one another without a gap, and of which all or none are moments.
+/// Manifests of one writer that follow one another without a gap, and of which all or none are restore points.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stretch {
     pub first: u64,
@@ -188,7 +188,7 @@ impl Timeline {
         stretches.retain(|stretch| stretch.first <= end || stretch.last > number);
         let cut = stretches.iter_mut().find(|s| (end + 1..=number).contains(&s.first));
         let Some(cut) = cut else { return Ok(()) };
-        // The manifests that wait for the new snapshots are no moments, and the samples may have missed them.
+        // The manifests that wait for the new snapshots are no restore points, and the samples may have missed them.
         let mut low = number + 1;
         if cut.are_moments {
             let (waiting, _) = self.last_where(low, cut.last, |m| !m.is_moment()).await?;

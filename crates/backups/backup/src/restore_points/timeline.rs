@@ -121,7 +121,8 @@ impl Timeline {
         }
     }
 
-    /// Turns the fault of a missing object into [`RestorePointError::Expired`], if expiry has passed moment `number`.
+    /// Turns the fault of a missing object into [`RestorePointError::Expired`], if expiry has passed restore point
+    /// `number`.
     pub async fn explain(&self, number: u64, error: RestorePointError) -> RestorePointError {
         if matches!(error, RestorePointError::Fault(Fault { damage: None, .. }))
             && let Ok(oldest) = self.kept_from().await

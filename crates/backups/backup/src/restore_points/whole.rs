@@ -10,7 +10,7 @@ use super::{
     timeline::Timeline,
 };
 
-/// The most moments that the search for a whole one checks.
+/// The most restore points that the search for a whole one checks.
 const CHECKS_MAX: usize = 32;
 
 impl Timeline {
@@ -34,11 +34,11 @@ impl Timeline {
         Ok(bytes)
     }
 
-    /// The plan of `target` if it is whole, or else of the newest whole moment before it, with the faults on the way.
-    /// None if there is none, or after 32 moments with different faults.
+    /// The plan of `target` if it is whole, or else of the newest whole restore point before it, with the faults on the
+    /// way. None if there is none, or after 32 restore points with different faults.
     ///
     /// # Errors
-    /// [`RestorePointError::NoSnapshot`] if `target` is no moment, [`RestorePointError::Store`].
+    /// [`RestorePointError::NoSnapshot`] if `target` is no restore point, [`RestorePointError::Store`].
     pub async fn newest_whole(
         &self,
         mut target: Manifest,
@@ -61,7 +61,7 @@ impl Timeline {
         Ok(None)
     }
 
-    /// The newest moment before `target` that does not need the object of a fault in it.
+    /// The newest restore point before `target` that does not need the object of a fault in it.
     ///
     /// # Errors
     /// [`RestorePointError::Store`].
@@ -73,7 +73,7 @@ impl Timeline {
         let written = fault.number().clamp(1, target.number.max(1));
         let mut last = written - 1;
         if fault.object.starts_with(names::SNAPSHOTS) {
-            // The moments during a snapshot's copy still have the snapshot before it.
+            // The restore points during a snapshot's copy still have the snapshot before it.
             let lacks_it = |manifest: &Manifest| {
                 let mut snapshots = manifest.shards.iter().filter_map(|shard| shard.base.as_ref());
                 !snapshots.any(|snapshot| fault.object.starts_with(&snapshot.name))

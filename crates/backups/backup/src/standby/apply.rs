@@ -37,7 +37,7 @@ const ROW_OVERHEAD: usize = 64;
 const SHARDS_MAX: usize = 32;
 /// How often a read is repeated while the shards are torn.
 const RETRIES: u32 = 10;
-/// The most earlier moments that are tried after a fault.
+/// The most earlier restore points that are tried after a fault.
 const FALLBACKS_MAX: usize = 8;
 /// The most attempts to change a role that others change too.
 const CONFLICTS_MAX: usize = 8;
@@ -89,15 +89,15 @@ pub(super) async fn try_update_role<E: From<Error>>(
     }
 }
 
-/// True if the snapshots of a moment, with their changes, include the object of a fault.
-fn needs(moment: &Manifest, fault: &Fault) -> bool {
+/// True if the snapshots of a restore point, with their changes, include the object of a fault.
+fn needs(restore_point: &Manifest, fault: &Fault) -> bool {
     if fault.object.starts_with(names::SNAPSHOTS) {
-        let mut snapshots = moment.shards.iter().filter_map(|shard| shard.base.as_ref());
+        let mut snapshots = restore_point.shards.iter().filter_map(|shard| shard.base.as_ref());
         snapshots.any(|snapshot| fault.object.starts_with(&snapshot.name))
     } else if fault.object.starts_with(names::META) {
-        moment.meta == fault.object
+        restore_point.meta == fault.object
     } else {
-        moment.first_needed() <= fault.number()
+        restore_point.first_needed() <= fault.number()
     }
 }
 
@@ -135,7 +135,7 @@ impl Wave {
     }
 }
 
-/// Applies moments on the meta leader of a standby.
+/// Applies restore points on the meta leader of a standby.
 #[derive(Debug)]
 pub(super) struct Applier {
     placement: Placement,
@@ -145,7 +145,7 @@ pub(super) struct Applier {
     follower: Option<Follower>,
     /// The meta object that the follower applied last, and the number of shards then.
     meta: Option<(String, u32)>,
-    /// What keeps the standby from the newest moment, and the first manifest that is no use without it.
+    /// What keeps the standby from the newest restore point, and the first manifest that is no use without it.
     pub(super) fault: Option<(Fault, u64)>,
     /// The same for the repair of damaged rows.
     pub(super) repair_fault: Option<(Fault, u64)>,
@@ -165,12 +165,12 @@ impl Applier {
         }
     }
 
-    /// Applies `moment`, or finishes the manifest that is partly applied. If an object is damaged, it gets as far as
-    /// it can, and returns the fault.
-    pub(super) async fn follow(&mut self, moment: &Manifest) -> Result<(), StepError> {
-        let outcome = match self.go_on(moment).await {
+    /// Applies `restore_point`, or finishes the manifest that is partly applied. If an object is damaged, it gets as
+    /// far as it can, and returns the fault.
+    pub(super) async fn follow(&mut self, restore_point: &Manifest) -> Result<(), StepError> {
+        let outcome = match self.go_on(restore_point).await {
             Err(StepError::Timeline(e)) => {
-                Err(self.timeline.explain(moment.number, e).await.into())
+                Err(self.timeline.explain(restore_point.number, e).await.into())
             }
             other => other,
         };
@@ -184,25 +184,25 @@ impl Applier {
         };
         let is_known = self.fault.as_ref().is_some_and(|(known, _)| *known == fault);
         if !is_known {
-            self.fault = Some((fault.clone(), moment.number + 1));
+            self.fault = Some((fault.clone(), restore_point.number + 1));
         }
-        if !needs(moment, &fault) {
-            info!(%fault, manifest = moment.number, "the standby is reloading its data from newer snapshots");
-            self.attempt(moment.clone(), true).await?;
+        if !needs(restore_point, &fault) {
+            info!(%fault, manifest = restore_point.number, "the standby is reloading its data from newer snapshots");
+            self.attempt(restore_point.clone(), true).await?;
             self.fault = None;
             return Ok(());
         }
         if !is_known {
-            self.fall_back(moment.clone(), fault.clone()).await?;
+            self.fall_back(restore_point.clone(), fault.clone()).await?;
         }
         Err(RestorePointError::Fault(fault).into())
     }
 
-    /// Fills all shards and the meta group again: with `moment`, or else with the applied manifest. It deletes no row
-    /// before it has read all objects once.
-    pub(super) async fn repair(&mut self, moment: &Manifest) -> Result<(), StepError> {
+    /// Fills all shards and the meta group again: with `restore_point`, or else with the applied manifest. It deletes
+    /// no row before it has read all objects once.
+    pub(super) async fn repair(&mut self, restore_point: &Manifest) -> Result<(), StepError> {
         if let Some((fault, _)) =
-            self.repair_fault.as_ref().filter(|(fault, _)| needs(moment, fault))
+            self.repair_fault.as_ref().filter(|(fault, _)| needs(restore_point, fault))
         {
             self.store.get(&fault.object).await?;
         }
@@ -210,16 +210,16 @@ impl Applier {
         let ClusterRole::Standby { timeline, applied, .. } = &role else {
             return Err(deposed().into());
         };
-        let is_later =
-            moment.number > *applied && timeline.is_none_or(|own| own == moment.timeline);
-        if !is_later && !is_applied(&role, moment) {
+        let is_later = restore_point.number > *applied
+            && timeline.is_none_or(|own| own == restore_point.timeline);
+        if !is_later && !is_applied(&role, restore_point) {
             return Err(Error::unavailable(
                 "the backup storage no longer has this standby's restore point",
             )
             .into());
         }
         (self.follower, self.repair_fault) = (None, None);
-        let error = match self.attempt(moment.clone(), true).await {
+        let error = match self.attempt(restore_point.clone(), true).await {
             Err(error @ (StepError::Timeline(_) | StepError::Diverged(_))) => error,
             other => return other,
         };
@@ -231,7 +231,7 @@ impl Applier {
             return Ok(());
         }
         if let StepError::Timeline(RestorePointError::Fault(fault)) = &error {
-            self.repair_fault = Some((fault.clone(), moment.number + 1));
+            self.repair_fault = Some((fault.clone(), restore_point.number + 1));
         }
         Err(error)
     }
@@ -244,9 +244,9 @@ impl Applier {
         }
     }
 
-    async fn go_on(&mut self, moment: &Manifest) -> Result<(), StepError> {
+    async fn go_on(&mut self, restore_point: &Manifest) -> Result<(), StepError> {
         if let Some((fault, _)) = &self.fault
-            && needs(moment, fault)
+            && needs(restore_point, fault)
         {
             // One request shows whether somebody has repaired it.
             self.store.get(&fault.object).await?;
@@ -255,17 +255,17 @@ impl Applier {
             (_, Some(Applying { manifest, is_refill: false })) => {
                 self.attempt(self.timeline.manifest(manifest).await?, false).await
             }
-            (_, torn) => self.attempt(moment.clone(), torn.is_some()).await,
+            (_, torn) => self.attempt(restore_point.clone(), torn.is_some()).await,
         }
     }
 
-    /// Applies the newest moment before a fault.
+    /// Applies the newest restore point before a fault.
     async fn fall_back(&mut self, mut target: Manifest, mut fault: Fault) -> Result<(), StepError> {
         for _ in 0..FALLBACKS_MAX {
             let (applied, torn) = self.position()?;
             match self.timeline.restore_point_without(&target, &fault).await? {
                 Some(earlier) if earlier.number > applied => target = earlier,
-                // A torn standby may have no other way back to a whole moment.
+                // A torn standby may have no other way back to a whole restore point.
                 Some(earlier) if earlier.number == applied && torn.is_some() => target = earlier,
                 _ => break,
             }

@@ -49,8 +49,8 @@ pub struct Observation<'a> {
     pub take_over_at: Option<Time>,
     /// None if the store is empty or does not answer.
     pub head: Option<&'a StoreHead>,
-    /// On a standby, the newest moment.
-    pub moment: Option<&'a Manifest>,
+    /// On a standby, the newest restore point.
+    pub restore_point: Option<&'a Manifest>,
     /// Matters only if [`StoreHead::succeeds`] this cluster.
     pub succession: &'a Succession,
 }
@@ -246,11 +246,13 @@ fn follow(
     let is_whole = applied > 0 && progress.applying.is_none();
     let is_far_enough = is_whole
         && promotion.is_some_and(|p| p.chases >= CHASES_MAX || !progress.problem.is_empty());
-    if let Some(moment) = seen.moment.filter(|moment| moment.number > applied && !is_far_enough) {
-        if moment.protocol <= seen.protocol || progress.applying.is_some() {
+    if let Some(restore_point) =
+        seen.restore_point.filter(|restore_point| restore_point.number > applied && !is_far_enough)
+    {
+        if restore_point.protocol <= seen.protocol || progress.applying.is_some() {
             return NextStep::Follow;
         }
-        return report(newer_protocol(moment, seen.protocol));
+        return report(newer_protocol(restore_point, seen.protocol));
     }
     if !is_whole {
         return if progress.applying.is_some() { NextStep::Follow } else { NextStep::Wait };
@@ -272,10 +274,10 @@ fn follow(
     }
 }
 
-pub(super) fn newer_protocol(moment: &Manifest, own: u8) -> String {
+pub(super) fn newer_protocol(restore_point: &Manifest, own: u8) -> String {
     format!(
         "the primary writes protocol {}, and this cluster speaks protocol {own}: upgrade the standby first",
-        moment.protocol
+        restore_point.protocol
     )
 }
 
@@ -387,7 +389,7 @@ pub fn take_over(
     }
 }
 
-/// The take-over of a standby whose moment the store no longer has. Its backup begins again with new snapshots.
+/// The take-over of a standby whose restore point the store no longer has. Its backup begins again with new snapshots.
 pub(super) fn without_snapshots(mut take_over: Manifest) -> Manifest {
     for shard in &mut take_over.shards {
         (shard.base, shard.continuous_since, shard.changed_bytes) = (None, take_over.number, 0);

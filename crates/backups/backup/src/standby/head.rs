@@ -19,8 +19,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// With more new manifests than this, a listing is cheaper.
 const READS_MAX: usize = 4;
 
-/// The newest moment up to a head.
-pub(super) async fn newest_moment(
+/// The newest restore point up to a head.
+pub(super) async fn newest_restore_point(
     timeline: &Timeline,
     head: &StoreHead,
 ) -> Result<Option<Manifest>, RestorePointError> {
@@ -74,8 +74,8 @@ pub(super) async fn succession(
 #[derive(Debug, Default)]
 pub(super) struct HeadReader {
     pub(super) head: Option<StoreHead>,
-    /// The newest moment.
-    pub(super) moment: Option<Manifest>,
+    /// The newest restore point.
+    pub(super) restore_point: Option<Manifest>,
     /// Until when the next manifest's absence counts, and when the next listing is due.
     trusted: Option<(Instant, Instant)>,
 }
@@ -89,18 +89,23 @@ impl HeadReader {
     /// Reads the present end. After an error, the reader knows nothing.
     pub(super) async fn refresh(&mut self, timeline: &Timeline) -> Result<(), RestorePointError> {
         let now = Instant::now();
-        let Self { mut head, mut moment, trusted } = std::mem::take(self);
+        let Self { mut head, mut restore_point, trusted } = std::mem::take(self);
         if let Some((_, listing_at)) = trusted.filter(|(until, due)| now < *until.min(due))
             && let Some(known) = &mut head
         {
             for _ in 0..READS_MAX {
                 match timeline.try_manifest(known.number + 1).await {
                     Ok(Some(newest)) => {
-                        moment = newest.is_moment().then(|| newest.clone()).or(moment);
+                        restore_point =
+                            newest.is_moment().then(|| newest.clone()).or(restore_point);
                         *known = StoreHead { number: newest.number, newest, fault: String::new() };
                     }
                     Ok(None) => {
-                        *self = Self { head, moment, trusted: Some((now + PAUSE_MAX, listing_at)) };
+                        *self = Self {
+                            head,
+                            restore_point,
+                            trusted: Some((now + PAUSE_MAX, listing_at)),
+                        };
                         return Ok(());
                     }
                     Err(RestorePointError::Fault(_)) => break,
@@ -109,9 +114,9 @@ impl HeadReader {
             }
         }
         let Some(head) = list_head(timeline).await? else { return Ok(()) };
-        let moment = newest_moment(timeline, &head).await?;
+        let restore_point = newest_restore_point(timeline, &head).await?;
         let trusted = Some((now + PAUSE_MAX, now + LISTING_INTERVAL));
-        *self = Self { head: Some(head), moment, trusted };
+        *self = Self { head: Some(head), restore_point, trusted };
         Ok(())
     }
 }

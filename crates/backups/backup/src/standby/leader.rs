@@ -319,7 +319,8 @@ impl Leader<'_> {
             self.reader.distrust();
         }
         let read = self.reader.refresh(&self.timeline).await;
-        let repair = self.service.repair(role, &mut self.applier, self.reader.moment.as_ref());
+        let repair =
+            self.service.repair(role, &mut self.applier, self.reader.restore_point.as_ref());
         if let Some(is_due) = Box::pin(repair).await {
             self.request_snapshots();
             return Ok(is_due);
@@ -333,7 +334,7 @@ impl Leader<'_> {
             ended = succession(&self.timeline, head, writes.epoch).await?;
         }
         let (protocol, take_over_at) = (peers.protocol(), meta.snapshot().take_over_at());
-        let moment = self.reader.moment.as_ref();
+        let restore_point = self.reader.restore_point.as_ref();
         let seen = Observation {
             now: now(),
             me,
@@ -341,7 +342,7 @@ impl Leader<'_> {
             role,
             take_over_at,
             head,
-            moment,
+            restore_point,
             succession: &ended,
         };
         match (decide(&seen), head.map(|head| head.newest.clone())) {
@@ -398,11 +399,11 @@ impl Leader<'_> {
     async fn follow(&mut self, role: &ClusterRole, read_at: Time) -> Result<bool, StepError> {
         let has_problem =
             matches!(role, ClusterRole::Standby { progress, .. } if !progress.problem.is_empty());
-        let Some(moment) = self.reader.moment.clone() else { return Ok(false) };
+        let Some(restore_point) = self.reader.restore_point.clone() else { return Ok(false) };
         if has_problem && Instant::now() < self.retry_at {
             return Ok(false);
         }
-        let followed = self.applier.follow(&moment).await;
+        let followed = self.applier.follow(&restore_point).await;
         self.request_snapshots();
         let problem = match followed {
             Ok(()) => {
@@ -455,7 +456,7 @@ impl Leader<'_> {
             && is_applied(role, newest)
             && claim.number == newest.number + 1;
         if !is_handed_over {
-            // After the cut, so that the next moment has these rows.
+            // After the cut, so that the next restore point has these rows.
             placement.shards.record_rewind().await?;
         }
         let logs =

@@ -104,7 +104,7 @@ impl PromoteOrder {
         }))
     }
 
-    /// Names the standby with the newest moment, if that is newer than this one's.
+    /// Names the standby with the newest restore point, if that is newer than this one's.
     pub(super) fn further_standby(role: &ClusterRole, others: &[StandbyRecord]) -> Option<String> {
         let ClusterRole::Standby { timeline, applied, taken_at, .. } = role else { return None };
         let further = others.iter().filter(|r| r.timeline == *timeline && r.applied > *applied);
@@ -119,7 +119,7 @@ impl PromoteOrder {
     /// The role after a promotion that writes nothing to the store.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if the cluster has no whole moment, or is fenced.
+    /// `FAILED_PRECONDITION` if the cluster has no whole restore point, or is fenced.
     pub fn without_fencing(role: &ClusterRole, now: Time) -> Result<ClusterRole> {
         // Until then, the standby may take the offer.
         if let ClusterRole::HandingOver { writes, until, .. } = role

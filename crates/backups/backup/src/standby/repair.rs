@@ -94,7 +94,7 @@ impl StandbyService {
         &self,
         role: &ClusterRole,
         applier: &mut Applier,
-        moment: Option<&Manifest>,
+        restore_point: Option<&Manifest>,
     ) -> Option<bool> {
         let (placement, repairs) = (&self.placement, &self.backup.checker.repairs);
         let ClusterRole::Standby { progress, .. } = role else { return None };
@@ -110,21 +110,21 @@ impl StandbyService {
             return None;
         }
         let began = Instant::now();
-        // Without a refill, a promotion would never reach a whole moment.
+        // Without a refill, a promotion would never reach a whole restore point.
         let is_needed = is_torn && accepts_loss(role) && repairs.lock().failure.is_none();
         if !is_needed && !repairs.lock().is_due(began) {
             // An ordinary step would begin the refill again.
             let must_rest = self.is_refilling() && progress.promotion.is_none();
             return (must_rest && repairs.lock().is_exhausted(began)).then_some(false);
         }
-        let moment = moment?;
+        let restore_point = restore_point?;
         // A refill cannot end if the meta group's own rows are damaged.
         let _ = check_rows(placement, None, 1).await;
         let damage = known_damage(placement).await.filter(|damage| damage.is_refillable)?;
         if repairs.lock().failure.is_none() {
             warn!(%damage, "the standby is repairing damaged records from the backup storage");
         }
-        let outcome = applier.repair(moment).await;
+        let outcome = applier.repair(restore_point).await;
         let (mut repairs, ended) = (repairs.lock(), Instant::now());
         if matches!(outcome, Ok(()) | Err(StepError::Cluster(Error::Damaged(_)))) {
             repairs.record_refill(ended);

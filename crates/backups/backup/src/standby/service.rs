@@ -16,7 +16,7 @@ use crate::continuous::ContinuousBackup;
 pub(super) const POLL_MAX: Duration = Duration::from_secs(1);
 /// After a damaged object, so many polls pass until the next attempt.
 pub(super) const FAULT_POLLS: u32 = 5;
-/// Time that a healthy standby may take to apply a moment.
+/// Time that a healthy standby may take to apply a restore point.
 const LAG_SLACK: Duration = Duration::from_secs(30);
 /// Even an idle primary without heartbeats writes a manifest within this time.
 pub(super) const IDLE_SILENCE_MAX: Duration = Duration::from_secs(7 * 60);

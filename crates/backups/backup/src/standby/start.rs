@@ -59,7 +59,7 @@ pub fn check_take_over(
             role: &role,
             take_over_at: None,
             head,
-            moment: None,
+            restore_point: None,
             succession,
         };
         let NextStep::SetRole(fenced) = decide(&seen) else { return Ok(None) };

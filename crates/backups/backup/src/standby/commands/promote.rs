@@ -23,7 +23,7 @@ use crate::{
         apply::try_update_role,
         check::CommandCheck,
         decide::is_announced,
-        head::{newest_moment, succession},
+        head::{newest_restore_point, succession},
         orders::{PROMOTION_MAX, PromoteOrder},
         repair::{RowDamage, known_damage},
         service::{StandbyService, role_changed},
@@ -305,15 +305,15 @@ impl StandbyService {
         let read = async {
             let timeline = Timeline::new(self.backup.store()?.clone());
             let head = list_head(&timeline).await.ok()??;
-            Some((head.number, newest_moment(&timeline, &head).await.ok()??.number))
+            Some((head.number, newest_restore_point(&timeline, &head).await.ok()??.number))
         };
-        let (newest, moment) =
+        let (newest, restore_point) =
             timeout(OPTIONAL_READ_MAX, read).await.ok().flatten().unwrap_or_default();
         let until = Instant::now() + CATCH_UP_MAX;
         loop {
             let role = self.role();
             let is_busy = matches!(&role, ClusterRole::Standby { applied, progress, .. }
-                if progress.problem.is_empty() && (*applied < moment || progress.applying.is_some()));
+                if progress.problem.is_empty() && (*applied < restore_point || progress.applying.is_some()));
             if is_busy && timeout_at(until, role_changed(meta, &role)).await.is_ok() {
                 continue;
             }
